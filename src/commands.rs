@@ -18,6 +18,7 @@ mod identity;
 mod kms;
 mod limit;
 mod log;
+mod migrate;
 mod node;
 mod placement;
 mod profile;
@@ -32,6 +33,7 @@ mod server;
 mod setup;
 mod sso;
 mod status;
+mod target;
 mod top;
 mod trace;
 mod unreadable;
@@ -125,7 +127,7 @@ enum Command {
     /// Check for problems and suggest fixes
     ///
     /// Checks for drives that share a device, missing filesystem features, clock skew, unreachable nodes, version differences,
-    /// world-readable secrets, unusable master keys, inconsistent TLS settings and expiring certificates.
+    /// world-readable secrets, unusable master keys, inconsistent TLS settings, expiring certificates and failing targets.
     ///
     /// Exit code: 0 if there are no problems (warnings and advice do not count), 3 if there are, 1 if no node responds.
     #[command(after_help = "Examples:\n  cairn doctor\n  cairn doctor --endpoint http://10.0.0.1:9000 --json")]
@@ -224,6 +226,18 @@ enum Command {
         after_help = "File (see docs/how-to/atomic-commits.md):\n  {\"members\": [\n    {\"op\": \"put\", \"key\": \"index.html\", \"file\": \"index.html\", \"if_none_match\": \"*\"},\n    {\"op\": \"copy\", \"key\": \"video.mp4\", \"source\": \"staging/video.mp4\"},\n    {\"op\": \"delete\", \"key\": \"staging/video.mp4\"}\n  ]}\n\nExamples:\n  cairn commit site release.json\n  cairn commit site release.json --token release-2 --json"
     )]
     Commit(commit::CommitArgs),
+    /// Add and watch the servers that receive notifications and replicas
+    #[command(subcommand)]
+    Target(target::TargetCommand),
+    /// Send a bucket's events to a target
+    #[command(subcommand)]
+    Notification(target::NotificationCommand),
+    /// Replicate a bucket to another S3 server, and verify the replica
+    #[command(subcommand)]
+    Replication(target::ReplicationCommand),
+    /// Copy buckets and users from another S3 server
+    #[command(subcommand)]
+    Migrate(migrate::MigrateCommand),
     /// Show and set rate limits and storage quotas
     #[command(subcommand)]
     Limit(limit::LimitCommand),
@@ -351,6 +365,10 @@ impl Cli {
             Command::Bucket(command) => block_on(bucket::run(command)),
             Command::Snapshot(command) => block_on(history::snapshot::run(command)).map(|()| ExitCode::SUCCESS),
             Command::Commit(args) => block_on(commit::run(args)),
+            Command::Target(command) => block_on(target::run(command)),
+            Command::Notification(command) => block_on(target::notification(command)),
+            Command::Replication(command) => block_on(target::replication(command)),
+            Command::Migrate(command) => block_on(migrate::run(command)),
             Command::Zone(command) => block_on(zone::run(command)),
             Command::Profile(command) => block_on(profile::run(command)),
             Command::Repair(command) => block_on(repair::run(command)),

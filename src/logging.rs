@@ -9,7 +9,7 @@ use std::io::IsTerminal;
 use anyhow::Context as _;
 use cairn_gateway::request_id;
 use cairn_node::config::node::{LogConfig, LogFormat};
-use tracing::{Event, Subscriber};
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
@@ -48,6 +48,9 @@ where
 
 pub fn init(config: &LogConfig) -> anyhow::Result<()> {
     let filter: Targets = config.filter.as_deref().unwrap_or(DEFAULT_FILTER).parse().context("invalid log filter")?;
+    // The debug events of s3s have whole requests and responses, including new secret keys and SSE-C keys.
+    let filter =
+        if filter.would_enable("s3s", &Level::DEBUG) { filter.with_target("s3s", Level::INFO) } else { filter };
     // Otherwise the subscriber panics when standard error is closed.
     let builder = tracing_subscriber::fmt().log_internal_errors(false);
     let builder = builder.with_max_level(LevelFilter::TRACE).with_writer(std::io::stderr);

@@ -10,10 +10,11 @@ use crate::ui::{self, icon, text};
 use crate::url::url;
 
 /// The section, route, icon and label of each entry, and the actions of which the user needs one.
-const MENU: [(Section, &str, &str, &str, &[&str]); 6] = [
+const MENU: [(Section, &str, &str, &str, &[&str]); 7] = [
     (Section::Overview, "", "gauge", "Overview", &["cairn:GetStatus"]),
     (Section::Cluster, "cluster", "server", "Cluster", &["cairn:GetStatus"]),
     (Section::Buckets, "buckets", "database", "Buckets", &[]),
+    (Section::Transfers, "transfers", "move-right", "Transfers", &["cairn:ListTargets", "cairn:ListConsumers"]),
     (
         Section::Access,
         "access",

@@ -9,6 +9,7 @@ mod cluster;
 pub mod login;
 mod objects;
 mod overview;
+mod transfers;
 
 use futures::future::BoxFuture;
 use http::Method;
@@ -33,9 +34,17 @@ macro_rules! routes {
 use routes;
 
 fn all() -> impl Iterator<Item = &'static Route> {
-    [overview::ROUTES, cluster::ROUTES, buckets::ROUTES, objects::ROUTES, access::ROUTES, activity::ROUTES]
-        .into_iter()
-        .flatten()
+    [
+        overview::ROUTES,
+        cluster::ROUTES,
+        buckets::ROUTES,
+        objects::ROUTES,
+        transfers::ROUTES,
+        access::ROUTES,
+        activity::ROUTES,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// Finds a route that needs a login.

@@ -12,6 +12,7 @@ pub enum Section {
     Overview,
     Cluster,
     Buckets,
+    Transfers,
     Access,
     Credentials,
     Activity,

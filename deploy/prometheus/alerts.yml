@@ -131,6 +131,32 @@ groups:
           summary: "Garbage collection no longer waits for the {{ $labels.target }} backup"
           runbook: docs/how-to/alerts.md#cairnbackupholdreleased
 
+      - alert: CairnConsumerStuck
+        expr: >-
+          max by (namespace, job, target) (cairn_consumer_lag_seconds) > 900
+          or max by (namespace, job, target) (cairn_consumers_failing) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The target {{ $labels.target }} is failing or far behind"
+          runbook: docs/how-to/alerts.md#cairnconsumerstuck
+
+      - alert: CairnConsumerGap
+        expr: max by (namespace, job, target) (cairn_consumer_gaps) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Changes expired before the target {{ $labels.target }} received them"
+          runbook: docs/how-to/alerts.md#cairnconsumergap
+
+      - alert: CairnDeliveryFailures
+        expr: max by (namespace, job, target) (cairn_consumer_failures) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} changes could not be delivered to the target {{ $labels.target }}"
+          runbook: docs/how-to/alerts.md#cairndeliveryfailures
+
       - alert: CairnCompactionFailing
         expr: cairn_metadata_compaction_failing == 1
         for: 1h

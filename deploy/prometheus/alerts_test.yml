@@ -85,6 +85,23 @@ tests:
           - { labels: '{alertname="CairnBackupBehind"}', value: 3 }
           - { labels: '{alertname="CairnBackupHoldReleased"}', value: 1 }
 
+  - name: a target that is slow or down is reported, and one that is briefly behind is not
+    interval: 1m
+    input_series:
+      - { series: 'cairn_consumer_lag_seconds{job="cairn",target="busy"}', values: 60x70 }
+      - { series: 'cairn_consumers_failing{job="cairn",target="busy"}', values: 0x65 1x4 }
+      - { series: 'cairn_consumer_lag_seconds{job="cairn",target="slow"}', values: 0+30x70 }
+      - { series: 'cairn_consumers_failing{job="cairn",target="down"}', values: 2x70 }
+      - { series: 'cairn_consumer_gaps{job="cairn",target="down"}', values: 1x70 }
+      - { series: 'cairn_consumer_failures{job="cairn",target="slow"}', values: 3x70 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="CairnConsumerStuck"}', value: 2 }
+          - { labels: '{alertname="CairnConsumerGap"}', value: 1 }
+          - { labels: '{alertname="CairnDeliveryFailures"}', value: 1 }
+
   - name: the remaining alerts fire
     interval: 1m
     input_series:

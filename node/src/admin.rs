@@ -8,6 +8,7 @@ mod audit;
 mod backup;
 mod bucket;
 mod console;
+mod consumer;
 mod drain;
 mod drive;
 mod error;
@@ -17,6 +18,7 @@ mod kms;
 mod limit;
 mod log;
 mod metrics;
+mod migration;
 mod minio;
 mod node;
 mod placement;
@@ -32,6 +34,7 @@ mod secret;
 mod sso;
 pub mod status;
 pub mod storage_only;
+mod target;
 mod trace;
 mod unreadable;
 
@@ -41,6 +44,7 @@ use bytes::Bytes;
 use cairn_cluster::Service;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_core::{Clock, Drives, Entropy};
+use cairn_events::Targets;
 use cairn_gateway::{AdminApi, AdminPermission, ConsoleAddress, MINIO_ADMIN_PREFIX};
 use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
@@ -90,6 +94,7 @@ pub struct AdminDeps {
     pub master_keys: MasterKeys,
     pub memory: Arc<MemoryMonitor>,
     pub backups: Arc<BackupAccess>,
+    pub targets: Arc<Targets>,
     /// `None` if this node serves no console.
     pub console: Option<ConsoleAddress>,
 }

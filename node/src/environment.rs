@@ -35,6 +35,8 @@ pub struct Environment {
     pub log_retention: LogRetention,
     pub backup: BackupConfig,
     pub memory: MemoryPlan,
+    /// `None` reaches webhooks over the network.
+    pub webhooks: Option<Arc<dyn cairn_events::WebhookSink>>,
 }
 
 impl Environment {
@@ -58,6 +60,7 @@ impl Environment {
             writer_mode: WriterMode::Thread,
             log_retention: config.log_retention,
             backup: config.backup.config(),
+            webhooks: None,
         })
     }
 

@@ -19,6 +19,7 @@ mod process;
 mod register;
 mod status;
 pub mod storage_only;
+mod transfers;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,6 +87,7 @@ impl MetricsSource for Metrics {
             Ok(status) => {
                 status::register(cairn, &status);
                 backup::register(cairn, &status.backups);
+                transfers::register(cairn, &status.transfers);
                 let help = "Access keys that cannot be decrypted with the cluster secret";
                 register::gauge(cairn, "access_keys_undecryptable", help, status.undecryptable_access_keys);
             }

@@ -1,7 +1,7 @@
 //! Starts the components of a process in order, and stops them in reverse order.
 //!
 //! ```text
-//! lock directories -> open drives -> operation log -> Raft and LSM store -> bootstrap or reconcile drives -> repair -> gateway -> backup
+//! lock directories -> open drives -> operation log -> Raft and LSM store -> bootstrap or reconcile drives -> repair -> gateway -> backup, events
 //!                         |                ^
 //!                         +-> peer network +-- member id                    (cluster nodes only)
 //! ```
@@ -39,6 +39,7 @@ use cairn_backup::BackupDaemon;
 use cairn_cluster::Liveness;
 use cairn_core::{Drives, Geometry, NodeId};
 use cairn_erasure::StripeReader;
+use cairn_events::{EventsDaemon, ReadThrough, Targets};
 use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
 use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
@@ -99,6 +100,7 @@ pub struct NodeRuntime {
     damage_reporter: Option<DamageReporter>,
     repair: Option<RepairDaemon>,
     backup: Option<BackupDaemon>,
+    events: Option<EventsDaemon>,
     client: Client,
     gateway: Gateway,
     admin: Arc<Admin>,
@@ -348,7 +350,10 @@ impl NodeRuntime {
         };
         let memory = Arc::new(MemoryMonitor::new(env, local_drives.clone(), Some(store.node.clone())));
         notices.extend(memory.warning().map(|warning| format!("this node {warning}")));
+        let targets = Targets::new(locked.secret().expose(), env.clock.clone(), env.entropy.clone());
+        let targets = Arc::new(targets.with_webhook_sink(env.webhooks.clone()));
         let admin = Arc::new(Admin::new(AdminDeps {
+            targets: targets.clone(),
             memory: memory.clone(),
             backups: backups.clone(),
             entropy: env.entropy.clone(),
@@ -392,7 +397,17 @@ impl NodeRuntime {
         gateway.observers.push(admin.tracer().buffer.clone());
         (gateway.memory_bytes_max, gateway.document_bytes_max) = (env.memory.transfers, env.memory.documents);
         let connections_max = file_limit::connections_max(gateway.connections_max, gateway.console.is_some());
+        let region = gateway.region.clone();
         let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, dependencies)?;
+        let events = cairn_events::Deps {
+            client: client.clone(),
+            objects: gateway.objects().clone(),
+            targets,
+            clock: env.clock.clone(),
+            entropy: env.entropy.clone(),
+            cluster: locked.cluster(),
+            region,
+        };
         if let Some(peers) = &peers {
             rate_demand::start(peers, gateway.rate_limiter());
         }
@@ -401,6 +416,8 @@ impl NodeRuntime {
         let standard_geometry = topology::standard_geometry(&client).await?;
         let log_drive_task = writable.then(|| LogDriveTask::start(log_drives, local_drives.clone()));
         let backup = backup_placer.map(|placer| backups.start_daemon(env, locked, store.node.clone(), placer));
+        gateway.set_migration_source(Arc::new(ReadThrough::new(events.clone())));
+        let events = writable.then(|| EventsDaemon::start(events));
         Ok(Self {
             store,
             local_drives,
@@ -409,6 +426,7 @@ impl NodeRuntime {
             damage_reporter,
             repair: daemon,
             backup,
+            events,
             client,
             gateway,
             admin,
@@ -557,6 +575,7 @@ impl NodeRuntime {
             damage_reporter,
             repair,
             backup,
+            events,
             client,
             gateway,
             admin,
@@ -566,6 +585,9 @@ impl NodeRuntime {
         let mut shutdown = ShutdownTimeouts::none();
         if let Some(peers) = &peers {
             peers.announce_shutdown().await;
+        }
+        if let Some(events) = events {
+            shutdown.wait_for("the events daemon", events.stop()).await;
         }
         drop((gateway, admin, directory));
         if let Some(log_drive_task) = log_drive_task {

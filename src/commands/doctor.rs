@@ -11,7 +11,7 @@ use cairn_admin_api::api::certificate::check_expiry;
 use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
 use cairn_admin_api::client::{Client, ClientError};
-use cairn_admin_api::format::{advice, capacity, durability};
+use cairn_admin_api::format::{advice, capacity, consumer, durability};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
@@ -107,6 +107,7 @@ fn check_status(status: &ClusterStatus) -> Report {
         healing: status.durability.as_ref().map(durability::healing),
         quorum: None,
     };
+    report.warnings.extend(consumer::warnings(&status.transfers).iter().map(|warning| output::escape(warning)));
     report.advice.extend(advice::metadata_advice(status));
     report.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
     let findings = if status.capacity.is_full() { &mut report.problems } else { &mut report.warnings };

@@ -1,12 +1,14 @@
-//! `cairn drive`: lists, adds, replaces, drains and identifies drives.
+//! `cairn drive`: lists, adds, replaces, classifies, drains and identifies drives.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use cairn_admin_api::api::drive::{AddDriveRequest, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest};
+use cairn_admin_api::api::drive::{
+    AddDriveRequest, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest, SetDriveClassRequest,
+};
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::client::Client;
-use cairn_admin_api::format::bytes;
+use cairn_admin_api::format::{bytes, counted_phrase};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::clock::SystemClock;
 use clap::Subcommand;
@@ -75,6 +77,22 @@ pub enum DriveCommand {
         #[command(flatten)]
         args: DrainArgs,
     },
+    /// Assign a class, such as flash or hdd, to drives
+    ///
+    /// A profile with that drive class uses only these drives (see `cairn profile add`). Existing data stays until you run
+    /// `cairn rebalance apply`.
+    #[command(
+        after_help = "Examples:\n  cairn drive set-class hdd disk-4 disk-5 disk-6\n  cairn drive set-class \"\" disk-4    # no class"
+    )]
+    SetClass {
+        /// Drive class name (lowercase letters, digits and hyphens)
+        class: String,
+        /// The drives: each by its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        #[arg(required = true)]
+        drives: Vec<String>,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
     /// Show a drive's filesystem, device, model and serial number
     #[command(after_help = "Example:\n  cairn drive identify /srv/disk-3")]
     Identify {
@@ -96,6 +114,13 @@ pub async fn run(command: DriveCommand) -> anyhow::Result<ExitCode> {
         DriveCommand::Add { new, node, connection } => add(&connection, &new, None, node).await?,
         DriveCommand::Replace { old, new, node, connection } => add(&connection, &new, Some(old), node).await?,
         DriveCommand::Drain { drive, args } => drain::run(drive, args, drain::Scope::Drive).await?,
+        DriveCommand::SetClass { class, drives, connection } => {
+            let name = if class.is_empty() { "no class".to_owned() } else { format!("the class {class}") };
+            let text = format!("{} {name}\n", counted_phrase(drives.len() as u64, "drive now has", "drives now have"));
+            let profiles =
+                connection.client()?.call(endpoints::SET_DRIVE_CLASS, &SetDriveClassRequest { drives, class }).await?;
+            output::print(connection.json, &profiles, text + &super::profile::problems(&profiles))?;
+        }
         DriveCommand::Identify { drive, connection } => {
             let reports =
                 connection.client()?.call(endpoints::IDENTIFY_DRIVE, &IdentifyRequest { drive: drive.clone() }).await?;

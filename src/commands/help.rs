@@ -11,7 +11,7 @@ use crate::output::Text;
 /// Appended to the help of commands that do not document their own exit codes.
 const EXIT_CODES: &str = "Exit code: 0 on success, 1 on failure, 2 on a usage error.";
 
-const GROUPS: [(&str, &[&str]); 5] = [
+const GROUPS: [(&str, &[&str]); 6] = [
     ("Run", &["dev", "server", "init", "join"]),
     ("Inspect", &["status", "health", "top", "doctor", "audit", "unreadable", "placement", "log", "trace"]),
     (
@@ -35,6 +35,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "kms",
         ],
     ),
+    ("Transfer", &["target", "notification", "replication", "migrate"]),
     ("Identity", &["user", "key", "group", "role", "policy", "account", "sso"]),
     ("Tools", &["apply", "export", "commit", "console", "env", "bench", "completions", "man"]),
 ];

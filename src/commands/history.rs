@@ -42,7 +42,7 @@ pub enum HistoryCommand {
     /// Return a bucket or a prefix to an earlier moment
     ///
     /// Shows a plan and asks first. A snapshot is taken before the rewind starts, and a rewind to that snapshot undoes it. Keys
-    /// that clients write in the meantime are left as they are.
+    /// that clients write in the meantime are left as they are. With --json, prints the job, or the plan if no job was started.
     ///
     /// Exit code: 0 on success, 3 if --wait was given and keys were refused or the job was cancelled, 1 on failure.
     #[command(
@@ -51,7 +51,7 @@ pub enum HistoryCommand {
     Rewind(job::RewindArgs),
     /// Create a bucket with the versions that another has or had, without copying their data
     ///
-    /// The new bucket is private, and responds with 503 until it is complete.
+    /// The source needs history. The new bucket is private, and responds with 503 until it is complete.
     ///
     /// Exit code: 0 on success, 3 if --wait was given and versions were refused or the job was cancelled, 1 on failure.
     #[command(after_help = "Example:\n  cairn bucket fork photos photos-test --at monday --wait")]
@@ -86,7 +86,8 @@ pub struct SettingsArgs {
     /// How long every moment stays readable, such as 7d; 0 keeps only snapshots
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     window: Option<u64>,
-    /// Refuse writes instead of giving up history younger than this, at the limit or on full drives [default: the window]
+    /// Refuse writes instead of giving up history younger than this, at the limit or on full drives. It starts equal to
+    /// the window, and does not change with it
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     guaranteed: Option<u64>,
     /// The most space that history may hold, such as 1TiB, or `none`
@@ -163,7 +164,7 @@ fn unless_none<E>(text: &str, parse: fn(&str) -> Result<u64, E>) -> Result<Remov
     (text != "none").then(|| parse(text)).transpose()
 }
 
-fn parse_moment(text: &str) -> Result<String, &'static str> {
+pub fn parse_moment(text: &str) -> Result<String, &'static str> {
     cairn_admin_api::api::history::parse_moment(text, SystemClock::start().wall())
 }
 
@@ -226,7 +227,7 @@ fn render(history: &BucketHistory) -> String {
         text.field("Oldest", format!("{} ({})", timestamp(WallTime(oldest.time_ms)), oldest.moment()));
     }
     if history.settings.is_some() || history.bytes > 0 {
-        let limit = if history.at_limit { "; the limit is reached" } else { "" };
+        let limit = if history.at_limit { "; the limit is reached, so writes are refused" } else { "" };
         text.field("Holds", format!("{}, {}{limit}", bytes(history.bytes), counted(history.snapshots, "snapshot")));
     }
     if let Some(schedule) = history.settings.and_then(|settings| settings.schedule) {
@@ -268,7 +269,8 @@ async fn undelete(UndeleteArgs { bucket, id, name, connection }: UndeleteArgs) -
         let history = client.call(endpoints::UNDELETE_BUCKET, &UndeleteRequest { bucket, id, name }).await?;
         let (name, state) = (&history.bucket, render(&history));
         let text = format!(
-            "Bucket {name} is back, empty and private.\n{state}To refill it: cairn bucket rewind {name} --to MOMENT\n"
+            "Bucket {name} is back, empty and private.\n{state}To find a time before its objects were deleted: cairn bucket changes {name}\n\
+             To refill it: cairn bucket rewind {name} --to TIME\n"
         );
         return Ok(output::print(connection.json, &history, text)?);
     }
@@ -317,5 +319,10 @@ async fn purge(PurgeArgs { bucket, key, prefix, id, yes, connection, .. }: Purge
         (total.keys, total.next) = (total.keys + step.keys, step.next);
     }
     drop(progress);
-    Ok(output::print(connection.json, &total, format!("Purged the past of {}.\n", counted(total.keys, "key")))?)
+    let text = match total.keys {
+        0 => "Nothing was purged: no such key has a past.".to_owned(),
+        keys => format!("Purged the past of {}.", counted(keys, "key")),
+    };
+    let text = format!("{text}\nObjects that still exist, and forks, are not affected.\n");
+    Ok(output::print(connection.json, &total, text)?)
 }

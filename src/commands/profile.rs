@@ -7,23 +7,23 @@ use cairn_admin_api::api::profile::{
     ApplyProfileRequest, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
 };
 use cairn_admin_api::client::Client;
-use cairn_admin_api::format::{bytes, counted};
+use cairn_admin_api::format::{bytes, counted, tiers};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::Geometry;
 use clap::{Args, Subcommand};
 
 use crate::connection::ConnectionArgs;
-use crate::output::{self, Table, Text};
+use crate::output::{self, Table, Text, or_dash};
 use cairn_admin_api::format::duration;
 
 #[derive(Debug, Subcommand)]
 pub enum ProfileCommand {
-    /// List profiles, and the buckets that do not use STANDARD
+    /// List profiles with their drives and stored bytes, and the buckets that do not use STANDARD
     #[command(after_help = "Example:\n  cairn profile ls")]
     Ls(ConnectionArgs),
-    /// Add a profile: a storage class with its erasure-coding geometry
+    /// Add a profile: a storage class with its erasure-coding geometry and its drives
     #[command(
-        after_help = "Examples:\n  cairn profile add NARROW 2+2\n  cairn profile add WIDE 12+2+2    # rebuilds read 6 chunks instead of 12"
+        after_help = "Examples:\n  cairn profile add NARROW 2+2\n  cairn profile add WIDE 12+2+2    # rebuilds read 6 chunks instead of 12\n  cairn profile add COLD 8+3 --drive-class hdd"
     )]
     Add {
         /// Storage class name (uppercase letters, digits and underscores)
@@ -31,7 +31,7 @@ pub enum ProfileCommand {
         #[command(flatten)]
         args: GeometryArgs,
     },
-    /// Change the geometry of STANDARD. Existing data keeps its geometry until it is re-encoded
+    /// Change the geometry or the drives of STANDARD. Existing data keeps its geometry until it is re-encoded
     #[command(after_help = "Example:\n  cairn profile set-default 6+3 --yes")]
     SetDefault(GeometryArgs),
     /// Assign a profile to a bucket and re-encode its objects in the background
@@ -60,6 +60,9 @@ pub struct GeometryArgs {
     /// K+M survives the loss of any M drives. K+L+G, a local reconstruction code, survives the loss of any G+1 drives, and
     /// rebuilds a chunk from K/L others.
     geometry: Geometry,
+    /// Use only the drives of this class (see `cairn drive set-class`), or with "" all drives [default: unchanged]
+    #[arg(long, value_name = "NAME")]
+    drive_class: Option<String>,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -81,15 +84,22 @@ pub async fn run(command: ProfileCommand) -> anyhow::Result<ExitCode> {
 }
 
 /// Adds a profile, or changes its geometry after confirmation.
-async fn put(class: String, GeometryArgs { geometry, yes, connection }: GeometryArgs) -> anyhow::Result<()> {
+async fn put(
+    class: String,
+    GeometryArgs { geometry, drive_class, yes, connection }: GeometryArgs,
+) -> anyhow::Result<()> {
     let client = connection.client()?;
     let existing = client.call(endpoints::LIST_PROFILES, &Empty {}).await?.profiles;
-    if let Some(warning) = too_few_drives_warning(&client, geometry).await {
+    let before =
+        existing.iter().find(|profile| profile.class == class).map(|profile| profile.usage.drive_class.clone());
+    let effective = drive_class.clone().or(before.clone().flatten()).filter(|name| !name.is_empty());
+    if let Some(warning) = too_few_drives_warning(&client, geometry, effective.as_deref()).await {
         output::notice(warning);
     }
     let (survives, geometry) = (geometry.tolerance(), geometry.to_string());
     if let Some(current) = existing.iter().find(|profile| profile.class == class && profile.geometry != geometry) {
-        eprintln!("{class} will change from {} to {geometry}. This applies to new writes.", current.geometry);
+        let drives = effective.as_ref().map_or_else(String::new, |name| format!(" on the drive class {name}"));
+        eprintln!("{class} will change from {} to {geometry}{drives}. This applies to new writes.", current.geometry);
         eprintln!(
             "Existing stripes that are narrower than {geometry} are re-encoded once the set of drives has been stable for a day."
         );
@@ -102,19 +112,24 @@ async fn put(class: String, GeometryArgs { geometry, yes, connection }: Geometry
         }
         output::confirm(yes, "Continue?")?;
     }
-    let request = PutProfileRequest { class, geometry, allow_lower_redundancy: true };
+    let request = PutProfileRequest { class, geometry, drive_class, allow_lower_redundancy: true };
     let profiles = client.call(endpoints::PUT_PROFILE, &request).await?;
+    if before.is_some_and(|before| before != effective) {
+        output::notice("Existing data stays on its drives until you run `cairn rebalance apply`.");
+    }
     Ok(output::print(connection.json, &profiles, render(&profiles))?)
 }
 
 /// A warning if stripes would be narrower than `geometry`. The server rejects a geometry that cannot be written at all.
-async fn too_few_drives_warning(client: &Client, geometry: Geometry) -> Option<String> {
+async fn too_few_drives_warning(client: &Client, geometry: Geometry, class: Option<&str>) -> Option<String> {
     let drives = client.call(endpoints::GET_STATUS, &Empty {}).await.ok()?.drives;
-    let active = drives.iter().filter(|drive| drive.state == DriveState::Active).count();
+    let drives = drives.iter().filter(|drive| class.is_none() || drive.class.as_deref() == class);
+    let active = drives.filter(|drive| drive.state == DriveState::Active).count();
     let written = geometry.fit(active).filter(|written| *written != geometry)?;
     Some(format!(
-        "warning: {geometry} needs {} drives, but the cluster has {}. Until drives are added, new data is written as {written}.",
+        "warning: {geometry} needs {} drives, but {} has {}. Until drives are added, new data is written as {written}.",
         geometry.positions(),
+        class.map_or_else(|| "the cluster".to_owned(), |class| format!("the class {class}")),
         counted(active, "active drive")
     ))
 }
@@ -154,18 +169,28 @@ fn render_plan(plan: &ProfilePlan) -> String {
     text.into()
 }
 
+/// A line for each profile whose drive class is insufficient or full.
+pub fn problems(profiles: &Profiles) -> String {
+    let problems = profiles.profiles.iter().filter_map(|profile| tiers::problem(&profile.class, &profile.usage));
+    problems.map(|problem| format!("warning: {problem}\n")).collect()
+}
+
 fn render(profiles: &Profiles) -> String {
-    let mut table = Table::new(&["CLASS", "GEOMETRY", "SURVIVES", "OVERHEAD"]);
+    let mut table = Table::new(&["CLASS", "GEOMETRY", "SURVIVES", "OVERHEAD", "DRIVES", "STORED", "FREE"]);
     for profile in &profiles.profiles {
         table.row(&[
             &profile.class,
             &profile.geometry,
             &counted(profile.survives, "drive"),
             &format!("{:.2}", profile.overhead),
+            &tiers::drives(&profile.usage),
+            &or_dash(profile.usage.stored_bytes.map(bytes)),
+            &bytes(profile.usage.free_bytes),
         ]);
     }
     let mut text = Text::default();
     text.append(&table.render());
+    text.append(&problems(profiles));
     for bucket in &profiles.buckets {
         let state = if bucket.reencoded {
             "; all objects are re-encoded"

@@ -58,7 +58,14 @@ pub async fn run(command: RebalanceCommand) -> anyhow::Result<ExitCode> {
         RebalanceCommand::Apply { yes, wait, connection } => {
             let client = connection.client()?;
             if print_plan(&client, connection.json).await?.chunks_moving == 0 {
-                return Ok(ExitCode::SUCCESS);
+                // The plan has only moves, and these stripes have more chunks than their class has drives.
+                match client.call(endpoints::GET_STATUS, &Empty {}).await?.data.stripes_misplaced {
+                    0 => return Ok(ExitCode::SUCCESS),
+                    stripes => output::notice(format_args!(
+                        "Stripes that do not fit their drive class: {stripes}. A rebalance re-encodes those that keep their \
+                         redundancy; `cairn profile apply BUCKET CLASS` also re-encodes the others."
+                    )),
+                }
             }
             output::confirm(yes, "Continue?")?;
             client.call(endpoints::CONTROL_REPAIR, &RepairCommand::StartRebalance).await?;

@@ -5,7 +5,7 @@ mod degraded;
 use std::process::ExitCode;
 
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::format::{advice, backup, bytes, capacity, counted, counted_phrase, durability, jobs};
+use cairn_admin_api::format::{advice, backup, bytes, capacity, consumer, counted, counted_phrase, durability, jobs};
 use cairn_admin_api::{Empty, endpoints};
 
 use crate::connection::ConnectionArgs;
@@ -54,6 +54,9 @@ fn render(status: &ClusterStatus) -> String {
     for (it, label) in status.backups.iter().zip(["Backup", ""]) {
         text.field(label, format!("{}: {}", it.target, backup::summary(it)));
     }
+    if let Some(summary) = consumer::summary(&status.transfers) {
+        text.field("Transfers", summary);
+    }
     if let Some(estimate) = &status.durability {
         text.field("Healing", durability::healing(estimate));
         text.field("Estimate", durability::summary(estimate));
@@ -61,6 +64,9 @@ fn render(status: &ClusterStatus) -> String {
     }
     for warning in advice::damage_warnings(status).chain(advice::quarantine_warning(status)) {
         text.field("Warning", warning);
+    }
+    for warning in consumer::warnings(&status.transfers) {
+        text.field("Warning", output::escape(&warning));
     }
     for advice in &status.advice {
         text.field("Advice", advice);

@@ -61,6 +61,10 @@ pub fn drive_table(drives: &[Drive]) -> String {
     if in_cluster {
         header.insert(1, "NODE");
     }
+    let has_classes = drives.iter().any(|drive| drive.class.is_some());
+    if has_classes {
+        header.insert(2 + usize::from(in_cluster), "CLASS");
+    }
     let mut table = Table::new(&header);
     for drive in drives {
         let damage =
@@ -78,8 +82,11 @@ pub fn drive_table(drives: &[Drive]) -> String {
         if in_cluster {
             cells.insert(1, drive.address.as_ref().unwrap_or(&drive.node).clone());
         }
+        if has_classes {
+            cells.insert(2 + usize::from(in_cluster), or_dash(drive.class.as_ref()));
+        }
         table.row(&cells.iter().map(String::as_str).collect::<Vec<_>>());
     }
-    let chunks_column = 3 + usize::from(in_cluster);
+    let chunks_column = 3 + usize::from(in_cluster) + usize::from(has_classes);
     table.align_right(chunks_column..=chunks_column + 3).render()
 }

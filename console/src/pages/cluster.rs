@@ -1,6 +1,7 @@
 //! The cluster page: a live map of zones, nodes and drives, and its read-only form for a cluster without a quorum.
 
 mod backup;
+mod classes;
 mod details;
 mod maintenance;
 mod map;
@@ -35,6 +36,8 @@ const LIST_ITEMS_MAX: usize = 6;
 pub static ROUTES: &[Route] = routes![
     GET "cluster" => page,
     GET "drive" => details::drive,
+    GET "drive-class" => classes::dialog,
+    POST "drive-class" => classes::save,
     GET "node" => details::node,
     GET "node-can-stop" => details::can_stop,
     GET "drain" => topology::plan_drain,
@@ -61,6 +64,7 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
         (ui::header("Cluster", "Select a node or a drive for its details and actions.", actions(cx, &status)))
         (summary(&status))
         @if status.nodes.len() <= SMALL_MAP_NODES_MAX { (map) (findings) } @else { (findings) (map) }
+        (classes::card(&status))
         (backup::card(&status.backups))
     };
     Ok(Page::new(Section::Cluster, "Cluster", body).live(REFRESH_SECONDS).into())

@@ -140,6 +140,7 @@ fn job(job: &Job) -> Markup {
         JobKind::Drain => "Draining drives",
         JobKind::Rebalance => "Rebalancing",
         JobKind::Profile => "Applying a profile",
+        JobKind::Transition => "Lifecycle transitions",
         JobKind::Compact => "Compacting stripes",
         JobKind::Pack => "Packing small objects",
         JobKind::Collect => "Deleting garbage",

@@ -7,8 +7,9 @@ use http::{Method, StatusCode};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::api::{
-    Empty, audit, backup, bucket, console, drain, drive, history, identity, kms, limit, log, metrics, node, placement,
-    profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, trace, unreadable,
+    Empty, audit, backup, bucket, console, consumer, drain, drive, history, identity, kms, limit, log, metrics,
+    migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, target,
+    trace, unreadable,
 };
 
 /// The common prefix of all paths.
@@ -162,6 +163,8 @@ endpoints! {
 
     /// Adds or replaces a drive on the node that receives the request.
     ADD_DRIVE: POST "drives", drive::AddDriveRequest => OK drive::AddedDrive, LONG, "cairn:AddDrive";
+    /// Assigns a class to drives, and returns the storage profiles.
+    SET_DRIVE_CLASS: POST "drives/class", drive::SetDriveClassRequest => OK profile::Profiles, LONG, "cairn:SetDriveClass";
     /// Identifies the filesystem and the physical disks of a drive.
     IDENTIFY_DRIVE: GET "identify", drive::IdentifyRequest => OK drive::DriveReports, SHORT, "cairn:GetDriveIdentity";
     /// Returns the scrub progress of every drive.
@@ -240,6 +243,38 @@ endpoints! {
     /// Brings a deleted bucket back, empty and private.
     UNDELETE_BUCKET: POST "history/undelete", history::UndeleteRequest => OK history::BucketHistory, LONG, "cairn:UndeleteBucket";
 
+    /// Lists the targets, without their credentials.
+    LIST_TARGETS: GET "targets", Empty => OK Vec<target::Target>, SHORT, "cairn:ListTargets";
+    /// Connects to a target with its credentials, and then adds or replaces it.
+    PUT_TARGET: POST "targets", target::PutTargetRequest => OK target::Target, LONG, "cairn:PutTarget";
+    /// Connects to a target from the node that receives the request.
+    TEST_TARGET: POST "targets/test", target::TargetRequest => OK target::Target, LONG, "cairn:TestTarget";
+    /// Removes a target that is not in use.
+    REMOVE_TARGET: POST "targets/remove", target::TargetRequest => OK Empty, LONG, "cairn:RemoveTarget";
+    /// Returns a page of consumers, with their lag, progress and last error.
+    LIST_CONSUMERS: GET "consumers", consumer::ListConsumersRequest => OK consumer::ConsumerPage, SHORT, "cairn:ListConsumers";
+    /// Returns the failure list of a consumer.
+    LIST_FAILURES: GET "consumers/failures", consumer::ConsumerRequest => OK Vec<consumer::DeliveryFailure>, SHORT, "cairn:ListFailures";
+    /// Empties the failure list of a consumer, and acknowledges its gaps.
+    CLEAR_FAILURES: POST "consumers/failures/clear", consumer::ConsumerRequest => OK consumer::Consumer, LONG, "cairn:ClearFailures";
+    /// Replicates the keys in the failure list again.
+    RETRY_FAILURES: POST "consumers/failures/retry", consumer::ConsumerRequest => ACCEPTED consumer::Consumer, LONG, "cairn:RetryFailures";
+    /// Starts comparing a bucket with its replica.
+    VERIFY_REPLICA: POST "consumers/verify", consumer::VerifyReplicaRequest => ACCEPTED consumer::Consumer, LONG, "cairn:VerifyReplica";
+
+    /// Lists the buckets of a migration's source.
+    LIST_SOURCE_BUCKETS: POST "migrations/sources", target::TargetRequest => OK Vec<String>, LONG, "cairn:ReadMigrationSource";
+    /// Reads the configuration of a source bucket, and counts its objects.
+    PLAN_MIGRATION: POST "migrations/plan", migration::PlanMigrationRequest => OK migration::MigrationPlan, LONG, "cairn:ReadMigrationSource";
+    /// Starts copying a bucket from another S3 server.
+    START_MIGRATION: POST "migrations", migration::StartMigrationRequest => ACCEPTED migration::Migration, LONG, "cairn:StartMigration";
+    /// Lists the latest migration of each bucket, with its progress and last error.
+    LIST_MIGRATIONS: GET "migrations", Empty => OK Vec<migration::Migration>, SHORT, "cairn:ListMigrations";
+    /// Returns the keys of a migration that failed or differ.
+    MIGRATION_REPORT: GET "migrations/report", migration::MigrationRequest => OK migration::MigrationReport, SHORT, "cairn:ListMigrations";
+    /// Verifies, repairs, finishes or cancels a migration.
+    CONTROL_MIGRATION: POST "migrations/control", migration::ControlMigrationRequest => ACCEPTED migration::Migration, LONG, "cairn:ControlMigration";
+
     /// Returns a page of the users, roles, accounts and buckets that have a limit.
     LIST_LIMITS: GET "limits", limit::ListLimitsRequest => OK limit::LimitsPage, SHORT, "cairn:ListLimits";
     /// Returns the rate limits, quotas and usage of a user, role, account or bucket.
@@ -249,7 +284,7 @@ endpoints! {
 
     /// Lists the storage profiles.
     LIST_PROFILES: GET "profiles", Empty => OK profile::Profiles, SHORT, "cairn:ListProfiles";
-    /// Adds a storage profile or changes its geometry.
+    /// Adds a storage profile or changes its geometry and drives.
     PUT_PROFILE: POST "profiles", profile::PutProfileRequest => OK profile::Profiles, LONG, "cairn:PutProfile";
     /// Returns the cost of re-encoding a bucket, without changing anything.
     PLAN_PROFILE: GET "profiles/plan", profile::ProfilePlanRequest => OK profile::ProfilePlan, SHORT, "cairn:PlanProfile";

@@ -3,11 +3,13 @@
 pub mod advice;
 pub mod backup;
 pub mod capacity;
+pub mod consumer;
 pub mod durability;
 pub mod duration;
 pub mod jobs;
 pub mod recovery;
 pub mod safety;
+pub mod tiers;
 pub mod traffic;
 
 use cairn_core::WallTime;

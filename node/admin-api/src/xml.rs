@@ -8,7 +8,7 @@ use quick_xml::events::Event;
 use serde_json::{Map, Value};
 
 /// Elements that are repeated in XML, with their parent. In JSON they are an array whose name ends with `s`.
-const REPEATED: [(&str, &str); 9] = [
+const REPEATED: [(&str, &str); 11] = [
     ("CORSRule", "AllowedHeader"),
     ("CORSRule", "AllowedMethod"),
     ("CORSRule", "AllowedOrigin"),
@@ -17,6 +17,8 @@ const REPEATED: [(&str, &str); 9] = [
     ("CORSConfiguration", "CORSRule"),
     ("LifecycleConfiguration", "Rule"),
     ("RoutingRules", "RoutingRule"),
+    ("Rule", "NoncurrentVersionTransition"),
+    ("Rule", "Transition"),
     ("TagSet", "Tag"),
 ];
 

@@ -5,10 +5,13 @@ mod parse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_admin_api::api::identity::{
-    Change, ChangeRequest, CreateRequest, Document, Identity, IdentityRequest, ImportedKey, InlinePolicy, Kind,
+    Change, ChangeKeyRequest, ChangeRequest, CreateRequest, Document, Identity, IdentityRequest, ImportedKey,
+    InlinePolicy, KeyAction, Kind,
 };
 use cairn_admin_api::endpoints;
+use cairn_admin_api::format::timestamp;
 use cairn_admin_api::grant::Scope;
+use cairn_core::WallTime;
 use serde_json::Value;
 
 pub use self::parse::Names;
@@ -28,22 +31,26 @@ pub struct WantedIdentity {
     pub kind: Kind,
     pub name: String,
     /// The document of a policy, or the trust policy of a role.
-    document: Option<Value>,
-    description: Option<String>,
-    session_seconds_max: Option<u32>,
-    policies: Option<Vec<String>>,
-    groups: Option<Vec<String>>,
+    pub document: Option<Value>,
+    pub description: Option<String>,
+    pub session_seconds_max: Option<u32>,
+    pub policies: Option<Vec<String>>,
+    pub groups: Option<Vec<String>>,
     /// The inline policies of `access` and `inline_policies`, by their name in lower case.
-    inline: BTreeMap<String, Inline>,
-    has_access: bool,
-    has_inline_policies: bool,
-    keys: Vec<ImportedKey>,
+    pub inline: BTreeMap<String, Inline>,
+    pub has_access: bool,
+    pub has_inline_policies: bool,
+    pub keys: Vec<ImportedKey>,
+    /// For a key's id, the user from which the key may be moved to this one.
+    pub former_holders: BTreeMap<String, String>,
+    /// What a plan shows in place of a secret that it sets.
+    pub secret_label: &'static str,
 }
 
 #[derive(Debug)]
-struct Inline {
-    name: String,
-    document: Value,
+pub struct Inline {
+    pub name: String,
+    pub document: Value,
 }
 
 impl Inline {
@@ -90,6 +97,27 @@ async fn read(server: &dyn Transport, kind: Kind, name: &str) -> Result<Option<I
 }
 
 impl WantedIdentity {
+    /// An identity that only has to exist.
+    pub fn named(kind: Kind, name: &str) -> Self {
+        let (document, description, session_seconds_max, policies, groups, inline, keys) = Default::default();
+        let (name, has_access, has_inline_policies) = (name.to_owned(), false, false);
+        Self {
+            kind,
+            name,
+            document,
+            description,
+            session_seconds_max,
+            policies,
+            groups,
+            inline,
+            has_access,
+            has_inline_policies,
+            keys,
+            former_holders: BTreeMap::new(),
+            secret_label: "(new secret)",
+        }
+    }
+
     pub async fn plan(&self, server: &dyn Transport) -> Result<Plan> {
         let (kind, name) = (self.kind, &self.name);
         let current = read(server, kind, name).await?;
@@ -174,24 +202,44 @@ impl WantedIdentity {
     }
 
     async fn plan_key(&self, server: &dyn Transport, plan: &mut Plan, key: &ImportedKey) -> Result<Option<Change>> {
-        let id = &key.access_key;
-        let current = optional(transport::admin(server, endpoints::COMPARE_ACCESS_KEY, key).await)?;
+        let (id, field) = (&key.access_key, format!("keys.{}", text::key(&key.access_key)));
+        let (mut key, mut differs) = (key.clone(), false);
+        let current = optional(transport::admin(server, endpoints::COMPARE_ACCESS_KEY, &key).await)?;
         if let Some(current) = &current {
             match &current.key.user {
                 Some(user) if user.eq_ignore_ascii_case(&self.name) => {}
+                Some(user) if self.former_holders.get(id).is_some_and(|it| it.eq_ignore_ascii_case(user)) => {
+                    let (before, after) = (user.as_str().into(), self.name.as_str().into());
+                    differs = plan.differs(&format!("{field}.user"), Some(before), Some(after));
+                    let (access_key, action) = (id.clone(), KeyAction::Remove);
+                    let request = ChangeKeyRequest { access_key, action, force: false, dry_run: false };
+                    plan.push(admin_request(endpoints::CHANGE_ACCESS_KEY, &request)?);
+                }
                 Some(user) => return Err(ServerError::Impossible(format!("access key {id} belongs to user {user}"))),
                 None => return Err(ServerError::Impossible(format!("access key {id} is a root key"))),
             }
-            if !current.key.active || current.key.expired {
+            if (!current.key.active && !key.disabled) || (current.key.expired && key.expires_ms.is_none()) {
                 plan.warnings.push(format!("access key {id} is {}, and stays so", current.key.status()));
             }
-            if current.same_secret {
-                return Ok(None);
+            // A key that is moved is created again.
+            if differs {
+                key.disabled |= !current.key.active;
+                key.expires_ms = key.expires_ms.or(current.key.expires_ms);
             }
         }
-        let field = format!("keys.{}", text::key(id));
-        plan.differs(&field, current.map(|_| "(old secret)".into()), Some("(new secret)".into()));
-        Ok(Some(Change::ImportKey(key.clone())))
+        let old = current.as_ref().map(|current| &current.key);
+        if current.as_ref().is_none_or(|current| !current.same_secret) {
+            differs |= plan.differs(&field, old.map(|_| "(old secret)".into()), Some(self.secret_label.into()));
+        }
+        if key.disabled {
+            differs |= plan.differs(&format!("{field}.active"), old.map(|old| old.active.into()), Some(false.into()));
+        }
+        if key.expires_ms.is_some() {
+            let [before, after] = [old.and_then(|old| old.expires_ms), key.expires_ms]
+                .map(|time| time.map(|time| timestamp(WallTime(time)).into()));
+            differs |= plan.differs(&format!("{field}.expires"), before, after);
+        }
+        Ok(differs.then_some(Change::ImportKey(key)))
     }
 }
 

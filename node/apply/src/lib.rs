@@ -8,6 +8,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `setup`, `export` | a whole file |
+//! | `minio`, `bucket_copy` | the identities and the bucket configuration of a server that is migrated |
 //! | `bucket`, `identity` | one table of the file: parsing, planning and exporting it |
 //! | `settings`, `document` | S3 configurations and policy documents, in the form in which they are compared |
 //! | `plan` | differences, and the requests that remove them |
@@ -15,9 +16,11 @@
 //! | `transport` | requests to the admin API and to S3 |
 
 mod bucket;
+mod bucket_copy;
 mod document;
 mod export;
 mod identity;
+mod minio;
 mod plan;
 mod settings;
 mod setup;
@@ -25,7 +28,9 @@ mod source;
 mod text;
 mod transport;
 
+pub use self::bucket_copy::BucketCopy;
 pub use self::export::export;
+pub use self::minio::MinioImport;
 pub use self::plan::{Action, Change, FieldChange, Report};
 pub use self::setup::{ApplyError, InvalidFile, Setup};
 pub use self::transport::{ServerError, Transport};

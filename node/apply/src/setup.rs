@@ -21,7 +21,7 @@ const ATTEMPTS_MAX: usize = 20;
 /// A file cannot be read or is invalid. The message is one line, which begins with the file and the position.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct InvalidFile(String);
+pub struct InvalidFile(pub(crate) String);
 
 /// A valid file cannot be applied.
 #[derive(Debug, thiserror::Error)]
@@ -124,6 +124,11 @@ impl Setup {
             }
         }
         Ok(Self { resources })
+    }
+
+    /// Each identity may refer only to earlier ones.
+    pub(crate) fn of_identities(identities: impl Iterator<Item = WantedIdentity>) -> Self {
+        Self { resources: identities.map(Resource::Identity).collect() }
     }
 
     /// Adds a bucket without settings, unless the file has it.

@@ -76,15 +76,19 @@ pub(super) fn find(view: &View, name: &str) -> Result<(BucketId, BucketRow)> {
 /// The owner id of the account with this name or id, or without one, the id under which the default limit is stored.
 fn owner_id(view: &View, account: Option<&str>) -> Result<String> {
     let Some(name) = account else { return Ok(EVERY_OWNER.to_owned()) };
+    match find_account(view, name)? {
+        EntityId::DEFAULT_ACCOUNT => Err(invalid("the default account has no bucket limit")),
+        id => Ok(id.to_string()),
+    }
+}
+
+/// The account with this name or id.
+pub(super) fn find_account(view: &View, name: &str) -> Result<EntityId> {
     let found = match name.parse() {
         Ok(id) => entity::get(view, id)?.filter(|found| found.kind() == EntityKind::Account),
         Err(_) => entity::find(view, EntityId::DEFAULT_ACCOUNT, EntityKind::Account, name)?,
     };
-    match found {
-        None => Err(not_found(format_args!("account {name} does not exist"))),
-        Some(found) if found.id == EntityId::DEFAULT_ACCOUNT => Err(invalid("the default account has no bucket limit")),
-        Some(found) => Ok(found.id.to_string()),
-    }
+    found.map(|found| found.id).ok_or_else(|| not_found(format_args!("account {name} does not exist")))
 }
 
 fn describe(view: &View, id: BucketId, row: BucketRow) -> Result<Bucket> {

@@ -165,6 +165,7 @@ mod tests {
             since: LogIndex(1),
             changed: WallTime(0),
             label: label.to_owned(),
+            class: None,
         };
         let states = BTreeMap::from([
             (DriveId(1), row(1, "disk-1", DriveState::Active)),

@@ -99,7 +99,9 @@ fn merge(
     };
     if settings.guaranteed > settings.window {
         let [guaranteed, window] = [settings.guaranteed, settings.window].map(duration::exact);
-        return Err(invalid(format_args!("the guaranteed age, {guaranteed}, must not exceed the window, {window}")));
+        return Err(invalid(format_args!(
+            "the guaranteed age, {guaranteed}, must not exceed the window, {window}; set both"
+        )));
     }
     settings.validate().map_err(invalid)?;
     Ok(Some(settings))

@@ -207,7 +207,8 @@ fn apply_all(access: &mut Access<'_>, (kind, name): (Kind, &str), arn: String, c
                 changed.key = Some(keys::add(access, name, *expires_in_seconds)?);
             }
             Change::ImportKey(key) if kind == Kind::User => {
-                access.import_key(name, &key.access_key, &key.secret_key, None)?
+                let import = if key.disabled { Access::import_disabled_key } else { Access::import_key };
+                import(access, name, &key.access_key, &key.secret_key, key.expires_ms.map(cairn_core::WallTime))?
             }
             Change::SetDocument(document) if matches!(kind, Kind::Role | Kind::Policy) => {
                 let text = documents::text(access, document)?;

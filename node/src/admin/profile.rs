@@ -1,9 +1,10 @@
-//! Lists and changes storage profiles, and assigns them to buckets.
+//! Lists and changes storage profiles, and assigns them to buckets and to classes of drives.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cairn_admin_api::Empty;
+use cairn_admin_api::api::drive::SetDriveClassRequest;
 use cairn_admin_api::api::profile::{
     self as api, ApplyProfileRequest, Profile, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
 };
@@ -15,20 +16,25 @@ use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile, ConfigKind};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row};
 
 use super::bucket;
 use super::error::{Result, commit, invalid, not_found};
+use super::status::classes;
+use crate::drives::names::Names;
 use cairn_admin_api::format::counted;
 
 const BUCKETS_MAX: usize = 1000;
+
+/// The drives of one request, which become one proposal.
+const DRIVES_MAX: usize = 1024;
 
 /// A conservative estimate of the write rate of re-encoding on idle drives, including parity. The job pauses for as long as it
 /// works, so a plan doubles the resulting time.
 const BYTES_PER_SECOND: u64 = 64 << 20;
 
-pub(super) async fn list(client: Client, _: Empty) -> Result<Profiles> {
+pub(super) async fn list((client, stores): (Client, Arc<Drives>), _: Empty) -> Result<Profiles> {
     let view = client.read().await?;
     let all = query::profiles(&view)?;
     let mut assigned = Vec::new();
@@ -49,19 +55,21 @@ pub(super) async fn list(client: Client, _: Empty) -> Result<Profiles> {
     let recommended = Geometry::standard_for(drives);
     // A local reconstruction code is never a default, so an operator has chosen it.
     let is_fitting_lrc = |geometry: Geometry| geometry.local_groups() > 0 && geometry.positions() <= drives;
-    let is_current =
-        by_id(ProfileId::STANDARD).is_some_and(|row| row.geometry == recommended || is_fitting_lrc(row.geometry));
+    let is_current = by_id(ProfileId::STANDARD)
+        .is_some_and(|row| row.drive_class.is_some() || row.geometry == recommended || is_fitting_lrc(row.geometry));
+    let mut usage = classes::usage(&view, &stores)?;
     let profiles = all.iter().map(|(_, ProfileRow { class, geometry, .. })| Profile {
         class: class.clone(),
         geometry: geometry.to_string(),
         survives: geometry.tolerance(),
         overhead: geometry.positions() as f64 / geometry.k() as f64,
+        usage: usage.remove(class).unwrap_or_default(),
     });
     Ok(Profiles { profiles: profiles.collect(), buckets, proposed: (!is_current).then(|| recommended.to_string()) })
 }
 
-pub(super) async fn put(client: Client, request: PutProfileRequest) -> Result<Profiles> {
-    let PutProfileRequest { class, geometry, allow_lower_redundancy: lowers } = request;
+pub(super) async fn put((client, stores): (Client, Arc<Drives>), request: PutProfileRequest) -> Result<Profiles> {
+    let PutProfileRequest { class, geometry, drive_class, allow_lower_redundancy: lowers } = request;
     if class.is_empty() {
         return Err(invalid("class must not be empty"));
     }
@@ -77,12 +85,37 @@ pub(super) async fn put(client: Client, request: PutProfileRequest) -> Result<Pr
         let (required, active) = (counted(geometry.tolerance() + 1, "drive"), counted(drives, "active drive"));
         return Err(invalid(format_args!("{geometry} needs at least {required}, and the cluster has {active}")));
     }
-    commit(
-        &client,
-        vec![Operation::Profile(ProfileChange::Put { id, class, geometry, from, allow_lower_redundancy: lowers })],
-    )
-    .await?;
-    list(client, Empty {}).await
+    let mut changes =
+        vec![ProfileChange::Put { id, class: class.clone(), geometry, from, allow_lower_redundancy: lowers }];
+    if let Some(name) = drive_class {
+        let drive_class = Some(name).filter(|name| !name.is_empty());
+        let is_member = |row: &DriveRow| row.state == DriveState::Active && row.class == drive_class;
+        if let Some(name) = drive_class.as_ref()
+            && !drive_states(&view)?.values().any(is_member)
+        {
+            return Err(not_found(format_args!("no active drive has the class {name}: see `cairn drive set-class`")));
+        }
+        changes.push(ProfileChange::SetDrives { class, drive_class });
+    }
+    // Not in one proposal: the drives must not change if the geometry is refused.
+    for change in changes {
+        commit(&client, vec![Operation::Profile(change)]).await?;
+    }
+    list((client, stores), Empty {}).await
+}
+
+pub(super) async fn set_drive_class(storage: (Client, Arc<Drives>), request: SetDriveClassRequest) -> Result<Profiles> {
+    if !(1..=DRIVES_MAX).contains(&request.drives.len()) {
+        return Err(invalid(format_args!("name 1 to {DRIVES_MAX} drives")));
+    }
+    let (names, mut operations) = (Names::read(&storage.0.read().await?)?, Vec::new());
+    for name in &request.drives {
+        let ((drive, _), drive_class) =
+            (names.find_drive(name, None)?, Some(request.class.clone()).filter(|it| !it.is_empty()));
+        operations.push(Operation::Profile(ProfileChange::SetDriveClass { drive, drive_class }));
+    }
+    commit(&storage.0, operations).await?;
+    list(storage, Empty {}).await
 }
 
 pub(super) async fn plan((client, drives): (Client, Arc<Drives>), request: ProfilePlanRequest) -> Result<ProfilePlan> {
@@ -130,9 +163,7 @@ fn estimate(view: &View, drives: &Drives, bucket: &str, class: &str) -> Result<P
     let bytes = BucketLedgerRow::get(view, &id)?.unwrap_or_default().bytes;
     let geometry = target.geometry;
     let written_bytes = bytes.div_ceil(geometry.k() as u64) * geometry.positions() as u64;
-    let active = drive_states(view)?.into_iter().filter(|(_, row)| row.state == DriveState::Active);
-    let free = active.filter_map(|(drive, _)| Some(drives.get(drive).ok()?.health().available_bytes));
-    let free_bytes: u64 = free.fold(0, u64::saturating_add);
+    let free_bytes = classes::usage(view, drives)?.get(class).map_or(0, |usage| usage.free_bytes);
     let is_below_standard = geometry.tolerance() < standard.geometry.tolerance();
     let lowers_redundancy = is_below_standard || geometry.tolerance() < current.geometry.tolerance();
     let refused = if is_below_standard && row.lock.is_some() {

@@ -29,8 +29,9 @@ use super::status::StatusService;
 use super::trace::{self, Tracer};
 use super::unreadable::UnreadableScanner;
 use super::{
-    AdminDeps, audit, backup, bucket, console, drain, drive, history, identity, kms, limit, log, metrics, node,
-    placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, unreadable,
+    AdminDeps, audit, backup, bucket, console, consumer, drain, drive, history, identity, kms, limit, log, metrics,
+    migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, target,
+    unreadable,
 };
 use crate::metrics_history::History;
 
@@ -52,6 +53,7 @@ pub(super) fn build(
     let backups = Arc::new(backup::BackupService::new(deps));
     let salvager = Arc::new(Salvager::new(client.clone(), deps.drives.clone(), CodingPool::inline()));
     let buckets = history::scope::Deps { client: client.clone(), clock: deps.clock.clone() };
+    let (targets, consumers) = ((client.clone(), deps.targets.clone()), (client.clone(), deps.clock.clone()));
 
     let mut routes = Routes::default();
     routes.add(api::GET_STATUS, status, status::get);
@@ -120,11 +122,27 @@ pub(super) fn build(
     routes.add_with_caller(api::CANCEL_HISTORY_JOB, &buckets, history::job::cancel);
     routes.add_with_caller(api::LIST_DELETED_BUCKETS, &buckets, history::deleted::list);
     routes.add_with_caller(api::UNDELETE_BUCKET, &buckets, history::deleted::undelete);
+    routes.add(api::LIST_TARGETS, client, target::list);
+    routes.add(api::PUT_TARGET, &targets, target::put);
+    routes.add(api::TEST_TARGET, &targets, target::test);
+    routes.add(api::REMOVE_TARGET, client, target::remove);
+    routes.add(api::LIST_SOURCE_BUCKETS, &targets, migration::source_buckets);
+    routes.add(api::PLAN_MIGRATION, &targets, migration::plan);
+    routes.add(api::START_MIGRATION, &targets, migration::start);
+    routes.add(api::LIST_MIGRATIONS, client, migration::list);
+    routes.add(api::MIGRATION_REPORT, client, migration::report);
+    routes.add(api::CONTROL_MIGRATION, client, migration::control);
+    routes.add(api::LIST_CONSUMERS, &consumers, consumer::list);
+    routes.add(api::LIST_FAILURES, client, consumer::failures);
+    routes.add(api::CLEAR_FAILURES, &consumers, consumer::clear);
+    routes.add(api::RETRY_FAILURES, &consumers, consumer::retry);
+    routes.add(api::VERIFY_REPLICA, &consumers, consumer::verify);
     routes.add(api::LIST_LIMITS, client, limit::list);
     routes.add(api::GET_LIMITS, client, limit::get);
     routes.add(api::SET_LIMITS, client, limit::set);
-    routes.add(api::LIST_PROFILES, client, profile::list);
-    routes.add(api::PUT_PROFILE, client, profile::put);
+    routes.add(api::LIST_PROFILES, &storage, profile::list);
+    routes.add(api::PUT_PROFILE, &storage, profile::put);
+    routes.add(api::SET_DRIVE_CLASS, &storage, profile::set_drive_class);
     routes.add(api::PLAN_PROFILE, &storage, profile::plan);
     routes.add(api::APPLY_PROFILE, &storage, profile::apply);
     routes.add(api::GET_PLACEMENT, &storage, placement::get);

@@ -5,6 +5,7 @@
 
 pub(super) mod backup;
 mod capacity;
+pub(super) mod classes;
 mod degraded;
 mod durability;
 pub mod engine;
@@ -13,6 +14,7 @@ pub(super) mod probe;
 pub mod quorum;
 pub(super) mod recovery;
 mod report;
+pub(super) mod transfers;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,6 +96,7 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
     });
     let (expired, expiring) = check_expiry(certificates, service.clock.wall());
     status.advice.extend(expired.into_iter().chain(expiring));
+    status.advice.extend(cairn_admin_api::format::tiers::advice(&status));
     status.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
     status.advice.extend(status.backups.iter().filter_map(cairn_admin_api::format::backup::advice));
     Ok(status)

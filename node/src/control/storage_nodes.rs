@@ -13,8 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, Class, Liveness, Members, Method, Pool, Service, ServiceId};
-use cairn_core::{NodeId, watch};
+use cairn_core::{DriveId, NodeId, watch};
 use cairn_metadata::{Client, MetadataNode};
+use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{MapRows, Operation, Row, RowError, RowSource};
 use futures::future::BoxFuture;
@@ -164,13 +165,26 @@ impl StorageNodeService {
     async fn commit(&self, sender: NodeId, operations: Vec<Operation>) -> Result<(), RegistryError> {
         let view = self.client.read().await.map_err(RegistryError::unavailable)?;
         for operation in &operations {
-            if !is_permitted(&view, sender, operation).map_err(RegistryError::unavailable)? {
+            let is_permitted = match operation {
+                Operation::Profile(ProfileChange::SetDriveClass { drive, .. }) => is_added(&view, &operations, *drive),
+                _ => is_permitted(&view, sender, operation),
+            };
+            if !is_permitted.map_err(RegistryError::unavailable)? {
                 return Err(RegistryError::Rejected("a storage-only node may change only its own drives".to_owned()));
             }
         }
         drop(view);
         self.client.commit(operations).await
     }
+}
+
+/// Whether the operations register a drive that is new. A replacement drive takes the class of the old one.
+fn is_added(rows: &impl RowSource, operations: &[Operation], drive: DriveId) -> Result<bool, RowError> {
+    let registers = |operation: &Operation| match operation {
+        Operation::RegisterDrives { drives, .. } => drives.iter().any(|new| new.id == drive),
+        _ => false,
+    };
+    Ok(operations.iter().any(registers) && DriveRow::get(rows, &drive)?.is_none())
 }
 
 fn is_permitted(rows: &impl RowSource, sender: NodeId, operation: &Operation) -> Result<bool, RowError> {
@@ -207,7 +221,7 @@ impl Service for StorageNodeService {
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::{DriveId, LogIndex, WallTime};
+    use cairn_core::{LogIndex, WallTime};
 
     use super::*;
 
@@ -215,7 +229,15 @@ mod tests {
     fn storage_only_node_may_change_only_its_own_drives() {
         let (owner, drive, mut rows) = (NodeId(1), DriveId(7), MapRows::default());
         let (from, label) = (DriveState::Active, String::new());
-        let row = DriveRow { node: owner, weight: 1, state: from, since: LogIndex(1), changed: WallTime(0), label };
+        let row = DriveRow {
+            node: owner,
+            weight: 1,
+            state: from,
+            since: LogIndex(1),
+            changed: WallTime(0),
+            label,
+            class: None,
+        };
         rows.apply([(DriveRow::key(&drive), Some(Row::encode(&row)))]);
         let senders = |operation| [owner, NodeId(2)].map(|sender| is_permitted(&rows, sender, &operation).unwrap());
         assert_eq!(senders(Operation::SetDriveState { drive, from, to: DriveState::Lost }), [true, false]);

@@ -506,6 +506,7 @@ mod tests {
             since: LogIndex(0),
             changed: WallTime(0),
             label: String::new(),
+            class: None,
         };
         states.iter().map(|&(id, state)| (DriveId(id), row(state))).collect()
     }

@@ -128,6 +128,7 @@ mod tests {
             since: LogIndex(1),
             changed: WallTime(0),
             label: label.to_owned(),
+            class: None,
         };
         Names {
             addresses: [(NodeId(11), "10.0.0.1:7000".to_owned()), (NodeId(12), "[::2]:7000".to_owned())].into(),

@@ -16,6 +16,7 @@ use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::Operation;
+use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
@@ -164,6 +165,11 @@ impl DriveAdder {
         let register = Operation::RegisterDrives { node: self.node, drives: vec![new_drive(&dir)] };
         let mut operations = vec![register];
         if let Some((drive, row)) = old {
+            if row.class.is_some() {
+                let inherit =
+                    ProfileChange::SetDriveClass { drive: dir.identity().drive, drive_class: row.class.clone() };
+                operations.push(Operation::Profile(inherit));
+            }
             let change = |from, to| Operation::SetDriveState { drive, from, to };
             operations.extend(match row.state {
                 DriveState::Lost if self.member_record.is_some() => Vec::new(),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_admin_api::api::profile::ClassUsage;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::status::{DriveCapacity, Fullness};
 use cairn_core::ChunkStore as _;
@@ -27,6 +28,21 @@ pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     gauges(registry, "drive_full", "Whether a drive is full", each(|drive| u64::from(drive.state == Fullness::Full)));
     let writes_rejected = u64::from(capacity.data_refused || !capacity.full_nodes.is_empty());
     gauge(registry, "capacity_exhausted", "Whether writes are refused for lack of space", writes_rejected);
+    let each = |of: fn(&ClassUsage) -> Option<u64>| {
+        status.classes.iter().filter_map(move |(class, usage)| Some((vec![("class", class.clone())], of(usage)?)))
+    };
+    gauges(
+        registry,
+        "class_stored_bytes",
+        "Bytes of a storage class's chunks, including parity",
+        each(|it| it.stored_bytes),
+    );
+    gauges(registry, "class_free_bytes", "Free space of the drives of a storage class", each(|it| Some(it.free_bytes)));
+    gauges(registry, "class_full", "Whether a storage class refuses new data", each(|it| Some(it.full.into())));
+    let lacking = "Whether a storage class uses all drives, because its drive class has too few";
+    gauges(registry, "class_lacks_drives", lacking, each(|it| Some(it.lacks_drives.into())));
+    let misplaced = "Stripes with a chunk outside the drive class of their profile";
+    gauge(registry, "stripes_misplaced", misplaced, status.data.stripes_misplaced);
 }
 
 pub fn register_reserves(registry: &mut Registry, drives: &[Arc<Drive>]) {

@@ -177,6 +177,7 @@ mod tests {
             since: LogIndex(1),
             changed: WallTime(0),
             label: String::new(),
+            class: None,
         };
         for state in [DriveState::Active, DriveState::Draining, DriveState::Lost, DriveState::Removed] {
             assert_eq!(ownership_conflict(NodeId(1), DriveId(7), &row(1, state)), None, "{state:?}");

@@ -13,6 +13,7 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::commands::history::parse_moment;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, escape};
 
@@ -25,8 +26,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub struct ChangesArgs {
     /// Bucket name
     bucket: String,
-    /// Where to start: a cursor, `earliest`, `now`, a snapshot, or a log index such as i4711
-    #[arg(long, value_name = "CURSOR", default_value = "earliest")]
+    /// Where to start: a cursor, `earliest`, `now`, a snapshot, a time, an age such as 10m, or a log index such as i4711
+    #[arg(long, value_name = "CURSOR", value_parser = parse_moment, default_value = "earliest")]
     after: String,
     /// Show only keys that start with this
     #[arg(long)]

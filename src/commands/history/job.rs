@@ -71,7 +71,7 @@ pub async fn rewind(args: RewindArgs) -> anyhow::Result<ExitCode> {
     let client = connection.client()?;
     let plan = plan(&client, PlanRewindRequest { bucket: bucket.clone(), to, prefix: prefix.clone(), after: None });
     let plan = plan.await?;
-    let (text, to) = (render_plan(&bucket, &plan), plan.to.moment());
+    let (text, to) = (render_plan(&bucket, prefix.as_deref(), &plan), plan.to.moment());
     if dry_run || plan.restore + plan.delete == 0 {
         output::print(connection.json, &plan, text)?;
         return Ok(ExitCode::SUCCESS);
@@ -96,11 +96,12 @@ async fn plan(client: &Client, mut request: PlanRewindRequest) -> anyhow::Result
     Ok(plan)
 }
 
-fn render_plan(bucket: &str, plan: &RewindPlan) -> String {
+fn render_plan(bucket: &str, prefix: Option<&str>, plan: &RewindPlan) -> String {
+    let bucket = prefix.map_or_else(|| bucket.to_owned(), |prefix| format!("{bucket}/{}*", output::escape(prefix)));
     let (mut text, moment) = (Text::default(), plan.to.moment());
     let keys = plan.restore + plan.delete;
     if keys == 0 {
-        return format!("Nothing differs from {moment}.\n");
+        return format!("Nothing in {bucket} differs from {moment}.\n");
     }
     let (restore, restore_bytes) = (counted(plan.restore, "key"), bytes(plan.restore_bytes));
     let (delete, delete_bytes) = (counted(plan.delete, "key"), bytes(plan.delete_bytes));

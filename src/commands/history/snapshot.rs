@@ -34,7 +34,7 @@ pub enum SnapshotCommand {
         connection: ConnectionArgs,
     },
     /// List the snapshots of a bucket, with the names under which S3 clients read them
-    #[command(after_help = "Example:\n  cairn snapshot ls photos")]
+    #[command(alias = "list", after_help = "Example:\n  cairn snapshot ls photos")]
     Ls {
         /// Bucket name
         bucket: String,

@@ -1,4 +1,5 @@
-//! The lifecycle rules of a bucket. The form has no fields for tags, sizes and dates, and keeps those of an existing rule.
+//! The lifecycle rules of a bucket. The form has no fields for tags, sizes, dates and further transitions, and keeps those of
+//! an existing rule.
 
 use cairn_admin_api::format::{bytes, counted};
 use maud::{Markup, html};
@@ -13,7 +14,7 @@ use crate::ui::{self, Field, Tone};
 
 pub static RULES: ItemList = ItemList {
     title: "Lifecycle rules",
-    help: "Delete old objects, versions and uploads.",
+    help: "Delete old objects, versions and uploads, or move them to another storage class.",
     noun: "lifecycle rule",
     when_empty: "Nothing is deleted automatically.",
     subresource: "lifecycle",
@@ -31,6 +32,12 @@ pub static RULES: ItemList = ItemList {
 const NONCURRENT: &str = "NoncurrentVersionExpiration";
 const UPLOADS: &str = "AbortIncompleteMultipartUpload";
 const MARKERS: &str = "ExpiredObjectDeleteMarker";
+
+/// The transitions of current and of noncurrent versions: the list, its member for days, and the form's fields for its first entry.
+const MOVES: [(&str, &str, [&str; 2]); 2] = [
+    ("Transitions", "Days", ["move_days", "move_class"]),
+    ("NoncurrentVersionTransitions", "NoncurrentDays", ["move_noncurrent_days", "move_noncurrent_class"]),
+];
 
 /// The conditions of a rule in the form of an `And` filter, whichever of the three forms the rule has.
 fn conditions(rule: &Value) -> Value {
@@ -78,7 +85,20 @@ fn actions(rule: &Value) -> Vec<String> {
         (expiration[MARKERS] == true).then(|| "Removes delete markers that have no versions left.".to_owned()),
         days(&rule[UPLOADS]["DaysAfterInitiation"]).map(|days| format!("Aborts incomplete uploads after {days}.")),
     ];
-    actions.into_iter().flatten().collect()
+    let moves = MOVES.iter().flat_map(|(list, ..)| elements(&rule[*list])).map(|it| {
+        let class = text(&it["StorageClass"]);
+        let kept = it["NewerNoncurrentVersions"].as_u64().map(|count| format!(", except the newest {count}"));
+        match (days(&it["Days"]), days(&it["NoncurrentDays"])) {
+            (Some(days), _) => format!("Moves objects to {class} {days} after they are written."),
+            (_, Some(days)) => {
+                format!("Moves versions to {class} {days} after they are replaced{}.", kept.unwrap_or_default())
+            }
+            _ => {
+                format!("Moves objects to {class} from {} on.", text(&it["Date"]).split('T').next().unwrap_or_default())
+            }
+        }
+    });
+    moves.chain(actions.into_iter().flatten()).collect()
 }
 
 fn describe(rule: &Value) -> Markup {
@@ -112,6 +132,10 @@ fn fields(rule: &Value) -> Markup {
     let conditions = conditions(rule);
     let (others, expiration, noncurrent) = (other_conditions(&conditions), &rule["Expiration"], &rule[NONCURRENT]);
     let days = |name, label, value: &Value| Field::number(name, label).value(text(value)).placeholder("Never");
+    let move_labels = [
+        ["Move objects after (days)", "Storage class for objects"],
+        ["Move noncurrent versions after (days)", "Storage class for noncurrent versions"],
+    ];
     html! {
         div.fields {
             (Field::text("name", "Rule name").value(ui::printable(&text(&rule["ID"]))).required())
@@ -135,6 +159,12 @@ fn fields(rule: &Value) -> Markup {
             (Field::number("kept_versions", "Noncurrent versions to keep")
                 .value(text(&noncurrent["NewerNoncurrentVersions"]))
                 .help("Older ones are deleted."))
+        }
+        @for ((list, member, [days_field, class_field]), labels) in MOVES.into_iter().zip(move_labels) {
+            div.fields {
+                (days(days_field, labels[0], &rule[list][0][member]))
+                (Field::text(class_field, labels[1]).value(text(&rule[list][0]["StorageClass"])))
+            }
         }
         (Field::checkbox("markers", "Remove delete markers that have no versions left", expiration[MARKERS] == true))
         (Field::checkbox("enabled", "Enabled", rule["Status"] != "Disabled"))
@@ -176,8 +206,24 @@ fn edit(cx: &Context<'_>, original: &Value) -> Result<Value> {
     json::set(&mut rule, NONCURRENT, Some(noncurrent).filter(|members| !members.is_empty()));
     json::set(&mut rule, UPLOADS, number("upload_days")?.map(|days| json!({ "DaysAfterInitiation": days })));
 
-    if !["Expiration", NONCURRENT, UPLOADS].iter().any(|action| rule.contains_key(*action)) {
-        return Err(Error::invalid("choose at least one thing that the rule deletes"));
+    for (list, member, [days_field, class_field]) in MOVES {
+        let (mut first, others) =
+            (json::members(&original[list][0]), elements(&original[list]).iter().skip(1).cloned());
+        let (days, class) = (cx.parse::<u32>(days_field)?, cx.optional(class_field));
+        if days.is_some() {
+            first.remove("Date");
+        }
+        if class.is_some() != (days.is_some() || first.contains_key("Date") && class.is_some()) {
+            return Err(Error::invalid("to move objects, give both a number of days and a storage class"));
+        }
+        json::set(&mut first, member, days);
+        json::set(&mut first, "StorageClass", class);
+        let moves: Vec<Value> = class.map(|_| first.into()).into_iter().chain(others).collect();
+        json::set(&mut rule, list, Some(moves).filter(|moves| !moves.is_empty()));
+    }
+
+    if !["Expiration", NONCURRENT, UPLOADS, MOVES[0].0, MOVES[1].0].iter().any(|action| rule.contains_key(*action)) {
+        return Err(Error::invalid("choose at least one thing that the rule deletes or moves"));
     }
     Ok(rule.into())
 }

@@ -44,6 +44,7 @@ pub async fn drive(cx: &Context<'_>) -> Result<Reply> {
             dt { "Path" } dd.mono { (text(&drive.path)) }
             @if let Some(address) = &drive.address { dt { "Node" } dd { (text(address)) } }
             dt { "Id" } dd.mono { (drive.id) }
+            @if let Some(class) = &drive.class { dt { "Class" } dd { (text(class)) } }
             dt { "Data" } dd { (bytes(drive.bytes)) " in " (counted(drive.chunks, "chunk")) }
             dt { "Garbage" } dd { (bytes(drive.garbage_bytes)) }
             @if let Some(available) = drive.available_bytes {
@@ -110,6 +111,7 @@ fn drive_actions(cx: &Context<'_>, drive: &Drive, node: &Node) -> Markup {
             }
             @if drive.state == DriveState::Active {
                 (action_button(cx, "cairn:Drain", url!("drain", id = id), "move-right", "Drain"))
+                (action_button(cx, "cairn:SetDriveClass", url!("drive-class", id = id), "hard-drive", "Set class"))
             }
             @if drive.state == DriveState::Draining {
                 (action_button(cx, "cairn:Drain", url!("drain", id = id, undo = true), "undo-2", "Cancel the drain"))

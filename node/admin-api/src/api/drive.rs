@@ -20,6 +20,8 @@ pub struct Drive {
     pub address: Option<String>,
     /// The id of its node.
     pub node: String,
+    /// Its drive class; null if none is assigned.
+    pub class: Option<String>,
     /// Its state in the metadata.
     pub state: DriveState,
     /// Why it does not accept writes; null if it does.
@@ -143,6 +145,16 @@ pub struct AddDriveRequest {
     pub replaces: Option<String>,
     /// The node that has the directory; by default, the one that receives the request.
     pub node: Option<String>,
+}
+
+/// Assigns a class to drives.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetDriveClassRequest {
+    /// The drives.
+    pub drives: Vec<String>,
+    /// The drive class, such as `flash`; empty to remove it.
+    pub class: String,
 }
 
 /// A drive that was added.

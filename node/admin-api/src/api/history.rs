@@ -21,7 +21,7 @@ pub fn parse_moment(text: &str, now: WallTime) -> Result<String, &'static str> {
     }
     Ok(match crate::format::duration::parse(text.strip_suffix("ago").unwrap_or(text).trim_end()) {
         Ok(age) => moment_at(WallTime(now.0.saturating_sub(age.saturating_mul(1000)))),
-        Err(_) => text.to_owned(),
+        Err(_) => text.to_ascii_lowercase(),
     })
 }
 

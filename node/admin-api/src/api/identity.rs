@@ -277,6 +277,11 @@ pub struct ImportedKey {
     pub access_key: String,
     /// The secret key: 8 to 256 bytes.
     pub secret_key: String,
+    /// When it expires, in milliseconds since the Unix epoch. By default, an existing key keeps its expiry time.
+    pub expires_ms: Option<u64>,
+    /// Whether the import disables it.
+    #[serde(default)]
+    pub disabled: bool,
 }
 
 cairn_core::opaque_debug!(ImportedKey, access_key);

@@ -1,4 +1,4 @@
-//! Storage profiles: the geometry of each storage class, and the default class of each bucket.
+//! Storage profiles: the geometry and drives of each storage class, and the default class of each bucket.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,26 @@ pub struct Profile {
     pub survives: usize,
     /// The ratio of stored bytes to object bytes.
     pub overhead: f64,
+    /// Its drives and its data.
+    #[serde(default)]
+    pub usage: ClassUsage,
+}
+
+/// The drives and the data of a storage class.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClassUsage {
+    /// The class of its drives; null if it uses all.
+    pub drive_class: Option<String>,
+    /// The number of those drives that are active.
+    pub drives: usize,
+    /// Whether they are too few, or on too few nodes or zones, so that new data goes to all drives.
+    pub lacks_drives: bool,
+    /// The size of its chunks, including parity and history. Null if a profile is older than the ledger.
+    pub stored_bytes: Option<u64>,
+    /// The free space of the drives that receive its data. Other storage classes may share them.
+    pub free_bytes: u64,
+    /// Whether too few of those drives have space for a new stripe.
+    pub full: bool,
 }
 
 /// The default storage class of a bucket.
@@ -38,7 +58,7 @@ pub struct BucketProfile {
     pub reencoded: bool,
 }
 
-/// Adds a profile or changes its geometry.
+/// Adds a profile or changes its geometry and drives.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutProfileRequest {
@@ -46,6 +66,9 @@ pub struct PutProfileRequest {
     pub class: String,
     /// The geometry, such as `4+2`, or `12+2+2` for a local reconstruction code.
     pub geometry: String,
+    /// Confines it to the drives of this class; empty for all drives. By default, that is not changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drive_class: Option<String>,
     /// Confirms a change that tolerates fewer failures.
     #[serde(default)]
     pub allow_lower_redundancy: bool,
@@ -88,7 +111,7 @@ pub struct ProfilePlan {
     pub bytes: u64,
     /// The space that the re-encoded data needs. The old data is reclaimed about ten minutes later.
     pub written_bytes: u64,
-    /// The free space of all active drives.
+    /// The free space of the new class's drives.
     pub free_bytes: u64,
     /// How many drives can fail once an object has been re-encoded.
     pub survives: usize,

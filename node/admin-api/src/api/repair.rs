@@ -61,6 +61,8 @@ pub enum JobKind {
     Rebalance,
     /// Re-encodes buckets whose profile has changed. Its counts are versions, not chunks.
     Profile,
+    /// Moves versions to another storage class, by lifecycle rules. Its counts are versions, not chunks.
+    Transition,
     /// Rewrites the live data of sparse or small stripes into full ones.
     Compact,
     /// Moves inline objects into stripes.

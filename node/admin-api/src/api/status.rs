@@ -7,7 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::backup::BackupStatus;
+use super::consumer::Transfers;
 use super::durability::Durability;
+use super::profile::ClassUsage;
 use super::{drive::Drive, node::Node, quarantine::Quarantine, recovery::Recovery, repair::RepairStatus};
 
 /// The state of the whole cluster.
@@ -31,6 +33,9 @@ pub struct ClusterStatus {
     pub capacity: Capacity,
     /// The geometry of the STANDARD storage class, such as `4+2`.
     pub standard: String,
+    /// The drives and the data of each storage class.
+    #[serde(default)]
+    pub classes: BTreeMap<String, ClassUsage>,
     /// The redundancy of the stripes.
     pub data: DataRedundancy,
     /// The objects with reduced redundancy.
@@ -52,6 +57,9 @@ pub struct ClusterStatus {
     /// The backups of the metadata.
     #[serde(default)]
     pub backups: Vec<BackupStatus>,
+    /// Notifications, replication and migrations.
+    #[serde(default)]
+    pub transfers: Transfers,
     /// The most recent disaster recovery; null if there has been none.
     pub recovery: Option<Recovery>,
 }
@@ -78,6 +86,9 @@ pub struct DataRedundancy {
     pub stripes_unreachable: u64,
     /// Stripes that have fewer or more data chunks than their profile specifies, and at least its parity.
     pub stripes_narrow: u64,
+    /// Stripes with a chunk outside the drive class of their profile.
+    #[serde(default)]
+    pub stripes_misplaced: u64,
     /// Stripes that will be re-encoded, now or once the set of drives is stable.
     pub stripes_to_reencode: u64,
     /// Stripes that cannot be repaired until a drive or free space is added.
@@ -161,7 +172,7 @@ pub struct Usage {
 pub struct Capacity {
     /// The state of the fullest drive; also `full` while `full_nodes` is not empty.
     pub state: Fullness,
-    /// Whether too few drives have space for a new stripe.
+    /// Whether too few drives have space for a new stripe of STANDARD.
     pub data_refused: bool,
     /// The nodes whose metadata drives are full. While there is one, all writes except deletes are refused.
     pub full_nodes: Vec<String>,

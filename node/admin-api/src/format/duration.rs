@@ -8,14 +8,19 @@ pub fn exact(seconds: u64) -> String {
     unit.map_or_else(|| "0".to_owned(), |(unit, factor)| format!("{}{unit}", seconds / factor))
 }
 
-/// The inverse of [`exact`].
+/// The inverse of [`exact`]. It also accepts weeks, and units that are written out, as in `5 minutes`.
 pub fn parse(text: &str) -> Result<u64, &'static str> {
-    let in_unit = |&(unit, factor)| text.strip_suffix(unit)?.trim().parse::<u64>().ok()?.checked_mul(factor);
-    UNITS
-        .iter()
-        .find_map(in_unit)
-        .or((text == "0").then_some(0))
-        .ok_or("expected a duration such as 30s, 90m, 12h or 7d")
+    let (number, unit) = text.split_at(text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len()));
+    let factor = match unit.trim_start() {
+        "s" | "second" | "seconds" => Some(1),
+        "m" | "minute" | "minutes" => Some(60),
+        "h" | "hour" | "hours" => Some(3600),
+        "d" | "day" | "days" => Some(86_400),
+        "w" | "week" | "weeks" => Some(7 * 86_400),
+        _ => (text == "0").then_some(0),
+    };
+    let seconds = factor.and_then(|factor| number.parse::<u64>().ok()?.checked_mul(factor));
+    seconds.ok_or("expected a duration such as 30s, 90m, 12h or 7d")
 }
 
 /// An elapsed time, rounded down.
@@ -42,6 +47,16 @@ pub fn estimate(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn durations_need_a_number_and_a_unit() {
+        for (text, seconds) in [("0", 0), ("90m", 5400), ("1w", 604_800), ("5 minutes", 300)] {
+            assert_eq!(parse(text), Ok(seconds));
+        }
+        for text in ["", "5", "d", "-1s", "5ms", "1h30m", "99999999999999999d"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn estimates_are_rounded_up() {

@@ -31,7 +31,7 @@ pub fn remaining(job: &Job) -> String {
     let unit = match job.kind {
         JobKind::Rebuild | JobKind::Drain | JobKind::Rebalance | JobKind::Collect => "chunk",
         JobKind::Recode | JobKind::Compact => "stripe",
-        JobKind::Profile => "object",
+        JobKind::Profile | JobKind::Transition => "object",
         JobKind::Pack => "small object",
     };
     let estimate_text = match (&job.blocked_by, job.bytes_per_second, job.seconds_left) {

@@ -69,8 +69,6 @@ impl WantedIdentity {
         let keys = fields.entries("keys")?;
         node.require(keys.len() <= KEYS_PER_USER_MAX, format!("a user has at most {KEYS_PER_USER_MAX} keys"))?;
         Ok(Self {
-            kind,
-            name: node.key.to_owned(),
             document: parse_document(kind, node, &fields, defined)?,
             description: fields.parse("description", |field| {
                 field.check(names::description(field.string()?)).and(field.string()).map(str::to_owned)
@@ -86,6 +84,7 @@ impl WantedIdentity {
             has_access: fields.get("access").is_some(),
             has_inline_policies: fields.get("inline_policies").is_some(),
             keys: keys.iter().map(|key| parse_key(key, defined, directory)).collect::<Parsed<_>>()?,
+            ..Self::named(kind, node.key)
         })
     }
 }
@@ -148,6 +147,6 @@ fn parse_key(node: &Node<'_>, defined: &mut Names, directory: &Path) -> Parsed<I
         }
         _ => return Err(node.problem("a key needs either secret_env or secret_file")),
     };
-    let key = ImportedKey { access_key: node.key.to_owned(), secret_key };
+    let key = ImportedKey { access_key: node.key.to_owned(), secret_key, expires_ms: None, disabled: false };
     node.check(names::secret_key(&key.secret_key)).map(|()| key)
 }

@@ -38,7 +38,7 @@ pub(super) fn describe(scope: &Scope, bucket: BucketId) -> Result<Option<History
     let undo = job.undo_snapshot();
     let undo_row = undo.clone().map(|name| SnapshotNameRow::get(&scope.view, &(bucket, name))).transpose()?.flatten();
     let shows_keys = scope.caller.authorize_bucket(action::READ_HISTORY, &row).is_ok()
-        && scope.caller.authorize_bucket("s3:ListBucket", &row).is_ok();
+        && scope.authorize_listing(&row, &prefix).is_ok();
     let exceptions = job.exceptions.into_iter();
     Ok(Some(HistoryJob {
         kind,

@@ -151,14 +151,18 @@ impl Scope {
     /// The bucket of this name, if the caller may list its past below a prefix. The bucket policy takes part, as in a listing.
     pub fn listable_bucket(&self, name: &str, prefix: &str) -> Result<(BucketId, BucketRow)> {
         let (id, row) = self.bucket(action::READ_HISTORY, name)?;
+        self.authorize_listing(&row, prefix).map(|()| (id, row))
+    }
+
+    pub fn authorize_listing(&self, row: &BucketRow, prefix: &str) -> Result<()> {
         let (principal, action, resource) =
-            (&self.caller.principal, "s3:ListBucket", &format!("{S3_ARN_PREFIX}{name}"));
+            (&self.caller.principal, "s3:ListBucket", &format!("{S3_ARN_PREFIX}{}", row.name));
         let mut context = self.caller.context.clone();
         context.add("s3:prefix", prefix);
         let verdict =
             cairn_gateway::explain(&self.view, principal, (action, resource), &context).map_err(unavailable)?;
         if verdict.allowed {
-            return Ok((id, row));
+            return Ok(());
         }
         let account = row.owner.parse().unwrap_or(EntityId::DEFAULT_ACCOUNT);
         Err(denied(Denial::new(principal, &Request { action, resource, account, context: &context }, verdict.reason)))

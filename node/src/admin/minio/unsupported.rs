@@ -13,6 +13,11 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
     (&["log"], "the standard error of `cairn server`"),
     (&["idp"], "`cairn sso`"),
     (&["kms"], "`cairn kms`"),
+    (
+        &["set-remote-target", "list-remote-targets", "remove-remote-target", "replication", "site-replication"],
+        "`cairn target add` and `cairn replication`",
+    ),
+    (&["tier"], "`cairn drive set-class` and `cairn profile`"),
     (&["pools"], "`cairn node drain`"),
     (&["rebalance"], "`cairn rebalance`"),
     (&["speedtest"], "`cairn bench`"),

@@ -6,7 +6,6 @@ use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fulln
 use cairn_core::DriveId;
 use cairn_core::capacity;
 use cairn_state_machine::rows::cluster::ClusterRow;
-use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::{Row, RowError, RowSource};
 
 use super::report::Sources;
@@ -39,11 +38,10 @@ pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &S
         cluster.iter().flat_map(ClusterRow::full_nodes).map(|node| name(node.to_string())).collect();
     let fullest = drives.first().map_or(Fullness::Normal, |drive| drive.state);
     let with_space = drives.iter().filter(|drive| drive.state != Fullness::Full).count();
-    let standard = ProfileRow::get(rows, &ProfileId::STANDARD)?;
-    let data_refused = fullest == Fullness::Full && standard.is_some_and(|row| row.geometry.fit(with_space).is_none());
+    let data_refused = status.classes.get("STANDARD").is_some_and(|standard| standard.full);
 
     let is_blocked = |kind: JobKind| match kind {
-        JobKind::Collect => false,
+        JobKind::Collect | JobKind::Transition => false,
         JobKind::Rebuild | JobKind::Drain | JobKind::Rebalance => data_refused && with_space == 0,
         JobKind::Recode | JobKind::Profile | JobKind::Compact | JobKind::Pack => data_refused,
     };

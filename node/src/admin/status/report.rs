@@ -24,7 +24,7 @@ use cairn_state_machine::rows::topology::{self, DriveLedgerRow, DriveRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 use cairn_state_machine::{RowError, RowSource};
 
-use super::{capacity, degraded, durability, engine, recovery};
+use super::{capacity, classes, degraded, durability, engine, recovery};
 use crate::admin::quarantine;
 use crate::drives::names::Names;
 use cairn_admin_api::format::{counted, counted_phrase};
@@ -79,6 +79,7 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         undecryptable_access_keys: 0,
         capacity: Capacity::default(),
         standard: standard.map(|row| row.geometry.to_string()).unwrap_or_default(),
+        classes: classes::usage(rows, sources.drives)?,
         data,
         degraded: degraded::objects(rows, sources.repair_status, &stored)?,
         metadata: sources.metadata.clone(),
@@ -90,6 +91,7 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         recovery: None,
         durability: None,
         backups: Vec::new(),
+        transfers: super::transfers::summarize(rows, sources.wall)?,
     };
     status.recovery = recovery::build(rows, &status, sources.repair_status.adoption(), &names)?;
     capacity::add(&mut status, rows, sources)?;
@@ -111,6 +113,7 @@ fn data(scan: &Redundancy) -> DataRedundancy {
         stripes_lost: scan.stripes_lost,
         stripes_unreachable: scan.stripes_unreachable,
         stripes_narrow: scan.stripes_reshaped,
+        stripes_misplaced: scan.stripes_misplaced,
         stripes_to_reencode: scan.stripes_to_reshape,
         stripes_needing_a_drive: scan.stripes_needing_a_drive,
         chunks_missing: scan.positions_missing,
@@ -201,6 +204,7 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
         label: names.drive(id),
         address: names.address(row.node).map(str::to_owned),
         path: row.label,
+        class: row.class,
         node: row.node.to_string(),
         state,
         out_of_space: problem.as_deref().is_some_and(cairn_repair::is_out_of_space),
@@ -268,6 +272,7 @@ fn job(job: jobs::Job, paused: bool) -> Job {
         jobs::JobKind::Drain => JobKind::Drain,
         jobs::JobKind::Rebalance => JobKind::Rebalance,
         jobs::JobKind::Profile => JobKind::Profile,
+        jobs::JobKind::Transition => JobKind::Transition,
         jobs::JobKind::Compact => JobKind::Compact,
         jobs::JobKind::Pack => JobKind::Pack,
         jobs::JobKind::Collect => JobKind::Collect,

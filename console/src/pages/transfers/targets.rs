@@ -1,0 +1,87 @@
+//! The list of targets, and the dialogs that add, test and remove one.
+
+use cairn_admin_api::api::target::{PutTargetRequest, Target, TargetRequest};
+use cairn_admin_api::endpoints;
+use maud::{Markup, html};
+
+use super::details_button;
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::reply::Reply;
+use crate::ui::{self, Command, Field, Form, Tone, text};
+use crate::url::url;
+
+pub fn table(targets: &[Target]) -> Markup {
+    if targets.is_empty() {
+        return ui::empty(
+            "link",
+            "No targets",
+            "A target is a webhook, a NATS subject, a Kafka topic or an S3 server.",
+        );
+    }
+    let rows = html! {
+        @for Target { name, url, arn, account, buckets, .. } in targets {
+            tr {
+                td { strong { (text(name)) } }
+                td { (text(url)) }
+                td.wide.muted.mono { (text(arn)) }
+                td.wide { (text(account)) ": " @if buckets.is_empty() { "all buckets" } @else { (buckets.join(", ")) } }
+                td.row-actions { (details_button(url!("target", name = name), name)) }
+            }
+        }
+    };
+    ui::table("Targets", &["Name", "URL", "ARN|wide", "Available to|wide", "Actions|row-actions"], rows)
+}
+
+pub async fn add_dialog(_: &Context<'_>) -> Result<Reply> {
+    let command = Command::new("cairn target add").field("", "name").field("", "kind").field("", "url");
+    let kinds = [("webhook", "Webhook"), ("nats", "NATS JetStream"), ("kafka", "Kafka"), ("s3", "S3")];
+    let fields = html! {
+        (Field::text("name", "Name").required())
+        (Field::select("kind", "Kind", kinds))
+        (Field::text("url", "URL").required().help("https://HOST/PATH, nats://HOST/SUBJECT, kafka://HOST/TOPIC or https://HOST/BUCKET"))
+        (Field::text("user", "User or access key"))
+        (Field::password("secret", "Secret").autocomplete("new-password").help(
+            "The secret key, the password, or the key that signs the requests to a webhook. The command reads it from CAIRN_TARGET_SECRET."
+        ))
+        (Field::text("bucket", "Only for the bucket").placeholder("All buckets of the default account"))
+    };
+    let form =
+        Form::new(url!("target-add"), "Test and add", command.field("--user", "user").field("--bucket", "bucket"));
+    Ok(Reply::dialog("Add a target", form.fields(fields)))
+}
+
+pub async fn add(cx: &Context<'_>) -> Result<Reply> {
+    let request = PutTargetRequest {
+        name: cx.required("name")?.to_owned(),
+        kind: serde_json::from_value(cx.required("kind")?.into()).map_err(Error::invalid)?,
+        url: cx.required("url")?.trim().to_owned(),
+        user: cx.parse("user")?,
+        secret: cx.parse("secret")?,
+        buckets: Vec::from_iter(cx.parse("bucket")?),
+        ..PutTargetRequest::default()
+    };
+    Ok(Reply::done(format!("Added the target {}.", cx.admin(endpoints::PUT_TARGET, &request).await?.name)))
+}
+
+pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
+    let name = cx.required("name")?;
+    let form = |route, label, command| Form::new(url!(route, name = name), label, Command::new(command).arg(name));
+    let body = html! {
+        p { "Its credentials cannot be shown. " code { "cairn target add --replace" } " changes them." }
+        @if cx.may("cairn:TestTarget") { (form("target-test", "Test", "cairn target test").fields(html! {})) }
+        @if cx.may("cairn:RemoveTarget") { (form("target-remove", "Remove", "cairn target rm").dangerous().fields(html! {})) }
+    };
+    Ok(Reply::dialog(format!("Target {name}"), body))
+}
+
+pub async fn test(cx: &Context<'_>) -> Result<Reply> {
+    cx.admin(endpoints::TEST_TARGET, &TargetRequest { name: cx.required("name")?.to_owned() }).await?;
+    Ok(Reply::Result(ui::notice(Tone::Good, "The target works.")))
+}
+
+pub async fn remove(cx: &Context<'_>) -> Result<Reply> {
+    let request = TargetRequest { name: cx.required("name")?.to_owned() };
+    cx.admin(endpoints::REMOVE_TARGET, &request).await?;
+    Ok(Reply::done(format!("Removed the target {}.", request.name)))
+}

@@ -1,0 +1,193 @@
+//! Migrations, which copy buckets from another S3 server.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Names a bucket of a source.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PlanMigrationRequest {
+    /// The S3 target that is the source.
+    pub target: String,
+    /// The bucket's name at the source.
+    pub source_bucket: String,
+    /// Leave out noncurrent versions and delete markers.
+    #[serde(default)]
+    pub current_only: bool,
+}
+
+/// A number of versions and their size.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MigrationVolume {
+    /// Versions and delete markers.
+    pub versions: u64,
+    /// Their total size.
+    pub bytes: u64,
+}
+
+/// What a migration would copy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MigrationPlan {
+    /// What was counted within a few seconds.
+    pub volume: MigrationVolume,
+    /// Whether that is the whole bucket.
+    pub is_complete: bool,
+    /// The source's response for each of the bucket's subresources, such as `versioning`.
+    pub configuration: BTreeMap<String, SourceDocument>,
+}
+
+/// A response of the source.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SourceDocument {
+    /// The HTTP status.
+    pub status: u16,
+    /// Empty unless the status is 200.
+    pub body: String,
+}
+
+/// Starts a migration.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StartMigrationRequest {
+    /// The destination, which must exist and be empty. It receives noncurrent versions only if it is versioned.
+    pub bucket: String,
+    /// The S3 target that is the source.
+    pub target: String,
+    /// The bucket's name at the source.
+    pub source_bucket: String,
+    /// Leave out noncurrent versions and delete markers.
+    #[serde(default)]
+    pub current_only: bool,
+    /// Do not serve objects from the source before they are copied.
+    #[serde(default)]
+    pub no_read_through: bool,
+    /// The size of the source, against which progress is shown.
+    pub expected: Option<MigrationVolume>,
+}
+
+/// Names a migration.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MigrationRequest {
+    /// The destination.
+    pub bucket: String,
+}
+
+/// Changes the state of a migration.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ControlMigrationRequest {
+    /// The destination.
+    pub bucket: String,
+    /// All actions require the state `verified`, except `cancel`, and `force_finish` while verifying.
+    pub action: MigrationAction,
+}
+
+/// What to do with a migration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MigrationAction {
+    /// Compare both sides again.
+    Verify,
+    /// Copy what is missing or has changed at the source, and then verify.
+    Repair,
+    /// Like `repair`, and also delete the copied versions that the source no longer has.
+    RepairAndDelete,
+    /// End it, if the latest verification has found no difference. Verify first if the source may have changed since.
+    Finish,
+    /// End it despite differences.
+    ForceFinish,
+    /// End it now. What has been copied remains.
+    Cancel,
+}
+
+/// The state of a migration.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MigrationState {
+    /// Objects are being copied.
+    #[default]
+    Copying,
+    /// Both sides are being compared.
+    Verifying,
+    /// The report is complete, and the migration waits for an administrator.
+    Verified,
+    /// It was finished or cancelled, and its rows are being removed.
+    Ending,
+    /// It was finished.
+    Finished,
+    /// It was cancelled.
+    Cancelled,
+}
+
+display_as_json!(MigrationState);
+
+/// The latest migration into a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Migration {
+    /// The destination.
+    pub bucket: String,
+    /// The S3 target that is the source.
+    pub target: String,
+    /// The bucket's name at the source.
+    pub source_bucket: String,
+    /// Its state.
+    pub state: MigrationState,
+    /// The number of the latest copy pass, from 1.
+    pub pass: u32,
+    /// Whether noncurrent versions and delete markers are copied.
+    pub all_versions: bool,
+    /// Whether some reads are still served from the source.
+    pub reads_source: bool,
+    /// When it started, in milliseconds since the epoch.
+    pub started_ms: u64,
+    /// When it last made progress or changed its state.
+    pub updated_ms: u64,
+    /// The part of the source that the latest copy pass has completed.
+    pub done: MigrationVolume,
+    /// The size of the source; null if the plan did not count all of it.
+    pub expected: Option<MigrationVolume>,
+    /// The keys that the latest copy pass could not copy.
+    pub failed: u64,
+    /// Verified keys that are the same on both sides.
+    pub equal: u64,
+    /// Verified keys that a client has written or deleted here.
+    pub changed: u64,
+    /// Verified keys that only the source has.
+    pub missing: u64,
+    /// Verified keys that were copied, and that the source no longer has.
+    pub extra: u64,
+    /// Verified keys whose versions differ.
+    pub different: u64,
+    /// Why it is not making progress; null if it is.
+    pub last_error: Option<String>,
+}
+
+impl Migration {
+    /// The keys that the verification has found to differ.
+    pub fn differences(&self) -> u64 {
+        self.missing + self.extra + self.different
+    }
+}
+
+/// The result of a migration's verification.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MigrationReport {
+    /// The migration, with the counts.
+    pub migration: Migration,
+    /// The first 200 keys that failed or differ.
+    pub findings: Vec<MigrationFinding>,
+}
+
+/// A key that failed or differs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MigrationFinding {
+    /// The key.
+    pub key: String,
+    /// `missing`, `extra`, `different` or `failed`.
+    pub kind: String,
+    /// Why the key could not be copied.
+    pub reason: Option<String>,
+}

@@ -1,0 +1,93 @@
+//! Describes the state of notifications, replication and migrations. Errors come from other servers, and must be escaped.
+
+use crate::api::consumer::{Comparison, Consumer, ConsumerKind, LAG_CHANGES_MAX, Transfers};
+use crate::format::{bytes, counted, duration};
+
+/// A target that works, but is further behind than this, gets a warning.
+const LAG_SECONDS_WARNING: u64 = 15 * 60;
+
+/// A few words, such as `up to date`.
+pub fn state(consumer: &Consumer) -> String {
+    match (consumer, consumer.comparison.as_ref().filter(|it| !it.finished)) {
+        (Consumer { last_error: Some(_), .. }, _) => "failing".to_owned(),
+        (_, Some(running)) => format!("comparing, {} done", counted(running.compared, "key")),
+        (Consumer { retrying: true, .. }, _) => "retrying".to_owned(),
+        (Consumer { lag_changes: 1.., .. }, _) => "sending".to_owned(),
+        _ if problems(consumer).is_empty() => "up to date".to_owned(),
+        _ if consumer.differences() > 0 => "different".to_owned(),
+        _ => "incomplete".to_owned(),
+    }
+}
+
+/// For example, `12 changes, 5 min`.
+pub fn lag(consumer: &Consumer) -> String {
+    match (consumer.lag_changes, duration::elapsed(consumer.lag_seconds)) {
+        (0, _) => "none".to_owned(),
+        (LAG_CHANGES_MAX.., age) => format!("{LAG_CHANGES_MAX} or more changes, {age}"),
+        (changes, age) => format!("{}, {age}", counted(changes, "change")),
+    }
+}
+
+/// What a consumer has sent.
+pub fn sent(consumer: &Consumer) -> String {
+    match consumer.kind {
+        ConsumerKind::Notification => counted(consumer.sent, "event"),
+        ConsumerKind::Replication => format!("{}, {}", counted(consumer.sent, "change"), bytes(consumer.sent_bytes)),
+    }
+}
+
+/// The progress or result of a comparison.
+pub fn comparison(Comparison { repair, compared, different, repaired, .. }: &Comparison) -> String {
+    let repaired = if *repair { format!(", {repaired} repaired") } else { String::new() };
+    format!("{} compared, {}{repaired}", counted(compared, "key"), counted(different, "difference"))
+}
+
+/// What needs the attention of an operator.
+pub fn problems(consumer: &Consumer) -> Vec<String> {
+    let command = format!("cairn target failures {} {}", consumer.target, consumer.bucket);
+    let gap = consumer.has_gap.then(|| match consumer.kind {
+        ConsumerKind::Notification => format!("events were lost; acknowledge the gap with `{command} --clear`"),
+        ConsumerKind::Replication => "changes expired before they were sent; a comparison repairs the gap".to_owned(),
+    });
+    let failures = consumer.failures + consumer.failures_unlisted;
+    let failures = (failures > 0).then(|| format!("{} could not be sent; see `{command}`", counted(failures, "key")));
+    let differences = (consumer.differences() > 0).then(|| {
+        let command = format!("cairn replication verify {} {}", consumer.bucket, consumer.target);
+        format!(
+            "the last verification left {}; repeat `{command}`, with --repair to remove them",
+            counted(consumer.differences(), "difference")
+        )
+    });
+    [consumer.last_error.clone(), gap, failures, differences].into_iter().flatten().collect()
+}
+
+/// One line for the cluster status, if there are any transfers.
+pub fn summary(transfers: &Transfers) -> Option<String> {
+    let targets = transfers.targets.iter().map(|it| it.lag_seconds).max().map(|lag| {
+        format!("sending to {}, at most {} behind", counted(transfers.targets.len(), "target"), duration::elapsed(lag))
+    });
+    let migrations = (transfers.migrations > 0)
+        .then(|| format!("{}, {} copied", counted(transfers.migrations, "migration"), bytes(transfers.migrated_bytes)));
+    targets.into_iter().chain(migrations).reduce(|targets, migrations| format!("{targets}; {migrations}"))
+}
+
+/// At most one warning for each target, and one for all migrations.
+pub fn warnings(transfers: &Transfers) -> Vec<String> {
+    let join = |parts: &[Option<String>]| parts.iter().flatten().cloned().reduce(|all, part| format!("{all}; {part}"));
+    let count = |count: u64, noun, rest| (count > 0).then(|| format!("{} {rest}", counted(count, noun)));
+    let targets = transfers.targets.iter().filter_map(|it| {
+        let problems = join(&[
+            it.last_error.as_ref().map(|error| format!("failing for {} ({error})", counted(it.failing, "bucket"))),
+            (it.lag_seconds > LAG_SECONDS_WARNING).then(|| format!("{} behind", duration::elapsed(it.lag_seconds))),
+            count(it.gaps, "bucket", "with a gap"),
+            count(it.failures, "key", "could not be sent"),
+            count(it.differences, "key", "differed in the last verification"),
+        ])?;
+        Some(format!("target {0}: {problems}. See `cairn target status {0}`", it.target))
+    });
+    let migrations = join(&[
+        count(transfers.migrations_failing, "migration", "failing"),
+        count(transfers.migration_findings, "migrated key", "failed or different"),
+    ]);
+    targets.chain(migrations.map(|problems| format!("{problems}. See `cairn migrate status`"))).collect()
+}

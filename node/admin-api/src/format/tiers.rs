@@ -1,0 +1,47 @@
+//! Describes the drives of storage classes, for `cairn status`, `cairn profile` and the console.
+
+use crate::api::drive::{Drive, DriveState};
+use crate::api::profile::ClassUsage;
+use crate::api::status::ClusterStatus;
+use crate::format::{counted, counted_phrase};
+
+/// For example, `6 hdd`.
+pub fn drives(usage: &ClassUsage) -> String {
+    usage.drive_class.as_ref().map_or_else(|| "all".to_owned(), |class| format!("{} {class}", usage.drives))
+}
+
+/// What is wrong with the drive class of a storage class, and the remedy.
+pub fn problem(class: &str, usage: &ClassUsage) -> Option<String> {
+    let drive_class = usage.drive_class.as_ref()?;
+    let remedy = "Add drives with `cairn drive set-class`, and run `cairn rebalance apply`";
+    if usage.lacks_drives {
+        let drives = counted(usage.drives, "active drive");
+        return Some(format!(
+            "drive class {drive_class} has {drives}: too few for the parity of {class}, or on too few nodes or zones. New {class} \
+             data goes to all drives, and transitions to it wait. {remedy}"
+        ));
+    }
+    usage.full.then(|| format!("drive class {drive_class} is full: new {class} data is refused with 507, and transitions to it wait. {remedy}"))
+}
+
+pub fn advice(status: &ClusterStatus) -> Vec<String> {
+    let mut advice: Vec<String> = status.classes.iter().filter_map(|(class, usage)| problem(class, usage)).collect();
+    if status.data.stripes_misplaced > 0 && !status.repair.rebalancing {
+        let stripes = counted_phrase(status.data.stripes_misplaced, "stripe has", "stripes have");
+        advice.push(format!(
+            "{stripes} chunks outside the drive class of the profile: `cairn rebalance apply` moves them, or `cairn profile apply` if they have more parity than the profile"
+        ));
+    }
+    let is_used =
+        |drive: &&Drive| status.classes.values().any(|it| it.drive_class.is_none() || it.drive_class == drive.class);
+    let unused: Vec<_> =
+        status.drives.iter().filter(|drive| drive.state == DriveState::Active && !is_used(drive)).collect();
+    if let Some(first) = unused.first() {
+        let drives = counted_phrase(unused.len() as u64, "drive is", "drives are");
+        advice.push(format!(
+            "{drives} in no profile's drive class, such as {}: see `cairn drive set-class` and `cairn profile add`",
+            first.label
+        ));
+    }
+    advice
+}

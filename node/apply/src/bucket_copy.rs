@@ -1,0 +1,162 @@
+//! Copies the configuration of a bucket from the source of a migration.
+
+use cairn_admin_api::xml::Element;
+use cairn_core::BucketName;
+use cairn_gateway::normalize_bucket_configuration;
+use cairn_iam::policy::{Policy, PolicyKind, S3_ARN_PREFIX};
+use cairn_state_machine::rows::identity::EntityId;
+use http::Method;
+
+use crate::minio::translate_bucket_policy;
+use crate::transport::{self, Result, ServerError, Transport, bucket_request};
+
+/// The subresources in the order in which they are set. Object Lock needs versioning, and the public access block would refuse a
+/// public policy.
+const COPIED: &str = "versioning object-lock ownershipControls encryption tagging cors website lifecycle policy \
+                      publicAccessBlock";
+
+/// The subresources that name other buckets, targets or accounts of the source.
+const REPORTED: &str = "acl logging notification replication";
+
+/// The configuration of a source bucket.
+#[derive(Debug, Clone, Default)]
+pub struct BucketCopy {
+    source: String,
+    is_minio: bool,
+    documents: Vec<(&'static str, String)>,
+    /// What is not copied, and why.
+    pub omitted: Vec<String>,
+}
+
+/// Recognizes MinIO by its fixed ACL, which has no owner and an element that S3 lacks. A proxy would replace its `Server` header.
+fn is_minio_acl(document: &str) -> bool {
+    Element::parse(document.as_bytes()).is_some_and(|acl| {
+        acl.text("Owner/ID").is_none_or(str::is_empty) && acl.get("AccessControlList/Grant/Grantee/Type").is_some()
+    })
+}
+
+impl BucketCopy {
+    /// All subresources that [`Self::read`] requests.
+    pub fn subresources() -> impl Iterator<Item = &'static str> {
+        COPIED.split(' ').chain(REPORTED.split(' '))
+    }
+
+    /// `get` sends `GET /BUCKET?SUBRESOURCE` to the source, and returns the status and the body.
+    pub async fn read<E: From<ServerError>>(
+        bucket: &str,
+        get: impl AsyncFn(&'static str) -> Result<(u16, String), E>,
+    ) -> Result<Self, E> {
+        let is_minio = is_minio_acl(&get("acl").await?.1);
+        let mut copy = Self { source: bucket.to_owned(), is_minio, ..Self::default() };
+        let unlisted = "objects that MinIO hides from all listings, if there are any: a/b while an object or delete marker a exists";
+        copy.omitted.extend(is_minio.then(|| unlisted.to_owned()));
+        for subresource in Self::subresources() {
+            let converted = match get(subresource).await? {
+                (200, document) => copy.convert(subresource, &document),
+                (404 | 405 | 501, _) => Ok(None),
+                // Without these two, versions or locks would be lost.
+                (status @ 400..=499, _) if !matches!(subresource, "versioning" | "object-lock") => {
+                    Err(format!("the source returns status {status}"))
+                }
+                (status, _) => {
+                    let message = format!("the source returns status {status} for GET /{bucket}?{subresource}");
+                    return Err(ServerError::Impossible(message).into());
+                }
+            };
+            match converted {
+                Ok(document) => copy.documents.extend(document.map(|document| (subresource, document))),
+                Err(reason) => copy.omitted.push(format!("{subresource}: {reason}")),
+            }
+        }
+        Ok(copy)
+    }
+
+    /// The subresources that [`Self::create`] sets.
+    pub fn copied(&self) -> Vec<&'static str> {
+        self.documents.iter().map(|(subresource, _)| *subresource).collect()
+    }
+
+    /// The document for Cairn, if anything is configured, or the reason why it is not copied.
+    fn convert(&mut self, subresource: &str, document: &str) -> Result<Option<String>, String> {
+        if subresource == "policy" {
+            let checked = |document: String| {
+                let kind = PolicyKind::Bucket(&self.source);
+                let parsed = Policy::parse(&document, kind, EntityId::DEFAULT_ACCOUNT, |_| {});
+                parsed.map(|_| Some(document)).map_err(|error| error.to_string())
+            };
+            let original = checked(document.to_owned())?;
+            if !self.is_minio {
+                return Ok(original);
+            }
+            let original = document.parse().map_err(|_| "the source's document is malformed")?;
+            return checked(translate_bucket_policy(&original).to_string());
+        }
+        let mut root = Element::parse(document.as_bytes()).ok_or("the source's document is malformed")?;
+        let check = |root: &Element| normalize_bucket_configuration(subresource, &root.to_string());
+        match subresource {
+            "acl" if root.get("AccessControlList").is_none_or(|grants| grants.children.len() <= 1) => return Ok(None),
+            "versioning" => root.children.retain(|child| {
+                let is_extension = child.name != "Status" && !matches!(&*child.content, "Disabled" | "false");
+                self.omitted.extend(is_extension.then(|| format!("versioning: {} is not supported", child.name)));
+                child.name == "Status"
+            }),
+            "lifecycle" => {
+                let empty = Element { name: root.name.clone(), ..Element::default() };
+                root.children.retain_mut(|rule| {
+                    let id = rule.text("ID").unwrap_or_default().to_owned();
+                    if rule.children.extract_if(.., |child| child.name.ends_with("Transition")).count() > 0 {
+                        self.omitted
+                            .push(format!("lifecycle rule {id}: transitions name the source's storage classes"));
+                    }
+                    let checked = check(&Element { children: vec![rule.clone()], ..empty.clone() });
+                    let is_rule = rule.name == "Rule";
+                    is_rule
+                        && checked.map_err(|error| self.omitted.push(format!("lifecycle rule {id}: {error}"))).is_ok()
+                });
+            }
+            "encryption" if root.text("Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm") != Some("AES256") => {
+                self.omitted.push("encryption: KMS keys stay at the source, so the default becomes SSE-S3".to_owned());
+                let rule =
+                    serde_json::json!({"Rule": {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}});
+                root = cairn_admin_api::xml::to_xml(&root.name, &rule);
+            }
+            _ => {}
+        }
+        if root.children.is_empty() {
+            return Ok(None);
+        }
+        if REPORTED.split(' ').any(|reported| reported == subresource) {
+            return Err("it names other resources of the source; set it up again".to_owned());
+        }
+        if subresource != "versioning" {
+            check(&root).map_err(|error| error.to_string())?;
+        }
+        Ok(Some(root.to_string()))
+    }
+
+    /// Creates the destination, unless it exists and is empty, and configures it. It can be called again after a failure.
+    pub async fn create(&self, server: &dyn Transport, name: &BucketName) -> Result<()> {
+        let name = name.as_str();
+        let request = |method, subresource, body| bucket_request(method, name, subresource, body);
+        let versions = transport::get(server, name, "versions").await?.map(|body| transport::xml(&body)).transpose()?;
+        match versions {
+            None => drop(server.send(&request(Method::PUT, "", String::new())).await?),
+            // The source's lifecycle rules and policy must not apply to other data.
+            Some(versions) if versions.get("Version").or(versions.get("DeleteMarker")).is_some() => {
+                return Err(ServerError::Impossible(format!("bucket {name} exists and is not empty")));
+            }
+            Some(_) => {}
+        }
+        for (subresource, document) in &self.documents {
+            let renamed = |document: String, end| {
+                let [old, new] = [self.source.as_str(), name].map(|bucket| format!("{S3_ARN_PREFIX}{bucket}{end}"));
+                document.replace(&old, &new)
+            };
+            let document = ['/', '"'].into_iter().filter(|_| *subresource == "policy").fold(document.clone(), renamed);
+            server.send(&request(Method::PUT, subresource, document)).await.map_err(|error| {
+                ServerError::Impossible(format!("cannot set {subresource} of bucket {name}: {error}"))
+            })?;
+        }
+        Ok(())
+    }
+}

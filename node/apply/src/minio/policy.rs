@@ -1,0 +1,221 @@
+//! Translates MinIO's policies. The result never allows more than the original.
+
+use std::collections::BTreeSet;
+
+use cairn_iam::matching::{StepBudget, wildcard_match};
+use cairn_iam::policy::{Policy, PolicyKind, S3_ARN_PREFIX};
+use cairn_state_machine::rows::identity::EntityId;
+use serde_json::{Value, json};
+
+/// The actions of MinIO's predefined policies. Cairn has built-in policies with these names.
+const PREDEFINED: [(&str, &[&str]); 4] = [
+    ("consoleAdmin", &["admin:*", "kms:*", "s3:*"]),
+    ("readonly", &["s3:GetBucketLocation", "s3:GetObject"]),
+    ("readwrite", &["s3:*"]),
+    ("writeonly", &["s3:PutObject"]),
+];
+
+/// An action, and another one whose requests MinIO also refuses if the first is denied.
+const DENIED_TOGETHER: [(&str, &str); 9] = [
+    ("s3:GetObject", "s3:GetObjectVersion"),
+    ("s3:GetObject", "s3:GetObjectAttributes"),
+    ("s3:GetObjectVersion", "s3:GetObject"),
+    ("s3:GetObjectVersion", "s3:GetObjectAttributes"),
+    ("s3:GetObjectVersion", "s3:GetObjectVersionAttributes"),
+    ("s3:DeleteObject", "s3:DeleteObjectVersion"),
+    ("s3:GetObjectTagging", "s3:GetObjectVersionTagging"),
+    ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
+    ("s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging"),
+];
+
+/// These can publish data. In MinIO, that takes `s3:PutBucketPolicy` on the bucket.
+const ACL_WRITES: [&str; 3] = ["s3:PutBucketAcl", "s3:PutObjectAcl", "s3:PutObjectVersionAcl"];
+
+/// The values of an element that may be a list or a single value.
+fn list(value: &Value) -> &[Value] {
+    match value {
+        Value::Null => &[],
+        Value::Array(items) => items,
+        one => core::slice::from_ref(one),
+    }
+}
+
+fn texts(value: &Value) -> impl Iterator<Item = &str> {
+    list(value).iter().filter_map(Value::as_str)
+}
+
+pub fn statements(document: &Value) -> &[Value] {
+    list(&document["Statement"])
+}
+
+/// Fails with the reason why the server would refuse the document.
+pub fn document(statements: &[Value]) -> Result<Value, String> {
+    let document = json!({"Version": "2012-10-17", "Statement": statements});
+    let parsed = Policy::parse(&document.to_string(), PolicyKind::Identity, EntityId::DEFAULT_ACCOUNT, |_| {});
+    parsed.map(|_| document).map_err(|error| error.to_string())
+}
+
+/// Whether this is a predefined policy that has not been overwritten.
+pub fn is_predefined(name: &str, original: &Value) -> bool {
+    let is_plain = |statement: &Value| {
+        let everywhere =
+            texts(&statement["Resource"]).all(|resource| resource.strip_prefix(S3_ARN_PREFIX) == Some("*"));
+        let is_restricted = ["Condition", "NotAction", "NotResource"].iter().any(|it| statement.get(it).is_some());
+        statement["Effect"] == "Allow" && everywhere && !is_restricted
+    };
+    let actions = BTreeSet::from_iter(statements(original).iter().flat_map(|it| texts(&it["Action"])));
+    statements(original).iter().all(is_plain)
+        && PREDEFINED.iter().any(|(known, expected)| *known == name && actions.iter().eq(expected.iter()))
+}
+
+/// In MinIO, `BUCKET/*` also matches the bucket itself. A wildcard within the name could match keys.
+fn bucket_of(resource: &str) -> Option<&str> {
+    resource.strip_suffix("/*").filter(|bucket| !bucket.trim_end_matches('*').contains(['/', '*', '?']))
+}
+
+fn covers_action(statement: &Value, action: &str) -> bool {
+    let matches =
+        |pattern: &str| wildcard_match(&pattern.to_lowercase(), &action.to_lowercase(), &mut StepBudget::new(|_| {}));
+    statement.get("NotAction").map_or(texts(&statement["Action"]).any(matches), |others| !texts(others).any(matches))
+}
+
+/// A Deny with the principals and conditions of `statement`.
+fn denial(statement: &Value, actions: &[&str], resources: Option<BTreeSet<String>>) -> Value {
+    let mut members = statement.as_object().cloned().unwrap_or_default();
+    members.retain(|name, _| !matches!(name.as_str(), "Sid" | "NotAction"));
+    members.extend([("Effect".to_owned(), json!("Deny")), ("Action".to_owned(), json!(actions))]);
+    if let Some(resources) = resources {
+        members.remove("NotResource");
+        members.insert("Resource".to_owned(), json!(resources));
+    }
+    members.into()
+}
+
+/// Returns a valid statement, followed by the Denies without which it would allow more here than in MinIO.
+fn with_denials(mut statement: Value) -> Vec<Value> {
+    let (allows, mut denials) = (statement["Effect"] == "Allow", Vec::new());
+    // The resources that a `NotResource` leaves cannot be listed.
+    let resources = statement.get("Resource").map(|it| Vec::from_iter(texts(it).map(str::to_owned)));
+    let mut acl_resources = BTreeSet::new();
+    if allows && ACL_WRITES.iter().any(|action| covers_action(&statement, action)) {
+        let sets_policy = covers_action(&statement, "s3:PutBucketPolicy");
+        let is_bucket = |it: &String| !bucket_of(it).unwrap_or(it).trim_end_matches('*').contains(['/', '*', '?']);
+        acl_resources = match resources {
+            Some(resources) => resources.into_iter().filter(|it| !(sets_policy && is_bucket(it))).collect(),
+            None => BTreeSet::from(["*".to_owned()]),
+        };
+    } else if !allows {
+        // Unlike in an Allow, it is safe here that a wildcard in the bucket's name also matches keys.
+        let resources = resources.unwrap_or_else(|| vec!["*".to_owned()]);
+        let buckets = resources.iter().map(|it| it.strip_suffix("/*").unwrap_or(it)).filter(|it| !it.contains('/'));
+        if statement.get("Resource").is_some() {
+            statement["Resource"] =
+                json!(BTreeSet::from_iter(resources.iter().map(String::as_str).chain(buckets.clone())));
+        }
+        if covers_action(&statement, "s3:PutBucketPolicy") {
+            acl_resources.extend(buckets.clone().filter(|it| !it.ends_with('*')).map(|it| format!("{it}/*")));
+            acl_resources.extend(buckets.map(str::to_owned));
+        }
+        let implied = DENIED_TOGETHER.iter().filter(|(denied, _)| covers_action(&statement, denied)).map(|it| it.1);
+        let implied = BTreeSet::from_iter(implied.filter(|action| !covers_action(&statement, action)));
+        match statement.get("Action") {
+            Some(actions) => statement["Action"] = json!(BTreeSet::from_iter(texts(actions).chain(implied))),
+            None => denials.extend((!implied.is_empty()).then(|| denial(&statement, &Vec::from_iter(implied), None))),
+        }
+    }
+    denials.extend((!acl_resources.is_empty()).then(|| denial(&statement, &ACL_WRITES, Some(acl_resources))));
+    [statement].into_iter().chain(denials).collect()
+}
+
+/// Translates a valid bucket policy. MinIO applies it only to anonymous requests.
+pub fn translate_bucket_policy(original: &Value) -> Value {
+    let mut translated: Vec<_> = statements(original).iter().cloned().flat_map(with_denials).collect();
+    // Such statements give a user nothing that an anonymous request does not get, and `mc anonymous` recognizes them only as
+    // they are.
+    let is_public = |statement: &Value| {
+        let is_everyone = texts(&statement["Principal"]).chain(texts(&statement["Principal"]["AWS"])).eq(["*"]);
+        let tests_caller = statement.to_string().replace(S3_ARN_PREFIX, "").contains("aws:");
+        statement["Effect"] == "Allow" && is_everyone && !tests_caller
+    };
+    if !translated.iter().all(is_public) {
+        for statement in &mut translated {
+            statement["Condition"]["StringEquals"]["aws:PrincipalType"] = json!("Anonymous");
+        }
+    }
+    json!({"Version": "2012-10-17", "Statement": translated})
+}
+
+/// Returns the statements for Cairn, and adds a note for each permission that is left out. Fails if a Deny would be lost.
+pub fn translate(original: &Value, notes: &mut Vec<String>) -> Result<Vec<Value>, String> {
+    let mut translated = Vec::new();
+    for (number, statement) in (1..).zip(statements(original)) {
+        // MinIO's user id is the user's name.
+        let text = statement.to_string().replace("${aws:userid}", "${aws:username}");
+        let Ok(Value::Object(mut members)) = text.parse() else {
+            return Err(format!("statement {number} is malformed"));
+        };
+        members.remove("Sid");
+        let (mut statement, allows) = (Value::Object(members), statement["Effect"] == "Allow");
+        let element = if statement.get("NotResource").is_some() { "NotResource" } else { "Resource" };
+        let resources = texts(&statement[element]).flat_map(|it| [it, bucket_of(it).unwrap_or(it)]);
+        statement[element] = json!(BTreeSet::from_iter(resources));
+        if statement.get("Action").is_some() {
+            let is_known = |action: &&str| {
+                let probe = json!({"Effect": "Allow", "Action": action, "Resource": "*"});
+                action.starts_with("s3:") && document(&[probe]).is_ok()
+            };
+            // `*` would include the administration of Cairn. The order of MinIO's export is random.
+            let actions = texts(&statement["Action"]).map(|it| if it == "*" { "s3:*" } else { it });
+            let (known, unknown): (BTreeSet<_>, BTreeSet<_>) = actions.partition(is_known);
+            if allows && !unknown.is_empty() {
+                notes.push(format!("Cairn has no action {}", Vec::from_iter(unknown).join(", ")));
+            } else if unknown.iter().any(|action| action.starts_with("admin:")) {
+                translated.push(json!({"Effect": "Deny", "Action": ["cairn:*", "iam:*"], "Resource": "*"}));
+            }
+            if known.is_empty() {
+                continue;
+            }
+            statement["Action"] = json!(known);
+        } else if allows {
+            notes.push(format!("statement {number} allows with NotAction"));
+            continue;
+        }
+        match document(core::slice::from_ref(&statement)) {
+            Ok(_) => translated.extend(with_denials(statement)),
+            Err(error) if allows => notes.push(format!("statement {number}: {error}")),
+            Err(error) => return Err(format!("statement {number} denies access, and is invalid here: {error}")),
+        }
+    }
+    Ok(translated)
+}
+
+/// The patterns of each list that a pattern of the other list covers. Patterns that only overlap are dropped.
+fn common_patterns<'a>(left: &'a Value, right: &'a Value) -> BTreeSet<&'a str> {
+    let covers = |wide: &str, narrow: &str| wide.strip_suffix('*').map_or(wide == narrow, |it| narrow.starts_with(it));
+    let covered = |narrow, wide| texts(narrow).filter(move |narrow| texts(wide).any(|wide| covers(wide, narrow)));
+    covered(left, right).chain(covered(right, left)).collect()
+}
+
+/// An Allow for the requests that both statements allow.
+fn common_allow(left: &Value, right: &Value) -> Option<Value> {
+    let [actions, resources] = ["Action", "Resource"].map(|name| common_patterns(&left[name], &right[name]));
+    let mut common = json!({"Effect": "Allow", "Action": actions, "Resource": resources});
+    for (operator, tests) in [left, right].iter().filter_map(|it| it["Condition"].as_object()).flatten() {
+        for (key, values) in tests.as_object()? {
+            let slot = &mut common["Condition"][operator][key];
+            if !slot.is_null() && slot != values {
+                return None;
+            }
+            *slot = values.clone();
+        }
+    }
+    (!actions.is_empty() && !resources.is_empty()).then_some(common)
+}
+
+/// The statements that allow what both lists allow.
+pub fn intersect(left: &[Value], right: &[Value]) -> Vec<Value> {
+    let allows = |statement: &&Value| statement["Effect"] == "Allow";
+    let pairs = left.iter().filter(allows).flat_map(|left| right.iter().filter(allows).map(move |right| (left, right)));
+    let denials = left.iter().chain(right).filter(|it| !allows(it)).cloned();
+    pairs.filter_map(|(left, right)| common_allow(left, right)).chain(denials).collect()
+}

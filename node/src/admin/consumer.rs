@@ -1,0 +1,104 @@
+//! Handlers that report consumers and their failures, and that leave requests for their workers in their rows.
+
+use std::sync::Arc;
+
+use cairn_admin_api::api::consumer::{
+    Consumer, ConsumerPage, ConsumerRequest, DeliveryFailure, LAG_CHANGES_MAX, ListConsumersRequest,
+    VerifyReplicaRequest,
+};
+use cairn_core::Clock;
+use cairn_metadata::query::{self, ConsumerId};
+use cairn_metadata::{Client, View};
+use cairn_state_machine::operation::ConsumerChange;
+use cairn_state_machine::rows::consumer::ConsumerRow;
+use cairn_state_machine::{Operation, Row};
+
+use super::error::{Result, commit, conflict, invalid, not_found};
+use super::status::transfers;
+use super::target;
+
+const PAGE_MAX: usize = 200;
+
+/// A page also ends when this many pending changes have been counted.
+const PAGE_CHANGES_MAX: u64 = 10 * LAG_CHANGES_MAX;
+
+type Deps = (Client, Arc<dyn Clock>);
+
+/// The name in the row is compared, because a consumer can outlive its bucket.
+fn select(view: &View, bucket: Option<&str>, target: Option<&str>) -> Result<Vec<(ConsumerId, ConsumerRow)>> {
+    let mut found = query::consumers(view, None)?;
+    found.retain(|((_, name), row)| {
+        bucket.is_none_or(|bucket| bucket == row.bucket_name.as_str()) && target.is_none_or(|target| target == name)
+    });
+    Ok(found)
+}
+
+/// An existing bucket takes precedence over a deleted one of the same name.
+fn find(view: &View, ConsumerRequest { bucket, target }: &ConsumerRequest) -> Result<(ConsumerId, ConsumerRow)> {
+    let found = select(view, Some(bucket), Some(target))?.into_iter().min_by_key(|(_, row)| row.closed);
+    found.ok_or_else(|| not_found(format_args!("the bucket {bucket} has no enabled rule for the target {target}")))
+}
+
+pub(super) async fn list((client, clock): Deps, request: ListConsumersRequest) -> Result<ConsumerPage> {
+    let view = client.read().await?;
+    request.target.as_ref().map(|name| target::find(&view, name)).transpose()?;
+    let token = |((id, target), row): &(ConsumerId, ConsumerRow)| format!("{} {target} {id}", row.bucket_name);
+    let mut found = select(&view, request.bucket.as_deref(), request.target.as_deref())?;
+    found.retain(|it| request.after.as_ref().is_none_or(|after| token(it) > *after));
+    found.sort_by_cached_key(token);
+    let (mut page, mut counted, mut last) =
+        (ConsumerPage { index: view.index().0, ..ConsumerPage::default() }, 0, None);
+    for it in found {
+        if page.consumers.len() == PAGE_MAX || counted >= PAGE_CHANGES_MAX {
+            page.next = last;
+            break;
+        }
+        last = Some(token(&it));
+        let consumer = transfers::consumer(&view, it, LAG_CHANGES_MAX, clock.wall())?;
+        counted += consumer.lag_changes;
+        page.consumers.push(consumer);
+    }
+    Ok(page)
+}
+
+pub(super) async fn failures(client: Client, request: ConsumerRequest) -> Result<Vec<DeliveryFailure>> {
+    let view = client.read().await?;
+    let ((bucket, target), _) = find(&view, &request)?;
+    let rows = query::failures(&view, bucket, &target)?.into_iter();
+    Ok(rows
+        .map(|row| DeliveryFailure { key: row.key.as_str().to_owned(), time_ms: row.time.0, reason: row.reason })
+        .collect())
+}
+
+pub(super) async fn clear(deps: Deps, request: ConsumerRequest) -> Result<Consumer> {
+    change(deps, request, ConsumerChange::Clear).await
+}
+
+pub(super) async fn retry(deps: Deps, request: ConsumerRequest) -> Result<Consumer> {
+    change(deps, request, ConsumerChange::RetryFailures).await
+}
+
+pub(super) async fn verify(
+    deps: Deps,
+    VerifyReplicaRequest { bucket, target, repair }: VerifyReplicaRequest,
+) -> Result<Consumer> {
+    change(deps, ConsumerRequest { bucket, target }, ConsumerChange::Compare { repair }).await
+}
+
+async fn change((client, clock): Deps, request: ConsumerRequest, change: ConsumerChange) -> Result<Consumer> {
+    let (id, before) = find(&client.read().await?, &request)?;
+    if change != ConsumerChange::Clear && !before.is_replication() {
+        return Err(invalid(format_args!("{} receives notifications, which cannot be retried or compared", id.1)));
+    }
+    if matches!(change, ConsumerChange::Compare { .. }) && before.running_comparison().is_some_and(|it| it.repair) {
+        return Err(conflict(format_args!(
+            "a comparison is already repairing this replica; `cairn replication status {} --wait` waits for it",
+            request.bucket
+        )));
+    }
+    commit(&client, vec![Operation::Consumer(id.0, id.1.clone(), change)]).await?;
+    let view = client.read().await?;
+    // Clearing removes the consumer of a deleted bucket.
+    let row = ConsumerRow::get(&view, &id)?.unwrap_or(before);
+    Ok(transfers::consumer(&view, (id, row), LAG_CHANGES_MAX, clock.wall())?)
+}

@@ -1,0 +1,94 @@
+//! The state of consumers and migrations. It comes from their rows, so every node reports the same.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use cairn_admin_api::api::consumer::{
+    self as api, Consumer, ConsumerKind, ConsumerTotals, ReplicaDifference, ReplicaDifferenceKind, Transfers,
+};
+use cairn_core::WallTime;
+use cairn_metadata::query::{self, ConsumerId};
+use cairn_state_machine::rows::consumer::{Comparison, ComparisonCause, ConsumerRow, Difference, DifferenceKind};
+use cairn_state_machine::rows::migration::MigrationRow;
+use cairn_state_machine::{Row, RowError, RowSource, Table};
+
+/// Counts up to `lag_limit` pending changes.
+pub fn consumer(
+    rows: &impl RowSource,
+    ((bucket, target), row): (ConsumerId, ConsumerRow),
+    lag_limit: u64,
+    now: WallTime,
+) -> Result<Consumer, RowError> {
+    let lag = query::lag(rows, (bucket, &row), lag_limit)?;
+    Ok(Consumer {
+        bucket: row.bucket_name.to_string(),
+        bucket_deleted: row.closed.is_some(),
+        target,
+        kind: if row.is_replication() { ConsumerKind::Replication } else { ConsumerKind::Notification },
+        lag_changes: lag.changes,
+        lag_seconds: lag.oldest.map_or(0, |oldest| now.0.saturating_sub(oldest.0) / 1000),
+        cursor_index: row.cursor.index.0,
+        sent: row.delivered,
+        sent_bytes: row.bytes,
+        gaps: row.gaps + u64::from(lag.in_gap),
+        has_gap: lag.in_gap || row.last_gap.is_some(),
+        failures: row.failures.into(),
+        failures_unlisted: row.unlisted_failures,
+        retrying: row.retry.is_some(),
+        last_error: row.error.map(|error| error.reason),
+        comparison: row.comparison.map(comparison),
+    })
+}
+
+fn comparison(row: Comparison) -> api::Comparison {
+    let difference = |Difference { key, kind, .. }| {
+        let kind = match kind {
+            DifferenceKind::Missing => ReplicaDifferenceKind::Missing,
+            DifferenceKind::Extra => ReplicaDifferenceKind::Extra,
+            DifferenceKind::Different => ReplicaDifferenceKind::Different,
+        };
+        ReplicaDifference { key, kind }
+    };
+    api::Comparison {
+        started_ms: row.started.0,
+        requested: row.cause == ComparisonCause::Verify,
+        repair: row.repair,
+        finished: row.finished.is_some(),
+        compared: row.compared,
+        different: row.missing + row.extra + row.different,
+        repaired: row.repaired,
+        differences: row.differences.into_iter().map(difference).collect(),
+    }
+}
+
+pub fn summarize(rows: &impl RowSource, now: WallTime) -> Result<Transfers, RowError> {
+    let mut targets = BTreeMap::new();
+    for found in query::consumers(rows, None)? {
+        let it = consumer(rows, found, 1, now)?;
+        let differences = it.differences();
+        let empty = ConsumerTotals { target: it.target.clone(), kind: it.kind, ..ConsumerTotals::default() };
+        let totals = targets.entry(it.target).or_insert(empty);
+        totals.consumers += 1;
+        totals.failing += u64::from(it.last_error.is_some());
+        totals.last_error = totals.last_error.take().or(it.last_error);
+        totals.lag_seconds = totals.lag_seconds.max(it.lag_seconds);
+        totals.sent += it.sent;
+        totals.sent_bytes += it.sent_bytes;
+        totals.differences += differences;
+        totals.gaps += u64::from(it.has_gap);
+        totals.failures += it.failures + it.failures_unlisted;
+    }
+    let mut transfers = Transfers { targets: targets.into_values().collect(), ..Transfers::default() };
+    MigrationRow::scan(rows, &[Table::Migration as u8], |_, MigrationRow { state, progress, .. }| {
+        if state.is_open() {
+            transfers.migrations += 1;
+            transfers.migrations_failing += u64::from(progress.error.is_some());
+            transfers.migrated_versions += progress.done.versions;
+            transfers.migrated_bytes += progress.done.bytes;
+            // The verification counts a key that could not be copied again.
+            transfers.migration_findings += progress.failed.max(progress.verification.differences());
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(transfers)
+}

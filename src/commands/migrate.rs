@@ -1,0 +1,286 @@
+//! `cairn migrate`: copies buckets from another S3 server.
+
+mod iam;
+mod plan;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use cairn_admin_api::api::migration::{
+    ControlMigrationRequest, Migration, MigrationAction, MigrationReport, MigrationRequest, MigrationState,
+};
+use cairn_admin_api::client::Client;
+use cairn_admin_api::format::{bytes, counted};
+use cairn_admin_api::{Empty, endpoints};
+use clap::{Args, Subcommand};
+
+use self::plan::PlanArgs;
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Progress, Text};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Subcommand)]
+pub enum MigrateCommand {
+    /// Show what a migration would copy
+    #[command(after_help = "Examples:\n  cairn migrate plan old\n  cairn migrate plan old photos logs=archive --json")]
+    Plan(PlanArgs),
+    /// Create and configure the buckets, and start copying
+    ///
+    /// The cluster copies in the background, continues after restarts, and then verifies the copy. Clients can use the buckets at
+    /// once. To limit the bandwidth, use --bandwidth of `cairn target add`.
+    ///
+    /// Exit code: 0 on success, 3 if --wait ends with differences, 1 on failure.
+    #[command(
+        after_help = "Examples:\n  cairn migrate start old --wait\n  cairn migrate start old photos logs=archive --yes"
+    )]
+    Start {
+        #[command(flatten)]
+        plan: PlanArgs,
+        /// Do not serve objects from the source before they are copied
+        #[arg(long)]
+        no_read_through: bool,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+        /// Show progress until the copy is verified
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Show the progress of migrations
+    ///
+    /// Exit code: 0 if all is well, 3 if a migration has an error, failed keys or differences, 1 on failure.
+    #[command(after_help = "Examples:\n  cairn migrate status\n  cairn migrate status photos --wait")]
+    Status {
+        /// Destination buckets [default: all]
+        buckets: Vec<String>,
+        /// Show progress until the migrations are verified
+        #[arg(long)]
+        wait: bool,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// List the keys that failed or differ
+    ///
+    /// Exit code: 0 if there are none, 3 if there are, 1 on failure.
+    #[command(after_help = "Examples:\n  cairn migrate report photos\n  cairn migrate report photos --json")]
+    Report {
+        /// Destination bucket
+        bucket: String,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Compare with the source again, and optionally copy what has changed
+    ///
+    /// Keys that a client has written or deleted here are never overwritten.
+    ///
+    /// Exit code: 0 on success, 3 if --wait ends with differences, 1 on failure.
+    #[command(
+        after_help = "Examples:\n  cairn migrate verify photos --wait\n  cairn migrate verify photos --repair --wait"
+    )]
+    Verify {
+        #[command(flatten)]
+        control: ControlArgs,
+        /// First copy what is missing or has changed at the source
+        #[arg(long)]
+        repair: bool,
+        /// Also delete the copied versions that the source no longer has
+        #[arg(long, requires = "repair")]
+        delete: bool,
+    },
+    /// End a verified migration. The source is no longer needed, and lifecycle rules begin to apply
+    ///
+    /// The command first compares with the source once more, which lists both sides, and fails if they differ.
+    #[command(after_help = "Example:\n  cairn migrate finish photos --wait")]
+    Finish {
+        #[command(flatten)]
+        control: ControlArgs,
+        /// Do not compare again, and accept any differences
+        #[arg(long)]
+        force: bool,
+    },
+    /// Stop a migration for good. What has been copied remains
+    #[command(after_help = "Example:\n  cairn migrate cancel photos")]
+    Cancel {
+        #[command(flatten)]
+        control: ControlArgs,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Import users, groups, policies and keys from MinIO
+    #[command(after_help = "Example:\n  cairn migrate iam old-iam-info.zip --dry-run")]
+    Iam(iam::IamArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct ControlArgs {
+    /// Destination buckets
+    #[arg(required = true)]
+    buckets: Vec<String>,
+    /// Show progress until it is done
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub async fn run(command: MigrateCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        MigrateCommand::Plan(args) => plan::show(args).await,
+        MigrateCommand::Start { plan, no_read_through, yes, wait } => {
+            let buckets = plan::start(&plan, no_read_through, yes).await?;
+            let is_healthy = follow(&plan.connection, &buckets, wait).await?;
+            Ok(output::exit_code(is_healthy || !wait))
+        }
+        MigrateCommand::Status { buckets, wait, connection } => {
+            follow(&connection, &buckets, wait).await.map(output::exit_code)
+        }
+        MigrateCommand::Report { bucket, connection } => report(bucket, &connection).await,
+        MigrateCommand::Verify { control, repair: false, .. } => change(control, MigrationAction::Verify).await,
+        MigrateCommand::Verify { control, delete: false, .. } => change(control, MigrationAction::Repair).await,
+        MigrateCommand::Verify { control, .. } => change(control, MigrationAction::RepairAndDelete).await,
+        MigrateCommand::Finish { control, force: false } => {
+            verify_again(&control).await?;
+            change(control, MigrationAction::Finish).await
+        }
+        MigrateCommand::Finish { control, .. } => change(control, MigrationAction::ForceFinish).await,
+        MigrateCommand::Cancel { control, yes } => {
+            let prompt =
+                "Objects that are not copied yet will be missing, and the migration cannot be resumed. Cancel it?";
+            output::confirm(yes, prompt)?;
+            change(control, MigrationAction::Cancel).await
+        }
+        MigrateCommand::Iam(args) => iam::run(args).await,
+    }
+}
+
+async fn change(
+    ControlArgs { buckets, wait, connection }: ControlArgs,
+    action: MigrationAction,
+) -> anyhow::Result<ExitCode> {
+    let client = connection.client()?;
+    for bucket in &buckets {
+        client.call(endpoints::CONTROL_MIGRATION, &ControlMigrationRequest { bucket: bucket.clone(), action }).await?;
+    }
+    Ok(output::exit_code(follow(&connection, &buckets, wait).await? || !wait))
+}
+
+/// The source may have changed since the last verification. Fails unless a new one finds no difference in any bucket.
+async fn verify_again(ControlArgs { buckets, connection, .. }: &ControlArgs) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    // A verification that is running may have passed a key that has changed since.
+    for Migration { bucket, .. } in wait_for_verification(&client, buckets).await? {
+        let request = ControlMigrationRequest { bucket, action: MigrationAction::Verify };
+        client.call(endpoints::CONTROL_MIGRATION, &request).await?;
+    }
+    match wait_for_verification(&client, buckets).await?.iter().find(|it| it.differences() > 0) {
+        Some(it) => {
+            anyhow::bail!("{}\n{}\nTo finish with these differences, add --force", describe(it), advice(it).join("\n"))
+        }
+        None => Ok(()),
+    }
+}
+
+async fn wait_for_verification(client: &Client, buckets: &[String]) -> anyhow::Result<Vec<Migration>> {
+    let mut progress = Progress::new();
+    loop {
+        let migrations = list(client, buckets).await?;
+        let Some(running) = migrations.iter().find(|it| it.state == MigrationState::Verifying) else {
+            return Ok(migrations);
+        };
+        if let Some(error) = &running.last_error {
+            let (bucket, error) = (&running.bucket, output::escape(error));
+            anyhow::bail!(
+                "cannot verify {bucket}: {error}. Try again later, or add --force to finish without verifying"
+            );
+        }
+        progress.message(&describe(running));
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn list(client: &Client, buckets: &[String]) -> anyhow::Result<Vec<Migration>> {
+    let mut all = client.call(endpoints::LIST_MIGRATIONS, &Empty {}).await?;
+    all.retain(|migration| buckets.is_empty() || buckets.contains(&migration.bucket));
+    match buckets.iter().find(|bucket| all.iter().all(|migration| migration.bucket != **bucket)) {
+        Some(bucket) => anyhow::bail!("bucket {bucket} has no migration"),
+        None => Ok(all),
+    }
+}
+
+/// Prints migrations, after waiting for them if `wait` is set. Returns whether none needs attention.
+async fn follow(connection: &ConnectionArgs, buckets: &[String], wait: bool) -> anyhow::Result<bool> {
+    use MigrationState::{Cancelled, Copying, Ending, Finished, Verifying};
+    let (client, mut progress) = (connection.client()?, Progress::new());
+    let mut migrations = list(&client, buckets).await?;
+    while let Some(running) = migrations.iter().find(|it| wait && matches!(it.state, Copying | Verifying | Ending)) {
+        match running.expected.filter(|_| running.state == Copying && running.last_error.is_none()) {
+            Some(all) => progress.remaining(all.bytes.saturating_sub(running.done.bytes), &describe(running)),
+            None => progress.message(&describe(running)),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        migrations = list(&client, buckets).await?;
+    }
+    drop(progress);
+    let mut text = Text::default();
+    for migration in &migrations {
+        text.line(describe(migration));
+        advice(migration).into_iter().for_each(|advice| text.line(format!("  {advice}")));
+    }
+    if migrations.is_empty() {
+        text.line("There are no migrations. See `cairn migrate start --help`.");
+    }
+    output::print(connection.json, &migrations, text.into())?;
+    let is_healthy = |it: &Migration| it.last_error.is_none() && it.failed + it.differences() == 0;
+    Ok(migrations.iter().all(|it| matches!(it.state, Finished | Cancelled) || is_healthy(it)))
+}
+
+fn describe(migration: &Migration) -> String {
+    let Migration { bucket, target, source_bucket, state, done, expected, .. } = migration;
+    let differs = *state == MigrationState::Verified && migration.differences() > 0;
+    let summary = if differs { "differs from the source".to_owned() } else { state.to_string() };
+    let mut text = format!("{bucket} from {target}/{source_bucket}: {summary}, {}", counted(done.versions, "version"));
+    text += &format!(", {}", bytes(done.bytes));
+    text.extend(expected.filter(|_| *state == MigrationState::Copying).map(|all| format!(" of {}", bytes(all.bytes))));
+    let Migration { failed, equal, changed, missing, extra, different, .. } = *migration;
+    let keys = [(failed, "failed"), (equal, "equal"), (changed, "changed here")].into_iter();
+    let keys = keys.chain([(missing, "missing"), (extra, "extra"), (different, "different")]).filter(|it| it.0 > 0);
+    let keys: Vec<_> = keys.map(|(count, what)| format!("{count} {what}")).collect();
+    text.extend((!keys.is_empty()).then(|| format!("; keys: {}", keys.join(", "))));
+    text.extend(migration.last_error.as_ref().map(|error| format!("; retrying: {}", output::escape(error))));
+    text
+}
+
+fn advice(migration: &Migration) -> Vec<String> {
+    let Migration { bucket, missing, extra, different, .. } = migration;
+    match migration.state {
+        MigrationState::Verified if migration.differences() == 0 => {
+            vec![format!("To end it: cairn migrate finish {bucket}")]
+        }
+        MigrationState::Verified => {
+            let repair = format!("cairn migrate verify {bucket} --repair");
+            let copy = (missing + different > 0).then(|| format!("To copy what the source has added: {repair}"));
+            let delete =
+                (extra + different > 0).then(|| format!("To delete what the source has deleted: {repair} --delete"));
+            [format!("To list the keys: cairn migrate report {bucket}")].into_iter().chain(copy).chain(delete).collect()
+        }
+        MigrationState::Copying => vec![format!("To follow it: cairn migrate status {bucket} --wait")],
+        _ => Vec::new(),
+    }
+}
+
+async fn report(bucket: String, connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
+    let report = connection.client()?.call(endpoints::MIGRATION_REPORT, &MigrationRequest { bucket }).await?;
+    let (MigrationReport { migration, findings }, mut text) = (&report, Text::default());
+    text.line(describe(migration));
+    for finding in findings {
+        let reason = finding.reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
+        text.line(output::escape(&format!("  {:<9} {}{reason}", finding.kind, finding.key)));
+    }
+    if let more @ 1.. = migration.differences().max(migration.failed).saturating_sub(findings.len() as u64) {
+        text.line(format!("  and {more} more"));
+    }
+    output::print(connection.json, &report, text.into())?;
+    Ok(output::exit_code(findings.is_empty() && migration.differences() == 0))
+}

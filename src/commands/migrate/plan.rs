@@ -1,0 +1,155 @@
+//! Plans the migration of buckets, and creates and starts them.
+
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use cairn_admin_api::api::migration::{MigrationState, MigrationVolume, PlanMigrationRequest, StartMigrationRequest};
+use cairn_admin_api::api::target::TargetRequest;
+use cairn_admin_api::client::Client;
+use cairn_admin_api::format::{bytes, counted};
+use cairn_admin_api::{Empty, endpoints};
+use cairn_apply::BucketCopy;
+use cairn_core::BucketName;
+use clap::Args;
+use serde::Serialize;
+
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Progress, Text};
+
+#[derive(Debug, Args)]
+pub struct PlanArgs {
+    /// The source: an S3 target that was added with `cairn target add`
+    target: String,
+    /// Buckets of the source, each optionally with another name for the destination [default: all]
+    #[arg(value_name = "BUCKET[=NEW]")]
+    buckets: Vec<String>,
+    /// Leave out noncurrent versions and delete markers
+    #[arg(long)]
+    current_only: bool,
+    #[command(flatten)]
+    pub connection: ConnectionArgs,
+}
+
+#[derive(Serialize)]
+struct BucketPlan {
+    source_bucket: String,
+    bucket: String,
+    volume: MigrationVolume,
+    is_complete: bool,
+    /// Whether this migration exists already, so that a repeated command leaves it alone.
+    is_started: bool,
+    is_finished: bool,
+    copied: Vec<&'static str>,
+    omitted: Vec<String>,
+    #[serde(skip)]
+    copy: BucketCopy,
+}
+
+async fn plan(
+    client: &Client,
+    PlanArgs { target, buckets, current_only, .. }: &PlanArgs,
+) -> anyhow::Result<Vec<BucketPlan>> {
+    let names = match &buckets[..] {
+        [] => client.call(endpoints::LIST_SOURCE_BUCKETS, &TargetRequest { name: target.clone() }).await?,
+        names => names.to_vec(),
+    };
+    anyhow::ensure!(!names.is_empty(), "the source has no buckets");
+    let migrations = client.call(endpoints::LIST_MIGRATIONS, &Empty {}).await?;
+    let (mut plans, mut progress) = (Vec::<BucketPlan>::new(), Progress::new());
+    for name in &names {
+        let (source, bucket) = name.split_once('=').unwrap_or((name, name));
+        BucketName::new(bucket)
+            .with_context(|| format!("cannot create bucket {bucket:?}; rename it with BUCKET=NEW"))?;
+        anyhow::ensure!(plans.iter().all(|plan| plan.bucket != bucket), "bucket {bucket} is named twice");
+        progress.message(&format!("planning {bucket}"));
+        let (target, source_bucket) = (target.clone(), source.to_owned());
+        let request = PlanMigrationRequest { target, source_bucket, current_only: *current_only };
+        let plan = client.call(endpoints::PLAN_MIGRATION, &request).await?;
+        let get = async |subresource: &'static str| {
+            let document = plan.configuration.get(subresource).context("the server is older than this command")?;
+            anyhow::Ok((document.status, document.body.clone()))
+        };
+        let copy = BucketCopy::read(source, get).await?;
+        let existing = migrations.iter().find(|it| {
+            (&it.target, &*it.source_bucket, &*it.bucket) == (&request.target, source, bucket)
+                && it.state != MigrationState::Cancelled
+        });
+        let (is_started, is_finished) =
+            (existing.is_some(), existing.is_some_and(|it| it.state == MigrationState::Finished));
+        let (source_bucket, bucket, copied, omitted) =
+            (source.into(), bucket.into(), copy.copied(), copy.omitted.clone());
+        let (volume, is_complete) = (plan.volume, plan.is_complete);
+        plans.push(BucketPlan {
+            source_bucket,
+            bucket,
+            volume,
+            is_complete,
+            is_started,
+            is_finished,
+            copied,
+            omitted,
+            copy,
+        });
+    }
+    Ok(plans)
+}
+
+fn render(plans: &[BucketPlan]) -> String {
+    let mut text = Text::default();
+    for BucketPlan { source_bucket, bucket, volume, is_complete, is_started, is_finished, copied, omitted, .. } in plans
+    {
+        let bound = if *is_complete { "" } else { "more than " };
+        let note = match (is_finished, is_started) {
+            (true, _) => " (finished earlier; nothing is copied)",
+            (_, true) => " (already started)",
+            _ => "",
+        };
+        let (versions, size) = (counted(volume.versions, "version"), bytes(volume.bytes));
+        text.line(format!("{source_bucket} -> {bucket}: {bound}{versions}, {size}{note}"));
+        if !copied.is_empty() {
+            text.line(format!("  configuration: {}", copied.join(", ")));
+        }
+        omitted.iter().for_each(|omitted| text.line(format!("  not copied: {}", output::escape(omitted))));
+    }
+    text.into()
+}
+
+pub async fn show(args: PlanArgs) -> anyhow::Result<ExitCode> {
+    let plans = plan(&args.connection.client()?, &args).await?;
+    output::print(args.connection.json, &plans, render(&plans))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the destination buckets.
+pub async fn start(args: &PlanArgs, no_read_through: bool, yes: bool) -> anyhow::Result<Vec<String>> {
+    let client = args.connection.client()?;
+    let plans = plan(&client, args).await?;
+    // The command for all buckets can be repeated while some of them are not finished.
+    if let Some(BucketPlan { source_bucket, bucket, .. }) = plans.iter().find(|plan| plan.is_finished)
+        && (!args.buckets.is_empty() || plans.iter().all(|plan| plan.is_finished))
+    {
+        anyhow::bail!(
+            "the migration of {bucket} is finished and cannot be resumed; to copy the source again, name a new destination with {source_bucket}=NEW"
+        );
+    }
+    if args.connection.json {
+        eprint!("{}", render(&plans))
+    } else {
+        output::println(render(&plans).trim_end())
+    }
+    let new: Vec<_> = plans.iter().filter(|plan| !plan.is_started).collect();
+    output::confirm(yes || new.is_empty(), &format!("Migrate {}?", counted(new.len(), "bucket")))?;
+    for plan in new {
+        plan.copy.create(&client, &BucketName::new(&plan.bucket)?).await?;
+        let request = StartMigrationRequest {
+            bucket: plan.bucket.clone(),
+            target: args.target.clone(),
+            source_bucket: plan.source_bucket.clone(),
+            current_only: args.current_only,
+            no_read_through,
+            expected: plan.is_complete.then_some(plan.volume),
+        };
+        client.call(endpoints::START_MIGRATION, &request).await?;
+    }
+    Ok(plans.into_iter().map(|plan| plan.bucket).collect())
+}
