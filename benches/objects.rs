@@ -38,6 +38,7 @@ async fn start(dir: &Path) -> NodeRuntime {
         writer_mode: WriterMode::Thread,
         log_retention: cairn_node::config::log_retention::LogRetention::default(),
         backup: cairn_backup::BackupConfig::default(),
+        webhooks: None,
     };
     let cluster = ClusterFile::generate(&SystemEntropy);
     NodeRuntime::start_dev(

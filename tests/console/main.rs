@@ -60,4 +60,4 @@ macro_rules! scripts {
     };
 }
 
-scripts!(access, activity, buckets, cluster, history, ldap, login, objects, oidc, overview, uploads);
+scripts!(access, activity, buckets, cluster, history, ldap, login, objects, oidc, overview, transfers, uploads);

@@ -226,6 +226,31 @@ def test_lifecycle_edits_keep_what_the_form_does_not_show(server, tab):
     assert rules() == [added]
 
 
+def test_storage_tiers(server, tab):
+    drive = server.cairn("drive", "ls")[0]["id"]
+    tab.open("cluster")
+    tab.open_dialog(tab.locator(f".tile[data-dialog$='{drive}']"))
+    tab.button("Set class").click()
+    tab.enter({"Drive class": "hdd"})
+    assert tab.command() == f"cairn drive set-class hdd {drive}"
+    tab.submit("Save", "The drive class is saved.")
+    server.cairn("profile", "add", "COLD", "2+2", "--drive-class", "hdd")
+    tab.expect_text("drive class hdd has 1 active drive")
+    server.cairn("profile", "add", "COLD", "2+2", "--drive-class", "")
+
+    open_settings(tab, "tiered")
+    change(tab, "Add lifecycle rule", {"Rule name": "cool", "Move objects after (days)": "30"})
+    expect_error(tab, "Review", "both a number of days and a storage class")
+    tab.enter({"Storage class for objects": "COLD"})
+    review(tab)
+    save(tab, "Lifecycle rules", "Moves objects to COLD 30 days after they are written.")
+    change(tab, "Edit lifecycle rule 1", {"Enabled": False})
+    review(tab)
+    server.shell(tab.command())
+    [rule] = server.s3.get_bucket_lifecycle_configuration(Bucket="tiered")["Rules"]
+    assert (rule["Status"], rule["Transitions"]) == ("Disabled", [{"Days": 30, "StorageClass": "COLD"}])
+
+
 def test_cors_and_tags(server, tab):
     s3, bucket = server.s3, "assets"
     open_settings(tab, bucket)

@@ -13,6 +13,10 @@ test_sts.py put policies on `alt`: for these files, it is an IAM user with Amazo
 The web identity tests get their tokens from an issuer on port 8080, which needs the `openssl` program. There is no other setup
 and no per-test workaround. `-p ceph_s3_tests_dialect` lets more of test_sts.py run; see that file.
 
+`--lifecycle` runs only the lifecycle tests that need no cloud tier, with days of ten seconds and two more storage classes on drives of
+their own. These tests mostly sleep, so use more `--jobs` than there are cores. One further server, with real days, runs the tests of
+the `x-amz-expiration` header.
+
 Output goes to `--out` (default: target/ceph-s3-tests): `table.tsv` with a line for each test, the servers' logs and pytest's
 reports. The pinned clients are installed there, too, once. The exit code is 0, or 1 if `--compare` found a test that passed
 before and does not pass now, or 2 if the suite could not be run.
@@ -46,12 +50,16 @@ FILES = [file for files in CONFIGURATIONS.values() for file in files]
 
 # Features that are excluded from the conformance count.
 LEFT_OUT = {
-    "lifecycle": ["lifecycle", "lifecycle_expiration", "lifecycle_transition"],
     "cloud": ["cloud_transition", "cloud_restore", "target_by_bucket"],
+    "lifecycle": ["lifecycle", "lifecycle_expiration", "lifecycle_transition"],
 }
 
 # The versions that the suite runs with. boto3 is pinned in requirements.txt, as for the other tests.
 PINNED = ["pytest==8.4.2", "pytest-timeout==2.4.0"]
+
+# For `--lifecycle`: the length of a day, and the storage classes besides STANDARD with their geometries.
+DAY_SECONDS = 10
+CLASSES = {"LUKEWARM": "1+2", "FROZEN": "2+1"}
 
 # A generous limit on server startup.
 START_SECONDS = 60
@@ -90,7 +98,7 @@ def run(command, **options):
 
 
 @contextlib.contextmanager
-def server(binary, log):
+def server(binary, log, short_days):
     """Runs a temporary `cairn dev` and yields its endpoint and root key."""
     with tempfile.TemporaryDirectory(prefix="cairn-s3-tests-") as home, open(log, "w") as output:
         data = Path(home) / "data"
@@ -99,6 +107,7 @@ def server(binary, log):
         (data / "master.keys").write_text("".join(keys))
         # The logging tests wait 5.5 seconds for exactly one log object.
         command = [binary, "dev", "--dir", data, "--listen", "127.0.0.1:0", "--bucket-logging-seconds", "4"]
+        command += ["--lifecycle-day", str(DAY_SECONDS)] if short_days else []
         child = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=output, text=True)
         watchdog = threading.Timer(START_SECONDS, child.kill)
         watchdog.start()
@@ -141,7 +150,18 @@ def with_key(access_key, secret_key):
     return {**without_aws(), "AWS_ACCESS_KEY_ID": access_key, "AWS_SECRET_ACCESS_KEY": secret_key}
 
 
-def write_configs(paths, python, binary, web_identity, temporary, endpoint, access_key, secret_key):
+def add_classes(binary, endpoint, access_key, secret_key):
+    """Puts the storage classes on half of the drives."""
+
+    def cairn(*words):
+        return json.loads(run([binary, *words, "--json", "--endpoint", endpoint], env=with_key(access_key, secret_key)))
+
+    cairn("drive", "set-class", "hdd", *(drive["id"] for drive in cairn("drive", "ls")[::2]))
+    for name, geometry in CLASSES.items():
+        cairn("profile", "add", name, geometry, "--drive-class", "hdd")
+
+
+def write_configs(paths, python, binary, web_identity, temporary, classes, endpoint, access_key, secret_key):
     """Writes the suite's configurations, including the owner ids that tests compare with listings."""
 
     def account(name, *user_names, default=False):
@@ -177,6 +197,7 @@ def write_configs(paths, python, binary, web_identity, temporary, endpoint, acce
         "iam alt root": account("iam-alt-root")[0],
         "webidentity": web_identity,
     }
+    sections["s3 main"] |= {"storage_classes": ",".join(classes), "lc_debug_interval": DAY_SECONDS}
     changes = {"s3": {}, "iam": {"s3 main": {**sections["s3 main"], **iam}, "s3 alt": member}}
     for configuration, path in paths.items():
         lines = []
@@ -286,7 +307,8 @@ def main():
     parser.add_argument("--cairn", type=Path, default=ROOT / "target/debug/cairn", help="the program under test")
     parser.add_argument("--endpoint", help="use this existing server instead of starting new ones")
     parser.add_argument("--jobs", type=int, default=2, help="number of servers to divide the tests among")
-    parser.add_argument("--timeout", type=int, default=60, metavar="SECONDS", help="for each test")
+    parser.add_argument("--timeout", type=int, metavar="SECONDS", help="for each test [default: 60, or 240 with --lifecycle]")
+    parser.add_argument("--lifecycle", action="store_true", help="run only the lifecycle tests, on new servers")
     parser.add_argument("--out", type=Path, default=ROOT / "target/ceph-s3-tests")
     parser.add_argument("--compare", type=Path, metavar="TABLE", help="an earlier table; regressions are listed")
     parser.add_argument("--without-left-out", action="store_true", help="skip the tests of excluded features")
@@ -294,6 +316,9 @@ def main():
     parser.add_argument("-k", metavar="EXPRESSION", help="select tests, as with pytest -k")
     parser.add_argument("-p", metavar="PLUGIN", action="append", default=[], help="a plugin for pytest")
     args = parser.parse_args()
+    if args.lifecycle and args.endpoint:
+        parser.error("--lifecycle needs servers of its own")
+    args.timeout = args.timeout or (240 if args.lifecycle else 60)
     # Stop the servers and remove their directories on SIGTERM, too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))
     try:
@@ -310,7 +335,7 @@ def conform(args):
         raise CannotRun(f"{checkout} is not a checkout of ceph/s3-tests")
     out.mkdir(parents=True, exist_ok=True)
     python = environment(out, checkout)
-    jobs = 1 if args.endpoint else args.jobs
+    jobs = 1 if args.endpoint else args.jobs + args.lifecycle
     chosen = ["-k", args.k] if args.k else []
     plugins = [word for plugin in args.p for word in ("-p", plugin)]
     with contextlib.ExitStack() as servers:
@@ -323,25 +348,35 @@ def conform(args):
             if args.endpoint:
                 reach = (args.endpoint, os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"])
             else:
-                reach = servers.enter_context(server(args.cairn.resolve(), out / f"server-{job}.log"))
+                short_days = args.lifecycle and job < args.jobs
+                reach = servers.enter_context(server(args.cairn.resolve(), out / f"server-{job}.log", short_days))
+            classes = CLASSES if args.lifecycle else {}
+            if classes:
+                add_classes(args.cairn.resolve(), *reach)
             configs.append({name: out / f"{name}-{job}.conf" for name in CONFIGURATIONS})
-            write_configs(configs[-1], python, args.cairn.resolve(), web_identity, not args.endpoint, *reach)
+            write_configs(configs[-1], python, args.cairn.resolve(), web_identity, not args.endpoint, classes, *reach)
         names = collect(python, checkout, configs[0]["s3"], chosen)
         groups, taken = {}, set()
         for group, marks in LEFT_OUT.items():
             groups[group] = set(collect(python, checkout, configs[0]["s3"], [*chosen, "-m", " or ".join(marks)])) - taken
             taken |= groups[group]
-        if args.without_left_out:
+        if args.lifecycle:
+            names, groups = [name for name in names if name in groups["lifecycle"]], {}
+        elif args.without_left_out:
             names, groups = [name for name in names if name not in taken], {}
         before = read_table(args.again) if args.again else {}
         kept = {name: before[short(name)] for name in names if before.get(short(name), ("",))[0] == "passed"}
         everything, names = names, [name for name in names if name not in kept]
         reports, failures, running = [], [], []
+        shares = [names[job::jobs] for job in range(jobs)]
+        if args.lifecycle:
+            dated = [name for name in names if "expiration_header" in name]
+            shares = [[name for name in names if name not in dated][job :: args.jobs] for job in range(args.jobs)] + [dated]
 
         def share(job):
             try:
                 for configuration, files in CONFIGURATIONS.items():
-                    some = [name for name in names[job::jobs] if name.split("::")[0] in files]
+                    some = [name for name in shares[job] if name.split("::")[0] in files]
                     if some:
                         config, report = configs[job][configuration], out / f"report-{configuration}-{job}.xml"
                         run_share(python, checkout, config, some, report, args.timeout, plugins, running)
@@ -349,7 +384,7 @@ def conform(args):
             except CannotRun as error:
                 failures.append(error)
 
-        threads = [threading.Thread(target=share, args=(job,)) for job in range(jobs) if names[job::jobs]]
+        threads = [threading.Thread(target=share, args=(job,)) for job in range(jobs) if shares[job]]
         try:
             for thread in threads:
                 thread.start()

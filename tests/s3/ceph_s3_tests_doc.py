@@ -2,6 +2,8 @@
 
     python3 tests/s3/ceph_s3_tests.py PATH/TO/s3-tests --without-left-out
     cp target/ceph-s3-tests/table.tsv tests/s3/ceph_s3_tests.tsv
+    python3 tests/s3/ceph_s3_tests.py PATH/TO/s3-tests --lifecycle --jobs 6
+    cp target/ceph-s3-tests/table.tsv tests/s3/ceph_s3_tests.lifecycle.tsv
     python3 tests/s3/ceph_s3_tests_doc.py [--check]
 
 `ceph_s3_tests.reasons.tsv` has a line for each test that does not pass, or for many tests with the pattern of their names
@@ -20,16 +22,19 @@ HEAD = """# ceph/s3-tests
 
 This page lists Cairn's results in Ceph's S3 test suite and the reason for each failure. `tests/s3/ceph_s3_tests.py` runs the
 suite against new `cairn dev` servers, with ordinary users and no per-test workarounds; its header explains the usage, and
-`--compare` lists regressions. Lifecycle and cloud tests are not counted. Statements about AWS come from its
+`--compare` lists regressions. Tests that need a cloud tier are not counted. Statements about AWS come from its
 documentation or from reports and were not tested.
 
-`tests/s3/ceph_s3_tests_doc.py` generates this page from `tests/s3/ceph_s3_tests.tsv` and `ceph_s3_tests.reasons.tsv`.
+`tests/s3/ceph_s3_tests_doc.py` generates this page from the `ceph_s3_tests*.tsv` files beside it.
 """
 
 # Update this note together with the results table.
 NOTE = """
 The results are from 26 December 2026. Those of `test_sts.py` are with `-p ceph_s3_tests_dialect`, which hides the account id in
 role ARNs and adds the missing audience to providers; without it, nearly every test in that file stops at one of these two.
+The lifecycle tests were run separately on 27 December, with `--lifecycle`: a day of ten seconds, and three storage classes.
+`test_lifecycle_expiration_newer_noncurrent` passed at the second attempt: it waits exactly two days, and rounding up to midnight can take
+as long.
 """
 
 
@@ -81,9 +86,10 @@ def counted(results):
 def page():
     """Returns the page and a list of problems with the reasons."""
     files, reasons, groups, single, problems = {}, Reasons(), {}, [], []
-    for test, result, _ in read("ceph_s3_tests.tsv", 3):
+    tables = {"ceph_s3_tests.tsv": "", "ceph_s3_tests.lifecycle.tsv": ", lifecycle"}
+    for test, result, suffix in [(*row, suffix) for table, suffix in tables.items() for row in read(table, 2)]:
         file, name = test.split("::", 1)
-        files.setdefault(file, []).append((name, result))
+        files.setdefault(f"`{file}.py`{suffix}", []).append((name, result))
         if result in ("passed", "skipped"):
             continue
         found = reasons.of(name)
@@ -96,7 +102,7 @@ def page():
         else:
             single.append((name, why))
     problems += [f"{name} has a reason and passes" for name in reasons.exact if name not in reasons.used]
-    lines = [HEAD + NOTE, *(f"- `{file}.py`: {counted(results)}." for file, results in files.items()), ""]
+    lines = [HEAD + NOTE, *(f"- {file}: {counted(results)}." for file, results in files.items()), ""]
     lines += ["| Reason | Tests | |", "|---|---|---|"]
     lines += [f"| {group} | {len(names)} | {why} |" for (group, why), names in groups.items()]
     lines += [f"| Single tests | {len(single)} | below |", "", "## Single tests", "", "| Test | Why |", "|---|---|"]

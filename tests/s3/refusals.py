@@ -13,7 +13,6 @@ s3.put_object(Bucket="refusals", Key="k", Body=b"kept")
 
 NOT_BUILT = [
     (s3.put_bucket_notification_configuration, {"NotificationConfiguration": {"EventBridgeConfiguration": {}}}),
-    (s3.put_bucket_replication, {"ReplicationConfiguration": {"Role": "r", "Rules": []}}),
     (s3.put_bucket_request_payment, {"RequestPaymentConfiguration": {"Payer": "Requester"}}),
     (s3.restore_object, {"Key": "k", "RestoreRequest": {"Days": 1}}),
 ]

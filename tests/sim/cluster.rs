@@ -9,7 +9,7 @@
 //! - [`scenarios`]: scripted failures; [`drive_replacement`]: failure and replacement of log drives
 //! - [`storage_only`]: a cluster with storage-only nodes, and changes of roles
 //! - [`recovery`]: backups, the loss of the metadata, and its recovery
-//! - [`faults`]: random faults; [`workload`], [`identity`] and [`history`]: client requests; [`invariants`]: continuous checks
+//! - [`faults`]: random faults; [`workload`], [`identity`], [`history`] and [`notifications`]: clients; [`invariants`]: continuous checks
 
 mod clock;
 pub mod disks;
@@ -19,10 +19,12 @@ mod history;
 mod identity;
 mod invariants;
 mod machine;
+mod notifications;
 pub mod power;
 pub mod recovery;
 pub mod scenarios;
 pub mod storage_only;
+mod tiers;
 mod trace;
 mod workload;
 
@@ -30,7 +32,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::rc::Rc;
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,6 +53,7 @@ use faults::{FaultKind, FaultMix};
 use history::HistoryClient;
 use invariants::InvariantChecker;
 use machine::{Machine, RunningNode, SharedState, ip};
+use notifications::{Subscriber, Webhook};
 use trace::Trace;
 use workload::{BUCKET, Workload};
 
@@ -146,6 +149,7 @@ struct World {
     machines: Vec<Rc<Machine>>,
     rng: RefCell<StdRng>,
     workload: Workload,
+    webhook: Arc<Webhook>,
     checker: RefCell<InvariantChecker>,
     until: Cell<Option<Instant>>,
     lost_disks: Cell<usize>,
@@ -157,7 +161,9 @@ impl World {
     fn new(seed: u64, machines: usize, production_timeouts: bool, disks: Option<Vec<Snapshot>>) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let network = SimulatedNetwork::new(rng.random());
-        let env = Rc::new(SharedState { seed, machines, production_timeouts, network, trace: Trace::begin() });
+        let (webhook, trace) = (Arc::new(Webhook::new(seed)), Trace::begin());
+        let env =
+            Rc::new(SharedState { seed, machines, production_timeouts, network, trace, webhook: webhook.clone() });
         let mut disks: Vec<Option<Snapshot>> = match disks {
             Some(disks) => disks.into_iter().map(Some).collect(),
             None => vec![None; machines],
@@ -169,7 +175,7 @@ impl World {
         let machines = (0..machines).map(machine).collect();
         let (workload, checker) = (Workload::default(), RefCell::default());
         let (until, lost_disks, had_disk_errors) = (Cell::new(None), Cell::new(0), RefCell::default());
-        Self { env, machines, rng: RefCell::new(rng), workload, checker, until, lost_disks, had_disk_errors }
+        Self { env, machines, rng: RefCell::new(rng), workload, webhook, checker, until, lost_disks, had_disk_errors }
     }
 
     /// The machines that hold metadata and serve S3.
@@ -243,7 +249,13 @@ impl World {
             self.env.network.set_faults(Faults { delay: Duration::ZERO..=late, ..Faults::default() });
             self.form().await;
         }
-        self.run_with_workload(self.inject_faults(&mix)).await;
+        let faults = Box::pin(self.inject_faults(&mix));
+        if self.env.seed % 4 == 3 {
+            let transitions = Box::pin(tiers::run(&self.machines, &self.env.trace));
+            self.run_with_workload(async { drop(select(faults, transitions).await) }).await;
+        } else {
+            self.run_with_workload(faults).await;
+        }
     }
 
     async fn inject_faults(&self, mix: &FaultMix) {
@@ -268,6 +280,8 @@ impl World {
         let users = Box::pin(identity::run_client(&self.machines, rng, &self.until, &self.env.trace));
         let mut history = HistoryClient::new(self.env.seed.rotate_left(32));
         let past = Box::pin(history.run(&self.machines, &self.until, &self.env.trace));
+        let mut subscriber = Subscriber::new(&self.webhook, self.env.seed);
+        let events = Box::pin(subscriber.run(&self.machines, &self.until));
         let scenario = async {
             self.within(SERVE_TIMEOUT, "all serve at first", self.wait_until_serving()).await;
             scenario_steps.await;
@@ -277,12 +291,14 @@ impl World {
             self.until.set(Some(Instant::now() + COOLDOWN));
         };
         let watching = Box::pin(self.check_continuously());
-        match select(Box::pin(async { futures::join!(scenario, clients, users, past) }), watching).await {
+        match select(Box::pin(async { futures::join!(scenario, clients, users, past, events) }), watching).await {
             Either::Left(_) => {}
             Either::Right(_) => panic!("the invariant checker returned"),
         }
         self.within(REPAIR_TIMEOUT, "the rewind and the fork end", history.finish(&self.machines[0])).await;
         self.check_final_state().await;
+        let delivered = subscriber.finish(&self.machines[0], &self.env.trace);
+        self.within(REPAIR_TIMEOUT, "all events are delivered", Box::pin(delivered)).await;
     }
 
     async fn check_continuously(&self) {

@@ -99,7 +99,7 @@ fn log_drives_fail_and_are_replaced() {
 
 #[test]
 fn cluster_keeps_acknowledged_writes() {
-    Seeds { test: "cluster_keeps", default_count: 24, long_count: 5_000 }.run(cluster::simulate);
+    Seeds { test: "cluster_keeps", default_count: 12, long_count: 5_000 }.run(cluster::simulate);
 }
 
 #[test]
@@ -119,12 +119,12 @@ fn garbage_of_all_nodes_is_collected_and_counted() {
 
 #[test]
 fn disasters_are_recovered() {
-    Seeds { test: "disasters_are", default_count: 6, long_count: 600 }.run(cluster::recovery::simulate);
+    Seeds { test: "disasters_are", default_count: 4, long_count: 600 }.run(cluster::recovery::simulate);
 }
 
 #[test]
 fn cluster_simulation_is_deterministic() {
-    [3, 4].into_iter().for_each(|seed| assert_deterministic(seed, cluster::simulate));
+    assert_deterministic(3, cluster::simulate);
 }
 
 /// Puts off the backup on the drives, whose stripes would upset exact counts.

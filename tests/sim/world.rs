@@ -129,6 +129,7 @@ impl World {
             writer_mode: WriterMode::Task,
             log_retention: LogRetention::default(),
             backup: crate::rare_backups(),
+            webhooks: None,
         }
     }
 

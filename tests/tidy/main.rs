@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// The crates that each crate may depend on. Dev-dependencies are not restricted.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 24] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 25] = [
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core"]),
     ("cairn-journal", &["cairn-core"]),
@@ -66,6 +66,19 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 24] = [
             "cairn-placement",
         ],
     ),
+    (
+        "cairn-events",
+        &[
+            "cairn-admin-api",
+            "cairn-core",
+            "cairn-http-client",
+            "cairn-iam",
+            "cairn-md5",
+            "cairn-metadata",
+            "cairn-objects",
+            "cairn-state-machine",
+        ],
+    ),
     ("cairn-admin-api", &["cairn-core", "cairn-http-client"]),
     (
         "cairn-apply",
@@ -85,6 +98,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 24] = [
             "cairn-console",
             "cairn-core",
             "cairn-erasure",
+            "cairn-events",
             "cairn-gateway",
             "cairn-http-client",
             "cairn-iam",

@@ -5,6 +5,8 @@
 //! - `testbed`: named machines as the documentation uses them; [`page`]: runs a documentation page on them
 //! - [`s3`]: an S3 client that never retries and distinguishes failures from unknown outcomes
 //! - [`clients`]: aws-cli and boto3
+//! - [`minio`]: a MinIO server
+//! - [`webhook`]: a receiver of notifications
 //! - [`disks`]: small real filesystems for out-of-space tests
 //! - [`object_mix`]: objects of every kind, for disaster recovery tests
 //! - [`measure`]: helpers for benchmarks
@@ -16,6 +18,7 @@ pub mod cluster;
 pub mod disks;
 pub mod history;
 pub mod measure;
+pub mod minio;
 pub mod object_mix;
 pub mod page;
 pub mod s3;
@@ -23,9 +26,11 @@ pub mod seed;
 pub mod server;
 mod skip;
 mod testbed;
+pub mod webhook;
 
 pub use cluster::Cluster;
 pub use history::History;
+pub use minio::Minio;
 pub use s3::{Response, S3};
 pub use seed::Seed;
 pub use server::Server;

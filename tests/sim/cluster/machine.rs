@@ -13,6 +13,7 @@ use cairn_cluster::DetectorConfig;
 use cairn_cluster::network::simulated::SimulatedNetwork;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ChunkStore, ClusterId, NodeId, watch};
+use cairn_events::WebhookSink;
 use cairn_gateway::GatewayConfig;
 use cairn_harness::object_mix::MASTER_KEYS;
 use cairn_journal::WriterMode;
@@ -54,6 +55,8 @@ const GRACE: Duration = Duration::from_secs(6);
 /// The production value of [`GRACE`].
 const PRODUCTION_GRACE: Duration = Duration::from_secs(15 * 60);
 
+pub const CLUSTER_SECRET: [u8; 32] = [7; 32];
+
 /// The mount point of each machine's first drive.
 const DRIVE: &str = "/drive";
 
@@ -65,6 +68,7 @@ pub struct SharedState {
     pub production_timeouts: bool,
     pub network: SimulatedNetwork,
     pub trace: Trace,
+    pub webhook: Arc<dyn WebhookSink>,
 }
 
 #[derive(Debug, Clone)]
@@ -431,6 +435,7 @@ impl Machine {
             writer_mode: WriterMode::Task,
             log_retention: LogRetention::default(),
             backup: self.backup.get(),
+            webhooks: Some(self.env.webhook.clone()),
         }
     }
 
@@ -440,7 +445,7 @@ impl Machine {
             dirs: self.drives.borrow().clone(),
             metadata_drives: MetadataDriveSettings { dirs: self.metadata_drives.borrow().clone(), cache_only: false },
             cluster: ClusterId(0xCA18),
-            secret: ClusterSecret::from_bytes([7; 32]),
+            secret: ClusterSecret::from_bytes(CLUSTER_SECRET),
             peer_secrets: PeerSecretManager::new(
                 &ClusterFile::new(ClusterId(0xCA18), ClusterSecret::from_bytes([7; 32])),
                 None,

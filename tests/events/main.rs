@@ -1,0 +1,30 @@
+//! Notifications, replication and migration between real Cairn processes and real counterparts on loopback.
+
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod admin;
+mod migration;
+mod notify;
+mod replication;
+mod through;
+mod tiers;
+
+use std::time::Duration;
+
+const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
+
+fn long() -> bool {
+    std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1")
+}
+
+/// Polls until `check` returns a value.
+async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(120);
+    loop {
+        if let Some(value) = check().await {
+            return value;
+        }
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting until {what}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}

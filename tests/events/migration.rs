@@ -1,0 +1,207 @@
+//! The migration job: crashes, a source that is down or changes, and objects that cannot be copied.
+
+use std::process::Command;
+
+use bytes::Bytes;
+use cairn_admin_api::xml::Element;
+use cairn_harness::server::Launch;
+use cairn_harness::{Minio, S3, Server};
+use cairn_node::config::credentials::Credentials;
+use md5::{Digest as _, Md5};
+use serde_json::{Value, json};
+
+use crate::{CAIRN, eventually};
+
+async fn cli(server: &Server, command: &str) -> (Value, i32) {
+    let (text, code) = server.cli_async(&Vec::from_iter(command.split(' ').chain(["--json"]))).await;
+    (serde_json::from_str(&text).unwrap_or_default(), code)
+}
+
+/// Runs `cairn migrate`, and returns the migration that it prints.
+async fn migrate(server: &Server, command: &str, expected_code: i32) -> Value {
+    let (printed, code) = cli(server, &format!("migrate {command}")).await;
+    assert_eq!(code, expected_code, "{command}: {printed}");
+    printed[0].clone()
+}
+
+/// Runs a command that must fail with this text in its error.
+fn assert_refused(server: &Server, command: &str, expected: &str) {
+    let output = Command::new(CAIRN).args(command.split(' ')).arg("--dir").arg(server.dir()).output().unwrap();
+    let is_expected = output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(expected);
+    assert!(is_expected, "{command}: {output:?}");
+}
+
+async fn set_source(server: &Server, url: &str, key: Credentials, bandwidth: Option<u64>) {
+    let (user, secret) = (key.access_key, key.secret_key);
+    let target = json!({"name": "old", "kind": "s3", "url": url, "user": user, "secret": secret, "bandwidth": bandwidth, "replace": true});
+    server.s3().post_admin("targets", &target).await;
+}
+
+async fn send(s3: &S3, method: &str, path: &str, query: &str, body: impl Into<Bytes>) -> Element {
+    Element::parse(&s3.request(method, path, query, &[], body.into()).await.ok()).unwrap_or_default()
+}
+
+/// Every version with its date, ETag and the digest of its bytes, newest first.
+async fn versions(s3: &S3, bucket: &str) -> Vec<Vec<String>> {
+    let (listing, mut versions) = (send(s3, "GET", &format!("/{bucket}"), "versions=", "").await, Vec::new());
+    for entry in listing.children.iter().filter(|it| matches!(&*it.name, "Version" | "DeleteMarker")) {
+        let mut facts = Vec::from_iter(["Key", "LastModified"].map(|it| entry.text(it).unwrap().to_owned()));
+        if entry.name == "Version" {
+            let (path, query) =
+                (format!("/{bucket}/{}", facts[0]), format!("versionId={}", entry.text("VersionId").unwrap()));
+            let bytes = s3.request("GET", &path, &query, &[], Bytes::new()).await.ok();
+            facts.extend([entry.text("ETag").unwrap().to_owned(), hex::encode(Md5::digest(bytes))]);
+        }
+        versions.push(facts);
+    }
+    versions
+}
+
+/// Uploads parts of different sizes.
+async fn put_multipart(s3: &S3, path: &str) {
+    let upload = send(s3, "POST", path, "uploads=", "").await.text("UploadId").unwrap().to_owned();
+    let mut parts = String::new();
+    for (number, size) in [(1, (5 << 20) + 1), (2, 5 << 20), (3, 10)] {
+        let part = vec![number; size];
+        parts +=
+            &format!("<Part><PartNumber>{number}</PartNumber><ETag>{}</ETag></Part>", hex::encode(Md5::digest(&part)));
+        send(s3, "PUT", path, &format!("partNumber={number}&uploadId={upload}"), part).await;
+    }
+    let parts = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
+    send(s3, "POST", path, &format!("uploadId={upload}"), parts).await;
+}
+
+#[tokio::test]
+async fn migration_resumes_after_a_crash_and_an_outage_of_the_source() {
+    let (Some(mut minio), home) = (Minio::start(), tempfile::tempdir().unwrap()) else { return };
+    let source = minio.s3();
+    source.make_bucket("data").await.ok();
+    for number in 0..100_u8 {
+        source.put("data", &format!("{number:03}"), vec![number; 20 * usize::from(number)].into()).await.ok();
+    }
+    put_multipart(&source, "/data/z").await;
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    // At this rate the last object takes half a minute.
+    set_source(&server, &minio.endpoint(), minio.credentials(), Some(256 << 10)).await;
+    assert_eq!(migrate(&server, "start old --yes", 0).await["expected"]["versions"], 101);
+    let uploads =
+        async |server: &Server| send(&server.s3(), "GET", "/data", "uploads=", "").await.all("Upload").count();
+    let done = eventually("the large object is being copied", async || {
+        let done = cli(&server, "migrate status").await.0[0]["done"]["versions"].as_u64().unwrap();
+        (done > 0 && uploads(&server).await == 1).then_some(done)
+    });
+    let done = done.await;
+
+    let launch = server.kill();
+    minio.kill();
+    let server = launch.start();
+    let waiting = eventually("the job reports the outage", async || {
+        let (printed, code) = cli(&server, "migrate status").await;
+        (code == 3).then(|| printed[0].clone())
+    });
+    let waiting = waiting.await;
+    assert!(waiting["last_error"].is_string() && waiting["done"]["versions"].as_u64().unwrap() >= done, "{waiting}");
+    assert_eq!((&waiting["state"], &waiting["failed"]), (&json!("copying"), &json!(0)));
+    server.s3().put("data", "written", "during the outage".into()).await.ok();
+    server.s3().delete("data", "written").await.ok();
+    assert_refused(&server, "target rm old", "the migration of data");
+
+    minio.restart();
+    set_source(&server, &minio.endpoint(), minio.credentials(), None).await;
+    let verified = migrate(&server, "status --wait", 0).await;
+    assert_eq!((&verified["done"], &verified["equal"]), (&verified["expected"], &json!(101)));
+    assert_eq!(
+        (versions(&server.s3(), "data").await, uploads(&server).await),
+        (versions(&minio.s3(), "data").await, 0)
+    );
+    assert_eq!(migrate(&server, "finish data --wait", 0).await["state"], "finished");
+    assert_refused(&server, "migrate start old data --yes", "is finished");
+    assert_eq!((cli(&server, "target rm old").await.1, cli(&server, "audit").await.1), (0, 0));
+}
+
+#[tokio::test]
+async fn verification_finds_changes_of_the_source_and_repair_keeps_those_of_clients() {
+    let home = tempfile::tempdir().unwrap();
+    let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
+    let (source, s3) = (old.s3(), server.s3());
+    source.make_bucket("data").await.ok();
+    source.put("data", "versions", "null".into()).await.ok();
+    let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    send(&source, "PUT", "/data", "versioning=", enabled).await;
+    let rule = "<Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule>";
+    let encryption = format!("<ServerSideEncryptionConfiguration>{rule}</ServerSideEncryptionConfiguration>");
+    send(&source, "PUT", "/data", "encryption=", encryption).await;
+    for key in ["versions", "versions", "mine", "removed", "marked"] {
+        source.put("data", key, key.into()).await.ok();
+    }
+    put_multipart(&source, "/data/parts").await;
+    let customer_key = [
+        ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
+        ("x-amz-server-side-encryption-customer-key", "pO3upElrwuEXSoFwCfnZPdSsmt/xWeFa0N9KgDijwVs="),
+        ("x-amz-server-side-encryption-customer-key-md5", "DWygnHRtgiJ77HCm+1rvHw=="),
+    ];
+    source.request("PUT", "/data/customer", "", &customer_key, "unreadable".into()).await.ok();
+    set_source(&server, old.endpoint(), old.credentials(), None).await;
+    let findings = async || {
+        let (report, _) = cli(&server, "migrate report copy").await;
+        let describe = |it: &Value| format!("{} {}", it["kind"].as_str().unwrap(), it["key"].as_str().unwrap());
+        Vec::from_iter(report["findings"].as_array().unwrap().iter().map(describe))
+    };
+
+    let first = migrate(&server, "start old data=copy --yes --wait", 3).await;
+    assert_eq!([&first["failed"], &first["equal"], &first["reads_source"]], [&json!(1), &json!(5), &json!(true)]);
+    assert_eq!(findings().await, ["failed customer"]);
+    assert_eq!(s3.request("GET", "/copy/parts", "partNumber=3", &[], Bytes::new()).await.ok(), vec![3; 10]);
+    migrate(&server, "finish copy", 1).await;
+
+    for key in ["customer", "removed"] {
+        let listing = send(&source, "GET", "/data", &format!("prefix={key}&versions="), "").await;
+        let query = format!("versionId={}", listing.text("Version/VersionId").unwrap());
+        send(&source, "DELETE", &format!("/data/{key}"), &query, "").await;
+    }
+    for key in ["versions", "versions", "added"] {
+        source.put("data", key, "later".into()).await.ok();
+    }
+    source.delete("data", "marked").await.ok();
+    s3.put("copy", "mine", "changed here".into()).await.ok();
+    migrate(&server, "verify copy --wait", 3).await;
+    assert_eq!(findings().await, ["missing added", "different marked", "extra removed", "different versions"]);
+    migrate(&server, "verify copy --repair --wait", 3).await;
+    assert_eq!(findings().await, ["extra removed"]);
+    let (status, _) = server.cli_async(&["migrate", "status"]).await;
+    assert!(
+        status.contains("--repair --delete") && !status.contains("--repair\n") && !status.contains("verified"),
+        "{status}"
+    );
+    let last = migrate(&server, "verify copy --repair --delete --wait", 0).await;
+    assert_eq!([&last["equal"], &last["changed"], &last["reads_source"]], [&json!(4), &json!(1), &json!(false)]);
+
+    assert_eq!(s3.get("copy", "mine").await.ok(), "changed here");
+    let mut copied = versions(&s3, "copy").await;
+    copied.remove(copied.iter().position(|version| version[0] == "mine").unwrap());
+    assert_eq!(copied, versions(&source, "data").await);
+    assert_eq!(migrate(&server, "cancel copy --yes --wait", 0).await["state"], "cancelled");
+}
+
+#[tokio::test]
+async fn finish_verifies_again_unless_it_is_forced() {
+    let home = tempfile::tempdir().unwrap();
+    let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
+    old.s3().make_bucket("data").await.ok();
+    set_source(&server, old.endpoint(), old.credentials(), None).await;
+    assert_refused(&server, "migrate plan old absent", "has no bucket absent");
+    migrate(&server, "start old data --yes --wait", 0).await;
+    old.s3().put("data", "late", "late".into()).await.ok();
+    assert_refused(&server, "migrate finish data", "1 missing");
+    old.stop();
+    assert_refused(&server, "migrate finish data", "cannot verify data");
+
+    // With a new cluster secret, the settings of the target cannot be decrypted.
+    let (launch, _) = server.stop();
+    for file in ["cluster.json", "credentials.json"] {
+        std::fs::remove_file(home.path().join("new").join(file)).unwrap();
+    }
+    let server = launch.start();
+    assert_refused(&server, "target test old", "cannot be decrypted");
+    assert_eq!(migrate(&server, "finish data --force --wait", 0).await["state"], "finished");
+}
