@@ -175,7 +175,7 @@ fn error_of_a_target_is_explained_and_does_not_repeat_its_token() {
     let body = format!("<Error><Code>Denied</Code><Message>got {TOKEN}</Message></Error>");
     let http = format!("HTTP/1.1 403 Forbidden\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     let nats = format!("-ERR got {TOKEN}\r\n");
-    for (url, greeting, response, part) in [
+    for (url, banner, response, part) in [
         ("s3 http", "", &http, "got [redacted]"),
         ("s3 https", "", &http, "does not use TLS"),
         ("nats nats", "INFO {\"max_payload\":1024}\r\n", &nats, "got [redacted]"),
@@ -185,7 +185,7 @@ fn error_of_a_target_is_explained_and_does_not_repeat_its_token() {
         let output = std::thread::scope(|scope| {
             scope.spawn(|| {
                 for mut stream in listener.incoming().flatten().take_while(|_| !is_done.load(Ordering::SeqCst)) {
-                    stream.write_all(greeting.as_bytes()).unwrap();
+                    stream.write_all(banner.as_bytes()).unwrap();
                     assert_ne!(stream.read(&mut [0; 4096]).unwrap(), 0);
                     stream.write_all(response.as_bytes()).unwrap();
                     // Closing with unread input would reset the connection before the client has read the response.
