@@ -2,7 +2,7 @@
 //! `cairn migrate` include its plan and its verification.
 //!
 //! ```text
-//! cargo bench -p cairn --bench migration
+//! cargo bench -p cairn --bench migration [small] [medium] [large]
 //! ```
 //! `minio` and `rclone` must be on `PATH`.
 
@@ -27,10 +27,16 @@ const SOURCES: [(&str, usize, usize); 3] =
 async fn main() {
     let minio = Minio::start().expect("MinIO is installed");
     let (_home, launch) = on_six_drives(CAIRN, &std::env::temp_dir());
-    let (server, source) = (launch.start(), minio.s3());
+    let server = launch.start();
     let target = json!({"name": "old", "kind": "s3", "url": minio.endpoint(), "user": Minio::ACCESS_KEY, "secret": Minio::SECRET_KEY});
     server.s3().post_admin("targets", &target).await;
+    let selected: Vec<_> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
     for (bucket, objects, size) in SOURCES {
+        if !selected.is_empty() && !selected.iter().any(|name| name == bucket) {
+            continue;
+        }
+        // MinIO has closed the idle connections of the previous client.
+        let source = minio.s3();
         source.make_bucket(bucket).await.ok();
         let body = Bytes::from_iter((0..size).map(|at| at.to_le_bytes()[at % 3]));
         let put =

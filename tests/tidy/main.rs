@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// The crates that each crate may depend on. Dev-dependencies are not restricted.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 25] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 26] = [
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core"]),
     ("cairn-journal", &["cairn-core"]),
@@ -114,6 +114,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 25] = [
             "cairn-storage-node",
         ],
     ),
+    ("cairn-fuzz", &[]),
     ("cairn-harness", &["cairn", "cairn-admin-api", "cairn-core", "cairn-journal", "cairn-node"]),
 ];
 
@@ -130,7 +131,7 @@ fn files(ending: &str) -> Vec<PathBuf> {
             let path = entry.unwrap().path();
             let name = path.file_name().unwrap().to_str().unwrap();
             if path.is_dir() {
-                if !["target", ".git", "cairn-data"].contains(&name) {
+                if path != root().join("target") && ![".git", "cairn-data"].contains(&name) {
                     open.push(path);
                 }
             } else if name.ends_with(ending) {
