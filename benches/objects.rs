@@ -39,6 +39,7 @@ async fn start(dir: &Path) -> NodeRuntime {
         log_retention: cairn_node::config::log_retention::LogRetention::default(),
         backup: cairn_backup::BackupConfig::default(),
         webhooks: None,
+        s3_transport: None,
     };
     let cluster = ClusterFile::generate(&SystemEntropy);
     NodeRuntime::start_dev(

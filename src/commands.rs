@@ -37,6 +37,7 @@ mod target;
 mod top;
 mod trace;
 mod unreadable;
+mod upgrade;
 mod zone;
 
 use std::io::Write as _;
@@ -265,6 +266,12 @@ enum Command {
     /// removed with `cairn raft remove`, or one without the `metadata` role.
     #[command(subcommand)]
     Raft(raft::RaftCommand),
+    /// Show the releases of the nodes, and finalize an upgrade
+    ///
+    /// After a new release is installed, the cluster keeps writing what the previous one can read, so that the nodes can return to
+    /// it. Finalizing enables the new features and ends that.
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     /// Rotate the secret that authenticates nodes to each other
     #[command(subcommand)]
     Secret(secret::SecretCommand),
@@ -376,6 +383,7 @@ impl Cli {
             Command::Scrub(command) => block_on(scrub::run(command)),
             Command::Backup(command) => block_on(backup::run(command)),
             Command::Raft(command) => block_on(raft::run(command)),
+            Command::Upgrade(command) => block_on(upgrade::run(command)),
             Command::Secret(command) => block_on(secret::run(command)),
             Command::Kms(command) => block_on(kms::run(command)),
             Command::Sso(command) => block_on(sso::run(command)),

@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use cairn_gateway::request_id;
 use cairn_node::config::node::{LogConfig, LogFormat};
 use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::{LevelFilter, Targets, filter_fn};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -49,8 +49,7 @@ where
 pub fn init(config: &LogConfig) -> anyhow::Result<()> {
     let filter: Targets = config.filter.as_deref().unwrap_or(DEFAULT_FILTER).parse().context("invalid log filter")?;
     // The debug events of s3s have whole requests and responses, including new secret keys and SSE-C keys.
-    let filter =
-        if filter.would_enable("s3s", &Level::DEBUG) { filter.with_target("s3s", Level::INFO) } else { filter };
+    let no_secrets = filter_fn(|it| *it.level() <= Level::INFO || !it.target().starts_with("s3s"));
     // Otherwise the subscriber panics when standard error is closed.
     let builder = tracing_subscriber::fmt().log_internal_errors(false);
     let builder = builder.with_max_level(LevelFilter::TRACE).with_writer(std::io::stderr);
@@ -63,9 +62,11 @@ pub fn init(config: &LogConfig) -> anyhow::Result<()> {
             .map_event_format(|format| WithRequestId { format, json: true })
             .finish()
             .with(filter)
+            .with(no_secrets)
             .init();
     } else {
-        builder.map_event_format(|format| WithRequestId { format, json: false }).finish().with(filter).init();
+        let subscriber = builder.map_event_format(|format| WithRequestId { format, json: false }).finish();
+        subscriber.with(filter).with(no_secrets).init();
     }
     Ok(())
 }

@@ -114,8 +114,8 @@ impl cairn_apply::Transport for Context<'_> {
         Box::pin(async move {
             match Context::send(self, Call { method, path, query, headers, body, is_anonymous: false }).await {
                 Ok(response) => Ok(response.into_body()),
-                Err(Error { status, message, .. }) => {
-                    Err(ClientError::Http { endpoint: "the server".to_owned(), status: status.as_u16(), message })
+                Err(Error { status, code, message }) => {
+                    Err(ClientError::Http { endpoint: "the server".to_owned(), status: status.as_u16(), code, message })
                 }
             }
         })

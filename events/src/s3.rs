@@ -17,6 +17,7 @@ use cairn_admin_api::client::{ESCAPED, signature};
 use cairn_admin_api::xml::Element;
 use cairn_core::Clock;
 use cairn_http_client::{HttpClient, HttpError, Trust};
+use futures::future::BoxFuture;
 use http::header::SERVER;
 use http::{Method, Response, Uri};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
@@ -125,12 +126,18 @@ impl Request {
     }
 }
 
+/// Takes the place of the network for all S3 targets, in a simulation. It bounds the time of an exchange itself.
+pub trait S3Transport: fmt::Debug + Send + Sync {
+    fn send(&self, request: http::Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, HttpError>>;
+}
+
 /// A connection pool and credentials for one server. Clones share the pool and the bandwidth limit.
 #[derive(Debug, Clone)]
 pub struct S3Client {
     url: Arc<S3Url>,
     access: Arc<S3Access>,
     http: HttpClient,
+    transport: Option<Arc<dyn S3Transport>>,
     clock: Arc<dyn Clock>,
     bandwidth: Bandwidth,
 }
@@ -143,7 +150,12 @@ impl S3Client {
             false => Ok(HttpClient::with_tls(Trust::plaintext())),
         };
         let http = http.map_err(|error| S3Error::new(ErrorKind::Configuration, error))?;
-        Ok(Self { url: Arc::new(url), access: Arc::new(access), http, clock, bandwidth: Bandwidth::default() })
+        let (url, access) = (Arc::new(url), Arc::new(access));
+        Ok(Self { url, access, http, transport: None, clock, bandwidth: Bandwidth::default() })
+    }
+
+    pub(crate) fn with_transport(self, transport: Option<Arc<dyn S3Transport>>) -> Self {
+        Self { transport, ..self }
     }
 
     /// Limits the object data that is sent and received.
@@ -177,7 +189,11 @@ impl S3Client {
         loop {
             self.bandwidth.acquire(request.body.len() as u64).await;
             let bytes_max = DOCUMENT_BYTES_MAX.max(request.download as usize);
-            let error = match self.http.send(self.sign(&request)?, timeout, bytes_max).await {
+            let result = match &self.transport {
+                Some(transport) => transport.send(self.sign(&request)?).await,
+                None => self.http.send(self.sign(&request)?, timeout, bytes_max).await,
+            };
+            let error = match result {
                 Ok(response) if response.status().is_success() => return Ok(response),
                 Ok(response) => self.error(&response, request.names_object),
                 Err(error @ HttpError::Transport(_)) => S3Error::new(ErrorKind::Transient, error),

@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 use crate::backoff::Breaker;
 pub use crate::error::TargetError;
 use crate::publish::{Publisher, WebhookSink, in_time};
-use crate::s3::{Bandwidth, S3Access, S3Client};
+use crate::s3::{Bandwidth, S3Access, S3Client, S3Transport};
 pub use crate::settings::TargetSettings;
 
 /// The number of concurrent requests to one target.
@@ -32,6 +32,7 @@ pub struct Targets {
     /// Loaded on first use, because that reads many files.
     system_trust: OnceLock<ClientConfig>,
     webhooks: Option<Arc<dyn WebhookSink>>,
+    s3_transport: Option<Arc<dyn S3Transport>>,
 }
 
 cairn_core::opaque_debug!(Targets);
@@ -78,12 +79,17 @@ impl Target {
 impl Targets {
     pub fn new(cluster_secret: &[u8; 32], clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
         let key = blake3::derive_key("cairn 2026 target settings v1", cluster_secret).into();
-        Self { key, clock, entropy, system_trust: OnceLock::new(), webhooks: None }
+        Self { key, clock, entropy, system_trust: OnceLock::new(), webhooks: None, s3_transport: None }
     }
 
     #[must_use]
     pub fn with_webhook_sink(self, webhooks: Option<Arc<dyn WebhookSink>>) -> Self {
         Self { webhooks, ..self }
+    }
+
+    #[must_use]
+    pub fn with_s3_transport(self, s3_transport: Option<Arc<dyn S3Transport>>) -> Self {
+        Self { s3_transport, ..self }
     }
 
     /// Validates settings. Returns the address without secrets, and the encrypted settings.
@@ -125,6 +131,7 @@ impl Targets {
                 let (access_key, secret_key) = (user.unwrap_or_default(), secret.unwrap_or_default().into());
                 let access = S3Access { access_key, secret_key, session_token: token.map(Into::into), region, ca_pem };
                 let client = S3Client::new(&url, access, clock).map_err(TargetError::invalid)?;
+                let client = client.with_transport(self.s3_transport.clone());
                 TargetClient::S3(client.with_bandwidth(Bandwidth::new(row.bandwidth)))
             }
         };

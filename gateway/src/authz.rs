@@ -21,6 +21,7 @@ use std::sync::Arc;
 use cairn_core::Clock;
 use cairn_iam::Principal;
 use cairn_metadata::Client;
+use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use http::{HeaderMap, Method, Uri};
 use s3s::path::S3Path;
 use s3s::s3_error;
@@ -68,13 +69,14 @@ pub struct Authorizer {
 
 impl Authorizer {
     /// Authorizes `principal` for a request whose operation has been validated. If `has_document` is set, the request is authorized
-    /// again after its body has arrived.
+    /// again after its body has arrived. `throttle` gets its rate limits before the source of a migration is contacted.
     pub async fn authorize(
         &self,
         principal: Principal,
         operation: &'static str,
         has_document: bool,
         request: AccessRequest<'_>,
+        throttle: impl FnOnce(Vec<(LimitScope, RateLimit)>) -> Result<(), GatewayError>,
     ) -> Result<Authorization, GatewayError> {
         let AccessRequest { method, path, uri, headers, peer, .. } = request;
         let received = self.clock.wall();
@@ -90,7 +92,8 @@ impl Authorizer {
             return Ok(Authorization::Account(access));
         }
         let path = (path.get_bucket_name().ok_or_else(|| s3_error!(AccessDenied))?, path.get_object_key());
-        let request_context = RequestContext::new(operation, uri, headers, &principal, peer, received);
+        let mut request_context = RequestContext::new(operation, uri, headers, &principal, peer, received);
+        request_context.provisional = has_document && operation == "PutObjectTagging";
         // These writes read nothing that their guard does not cover, so a local view saves a round trip to the leader.
         let local = principal.is_root() && matches!(operation, "PutObject" | "DeleteObject");
         let decide = |view| Decision::make(&self.configs, view, path, &request_context);
@@ -104,7 +107,8 @@ impl Authorizer {
                     // A denial may be due to an object that is not here yet.
                     first @ (Ok(_) | Err(GatewayError::Denied(_))) => {
                         let authorizer = (&self.client, &self.configs);
-                        Box::pin(self.sources.decide(authorizer, (first, view), path, &request_context)).await?
+                        Box::pin(self.sources.decide(authorizer, (first, view), path, &request_context, throttle))
+                            .await?
                     }
                     Err(error) => return Err(error),
                 }
@@ -113,8 +117,14 @@ impl Authorizer {
         if matches!(*method, Method::GET | Method::HEAD) {
             return Ok(Authorization::Read(decision));
         }
-        if requirements::modifies_existing_object(operation) {
-            decision.object()?;
+        if requirements::modifies_existing_object(operation)
+            && let Err(missing) = decision.object()
+        {
+            // A caller who is admitted only provisionally must not learn yet that the object is missing.
+            let strict = RequestContext { provisional: false, ..request_context.clone() };
+            if !request_context.provisional || decision.for_member(path.1.unwrap_or_default(), strict).is_ok() {
+                return Err(missing);
+            }
         }
         let (key, uri, headers) = (path.1.map(str::to_owned), uri.clone(), headers.clone());
         let head = RequestHead { principal, operation, key, uri, headers, peer, received };

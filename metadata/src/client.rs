@@ -6,6 +6,7 @@ pub(crate) mod propose;
 mod reads;
 mod renewal;
 pub(crate) mod session;
+mod upgrade;
 pub(crate) mod view;
 
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,6 +1,6 @@
 //! Error types, organized by what the caller should do next.
 
-use cairn_core::{DriveId, SessionId};
+use cairn_core::{DriveId, NodeId, SessionId};
 use cairn_state_machine::Rejection;
 
 use crate::raft::FormatError;
@@ -17,9 +17,8 @@ pub enum ProposeError {
     /// Not applied: the proposal exceeds the limit on operations or bytes. Split it.
     #[error("the proposal is too large: {operations} operations, {bytes} bytes")]
     TooLarge { operations: usize, bytes: usize },
-    /// Not applied: some member does not support this operation. Retry once all members are upgraded; `cairn raft
-    /// status` shows which are not. S3: 503.
-    #[error("not all members support state machine version {required} yet; finish the upgrade")]
+    /// Not applied: the operation belongs to an upgrade that is not finalized. S3: 503.
+    #[error("this needs state machine version {required}: upgrade all nodes, then run `cairn upgrade finalize`")]
     UnsupportedVersion { required: u8 },
     /// Not applied: the session has ended and the client has started a new one. Data written under the old session can
     /// no longer be committed, so restart the whole write.
@@ -73,6 +72,19 @@ pub enum MembershipError {
     Propose(#[from] ProposeError),
 }
 
+/// Why an upgrade is not known to be finalized.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum UpgradeError {
+    /// Nothing was proposed. Upgrade, start or remove these nodes.
+    #[error("these nodes do not respond or do not support state machine version {to}: {}", list(nodes))]
+    NotSupported { to: u8, nodes: Vec<NodeId> },
+    /// Nothing was proposed.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The log contains data that this release cannot decode.
@@ -99,8 +111,8 @@ pub enum StartError {
     Stopped(#[from] NodeFailure),
 }
 
-fn list(drives: &[DriveId]) -> String {
-    drives.iter().map(DriveId::to_string).collect::<Vec<_>>().join(", ")
+fn list(ids: &[impl ToString]) -> String {
+    ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Why a running node stopped. It acknowledges nothing further; fix the cause and restart it.

@@ -14,12 +14,12 @@
 //!
 //! Modules:
 //! - `node`: [`MetadataNode`] starts and connects everything else; see also [`MetadataConfig`] and [`MetadataStatus`]
-//! - `client`: [`Client`], sessions and their watermarks, proposal batching, [`View`] and [`WriteTicket`]
+//! - `client`: [`Client`], sessions and their watermarks, proposal batching, upgrades, [`View`] and [`WriteTicket`]
 //! - `raft`: the only code that uses openraft: log storage, RPCs, membership, snapshot transfer and formats
 //! - `apply`: evaluates committed entries and applies them to the rows
 //! - `device_reads`: keeps reads of uncached rows off the async runtime
 //! - `checkpoint`: flushes, compactions, log retention, scrubbing and space reserves
-//! - `leader`: routing to the leader, and its duties: timestamps, upgrades, divergence checks and session expiry
+//! - `leader`: routing to the leader, and its duties: timestamps, divergence checks and session expiry
 //! - [`query`]: typed reads over a view, such as object lookups and listings
 //! - [`export`], [`restore`]: copying the metadata out of a node, and rebuilding it offline for a disaster recovery
 //! - `peers`, `wire`: the transport trait and the message framing
@@ -70,7 +70,7 @@ pub use config::{
     BlockingMode, FlushPolicy, MetadataConfig, RaftTimers, RetentionPolicy, RunLocations, SessionPolicy, StartMode,
 };
 pub use device_reads::DeviceReadStats;
-pub use error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, ReadError, StartError};
+pub use error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, ReadError, StartError, UpgradeError};
 pub use node::MetadataNode;
 pub use peers::{NoPeers, PeerCall, PeerError, Peers};
 pub use raft::{FormatError, MemberStatus};

@@ -422,6 +422,11 @@ impl MetadataNode {
         }
     }
 
+    /// The newest state machine version that this node supports.
+    pub fn version_max(&self) -> u8 {
+        self.inner.config.version_max
+    }
+
     /// The progress of the snapshot that this node is receiving from the leader, if any.
     pub fn incoming_snapshot(&self) -> Option<SnapshotProgress> {
         self.inner.transfers.incoming()

@@ -63,7 +63,7 @@ impl PeerCall {
             Self::ReadIndex => "read-index",
             Self::Members => "members",
             Self::Run => "run",
-            Self::Probe => "about",
+            Self::Probe => "probe",
         }
     }
 

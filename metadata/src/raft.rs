@@ -84,8 +84,8 @@ pub(crate) enum WriteError {
     /// Not accepted: the leader's queue is full.
     #[error("the leader is overloaded")]
     Busy,
-    /// Not accepted: some member does not support this state machine version.
-    #[error("not all members support state machine version {0}")]
+    /// Not accepted: the upgrade to this state machine version is not finalized.
+    #[error("state machine version {0} is not in use yet")]
     UnsupportedVersion(u8),
 }
 
@@ -345,8 +345,9 @@ fn raft_config(config: &MetadataConfig) -> Result<Config, openraft::ConfigError>
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
-        // A voter that lost its log must never be caught up under its old id.
-        allow_log_reversion: Some(false),
+        // A member that detects a loss in its log takes a new id. A disk that loses the last writes leaves no trace, however, and
+        // that member can already vote. Refusing to send it the entries again would only keep it behind until the next election.
+        allow_log_reversion: Some(true),
         // This applies to each offer. A member that is still fetching runs responds immediately with its progress.
         install_snapshot_timeout: INSTALL_TIMEOUT_MS,
         // A restarted leader must be elected again: only a new leader's first committed entry establishes what was

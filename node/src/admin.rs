@@ -37,6 +37,7 @@ pub mod storage_only;
 mod target;
 mod trace;
 mod unreadable;
+mod upgrade;
 
 use std::sync::Arc;
 

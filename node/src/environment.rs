@@ -37,6 +37,8 @@ pub struct Environment {
     pub memory: MemoryPlan,
     /// `None` reaches webhooks over the network.
     pub webhooks: Option<Arc<dyn cairn_events::WebhookSink>>,
+    /// `None` reaches S3 targets over the network.
+    pub s3_transport: Option<Arc<dyn cairn_events::s3::S3Transport>>,
 }
 
 impl Environment {
@@ -61,6 +63,7 @@ impl Environment {
             log_retention: config.log_retention,
             backup: config.backup.config(),
             webhooks: None,
+            s3_transport: None,
         })
     }
 

@@ -96,7 +96,12 @@ impl MetricsSource for Metrics {
         engines::register(cairn, &self.source.engines());
         capacity::register_reserves(cairn, &self.source.local_drives.opened());
         register::counter(cairn, "disk_syncs", "Syncs of files and directories", real::syncs());
-        lsm::register(cairn, &self.source.node.status());
+        let metadata = self.source.node.status();
+        let (version, supported) = (metadata.state_machine_version, self.source.node.version_max());
+        register::gauge(cairn, "state_machine_version", "The state machine version in use", version.into());
+        let help = "The newest state machine version that this node supports";
+        register::gauge(cairn, "state_machine_version_supported", help, supported.into());
+        lsm::register(cairn, &metadata);
         lsm::register_location(cairn, &self.source.local_drives.metadata().location().unwrap_or_default());
         memory::register(cairn, &self.source.memory);
         members::register(cairn, &raft::status(&self.source.node).members);

@@ -93,6 +93,8 @@ pub struct PeerOptions {
     pub local_drives: Arc<Drives>,
     /// The memory budget for requests from other nodes.
     pub memory_bytes: usize,
+    /// The newest state machine version that this node supports.
+    pub version_max: u8,
 }
 
 /// The listener, the connection pool and the membership protocol of a node.
@@ -134,7 +136,7 @@ impl PeerNetwork {
         let (raft_server, registration) = (Arc::new(RaftServer::default()), RegistrationService::new());
         let (admin, repair) = (Arc::<DeferredService>::default(), Arc::<DeferredService>::default());
         let (node_info, departures) = (
-            NodeInfoService::new(clock.clone(), network.transport_security(), raft_server.clone()),
+            NodeInfoService::new(clock.clone(), network.transport_security(), raft_server.clone(), options.version_max),
             Arc::new(Departures::default()),
         );
         let (rate_demand, storage_nodes) = (Arc::<DeferredService>::default(), Arc::<DeferredService>::default());

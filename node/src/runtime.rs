@@ -186,6 +186,7 @@ impl NodeRuntime {
             bootstrapped: plan.bootstrapped,
             missing_drives: MissingDrivePolicy::DeclareLost,
             directives: RecoveryDirectives::default(),
+            state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
         };
         Self::start_standalone(env, locked, policy, root_key, repair, gateway).await
     }
@@ -200,8 +201,7 @@ impl NodeRuntime {
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
         generation::enter(&locked)?;
-        let store =
-            MetadataStore::start_standalone(&env, &locked, policy.bootstrapped, policy.directives.clone()).await?;
+        let store = MetadataStore::start_standalone(&env, &locked, policy.clone()).await?;
         // No other node could set a root key. A new cluster does not inherit the key of an earlier one.
         let saved = root_key
             .saved
@@ -351,7 +351,8 @@ impl NodeRuntime {
         let memory = Arc::new(MemoryMonitor::new(env, local_drives.clone(), Some(store.node.clone())));
         notices.extend(memory.warning().map(|warning| format!("this node {warning}")));
         let targets = Targets::new(locked.secret().expose(), env.clock.clone(), env.entropy.clone());
-        let targets = Arc::new(targets.with_webhook_sink(env.webhooks.clone()));
+        let targets =
+            Arc::new(targets.with_webhook_sink(env.webhooks.clone()).with_s3_transport(env.s3_transport.clone()));
         let admin = Arc::new(Admin::new(AdminDeps {
             targets: targets.clone(),
             memory: memory.clone(),

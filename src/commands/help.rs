@@ -31,6 +31,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "recover",
             "restore",
             "raft",
+            "upgrade",
             "secret",
             "kms",
         ],

@@ -90,7 +90,8 @@ pub enum MigrateCommand {
     },
     /// End a verified migration. The source is no longer needed, and lifecycle rules begin to apply
     ///
-    /// The command first compares with the source once more, which lists both sides, and fails if they differ.
+    /// The server first compares with the source once more, which lists both sides. The command fails if they differ. If it is
+    /// interrupted, the server continues.
     #[command(after_help = "Example:\n  cairn migrate finish photos --wait")]
     Finish {
         #[command(flatten)]
@@ -140,10 +141,7 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<ExitCode> {
         MigrateCommand::Verify { control, repair: false, .. } => change(control, MigrationAction::Verify).await,
         MigrateCommand::Verify { control, delete: false, .. } => change(control, MigrationAction::Repair).await,
         MigrateCommand::Verify { control, .. } => change(control, MigrationAction::RepairAndDelete).await,
-        MigrateCommand::Finish { control, force: false } => {
-            verify_again(&control).await?;
-            change(control, MigrationAction::Finish).await
-        }
+        MigrateCommand::Finish { control, force: false } => finish(control).await,
         MigrateCommand::Finish { control, .. } => change(control, MigrationAction::ForceFinish).await,
         MigrateCommand::Cancel { control, yes } => {
             let prompt =
@@ -155,31 +153,29 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<ExitCode> {
     }
 }
 
+async fn send(client: &Client, buckets: &[String], action: MigrationAction) -> anyhow::Result<()> {
+    for bucket in buckets {
+        client.call(endpoints::CONTROL_MIGRATION, &ControlMigrationRequest { bucket: bucket.clone(), action }).await?;
+    }
+    Ok(())
+}
+
 async fn change(
     ControlArgs { buckets, wait, connection }: ControlArgs,
     action: MigrationAction,
 ) -> anyhow::Result<ExitCode> {
-    let client = connection.client()?;
-    for bucket in &buckets {
-        client.call(endpoints::CONTROL_MIGRATION, &ControlMigrationRequest { bucket: bucket.clone(), action }).await?;
-    }
+    send(&connection.client()?, &buckets, action).await?;
     Ok(output::exit_code(follow(&connection, &buckets, wait).await? || !wait))
 }
 
-/// The source may have changed since the last verification. Fails unless a new one finds no difference in any bucket.
-async fn verify_again(ControlArgs { buckets, connection, .. }: &ControlArgs) -> anyhow::Result<()> {
+/// Fails unless the server's final verification ends every migration.
+async fn finish(ControlArgs { buckets, wait, connection }: ControlArgs) -> anyhow::Result<ExitCode> {
     let client = connection.client()?;
-    // A verification that is running may have passed a key that has changed since.
-    for Migration { bucket, .. } in wait_for_verification(&client, buckets).await? {
-        let request = ControlMigrationRequest { bucket, action: MigrationAction::Verify };
-        client.call(endpoints::CONTROL_MIGRATION, &request).await?;
+    send(&client, &buckets, MigrationAction::Finish).await?;
+    if let Some(it) = wait_for_verification(&client, &buckets).await?.iter().find(|it| it.differences() > 0) {
+        anyhow::bail!("{}\n{}\nTo finish with these differences, add --force", describe(it), advice(it).join("\n"));
     }
-    match wait_for_verification(&client, buckets).await?.iter().find(|it| it.differences() > 0) {
-        Some(it) => {
-            anyhow::bail!("{}\n{}\nTo finish with these differences, add --force", describe(it), advice(it).join("\n"))
-        }
-        None => Ok(()),
-    }
+    Ok(output::exit_code(follow(&connection, &buckets, wait).await? || !wait))
 }
 
 async fn wait_for_verification(client: &Client, buckets: &[String]) -> anyhow::Result<Vec<Migration>> {
@@ -192,7 +188,8 @@ async fn wait_for_verification(client: &Client, buckets: &[String]) -> anyhow::R
         if let Some(error) = &running.last_error {
             let (bucket, error) = (&running.bucket, output::escape(error));
             anyhow::bail!(
-                "cannot verify {bucket}: {error}. Try again later, or add --force to finish without verifying"
+                "cannot verify {bucket}: {error}. The server keeps trying, and finishes the migration if it finds no difference. \
+                 To finish without verifying, add --force"
             );
         }
         progress.message(&describe(running));
@@ -265,6 +262,7 @@ fn advice(migration: &Migration) -> Vec<String> {
                 (extra + different > 0).then(|| format!("To delete what the source has deleted: {repair} --delete"));
             [format!("To list the keys: cairn migrate report {bucket}")].into_iter().chain(copy).chain(delete).collect()
         }
+        MigrationState::Verifying if migration.finishes => vec!["It ends if no difference is found".to_owned()],
         MigrationState::Copying => vec![format!("To follow it: cairn migrate status {bucket} --wait")],
         _ => Vec::new(),
     }

@@ -58,14 +58,15 @@ pub async fn run(command: RebalanceCommand) -> anyhow::Result<ExitCode> {
         RebalanceCommand::Apply { yes, wait, connection } => {
             let client = connection.client()?;
             if print_plan(&client, connection.json).await?.chunks_moving == 0 {
-                // The plan has only moves, and these stripes have more chunks than their class has drives.
-                match client.call(endpoints::GET_STATUS, &Empty {}).await?.data.stripes_misplaced {
-                    0 => return Ok(ExitCode::SUCCESS),
-                    stripes => output::notice(format_args!(
-                        "Stripes that do not fit their drive class: {stripes}. A rebalance re-encodes those that keep their \
-                         redundancy; `cairn profile apply BUCKET CLASS` also re-encodes the others."
-                    )),
+                // The plan has only moves. The status counts misplaced stripes, but only as of the last scan.
+                let classes = client.call(endpoints::GET_STATUS, &Empty {}).await?.classes;
+                if classes.values().all(|usage| usage.drive_class.is_none()) {
+                    return Ok(ExitCode::SUCCESS);
                 }
+                output::notice(format_args!(
+                    "The plan omits stripes that have more chunks than their drive class has drives. A rebalance re-encodes \
+                     those that keep their redundancy; `cairn profile apply BUCKET CLASS` also re-encodes the others."
+                ));
             }
             output::confirm(yes, "Continue?")?;
             client.call(endpoints::CONTROL_REPAIR, &RepairCommand::StartRebalance).await?;

@@ -66,7 +66,10 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     }
     super::serve(
         &config.log.clone(),
-        server_process::run(config, ServerOptions { form, accept_new_secret, without, accept_loss }),
+        server_process::run(
+            config,
+            ServerOptions { form, accept_new_secret, without, accept_loss, state_machine_version },
+        ),
     )
 }
 

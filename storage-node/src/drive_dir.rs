@@ -28,7 +28,7 @@ use crate::generation_dirs::{self, GenerationDirs, LOG, RUNS};
 use crate::identity::{
     DRIVE_FORMAT_VERSION, DRIVE_JSON_BYTES_MAX, DriveClass, DriveIdentity, Formation, InvalidIdentity,
 };
-use crate::member_record::MemberRecord;
+use crate::member_record::{InvalidMemberRecord, MemberRecord};
 
 const IDENTITY: &str = "drive.json";
 const MEMBER: &str = "member.json";
@@ -117,6 +117,8 @@ pub enum DirError {
     },
     #[error("{path} has drive format {found}, but this release supports up to {DRIVE_FORMAT_VERSION}; run a newer release", path = path.display())]
     Newer { path: PathBuf, found: u32 },
+    #[error("{file} was written by a newer release", file = file.display())]
+    NewerRecord { file: PathBuf, source: InvalidMemberRecord },
     /// Written by an earlier build whose format is no longer read.
     #[error(
         "{path} has drive format {found}, which is no longer supported (this release uses {DRIVE_FORMAT_VERSION}). Nothing was \
@@ -292,7 +294,10 @@ impl DriveDir {
         let file = self.path.join(MEMBER);
         let corrupt = |reason: String| DirError::Corrupt { file: file.clone(), reason };
         match read_small(&*self.reserve, &file, DRIVE_JSON_BYTES_MAX) {
-            Ok(Some(text)) => MemberRecord::decode(&text).map_err(|error| corrupt(error.to_string())),
+            Ok(Some(text)) => MemberRecord::decode(&text).map_err(|error| match error {
+                InvalidMemberRecord::Corrupt(reason) => corrupt(reason),
+                source @ InvalidMemberRecord::Newer { .. } => DirError::NewerRecord { file: file.clone(), source },
+            }),
             Ok(None) => Err(corrupt("too long".to_owned())),
             Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(MemberRecord::default()),
             Err(error) => Err(error),

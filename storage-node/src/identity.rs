@@ -9,7 +9,7 @@ use cairn_core::{ClusterId, DriveId, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
 /// The only format version that this release reads and writes. It covers everything on the drive.
-pub const DRIVE_FORMAT_VERSION: u32 = 4;
+pub const DRIVE_FORMAT_VERSION: u32 = 5;
 
 /// A larger file is rejected without being read.
 pub const DRIVE_JSON_BYTES_MAX: u64 = 4096;
@@ -80,7 +80,7 @@ pub enum InvalidIdentity {
     /// Written by a newer release.
     #[error("format version {found}, but this release supports up to {DRIVE_FORMAT_VERSION}")]
     Newer { found: u32 },
-    /// Written by an earlier build. There is no migration.
+    /// Written by a development build before release 0.1.0. There is no migration.
     #[error("format version {found} is no longer supported")]
     Older { found: u32 },
 }
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn invalid_and_oversized_files_are_rejected() {
         let long = vec![b' '; DRIVE_JSON_BYTES_MAX as usize + 1];
-        for bytes in [&b"not json"[..], b"{}", b"{\"format\": 0}", b"{\"format\": 4}", b"[]", &long] {
+        for bytes in [&b"not json"[..], b"{}", b"{\"format\": 0}", b"{\"format\": 5}", b"[]", &long] {
             assert!(matches!(DriveIdentity::decode(bytes), Err(InvalidIdentity::Corrupt(_))));
         }
     }

@@ -60,10 +60,9 @@ struct Versioned {
 #[serde(deny_unknown_fields)]
 struct Version1 {
     format: u32,
-    #[serde(rename = "generation")]
     starts: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    recovery_generation: Option<u64>,
+    generation: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     superseded_by: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -71,7 +70,7 @@ struct Version1 {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     member: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    progress: Option<MemberStage>,
+    stage: Option<MemberStage>,
     checksum: String,
 }
 
@@ -85,11 +84,11 @@ impl MemberRecord {
         let file = Version1 {
             format: MEMBER_FORMAT_VERSION,
             starts: self.starts,
-            recovery_generation: Some(self.generation).filter(|generation| *generation > 0),
+            generation: Some(self.generation).filter(|generation| *generation > 0),
             superseded_by: self.superseded_by,
             consent: self.consent,
             member: self.membership.map(|membership| membership.member),
-            progress: self.membership.map(|membership| membership.stage),
+            stage: self.membership.map(|membership| membership.stage),
             checksum: self.checksum(),
         };
         let mut text = serde_json::to_vec_pretty(&file).expect("the struct is serializable");
@@ -106,13 +105,13 @@ impl MemberRecord {
             found => return Err(InvalidMemberRecord::Newer { found }),
         }
         let file: Version1 = serde_json::from_slice(bytes).map_err(|error| corrupt(&error))?;
-        let membership = match (file.member, file.progress) {
-            (Some(member), Some(progress)) => Some(RaftMember { member, stage: progress }),
+        let membership = match (file.member, file.stage) {
+            (Some(member), Some(stage)) => Some(RaftMember { member, stage }),
             (None, None) => None,
-            _ => return Err(corrupt(&"the member and progress fields must both be present or both be absent")),
+            _ => return Err(corrupt(&"the member and stage fields must both be present or both be absent")),
         };
         let Version1 { starts, superseded_by, consent, .. } = file;
-        let generation = file.recovery_generation.unwrap_or(0);
+        let generation = file.generation.unwrap_or(0);
         let found = Self { starts, generation, superseded_by, consent, membership };
         if file.checksum != found.checksum() {
             return Err(corrupt(&"checksum mismatch"));
@@ -122,7 +121,7 @@ impl MemberRecord {
 
     /// Without a checksum, a bit flip could make the node vote under another member's id.
     fn checksum(&self) -> String {
-        let mut hasher = blake3::Hasher::new_derive_key("cairn 2026 enlistment checksum v1");
+        let mut hasher = blake3::Hasher::new_derive_key("cairn 2026 member record checksum v1");
         hasher.update(&MEMBER_FORMAT_VERSION.to_be_bytes());
         hasher.update(&self.starts.to_be_bytes());
         if let Some(membership) = self.membership {
@@ -146,9 +145,9 @@ mod tests {
     use super::*;
 
     fn samples() -> [MemberRecord; 6] {
-        let of = |starts, progress| MemberRecord {
+        let of = |starts, stage| MemberRecord {
             starts,
-            membership: Some(RaftMember { member: 17, stage: progress }),
+            membership: Some(RaftMember { member: 17, stage }),
             ..MemberRecord::default()
         };
         [
@@ -187,7 +186,7 @@ mod tests {
     #[test]
     fn newer_and_incomplete_files_are_rejected() {
         assert_eq!(MemberRecord::decode(br#"{"format": 9, "new": 1}"#), Err(InvalidMemberRecord::Newer { found: 9 }));
-        for bytes in [&b""[..], b"{}", br#"{"format": 1, "generation": 3, "member": 4, "checksum": ""}"#] {
+        for bytes in [&b""[..], b"{}", br#"{"format": 1, "starts": 3, "member": 4, "checksum": ""}"#] {
             assert!(matches!(MemberRecord::decode(bytes), Err(InvalidMemberRecord::Corrupt(_))));
         }
     }

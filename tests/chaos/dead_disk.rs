@@ -3,7 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use cairn_harness::{Cluster, S3, Seed};
+use cairn_harness::server::Launch;
+use cairn_harness::{Cluster, S3, Seed, Testbed};
 use serde_json::Value;
 
 use crate::workload::{BUCKET, Model};
@@ -75,4 +76,31 @@ async fn failed_disk_is_rebuilt_automatically() {
     let (audit, code) = cluster.cli(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");
     assert!(cluster.stop().success());
+}
+
+#[test]
+fn server_and_node_start_without_drives_whose_records_are_damaged() {
+    let home = tempfile::tempdir().unwrap();
+    let damage = |drives: &[std::path::PathBuf]| {
+        fs::write(drives[0].join("drive.json"), "damaged").unwrap();
+        fs::write(drives[1].join("member.json"), "damaged").unwrap();
+    };
+    let drives: Vec<_> = (1..=6).map(|number| home.path().join(format!("disk-{number}"))).collect();
+    let launch = Launch::server(CAIRN, &home.path().join("state"), &drives);
+    launch.clone().args(&["--form"]).start().stop();
+    damage(&drives);
+    assert_eq!(launch.start().cli(&["bucket", "ls"]).1, 0);
+    for drive in &drives {
+        fs::write(drive.join("drive.json"), "damaged").unwrap();
+    }
+    let (_, message) = launch.start_expecting_failure();
+    assert!(message.contains("disk-1 is damaged"), "{message}");
+
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    let drives: Vec<_> = (1..=6).map(|number| format!("/srv/disk-{number}")).collect();
+    testbed.form(&["one"], &drives.join(" "), &[]);
+    testbed.stop("one");
+    damage(&[testbed.path("one", &drives[0]), testbed.path("one", &drives[1])]);
+    testbed.start("one");
+    testbed.run_ok("one", "cairn bucket ls");
 }

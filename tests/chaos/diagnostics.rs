@@ -268,3 +268,22 @@ fn a_first_start_logs_no_warning() {
         assert!(served && !log.contains("WARN cairn_metadata"), "{log}");
     }
 }
+
+#[test]
+fn no_log_filter_reveals_a_new_secret_key() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("data");
+    let mut command = Command::new(CAIRN);
+    command.args(["dev", "--listen", "127.0.0.1:0", "--log", "s3s::service=trace", "--dir"]).arg(&dir);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    let served = lines.any(|line| line.unwrap().contains("serves S3"));
+    let added = Command::new(CAIRN)
+        .args(["user", "add", "app", "--bucket", "data", "--access", "read-only", "--json", "--dir"])
+        .arg(&dir)
+        .output();
+    child.kill().unwrap();
+    let log = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
+    let user: Value = serde_json::from_slice(&added.unwrap().stdout).unwrap();
+    assert!(served && !log.contains(user["secret_key"].as_str().unwrap()), "{log}");
+}

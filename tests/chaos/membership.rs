@@ -1,4 +1,4 @@
-//! Membership changes: removed nodes, swapped drives, replaced voters, clock skew and version upgrades.
+//! Membership changes: removed nodes, swapped drives, replaced voters and clock skew.
 
 use std::time::{Duration, Instant};
 
@@ -188,51 +188,7 @@ fn doctor_reports_clock_skew() {
         "{cli_output}"
     );
     assert_eq!(cli_output.matches("the clock of node").count(), 1, "{cli_output}");
-}
-
-fn state_machine_version(testbed: &mut Testbed) -> u64 {
-    let (text, _) = testbed.run("one", "cairn raft status --json");
-    serde_json::from_str::<Value>(&text)
-        .ok()
-        .and_then(|status| status["state_machine_version"].as_u64())
-        .unwrap_or_default()
-}
-
-/// A command that requires a newer state machine version.
-const ZONE: &str = "cairn zone set 10.0.0.3:7000 east";
-
-/// The version that introduced it.
-const ZONE_SINCE: u8 = 7;
-
-#[test]
-fn old_release_blocks_new_features_and_cannot_rejoin_after_upgrade() {
-    let (now, before) = (u64::from(cairn_state_machine::STATE_MACHINE_VERSION), ZONE_SINCE - 1);
-    let (earlier, home) = (["--state-machine-version", &before.to_string()], tempfile::tempdir().unwrap());
-    let mut testbed = Testbed::new(CAIRN, home.path());
-    let testbed = &mut testbed;
-    let machines = ["one", "two", "three"];
-    testbed.form(&machines, DISKS, &earlier);
-    testbed.run_ok("one", "cairn bench put --bucket photos --size 4KiB --duration 500ms --keep");
-    for machine in machines {
-        let (cli_output, code) = testbed.run("one", ZONE);
-        assert!(
-            code == 1 && cli_output.contains(&format!("not all members support state machine version {ZONE_SINCE}")),
-            "{cli_output}"
-        );
-        let number = machines.iter().position(|other| *other == machine).unwrap() + 1;
-        testbed.run_ok("one", &format!("cairn node can-stop 10.0.0.{number}:7000 --wait"));
-        testbed.stop(machine);
-        testbed.start(machine);
-    }
-    let started = Instant::now();
-    while state_machine_version(testbed) != now {
-        assert!(started.elapsed() < TIMEOUT, "entries are still of version {}", state_machine_version(testbed));
-        std::thread::sleep(Duration::from_millis(200));
-    }
-    testbed.run_ok("one", ZONE);
-    // The previous release can no longer apply the log, and must report that.
-    testbed.stop("three");
-    let cli_output = testbed.start_expecting_failure_with("three", &earlier);
-    assert!(cli_output.contains(&format!("up to {before}")), "{cli_output}");
-    testbed.start("three");
+    // `Date` comes from the node's clock, and not from hyper's cache, which does not follow a step back.
+    let date = r#"date +%s -d "$(curl -sI http://10.0.0.2:9000/bucket | sed -n 's/^date: //Ip' | tr -d '\r')""#;
+    testbed.run_until_ok("one", &format!("test $({date}) -gt $(($(date +%s) + 3000))"));
 }

@@ -24,7 +24,7 @@ fn cli_json(cluster: &Cluster, args: &[&str]) -> Value {
     serde_json::from_str(&cli_output).unwrap()
 }
 
-fn files(directory: &Path) -> Vec<PathBuf> {
+pub fn files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }

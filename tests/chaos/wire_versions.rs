@@ -6,7 +6,6 @@ use std::net::{TcpListener, TcpStream};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use cairn_cluster::ConnectionKey;
 use cairn_cluster::handshake::{HANDSHAKE_BYTES, WIRE_VERSION};
 use cairn_harness::Testbed;
 use cairn_node::config::cluster_file::ClusterFile;
@@ -32,8 +31,10 @@ fn handshake(cluster: &ClusterFile, version: u16, (kind, detail): (u8, u8), befo
         bytes[24..32].copy_from_slice(sender);
     }
     bytes[32] = 7;
-    let key = ConnectionKey::derive(cluster.peer_secrets.newest().expose(), cluster.cluster);
-    let mut tag = blake3::Hasher::new_keyed(key.handshake_key().expose());
+    // The key is the same in all releases, or they could not report each other's version.
+    let material = [&cluster.peer_secrets.newest().expose()[..], &cluster.cluster.to_bytes()].concat();
+    let root = blake3::derive_key("cairn 2026 node connections v1", &material);
+    let mut tag = blake3::Hasher::new_keyed(&blake3::derive_key("cairn 2026 node handshake v1", &root));
     tag.update(before).update(&bytes[..64]);
     bytes[64..].copy_from_slice(tag.finalize().as_bytes());
     bytes

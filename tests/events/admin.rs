@@ -226,7 +226,8 @@ async fn replica_is_verified_and_repaired_only_by_an_administrator() {
     for key in ["a", "b"] {
         s3.put("photos", key, "x".into()).await.ok();
     }
-    operator.expect("replication add photos server", 1, "its URL names no bucket");
+    operator.expect("replication add photos server", 1, "its URL names no bucket. An administrator can list");
+    operator.expect("replication ls absent", 1, "404");
     operator.expect("replication ls photos", 0, "has no replication rules");
     operator.expect("replication add photos site-b --prefix a", 0, "has a replication rule");
     operator.expect("replication add photos site-b --deletes", 0, "has a replication rule");

@@ -192,6 +192,11 @@ async fn finish_verifies_again_unless_it_is_forced() {
     assert_refused(&server, "migrate plan old absent", "has no bucket absent");
     migrate(&server, "start old data --yes --wait", 0).await;
     old.s3().put("data", "late", "late".into()).await.ok();
+    server.s3().post_admin("migrations/control", &json!({"bucket": "data", "action": "finish"})).await;
+    assert_eq!(migrate(&server, "status data --wait", 3).await["missing"], 1, "the server verifies, not only the CLI");
+    let repaired = migrate(&server, "verify data --repair --wait", 0).await;
+    assert_eq!(repaired["state"], "verified", "a finish that has found differences is not resumed");
+    old.s3().put("data", "later", "later".into()).await.ok();
     assert_refused(&server, "migrate finish data", "1 missing");
     old.stop();
     assert_refused(&server, "migrate finish data", "cannot verify data");
@@ -204,4 +209,31 @@ async fn finish_verifies_again_unless_it_is_forced() {
     let server = launch.start();
     assert_refused(&server, "target test old", "cannot be decrypted");
     assert_eq!(migrate(&server, "finish data --force --wait", 0).await["state"], "finished");
+}
+
+#[tokio::test]
+async fn denied_and_throttled_requests_do_not_reach_the_source() {
+    let home = tempfile::tempdir().unwrap();
+    let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
+    old.s3().make_bucket("data").await.ok();
+    old.s3().put("data", "a", vec![0; 1 << 20].into()).await.ok();
+    // At this rate the job never gets past the first key.
+    set_source(&server, old.endpoint(), old.credentials(), Some(1)).await;
+    migrate(&server, "start old data --yes", 0).await;
+    let condition = json!({"StringEquals": {"s3:ExistingObjectTag/public": "yes"}});
+    let statement = json!({"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::data/public/*", "Condition": condition});
+    send(&server.s3(), "PUT", "/data", "policy=", json!({"Statement": statement}).to_string()).await;
+    // From now on, a request that reaches the source gets ServiceUnavailable.
+    old.kill();
+    let error_code = async |key: &str| {
+        let url = format!("{}/data/{key}", server.endpoint());
+        let response = cairn_harness::s3::unsigned("GET", &url, Bytes::new()).await;
+        ["AccessDenied", "SlowDown", "ServiceUnavailable"]
+            .into_iter()
+            .find(|code| format!("{response:?}").contains(code))
+    };
+    assert_eq!(error_code("private").await, Some("AccessDenied"));
+    assert_eq!(cli(&server, "limit set --bucket data --requests 1").await.1, 0);
+    let codes = futures::future::join_all(["public/b"; 32].map(&error_code)).await;
+    assert!(codes.contains(&Some("SlowDown")) && codes.contains(&Some("ServiceUnavailable")), "{codes:?}");
 }

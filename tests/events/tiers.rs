@@ -91,3 +91,25 @@ async fn objects_move_to_hard_disks_across_a_crash_and_keep_their_identity() {
     );
     assert_eq!(cairn(&server, "audit").await["consistent"], true);
 }
+
+#[tokio::test]
+async fn rebalance_narrows_stripes_to_a_drive_class_that_was_just_assigned() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let (s3, body) = (server.s3(), Bytes::from(vec![7; 2 << 20]));
+    s3.make_bucket("tiers").await.ok();
+    s3.put("tiers", "wide", body.clone()).await.ok();
+    let drives = cairn(&server, "drive ls").await;
+    let ids: Vec<&str> = drives.as_array().unwrap().iter().map(|drive| drive["id"].as_str().unwrap()).collect();
+    cairn(&server, &format!("drive set-class flash {}", ids[..4].join(" "))).await;
+    cairn(&server, &format!("drive set-class hdd {}", ids[4..].join(" "))).await;
+    cairn(&server, "profile set-default 2+2 --drive-class flash --yes").await;
+
+    assert_eq!(
+        cairn(&server, "rebalance apply --yes --wait").await["chunks_moving"],
+        0,
+        "4+2 does not fit four drives"
+    );
+    assert!(drive_classes(&server, "wide").await.iter().eq(["flash"]));
+    assert!(s3.get("tiers", "wide").await.ok() == body);
+}

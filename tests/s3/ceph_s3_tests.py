@@ -13,7 +13,7 @@ test_sts.py put policies on `alt`: for these files, it is an IAM user with Amazo
 The web identity tests get their tokens from an issuer on port 8080, which needs the `openssl` program. There is no other setup
 and no per-test workaround. `-p ceph_s3_tests_dialect` lets more of test_sts.py run; see that file.
 
-`--lifecycle` runs only the lifecycle tests that need no cloud tier, with days of ten seconds and two more storage classes on drives of
+The lifecycle tests run only with `--lifecycle`, which runs no others. They get days of ten seconds and two more storage classes on drives of
 their own. These tests mostly sleep, so use more `--jobs` than there are cores. One further server, with real days, runs the tests of
 the `x-amz-expiration` header.
 
@@ -43,16 +43,13 @@ ROOT = Path(__file__).resolve().parents[2]
 
 # The files of the suite, by the configuration that they run with.
 CONFIGURATIONS = {
-    "s3": ["s3tests/functional/test_s3.py", "s3tests/functional/test_headers.py"],
-    "iam": ["s3tests/functional/test_iam.py", "s3tests/functional/test_sts.py"],
+    "s3": [f"s3tests/functional/test_{name}.py" for name in ("s3", "headers", "s3select", "sns", "utils")],
+    "iam": [f"s3tests/functional/test_{name}.py" for name in ("iam", "sts")],
 }
 FILES = [file for files in CONFIGURATIONS.values() for file in files]
 
-# Features that are excluded from the conformance count.
-LEFT_OUT = {
-    "cloud": ["cloud_transition", "cloud_restore", "target_by_bucket"],
-    "lifecycle": ["lifecycle", "lifecycle_expiration", "lifecycle_transition"],
-}
+# The marks of the tests that `--lifecycle` selects.
+LIFECYCLE = "lifecycle or lifecycle_expiration or lifecycle_transition or cloud_transition or cloud_restore or target_by_bucket"
 
 # The versions that the suite runs with. boto3 is pinned in requirements.txt, as for the other tests.
 PINNED = ["pytest==8.4.2", "pytest-timeout==2.4.0"]
@@ -280,25 +277,12 @@ def short(name):
     return f"{Path(file).stem}::{test}"
 
 
-def summary(names, results, groups):
-    """Result counts per file, with the excluded features counted separately."""
-    def count(some):
-        counted = collections.Counter(results[name][0] for name in some)
-        return f"{counted['passed']} of {len(some)} passed" + "".join(
-            f", {counted[kind]} {kind}" for kind in ("failed", "error", "skipped") if counted[kind]
-        )
-
-    left_out = {name for group in groups.values() for name in group}
-    lines = []
-    for file in FILES:
-        stem = Path(file).stem
-        of_file = [name for name in names if name.startswith(stem + "::")]
-        counted = [name for name in of_file if name not in left_out]
-        if counted:
-            without = f" without {', '.join(groups)}" if len(counted) < len(of_file) else ""
-            lines.append(f"{stem}{without}: {count(counted)}")
-    lines += [f"{group}: {count([name for name in names if name in some])}" for group, some in groups.items() if some]
-    return lines
+def summary(names, results):
+    """Result counts per file."""
+    files = collections.defaultdict(collections.Counter)
+    for name in names:
+        files[name.split("::")[0]][results[name][0]] += 1
+    return [f"{file}: " + ", ".join(f"{count} {kind}" for kind, count in counts.most_common()) for file, counts in files.items()]
 
 
 def main():
@@ -307,18 +291,16 @@ def main():
     parser.add_argument("--cairn", type=Path, default=ROOT / "target/debug/cairn", help="the program under test")
     parser.add_argument("--endpoint", help="use this existing server instead of starting new ones")
     parser.add_argument("--jobs", type=int, default=2, help="number of servers to divide the tests among")
-    parser.add_argument("--timeout", type=int, metavar="SECONDS", help="for each test [default: 60, or 240 with --lifecycle]")
+    parser.add_argument("--timeout", type=int, default=1000, metavar="SECONDS", help="for each test; one sleeps for 900")
     parser.add_argument("--lifecycle", action="store_true", help="run only the lifecycle tests, on new servers")
     parser.add_argument("--out", type=Path, default=ROOT / "target/ceph-s3-tests")
     parser.add_argument("--compare", type=Path, metavar="TABLE", help="an earlier table; regressions are listed")
-    parser.add_argument("--without-left-out", action="store_true", help="skip the tests of excluded features")
     parser.add_argument("--again", type=Path, metavar="TABLE", help="rerun only the tests that did not pass in TABLE")
     parser.add_argument("-k", metavar="EXPRESSION", help="select tests, as with pytest -k")
     parser.add_argument("-p", metavar="PLUGIN", action="append", default=[], help="a plugin for pytest")
     args = parser.parse_args()
     if args.lifecycle and args.endpoint:
         parser.error("--lifecycle needs servers of its own")
-    args.timeout = args.timeout or (240 if args.lifecycle else 60)
     # Stop the servers and remove their directories on SIGTERM, too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))
     try:
@@ -336,7 +318,7 @@ def conform(args):
     out.mkdir(parents=True, exist_ok=True)
     python = environment(out, checkout)
     jobs = 1 if args.endpoint else args.jobs + args.lifecycle
-    chosen = ["-k", args.k] if args.k else []
+    chosen = ["-m", LIFECYCLE if args.lifecycle else f"not ({LIFECYCLE})", *(["-k", args.k] if args.k else [])]
     plugins = [word for plugin in args.p for word in ("-p", plugin)]
     with contextlib.ExitStack() as servers:
         configs = []
@@ -356,14 +338,6 @@ def conform(args):
             configs.append({name: out / f"{name}-{job}.conf" for name in CONFIGURATIONS})
             write_configs(configs[-1], python, args.cairn.resolve(), web_identity, not args.endpoint, classes, *reach)
         names = collect(python, checkout, configs[0]["s3"], chosen)
-        groups, taken = {}, set()
-        for group, marks in LEFT_OUT.items():
-            groups[group] = set(collect(python, checkout, configs[0]["s3"], [*chosen, "-m", " or ".join(marks)])) - taken
-            taken |= groups[group]
-        if args.lifecycle:
-            names, groups = [name for name in names if name in groups["lifecycle"]], {}
-        elif args.without_left_out:
-            names, groups = [name for name in names if name not in taken], {}
         before = read_table(args.again) if args.again else {}
         kept = {name: before[short(name)] for name in names if before.get(short(name), ("",))[0] == "passed"}
         everything, names = names, [name for name in names if name not in kept]
@@ -400,7 +374,6 @@ def conform(args):
     for report in reports:
         results.update(read_report(report))
     names = [short(name) for name in everything]
-    groups = {group: {short(name) for name in some} for group, some in groups.items()}
     missing = [name for name in names if name not in results]
     if missing:
         raise CannotRun(f"{len(missing)} tests have no result, including {missing[0]}")
@@ -411,7 +384,7 @@ def conform(args):
         result, reason = results[name]
         table.append(f"{name}\t{result}\t{reason}")
     (out / "table.tsv").write_text("\n".join(table) + "\n")
-    print("\n".join(summary(names, results, groups)))
+    print("\n".join(summary(names, results)))
     print(f"each test: {out / 'table.tsv'}")
     regressions = [name for name in names if earlier.get(name, ("",))[0] == "passed" and results[name][0] != "passed"]
     gained = [name for name in names if earlier.get(name, ("passed",))[0] != "passed" and results[name][0] == "passed"]

@@ -1,15 +1,16 @@
 """Writes docs/reference/s3-tests.md from a run's results and the recorded reasons for failures.
 
-    python3 tests/s3/ceph_s3_tests.py PATH/TO/s3-tests --without-left-out
+    python3 tests/s3/ceph_s3_tests.py PATH/TO/s3-tests -p ceph_s3_tests_dialect
     cp target/ceph-s3-tests/table.tsv tests/s3/ceph_s3_tests.tsv
     python3 tests/s3/ceph_s3_tests.py PATH/TO/s3-tests --lifecycle --jobs 6
     cp target/ceph-s3-tests/table.tsv tests/s3/ceph_s3_tests.lifecycle.tsv
     python3 tests/s3/ceph_s3_tests_doc.py [--check]
 
-`ceph_s3_tests.reasons.tsv` has a line for each test that does not pass, or for many tests with the pattern of their names
-between slashes. Exit code 1 if a test fails without a recorded reason, if a passing test still has one, or, with
+`ceph_s3_tests.reasons.tsv` has a line for each test that does not pass, or for many tests with the pattern of their names,
+or the name of their file, between slashes. Exit code 1 if a test fails without a recorded reason, if a passing test still has one, or, with
 `--check`, if the page is out of date.
 """
+import collections
 import re
 import sys
 from pathlib import Path
@@ -22,15 +23,16 @@ HEAD = """# ceph/s3-tests
 
 This page lists Cairn's results in Ceph's S3 test suite and the reason for each failure. `tests/s3/ceph_s3_tests.py` runs the
 suite against new `cairn dev` servers, with ordinary users and no per-test workarounds; its header explains the usage, and
-`--compare` lists regressions. Tests that need a cloud tier are not counted. Statements about AWS come from its
-documentation or from reports and were not tested.
+`--compare` lists regressions. Statements about AWS come from its documentation, or from responses that other projects have
+recorded.
 
 `tests/s3/ceph_s3_tests_doc.py` generates this page from the `ceph_s3_tests*.tsv` files beside it.
 """
 
 # Update this note together with the results table.
 NOTE = """
-The results are from 26 December 2026. Those of `test_sts.py` are with `-p ceph_s3_tests_dialect`, which hides the account id in
+The results are for commit `8f0ae7b` of the suite. They are from a run on 26 December 2026, with the changes that a partial run found on
+27 December; `test_s3select.py` is missing, because S3 Select is not implemented. Those of `test_sts.py` are with `-p ceph_s3_tests_dialect`, which hides the account id in
 role ARNs and adds the missing audience to providers; without it, nearly every test in that file stops at one of these two.
 The lifecycle tests were run separately on 27 December, with `--lifecycle`: a day of ten seconds, and three storage classes.
 `test_lifecycle_expiration_newer_noncurrent` passed at the second attempt: it waits exactly two days, and rounding up to midnight can take
@@ -55,12 +57,12 @@ class Reasons:
             else:
                 self.exact[name] = (group, why)
 
-    def of(self, name):
+    def of(self, file, name):
         """The group and the reason of a test; None if no reason is recorded."""
         if name in self.exact:
             self.used.add(name)
             return self.exact[name]
-        return next(((group, why) for pattern, group, why in self.patterns if pattern.search(name)), None)
+        return next(((group, why) for pattern, group, why in self.patterns if pattern.search(name) or pattern.fullmatch(file)), None)
 
 
 def wrapped(names):
@@ -87,14 +89,17 @@ def page():
     """Returns the page and a list of problems with the reasons."""
     files, reasons, groups, single, problems = {}, Reasons(), {}, [], []
     tables = {"ceph_s3_tests.tsv": "", "ceph_s3_tests.lifecycle.tsv": ", lifecycle"}
-    for test, result, suffix in [(*row, suffix) for table, suffix in tables.items() for row in read(table, 2)]:
+    skips = collections.Counter()
+    for test, result, message, suffix in [(*row, suffix) for table, suffix in tables.items() for row in read(table, 3)]:
         file, name = test.split("::", 1)
         files.setdefault(f"`{file}.py`{suffix}", []).append((name, result))
+        if result == "skipped":
+            skips[message] += 1
         if result in ("passed", "skipped"):
             continue
-        found = reasons.of(name)
+        found = reasons.of(file, name)
         if found is None:
-            problems.append(f"no reason is recorded for {name}")
+            problems.append(f"no reason is recorded for {test}")
             continue
         group, why = found
         if group:
@@ -105,7 +110,9 @@ def page():
     lines = [HEAD + NOTE, *(f"- {file}: {counted(results)}." for file, results in files.items()), ""]
     lines += ["| Reason | Tests | |", "|---|---|---|"]
     lines += [f"| {group} | {len(names)} | {why} |" for (group, why), names in groups.items()]
-    lines += [f"| Single tests | {len(single)} | below |", "", "## Single tests", "", "| Test | Why |", "|---|---|"]
+    lines += [f"| Single tests | {len(single)} | below |", "", "| The suite's reason for skipping | Tests |", "|---|---|"]
+    lines += [f"| {message} | {count} |" for message, count in skips.most_common()]
+    lines += ["", "## Single tests", "", "| Test | Why |", "|---|---|"]
     lines += [f"| `{name}` | {why} |" for name, why in single]
     for (group, why), names in groups.items():
         lines += ["", f"## {group}", "", f"{why[0].upper()}{why[1:]}.", "", *wrapped(names)]

@@ -46,7 +46,7 @@ found = io.BytesIO()
 s3.download_fileobj("secret", "theirs", found, ExtraArgs=THEIRS)
 assert found.getvalue() == body
 expect_error("InvalidRequest", 400, s3.get_object, Key="theirs")
-expect_error("InvalidRequest", 400, s3.get_object, Key="theirs", **OTHER)
+expect_error("AccessDenied", 403, s3.get_object, Key="theirs", **OTHER)
 source = {f"CopySource{name}": value for name, value in THEIRS.items()}
 s3.copy_object(Bucket="secret", Key="copy", CopySource={"Bucket": "secret", "Key": "theirs"}, **source, **OTHER)
 assert read("copy", **OTHER)["Body"].read() == body

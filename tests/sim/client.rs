@@ -70,7 +70,7 @@ impl Client {
         self.request(MixRequest { method, path, query, headers: condition.as_slice(), body, key: None }).await
     }
 
-    async fn request(&self, request: MixRequest<'_>) -> (u16, http::HeaderMap, Bytes) {
+    pub async fn request(&self, request: MixRequest<'_>) -> (u16, http::HeaderMap, Bytes) {
         let MixRequest { method, path, query, headers, body, key } = request;
         let host = "127.0.0.1:9000";
         let to_sign = Request { method, host, path, query, body: body.is_empty().then_some(&[]) };

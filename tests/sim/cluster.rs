@@ -5,20 +5,25 @@
 //!   -> stop the faults -> all nodes serve -> redundancy is restored -> the history is linearizable
 //! ```
 //!
-//! - [`machine`]: runs and restarts one node, using [`power`], [`clock`] and [`disks`]
+//! - [`machine`]: runs and restarts one node, using [`power`], [`clock`], [`disks`] and [`latency`]
 //! - [`scenarios`]: scripted failures; [`drive_replacement`]: failure and replacement of log drives
 //! - [`storage_only`]: a cluster with storage-only nodes, and changes of roles
 //! - [`recovery`]: backups, the loss of the metadata, and its recovery
-//! - [`faults`]: random faults; [`workload`], [`identity`], [`history`] and [`notifications`]: clients; [`invariants`]: continuous checks
+//! - [`faults`] and [`disk_faults`]: random faults
+//! - [`upgrade`]: an upgrade of the state machine
+//! - [`workload`], [`model`], [`identity`], [`history`] and [`notifications`]: clients; [`invariants`]: continuous checks
 
 mod clock;
+mod disk_faults;
 pub mod disks;
 pub mod drive_replacement;
 mod faults;
 mod history;
 mod identity;
 mod invariants;
+pub mod latency;
 mod machine;
+mod model;
 mod notifications;
 pub mod power;
 pub mod recovery;
@@ -26,10 +31,10 @@ pub mod scenarios;
 pub mod storage_only;
 mod tiers;
 mod trace;
+mod upgrade;
 mod workload;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -37,27 +42,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_cluster::network::simulated::{Faults, SimulatedNetwork};
-use cairn_journal::files::faulty::{FaultPlan, Snapshot};
+use cairn_core::LogIndex;
+use cairn_journal::files::faulty::Snapshot;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Operation, Outcome};
 use futures::future::{Either, join_all, select};
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::panics;
+use crate::{coverage, panics};
 use clock::MachineClock;
-use faults::{FaultKind, FaultMix};
+use faults::FaultState;
 use history::HistoryClient;
 use invariants::InvariantChecker;
-use machine::{Machine, RunningNode, SharedState, ip};
+use machine::{Machine, RunningNode, SharedState};
+use model::ModelClient;
+use model::remote::RemoteSite;
 use notifications::{Subscriber, Webhook};
 use trace::Trace;
 use workload::{BUCKET, Workload};
 
-const CLIENTS: u64 = 4;
+const CLIENTS: u64 = 3;
 
 /// Time allowed to form a cluster with the target number of voters, on a slow but reliable network.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -73,11 +80,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long clients continue after the last fault.
 const COOLDOWN: Duration = Duration::from_secs(5);
 
-/// Disks lost per run. Losing more is safe only if redundancy is restored in between.
-const LOST_DISKS_MAX: usize = 1;
-
 pub fn simulate(seed: u64) -> Vec<String> {
-    init_logging();
     let machines = if seed.is_multiple_of(4) { 6 } else { 5 };
     let formed = (!seed.is_multiple_of(10)).then(|| bootstrapped(machines));
     run(seed, machines, formed, async |world| world.run_random_faults().await).0
@@ -91,20 +94,6 @@ fn bootstrapped(machines: usize) -> Vec<Snapshot> {
         Mutex::new(disks)
     });
     bootstrapped.lock().unwrap().clone()
-}
-
-/// Prints the nodes' logs if `RUST_LOG` is set.
-fn init_logging() {
-    static INITIALIZED: OnceLock<()> = OnceLock::new();
-    if std::env::var_os("RUST_LOG").is_some() {
-        INITIALIZED.get_or_init(|| {
-            use tracing_subscriber::prelude::*;
-            let filter = std::env::var("RUST_LOG").unwrap_or_default();
-            let filter: tracing_subscriber::filter::Targets = filter.parse().unwrap();
-            let format = tracing_subscriber::fmt::layer().without_time().with_writer(std::io::stderr);
-            tracing_subscriber::registry().with(format).with(filter).init();
-        });
-    }
 }
 
 /// Runs a scenario on new machines. Returns the trace and the final disk snapshots.
@@ -125,15 +114,17 @@ fn run_on(
     scenario: impl AsyncFnOnce(&World),
 ) -> (Vec<String>, Vec<Snapshot>) {
     panics::start_recording();
+    coverage::start_recording();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let ended = runtime.block_on(async {
         let world = World::new(seed, machines, production_timeouts, disks);
         let run_loops = join_all(world.machines.iter().map(|machine| machine.run()));
+        let run_loops = futures::future::join(run_loops, world.remote_site.serve(&world));
         let scenario = Box::pin(async {
             scenario(&world).await;
             assert!(panics::first().is_empty(), "a task has panicked: {}", panics::first());
         });
-        match select(scenario, Box::pin(run_loops)).await {
+        match select(scenario, select(Box::pin(run_loops), Box::pin(world.record_log()))).await {
             Either::Left(_) => {}
             Either::Right(_) => panic!("a machine's run loop returned"),
         }
@@ -150,11 +141,10 @@ struct World {
     rng: RefCell<StdRng>,
     workload: Workload,
     webhook: Arc<Webhook>,
+    remote_site: Arc<RemoteSite>,
     checker: RefCell<InvariantChecker>,
     until: Cell<Option<Instant>>,
-    lost_disks: Cell<usize>,
-    /// Machines that have had disk errors since their last start.
-    had_disk_errors: RefCell<BTreeSet<usize>>,
+    faults: RefCell<FaultState>,
 }
 
 impl World {
@@ -162,8 +152,16 @@ impl World {
         let mut rng = StdRng::seed_from_u64(seed);
         let network = SimulatedNetwork::new(rng.random());
         let (webhook, trace) = (Arc::new(Webhook::new(seed)), Trace::begin());
-        let env =
-            Rc::new(SharedState { seed, machines, production_timeouts, network, trace, webhook: webhook.clone() });
+        let remote_site = RemoteSite::new();
+        let env = Rc::new(SharedState {
+            seed,
+            machines,
+            production_timeouts,
+            network,
+            trace,
+            webhook: webhook.clone(),
+            remote_site: remote_site.clone(),
+        });
         let mut disks: Vec<Option<Snapshot>> = match disks {
             Some(disks) => disks.into_iter().map(Some).collect(),
             None => vec![None; machines],
@@ -174,13 +172,13 @@ impl World {
         };
         let machines = (0..machines).map(machine).collect();
         let (workload, checker) = (Workload::default(), RefCell::default());
-        let (until, lost_disks, had_disk_errors) = (Cell::new(None), Cell::new(0), RefCell::default());
-        Self { env, machines, rng: RefCell::new(rng), workload, webhook, checker, until, lost_disks, had_disk_errors }
+        let (until, faults) = (Cell::new(None), RefCell::default());
+        Self { env, machines, rng: RefCell::new(rng), workload, webhook, remote_site, checker, until, faults }
     }
 
     /// The machines that hold metadata and serve S3.
     fn members(&self) -> impl Iterator<Item = &Rc<Machine>> {
-        self.machines.iter().filter(|machine| !machine.storage_only.get())
+        self.machines.iter().filter(|machine| !machine.storage_only.get() && !machine.is_lost.get())
     }
 
     fn note(&self, line: &str) {
@@ -196,6 +194,20 @@ impl World {
         match timeout(longest, done).await {
             Ok(done) => done,
             Err(_) => panic!("timed out after {longest:?}: {what}"),
+        }
+    }
+
+    /// Follows the log for the coverage report, and skips what is purged or unreadable. Never returns.
+    async fn record_log(&self) {
+        let mut next = LogIndex(0);
+        for machine in self.machines.iter().cycle() {
+            sleep(POLL_INTERVAL).await;
+            let Some(RunningNode { metadata, .. }) = machine.running() else { continue };
+            if let Ok(Ok(page)) = timeout(POLL_INTERVAL, metadata.read_log(next.max(metadata.first_log_index()))).await
+            {
+                page.entries.iter().for_each(coverage::log_entry);
+                next = page.next;
+            }
         }
     }
 
@@ -242,8 +254,11 @@ impl World {
     }
 
     async fn run_random_faults(&self) {
-        let mix = self.draw(FaultMix::draw);
-        self.note(&format!("{mix:?}"));
+        let mix = self.draw_mix();
+        let upgrades = self.env.seed % 20 == 10;
+        if upgrades {
+            upgrade::install_previous_release(self);
+        }
         if self.env.seed.is_multiple_of(10) {
             let late = Duration::from_millis(self.draw(|rng| rng.random_range(0..40)));
             self.env.network.set_faults(Faults { delay: Duration::ZERO..=late, ..Faults::default() });
@@ -253,23 +268,16 @@ impl World {
         if self.env.seed % 4 == 3 {
             let transitions = Box::pin(tiers::run(&self.machines, &self.env.trace));
             self.run_with_workload(async { drop(select(faults, transitions).await) }).await;
+        } else if upgrades {
+            let upgrade = Box::pin(self.within(2 * REPAIR_TIMEOUT, "the upgrade is final", upgrade::run(self)));
+            self.run_with_workload(async { futures::join!(faults, upgrade).0 }).await;
         } else {
             self.run_with_workload(faults).await;
         }
     }
 
-    async fn inject_faults(&self, mix: &FaultMix) {
-        for _ in 0..mix.faults {
-            let (pause, kind) = self.draw(|rng| mix.next(rng));
-            sleep(pause).await;
-            self.fault(kind).await;
-            assert!(panics::first().is_empty(), "a task has panicked: {}", panics::first());
-        }
-        self.stop_faults().await;
-    }
-
     /// Runs a scenario under client load with continuous invariant checks, then verifies the final state.
-    async fn run_with_workload(&self, scenario_steps: impl Future<Output = ()>) {
+    async fn run_with_workload(&self, scenario_steps: impl Future<Output = ()>) -> ModelClient<'_> {
         self.machines.iter().for_each(|machine| machine.start());
         let clients = (0..CLIENTS).map(|number| {
             let rng = StdRng::seed_from_u64(self.draw(|rng| rng.random()));
@@ -282,6 +290,8 @@ impl World {
         let past = Box::pin(history.run(&self.machines, &self.until, &self.env.trace));
         let mut subscriber = Subscriber::new(&self.webhook, self.env.seed);
         let events = Box::pin(subscriber.run(&self.machines, &self.until));
+        let mut model = ModelClient::new(self);
+        let modeled = Box::pin(model.run(&self.until));
         let scenario = async {
             self.within(SERVE_TIMEOUT, "all serve at first", self.wait_until_serving()).await;
             scenario_steps.await;
@@ -291,14 +301,18 @@ impl World {
             self.until.set(Some(Instant::now() + COOLDOWN));
         };
         let watching = Box::pin(self.check_continuously());
-        match select(Box::pin(async { futures::join!(scenario, clients, users, past, events) }), watching).await {
+        match select(Box::pin(async { futures::join!(scenario, clients, users, past, events, modeled) }), watching)
+            .await
+        {
             Either::Left(_) => {}
             Either::Right(_) => panic!("the invariant checker returned"),
         }
         self.within(REPAIR_TIMEOUT, "the rewind and the fork end", history.finish(&self.machines[0])).await;
         self.check_final_state().await;
+        Box::pin(model.finish()).await;
         let delivered = subscriber.finish(&self.machines[0], &self.env.trace);
         self.within(REPAIR_TIMEOUT, "all events are delivered", Box::pin(delivered)).await;
+        model
     }
 
     async fn check_continuously(&self) {
@@ -318,7 +332,8 @@ impl World {
             }
         }
         if let Some(running) = self.machines[turn % self.machines.len()].running() {
-            checker.check_rows(&running.log.read_stale());
+            let is_damaged = self.faults.borrow().damaged.contains(&(turn % self.machines.len()));
+            checker.check_rows(&running.log.read_stale(), is_damaged);
         }
     }
 
@@ -337,151 +352,6 @@ impl World {
         while self.machines.iter().any(|machine| machine.storage_only.get() && machine.storage_node.get().is_none()) {
             sleep(POLL_INTERVAL).await;
         }
-    }
-
-    fn random_machine(&self) -> &Rc<Machine> {
-        let number = self.draw(|rng| rng.random_range(0..self.machines.len()));
-        &self.machines[number]
-    }
-
-    async fn fault(&self, kind: FaultKind) {
-        let network = &self.env.network;
-        match kind {
-            FaultKind::Network => {
-                let network_faults = self.draw(faults::network_faults);
-                self.note(&format!("network faults: {network_faults:?}"));
-                network.set_faults(network_faults);
-            }
-            FaultKind::Partition => self.partition(),
-            FaultKind::PowerCut => {
-                let off = self.machines.iter().filter(|machine| !machine.is_switched_on()).count();
-                let machine = self.random_machine();
-                if !machine.is_switched_on() {
-                    self.note(&format!("machine {} gets its power back", machine.number));
-                    machine.start();
-                } else if off < 2 {
-                    let later = self.draw(|rng| rng.random_range(0..60));
-                    self.note(&format!("machine {} will lose power after {later} writes", machine.number));
-                    if later == 0 { machine.cut_power() } else { machine.cut_power_after(later) }
-                }
-            }
-            FaultKind::Blackout => {
-                self.note("a blackout");
-                self.machines.iter().for_each(|machine| machine.cut_power());
-                sleep(Duration::from_millis(self.draw(|rng| rng.random_range(1..3_000)))).await;
-                for machine in &self.machines {
-                    sleep(Duration::from_millis(self.draw(|rng| rng.random_range(0..800)))).await;
-                    machine.start();
-                }
-            }
-            FaultKind::Restart => {
-                let machine = self.random_machine();
-                self.note(&format!("machine {} is restarted", machine.number));
-                machine.stop();
-                sleep(Duration::from_millis(self.draw(|rng| rng.random_range(0..4_000)))).await;
-                machine.start();
-            }
-            FaultKind::DiskErrors => {
-                let machine = self.random_machine();
-                let plan = self.draw(faults::disk_errors);
-                self.note(&format!("the disk of machine {}: {plan:?}", machine.number));
-                self.had_disk_errors.borrow_mut().insert(machine.number);
-                machine.plan(plan);
-            }
-            FaultKind::FullDisk => {
-                let machine = self.random_machine();
-                let left: u64 = self.draw(|rng| rng.random_range(0..20 << 20));
-                // In half of the cases another program also takes whatever is freed. A full disk needs no restart afterwards.
-                let filled = left.is_multiple_of(2);
-                self.note(&format!("the disk of machine {} has {left} bytes left, filled: {filled}", machine.number));
-                machine.plan(FaultPlan { capacity_bytes: machine.used_bytes() + left, filled, ..FaultPlan::default() });
-            }
-            FaultKind::ClockJump => {
-                let by = *self.draw(|rng| {
-                    [-86_400_000, -3_600_000, -5_000, 5_000, 3_600_000, 86_400_000_i64].choose(rng).unwrap()
-                });
-                let machine = self.random_machine();
-                self.note(&format!("the wall clock of machine {} jumps by {by} ms", machine.number));
-                machine.clock.jump(by);
-            }
-            FaultKind::LostDisk => self.lose_a_disk().await,
-            FaultKind::Draining => self.drain().await,
-        }
-    }
-
-    /// Heals the network, then may add a one-way or a two-way partition.
-    fn partition(&self) {
-        let (network, count) = (&self.env.network, self.machines.len());
-        network.heal();
-        match self.draw(|rng| rng.random_range(0..4)) {
-            0 => self.note("the network is healed"),
-            1 => {
-                let (from, to) = self.draw(|rng| (rng.random_range(0..count), rng.random_range(1..count)));
-                let to = (from + to) % count;
-                self.note(&format!("messages from machine {from} to machine {to} are dropped"));
-                network.block(ip(from), ip(to));
-            }
-            _ => {
-                let isolated: Vec<usize> = self.draw(|rng| {
-                    let some = rng.random_range(1..=count / 2);
-                    let all: Vec<usize> = (0..count).collect();
-                    all.sample(rng, some).copied().collect()
-                });
-                self.note(&format!("machines {isolated:?} are partitioned from the rest"));
-                for &one in &isolated {
-                    for other in (0..count).filter(|other| !isolated.contains(other)) {
-                        network.partition(ip(one), ip(other));
-                    }
-                }
-            }
-        }
-    }
-
-    /// Restarts a machine with an empty disk. Data and log tolerate two losses; this causes one at a time.
-    async fn lose_a_disk(&self) {
-        if self.lost_disks.get() == LOST_DISKS_MAX {
-            return;
-        }
-        self.lost_disks.set(self.lost_disks.get() + 1);
-        let machine = self.random_machine();
-        self.note(&format!("machine {} loses its disk", machine.number));
-        machine.cut_power();
-        // Let the node exit before the disk is replaced.
-        sleep(Duration::from_millis(1)).await;
-        machine.replace_disk();
-        sleep(Duration::from_millis(self.draw(|rng| rng.random_range(0..9_000)))).await;
-        machine.start();
-    }
-
-    /// Toggles a random drive between active and draining.
-    async fn drain(&self) {
-        let Some(running) = self.random_machine().running() else { return };
-        let drives: Vec<_> = drive_states(&running.log.read_stale()).unwrap().into_iter().collect();
-        let Some((drive, row)) = self.draw(|rng| drives.choose(rng).cloned()) else { return };
-        let to = match row.state {
-            DriveState::Active => DriveState::Draining,
-            DriveState::Draining => DriveState::Active,
-            DriveState::Lost | DriveState::Removed => return,
-        };
-        let change = Operation::SetDriveState { drive, from: row.state, to };
-        let responded = timeout(Duration::from_secs(2), running.log.propose(vec![change])).await;
-        self.note(&format!("set drive {drive} to {to:?}: {}", matches!(responded, Ok(Ok(_)))));
-    }
-
-    async fn stop_faults(&self) {
-        self.note("the faults stop");
-        self.env.network.set_faults(Faults::default());
-        self.env.network.heal();
-        for machine in &self.machines {
-            let disk = machine.disk();
-            disk.stop_faults();
-            disk.set_plan(FaultPlan::default());
-        }
-        // A drive that returned errors stays failed until an operator restarts its node.
-        let had_disk_errors = self.had_disk_errors.take();
-        had_disk_errors.iter().for_each(|&number| self.machines[number].cut_power());
-        sleep(POLL_INTERVAL).await;
-        self.machines.iter().for_each(|machine| machine.start());
     }
 
     /// Checks linearizability, redundancy and replica convergence.

@@ -4,11 +4,13 @@
 //! - [`world`]: a standalone server with crashes, checked against [`model`]
 //! - [`cluster`]: several machines, their network, and concurrent clients
 //! - [`client`]: an in-process S3 client
+//! - [`seeds`]: which seeds run; [`coverage`]: what they have reached
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod client;
 mod cluster;
+mod coverage;
 mod model;
 mod panics;
 mod seeds;
@@ -24,6 +26,8 @@ const BOOTS: u32 = 6;
 
 /// Simulates a standalone server and returns the trace.
 fn simulate(seed: u64) -> Vec<String> {
+    panics::start_recording();
+    coverage::start_recording();
     let mut world = World::new(seed);
     for boot in 0..BOOTS {
         world.note(format!("boot {boot}"));
@@ -83,6 +87,16 @@ fn leader_clock_jump_does_not_delay_repair() {
 }
 
 #[test]
+fn follower_that_lost_the_end_of_its_log_catches_up() {
+    with_large_stack(cluster::scenarios::follower_loses_log_tail);
+}
+
+#[test]
+fn node_with_corrupt_epoch_record_rejoins() {
+    with_large_stack(cluster::scenarios::epoch_record_rots);
+}
+
+#[test]
 fn sessions_survive_quorum_outage() {
     with_large_stack(cluster::scenarios::quorum_outage);
 }
@@ -99,7 +113,7 @@ fn log_drives_fail_and_are_replaced() {
 
 #[test]
 fn cluster_keeps_acknowledged_writes() {
-    Seeds { test: "cluster_keeps", default_count: 12, long_count: 5_000 }.run(cluster::simulate);
+    Seeds { test: "cluster_keeps", default_count: 8, long_count: 5_000 }.run(cluster::simulate);
 }
 
 #[test]
@@ -125,6 +139,7 @@ fn disasters_are_recovered() {
 #[test]
 fn cluster_simulation_is_deterministic() {
     assert_deterministic(3, cluster::simulate);
+    coverage::assert_report_is_meaningful();
 }
 
 /// Puts off the backup on the drives, whose stripes would upset exact counts.

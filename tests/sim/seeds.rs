@@ -1,60 +1,88 @@
-//! Runs many seeds of a simulation in parallel, one per core.
+//! Runs many seeds of a simulation in parallel: the kept seeds, and then a range.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
-use crate::panics;
+use cairn_loadgen::quantity::parse_duration;
+
+use crate::{coverage, panics};
 
 /// A whole cluster is a single future, which needs a large stack.
 const STACK_BYTES: usize = 64 << 20;
 
+const KEPT_SEEDS: &str = include_str!("kept-seeds.txt");
+
+/// How many kept seeds of each simulation a default run replays.
+const KEPT_SEEDS_DEFAULT: usize = 2;
+
 pub struct Seeds {
-    /// The test name, for the replay command.
+    /// The test name, for the replay command and the kept seeds.
     pub test: &'static str,
     pub default_count: u64,
     /// The number of seeds with `CAIRN_LONG=1`.
     pub long_count: u64,
 }
 
+fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
+}
+
 impl Seeds {
     /// `CAIRN_SEED` replays one seed and prints its trace. `CAIRN_SEEDS` and `CAIRN_FIRST` set the count and the first
-    /// seed. `CAIRN_LONG=1` starts from a random seed.
+    /// seed. `CAIRN_LONG=1` starts from a random seed, and so does `CAIRN_DURATION`, which continues until the time is up.
+    /// `CAIRN_THREADS` defaults to the number of cores. A failure does not end the run.
     pub fn run(&self, simulate: impl Fn(u64) -> Vec<String> + Sync) {
-        let number = |name: &str| -> Option<u64> {
-            std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
-        };
         if let Some(seed) = number("CAIRN_SEED") {
             with_large_stack(|| drop(simulate(seed)));
             return;
         }
         let long = std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1");
-        let count = number("CAIRN_SEEDS").unwrap_or(if long { self.long_count } else { self.default_count });
-        let first =
-            number("CAIRN_FIRST").unwrap_or_else(|| if long { cairn_harness::Seed::take(self.test).0 } else { 1 });
-        let (next, failed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
+        let duration = std::env::var("CAIRN_DURATION").ok();
+        let duration = duration.map(|text| parse_duration(&text).expect("CAIRN_DURATION is like 30m"));
+        let count = if long { self.long_count } else { self.default_count };
+        let count = number("CAIRN_SEEDS").unwrap_or(if duration.is_some() { u64::MAX } else { count });
+        let is_fresh = long || duration.is_some();
+        let first = number("CAIRN_FIRST");
+        let kept = if first.is_some() || (is_fresh && !long) { 0 } else { KEPT_SEEDS_DEFAULT };
+        let kept = self.kept_seeds().take(if long { usize::MAX } else { kept });
+        let first = first.unwrap_or_else(|| if is_fresh { cairn_harness::Seed::take(self.test).0 } else { 1 });
+
+        let seeds = Mutex::new(kept.chain(first..first.saturating_add(count)));
+        let (started, done, failed) = (Instant::now(), AtomicU64::new(0), Mutex::new(Vec::new()));
+        let next = || seeds.lock().unwrap().next().filter(|_| duration.is_none_or(|limit| started.elapsed() < limit));
         let work = || {
-            loop {
-                let seed = first + next.fetch_add(1, Ordering::Relaxed);
-                if seed >= first + count || !failed.lock().unwrap().is_empty() {
-                    return;
-                }
+            while let Some(seed) = next() {
                 if catch_unwind(AssertUnwindSafe(|| simulate(seed))).is_err() {
-                    failed.lock().unwrap().push((seed, panics::first()));
+                    let replay = format!("CAIRN_SEED={seed} cargo verify -p cairn --test sim {} replays it", self.test);
+                    eprintln!("{replay}");
+                    failed.lock().unwrap().push(format!("{}\n{replay}", panics::first()));
                 }
+                done.fetch_add(1, Ordering::Relaxed);
             }
         };
         std::thread::scope(|scope| {
-            let workers = std::thread::available_parallelism().map_or(1, usize::from);
-            let named = || std::thread::Builder::new().stack_size(STACK_BYTES);
-            let running: Vec<_> = (0..workers).map(|_| named().spawn_scoped(scope, work).unwrap()).collect();
+            let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+            let spawn = |_| std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work).unwrap();
+            let running: Vec<_> = (0..number("CAIRN_THREADS").unwrap_or(cores).max(1)).map(spawn).collect();
             running.into_iter().for_each(|worker| worker.join().unwrap());
         });
-        let failed = failed.into_inner().unwrap();
-        let describe = |(seed, what): &(u64, String)| {
-            format!("{what}\nCAIRN_SEED={seed} cargo verify -p cairn --test sim {} replays it", self.test)
-        };
-        assert!(failed.is_empty(), "{}", failed.iter().map(describe).collect::<Vec<_>>().join("\n\n"));
+        let (done, failed) = (done.into_inner(), failed.into_inner().unwrap());
+        let summary = format!("{}: {} of {done} seeds failed in {:.0?}", self.test, failed.len(), started.elapsed());
+        eprintln!("{summary}; coverage: {}", coverage::write_report().display());
+        assert!(failed.is_empty(), "{summary}\n\n{}", failed.join("\n\n"));
+    }
+
+    /// The newest first.
+    fn kept_seeds(&self) -> impl Iterator<Item = u64> + Send {
+        let lines = KEPT_SEEDS.lines().rev().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        lines.filter_map(|line| {
+            let [test, seed, _finding] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+                panic!("a kept seed needs a test, a seed and a finding: {line}")
+            };
+            (test == self.test).then(|| seed.parse().expect("a kept seed is a number"))
+        })
     }
 }
 

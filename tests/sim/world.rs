@@ -130,6 +130,7 @@ impl World {
             log_retention: LogRetention::default(),
             backup: crate::rare_backups(),
             webhooks: None,
+            s3_transport: None,
         }
     }
 

@@ -8,6 +8,7 @@ mod map;
 mod recovery;
 mod state;
 mod topology;
+mod upgrade;
 
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::quorum::NoQuorumReport;
@@ -54,11 +55,14 @@ pub static ROUTES: &[Route] = routes![
     GET "recovery" => recovery::page,
     GET "recovery-finish" => recovery::plan_finish,
     POST "recovery-finish" => recovery::finish,
+    GET "upgrade" => upgrade::plan,
+    POST "upgrade" => upgrade::finalize,
 ];
 
 async fn page(cx: &Context<'_>) -> Result<Reply> {
     let status = cx.admin(endpoints::GET_STATUS, &Empty {}).await?;
-    let findings = html! { div.stack.findings { (findings(&status)) (overview::jobs(&status)) } };
+    let upgrade = upgrade::notice(cx, &status.upgrade);
+    let findings = html! { div.stack.findings { (findings(&status)) (upgrade) (overview::jobs(&status)) } };
     let map = Map::new(&status).render(cx.parse("start")?.unwrap_or(0));
     let body = html! {
         (ui::header("Cluster", "Select a node or a drive for its details and actions.", actions(cx, &status)))

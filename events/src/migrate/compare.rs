@@ -57,7 +57,11 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
     // `rest` is the first source version after the last match, and `rest_rank` is the rank that it would have got.
     let (mut rest, mut rest_rank) = (0, 0);
     for row in &local.versions {
-        match source[rest..].iter().position(|version| is_same(row, rank(row).is_some(), version)) {
+        let is_match = |version: &Listed| is_same(row, rank(row).is_some(), version);
+        // Versions with the same time can look alike. If a client has removed one of them, only the rank tells which.
+        let by_rank = rank(row).filter(|_| changed).and_then(|rank| rank.checked_sub(rest_rank));
+        let by_rank = by_rank.filter(|skipped| source.get(rest + skipped).is_some_and(is_match));
+        match by_rank.or_else(|| source[rest..].iter().position(is_match)) {
             Some(skipped) => {
                 matched.push(rest + skipped);
                 (rest, rest_rank) = (rest + skipped + 1, rank(row).map_or(0, |rank| rank + 1));

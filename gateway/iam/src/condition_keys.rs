@@ -86,6 +86,10 @@ pub trait ConditionContext {
     fn get(&self, key: &str) -> ConditionValue;
     /// The number of bytes that [`Self::get`] may have to parse for an `s3:` key. They count against the step budget.
     fn parsed_bytes(&self) -> usize;
+    /// Whether unknown values count in the caller's favor. The request must be authorized again once they are known.
+    fn is_provisional(&self) -> bool {
+        false
+    }
 }
 
 /// A context that lists its keys and values. A key may occur more than once.

@@ -146,6 +146,10 @@ impl ConditionContext for Context<'_> {
     fn parsed_bytes(&self) -> usize {
         self.1.context.parsed_bytes()
     }
+
+    fn is_provisional(&self) -> bool {
+        self.1.context.is_provisional()
+    }
 }
 
 /// The context of an inherited session policy. That policy was written for the name, tags and claims of the parent session. The
@@ -159,6 +163,10 @@ impl ConditionContext for Inherited<'_> {
 
     fn parsed_bytes(&self) -> usize {
         self.1.parsed_bytes()
+    }
+
+    fn is_provisional(&self) -> bool {
+        self.1.is_provisional()
     }
 }
 

@@ -246,12 +246,10 @@ impl Statement {
     }
 
     fn applies(&self, request: &Request<'_>, steps: &mut StepBudget) -> bool {
+        let if_unknown = self.allows == request.context.is_provisional();
         self.matches_action(request.action, steps)
-            && self.matches_resource(request, steps).unwrap_or(!self.allows)
-            && self
-                .conditions
-                .iter()
-                .all(|condition| condition.evaluate(request.context, steps).unwrap_or(!self.allows))
+            && self.matches_resource(request, steps).unwrap_or(if_unknown)
+            && self.conditions.iter().all(|condition| condition.evaluate(request.context, steps).unwrap_or(if_unknown))
     }
 
     fn condition_keys(&self) -> impl Iterator<Item = &str> {

@@ -18,6 +18,7 @@ use crate::authz::read_through::{Import, Sources};
 use crate::authz::request_context::RequestContext;
 use crate::http::peer::Peer;
 use crate::protocol::error::{GatewayError, unexpected};
+use crate::protocol::tags::Tags;
 
 /// How often one request is authorized. Each retry means that another request changed the access configuration, so this is also
 /// the number of concurrent changes that are serialized without an error. After that the client gets SlowDown.
@@ -46,12 +47,15 @@ pub struct AuthorizedWrite {
     first: Option<Decision>,
     decisions: usize,
     rate_limits: Vec<(LimitScope, RateLimit)>,
+    /// The tags in the body of PutObjectTagging. Until they are set, conditions on them allow nothing.
+    pub body_tags: Option<Tags>,
 }
 
 impl AuthorizedWrite {
     pub(crate) fn new(client: Client, head: RequestHead, first: Decision) -> Self {
         let (configs, bucket, rate_limits) = (Arc::clone(&first.configs), first.bucket(), first.rate_limits());
-        Self { client, configs, head: Arc::new(head), bucket, first: Some(first), decisions: 0, rate_limits }
+        let head = Arc::new(head);
+        Self { client, configs, head, bucket, first: Some(first), decisions: 0, rate_limits, body_tags: None }
     }
 
     /// Discards the first decision, because the handler runs only after the client has sent a body.
@@ -71,7 +75,8 @@ impl AuthorizedWrite {
     /// The request as policy conditions see it.
     pub fn request_context(&self) -> RequestContext<'_> {
         let RequestHead { principal, operation, uri, headers, peer, received, .. } = &*self.head;
-        RequestContext::new(operation, uri, headers, principal, *peer, *received)
+        let context = RequestContext::new(operation, uri, headers, principal, *peer, *received);
+        RequestContext { new_tags: self.body_tags.clone(), ..context }
     }
 
     /// Returns a current decision: the first one if it is still unused, and otherwise a new one.

@@ -165,10 +165,16 @@ impl AccessConfig {
         )
     }
 
-    /// Whether a policy might allow an action on some object. Used when the keys are in the request body.
-    pub fn may_allow(&self, principal: &Principal, action: &str) -> bool {
-        self.policy.as_ref().is_some_and(|policy| policy.may_allow(Caller::Principal(principal), action))
-            || (principal.kind() != PrincipalKind::Account && principal.may_allow(action))
+    /// Whether the caller might be allowed to delete some object. Used when the keys are not in the request's path.
+    pub fn may_allow_delete(&self, principal: &Principal) -> bool {
+        let may_allow = |action: &str| {
+            self.policy.as_ref().is_some_and(|policy| policy.may_allow(Caller::Principal(principal), action))
+                || (principal.may_allow(action)
+                    && (principal.kind() != PrincipalKind::Account || principal.account() == Some(self.account)))
+        };
+        self.grants(self.acl(), principal, Permission::Write) != (false, false)
+            || may_allow(requirements::DELETE.action)
+            || may_allow(requirements::DELETE.version_action)
     }
 }
 
@@ -228,13 +234,13 @@ impl BucketAccess {
         }
     }
 
-    /// Like [`Self::evaluate`], but returns a denial as an error.
+    /// Like [`Self::evaluate`], but returns a denial as an error, and otherwise the attributes that it read.
     pub(super) fn require(
         &self,
         requirement: &Requirement,
         object_ref: Option<ObjectRef<'_>>,
         request_context: &RequestContext<'_>,
-    ) -> Result<(), GatewayError> {
+    ) -> Result<Option<Attributes>, GatewayError> {
         let (subject, attributes) =
             (object_ref.filter(|_| requirement.object), self.attributes(requirement, object_ref, request_context)?);
         let mut verdict = self.evaluate(requirement, subject, attributes.as_ref(), request_context)?;
@@ -251,7 +257,7 @@ impl BucketAccess {
             let listing =
                 self.evaluate(&requirements::LIST, None, None, &request_context.for_listing(object_ref.key))?;
             if listing.allowed {
-                return Ok(());
+                return Ok(None);
             }
             if verdict.allowed {
                 let rule =
@@ -260,7 +266,7 @@ impl BucketAccess {
             }
         }
         if verdict.allowed {
-            Ok(())
+            Ok(attributes)
         } else {
             Err(self.denial(requirement, subject, request_context, verdict.reason, true))
         }

@@ -17,6 +17,7 @@ use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKin
 use cairn_state_machine::rows::history::DeletedBucketRow;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use cairn_state_machine::rows::migration::{self, MigrationRow};
+use cairn_state_machine::rows::object::Attributes;
 use cairn_state_machine::{Rejection, Row};
 use s3s::dto::CopySource;
 use s3s::s3_error;
@@ -119,6 +120,13 @@ impl Target {
         Ok(())
     }
 
+    /// The rate limits of a request for this target, with the source of a copy.
+    pub(super) fn rate_limits(&self, source: Option<&Self>, principal: &Principal) -> Vec<(LimitScope, RateLimit)> {
+        let targets = source.filter(|source| source.bucket != self.bucket).into_iter().chain([self]);
+        let of_buckets = targets.filter_map(|it| Some((LimitScope::Bucket(it.bucket), it.row.rate_limit?)));
+        principal.rate_limits().iter().copied().chain(of_buckets).collect()
+    }
+
     fn past_view(&self) -> Option<&View> {
         self.past.as_ref()?.view.as_ref()
     }
@@ -178,6 +186,8 @@ pub struct Decision {
     inputs: ObjectInputs,
     /// The object that a GET or HEAD was authorized for, if it is still at the source of a migration.
     pub remote: Option<Box<RemoteObject>>,
+    /// The headers that the response to a GET or HEAD must omit.
+    pub withheld_headers: Vec<&'static str>,
 }
 
 /// Which attributes of the target object a decision depends on.
@@ -214,6 +224,7 @@ impl Decision {
             source: None,
             inputs: ObjectInputs::None,
             remote: None,
+            withheld_headers: Vec::new(),
         };
         decision.check_owner(&decision.target, text(request_context.headers, "x-amz-expected-bucket-owner"))?;
         let requirement = requirements::for_operation(request_context.operation).ok_or_else(denied)?;
@@ -238,7 +249,7 @@ impl Decision {
     }
 
     fn authorize_target(
-        &self,
+        &mut self,
         requirement: &Requirement,
         request_context: &RequestContext<'_>,
     ) -> Result<ObjectInputs, GatewayError> {
@@ -261,9 +272,7 @@ impl Decision {
         let bucket_access = self.bucket_access()?;
         if matches!(request_context.operation, "DeleteObjects" | "RenameObject") {
             // The handler authorizes the keys one by one. The request is admitted only if some key could be deleted.
-            let actions = [requirement.action, requirement.version_action];
-            let possible = actions.iter().any(|action| bucket_access.may_allow(&self.principal, action));
-            if !possible {
+            if !bucket_access.may_allow_delete(&self.principal) {
                 bucket_access.require(requirement, None, request_context)?;
             }
             return Ok(ObjectInputs::None);
@@ -276,10 +285,35 @@ impl Decision {
         }
         let mut inputs = ObjectInputs::None;
         for requirement in [*requirement].iter().chain(&requirements::implied(requirement, request_context)) {
-            bucket_access.require(requirement, self.target.object_ref(), request_context)?;
+            let object = bucket_access.require(requirement, self.target.object_ref(), request_context)?;
             inputs = inputs.max(bucket_access.object_inputs(requirement, &self.principal));
+            if let ("GetObject" | "HeadObject", Some(object)) = (request_context.operation, object) {
+                self.withhold_headers(&bucket_access, &object, request_context)?;
+            }
         }
         Ok(inputs)
+    }
+
+    /// Notes the response headers that describe tags or a lock which the caller may not read.
+    fn withhold_headers(
+        &mut self,
+        bucket_access: &BucketAccess,
+        object: &Attributes,
+        request_context: &RequestContext<'_>,
+    ) -> Result<(), GatewayError> {
+        let retention = ["x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date"];
+        let restricted: [(bool, _, &[&str]); 3] = [
+            (object.tags.is_some(), requirements::GET_OBJECT_TAGS, &["x-amz-tagging-count"]),
+            (object.lock.is_some(), requirements::GET_RETENTION, &retention),
+            (object.lock.is_some(), requirements::GET_LEGAL_HOLD, &["x-amz-object-lock-legal-hold"]),
+        ];
+        for (_, requirement, headers) in restricted.into_iter().filter(|(applies, ..)| *applies) {
+            match bucket_access.require(&requirement, self.target.object_ref(), request_context) {
+                Err(GatewayError::Denied(_)) => self.withheld_headers.extend(headers),
+                other => drop(other?),
+            }
+        }
+        Ok(())
     }
 
     /// Authorizes reading the source of a copy. If the copy takes over the source's tags, they become the request's tags.
@@ -298,7 +332,7 @@ impl Decision {
             if !tags.is_empty() {
                 bucket_access.require(&requirements::GET_OBJECT_TAGS, source.object_ref(), request_context)?;
             }
-            request_context.copied_tags = Some(tags);
+            request_context.new_tags = Some(tags);
         }
         Ok(Some(source))
     }
@@ -368,10 +402,7 @@ impl Decision {
 
     /// The rate limits of the caller and of the bucket.
     pub fn rate_limits(&self) -> Vec<(LimitScope, RateLimit)> {
-        let source = self.source.iter().filter(|source| source.bucket != self.bucket());
-        let of_buckets =
-            source.chain([&self.target]).filter_map(|it| Some((LimitScope::Bucket(it.bucket), it.row.rate_limit?)));
-        self.principal.rate_limits().iter().copied().chain(of_buckets).collect()
+        self.target.rate_limits(self.source.as_ref(), &self.principal)
     }
 
     pub fn configs(&self) -> &AccessConfigCache {

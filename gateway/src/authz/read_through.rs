@@ -4,7 +4,7 @@
 //! GET and HEAD:                      look the key up at the source -> authorize with its attributes -> read from the source
 //! other requests that need its row:  import it -> authorize and execute as usual
 //! ```
-//! The source is contacted only for a caller whom some answer of the source would admit.
+//! The source is contacted only for a caller whom some answer of the source would admit, and only within the rate limits.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,6 +13,7 @@ use cairn_core::{BucketId, ObjectKey};
 use cairn_metadata::{View, query};
 use cairn_objects::remote::{ImportScope, MigrationSource, RemoteError};
 use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use cairn_state_machine::rows::object::{Attributes, Etag};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use s3s::s3_error;
@@ -77,12 +78,15 @@ impl Sources {
         (first, view): (Result<Decision, GatewayError>, View),
         path: (&str, Option<&str>),
         request: &RequestContext<'_>,
+        throttle: impl FnOnce(Vec<(LimitScope, RateLimit)>) -> Result<(), GatewayError>,
     ) -> Result<Decision, GatewayError> {
         let imports = match needed(configs, &view, path, request) {
             Ok(imports) if imports.is_empty() => return first,
             Ok(imports) => imports,
             Err(error) => return first.and(Err(error)),
         };
+        let (target, source) = (Target::resolve(&view, path.0)?, Target::of_copy_source(&view, request).ok().flatten());
+        throttle(target.rate_limits(source.as_ref(), &request.principal.refresh((&view, view.index()))?))?;
         drop((first, view));
         let ("GetObject" | "HeadObject", [Import { bucket, key, scope: ImportScope::Newest, reads_tags }]) =
             (request.operation, &imports[..])
@@ -175,10 +179,11 @@ fn import_if_admitted(
     let access = configs.get(view, target.bucket, &target.row)?;
     let untagged = Attributes::new(0, Etag { md5: [0; 16], parts: None });
     let admits = |remote| {
-        access.require(requirement, target.object_ref(), &RequestContext { remote, ..request.clone() }).is_ok()
+        let request = RequestContext { remote, provisional: true, ..request.clone() };
+        access.require(requirement, target.object_ref(), &request).is_ok()
     };
     let reads_tags = access.object_inputs(requirement, request.principal) == ObjectInputs::AclAndTags;
-    let is_needed = reads_tags || (!is_blind && (admits(None) || admits(Some(&untagged))));
+    let is_needed = (reads_tags || !is_blind) && (admits(None) || admits(Some(&untagged)));
     Ok(import.filter(|_| is_needed).map(|import| Import { reads_tags, ..import }))
 }
 

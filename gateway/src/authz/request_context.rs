@@ -24,12 +24,14 @@ pub struct RequestContext<'r> {
     pub list_prefix: Option<String>,
     /// The version id that is being authorized. For a copy's source and for DeleteObjects it is not in the query.
     pub version: Option<String>,
-    /// The tags that a copy takes over from its source, in place of `x-amz-tagging`.
-    pub copied_tags: Option<tags::Tags>,
+    /// The tags that a copy takes over from its source, or those in the body of PutObjectTagging, in place of `x-amz-tagging`.
+    pub new_tags: Option<tags::Tags>,
     /// For a hypothetical request, the values that replace those of the connection, the query and the headers.
     pub given: Option<&'r KeyValues>,
     /// The attributes of the target, if it is still at the source of a migration.
     pub remote: Option<&'r Attributes>,
+    /// Whether this only checks that the request could be allowed, with some tags in its body or on the `remote` object.
+    pub provisional: bool,
 }
 
 impl<'r> RequestContext<'r> {
@@ -51,9 +53,10 @@ impl<'r> RequestContext<'r> {
             tags: None,
             list_prefix: None,
             version: None,
-            copied_tags: None,
+            new_tags: None,
             given: None,
             remote: None,
+            provisional: false,
         }
     }
 
@@ -79,11 +82,11 @@ impl<'r> RequestContext<'r> {
     }
 
     fn requested_tags(&self, values: impl FnOnce(tags::Tags) -> Vec<String>) -> ConditionValue {
+        if let Some(tags) = &self.new_tags {
+            return ConditionValue::from_iter(values(tags.clone()));
+        }
         if self.operation == "PutObjectTagging" {
             return ConditionValue::Unknown;
-        }
-        if let Some(copied) = &self.copied_tags {
-            return ConditionValue::from_iter(values(copied.clone()));
         }
         let Some(sent) = self.headers.get("x-amz-tagging") else { return ConditionValue::Absent };
         match sent.to_str().ok().and_then(|text| tags::from_header(text).ok()) {
@@ -132,6 +135,9 @@ impl ConditionContext for RequestContext<'_> {
             ("s3", "prefix") if self.list_prefix.is_some() => ConditionValue::from(self.list_prefix.clone()),
             ("s3", known) if QUERY_KEYS.contains(&known) => self.parameter(known),
             ("s3", known) if HEADER_KEYS.contains(&known) => self.header(known),
+            ("s3", known) if known.starts_with("existingobjecttag/") && self.provisional && self.remote.is_some() => {
+                ConditionValue::Unknown
+            }
             // Tag keys are case-sensitive.
             ("s3", known) if known.starts_with("existingobjecttag/") => {
                 let tag = &name["existingobjecttag/".len()..];
@@ -151,6 +157,10 @@ impl ConditionContext for RequestContext<'_> {
 
     fn parsed_bytes(&self) -> usize {
         self.uri.query().map_or(0, str::len) + self.headers.get("x-amz-tagging").map_or(0, |tags| tags.len())
+    }
+
+    fn is_provisional(&self) -> bool {
+        self.provisional
     }
 }
 

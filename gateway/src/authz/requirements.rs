@@ -73,6 +73,10 @@ pub const PUT_OBJECT_TAGS: Requirement = versioned("s3:PutObjectTagging", "s3:Pu
 
 pub const GET_OBJECT_TAGS: Requirement = versioned("s3:GetObjectTagging", "s3:GetObjectVersionTagging", Owner);
 
+pub const GET_RETENTION: Requirement = object("s3:GetObjectRetention", Owner);
+
+pub const GET_LEGAL_HOLD: Requirement = object("s3:GetObjectLegalHold", Owner);
+
 pub const PUT_RETENTION: Requirement = object("s3:PutObjectRetention", Owner);
 
 pub const PUT_LEGAL_HOLD: Requirement = object("s3:PutObjectLegalHold", Owner);
@@ -163,9 +167,9 @@ pub fn for_operation(operation: &str) -> Option<Requirement> {
         "ListObjectAnnotations" => object("s3:ListObjectAnnotations", Owner),
         "PutObjectTagging" => PUT_OBJECT_TAGS,
         "DeleteObjectTagging" => versioned("s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging", Owner),
-        "GetObjectRetention" => object("s3:GetObjectRetention", Owner),
+        "GetObjectRetention" => GET_RETENTION,
         "PutObjectRetention" => PUT_RETENTION,
-        "GetObjectLegalHold" => object("s3:GetObjectLegalHold", Owner),
+        "GetObjectLegalHold" => GET_LEGAL_HOLD,
         "PutObjectLegalHold" => PUT_LEGAL_HOLD,
         _ => return None,
     })
@@ -197,8 +201,7 @@ const IF_MATCH: &[&str] = &["if-match", "x-amz-if-match-last-modified-time", "x-
 pub fn implied(requirement: &Requirement, request_context: &RequestContext<'_>) -> Vec<Requirement> {
     let headers = request_context.headers;
     let writes = requirement.action == PUT.action;
-    let tags =
-        request_context.copied_tags.as_ref().map_or(headers.contains_key("x-amz-tagging"), |tags| !tags.is_empty());
+    let tags = request_context.new_tags.as_ref().map_or(headers.contains_key("x-amz-tagging"), |tags| !tags.is_empty());
     let conditional = IF_MATCH.iter().any(|name| headers.contains_key(*name));
     let bypass = text(headers, "x-amz-bypass-governance-retention");
     let implied = [
@@ -209,6 +212,7 @@ pub fn implied(requirement: &Requirement, request_context: &RequestContext<'_>) 
         (writes && headers.contains_key("x-amz-object-lock-legal-hold"), PUT_LEGAL_HOLD),
         // The result of a condition reveals something about the existing object.
         (conditional && (writes || *requirement == DELETE), GET),
+        (request_context.operation == "GetObjectAttributes", GET),
         // Events reveal what a listing with the same prefix does.
         (request_context.operation == "ListenBucketNotification", LIST),
         (bypass.is_some_and(|value| value.eq_ignore_ascii_case("true")), BYPASS_GOVERNANCE),

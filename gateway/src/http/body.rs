@@ -55,6 +55,10 @@ pub enum BodyError {
     /// The multipart framing after the file of a POST form is invalid.
     #[error("the form is malformed")]
     Form,
+    #[error("the document has a CDATA section")]
+    Cdata,
+    #[error("the XML is malformed")]
+    Xml,
     #[error("the body does not match x-amz-content-sha256")]
     Sha256,
     #[error("the signature of a chunk does not match")]

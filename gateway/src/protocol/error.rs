@@ -316,9 +316,7 @@ fn encryption_error(error: EncryptionError) -> S3Error {
             "The object was stored using a form of Server Side Encryption. The correct parameters must be \
              provided to retrieve the object."
         ),
-        EncryptionError::WrongCustomerKey => {
-            s3_error!(InvalidRequest, "The provided encryption parameters did not match the ones used originally.")
-        }
+        EncryptionError::WrongCustomerKey => s3_error!(AccessDenied, "The SSE-C key is not the one of this object."),
         EncryptionError::CustomerKeyNotApplicable => {
             s3_error!(InvalidRequest, "The encryption parameters are not applicable to this object.")
         }
@@ -334,6 +332,10 @@ impl From<BodyError> for S3Error {
             BodyError::TooLarge => s3_error!(EntityTooLarge),
             BodyError::TooSmall => s3_error!(EntityTooSmall),
             BodyError::Form => form::malformed(),
+            BodyError::Cdata => {
+                s3_error!(NotImplemented, "CDATA sections are not implemented. Escape the text instead.")
+            }
+            BodyError::Xml => s3_error!(MalformedXML),
             BodyError::Sha256 => {
                 let message = "The provided 'x-amz-content-sha256' header does not match what was computed.";
                 let mut error =

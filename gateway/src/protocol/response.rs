@@ -126,6 +126,10 @@ pub async fn call(s3: &S3Service, request: Request<Body>) -> HttpResponse {
     match Box::pin(s3.call(request)).await {
         Ok(response) => response,
         Err(error) => match error.into_std_error().downcast::<S3Error>() {
+            // s3s could not write an error, because the message quotes a control character of the request.
+            Ok(error) if error.message().is_some_and(|message| message.ends_with("control character")) => {
+                from_error(s3_error!(InvalidArgument, "An invalid value contains a control character."))
+            }
             Ok(error) => from_error(*error),
             Err(error) => {
                 tracing::error!(%error, "s3s failed to handle a request");

@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use crate::authn::session_token::SessionToken;
 use crate::authn::{Authenticator, VerifiedKey};
 use crate::authz::{AccessRequest, Authorization, Authorizer};
-use crate::http::body::document::DocumentLimits;
+use crate::http::body::document::{DocumentLimits, check_configuration, check_xml};
 use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::peer::Peer;
 use crate::http::query_string;
@@ -63,7 +63,8 @@ impl Admission {
             monitor.set_operation(spec.name);
         }
         let has_document = matches!(spec.body, BodyKind::Xml { .. });
-        let mut admitted = self.authorizer.authorize(principal, spec.name, has_document, request).await?;
+        let throttle = |limits| self.rate_limits.count(limits, monitor);
+        let mut admitted = self.authorizer.authorize(principal, spec.name, has_document, request, throttle).await?;
         // Reject writes before the body is read, but only after authorization, so that the cluster's state is not
         // disclosed.
         if let Some(read_only) = self.authorizer.client.read_only()
@@ -129,6 +130,12 @@ pub fn expect_document(spec: &OperationSpec, headers: &HeaderMap, monitor: Optio
         return Err(BodyError::Sha256.into());
     }
     monitor.expect(expected_digests, sha256, bytes_max);
-    monitor.buffer(DocumentLimits { bytes_max, memory_per_byte: spec.parse_memory(1) });
+    let check: fn(&[u8]) -> Result<(), BodyError> = match spec.name {
+        "Commit" | "PutBucketPolicy" => |_| Ok(()),
+        // Tags have their own error for control characters, and the keys of objects may contain them.
+        name if name.starts_with("PutBucket") && name != "PutBucketTagging" => check_configuration,
+        _ => check_xml,
+    };
+    monitor.buffer(DocumentLimits { bytes_max, memory_per_byte: spec.parse_memory(1), check });
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Rewrites valid requests that s3s would reject or misinterpret.
 //!
 //! s3s accepts only one ETag where HTTP allows a list, and rejects malformed ranges and dates that AWS ignores. It does
-//! not support repeated metadata headers, non-ASCII content headers, headers in the query of a presigned URL, or `+` as
+//! not support repeated list headers, non-ASCII content headers, headers in the query of a presigned URL, or `+` as
 //! a space or a long alias in a copy source.
 //!
 //! A request must not change before its signature is verified. These requests therefore take a custom route: s3s
@@ -46,6 +46,9 @@ const WRITE_ETAG_HEADERS: [HeaderName; 4] = [
     HeaderName::from_static("x-amz-copy-source-if-none-match"),
 ];
 
+/// Stored headers that HTTP defines as lists. The AWS SDK for Java adds `aws-chunked` as a second `Content-Encoding`.
+const LIST_HEADERS: [HeaderName; 3] = [header::CACHE_CONTROL, header::CONTENT_ENCODING, header::CONTENT_LANGUAGE];
+
 const COPY_SOURCE: HeaderName = HeaderName::from_static("x-amz-copy-source");
 
 /// The `response-*` parameters of a signed read, and the headers that they override.
@@ -76,7 +79,7 @@ pub fn is_needed(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     if !read && (normalize_copy_source(headers).is_some() || shorten_copy_source(headers).is_some()) {
         return true;
     }
-    if !read && !repeated_metadata(headers).is_empty() {
+    if !read && !repeated_lists(headers).is_empty() {
         return true;
     }
     if !read && CONTENT_HEADERS.iter().any(|name| non_ascii_value(headers, name).is_some()) {
@@ -115,20 +118,20 @@ fn shorten_copy_source(headers: &HeaderMap) -> Option<HeaderValue> {
     alias::split_long_copy_source(headers.get(&COPY_SOURCE)?.to_str().ok()?)?.1.try_into().ok()
 }
 
-/// The names of metadata headers that occur more than once.
-fn repeated_metadata(headers: &HeaderMap) -> Vec<HeaderName> {
+/// The names of metadata headers and [`LIST_HEADERS`] that occur more than once.
+fn repeated_lists(headers: &HeaderMap) -> Vec<HeaderName> {
     // Most requests have no repeated header.
     if headers.len() == headers.keys_len() {
         return Vec::new();
     }
-    let repeated =
-        |name: &&HeaderName| name.as_str().starts_with("x-amz-meta-") && headers.get_all(*name).iter().nth(1).is_some();
+    let is_list = |name: &HeaderName| name.as_str().starts_with("x-amz-meta-") || LIST_HEADERS.contains(name);
+    let repeated = |name: &&HeaderName| is_list(name) && headers.get_all(*name).iter().nth(1).is_some();
     headers.keys().filter(repeated).cloned().collect()
 }
 
-/// Joins repeated metadata headers with commas, as AWS and the signature algorithms do.
-pub fn join_metadata(headers: &mut HeaderMap) {
-    for name in repeated_metadata(headers) {
+/// Joins repeated list headers with commas, as AWS and the signature algorithms do.
+pub fn join_lists(headers: &mut HeaderMap) {
+    for name in repeated_lists(headers) {
         let values: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
         let joined = HeaderValue::from_bytes(&values.join(&b","[..]));
         headers.insert(name, joined.expect("header values joined by commas are a valid header value"));
@@ -189,7 +192,7 @@ pub fn normalize(request: S3Request<Body>) -> S3Result<Request<Body>> {
         extensions.insert(OriginalHeaders(headers.clone()));
         READ_HEADERS.iter().for_each(|name| while headers.remove(name).is_some() {});
     } else {
-        join_metadata(&mut headers);
+        join_lists(&mut headers);
         if let Some(source) = normalize_copy_source(&headers) {
             headers.insert(COPY_SOURCE, source);
         }
@@ -284,7 +287,7 @@ mod tests {
         let mut sent = headers(&[("x-amz-meta-a", "1"), ("x-amz-meta-b", "2"), ("x-amz-meta-a", "3, 4"), ("via", "x")]);
         sent.append("via", HeaderValue::from_static("y"));
         assert!(is_needed(&Method::PUT, &Uri::from_static("/b/k"), &sent));
-        join_metadata(&mut sent);
+        join_lists(&mut sent);
         assert!(!is_needed(&Method::PUT, &Uri::from_static("/b/k"), &sent), "other headers may be repeated");
         assert_eq!(
             (sent["x-amz-meta-a"].to_str().unwrap(), sent["x-amz-meta-b"].to_str().unwrap(), sent.len()),

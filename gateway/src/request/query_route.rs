@@ -73,7 +73,7 @@ async fn read_body(mut body: Body, monitor: &BodyMonitor) -> Result<Bytes, Query
     if monitor.has_ended() {
         return Ok(Bytes::new());
     }
-    monitor.buffer(DocumentLimits { bytes_max: BODY_BYTES_MAX, memory_per_byte: 4 });
+    monitor.buffer(DocumentLimits { bytes_max: BODY_BYTES_MAX, memory_per_byte: 4, check: |_| Ok(()) });
     let read = principal::request_scope(async {
         principal::set("");
         body.store_all_limited(BODY_BYTES_MAX as usize).await

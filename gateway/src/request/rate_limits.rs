@@ -1,7 +1,8 @@
 //! Finds the rate limits of an authorized request and counts it against them.
 //!
 //! The limits are part of the principal and of the bucket's row, which authorization has read anyway. Only authorized requests
-//! are counted, so that a caller without permission cannot use up the limits of a user or a bucket.
+//! are counted, so that a caller without permission cannot use up the limits of a user or a bucket. A request that needs the
+//! source of a migration is counted before the source is contacted, once it is known that it could be authorized.
 
 use std::sync::Arc;
 

@@ -268,6 +268,9 @@ impl Service {
             // header, the client would send its next request on a closing connection.
             http_response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
+        // hyper caches its own `Date` until the clock passes it, so after a step back it stays in the future. SDKs set
+        // their signing time by this header, and all their requests would be refused as skewed.
+        http_response.headers_mut().insert(header::DATE, crate::protocol::error::http_date(self.clock.wall()));
         let latency = self.clock.elapsed().since(started);
         self.request_metrics.record(CompletedRequest {
             operation: monitor.operation(),
@@ -315,7 +318,7 @@ impl Service {
                 None => Ok(call(&self.verified, Request::from_parts(head, body)).await),
             },
             Ok(Verification::SigV2) => {
-                normalize::join_metadata(&mut head.headers);
+                normalize::join_lists(&mut head.headers);
                 // The content headers of a read are not stored, and must not be mistaken for `response-*` overrides.
                 if !matches!(head.method, Method::GET | Method::HEAD)
                     && let Some(texts) = NonAsciiHeaders::take(&mut head.headers)

@@ -62,12 +62,14 @@ pub async fn create(
 ) -> Result<CreateBucketOutput, GatewayError> {
     let name = names::bucket(&input.bucket)?;
     let owner = access.principal.owner_id().ok_or_else(|| s3_error!(AccessDenied))?.to_owned();
+    let mut in_default_region = context.region_name() == DEFAULT_REGION;
     if let Some(configuration) = &input.create_bucket_configuration {
         if configuration.bucket.is_some() || configuration.location.is_some() {
             return Err(s3_error!(NotImplemented, "Directory buckets are not implemented.").into());
         }
         let requested = configuration.location_constraint.as_ref().map(BucketLocationConstraint::as_str);
         context.check_location(requested.unwrap_or_default())?;
+        in_default_region &= requested.is_none_or(|region| region.is_empty() || region == DEFAULT_REGION);
     }
     let tags = input.create_bucket_configuration.and_then(|configuration| configuration.tags).unwrap_or_default();
     let tags = tags::from_tag_set(tags, BUCKET_TAGS_MAX)?;
@@ -101,7 +103,7 @@ pub async fn create(
             let is_owner = existing_owner == owner;
             // In us-east-1, AWS lets an owner create an existing bucket again without changing it. This makes a retry
             // after a lost response succeed.
-            return match (is_owner, plain && context.region_name() == DEFAULT_REGION) {
+            return match (is_owner, plain && in_default_region) {
                 (true, true) => Ok(output),
                 (true, false) => Err(s3_error!(BucketAlreadyOwnedByYou).into()),
                 (false, _) => Err(s3_error!(BucketAlreadyExists).into()),
@@ -225,6 +227,6 @@ pub async fn list(
         buckets: Some(buckets.collect()),
         continuation_token,
         owner: access.principal.owner_id().map(grants::owner_to_s3),
-        prefix: input.prefix,
+        prefix: input.prefix.map(names::xml_text),
     })
 }

@@ -21,7 +21,7 @@ use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Request, S3Response, S3Res
 use sha2::{Digest as _, Sha256};
 
 use crate::authn::VerifiedKey;
-use crate::http::body::document::DocumentLimits;
+use crate::http::body::document::{DocumentLimits, check_xml};
 use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::headers::CLIENT_HEADERS;
 use crate::http::{query_string, url_encoding};
@@ -64,7 +64,7 @@ async fn handle(verified: &S3Service, request: S3Request<Body>) -> S3Result<S3Re
     let operation = operation(&method)?;
     if let Some(monitor) = extensions.get::<Arc<BodyMonitor>>() {
         monitor.set_operation(operation);
-        monitor.buffer(DocumentLimits { bytes_max: DOCUMENT_BYTES_MAX as u64, memory_per_byte: 2 });
+        monitor.buffer(DocumentLimits { bytes_max: DOCUMENT_BYTES_MAX as u64, memory_per_byte: 2, check: check_xml });
     }
     extensions.insert(VerifiedKey { access_key: caller.access_key });
     let bucket = BucketTags { verified, bucket: bucket_name(&uri)?, headers: &headers, extensions };

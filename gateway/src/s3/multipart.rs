@@ -17,11 +17,13 @@ pub mod upload_part;
 pub mod upload_part_copy;
 
 use cairn_metadata::query;
-use cairn_objects::UploadRef;
+use cairn_objects::encryption::EncryptionError;
+use cairn_objects::{ObjectError, UploadRef};
 use cairn_state_machine::Rejection;
 use cairn_state_machine::operation::Operation;
 use cairn_state_machine::rows::upload::{UploadId, UploadRow};
 use s3s::dto::{AbortMultipartUploadOutput, Initiator, Owner};
+use s3s::s3_error;
 
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
@@ -36,6 +38,17 @@ struct FoundUpload {
 
 fn no_such_upload() -> GatewayError {
     GatewayError::from(Rejection::NoSuchUpload)
+}
+
+/// As on AWS, a wrong SSE-C key is an invalid request for an upload, although it is denied access to an object.
+fn upload_key_error(error: ObjectError) -> GatewayError {
+    match error {
+        ObjectError::Encryption(EncryptionError::WrongCustomerKey) => {
+            s3_error!(InvalidRequest, "The provided encryption parameters did not match the ones used originally.")
+                .into()
+        }
+        other => other.into(),
+    }
 }
 
 /// Parses an upload id. A malformed id means NoSuchUpload.

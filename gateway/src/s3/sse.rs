@@ -96,9 +96,9 @@ mod tests {
             keys.unwrap_key(Some(&encryption), Some(&customer(1))).await.unwrap().unwrap().as_bytes(),
             data.as_bytes()
         );
-        for sent in [None, Some(&customer(2))] {
-            assert_eq!(code(keys.unwrap_key(Some(&encryption), sent).await).as_deref(), Some("InvalidRequest"));
-            assert_eq!(code(keys.check_access(Some(&encryption), sent)).as_deref(), Some("InvalidRequest"));
+        for (sent, expected) in [(None, "InvalidRequest"), (Some(&customer(2)), "AccessDenied")] {
+            assert_eq!(code(keys.unwrap_key(Some(&encryption), sent).await).as_deref(), Some(expected));
+            assert_eq!(code(keys.check_access(Some(&encryption), sent)).as_deref(), Some(expected));
         }
         assert!(keys.unwrap_key(None, None).await.unwrap().is_none());
         assert_eq!(code(keys.unwrap_key(None, Some(&customer(1))).await).as_deref(), Some("InvalidRequest"));

@@ -183,7 +183,8 @@ async fn policies_allow_and_deny() {
     as_anonymous(http, "GET", "/mine").await.assert_error(403, "AccessDenied");
     // A deny also applies to the owner, who can still change the policy.
     let denial = policy("Deny", "\"*\"", "s3:*", "*", "").replace("arn:aws:s3:::*", "*");
-    put(as_user(http.request("PUT", "/mine?policy=")), &denial).await.ok();
+    let confirmed = http.request("PUT", "/mine?policy=").header("x-amz-confirm-remove-self-bucket-access", "true");
+    put(as_user(confirmed), &denial).await.ok();
     as_other(http, "GET", "/mine/a/1").await.assert_error(403, "AccessDenied");
     as_other(http, "GET", "/mine").await.assert_error(403, "AccessDenied");
     http.get("/mine/a/1").await.ok();

@@ -143,7 +143,7 @@ pub struct Case {
     pub method: &'static str,
     pub target: &'static str,
     pub header: Option<(&'static str, &'static str)>,
-    body: &'static str,
+    pub body: &'static str,
 }
 
 impl Case {

@@ -146,3 +146,59 @@ async fn sigv2_presigned_url_rejects_repeated_header_parameters() {
     put("&Content-Type=text%2Fhtml").await.assert_error(400, "InvalidArgument");
     put("").await.ok();
 }
+
+#[tokio::test]
+async fn for_any_value_does_not_hold_for_an_absent_key() {
+    let (server, _) = versioned_bucket().await;
+    let http = &server.http;
+    deny_only(http, "s3:PutObject", r#""ForAnyValue:StringNotEquals": {"s3:RequestObjectTagKeys": "level"}"#).await;
+    let put = || as_user(http.request("PUT", "/bucket/new"));
+    put().send().await.ok();
+    put().header("x-amz-tagging", "other=1").send().await.assert_error(403, "AccessDenied");
+}
+
+#[tokio::test]
+async fn request_tag_condition_applies_to_the_body_of_put_object_tagging() {
+    let (server, _) = versioned_bucket().await;
+    let http = &server.http;
+    deny_only(http, "s3:PutObjectTagging", r#""StringNotEquals": {"s3:RequestObjectTag/level": "low"}"#).await;
+    for (key, level, status) in [("k", "low", 200), ("k", "high", 403), ("none", "low", 404), ("none", "high", 403)] {
+        let body = format!("<Tagging><TagSet><Tag><Key>level</Key><Value>{level}</Value></Tag></TagSet></Tagging>");
+        let request = as_user(http.request("PUT", &format!("/bucket/{key}?tagging=")));
+        assert_eq!(send(request, &body).await.status, status, "{key} {level}");
+    }
+}
+
+#[tokio::test]
+async fn deny_on_the_bucket_itself_does_not_prevent_delete_objects() {
+    let server = Server::start().await;
+    let http = &server.http;
+    as_user(http.request("PUT", "/bucket")).send().await.ok();
+    let policy = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "s3:Delete*", "Resource": "arn:aws:s3:::bucket"}}"#;
+    http.put("/bucket?policy=", policy).await.ok();
+    assert_eq!(delete_objects(http, "null").await.ok().xml("Code"), None);
+}
+
+#[tokio::test]
+async fn get_object_attributes_needs_permission_to_read_the_object() {
+    let (server, _) = versioned_bucket().await;
+    deny_only(&server.http, "s3:GetObject", "").await;
+    let request = as_user(server.http.request("GET", "/bucket/k?attributes="));
+    request.header("x-amz-object-attributes", "ETag").send().await.assert_error(403, "AccessDenied");
+}
+
+#[tokio::test]
+async fn headers_about_tags_and_locks_need_their_own_permissions() {
+    let server = Server::start().await;
+    let http = &server.http;
+    http.request("PUT", "/bucket").header("x-amz-bucket-object-lock-enabled", "true").send().await.ok();
+    let put = http.request("PUT", "/bucket/k").header("x-amz-tagging", "a=b");
+    let put = put.header("x-amz-object-lock-legal-hold", "ON").header("x-amz-object-lock-mode", "GOVERNANCE");
+    send(put.header("x-amz-object-lock-retain-until-date", "2100-01-01T00:00:00Z"), "text").await.ok();
+    let headers = ["x-amz-tagging-count", "x-amz-object-lock-retain-until-date", "x-amz-object-lock-legal-hold"];
+    for (withheld, action) in headers.into_iter().zip(["Tagging", "Retention", "LegalHold"]) {
+        deny_only(http, &format!("s3:GetObject{action}"), "").await;
+        let response = as_user(http.request("HEAD", "/bucket/k")).send().await.ok();
+        assert_eq!(headers.map(|name| response.headers.contains_key(name)), headers.map(|name| name != withheld));
+    }
+}

@@ -37,6 +37,8 @@ async fn create_list_and_delete_buckets() {
     let constraint =
         "<CreateBucketConfiguration><LocationConstraint>eu-west-1</LocationConstraint></CreateBucketConfiguration>";
     http.put("/third", constraint).await.ok();
+    http.put("/third", constraint).await.assert_error(409, "BucketAlreadyOwnedByYou");
+    http.put("/third", constraint.replace("eu-west-1", "us-east-1")).await.ok();
 }
 
 #[tokio::test]

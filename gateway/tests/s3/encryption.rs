@@ -100,19 +100,19 @@ async fn read_requires_matching_key() {
     with_sse(http.request("PUT", "/bucket/theirs"), SSE_C).body("secret").send().await.ok();
     with_sse(http.request("PUT", "/bucket/ours"), SSE_S3).body("secret").send().await.ok();
     http.put("/bucket/plain", "open").await.ok();
-    for (target, sse) in [
-        ("/bucket/theirs", PLAIN),
-        ("/bucket/theirs", SSE_C_OTHER_KEY),
-        ("/bucket/ours", SSE_C),
-        ("/bucket/plain", SSE_C),
+    for (target, sse, status, code) in [
+        ("/bucket/theirs", PLAIN, 400, "InvalidRequest"),
+        ("/bucket/theirs", SSE_C_OTHER_KEY, 403, "AccessDenied"),
+        ("/bucket/ours", SSE_C, 400, "InvalidRequest"),
+        ("/bucket/plain", SSE_C, 400, "InvalidRequest"),
     ] {
-        with_sse(http.request("GET", target), sse).send().await.assert_error(400, "InvalidRequest");
-        assert_eq!(with_sse(http.request("HEAD", target), sse).send().await.status, 400);
+        with_sse(http.request("GET", target), sse).send().await.assert_error(status, code);
+        assert_eq!(with_sse(http.request("HEAD", target), sse).send().await.status, status);
         let attributes =
             http.request("GET", &format!("{target}?attributes=")).header("x-amz-object-attributes", "ETag");
-        with_sse(attributes, sse).send().await.assert_error(400, "InvalidRequest");
+        with_sse(attributes, sse).send().await.assert_error(status, code);
         let copy = http.request("PUT", "/bucket/copy").header("x-amz-copy-source", target);
-        with_source_sse(copy, sse).send().await.assert_error(400, "InvalidRequest");
+        with_source_sse(copy, sse).send().await.assert_error(status, code);
     }
     with_sse(http.request("GET", "/bucket/ours"), SSE_S3).send().await.assert_error(400, "InvalidArgument");
     let unknown = with_sse(http.request("PUT", "/bucket/new"), &SSE_KMS[..1]);
@@ -168,7 +168,7 @@ async fn copy_uses_requested_encryption() {
     with_sse(http.request("PUT", "/bucket/k"), SSE_C).body("text").send().await.ok();
     let copy = http.request("PUT", "/bucket/k").header("x-amz-copy-source", "/bucket/k");
     with_sse(with_source_sse(copy, SSE_C), SSE_C_OTHER_KEY).send().await.ok();
-    with_sse(http.request("GET", "/bucket/k"), SSE_C).send().await.assert_error(400, "InvalidRequest");
+    with_sse(http.request("GET", "/bucket/k"), SSE_C).send().await.assert_error(403, "AccessDenied");
     assert_eq!(with_sse(http.request("GET", "/bucket/k"), SSE_C_OTHER_KEY).send().await.ok().body, "text");
     server.check_invariants();
 }
@@ -177,6 +177,27 @@ fn configuration(method: &str, key: &str) -> String {
     let chosen = format!("<SSEAlgorithm>{method}</SSEAlgorithm>{key}");
     let rule = format!("<ApplyServerSideEncryptionByDefault>{chosen}</ApplyServerSideEncryptionByDefault>");
     format!("<ServerSideEncryptionConfiguration><Rule>{rule}</Rule></ServerSideEncryptionConfiguration>")
+}
+
+#[tokio::test]
+async fn self_copy_removes_customer_key_or_applies_bucket_default() {
+    let server = server().await;
+    let http = &server.http;
+    let copy = || http.request("PUT", "/bucket/k").header("x-amz-copy-source", "/bucket/k");
+    let assert_stored = async |sse| {
+        let got = http.get("/bucket/k").await.ok();
+        assert_sse_headers(&got, sse);
+        assert_eq!(got.body, "text");
+    };
+    with_sse(http.request("PUT", "/bucket/k"), SSE_C).body("text").send().await.ok();
+    with_source_sse(copy(), SSE_C_OTHER_KEY).send().await.assert_error(403, "AccessDenied");
+    with_source_sse(copy(), SSE_C).send().await.ok();
+    assert_stored(PLAIN).await;
+    copy().send().await.assert_error(400, "InvalidRequest");
+    http.put("/bucket?encryption=", configuration("AES256", "")).await.ok();
+    copy().send().await.ok();
+    assert_stored(SSE_S3).await;
+    server.check_invariants();
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@
 mod access_keys;
 mod aliases;
 mod authorization;
+mod authorization_model;
 mod authorization_races;
 mod authorization_scope;
 mod batching;

@@ -139,6 +139,20 @@ async fn xml_body_digests_are_verified() {
     assert_eq!(delete().send().await.ok().xml_all("Key"), ["k"]);
 }
 
+/// The AWS SDK for Java sends the caller's encoding and `aws-chunked` on separate lines.
+#[tokio::test]
+async fn repeated_content_encoding_is_joined() {
+    let server = Server::start().await.with_bucket().await;
+    let put = server.http.request("PUT", "/bucket/k").payload_hash("STREAMING-AWS4-HMAC-SHA256-PAYLOAD");
+    let put = put.header("content-encoding", "gzip,aws-chunked").header("x-amz-decoded-content-length", "4");
+    let (mut request, seed) = put.signed();
+    request.headers_mut().unwrap().insert("content-encoding", "gzip".parse().unwrap());
+    let chunks = server.http.signer.signed_chunks(&seed, b"data", 65536, &[]);
+    server.http.send(request.header("content-encoding", "aws-chunked").body(chunks.into()).unwrap()).await.ok();
+    let got = server.http.get("/bucket/k").await.ok();
+    assert_eq!((got.header("content-encoding"), &got.body[..]), ("gzip", &b"data"[..]));
+}
+
 #[tokio::test]
 async fn aws_chunked_bodies_are_decoded_and_verified() {
     let server = Server::start().await.with_bucket().await;

@@ -66,7 +66,7 @@ impl ConnectionKey {
         material[32..].copy_from_slice(&cluster.to_bytes());
         let root = blake3::derive_key("cairn 2026 node connections v1", &material);
         material.zeroize();
-        let handshake_key = HandshakeKey(blake3::derive_key("cairn 2026 node greeting v1", &root));
+        let handshake_key = HandshakeKey(blake3::derive_key("cairn 2026 node handshake v1", &root));
         Self { root, handshake_key }
     }
 

@@ -24,8 +24,8 @@ cairn_core::opaque_debug!(Key);
 impl Keys {
     pub(crate) fn derive(session: &[u8; 32]) -> Self {
         Self {
-            initiator: Key(blake3::derive_key("cairn 2026 node connection from the caller v1", session)),
-            responder: Key(blake3::derive_key("cairn 2026 node connection from the answerer v1", session)),
+            initiator: Key(blake3::derive_key("cairn 2026 node connection from the initiator v1", session)),
+            responder: Key(blake3::derive_key("cairn 2026 node connection from the responder v1", session)),
         }
     }
 

@@ -7,6 +7,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -39,6 +40,9 @@ pub struct Space {
     pub total_bytes: u64,
 }
 
+/// The time that a simulated disk takes for one request.
+pub type SimulatedDelay = Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// Path operations. Paths are absolute or relative to the working directory.
 pub trait FileSystem: Send + Sync + Debug + 'static {
     /// Creates a file for reading and writing. Fails with `AlreadyExists` if it exists.
@@ -61,6 +65,11 @@ pub trait FileSystem: Send + Sync + Debug + 'static {
     /// Reserved bytes that new files can use in addition to [`Self::space`].
     fn reserved_bytes(&self) -> u64 {
         0
+    }
+    /// A simulation has one thread, so its calls cannot block. In [`WriterMode::Task`](crate::WriterMode::Task), a task awaits
+    /// this before the calls that would otherwise run on a drive's thread.
+    fn simulated_delay(&self, _path: &Path) -> Option<SimulatedDelay> {
+        None
     }
 }
 

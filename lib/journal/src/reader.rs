@@ -145,6 +145,13 @@ impl Reader {
         probes.into_iter().flatten().any(is_device_readable)
     }
 
+    /// See [`FileSystem::simulated_delay`](crate::FileSystem::simulated_delay).
+    pub async fn simulated_delay(&self) {
+        if let Some(delay) = self.segments.files.simulated_delay(self.dir()) {
+            delay.await;
+        }
+    }
+
     pub fn dir(&self) -> &Path {
         &self.segments.dir
     }

@@ -438,7 +438,7 @@ impl Writer {
         let mut parts = Vec::with_capacity(1 + 3 * appends.len());
         parts.push(Bytes::new());
         let mut entries = Vec::with_capacity(appends.len());
-        for (append, sequence) in appends.iter().zip(self.next_sequence..) {
+        for (append, sequence) in appends.iter().zip((0..).map(|number| self.next_sequence.wrapping_add(number))) {
             let offset = record_offset(at, append.length());
             parts.extend(padding(filled, offset));
             let envelope = Envelope {
@@ -484,7 +484,7 @@ impl Writer {
         active.zeroed_end = zeroed_end.unwrap_or(active.zeroed_end);
         active.clean = clean;
         active.entries_bytes += entries_bytes;
-        self.next_sequence += appends.len() as u64;
+        self.next_sequence = self.next_sequence.wrapping_add(appends.len() as u64);
         self.durable = DurableEnd { segment: key.ordinal, offset: end };
         let location =
             |entry: &Entry| RecordLocation { segment: key.ordinal, offset: entry.offset, length: entry.length };

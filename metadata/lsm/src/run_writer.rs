@@ -11,7 +11,7 @@ use crate::level::LevelRun;
 use crate::run::build::RunBuilder;
 use crate::run::format::Header;
 use crate::run::reader::Run;
-use crate::run_set::RunId;
+use crate::run_set::{RunId, malformed};
 use crate::store::{Shared, lock};
 
 /// Protects a run's files from removal while it is written.
@@ -76,6 +76,10 @@ impl<'a> RunWriter<'a> {
                 self.started.insert(Started { builder, first: Bytes::copy_from_slice(key), pending })
             }
         };
+        // A merge reads rows out of order if a run's index or its recorded first key is wrong.
+        if !key.is_empty() && key <= started.builder.last_key() {
+            return Err(malformed("the rows of a run contradict its index or its key range").into());
+        }
         started.builder.add(key, value)
     }
 

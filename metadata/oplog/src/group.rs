@@ -224,6 +224,9 @@ impl GroupHead {
         if head.floor.0 == 0 || head.floor > head.acknowledged.next() {
             return Err(malformed(&"the floor is beyond the durable end"));
         }
+        if head.records.iter().any(|record| matches!(record, RecordHead::Purge { up_to_index: u64::MAX, .. })) {
+            return Err(malformed(&"no index follows the purged entries"));
+        }
         if head.body_bytes() > GROUP_BODY_BYTES_MAX as u64 {
             return Err(malformed(&"the body is too large"));
         }

@@ -1,20 +1,16 @@
-//! The leader periodically probes every member for its supported state machine version, its clock and its state hash.
+//! Probes every member for its supported state machine version, its clock and its state hash.
 //!
 //! ```text
-//! leader --Probe--> every member --(version, clock, hash)--> all support a newer version?  propose the upgrade
-//!                                                            a majority of clocks agree?   advance the confirmed time
-//!                                                            a hash differs?               report the divergence
+//! the leader, periodically    a majority of clocks agree?   advance the confirmed time
+//!                             a hash differs?               report the divergence
+//! any member, on request      all support a version?        the upgrade to it can be finalized
 //! ```
-//! A member that runs an older release or is unreachable blocks an upgrade until it is upgraded, returns or is removed.
-//! Members are not consulted for each entry: an older release that joins later stops at the first entry that it does
-//! not support.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::WallTime;
-use cairn_state_machine::Operation;
+use cairn_core::{NodeId, WallTime};
 use futures::future::join_all;
 use minicbor::{Decode, Encode};
 
@@ -110,15 +106,16 @@ async fn probe_all(node: &Node) {
     if let Some(time) = clock::quorum_time(clocks, voters).filter(|_| voters > 1) {
         node.leader_clock.lock().unwrap_or_else(PoisonError::into_inner).confirm(time, node.clock.elapsed());
     }
-    let known = responses.iter().map(|response| response.as_ref().map(|response| response.version_max)).min().flatten();
-    if let Some(to) = known.filter(|known| *known > node.applied.version()) {
-        match node.proposer.without_session(&[Operation::UpgradeStateMachine { to }]).await {
-            Ok(_) => {
-                tracing::info!(to, "upgraded the state machine to a version that all members support")
-            }
-            Err(error) => tracing::info!(%error, "cannot upgrade the state machine version; retrying"),
-        }
-    }
+}
+
+/// The nodes of the members that do not support this state machine version, or do not respond. Learners count, because they apply
+/// the same entries.
+pub(crate) async fn nodes_without_version(node: &Node, version: u8) -> Vec<NodeId> {
+    let members = node.raft.members();
+    let responses = join_all(members.iter().map(|member| probe(node, member))).await;
+    let pairs = members.iter().zip(responses);
+    let lacking = pairs.filter(|(_, response)| response.is_none_or(|response| response.version_max < version));
+    lacking.map(|(member, _)| member.node).collect()
 }
 
 /// Updates the set of diverged members. A member leaves the set once its hash matches again, for example after a

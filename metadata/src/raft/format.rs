@@ -39,10 +39,18 @@ fn malformed(what: &'static str, reason: impl ToString) -> FormatError {
 /// The term and index of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct Position {
-    #[n(0)]
+    #[cbor(n(0), decode_with = "decode_counter")]
     pub(crate) term: u64,
-    #[n(1)]
+    #[cbor(n(1), decode_with = "decode_counter")]
     pub(crate) index: u64,
+}
+
+/// openraft increments terms and indexes without a check. No cluster can reach this value.
+const COUNTER_MAX: u64 = u64::MAX - (1 << 16);
+
+fn decode_counter<C>(decoder: &mut minicbor::Decoder<'_>, _: &mut C) -> Result<u64, minicbor::decode::Error> {
+    let counter = Some(decoder.u64()?).filter(|counter| *counter <= COUNTER_MAX);
+    counter.ok_or_else(|| minicbor::decode::Error::message("a term or an index is out of range"))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,6 +105,9 @@ pub(crate) fn read_entry_header(frame: &[u8]) -> Result<(EntryKind, Position), F
         term: u64::from_be_bytes([t0, t1, t2, t3, t4, t5, t6, t7]),
         index: u64::from_be_bytes([i0, i1, i2, i3, i4, i5, i6, i7]),
     };
+    if position.term.max(position.index) > COUNTER_MAX {
+        return Err(malformed(what, "its term or index is out of range"));
+    }
     if kind == EntryKind::Blank && frame.len() != ENTRY_HEADER_BYTES {
         return Err(malformed(what, "blank entry with a payload"));
     }
@@ -167,7 +178,7 @@ pub(crate) trait StoredRecord: Encode<()> + for<'b> Decode<'b, ()> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct StoredVote {
-    #[n(0)]
+    #[cbor(n(0), decode_with = "decode_counter")]
     pub(crate) term: u64,
     #[n(1)]
     pub(crate) voted_for: u64,
@@ -223,6 +234,9 @@ impl StoredRecord for MembershipRecord {
     fn validate(&self) -> Result<(), String> {
         if self.voters.len() > 2 || self.members.len() > MEMBERS_MAX {
             return Err(format!("{} sets of voters, {} members", self.voters.len(), self.members.len()));
+        }
+        if self.voters.iter().any(Vec::is_empty) {
+            return Err("a set of voters is empty".into());
         }
         let known = |id: &u64| self.members.iter().any(|member| member.id == *id);
         match self.voters.iter().flatten().find(|id| !known(id)) {

@@ -278,7 +278,9 @@ impl LogReader {
             assert!(!frames.is_empty(), "a successful read returns at least one entry");
             for frame in frames {
                 let entry = read_entry(frame).map_err(io::Error::other)?;
-                assert_eq!(entry.index(), next, "an entry's index must match its position in the log");
+                if entry.index() != next {
+                    return Err(io::Error::other(format!("the log has entry {} in place of {next}", entry.index())));
+                }
                 entries.push(entry);
                 next += 1;
             }

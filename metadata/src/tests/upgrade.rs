@@ -1,15 +1,14 @@
-//! Rolling upgrades: nodes are upgraded one by one under load, and the state machine version rises once all support it.
+//! Rolling upgrades: nodes are upgraded one by one under load, and the upgrade can be finalized once all support it.
 
 use std::time::Duration;
 
 use cairn_core::LogIndex;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_state_machine::{Operation, Row, STATE_MACHINE_VERSION};
+use cairn_state_machine::{Operation, STATE_MACHINE_VERSION};
 
 use super::cluster::Cluster;
 use super::world::{until, value_of, within, write};
-use crate::{Client, LogContent, MetadataNode, NodeFailure, ProposeError, StartError};
+use crate::{Client, LogContent, MetadataNode, NodeFailure, ProposeError, StartError, UpgradeError};
 
 const OLD: u8 = STATE_MACHINE_VERSION - 1;
 
@@ -45,14 +44,9 @@ async fn upgrade(cluster: &mut Cluster, machine: usize) -> MetadataNode {
     node
 }
 
-async fn wait_for_upgrade(cluster: &Cluster, client: &Client) {
-    within(cluster.seed, "the version upgrade", async {
-        loop {
-            if let Ok(view) = client.read().await
-                && ClusterRow::get(&view, &()).unwrap().unwrap().machine_version == STATE_MACHINE_VERSION
-            {
-                return;
-            }
+async fn finalize(cluster: &Cluster, client: &Client) {
+    within(cluster.seed, "the finalization", async {
+        while client.finalize_upgrade(STATE_MACHINE_VERSION).await.is_err() {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
     })
@@ -73,8 +67,8 @@ fn rolling_upgrade_succeeds_during_writes() {
                 Err(ProposeError::UnsupportedVersion { required: STATE_MACHINE_VERSION }),
                 "{machine} are upgraded"
             );
-            // The version does not rise while an old node remains.
-            tokio::time::sleep(Duration::from_secs(60)).await;
+            let refused = other.finalize_upgrade(STATE_MACHINE_VERSION).await;
+            assert!(matches!(refused, Err(UpgradeError::NotSupported { .. })), "{refused:?}");
             let node = cluster.node(cluster.leader().await);
             assert!(versions(&node, LogIndex(0)).await.iter().all(|version| *version == OLD));
             let node = upgrade(cluster, machine).await;
@@ -83,7 +77,11 @@ fn rolling_upgrade_succeeds_during_writes() {
             assert_eq!(value_of(&client.read().await.unwrap(), "a"), Some(20 + machine as u64));
         }
         let client = cluster.node(0).client(SessionKind::Gateway).await.unwrap();
-        wait_for_upgrade(cluster, &client).await;
+        // The version does not rise by itself.
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        write_until_committed(cluster, &client, 30).await;
+        assert!(versions(&cluster.node(0), LogIndex(0)).await.iter().all(|version| *version == OLD));
+        finalize(cluster, &client).await;
         client.propose(newer()).await.unwrap();
         let found = versions(&cluster.node(0), LogIndex(0)).await;
         let first = found.iter().position(|version| *version == STATE_MACHINE_VERSION).unwrap();
@@ -130,10 +128,11 @@ fn unavailable_member_blocks_upgrade_until_removed() {
             upgrade(cluster, machine).await;
         }
         let client = cluster.node(1).client(SessionKind::Gateway).await.unwrap();
-        tokio::time::sleep(Duration::from_secs(300)).await;
         write_until_committed(cluster, &client, 1).await;
+        let refused = client.finalize_upgrade(STATE_MACHINE_VERSION).await;
+        assert!(matches!(refused, Err(UpgradeError::NotSupported { .. })), "{refused:?}");
         assert!(versions(&cluster.node(1), LogIndex(0)).await.iter().all(|version| *version == OLD));
         client.remove_member(cluster.machines[3].member).await.unwrap();
-        wait_for_upgrade(cluster, &client).await;
+        finalize(cluster, &client).await;
     });
 }

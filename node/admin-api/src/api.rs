@@ -44,6 +44,7 @@ pub mod status;
 pub mod target;
 pub mod trace;
 pub mod unreadable;
+pub mod upgrade;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

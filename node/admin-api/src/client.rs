@@ -83,6 +83,8 @@ pub enum ClientError {
         endpoint: String,
         /// The HTTP status.
         status: u16,
+        /// The code of the S3 error, such as `NoSuchKey`. Empty for other responses.
+        code: String,
         /// The message of the S3 error, or else the start of the body.
         message: String,
     },
@@ -109,6 +111,11 @@ impl ClientError {
         }
     }
 
+    /// Whether this is an S3 error with the given code.
+    pub fn has_s3_code(&self, expected: &str) -> bool {
+        matches!(self, Self::Http { code, .. } if code == expected)
+    }
+
     /// Reads an error response of the admin API or of S3.
     pub fn from_response(endpoint: &str, status: StatusCode, body: &[u8]) -> Self {
         match serde_json::from_slice::<ApiError>(body) {
@@ -118,12 +125,15 @@ impl ClientError {
             Ok(error) => Self::Api(error),
             Err(_) => {
                 let text = String::from_utf8_lossy(&body[..body.len().min(4096)]);
-                let message = text.split_once("<Message>").and_then(|(_, rest)| Some(rest.split_once("</Message>")?.0));
+                let between = |start, end| Some(text.split_once::<&str>(start)?.1.split_once::<&str>(end)?.0);
+                let message = between("<Message>", "</Message>");
                 let entities = [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&apos;", "'"), ("&amp;", "&")];
                 let unescape =
                     |text: &str| entities.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to));
                 let message = message.map_or_else(|| text.chars().take(512).collect(), unescape);
-                Self::Http { endpoint: endpoint.trim_end_matches('/').to_owned(), status: status.as_u16(), message }
+                let code = between("<Code>", "</Code>").unwrap_or_default().to_owned();
+                let endpoint = endpoint.trim_end_matches('/').to_owned();
+                Self::Http { endpoint, status: status.as_u16(), code, message }
             }
         }
     }

@@ -9,7 +9,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use crate::api::{
     Empty, audit, backup, bucket, console, consumer, drain, drive, history, identity, kms, limit, log, metrics,
     migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, target,
-    trace, unreadable,
+    trace, unreadable, upgrade,
 };
 
 /// The common prefix of all paths.
@@ -310,6 +310,8 @@ endpoints! {
     GET_RAFT: GET "raft", Empty => OK raft::RaftStatus, SHORT, "cairn:GetRaft";
     /// Changes the voters or the leader.
     CHANGE_RAFT: POST "raft", raft::RaftCommand => OK raft::RaftStatus, LONG, "cairn:ChangeRaft";
+    /// Raises the state machine version, which enables the features of a new release and rules out a rollback.
+    FINALIZE_UPGRADE: POST "upgrade", upgrade::FinalizeUpgradeRequest => OK upgrade::UpgradeStatus, LONG, "cairn:FinalizeUpgrade";
 
     /// Returns a page of users, groups, roles or policies.
     LIST_IDENTITIES: GET "identities", identity::ListRequest => OK identity::IdentityPage, SHORT, IDENTITY;

@@ -69,6 +69,7 @@ impl Element {
                     open.last_mut()?.children.push(closed);
                 }
                 Event::Text(text) => open.last_mut()?.content.push_str(&text),
+                Event::CData(text) => open.last_mut()?.content.push_str(&text),
                 Event::GeneralRef(reference) => match reference.resolve_char_ref().ok()? {
                     Some(character) => open.last_mut()?.content.push(character),
                     None => open.last_mut()?.content.push_str(resolve_xml_entity(&reference)?),

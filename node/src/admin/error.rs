@@ -6,7 +6,7 @@ use cairn_admin_api::api::node::FindNodeError;
 use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_iam::CredentialError;
 use cairn_identity::IdentityError;
-use cairn_metadata::{Client, LogReadError, MembershipError, ProposeError, ReadError};
+use cairn_metadata::{Client, LogReadError, MembershipError, ProposeError, ReadError, UpgradeError};
 use cairn_repair::error::RepairError;
 use cairn_state_machine::{Operation, Outcome, Rejection, RowError};
 use serde::{Deserialize, Serialize};
@@ -68,6 +68,12 @@ impl From<FindDriveError> for AdminError {
 impl From<MembershipError> for AdminError {
     fn from(error: MembershipError) -> Self {
         if matches!(error, MembershipError::Rejected(_)) { conflict(error) } else { unavailable(error) }
+    }
+}
+
+impl From<UpgradeError> for AdminError {
+    fn from(error: UpgradeError) -> Self {
+        if matches!(error, UpgradeError::NotSupported { .. }) { conflict(error) } else { unavailable(error) }
     }
 }
 

@@ -135,9 +135,6 @@ async fn apply(client: &Client, (id, name): (BucketId, String), change: Migratio
     let migration = find(&client.read().await?, id, &name);
     let Some(Outcome::Rejected(rejection)) = outcome else { return migration };
     Err(match (rejection, migration) {
-        (Rejection::Conflict, Ok(it)) if it.state == api::MigrationState::Verified => conflict(format_args!(
-            "the verification has found differences; see `cairn migrate report {name}`, and repair them or use --force"
-        )),
         (Rejection::Conflict, Ok(it)) => conflict(format_args!("the migration of {name} is in the state {}", it.state)),
         (Rejection::TargetUnavailable { name: target }, _) => conflict(format_args!(
             "bucket {name} may not use the target {target}; see --account and --bucket of `cairn target add`"
@@ -188,7 +185,7 @@ fn find(view: &View, id: BucketId, name: &str) -> Result<Migration> {
 
 fn describe(
     bucket: &str,
-    MigrationRow { settings, state, pass, started, updated, progress, .. }: MigrationRow,
+    MigrationRow { settings, state, pass, started, updated, progress, finishes, .. }: MigrationRow,
 ) -> Migration {
     let volume = |Volume { versions, bytes }| MigrationVolume { versions, bytes };
     let Verification { equal, changed, missing, extra, different } = progress.verification;
@@ -204,6 +201,7 @@ fn describe(
             MigrationState::Finished => api::MigrationState::Finished,
             MigrationState::Cancelled => api::MigrationState::Cancelled,
         },
+        finishes: finishes == Some(true),
         pass,
         all_versions: settings.all_versions,
         reads_source: state.is_open() && settings.read_through && progress.settled != Settled::All,

@@ -31,7 +31,7 @@ use super::unreadable::UnreadableScanner;
 use super::{
     AdminDeps, audit, backup, bucket, console, consumer, drain, drive, history, identity, kms, limit, log, metrics,
     migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, target,
-    unreadable,
+    unreadable, upgrade,
 };
 use crate::metrics_history::History;
 
@@ -154,6 +154,7 @@ pub(super) fn build(
     routes.add(api::START_AUDIT, &audits, audit::start);
     routes.add(api::GET_RAFT, &deps.node, raft::get);
     routes.add(api::CHANGE_RAFT, &nodes, raft::change);
+    routes.add(api::FINALIZE_UPGRADE, status, upgrade::finalize);
     routes.add_with_caller(api::LIST_IDENTITIES, &deps.directory, identity::list);
     routes.add_with_caller(api::GET_IDENTITY, &deps.directory, identity::get);
     routes.add_with_caller(api::CREATE_IDENTITY, &deps.directory, identity::create);

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! drives of one cluster and one machine        -> start, in any order and under any paths
-//! a missing, empty or unreadable directory     -> start without it, and warn
+//! a missing, empty or damaged directory        -> start without it, and warn
 //! only empty directories                       -> refuse, unless --form is given
 //! another cluster's drive, a copy, other files -> refuse
 //! ```
@@ -69,7 +69,7 @@ pub struct Discovery {
 pub struct SkippedDir {
     pub path: PathBuf,
     pub reason: String,
-    /// Whether it returned an I/O error, in which case it may hold any of the drives.
+    /// Whether it returned an I/O error or is damaged, in which case it may hold any of the drives.
     pub io_error: bool,
 }
 
@@ -78,6 +78,7 @@ pub fn discover(files: &dyn FileSystem, paths: &[PathBuf], form: bool) -> Result
     require_distinct(paths)?;
     let mut discovery =
         Discovery { present: Vec::new(), to_format: Vec::new(), skipped: Vec::new(), bootstrapped: false };
+    let mut damaged = None;
     for path in paths {
         let skipped = |reason: &str, io_error| SkippedDir { path: path.clone(), reason: reason.to_owned(), io_error };
         match DriveDir::inspect(files, path) {
@@ -90,7 +91,8 @@ pub fn discover(files: &dyn FileSystem, paths: &[PathBuf], form: bool) -> Result
             Ok(DirState::Empty) => discovery.skipped.push(skipped("is empty", false)),
             Ok(DirState::Foreign(names)) => return Err(DirError::Foreign { path: path.clone(), names }.into()),
             Ok(DirState::Corrupt(detail)) => {
-                return Err(DirError::Corrupt { file: path.clone(), reason: detail }.into());
+                discovery.skipped.push(skipped(&format!("is damaged: {detail}"), true));
+                damaged.get_or_insert(DirError::Corrupt { file: path.clone(), reason: detail });
             }
             Ok(DirState::Newer(version)) => {
                 return Err(DirError::Newer { path: path.clone(), found: version }.into());
@@ -101,6 +103,10 @@ pub fn discover(files: &dyn FileSystem, paths: &[PathBuf], form: bool) -> Result
     }
     require_one_node(&discovery.present)?;
     let bootstrapped = discovery.present.iter().find(|(_, identity)| identity.state == Formation::Formed);
+    // Only an existing server starts without a damaged drive. A new one might replace the cluster that the drive belongs to.
+    if let Some(error) = damaged.filter(|_| bootstrapped.is_none()) {
+        return Err(error.into());
+    }
     match bootstrapped {
         Some((path, _)) if form => return Err(DiscoveryError::AlreadyBootstrapped { path: path.clone() }),
         Some(_) => discovery.bootstrapped = true,

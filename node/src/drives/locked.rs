@@ -99,15 +99,15 @@ impl LockedDrives {
                     );
                     dirs.push(Arc::new(opened));
                 }
-                Err(error @ DirError::Io { .. }) if discovery.bootstrapped => {
+                Err(error @ (DirError::Io { .. } | DirError::Corrupt { .. })) if discovery.bootstrapped => {
                     let reason = dev_layout::error_chain(&error);
                     unusable.push(UnusableDir { path: path.clone(), drive: Some(identity.drive), reason });
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        if dirs.is_empty() && discovery.bootstrapped {
-            anyhow::bail!("none of the drives can be opened");
+        if let Some(UnusableDir { reason, .. }) = unusable.first().filter(|_| dirs.is_empty()) {
+            anyhow::bail!("none of the drives can be opened: {reason}");
         }
         let (cluster, node) = (file.cluster, standalone_node(env, &dirs, file.cluster)?);
         let count = u16::try_from(discovery.present.len() + discovery.to_format.len()).unwrap_or(u16::MAX);
@@ -313,9 +313,14 @@ impl NodeDirs {
                     continue;
                 }
             };
-            match DriveDir::open(env.files.clone(), path) {
+            // A record with an I/O error is skipped where it is needed. A damaged one makes the drive unusable.
+            let opened = DriveDir::open(env.files.clone(), path).and_then(|dir| match dir.member_record() {
+                Err(error @ DirError::Corrupt { .. }) => Err(error),
+                _ => Ok(dir),
+            });
+            match opened {
                 Ok(dir) => result.dirs.push(Arc::new(dir)),
-                Err(error @ DirError::Io { .. }) => {
+                Err(error @ (DirError::Io { .. } | DirError::Corrupt { .. })) => {
                     result.unusable.push(UnusableDir {
                         path: path.clone(),
                         drive,

@@ -303,4 +303,6 @@ pub struct StartPolicy {
     pub missing_drives: MissingDrivePolicy,
     /// The operator's instructions about permanently lost drives.
     pub directives: RecoveryDirectives,
+    /// The highest supported state machine version. Only upgrade tests lower it.
+    pub state_machine_version: u8,
 }

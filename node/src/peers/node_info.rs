@@ -64,6 +64,9 @@ pub struct NodeInfoResponse {
     /// Where it keeps its metadata: the admin API's `MetadataLocation` as JSON.
     #[n(10)]
     pub metadata_location: Option<String>,
+    /// The newest state machine version that it supports.
+    #[n(11)]
+    pub version_max: u8,
     /// Set if it has outgrown its memory budget. A sentence without its subject.
     #[n(20)]
     pub memory_warning: Option<String>,
@@ -89,11 +92,17 @@ pub struct NodeInfoService {
     memory: OnceLock<Arc<MemoryMonitor>>,
     raft: Arc<RaftServer>,
     transport_security: TransportSecurity,
+    version_max: u8,
     local: OnceLock<(Certificates, Option<Arc<Drives>>, Arc<LocalDrives>)>,
 }
 
 impl NodeInfoService {
-    pub fn new(clock: Arc<dyn Clock>, transport_security: TransportSecurity, raft: Arc<RaftServer>) -> Arc<Self> {
+    pub fn new(
+        clock: Arc<dyn Clock>,
+        transport_security: TransportSecurity,
+        raft: Arc<RaftServer>,
+        version_max: u8,
+    ) -> Arc<Self> {
         let (nodes, local) = (OnceLock::new(), OnceLock::new());
         Arc::new(Self {
             clock,
@@ -103,6 +112,7 @@ impl NodeInfoService {
             memory: OnceLock::new(),
             raft,
             transport_security,
+            version_max,
             local,
         })
     }
@@ -143,6 +153,7 @@ impl NodeInfoService {
         });
         let response = NodeInfoResponse {
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            version_max: self.version_max,
             wall_ms: self.clock.wall().as_millis(),
             nodes: std::iter::once(local_node.clone()).chain(others).take(NODES_MAX).collect(),
             ready: self.is_ready(),

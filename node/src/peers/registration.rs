@@ -15,6 +15,7 @@ use cairn_core::{DriveId, NodeId};
 use cairn_metadata::Client;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::NewDrive;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::topology::{DriveRow, NodeRow, VoterRow};
 use cairn_state_machine::{Operation, Row};
 use minicbor::{Decode, Encode};
@@ -43,6 +44,9 @@ pub struct RegistrationRequest {
     /// The node's drives. Empty if it has no storage role.
     #[n(3)]
     pub drives: Vec<NewDrive>,
+    /// The newest state machine version that the node supports.
+    #[n(4)]
+    pub version_max: u8,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -139,8 +143,15 @@ async fn register_member(client: &Client, registration: RegistrationRequest) -> 
 
 /// Records a node and its new drives. Idempotent.
 pub async fn register_node(client: &Client, registration: RegistrationRequest) -> Result<(), RegistryError> {
-    let RegistrationRequest { node, zone, drives, .. } = registration;
+    let RegistrationRequest { node, zone, drives, version_max, .. } = registration;
     let rows = client.select(Selection::new(node, drives.iter().map(|drive| drive.id))).await?;
+    // The selection was a linearizable read, so the local rows are current.
+    let cluster = ClusterRow::get(&client.read_stale(), &()).map_err(RegistryError::unavailable)?;
+    if let Some(version) = cluster.map(|cluster| cluster.machine_version).filter(|version| *version > version_max) {
+        return Err(RegistryError::Rejected(format!(
+            "the cluster uses state machine version {version}, but this node supports only up to {version_max}; upgrade this node"
+        )));
+    }
     let known = drive_states(&rows).map_err(RegistryError::unavailable)?;
     let registered = NodeRow::get(&rows, &node).map_err(RegistryError::unavailable)?.is_some();
     if !registered && drives.iter().any(|drive| known.contains_key(&drive.id)) {

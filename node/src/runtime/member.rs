@@ -302,6 +302,7 @@ pub(super) fn registration_request(options: &MemberOptions, locked: &LockedDrive
         } else {
             Vec::new()
         },
+        version_max: options.state_machine_version,
     }
 }
 
@@ -362,6 +363,7 @@ async fn start_peer_network(
         info,
         local_drives: served_drives,
         memory_bytes: env.memory.peer_requests as usize,
+        version_max: options.state_machine_version,
     };
     let shared = (env.clock.clone(), env.entropy.clone());
     PeerNetwork::start(peer_options, options.peer_secrets.clone(), options.network.clone(), shared).await

@@ -23,6 +23,7 @@ use crate::drives::locked::LockedDrives;
 use crate::drives::log_drives::FOREIGN_LOG;
 use crate::drives::metadata_drives::MetadataDriveError;
 use crate::drives::raft_identity::first_voter;
+use crate::drives::topology::StartPolicy;
 use crate::environment::Environment;
 
 /// Timeout for one I/O step of a run, which is at most 8 MiB. After it the run goes to another drive: until the run is
@@ -133,15 +134,15 @@ impl MetadataStore {
     pub async fn start_standalone(
         env: &Environment,
         locked: &LockedDrives,
-        bootstrapped: bool,
-        directives: RecoveryDirectives,
+        StartPolicy { bootstrapped, directives, state_machine_version, .. }: StartPolicy,
     ) -> anyhow::Result<Self> {
         let is_log_missing = locked.metadata().is_log_missing(locked.dirs());
         if is_log_missing && (directives.accept_loss || !directives.declared_lost.is_empty()) {
             return Err(MetadataDriveError::LogMissing.into());
         }
+        let member = RaftMemberConfig { state_machine_version, ..RaftMemberConfig::standalone(locked, bootstrapped) };
         // Without directives the log itself refuses an outdated history, and still opens if the move never began.
-        let started = Self::start(env, locked, RaftMemberConfig::standalone(locked, bootstrapped), directives).await;
+        let started = Self::start(env, locked, member, directives).await;
         started.map_err(|error| match error.downcast_ref() {
             Some(OpLogError::Rejected { rejection, .. }) if is_log_missing && is_log_lost(rejection) => {
                 MetadataDriveError::LogMissing.into()
@@ -187,6 +188,8 @@ pub fn is_log_absent(error: &anyhow::Error) -> bool {
 /// longer honor its votes and acknowledgments, so its id must not be used again.
 fn is_log_unusable(error: &anyhow::Error) -> bool {
     let lost = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref() {
+        // The record of an epoch is corrupt on every drive that has it.
+        Some(OpLogError::Rejected { rejection: RecoveryRejection::UnknownEpoch { .. }, .. }) => true,
         Some(OpLogError::Rejected { rejection, .. }) => is_log_lost(rejection),
         Some(OpLogError::Unreadable { .. }) => true,
         _ => matches!(

@@ -36,6 +36,8 @@ pub struct ServerOptions {
     pub without: Vec<DriveId>,
     /// Starts even if the lost drives held the only copy of some log entries.
     pub accept_loss: bool,
+    /// The highest supported state machine version. Only upgrade tests lower it.
+    pub state_machine_version: u8,
 }
 
 /// Runs until a shutdown signal or an unrecoverable failure.
@@ -98,6 +100,7 @@ pub async fn run(mut config: NodeConfig, args: ServerOptions) -> anyhow::Result<
             bootstrapped: discovery.bootstrapped,
             missing_drives: MissingDrivePolicy::Skip,
             directives: std::mem::take(&mut directives),
+            state_machine_version: args.state_machine_version,
         };
         let root_key = RootKeySources {
             from_env: env_root_key.clone(),

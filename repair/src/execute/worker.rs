@@ -43,6 +43,7 @@ impl MoveTask {
             && (1..=CHUNK_BYTES_MAX).contains(&shape.chunk_bytes)
             && shape.chunk_bytes.is_multiple_of(CHUNK_ALIGNMENT)
             && shape.block_bytes.is_power_of_two()
+            && shape.block_bytes >= 512
     }
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::consumer::{ConsumerKind, ListConsumersRequest, VerifyReplicaRequest};
 use cairn_admin_api::api::target::notification_arn;
-use cairn_admin_api::client::{Client, HttpRequest};
+use cairn_admin_api::client::{Client, ClientError, HttpRequest};
 use cairn_admin_api::xml::{Element, to_xml};
 use cairn_core::BucketName;
 use clap::{Args, Subcommand};
@@ -211,10 +211,14 @@ async fn send(
     Ok(client.send_any(&request).await?.1.into())
 }
 
+fn has_s3_code(error: &anyhow::Error, code: &str) -> bool {
+    error.downcast_ref::<ClientError>().is_some_and(|error| error.has_s3_code(code))
+}
+
 async fn read(client: &Client, bucket: &BucketName, kind: ConsumerKind) -> anyhow::Result<Element> {
     match send(client, "GET", bucket, kind, String::new()).await {
         Ok(body) => Element::parse(&body).context("the response of the server is malformed"),
-        Err(error) if error.to_string().contains("replication configuration was not found") => {
+        Err(error) if has_s3_code(&error, "ReplicationConfigurationNotFoundError") => {
             Ok(to_xml("ReplicationConfiguration", &json!({ "Role": "" })))
         }
         Err(error) => Err(error),
@@ -245,17 +249,20 @@ async fn list(kind: ConsumerKind, ListArgs { bucket, connection }: ListArgs) -> 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Adds the next step to a rejection of the target. S3 has only the code InvalidArgument for these.
-fn with_advice(error: anyhow::Error) -> anyhow::Error {
-    let text = error.to_string();
-    let advice = if text.contains("there is no target") {
-        "An administrator can list the targets, and the local buckets that may use them, with `cairn target ls`"
-    } else if text.contains("cannot replicate to") {
-        "Each replica needs a target of its own: `cairn target add NAME s3 https://HOST/BUCKET[/PREFIX]`"
-    } else {
+/// Adds the requirements for targets to a rejection of a rule. S3 has only the code InvalidArgument for these.
+fn with_advice(error: anyhow::Error, kind: ConsumerKind) -> anyhow::Error {
+    if !has_s3_code(&error, "InvalidArgument") {
         return error;
+    }
+    let replica = match kind {
+        ConsumerKind::Notification => "",
+        ConsumerKind::Replication => {
+            ". Each replica needs a target of its own: `cairn target add NAME s3 https://HOST/BUCKET[/PREFIX]`"
+        }
     };
-    anyhow!("{text}\n{advice}")
+    anyhow!(
+        "{error}\nAn administrator can list the targets, and the local buckets that may use them, with `cairn target ls`{replica}"
+    )
 }
 
 /// Adds or replaces one rule, or without `new`, removes all rules of the target.
@@ -283,7 +290,9 @@ async fn change(kind: ConsumerKind, args: &RuleArgs, new: Option<Element>) -> an
     };
     match is_replication && configuration.get("Rule").is_none() {
         true => send(&client, "DELETE", &bucket, kind, String::new()).await?,
-        false => send(&client, "PUT", &bucket, kind, configuration.to_string()).await.map_err(with_advice)?,
+        false => {
+            send(&client, "PUT", &bucket, kind, configuration.to_string()).await.map_err(|it| with_advice(it, kind))?
+        }
     };
     output::print(args.connection.json, &Empty {}, text)?;
     Ok(ExitCode::SUCCESS)

@@ -283,6 +283,7 @@ impl DriveInner {
         read: impl FnOnce(&Self) -> Result<T, ChunkError> + Send + 'static,
     ) -> Result<T, ChunkError> {
         if self.writer_mode == WriterMode::Task {
+            self.reader().simulated_delay().await;
             return read(self);
         }
         let inner = self.clone();

@@ -121,10 +121,10 @@ fn corrupt_and_newer_identities_are_rejected() {
             let error = DriveDir::format(files.clone(), &path, identity(1, 2)).unwrap_err();
             assert!(matches!(error, DirError::Corrupt { .. }), "{error}");
         }
-        put_file(&*files, &json, b"{\"format\": 5, \"shape\": \"unknown\"}");
-        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Newer(5));
+        put_file(&*files, &json, b"{\"format\": 6, \"shape\": \"unknown\"}");
+        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Newer(6));
         let error = DriveDir::open(files.clone(), &path).unwrap_err();
-        assert!(error.to_string().contains("format 5, but this release supports up to 4"), "{error}");
+        assert!(error.to_string().contains("format 6, but this release supports up to 5"), "{error}");
     });
 }
 

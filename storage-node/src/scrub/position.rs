@@ -49,7 +49,8 @@ impl Position {
         bytes
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    /// Decodes `scrub.position`. Returns `None` if it is corrupt or has another version.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.len() != BYTES || bytes[..8] != MAGIC || bytes[8] != VERSION {
             return None;
         }

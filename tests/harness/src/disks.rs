@@ -41,6 +41,27 @@ pub fn in_mount_namespace(name: &str, test: impl FnOnce(&Path)) {
     assert!(output.status.success() && printed.contains(" 1 passed"), "{name} failed in its namespace");
 }
 
+/// Like [`in_mount_namespace`], with a private network, and a directory in memory. The test is the first process of a PID
+/// namespace and is killed when its caller ends, so no process, mount, device or file outlives it, even after SIGKILL.
+pub fn in_network_namespace(name: &str, test: impl FnOnce(&Path)) {
+    if let Some(home) = std::env::var_os(HOME) {
+        return test(Path::new(&home));
+    }
+    let isolated = |script: &str| {
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL", "unshare", "--user", "--map-root-user", "--mount", "--net", "--pid"]);
+        command.args(["--kill-child", "--mount-proc", "sh", "-c", &format!("mount -t tmpfs none /run && {script}")]);
+        command
+    };
+    if !isolated("ip tuntap add mode tun && command -v cc").output().is_ok_and(|output| output.status.success()) {
+        return crate::skip("it needs util-linux, iproute2, cc, and root or else user namespaces and /dev/net/tun");
+    }
+    let mut command = isolated(r#"exec "$0" --exact "$1" --nocapture"#);
+    command.arg(std::env::current_exe().expect("the test binary has a path")).arg(name).env(HOME, "/run");
+    let output = command.stderr(std::process::Stdio::inherit()).output().expect("setpriv starts");
+    assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"), "{name} failed in its namespace");
+}
+
 /// Mounts an empty filesystem at a new directory.
 pub fn mount(at: &Path, bytes: u64) {
     std::fs::create_dir_all(at).expect("a mount point can be created");

@@ -20,6 +20,12 @@ pub enum Response {
     Unknown(String),
 }
 
+impl From<Result<hyper::Response<Bytes>, String>> for Response {
+    fn from(result: Result<hyper::Response<Bytes>, String>) -> Self {
+        result.map_or_else(Self::Unknown, |response| Self::Received(response.status(), response.into_body()))
+    }
+}
+
 impl Response {
     /// Returns the body. Panics unless the status is 2xx.
     pub fn ok(self) -> Bytes {
@@ -82,6 +88,18 @@ impl S3 {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Response {
+        self.exchange(method, path, query, headers, body).await.into()
+    }
+
+    /// Like [`Self::request`], with the response's headers. An error means that no complete response arrived.
+    pub async fn exchange(
+        &self,
+        method: &str,
+        path: &str,
+        query: &str,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<hyper::Response<Bytes>, String> {
         let host = self.endpoint.trim_start_matches("http://");
         let path = encode(path);
         let to_sign = Request { method, host, path: &path, query, body: body.is_empty().then_some(&[]) };
@@ -132,20 +150,16 @@ impl MixClient for S3 {
 pub async fn unsigned(method: &str, url: &str, body: Bytes) -> Response {
     let request = hyper::Request::builder().method(method).uri(url).body(Full::new(body));
     let http = Client::builder(TokioExecutor::new()).build_http();
-    send(&http, request.expect("a well-formed request")).await
+    send(&http, request.expect("a well-formed request")).await.into()
 }
 
-async fn send(http: &Client<HttpConnector, Full<Bytes>>, request: hyper::Request<Full<Bytes>>) -> Response {
-    let exchange = async {
-        let response = http.request(request).await.map_err(|error| format!("{error:?}"))?;
-        let (head, body) = response.into_parts();
-        let body = body.collect().await.map_err(|error| error.to_string())?;
-        Ok::<_, String>((head.status, body.to_bytes()))
-    };
-    match exchange.await {
-        Ok((status, body)) => Response::Received(status, body),
-        Err(reason) => Response::Unknown(reason),
-    }
+async fn send(
+    http: &Client<HttpConnector, Full<Bytes>>,
+    request: hyper::Request<Full<Bytes>>,
+) -> Result<hyper::Response<Bytes>, String> {
+    let (head, body) = http.request(request).await.map_err(|error| format!("{error:?}"))?.into_parts();
+    let body = body.collect().await.map_err(|error| error.to_string())?;
+    Ok(hyper::Response::from_parts(head, body.to_bytes()))
 }
 
 /// Percent-encodes a path, leaving its slashes.

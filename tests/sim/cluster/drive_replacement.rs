@@ -11,16 +11,15 @@ use rand::RngExt;
 use tokio::time::sleep;
 
 use super::machine::Machine;
-use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, init_logging, run};
+use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, run};
 
 const MACHINES: usize = 5;
 
 const DRIVE_FAILURES: usize = 3;
 
 pub fn simulate(seed: u64) -> Vec<String> {
-    init_logging();
     run(seed, MACHINES, Some(bootstrapped(MACHINES)), async |world| {
-        world.run_with_workload(fail_and_replace_drives(world)).await
+        world.run_with_workload(fail_and_replace_drives(world)).await;
     })
     .0
 }

@@ -29,6 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::machine::{Machine, RunningNode};
 use super::trace::Trace;
 use super::workload::{BUCKET, REQUEST_TIMEOUT};
+use crate::coverage;
 
 const PAUSE: Duration = Duration::from_millis(400);
 
@@ -84,6 +85,7 @@ impl HistoryClient {
     }
 
     pub async fn run(&mut self, machines: &[Rc<Machine>], until: &Cell<Option<Instant>>, trace: &Trace) {
+        coverage::declare(&["history: snapshot", "history: delete snapshots", "history: rewind", "history: fork"]);
         while until.get().is_none_or(|until| Instant::now() < until) {
             sleep(PAUSE).await;
             let Some(running) = machines.choose(&mut self.rng).unwrap().running() else { continue };
@@ -186,7 +188,9 @@ impl HistoryClient {
             }
         };
         drop(view);
-        Ok(format!("{name} -> {:?}", running.log.propose(operations).await.ok()))
+        let outcomes = running.log.propose(operations).await.ok();
+        coverage::proposal(&format!("history: {name}"), outcomes.as_deref());
+        Ok(format!("{name} -> {outcomes:?}"))
     }
 
     async fn read_through_alias(&mut self, running: &RunningNode, index: LogIndex) -> String {
@@ -194,6 +198,7 @@ impl HistoryClient {
         let Some((key, (_, md5))) = written_by_clients.choose(&mut self.rng) else { return "nothing to read".into() };
         let path = format!("/{BUCKET}--{}-s3alias/{key}", Moment::Index(index));
         let (status, body) = running.s3.send("GET", &path, "", Bytes::new()).await;
+        coverage::request("history: read alias", Some(status));
         let is_correct = status == 200 && Md5::digest(&body)[..] == md5[..];
         assert!(is_correct || status == 410 || status >= 500, "GET {path}: {status} with {} bytes", body.len());
         format!("GET {path} -> {status}")

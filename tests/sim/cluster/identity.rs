@@ -16,6 +16,7 @@ use super::machine::Machine;
 use super::trace::Trace;
 use super::workload::{BUCKET, REQUEST_TIMEOUT};
 use crate::client::Client;
+use crate::coverage;
 
 const PAUSE: Duration = Duration::from_millis(700);
 
@@ -29,11 +30,13 @@ async fn send(
     let running = machines.choose(rng).unwrap().running()?;
     let client = Client { credentials: key.unwrap_or(&running.s3.credentials).clone(), ..running.s3.clone() };
     let request = Box::pin(client.send(method, path, "", body));
-    tokio::select! {
+    let response = tokio::select! {
         biased;
         () = running.power.wait_until_off() => None,
         reply = timeout(REQUEST_TIMEOUT, request) => reply.ok().filter(|(status, _)| *status < 500),
-    }
+    };
+    coverage::request(&format!("identity: {method} {path}"), response.as_ref().map(|(status, _)| *status));
+    response
 }
 
 pub async fn run_client(machines: &[Rc<Machine>], mut rng: StdRng, until: &Cell<Option<Instant>>, trace: &Trace) {

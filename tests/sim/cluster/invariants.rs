@@ -44,9 +44,11 @@ impl InvariantChecker {
     /// Checks the row invariants, and that new chunks were committed only to active drives.
     ///
     /// The checker reads runs from the simulated disk, so it meets injected read errors too, and then skips this round.
-    /// Any other error, such as a checksum mismatch, fails the test.
-    pub fn check_rows(&mut self, view: &View) {
-        if let Err(error) = self.try_check_rows(view) {
+    /// Any other error, such as a checksum mismatch, fails the test, unless it is a storage error of a damaged disk.
+    pub fn check_rows(&mut self, view: &View, is_damaged: bool) {
+        if let Err(error) = self.try_check_rows(view)
+            && !(is_damaged && matches!(error, RowError::Storage(_)))
+        {
             assert!(format!("{error:?}").contains("reason: Io(Os { code: 5,"), "cannot read the rows: {error:?}");
         }
     }
@@ -77,7 +79,7 @@ impl InvariantChecker {
     }
 }
 
-fn chunks(view: &View) -> Result<BTreeSet<(DriveId, ChunkName)>, RowError> {
+pub fn chunks(view: &View) -> Result<BTreeSet<(DriveId, ChunkName)>, RowError> {
     let (table, mut found) = (Table::Stripe, BTreeSet::new());
     view.scan(&[table as u8], Some(&table_end(table)), &mut |key, value| {
         let row = StripeRow::decode(key, value).unwrap();

@@ -39,6 +39,7 @@ use tokio::time::sleep;
 
 use super::clock::MachineClock;
 use super::disks::Disks;
+use super::latency::Latency;
 use super::power::{Power, PoweredFiles, PoweredNetwork};
 use super::trace::Trace;
 use crate::client::Client;
@@ -58,7 +59,7 @@ const PRODUCTION_GRACE: Duration = Duration::from_secs(15 * 60);
 pub const CLUSTER_SECRET: [u8; 32] = [7; 32];
 
 /// The mount point of each machine's first drive.
-const DRIVE: &str = "/drive";
+pub const DRIVE: &str = "/drive";
 
 #[derive(Debug)]
 pub struct SharedState {
@@ -69,6 +70,7 @@ pub struct SharedState {
     pub network: SimulatedNetwork,
     pub trace: Trace,
     pub webhook: Arc<dyn WebhookSink>,
+    pub remote_site: Arc<dyn cairn_events::s3::S3Transport>,
 }
 
 #[derive(Debug, Clone)]
@@ -88,6 +90,11 @@ pub struct Machine {
     pub clock: Arc<MachineClock>,
     /// Disks other than the first.
     pub disks: Disks,
+    pub latency: Latency,
+    /// A lost machine cannot be started.
+    pub is_lost: Cell<bool>,
+    /// From the next start on, a short run flushes, merges, purges the log and misses the caches.
+    pub has_small_buffers: Cell<bool>,
     /// The roles at the next start.
     pub storage_only: Cell<bool>,
     /// Set while a storage-only node runs and is registered.
@@ -97,6 +104,8 @@ pub struct Machine {
     pub metadata_drives: RefCell<Vec<PathBuf>>,
     /// Takes effect at the next start.
     pub backup: Cell<cairn_backup::BackupConfig>,
+    /// The highest version that the node supports. Takes effect at the next start.
+    pub state_machine_version: Cell<u8>,
     env: Rc<SharedState>,
     disk: RefCell<FaultyFs>,
     disks_created: Cell<u64>,
@@ -137,11 +146,15 @@ impl Machine {
             number,
             clock,
             disks: Disks::default(),
+            latency: Latency::new(derive_seed(env.seed, "latency", [number as u64, 0])),
+            is_lost: Cell::new(false),
+            has_small_buffers: Cell::new(false),
             storage_only: Cell::new(false),
             storage_node: Cell::new(None),
             drives: RefCell::new(vec![PathBuf::from(DRIVE)]),
             metadata_drives: RefCell::default(),
             backup: Cell::new(crate::rare_backups()),
+            state_machine_version: Cell::new(cairn_state_machine::STATE_MACHINE_VERSION),
             env,
             disk: RefCell::new(disk),
             disks_created: Cell::new(1),
@@ -173,7 +186,7 @@ impl Machine {
     }
 
     pub fn start(&self) {
-        self.switched_on.replace(true);
+        self.switched_on.replace(!self.is_lost.get());
     }
 
     /// Shuts the node down gracefully.
@@ -411,7 +424,9 @@ impl Machine {
         if self.env.production_timeouts {
             return RepairConfig::default();
         }
-        RepairConfig { unseen_node_grace: GRACE, ..RepairConfig::for_dev() }
+        // Some seeds compact stripes during the faults.
+        let compact_interval = Duration::from_secs(if matches!(self.env.seed % 7, 1..4) { 3 } else { 60 });
+        RepairConfig { unseen_node_grace: GRACE, compact_interval, ..RepairConfig::for_dev() }
     }
 
     async fn wait_until_switched_off(&self) {
@@ -425,17 +440,29 @@ impl Machine {
 
     fn environment(&self, boot: u64, power: &Power) -> Environment {
         let seed = derive_seed(self.env.seed, "life", [self.number as u64, boot]);
+        let (mut memory, mut log_retention) = (cairn_node::memory::MemoryPlan::standard(), LogRetention::default());
+        if self.has_small_buffers.get() {
+            (memory.memtable, memory.log_cache) = (64 << 10, 16 << 10);
+            (memory.block_cache, memory.head_cache) = (128 << 10, 4 << 10);
+            log_retention.mib = Some(0);
+        }
         Environment {
-            files: Arc::new(PoweredFiles { files: self.disk(), disks: self.disks.clone(), power: power.clone() }),
+            files: Arc::new(PoweredFiles {
+                files: self.disk(),
+                disks: self.disks.clone(),
+                latency: self.latency.clone(),
+                power: power.clone(),
+            }),
             memtables: Arc::new(BTreeMemtableFactory),
             index_cache_mib: None,
-            memory: cairn_node::memory::MemoryPlan::standard(),
+            memory,
             clock: self.clock.clone(),
             entropy: SeededEntropy::new(seed),
             writer_mode: WriterMode::Task,
-            log_retention: LogRetention::default(),
+            log_retention,
             backup: self.backup.get(),
             webhooks: Some(self.env.webhook.clone()),
+            s3_transport: Some(self.env.remote_site.clone()),
         }
     }
 
@@ -475,7 +502,7 @@ impl Machine {
                 from_env: Some(Credentials { access_key: "simulated".into(), secret_key: "simulated-secret".into() }),
                 ..Default::default()
             },
-            state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
+            state_machine_version: self.state_machine_version.get(),
             tls: false,
         }
     }

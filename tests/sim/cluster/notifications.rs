@@ -32,6 +32,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::machine::{CLUSTER_SECRET, Machine};
 use super::trace::Trace;
 use super::workload::{BUCKET, REQUEST_TIMEOUT};
+use crate::coverage;
 
 const PAUSE: Duration = Duration::from_secs(1);
 const TARGET: &str = "hook";
@@ -70,6 +71,7 @@ impl WebhookSink for Webhook {
                 let position = record["s3"]["object"]["sequencer"].as_str().unwrap().to_lowercase().parse().unwrap();
                 state.received.push((position, record["eventName"] == "cairn:Gap"));
             }
+            coverage::operation("deliver events", if fate < 40 { "unknown" } else { "ok" });
             if fate < 40 { Err(TargetError::Unavailable("the response was lost".into())) } else { Ok(()) }
         })
     }

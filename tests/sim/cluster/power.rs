@@ -10,12 +10,13 @@ use cairn_cluster::Network;
 use cairn_cluster::network::{Acceptor, BoxStream};
 use cairn_journal::FileSystem;
 use cairn_journal::files::faulty::FaultyFs;
-use cairn_journal::files::{DirEntry, File, Space};
+use cairn_journal::files::{DirEntry, File, SimulatedDelay, Space};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 use super::disks::Disks;
+use super::latency::Latency;
 
 #[derive(Debug, Clone, Default)]
 pub struct Power(CancellationToken);
@@ -43,6 +44,8 @@ impl Power {
 pub struct PoweredFiles {
     pub files: FaultyFs,
     pub disks: Disks,
+    /// Of the first disk.
+    pub latency: Latency,
     pub power: Power,
 }
 
@@ -84,6 +87,10 @@ impl FileSystem for PoweredFiles {
 
     fn space(&self, path: &Path) -> io::Result<Space> {
         self.at(path)?.space(path)
+    }
+
+    fn simulated_delay(&self, path: &Path) -> Option<SimulatedDelay> {
+        if self.power.is_off() || self.disks.disk_for(path).is_some() { None } else { self.latency.delay(&self.power) }
     }
 }
 

@@ -23,9 +23,9 @@ use rand::seq::SliceRandom;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::faults::{FaultKind, FaultMix};
+use super::faults::FaultKind;
 use super::machine::Machine;
-use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World, bootstrapped, init_logging, run};
+use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World, bootstrapped, run};
 
 const MOUNT: &str = "/mnt";
 const BACKUP_DIR: &str = "/mnt/backup";
@@ -45,7 +45,6 @@ enum Disaster {
 }
 
 pub fn simulate(seed: u64) -> Vec<String> {
-    init_logging();
     let disaster = [Disaster::LostQuorum, Disaster::StaleBackup, Disaster::OnlyDrives][(seed % 3) as usize];
     // A drain needs a seventh drive.
     let (machines, formed) = if disaster == Disaster::StaleBackup { (7, None) } else { (6, Some(bootstrapped(6))) };
@@ -56,18 +55,21 @@ pub fn simulate(seed: u64) -> Vec<String> {
         if disaster == Disaster::StaleBackup {
             world.form().await;
         }
-        let mut mix = world.draw(FaultMix::draw);
+        let mut mix = world.draw_mix();
         // The disaster needs every drive.
-        for kind in mix.kinds.iter_mut().filter(|kind| matches!(kind, FaultKind::LostDisk | FaultKind::Draining)) {
+        for kind in mix.kinds.iter_mut().filter(|kind| kind.affects_redundancy()) {
             *kind = FaultKind::PowerCut;
         }
         world.note(&format!("{disaster:?} after {mix:?}"));
-        Box::pin(world.run_with_workload(world.inject_faults(&mix))).await;
+        let mut model = Box::pin(world.run_with_workload(world.inject_faults(&mix))).await;
         // A power cut that was scheduled may still be pending.
         world.machines.iter().for_each(|machine| machine.disk().stop_faults());
         world
             .within(5 * REPAIR_TIMEOUT, "the disaster is recovered", Box::pin(strike_and_recover(world, disaster)))
             .await;
+        for running in world.members().filter_map(|machine| machine.running()) {
+            Box::pin(model.verify(&running)).await;
+        }
     };
     run(seed, machines, formed, scenario).0
 }

@@ -1,14 +1,17 @@
 //! Scripted failure scenarios that random fault injection is unlikely to produce.
 
 use std::cell::RefCell;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_journal::files::faulty::FaultPlan;
+use cairn_cluster::network::simulated::Faults;
+use cairn_journal::FileSystem as _;
+use cairn_journal::files::faulty::{FaultPlan, SilentFault};
 use tokio::time::{Instant, sleep};
 
-use super::machine::{Machine, ip};
+use super::machine::{DRIVE, Machine, ip};
 use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, run, run_on};
 
 const TEN_YEARS_MS: i64 = 10 * 365 * 86_400_000;
@@ -41,6 +44,53 @@ pub fn leader_clock_jump() {
         world.run_with_workload(ahead).await;
     };
     run_scenario(6, scenario);
+}
+
+/// A follower's disk acknowledges writes that it has not stored, and loses power. The log is then intact but shorter than the
+/// leader knows it to be. A stale read at the start has the same effect. The node must serve again without a new election.
+pub fn follower_loses_log_tail() {
+    let scenario = async |world: &World| {
+        world.form().await;
+        let leader = leader(world).await;
+        let follower = &world.machines[(leader.number + 1) % world.machines.len()];
+        (0..1_000).for_each(|_| follower.disk().corrupt_next(SilentFault::Lost, ".segment"));
+        write_permanent_objects(world).await;
+        sleep(POLL_INTERVAL).await;
+        follower.cut_power();
+        sleep(POLL_INTERVAL).await;
+        follower.disk().stop_faults();
+        // Endless retries must consume simulated time, or the timeout would never end them.
+        let delay = Duration::from_millis(10);
+        world.env.network.set_faults(Faults { delay: delay..=delay, ..Faults::default() });
+        follower.start();
+        world.within(SERVE_TIMEOUT, "the follower serves", world.wait_until_serving()).await;
+        world.within(SERVE_TIMEOUT, "all have the same rows", world.wait_until_converged()).await;
+    };
+    run_scenario(5, scenario);
+}
+
+/// One bit flips in the record of the log's current epoch. The node must rejoin under a new id, as after any other damage to its log.
+pub fn epoch_record_rots() {
+    let scenario = async |world: &World| {
+        world.form().await;
+        let (machine, dir) = (&world.machines[1], Path::new(DRIVE).join("log"));
+        machine.cut_power();
+        sleep(POLL_INTERVAL).await;
+        let (disk, mut records) = (machine.disk(), Vec::new());
+        for path in disk.list(&dir).unwrap().iter().map(|entry| dir.join(&entry.name)) {
+            let (file, mut front) = (disk.open(&path).unwrap(), [0; 81]);
+            for offset in (0..file.len().unwrap().min(4 << 20) / 4096).map(|block| block * 4096) {
+                file.read_exact_at(&mut front, offset).unwrap();
+                // The name follows the envelope.
+                records.extend((front.starts_with(b"CAIRNREC") && front[80] == b'e').then(|| (path.clone(), offset)));
+            }
+        }
+        let (path, offset) = records.last().expect("the log has an epoch record");
+        disk.flip_bit(path, offset + 100, 0).unwrap();
+        machine.start();
+        world.within(SERVE_TIMEOUT, "the node rejoins", world.wait_until_serving()).await;
+    };
+    run_scenario(5, scenario);
 }
 
 /// All nodes are isolated for two minutes. The leader sees no session renewals and does not learn that it is deposed.

@@ -47,7 +47,7 @@ async fn turn(running: &RunningNode, class: &str) -> Option<()> {
     drop(view);
     let changes = drives.map(|drive| ProfileChange::SetDriveClass { drive, drive_class: hdd() }).chain([
         ProfileChange::Put {
-            id: ProfileId(1),
+            id: ProfileId(9),
             class: "COLD".into(),
             geometry,
             from: None,

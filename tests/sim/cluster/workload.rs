@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::machine::{Machine, RunningNode};
 use super::trace::Trace;
+use crate::coverage;
 
 pub const BUCKET: &str = "simulated";
 
@@ -52,11 +53,14 @@ async fn send(
 ) -> HttpResponse {
     let path = format!("/{BUCKET}/{key}");
     let request = Box::pin(running.s3.exchange_conditional(method, &path, "", condition, body));
-    tokio::select! {
+    let response = tokio::select! {
         biased;
         () = running.power.wait_until_off() => None,
         reply = timeout(REQUEST_TIMEOUT, request) => reply.ok().filter(|(status, ..)| *status < 500),
-    }
+    };
+    let name = format!("{method} {}", condition.map_or(if key.is_empty() { "bucket" } else { "object" }, |it| it.0));
+    coverage::request(&name, response.as_ref().map(|(status, ..)| *status));
+    response
 }
 
 fn etag(head: &http::HeaderMap) -> String {

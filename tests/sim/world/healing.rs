@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{BUCKET, Client, SimulatedClock, World};
 use crate::cluster::disks::Disks;
+use crate::cluster::latency::Latency;
 use crate::cluster::power::{Power, PoweredFiles};
 use crate::seeds::with_large_stack;
 
@@ -58,8 +59,12 @@ impl Machine {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let clock = Arc::new(SimulatedClock { start: Instant::now(), wall: self.world.wall });
-            let files =
-                PoweredFiles { files: self.world.files.clone(), disks: self.disks.clone(), power: Power::default() };
+            let files = PoweredFiles {
+                files: self.world.files.clone(),
+                disks: self.disks.clone(),
+                latency: Latency::new(0),
+                power: Power::default(),
+            };
             let env = Environment { files: Arc::new(files), ..self.world.environment(clock) };
             let found = discover(&*env.files, &self.paths, !self.world.has_bucket).unwrap();
             let locked =
@@ -68,6 +73,7 @@ impl Machine {
                 bootstrapped: found.bootstrapped,
                 missing_drives: MissingDrivePolicy::Skip,
                 directives: cairn_oplog::RecoveryDirectives::default(),
+                state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
             };
             let (key, repair, gateway) = (RootKeySources::default(), self.repair.clone(), GatewayConfig::default());
             let server =

@@ -57,7 +57,7 @@ enum Operator {
         comparison: Comparison,
         negated: bool,
         if_exists: bool,
-        quantifier: Quantifier,
+        quantifier: Option<Quantifier>,
     },
 }
 
@@ -70,9 +70,9 @@ pub struct Condition {
 
 fn operator(name: &str) -> Option<Operator> {
     let (quantifier, rest) = match name.split_once(':') {
-        None => (Quantifier::Any, name),
-        Some(("ForAnyValue", rest)) => (Quantifier::Any, rest),
-        Some(("ForAllValues", rest)) => (Quantifier::All, rest),
+        None => (None, name),
+        Some(("ForAnyValue", rest)) => (Some(Quantifier::Any), rest),
+        Some(("ForAllValues", rest)) => (Some(Quantifier::All), rest),
         Some(_) => return None,
     };
     let (rest, if_exists) = rest.strip_suffix("IfExists").map_or((rest, false), |rest| (rest, true));
@@ -253,8 +253,8 @@ impl Condition {
         };
         let actual = match context_value {
             ConditionValue::Unknown => return None,
-            // An absent key matches no value.
-            ConditionValue::Absent => return Some(negated || if_exists || quantifier == Quantifier::All),
+            // An absent key matches no value. For a quantifier it is an empty set, even if the operator is negated.
+            ConditionValue::Absent => return Some(if_exists || quantifier.map_or(negated, |it| it == Quantifier::All)),
             ConditionValue::Values(actual) => actual,
         };
         let mut values = Vec::with_capacity(self.values.len());
@@ -265,8 +265,8 @@ impl Condition {
             !steps.is_exhausted() && values.iter().any(|value| compare(comparison, actual, value, steps)) != negated
         };
         Some(match quantifier {
-            Quantifier::Any => actual.iter().any(matches),
-            Quantifier::All => actual.iter().all(matches),
+            None | Some(Quantifier::Any) => actual.iter().any(matches),
+            Some(Quantifier::All) => actual.iter().all(matches),
         })
     }
 
@@ -278,7 +278,7 @@ impl Condition {
                 comparison: Comparison::Address,
                 negated: false,
                 if_exists: false,
-                quantifier: Quantifier::Any
+                quantifier: None | Some(Quantifier::Any)
             }
         );
         // Any other key is chosen by the client, and `ForAllValues` holds for a key that is absent.

@@ -26,12 +26,12 @@ cairn_core::opaque_debug!(WrappingKey);
 
 impl WrappingKey {
     fn from_master_key(key: &[u8; 32]) -> Self {
-        Self(Zeroizing::new(blake3::derive_key("cairn 2026 data keys sealed by master keys v1", key)))
+        Self(Zeroizing::new(blake3::derive_key("cairn 2026 data keys wrapped by master keys v1", key)))
     }
 
     /// Derives the wrapping key from an SSE-C key.
     pub fn from_customer_key(key: &[u8; 32]) -> Self {
-        Self(Zeroizing::new(blake3::derive_key("cairn 2026 data keys sealed by customers' keys v1", key)))
+        Self(Zeroizing::new(blake3::derive_key("cairn 2026 data keys wrapped by customer keys v1", key)))
     }
 
     pub(super) fn from_intermediate_key(key: &[u8; 32]) -> Self {

@@ -26,6 +26,22 @@ pub struct DocumentLimits {
     pub bytes_max: u64,
     /// The memory that each of its bytes takes, including what it is parsed into.
     pub memory_per_byte: u64,
+    /// Rejects a document that its parser would misread.
+    pub check: fn(&[u8]) -> Result<(), BodyError>,
+}
+
+/// `s3s` skips CDATA sections, so a key or a prefix in one would be read as a shorter one.
+pub fn check_xml(document: &[u8]) -> Result<(), BodyError> {
+    memchr::memmem::find(document, b"<![CDATA[").map_or(Ok(()), |_| Err(BodyError::Cdata))
+}
+
+/// `s3s` also reads control characters that it refuses to write, so a configuration with one could not be returned. And it
+/// skips text where it expects elements, so `<Filter>logs/</Filter>` would select every object.
+pub fn check_configuration(document: &[u8]) -> Result<(), BodyError> {
+    let is_control = |byte: &u8| *byte < b' ' && !b"\t\n\r".contains(byte);
+    let is_text = |at: usize| !document[at + "<Filter>".len()..].trim_ascii_start().starts_with(b"<");
+    let is_malformed = document.iter().any(is_control) || memchr::memmem::find_iter(document, b"<Filter>").any(is_text);
+    if is_malformed { Err(BodyError::Xml) } else { check_xml(document) }
 }
 
 /// A request body that streams, unless it has been [declared a document](crate::http::body::BodyMonitor::buffer) before it is first read.
@@ -68,6 +84,7 @@ where
         }
         buffer.extend_from_slice(&data);
     }
+    (document.check)(&buffer).map_err(|error| body.record(error))?;
     let reserved = budgets.parse.reserve(buffer.len() as u64 * document.memory_per_byte).await;
     body.monitor.hold(reserved.map_err(|_| body.record(BodyError::OutOfMemory))?);
     Ok(buffer.into())

@@ -225,7 +225,13 @@ const OPERATIONS: &[OperationSpec] = &[
     OperationSpec { name: "DeleteBucketTagging", query: &["tagging"], headers: &[], body: BodyKind::None },
     OperationSpec { name: "GetBucketPolicy", query: &["policy"], headers: &[], body: BodyKind::None },
     OperationSpec { name: "GetBucketPolicyStatus", query: &["policyStatus"], headers: &[], body: BodyKind::None },
-    OperationSpec { name: "PutBucketPolicy", query: &["policy"], headers: &[], body: DOCUMENT },
+    // The header has no effect: as on AWS, the root of the bucket's account can always replace the policy.
+    OperationSpec {
+        name: "PutBucketPolicy",
+        query: &["policy"],
+        headers: &["x-amz-confirm-remove-self-bucket-access"],
+        body: DOCUMENT,
+    },
     OperationSpec { name: "DeleteBucketPolicy", query: &["policy"], headers: &[], body: BodyKind::None },
     OperationSpec { name: "GetPublicAccessBlock", query: &["publicAccessBlock"], headers: &[], body: BodyKind::None },
     OperationSpec { name: "PutPublicAccessBlock", query: &["publicAccessBlock"], headers: &[], body: DOCUMENT },

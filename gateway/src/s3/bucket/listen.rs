@@ -119,7 +119,7 @@ impl Listener {
     async fn authorize(&self) -> Result<Decision, GatewayError> {
         let ((path, uri, headers, peer), authorizer) = (&self.request, &self.feed.authorizer);
         let access = AccessRequest { operation: OPERATION, method: &Method::GET, path, uri, headers, peer: *peer };
-        match authorizer.authorize(self.principal.clone(), OPERATION, false, access).await? {
+        match authorizer.authorize(self.principal.clone(), OPERATION, false, access, |_| Ok(())).await? {
             Authorization::Read(decision) if decision.bucket() == self.bucket => {
                 decision.principal().check_expiry(authorizer.clock.wall())?;
                 Ok(decision)

@@ -248,7 +248,8 @@ impl Completion {
         if stored.is_some_and(|stored| stored.master.is_none()) && self.customer.is_none() && !needs_checksum {
             return Ok(DigestView::KeyUnavailable);
         }
-        Ok(DigestView::new(stored, context.objects.keys().unwrap_key(stored, self.customer.as_ref()).await?.as_ref()))
+        let key = context.objects.keys().unwrap_key(stored, self.customer.as_ref()).await;
+        Ok(DigestView::new(stored, key.map_err(super::upload_key_error)?.as_ref()))
     }
 
     /// Validates the listed parts against the stored ones.

@@ -43,7 +43,11 @@ pub async fn list(
     let (view, FoundUpload { upload_ref: named, row }) = (decision.view(), find(decision)?);
     let customer = sse::request::customer_key(headers, &CUSTOMER_KEY_HEADERS)?;
     if customer.is_some() {
-        context.objects.keys().check_access(row.encryption.as_ref(), customer.as_ref())?;
+        context
+            .objects
+            .keys()
+            .check_access(row.encryption.as_ref(), customer.as_ref())
+            .map_err(super::upload_key_error)?;
     }
     let digests = context.objects.keys().digest_view(row.encryption.as_ref(), customer.as_ref()).await?;
     // A marker beyond the largest part number yields an empty page.

@@ -59,7 +59,8 @@ pub(super) async fn open_data_key(
 ) -> Result<(Option<DataKey>, EncryptionStatus), GatewayError> {
     let (stored, sent) = (upload.encryption.as_ref(), sse::request::customer_key(headers, &CUSTOMER_KEY_HEADERS)?);
     validate_repeated(headers, stored)?;
-    Ok((context.objects.keys().unwrap_key(stored, sent.as_ref()).await?, EncryptionStatus::new(stored, sent.as_ref())))
+    let key = context.objects.keys().unwrap_key(stored, sent.as_ref()).await.map_err(super::upload_key_error)?;
+    Ok((key, EncryptionStatus::new(stored, sent.as_ref())))
 }
 
 /// Stores a body as a part, with the upload's profile and data key.

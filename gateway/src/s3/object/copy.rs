@@ -10,18 +10,19 @@
 //!        +--- the source changed meanwhile: retry <------------+
 //! ```
 //!
-//! A shared copy keeps the source's ETag and checksum, even if they are multipart ones. S3 recomputes them, but that
-//! needs a full read and defeats clients that compare the ETags of source and copy. A checksum is computed only if one
-//! is requested and the source's is composite or uses another algorithm. A rewritten copy has a single-part ETag.
+//! A shared copy keeps the source's ETag and parts. S3 computes a single-part ETag, but that needs a full read. As in S3,
+//! the checksum of a copy is never composite. A rewritten copy has a single-part ETag.
 
 use cairn_core::units::PUT_BYTES_MAX;
 use cairn_core::{BucketId, DataKey};
-use cairn_objects::encryption::digests::{DigestKey, DigestView};
+use cairn_metadata::query;
+use cairn_objects::checksum::combine;
+use cairn_objects::encryption::digests::DigestView;
 use cairn_objects::encryption::{CustomerKey, EncryptionMode, EncryptionStatus, WrappedDataKey};
 use cairn_objects::{Destination, NewEntry, ObjectError, ObjectVersion, Stored, checksum, rewrite};
 use cairn_state_machine::operation::{Conditions, EtagCondition, VersionChoice};
 use cairn_state_machine::rows::encryption::Encryption;
-use cairn_state_machine::rows::object::{Attributes, ChecksumKind, ContentHeaders};
+use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, ContentHeaders};
 use cairn_state_machine::{Outcome, Rejection};
 
 use http::HeaderMap;
@@ -35,6 +36,7 @@ use crate::http::headers::text;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::{checksum_headers, names};
 use crate::s3::object::attributes::ObjectHeaders;
+use crate::s3::object::part::PART_NUMBER_MAX;
 use crate::s3::object::preconditions::{self, ReadConditions};
 use crate::s3::object::{lock, storage_class};
 use crate::s3::sse;
@@ -101,6 +103,33 @@ struct Copy {
 struct OpenedSource {
     found: ObjectVersion,
     cipher: Option<DataKey>,
+}
+
+impl OpenedSource {
+    /// The checksum of all bytes, in its stored form. The data is read unless the checksums of the parts can be combined.
+    async fn full_object_checksum(
+        self,
+        context: &Context,
+        kind: ChecksumKind,
+    ) -> Result<Option<Checksum>, GatewayError> {
+        let Attributes { size, etag, .. } = self.found.attributes;
+        let digests = DigestView::new(self.found.attributes.encryption.as_ref(), self.cipher.as_ref());
+        // All parts but the last have at least 5 MiB, so a source has at most 1,025.
+        let parts = query::parts(&self.found.view, &self.found.content, 0, PART_NUMBER_MAX.into())?;
+        let combined = parts.and_then(|listed| {
+            let parts = listed.parts.into_iter().map(|part| {
+                let checksum = digests.checksum(part.checksum).filter(|checksum| checksum.kind == kind)?;
+                Some((checksum.digest, part.size))
+            });
+            let parts: Vec<_> = parts.collect::<Option<_>>()?;
+            combine::full_object(kind, &Vec::from_iter(parts.iter().map(|(digest, size)| (&digest[..], *size))))
+        });
+        let checksum = match combined {
+            Some(digest) => Checksum { kind, digest, parts: None },
+            None => context.objects.compute_checksum(self.found.into_source(self.cipher), 0..size, kind).await?,
+        };
+        Ok(digests.stored(etag, Some(checksum)).1)
+    }
 }
 
 pub async fn copy(
@@ -200,7 +229,8 @@ impl Copy {
         // Copying a specific or a past version onto its own key restores it, and is always allowed.
         let in_place =
             (found.bucket, &found.key) == (bucket, &key) && !self.source.names_version && found.at().is_none();
-        if in_place && !self.changes_something() {
+        // As on AWS, the default encryption of the bucket counts as a requested one.
+        if in_place && !self.changes_something() && EncryptionMode::bucket_default(&found.view, bucket)?.is_none() {
             return Err(s3_error!(
                 InvalidRequest,
                 "This copy request is illegal because it is trying to copy an object to itself without changing the \
@@ -304,17 +334,10 @@ impl Copy {
         conditions: Conditions,
     ) -> Result<Stored, GatewayError> {
         let content = source.found.shared();
-        if let Some(requested) = self.checksum
-            && attributes.checksum.as_ref().is_none_or(|stored| stored.kind != requested || stored.parts.is_some())
+        if let Some(kind) = self.checksum_kind(&attributes)
+            && attributes.checksum.as_ref().is_none_or(|stored| stored.kind != kind || stored.parts.is_some())
         {
-            let digest_key = source.cipher.as_ref().map(DigestKey::derive);
-            let size = source.found.attributes.size;
-            let checksum =
-                context.objects.compute_checksum(source.found.into_source(source.cipher), 0..size, requested).await?;
-            attributes.checksum = Some(match digest_key {
-                Some(key) => key.encrypt_checksum(checksum),
-                None => checksum,
-            });
+            attributes.checksum = source.full_object_checksum(context, kind).await?;
         }
         let (etag, checksum) = (attributes.etag, attributes.checksum.clone());
         let purpose = NewEntry::Object { attributes, conditions };
@@ -332,7 +355,7 @@ impl Copy {
         attributes: Attributes,
         conditions: Conditions,
     ) -> Result<Stored, GatewayError> {
-        let kind = self.checksum.or(attributes.checksum.as_ref().map(|stored| stored.kind));
+        let kind = self.checksum_kind(&attributes);
         let body =
             rewrite::source_body(&context.objects, source.found.into_source(source.cipher), 0..attributes.size, kind)
                 .await?;
@@ -343,12 +366,18 @@ impl Copy {
         Ok(context.objects.put(authorized, body, to, purpose).await.map_err(rewrite::source_error)?)
     }
 
+    /// The algorithm of the copy's checksum: the requested one, or else the source's.
+    fn checksum_kind(&self, source: &Attributes) -> Option<ChecksumKind> {
+        self.checksum.or(source.checksum.as_ref().map(|stored| stored.kind))
+    }
+
     /// Whether a copy of an object onto itself would change anything.
     fn changes_something(&self) -> bool {
         let redirects = self.object_headers.headers.website_redirect.is_some();
         let requests_change =
             self.object_headers.class.is_some() || self.checksum.is_some() || self.encryption.is_some();
-        self.replaces_metadata || redirects || requests_change
+        // A copy never inherits SSE-C.
+        self.replaces_metadata || redirects || requests_change || self.source.customer.is_some()
     }
 
     /// The attributes of the copy: those of the source, unless the request replaces them.

@@ -41,6 +41,11 @@ pub async fn read(
     mut decision: Decision,
     request: ReadRequest<'_>,
 ) -> Result<(HeaderMap, Option<StreamingBlob>), GatewayError> {
+    let withheld = std::mem::take(&mut decision.withheld_headers);
+    let redact = |mut headers: HeaderMap| {
+        withheld.iter().for_each(|name| drop(headers.remove(*name)));
+        headers
+    };
     let customer = sse::request::customer_key(request.headers, &CUSTOMER_KEY_HEADERS)?;
     let number = request.part.map(part::parse_number).transpose()?;
     if let Some(remote) = decision.remote.take() {
@@ -48,7 +53,8 @@ pub async fn read(
         drop(decision);
         context.objects.keys().check_access(None, customer.as_ref())?;
         let request = (request.headers, number, request.with_bytes);
-        return Box::pin(super::get_remote::read(context, (bucket, &key), *remote, request)).await;
+        let (headers, body) = Box::pin(super::get_remote::read(context, (bucket, &key), *remote, request)).await?;
+        return Ok((redact(headers), body));
     }
     let mut found = decision.object()?;
     let newest = decision.target().version_id().is_none();
@@ -59,14 +65,14 @@ pub async fn read(
     let (range, mut response_headers) = plan_response(context, &found, &digests, newest, number, request)?;
     response_headers.encryption(&cairn_objects::encryption::EncryptionStatus::new(encrypted, customer.as_ref()))?;
     if !request.with_bytes {
-        return Ok((response_headers.0, None));
+        return Ok((redact(response_headers.0), None));
     }
     let cipher = context.objects.keys().unwrap_key(encrypted, customer.as_ref()).await?;
     let body = match context.objects.read(found.into_source(cipher), range).await? {
         ObjectBody::Whole(bytes) => StreamingBlob::from_bytes(bytes),
         ObjectBody::Streaming(stream) => StreamingBlob::wrap(stream),
     };
-    Ok((response_headers.0, Some(body)))
+    Ok((redact(response_headers.0), Some(body)))
 }
 
 /// Evaluates the preconditions, resolves the byte range and builds the response headers.

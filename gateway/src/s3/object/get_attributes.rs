@@ -6,8 +6,8 @@ use cairn_objects::encryption::digests::DigestView;
 use cairn_state_machine::rows::object::Checksum;
 use http::HeaderMap;
 use s3s::dto::{
-    Checksum as S3Checksum, ETag, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts,
-    ObjectPart as S3Part,
+    Checksum as S3Checksum, ChecksumType, ETag, GetObjectAttributesInput, GetObjectAttributesOutput,
+    GetObjectAttributesParts, ObjectPart as S3Part,
 };
 use s3s::{S3Request, s3_error};
 
@@ -142,9 +142,11 @@ fn part(part: &ObjectPart, digests: &DigestView) -> S3Part {
     }
 }
 
+/// As on AWS, this operation alone reports a composite checksum without its `-N` suffix.
 fn checksum_to_s3(checksum: &Checksum) -> S3Checksum {
     let mut output = S3Checksum::default();
-    names::set_attributes_checksum(checksum, &mut output);
+    names::set_attributes_checksum(&Checksum { parts: None, ..checksum.clone() }, &mut output);
+    output.checksum_type = Some(ChecksumType::from_static(names::checksum_type(checksum.parts.is_some())));
     output
 }
 

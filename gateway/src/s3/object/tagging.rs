@@ -17,10 +17,11 @@ pub fn get(decision: &Decision) -> Result<GetObjectTaggingOutput, GatewayError> 
 }
 
 pub async fn put(
-    authorized: AuthorizedWrite,
+    mut authorized: AuthorizedWrite,
     input: PutObjectTaggingInput,
 ) -> Result<PutObjectTaggingOutput, GatewayError> {
     let tags = tags::from_tag_set(input.tagging.tag_set, OBJECT_TAGS_MAX)?;
+    authorized.body_tags = Some(tags.clone());
     let version_id = set(authorized, tags).await?;
     Ok(PutObjectTaggingOutput { version_id })
 }

@@ -6,6 +6,7 @@ use cairn_erasure::testing::seeded_bytes;
 use sha2::{Digest, Sha256};
 
 use super::{PART_BYTES_MIN, Upload, etag_of, server};
+use crate::encryption::{self, PLAIN, SSE_C, SSE_S3, read_headers, with_source_sse, with_sse};
 use crate::support::client::TestResponse;
 use crate::support::signer::unsigned_chunks;
 
@@ -86,14 +87,49 @@ async fn composite_checksum_covers_part_checksums() {
         let reported = (part.header("x-amz-checksum-sha256"), part.header("x-amz-checksum-type"));
         assert_eq!(reported, (&*sha256(body), "COMPOSITE"));
     }
-    // A copy keeps the composite checksum, unless it requests an algorithm, which yields a full object checksum.
-    let copy = |key: &str| server.http.request("PUT", key).header("x-amz-copy-source", "/bucket/k");
-    assert_eq!(copy("/bucket/kept").send().await.ok().xml("ChecksumSHA256"), Some(composite));
-    let requested = copy("/bucket/asked").header("x-amz-checksum-algorithm", "SHA256").send().await.ok();
+    let attributes = server.http.request("GET", "/bucket/k?attributes").header("x-amz-object-attributes", "Checksum");
+    let attributes = attributes.send().await.ok();
     assert_eq!(
-        (requested.xml("ChecksumSHA256"), requested.xml("ChecksumType").as_deref()),
-        (Some(sha256(&bodies.concat())), Some("FULL_OBJECT"))
+        (attributes.xml("ChecksumSHA256"), attributes.xml("ChecksumType").as_deref()),
+        (Some(sha256(&digests)), Some("COMPOSITE")),
+        "GetObjectAttributes omits the number of parts"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_of_multipart_object_has_full_object_checksum() {
+    let server = encryption::server().await;
+    let http = &server.http;
+    let bodies = [seeded_bytes(1, PART_BYTES_MIN), seeded_bytes(2, 1000)];
+    let whole = bodies.concat();
+    for (sse, algorithm, inherited) in
+        [(PLAIN, "CRC32", crc32(&whole)), (SSE_C, "CRC32", crc32(&whole)), (SSE_S3, "SHA256", sha256(&whole))]
+    {
+        let create = with_sse(http.request("POST", "/bucket/k?uploads="), sse);
+        let upload = Upload::create_with(http, "/bucket/k", create.header("x-amz-checksum-algorithm", algorithm)).await;
+        let mut parts = Vec::new();
+        for (body, number) in bodies.iter().zip(1u16..) {
+            let part = with_sse(upload.request("PUT", &format!("partNumber={number}")), read_headers(sse));
+            parts.push((number, part.body(body.clone()).send().await.ok().header("etag").to_owned()));
+        }
+        let source = with_sse(upload.complete_request(&parts), read_headers(sse)).send().await.ok();
+        assert_eq!(source.xml("ChecksumType").as_deref(), Some("COMPOSITE"));
+        for (requested, expected) in [(None, inherited), (Some("CRC64NVME"), crc64(&whole))] {
+            let mut copy = with_sse(with_source_sse(http.request("PUT", "/bucket/copy"), sse), sse);
+            if let Some(requested) = requested {
+                copy = copy.header("x-amz-checksum-algorithm", requested);
+            }
+            let copied = copy.header("x-amz-copy-source", "/bucket/k").send().await.ok();
+            let name = requested.unwrap_or(algorithm);
+            assert_eq!(copied.xml(&format!("Checksum{name}")).as_ref(), Some(&expected), "{name} {sse:?}");
+            assert_eq!(copied.xml("ETag"), source.xml("ETag"));
+            let head = with_sse(http.request("HEAD", "/bucket/copy"), read_headers(sse));
+            let head = head.header("x-amz-checksum-mode", "ENABLED").send().await.ok();
+            let stored = head.header(&format!("x-amz-checksum-{}", name.to_lowercase()));
+            assert_eq!((stored, head.header("x-amz-checksum-type")), (&*expected, "FULL_OBJECT"), "{name} {sse:?}");
+        }
+    }
+    server.check_invariants();
 }
 
 #[tokio::test(flavor = "multi_thread")]

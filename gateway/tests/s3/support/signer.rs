@@ -15,6 +15,7 @@ pub struct Signer {
     pub secret_key: String,
     pub time: OffsetDateTime,
     pub region: String,
+    pub service: String,
 }
 
 impl Signer {
@@ -26,7 +27,8 @@ impl Signer {
                     .duration_since(SystemTime::UNIX_EPOCH)
                     .unwrap(),
         );
-        Self { access_key: access_key.into(), secret_key: secret_key.into(), time, region: "us-east-1".into() }
+        let (region, service) = ("us-east-1".into(), "s3".into());
+        Self { access_key: access_key.into(), secret_key: secret_key.into(), time, region, service }
     }
 
     pub fn timestamp(&self) -> String {
@@ -34,7 +36,7 @@ impl Signer {
     }
 
     fn scope(&self) -> String {
-        format!("{}/{}/s3/aws4_request", &self.timestamp()[..8], self.region)
+        format!("{}/{}/{}/aws4_request", &self.timestamp()[..8], self.region, self.service)
     }
 
     /// The access key and credential scope.
@@ -44,7 +46,7 @@ impl Signer {
 
     pub fn sign(&self, text: &str) -> String {
         let first = hmac(format!("AWS4{}", self.secret_key).as_bytes(), &self.timestamp()[..8]);
-        let key = ["s3", "aws4_request"].iter().fold(hmac(&first, &self.region), |key, part| hmac(&key, part));
+        let key = [&self.service, "aws4_request"].iter().fold(hmac(&first, &self.region), |key, part| hmac(&key, part));
         hex::encode(hmac(&key, text))
     }
 

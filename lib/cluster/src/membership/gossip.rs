@@ -22,7 +22,7 @@ use transport::PoolTransport;
 pub use transport::{GossipService, Inbox};
 
 /// The chitchat key for a node's info. The value is hex-encoded because chitchat stores text.
-const NODE_INFO_KEY: &str = "profile";
+const NODE_INFO_KEY: &str = "node_info";
 
 /// Gossip failed to start, so the process cannot join the cluster.
 #[derive(Debug, thiserror::Error)]

@@ -9,11 +9,12 @@
 //!                        --> pending --sync_dir--> durable
 //! crash:        each pending change survives, is lost or is torn, depending on the seed
 //! silent fault: a write is visible and synced, but the device loses or misdirects it
+//! false read:   a read succeeds with the data of another place, or with a page's earlier content
 //! ```
 //!
 //! Tests control it with a [`FaultPlan`] (probabilities, capacity), [`FaultyFs::fail_next`],
-//! [`FaultyFs::corrupt_next`], [`FaultyFs::power_off_after`], [`FaultyFs::flip_bit`] and [`FaultyFs::before_each`]
-//! (delays).
+//! [`FaultyFs::corrupt_next`], [`FaultyFs::power_off_after`], [`FaultyFs::flip_bit`], [`FaultyFs::rot`] and
+//! [`FaultyFs::before_each`] (delays).
 //!
 //! Directories are durable as soon as they are created, and only files can be renamed. No tested code depends on
 //! either.
@@ -69,6 +70,10 @@ impl FaultyFs {
         self.disk().snapshot()
     }
 
+    pub fn plan(&self) -> FaultPlan {
+        self.disk().plan.clone()
+    }
+
     pub fn set_plan(&self, plan: FaultPlan) {
         self.disk().plan = plan;
     }
@@ -118,6 +123,11 @@ impl FaultyFs {
     /// Fails with `NotFound` or `UnexpectedEof`.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
         self.disk().flip_bit(path, offset, bit)
+    }
+
+    /// Flips one bit in each written page of the files at or below `path`, with the given probability. Returns their number.
+    pub fn rot(&self, path: &Path, chance: f64) -> usize {
+        self.disk().rot(path, chance)
     }
 
     /// Makes a range unreadable until it is overwritten. An empty range clears the fault.

@@ -185,6 +185,10 @@ impl FileSystem for Reserve {
     fn reserved_bytes(&self) -> u64 {
         self.store.free_bytes()
     }
+
+    fn simulated_delay(&self, path: &Path) -> Option<super::SimulatedDelay> {
+        self.files.simulated_delay(path)
+    }
 }
 
 #[cfg(test)]

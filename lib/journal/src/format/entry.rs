@@ -8,7 +8,7 @@ use super::{
 };
 use crate::location::RecordLocation;
 use crate::name::RecordName;
-use crate::record::{HEADER_BYTES_MAX, RecordInfo};
+use crate::record::{BODY_BYTES_MAX, HEADER_BYTES_MAX, RecordInfo};
 
 const FIXED_BYTES: usize = 22;
 
@@ -115,7 +115,8 @@ impl Entry {
         let name =
             if damaged && name_bytes == 0 { None } else { Some(RecordName::from_slice(fields.bytes(name_bytes)?)?) };
         let before_body = ENVELOPE_BYTES as u64 + name_bytes as u64 + u64::from(header_bytes);
-        let fits = damaged || (header_bytes as usize <= HEADER_BYTES_MAX && length >= before_body);
+        let body_fits = length.checked_sub(before_body).is_some_and(|body| body <= BODY_BYTES_MAX as u64);
+        let fits = damaged || (header_bytes as usize <= HEADER_BYTES_MAX && body_fits);
         let entry = Self { sequence, offset, length, header_bytes, name, kind };
         (fits && length > 0 && entry.is_aligned()).then_some(entry)
     }

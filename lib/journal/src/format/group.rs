@@ -117,6 +117,9 @@ impl Group {
         if version == 0 || flags > CLEAN || (clean && count > 0) || offset > segment_bytes || durable_past_group {
             return None;
         }
+        if !durable.offset.is_multiple_of(BLOCK_BYTES) {
+            return None;
+        }
         let records_start = offset + Self::header_bytes(entries.len());
         let entries = Entry::decode_list(entries, count, records_start..segment_bytes, version)?;
         Some((SegmentKey { ordinal, nonce }, Self { offset, first_sequence, durable, clean, entries }))

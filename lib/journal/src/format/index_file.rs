@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::fields::Fields;
 use super::{BLOCK_BYTES, CHECKSUM_BYTES, Entry, EntryKind, SegmentKey, VERSION, VERSION_SHARED, checksum};
+use crate::options::Options;
 
 const MAGIC: [u8; 8] = *b"CAIRNIDX";
 const HEADER_CONTEXT: &str = "cairn 2026 journal index header v1";
@@ -176,6 +177,7 @@ impl Frame {
             SUMMARY => {
                 let key = SegmentKey { ordinal: self.ordinal(), nonce: fields.array()? };
                 let (length, next_sequence, punched_bytes) = (fields.u64()?, fields.u64()?, fields.u64()?);
+                let length = Some(length).filter(|&length| length <= 2 * Options::SEGMENT_BYTES_MAX)?;
                 let summary = Summary { key, length, next_sequence, punched_bytes, records: fields.u32()? };
                 FrameContent::Summary { summary, live_records: fields.u32().filter(|&live| live <= summary.records)? }
             }

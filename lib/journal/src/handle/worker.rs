@@ -187,6 +187,8 @@ impl Worker {
 
     pub async fn run(mut self) {
         while let Some(first) = self.queue.recv().await {
+            *self.busy.since() = Some(self.now());
+            self.journal.reader().clone().simulated_delay().await;
             match self.process_batch(first) {
                 ControlFlow::Continue(()) => {}
                 ControlFlow::Break(done) => return self.close(done),

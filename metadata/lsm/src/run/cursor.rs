@@ -6,6 +6,7 @@ use super::block::Block;
 use super::reader::{BlockReader, CacheMode, Run};
 use crate::error::LsmError;
 use crate::memtable::Row;
+use crate::run_set::malformed;
 
 #[derive(Debug)]
 pub struct RunCursor {
@@ -29,9 +30,19 @@ impl RunCursor {
     /// On error the cursor stays where it was, so that it is never mistaken for one at the end of its run.
     fn load_block(&mut self, number: usize) -> Result<(), LsmError> {
         let exists = number < self.run.name().first_index_block();
-        self.at = if exists { Some((self.reader.data_block(&self.run, number)?, number)) } else { None };
+        let next = if exists { Some((self.reader.data_block(&self.run, number)?, number)) } else { None };
+        if let (Some((block, _)), Some((next, _))) = (&self.at, &next)
+            && next.key(0) <= block.key(block.rows() - 1)
+        {
+            return Err(self.out_of_order());
+        }
+        self.at = next;
         self.row = 0;
         Ok(())
+    }
+
+    fn out_of_order(&self) -> LsmError {
+        malformed(format_args!("the blocks of {:?} are out of order", self.run.name().id)).into()
     }
 
     /// Seeks within the current block, or to the start of the next if the key is past its end.
@@ -71,7 +82,9 @@ impl RunCursor {
             return self.seek_in_block(key);
         }
         let target = self.reader.find(&self.run, key)?;
-        assert!(target >= *number, "a greater key is in the same or a later block");
+        if target < *number {
+            return Err(self.out_of_order());
+        }
         if target > *number {
             self.load_block(target)?;
         }

@@ -41,29 +41,33 @@ pub(crate) fn change<S: RowSource + ?Sized>(
             row.progress = progress.clone();
             report.iter().try_for_each(|report| put_report(rows, id, report.clone()))?;
             if *is_complete {
-                (row.state, row.progress.cursor) = (if row.state == Copying { Verifying } else { Verified }, None);
+                let finishes = row.finishes.take() == Some(true) && progress.verification.differences() == 0;
+                row.progress.cursor = None;
+                row.state = match row.state {
+                    Copying => Verifying,
+                    _ if finishes => Finishing,
+                    _ => Verified,
+                };
             }
         }
         (MigrationChange::Repeat { copy, delete }, Verified) => {
-            let mut report = rows.get::<MigrationReportRow>(&id)?.as_deref().cloned().unwrap_or_default();
-            // A verification alone cannot find out again why a key was not copied.
-            report.findings.retain(|(_, finding)| !copy && matches!(finding, Finding::Failed(_)));
-            put_report(rows, id, report)?;
-            (row.state, row.progress.verification) = (Verifying, Verification::default());
+            restart_verification(rows, id, &mut row, !copy)?;
             if *copy {
                 (row.state, row.pass, row.deletes) = (Copying, row.pass.saturating_add(1), *delete);
                 (row.progress.done, row.progress.failed) = (Volume::default(), 0);
             }
         }
-        (MigrationChange::Finish { force }, Verified) if *force || row.progress.verification.differences() == 0 => {
-            row.state = Finishing;
+        // The source may have changed a key that an earlier verification has passed, even one that is still running.
+        (MigrationChange::Finish { force: false }, Verifying | Verified) => {
+            restart_verification(rows, id, &mut row, true)?;
+            row.finishes = Some(true);
         }
         // A verification cannot complete once the source is gone.
-        (MigrationChange::Finish { force: true }, Verifying) => {
-            (row.state, row.progress.cursor, row.progress.error) = (Finishing, None, None);
+        (MigrationChange::Finish { force: true }, Verifying | Verified) => {
+            (row.state, row.progress.cursor, row.progress.error, row.finishes) = (Finishing, None, None, None);
         }
         (MigrationChange::Cancel, Copying | Verifying | Verified) => {
-            (row.state, row.progress.cursor, row.progress.error) = (Cancelling, None, None);
+            (row.state, row.progress.cursor, row.progress.error, row.finishes) = (Cancelling, None, None, None);
         }
         (MigrationChange::Clean, Finishing | Cancelling) => clean(rows, id, &mut row)?,
         _ => return Err(Rejection::Conflict.into()),
@@ -103,11 +107,26 @@ fn start<S: RowSource + ?Sized>(
         state: MigrationState::Copying,
         pass: 1,
         deletes: false,
+        finishes: None,
         step: context.version(),
         started: context.time,
         updated: context.time,
         progress: MigrationProgress::default(),
     })
+}
+
+/// A verification alone cannot find out again why a key was not copied, so without a copy pass the report `keeps_failures`.
+fn restart_verification<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    id: BucketId,
+    row: &mut MigrationRow,
+    keeps_failures: bool,
+) -> Result<(), Stop> {
+    let mut report = rows.get::<MigrationReportRow>(&id)?.as_deref().cloned().unwrap_or_default();
+    report.findings.retain(|(_, finding)| keeps_failures && matches!(finding, Finding::Failed(_)));
+    (row.state, row.progress.verification) = (MigrationState::Verifying, Verification::default());
+    (row.progress.cursor, row.progress.error) = (None, None);
+    put_report(rows, id, report)
 }
 
 fn validate(progress: &MigrationProgress, report: Option<&MigrationReportRow>) -> Result<(), Stop> {

@@ -34,7 +34,7 @@ pub enum MigrationChange {
         #[n(1)]
         delete: bool,
     },
-    /// Ends a migration whose copy is complete. Without `force`, the verification must have ended and found no difference.
+    /// Ends a migration whose copy is complete. Without `force`, only once a new verification has found no difference.
     #[n(3)]
     Finish {
         #[n(0)]

@@ -1,11 +1,12 @@
 //! The migration of a bucket from another S3 server (ADR 0095).
 //!
 //! ```text
-//! Copying -> Verifying -> Verified -- finish --> Finishing -> Finished
-//!    ^           ^-----------|
-//!    +-----------------------+        cancel, in any of the three states --> Cancelling -> Cancelled
+//!                +-- no difference, after a finish --v
+//! Copying -> Verifying -> Verified               Finishing -> Finished
+//!    ^           ^-----------| verify, finish
+//!    +-----------------------+ repair           cancel, in any of the three states --> Cancelling -> Cancelled
 //! ```
-//! A forced finish may also interrupt the verification.
+//! A forced finish goes from Verifying or Verified directly to Finishing.
 
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
 use minicbor::{Decode, Encode};
@@ -190,6 +191,9 @@ pub struct MigrationRow {
     /// Whether the copy pass removes imported versions that the source no longer has.
     #[n(8)]
     pub deletes: bool,
+    /// `Some(true)` while a verification runs that finishes the migration if it finds no difference.
+    #[n(9)]
+    pub finishes: Option<bool>,
 }
 
 impl Row for MigrationRow {

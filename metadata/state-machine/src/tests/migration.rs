@@ -26,7 +26,8 @@ pub(crate) fn migration() -> MigrationRow {
         error: Some("down".into()),
     };
     let (id, state, step) = (version(), MigrationState::Verifying, version());
-    MigrationRow { id, settings, state, pass: 2, step, started: TIME, updated: TIME, progress, deletes: true }
+    let (deletes, finishes) = (true, None);
+    MigrationRow { id, settings, state, pass: 2, step, started: TIME, updated: TIME, progress, deletes, finishes }
 }
 
 fn report() -> MigrationReportRow {

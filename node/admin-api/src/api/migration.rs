@@ -81,7 +81,7 @@ pub struct MigrationRequest {
 pub struct ControlMigrationRequest {
     /// The destination.
     pub bucket: String,
-    /// All actions require the state `verified`, except `cancel`, and `force_finish` while verifying.
+    /// All actions require the state `verified`, except `cancel`, and `finish` and `force_finish` while verifying.
     pub action: MigrationAction,
 }
 
@@ -95,7 +95,7 @@ pub enum MigrationAction {
     Repair,
     /// Like `repair`, and also delete the copied versions that the source no longer has.
     RepairAndDelete,
-    /// End it, if the latest verification has found no difference. Verify first if the source may have changed since.
+    /// Start a new verification, which ends the migration if it finds no difference, and otherwise leaves it `verified`.
     Finish,
     /// End it despite differences.
     ForceFinish,
@@ -135,6 +135,9 @@ pub struct Migration {
     pub source_bucket: String,
     /// Its state.
     pub state: MigrationState,
+    /// Whether the running verification ends the migration if it finds no difference.
+    #[serde(default)]
+    pub finishes: bool,
     /// The number of the latest copy pass, from 1.
     pub pass: u32,
     /// Whether noncurrent versions and delete markers are copied.

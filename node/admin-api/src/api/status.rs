@@ -10,6 +10,7 @@ use super::backup::BackupStatus;
 use super::consumer::Transfers;
 use super::durability::Durability;
 use super::profile::ClassUsage;
+use super::upgrade::UpgradeStatus;
 use super::{drive::Drive, node::Node, quarantine::Quarantine, recovery::Recovery, repair::RepairStatus};
 
 /// The state of the whole cluster.
@@ -62,6 +63,9 @@ pub struct ClusterStatus {
     pub transfers: Transfers,
     /// The most recent disaster recovery; null if there has been none.
     pub recovery: Option<Recovery>,
+    /// The releases of the nodes, and whether an upgrade remains to be finalized.
+    #[serde(default)]
+    pub upgrade: UpgradeStatus,
 }
 
 /// The redundancy of the stripes, as of the last reconciliation scan.

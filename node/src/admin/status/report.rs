@@ -89,6 +89,7 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         repair: repair(rows, progress, sources)?,
         quarantine: quarantine::summarize(&redundancy),
         recovery: None,
+        upgrade: Default::default(),
         durability: None,
         backups: Vec::new(),
         transfers: super::transfers::summarize(rows, sources.wall)?,

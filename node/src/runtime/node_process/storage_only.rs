@@ -19,6 +19,7 @@ use crate::metrics;
 use crate::peers::recovery::NewerGeneration;
 use crate::peers::secret_manager::PeerSecretManager;
 use crate::runtime::find_cluster::FoundCluster;
+use crate::runtime::member::MemberOptions;
 use crate::runtime::standalone::ShutdownSignal;
 use crate::runtime::startup::{Phase, Startup};
 use crate::runtime::storage_node::StorageNode;
@@ -54,6 +55,7 @@ pub(super) async fn run(mut config: NodeConfig, args: NodeOptions, mut signals: 
         let starting = async {
             let advertised = own_address.current().await;
             let options = member_options(&config, &cluster, (None, advertised), &seeds, &peer_secrets, &network);
+            let options = MemberOptions { state_machine_version: args.state_machine_version, ..options };
             anyhow::Ok((StorageNode::start(env.clone(), options).await?, advertised))
         };
         let ((node, unregistered), advertised) = tokio::select! {

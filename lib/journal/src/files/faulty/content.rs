@@ -79,6 +79,22 @@ impl Content {
         (data < self.length).then_some(data)
     }
 
+    /// Replaces a range of pages with those of `other`.
+    pub fn copy_pages(&mut self, other: &Self, numbers: Range<u64>) {
+        for number in numbers {
+            match other.pages.get(&number) {
+                Some(page) => self.pages.insert(number, page.clone()),
+                None => self.pages.remove(&number),
+            };
+        }
+    }
+
+    /// The offsets of the pages that are not all zeros.
+    pub fn written_pages(&self) -> Vec<u64> {
+        let written = self.pages.iter().filter(|(_, page)| page.iter().any(|&byte| byte != 0));
+        written.map(|(number, _)| number * PAGE_BYTES).collect()
+    }
+
     pub fn flip_bit(&mut self, offset: u64, bit: u8) {
         let mut byte = [0];
         self.read(&mut byte, offset);

@@ -33,6 +33,8 @@ pub struct Snapshot {
 struct Inode {
     visible: Content,
     durable: Content,
+    /// Each page as it was before its last write.
+    overwritten: Content,
     /// Unsynced changes, in order.
     pending: Vec<Change>,
     unreadable: Ranges,
@@ -224,9 +226,12 @@ impl Disk {
     // Files.
 
     pub fn write(&mut self, id: FileId, path: &Path, parts: &[Bytes], offset: u64) -> io::Result<()> {
+        self.check_power()?;
         let mut bytes = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
         parts.iter().for_each(|part| bytes.extend_from_slice(part));
         let range = pages(offset..offset + bytes.len() as u64);
+        let Inode { overwritten, visible, .. } = self.inode(id);
+        overwritten.copy_pages(visible, range.clone());
         self.change_file(id, path, Change::Write { offset, bytes: bytes.freeze() })?;
         self.inode(id).unreadable.remove(range);
         Ok(())
@@ -250,6 +255,7 @@ impl Disk {
     pub fn read(&mut self, id: FileId, path: &Path, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.check_read(id, path, offset, buffer.len())?;
         self.inode(id).visible.read(buffer, offset);
+        self.falsify_read(id, buffer, offset);
         Ok(())
     }
 
@@ -267,6 +273,7 @@ impl Disk {
             inode.pending.iter().for_each(|change| content.apply(change));
             content.read(buffer, offset);
         }
+        self.falsify_read(id, buffer, offset);
         Ok(())
     }
 
@@ -343,6 +350,28 @@ impl Disk {
         Ok(())
     }
 
+    pub fn rot(&mut self, dir: &Path, chance: f64) -> usize {
+        let ids: Vec<FileId> =
+            self.visible.iter().filter(|(path, _)| path.starts_with(dir)).map(|(_, &id)| id).collect();
+        let mut flipped = 0;
+        for id in ids {
+            for start in self.inode(id).durable.written_pages() {
+                if !self.chance(chance) {
+                    continue;
+                }
+                let mut page = [0; PAGE_BYTES as usize];
+                self.inode(id).durable.read(&mut page, start);
+                // Most pages of a log are padding, where a flipped bit tests little.
+                let used: Vec<u64> = (start..).zip(page).filter(|(_, byte)| *byte != 0).map(|(at, _)| at).collect();
+                let (offset, bit) = (used[self.below(used.len() as u64) as usize], self.below(8) as u8);
+                let Inode { visible, durable, .. } = self.inode(id);
+                [visible, durable].into_iter().filter(|it| offset < it.length).for_each(|it| it.flip_bit(offset, bit));
+                flipped += 1;
+            }
+        }
+        flipped
+    }
+
     pub fn set_unreadable(&mut self, path: &Path, range: std::ops::Range<u64>) -> io::Result<()> {
         let id = self.open(path)?;
         let inode = self.inode(id);
@@ -411,6 +440,22 @@ impl Disk {
         let offset = self.below(length / PAGE_BYTES) * PAGE_BYTES;
         let bytes = bytes.slice(..bytes.len().min((length - offset) as usize));
         self.inode(victim).pending.push(Change::Write { offset, bytes });
+    }
+
+    /// Turns a successful read into a misdirected or a stale one, as the plan says. The stored data is unchanged.
+    fn falsify_read(&mut self, id: FileId, buffer: &mut [u8], offset: u64) {
+        if self.chance(self.plan.misdirected_read) {
+            // Data of the same file is the most likely to pass for the right data.
+            let other = self.below(self.files.len() as u64) as usize;
+            let source = if self.coin() { id } else { *self.files.keys().nth(other).expect("the index is in range") };
+            let starts = self.inode(source).visible.written_pages();
+            let start = starts.get(self.below(starts.len().max(1) as u64) as usize).copied().unwrap_or(0);
+            self.inode(source).visible.read(buffer, start + offset % PAGE_BYTES);
+        } else if !buffer.is_empty() && self.chance(self.plan.stale_read) {
+            let page = (offset + self.below(buffer.len() as u64)) / PAGE_BYTES * PAGE_BYTES;
+            let (start, end) = (page.max(offset), (page + PAGE_BYTES).min(offset + buffer.len() as u64));
+            self.inode(id).overwritten.read(&mut buffer[(start - offset) as usize..(end - offset) as usize], start);
+        }
     }
 
     fn take_silent_fault(&mut self, path: &Path) -> Option<SilentFault> {

@@ -28,6 +28,10 @@ pub struct FaultPlan {
     /// A failed write may be partly applied.
     pub write_error: f64,
     pub sync_error: f64,
+    /// A read succeeds with the data of another place, in this file or another.
+    pub misdirected_read: f64,
+    /// A read succeeds, but one of its pages has the content from before the page's last write.
+    pub stale_read: f64,
     /// The probability that a cached read misses.
     pub cache_miss: f64,
     pub capacity_bytes: u64,
@@ -45,6 +49,8 @@ impl Default for FaultPlan {
             read_error: 0.0,
             write_error: 0.0,
             sync_error: 0.0,
+            misdirected_read: 0.0,
+            stale_read: 0.0,
             cache_miss: 0.0,
             capacity_bytes: 1 << 40,
             filled: false,

@@ -34,6 +34,28 @@ fn visible(file: &dyn File) -> Vec<u8> {
     buffer
 }
 
+#[test]
+fn false_reads_leave_the_data_intact_and_rot_does_not() {
+    let files = disk(1, FaultPlan::default());
+    let file = durable_file(&files, "f", 8192);
+    for (byte, offset) in [(1, 0), (2, 0), (3, 4096)] {
+        file.write_all_vectored_at(&[Bytes::from(vec![byte; 4096])], offset).unwrap();
+    }
+    file.sync_data().unwrap();
+    let first_bytes = |plan| {
+        files.set_plan(plan);
+        (0..32).map(|_| visible(&*file)[0]).collect::<BTreeSet<u8>>()
+    };
+    assert_eq!(first_bytes(FaultPlan { stale_read: 1.0, ..FaultPlan::default() }), [1, 2].into());
+    assert_eq!(first_bytes(FaultPlan { misdirected_read: 1.0, ..FaultPlan::default() }), [2, 3].into());
+    assert_eq!(first_bytes(FaultPlan::default()), [2].into());
+    let before = visible(&*file);
+    assert_eq!(files.rot(Path::new(DIR), 1.0), 2);
+    files.crash();
+    let after = visible(&*files.open(&path("f")).unwrap());
+    assert_eq!(before.iter().zip(after).map(|(old, new)| (old ^ new).count_ones()).sum::<u32>(), 2);
+}
+
 /// Returns a file's contents after a synced write, two unsynced writes and a crash.
 fn after_crash(seed: u64) -> Vec<u8> {
     let files = disk(seed, FaultPlan::default());

@@ -134,7 +134,7 @@ impl Store {
             }
             let class = Class::of(&name);
             let claimed = extents.iter().all(|extent| lock(&self.allocator).claim(class, extent));
-            if !claimed || total_bytes(&extents) < stored_bytes {
+            if !claimed || total_bytes(&extents) < stored_bytes || prefix_bytes > i64::MAX as u64 {
                 return Err(damaged("its table lists extents that it does not have"));
             }
             let layout = Mutex::new(Layout { bytes: stored_bytes, extents });
@@ -314,7 +314,7 @@ impl Store {
             let extents = first_bytes(&layout.extents, layout.bytes);
             Entry { name: name.clone(), prefix_bytes: stored.prefix_bytes, stored_bytes: layout.bytes, extents }
         };
-        writer.sequence += 1;
+        writer.sequence = writer.sequence.saturating_add(1);
         let table = Table { sequence: writer.sequence, entries: lock(&self.names).iter().map(entry).collect() };
         let bytes = [Bytes::from(table.encode())];
         writer.check(file.sync_data())?;

@@ -1,0 +1,452 @@
+//! A gateway and its model: sends requests, and compares their outcomes with the reference.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use cairn_core::WallTime;
+use cairn_core::entropy::SeededEntropy;
+use cairn_iam::SecretCipher;
+use cairn_metadata::query::{self, VersionEntry, VersionRequest};
+use cairn_state_machine::operation::IdentityChange;
+use cairn_state_machine::rows::acl::{self, Permission};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityKind, ManagedPolicy, PolicyVersion, Role};
+use cairn_state_machine::{Operation, Outcome, Row as _, RowSource as _, Table};
+use futures::{StreamExt as _, stream};
+use http_body::Frame;
+use http_body_util::{BodyExt, Full, StreamBody};
+
+use super::generate::{Generator, Scope};
+use super::reference::Truth;
+use super::wire::{self, document};
+use super::world::{
+    ACCOUNTS, ANONYMOUS, Acl, BUCKETS, Credential, Grantee, HOLDERS, Identity, KEYS, LOCKED, Place, Policy, ROLE,
+    Request, Stored, Version, Who, World,
+};
+use crate::support::client::TestResponse;
+use crate::support::signer::Signer;
+use crate::support::{ACCESS_KEY, CLUSTER_SECRET, OTHER_KEY, OTHER_SECRET, SECRET_KEY, Server};
+
+/// How many credentials are not sessions, and how many sessions are kept.
+const KEY_COUNT: usize = 16;
+const SESSIONS_MAX: usize = 16;
+
+/// The errors that an authorized request may get. Any other means that the generator made an invalid request.
+const REFUSALS: &str =
+    "AccessDenied NoSuch NotFound MethodNotAllowed PreconditionFailed BucketNotEmpty AccessControlListNotSupported
+    InvalidBucketAclWithObjectOwnership";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Result {
+    Served,
+    Denied,
+    /// It was authorized, and failed for another reason.
+    Refused,
+}
+
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// For each operation, how often it had each [`Result`], and how often the reference accepted any. Root keys are not counted.
+    pub counts: BTreeMap<&'static str, [usize; 4]>,
+    pub failures: Vec<String>,
+}
+
+pub struct Run {
+    pub server: Server,
+    pub world: World,
+    pub generator: Generator,
+}
+
+fn entity_id(account: usize, holder: usize) -> EntityId {
+    EntityId::from_random(EntityKind::User, (account * 10 + holder) as u64)
+}
+
+fn account_of(id: &str) -> usize {
+    ACCOUNTS.iter().position(|account| account.to_string() == id).unwrap()
+}
+
+fn read_acl(stored: Option<&acl::Acl>, bucket_owner: usize) -> Acl {
+    let owner = stored.and_then(|acl| acl.owner.as_deref()).map_or(bucket_owner, account_of);
+    let grants = stored.into_iter().flat_map(|acl| &acl.grants).map(|grant| {
+        let grantee = match &grant.grantee {
+            acl::Grantee::User(id) => Grantee::Account(account_of(id)),
+            acl::Grantee::Everyone => Grantee::Everyone,
+            _ => Grantee::Authenticated,
+        };
+        let permission = match grant.permission {
+            Permission::Read => "read",
+            Permission::Write => "write",
+            Permission::ReadAcl => "read-acp",
+            Permission::WriteAcl => "write-acp",
+            Permission::FullControl => "full-control",
+        };
+        (grantee, permission)
+    });
+    Acl { owner, grants: grants.filter(|grant| grant.0 != Grantee::Account(owner)).collect() }
+}
+
+/// The result of a request, or of each key of DeleteObjects. A header that needs its own permission counts as a served request.
+pub fn results(request: &Request, response: &TestResponse) -> Vec<(Request, Result)> {
+    let result = match response.status.as_u16() {
+        200..300 => Result::Served,
+        403 => Result::Denied,
+        _ => Result::Refused,
+    };
+    if request.operation == "DeleteObjects" {
+        let of_member = |member: &Request| {
+            let key = format!("<Key>{}</Key>", member.place.key.unwrap());
+            let error = response.xml_all("Error").into_iter().find(|error| error.contains(&key));
+            let is_denial =
+                |error: String| ["AccessDenied", "InvalidAccessKeyId"].iter().any(|code| error.contains(code));
+            (
+                member.clone(),
+                error.map_or(result, |error| if is_denial(error) { Result::Denied } else { Result::Refused }),
+            )
+        };
+        return request.members.iter().map(of_member).collect();
+    }
+    let disclosures = [
+        ("x-amz-tagging-count", "GetObjectTagging"),
+        ("x-amz-object-lock-mode", "GetObjectRetention"),
+        ("x-amz-object-lock-legal-hold", "GetObjectLegalHold"),
+    ];
+    let disclosed = disclosures.into_iter().filter(|(header, _)| response.headers.contains_key(*header));
+    let disclosed = disclosed.map(|(_, operation)| (Request { operation, ..request.clone() }, Result::Served));
+    [(request.clone(), result)].into_iter().chain(disclosed).collect()
+}
+
+impl Run {
+    pub async fn start(seed: u64, findings: &mut Findings) -> Self {
+        let generator = Generator(SeededEntropy::new(seed));
+        let mut run = Self { server: Server::start().await, world: World::default(), generator };
+        run.create_identities().await;
+        for (bucket, name) in BUCKETS.into_iter().enumerate() {
+            let (http, owner) = (&run.server.http, run.generator.below(3));
+            let creation = http.request("PUT", &format!("/{name}")).signer(run.world.credentials[owner].signer.clone());
+            creation.header("x-amz-bucket-object-lock-enabled", &(bucket == LOCKED).to_string()).send().await.ok();
+            // This key makes every DeleteBucket fail.
+            http.put(&format!("/{name}/kept"), "").await.ok();
+            run.server.enable_history(name).await;
+        }
+        run.synchronize();
+        for (bucket, name) in BUCKETS.into_iter().enumerate() {
+            for key in [KEYS, KEYS].concat() {
+                let base =
+                    Request { place: Place { bucket, key: Some(key), ..Place::default() }, ..Request::default() };
+                run.step(&run.generator.request(&run.world, "PutObject", &base, None).unwrap(), findings).await;
+            }
+            run.server.snapshot(name, "old").await;
+            run.world.buckets[bucket].past = run.world.buckets[bucket].stored.objects.clone();
+        }
+        run
+    }
+
+    async fn create_identities(&mut self) {
+        let (mut changes, created, random) = (Vec::new(), WallTime(0), &self.generator);
+        let mut keys =
+            vec![(Who::Root(0), ACCESS_KEY.to_owned(), SECRET_KEY), (Who::Root(1), OTHER_KEY.to_owned(), OTHER_SECRET)];
+        keys.extend([(Who::Root(2), "AKIDTHIRD".to_owned(), "secret"), (Who::Anyone, String::new(), "")]);
+        changes.push(IdentityChange::Create(
+            ACCOUNTS[2],
+            Box::new(Entity::new(ACCOUNTS[2], "third", Detail::Account)),
+            created,
+        ));
+        for (number, id) in ACCOUNTS.into_iter().enumerate() {
+            let policy = |scope| random.policy(&World::default(), scope, None);
+            let account = &mut self.world.accounts[number];
+            (account.managed, account.trust) = ([Scope::Identity; 3].map(policy), policy(Scope::Trust));
+            let versions = (1..).zip(&account.managed).map(|(number, it)| PolicyVersion {
+                number,
+                document: document(it),
+                created,
+            });
+            let managed = ManagedPolicy {
+                description: String::new(),
+                versions: versions.collect(),
+                default_version: 1,
+                last_version: 3,
+            };
+            changes.push(IdentityChange::Create(
+                entity_id(number, 9),
+                Box::new(Entity::new(id, "shared", Detail::Policy(managed))),
+                created,
+            ));
+            let role =
+                Role { trust_policy: document(&account.trust), description: String::new(), session_seconds_max: 3600 };
+            for (holder, detail) in
+                [Detail::User, Detail::User, Detail::Group, Detail::Role(role)].into_iter().enumerate()
+            {
+                account.holders[holder].inline = policy(Scope::Identity);
+                let inline_policies = vec![("inline".to_owned(), document(&account.holders[holder].inline))];
+                let entity = Entity { inline_policies, ..Entity::new(id, HOLDERS[holder].1, detail) };
+                changes.push(IdentityChange::Create(entity_id(number, holder), Box::new(entity), created));
+            }
+            keys.extend((0..4).map(|key| (Who::Holder(number, key / 2), format!("AKIDUSER{number}{key}"), "secret")));
+        }
+        for (key, (who, id, secret)) in keys.into_iter().enumerate() {
+            let (signer, token, ancestors, policies) = (Signer::new(&id, secret), None, vec![who], Vec::new());
+            let credential = Credential {
+                who,
+                signer,
+                token,
+                usable: true,
+                removed: false,
+                key,
+                ancestors,
+                chained: false,
+                policies,
+                team: None,
+            };
+            self.world.credentials.push(credential);
+            let owner = match who {
+                Who::Root(2) => ACCOUNTS[2],
+                Who::Holder(account, holder) => entity_id(account, holder),
+                _ => continue,
+            };
+            let encrypted_secret = SecretCipher::new(&CLUSTER_SECRET).encrypt(&id, secret, &*random.0).unwrap().into();
+            changes.push(IdentityChange::AddKey { id, owner, encrypted_secret, expires: None, created });
+        }
+        for change in changes {
+            self.propose(change).await;
+        }
+    }
+
+    async fn propose(&self, change: IdentityChange) {
+        assert_eq!(self.server.metadata.propose(vec![Operation::from(change)]).await.unwrap(), [Outcome::Done]);
+    }
+
+    /// Reads a bucket and the text of its policy from the rows.
+    pub fn observe(&self, bucket: usize) -> (Stored, String) {
+        let (view, bucket) = (self.server.metadata.read_stale(), self.server.id_of(BUCKETS[bucket]));
+        let owner = account_of(&BucketRow::get(&view, &bucket).unwrap().unwrap().owner);
+        let objects = KEYS.map(|key| (key, Vec::new())).into();
+        let (mut stored, mut policy) =
+            (Stored { acl: read_acl(None, owner), objects, ..Stored::default() }, document(&Policy::default()));
+        for row in ConfigKind::ACCESS.iter().filter_map(|kind| BucketConfigRow::get(&view, &(bucket, *kind)).unwrap()) {
+            match row.config {
+                BucketConfig::Acl(acl) => stored.acl = read_acl(Some(&acl), owner),
+                BucketConfig::Policy(text) => policy = text,
+                BucketConfig::PublicAccess(block) => stored.block = block,
+                BucketConfig::Ownership(ownership) => stored.ownership = Some(ownership),
+                _ => {}
+            }
+        }
+        let everything = VersionRequest { bucket, prefix: "", delimiter: None, start_after: None, limit: 1000 };
+        for entry in query::list_versions(&view, &everything).unwrap().entries {
+            let VersionEntry::Version { key, row, .. } = entry else { unreachable!("there is no delimiter") };
+            let position = row.version.to_string();
+            let identity =
+                Identity { version_id: if row.null { "null".to_owned() } else { position.clone() }, position };
+            let mut version = Version { identity, marker: row.object().is_none(), ..Version::default() };
+            if let Some((attributes, _)) = row.object() {
+                (version.acl, version.tags) =
+                    (read_acl(attributes.acl.as_ref(), owner), attributes.tags.clone().unwrap_or_default());
+                version.retained = attributes.lock.is_some_and(|lock| lock.retention.is_some());
+                version.held = attributes.lock.is_some_and(|lock| lock.legal_hold == Some(true));
+            }
+            stored.objects.get_mut(key.as_str()).into_iter().for_each(|versions| versions.push(version.clone()));
+        }
+        (stored, policy)
+    }
+
+    /// Whether the rows of the buckets are as in `world`.
+    pub fn is_in_state(&self, world: &World) -> bool {
+        world
+            .buckets
+            .iter()
+            .enumerate()
+            .all(|(bucket, it)| self.observe(bucket) == (it.stored.clone(), document(&it.policy)))
+    }
+
+    /// Takes the buckets from the rows, which have the ids of new versions, and the outcome of a race.
+    pub fn synchronize(&mut self) {
+        for bucket in 0..BUCKETS.len() {
+            self.world.buckets[bucket].stored = self.observe(bucket).0;
+        }
+    }
+
+    /// The rows that a denied request must not change.
+    fn rows(&self) -> Vec<(Vec<u8>, Bytes)> {
+        use Table::{Bucket, BucketConfig, Entity, Link, Object, OlderVersion, Part, Upload};
+        let (view, mut rows) = (self.server.metadata.read_stale(), Vec::new());
+        for table in [Bucket, BucketConfig, Object, OlderVersion, Upload, Part, Entity, Link].map(|table| table as u8) {
+            let scanned = view.scan(&[table], Some(&[table + 1]), &mut |key, value| {
+                rows.push((key.to_vec(), value.clone()));
+                ControlFlow::Continue(())
+            });
+            scanned.unwrap();
+        }
+        rows
+    }
+
+    /// Sends a request. If it is `direct`, the second half of its body waits for `pause`.
+    pub async fn send(&self, request: &Request, pause: impl Future<Output = ()> + Send + 'static) -> TestResponse {
+        if request.operation == "RevokeSessions" {
+            self.propose(IdentityChange::RevokeSessions(entity_id(request.account, request.holder))).await;
+            return TestResponse { status: http::StatusCode::OK, headers: http::HeaderMap::new(), body: Bytes::new() };
+        }
+        let (head, mut body) = wire::build(&self.server.http, &self.world, request);
+        if !request.direct {
+            return self.server.http.send(head.body(Full::new(body)).unwrap()).await;
+        }
+        let response = if body.is_empty() {
+            self.server.gateway.handle(head.body(Full::new(body)).unwrap()).await
+        } else {
+            let halves = stream::iter([body.split_to(body.len() / 2)]).chain(stream::once(async move {
+                pause.await;
+                body
+            }));
+            let frames = halves.map(|bytes| Ok::<_, Infallible>(Frame::data(bytes)));
+            self.server.gateway.handle(head.body(StreamBody::new(Box::pin(frames))).unwrap()).await
+        };
+        let (parts, body) = response.into_parts();
+        TestResponse {
+            status: parts.status,
+            headers: parts.headers,
+            body: BodyExt::collect(body).await.unwrap().to_bytes(),
+        }
+    }
+
+    /// Describes a failure with everything that the decision depends on.
+    pub fn describe(&self, problem: &str, world: &World, request: &Request, response: &TestResponse) -> String {
+        let caller = &world.credentials[request.caller];
+        let (head, body) = wire::build(&self.server.http, world, request);
+        let headers = head.headers_ref().unwrap().iter().filter(|(name, _)| {
+            !["authorization", "host", "date", "sha256", "token", "md5", "length"]
+                .iter()
+                .any(|it| name.as_str().ends_with(it))
+        });
+        let (method, uri, body) = (head.method_ref().unwrap(), head.uri_ref().unwrap(), String::from_utf8_lossy(&body));
+        let mut lines = vec![
+            format!(
+                "{} {problem}: {} {:?} {:?}",
+                request.operation,
+                response.status,
+                response.xml("Code"),
+                response.xml("Message")
+            ),
+            format!("{method} {uri} {:?} {body:.1500}", Vec::from_iter(headers)),
+            format!(
+                "caller {:?}, usable {}, session {}, team {:?}",
+                caller.who,
+                caller.usable,
+                caller.token.is_some(),
+                world.team(caller)
+            ),
+        ];
+        lines.extend(world.identity_policies(caller.who).into_iter().map(|it| format!("identity {}", document(it))));
+        lines.extend(
+            caller.policies.iter().map(|(it, inherited)| format!("session (inherited {inherited}) {}", document(it))),
+        );
+        if request.operation == "AssumeRole" {
+            lines.push(format!("trust {}", document(&world.accounts[request.account].trust)));
+        }
+        let requests = [request].into_iter().chain(&request.members);
+        for place in requests.flat_map(|it| [&it.place].into_iter().chain(&it.source)) {
+            let bucket = &world.buckets[place.bucket];
+            let Stored { acl, block, ownership, objects } = &bucket.stored;
+            let upload = bucket.uploads.iter().find(|upload| Some(&upload.id) == request.upload.as_ref());
+            lines.push(format!("{place:?}: {:?}, now {:?}, {upload:?}", world.object(place), place.find(objects)));
+            let line = format!(
+                "bucket {}: {acl:?} {block:?} {ownership:?} {}",
+                BUCKETS[place.bucket],
+                document(&bucket.policy)
+            );
+            lines.extend((!lines.contains(&line)).then_some(line));
+        }
+        lines.join("\n    ")
+    }
+
+    /// Compares a response with the reference in every state that may have decided it, and counts it.
+    pub fn check(&self, states: &[World], request: &Request, response: &TestResponse, findings: &mut Findings) {
+        let is_other = wire::CONFIGURATIONS.contains(&request.operation);
+        let is_refusal = |code: &String| REFUSALS.split_whitespace().any(|refusal| code.contains(refusal));
+        let is_expected = response.xml_all("Code").iter().all(is_refusal) && !response.status.is_server_error();
+        for (number, (part, result)) in results(request, response).into_iter().enumerate() {
+            // Another error may take precedence over a block or a lock, but not over a missing permission.
+            let decide = if result == Result::Refused { World::authorizes } else { World::allows };
+            let verdicts = Vec::from_iter(states.iter().map(|state| decide(state, &part)));
+            let is_always = |verdict| verdicts.iter().all(|it| *it == verdict);
+            let problem = match result {
+                Result::Denied if states.len() == 1 && is_always(Truth::Yes) => {
+                    "was denied, but the reference allows it"
+                }
+                Result::Served | Result::Refused if is_always(Truth::No) => "passed, but the reference denies it",
+                Result::Refused if !is_expected => "failed",
+                _ => "",
+            };
+            if !problem.is_empty() {
+                let problem = format!("(part {number}, {}) {problem}", part.operation);
+                findings.failures.push(self.describe(&problem, &states[0], request, response));
+            }
+            if request.caller >= ANONYMOUS && (number == 0 || request.operation == "DeleteObjects") {
+                let counts =
+                    findings.counts.entry(if is_other { "Configuration" } else { request.operation }).or_default();
+                counts[result as usize] += 1;
+                counts[3] += usize::from(!is_always(Truth::Yes) && !is_always(Truth::No));
+            }
+        }
+    }
+
+    /// Sends one request while nothing else happens, and checks its outcome and its effect.
+    pub async fn step(&mut self, request: &Request, findings: &mut Findings) {
+        let (before, rows) = (self.world.clone(), self.rows());
+        let response = self.send(request, async {}).await;
+        self.check(std::slice::from_ref(&before), request, &response, findings);
+        let served = Vec::from_iter(results(request, &response).into_iter().filter(|it| it.1 == Result::Served));
+        served.iter().for_each(|(part, _)| self.world.apply(part));
+        if !self.is_in_state(&self.world) || (served.is_empty() && rows != self.rows()) {
+            let place = &request.place;
+            let [expected, found] = [&self.world.buckets[place.bucket].stored, &self.observe(place.bucket).0]
+                .map(|stored| format!("{:?}", place.find(&stored.objects)));
+            let problem = format!("had a wrong effect (expected {expected}, found {found})");
+            findings.failures.push(self.describe(&problem, &before, request, &response));
+        }
+        self.synchronize();
+        if !served.is_empty() {
+            self.adopt(request, &response).await;
+        }
+    }
+
+    /// Adds the upload or the session that a request has created to the model.
+    async fn adopt(&mut self, request: &Request, response: &TestResponse) {
+        let (parent, place) = (self.world.credentials[request.caller].clone(), &request.place);
+        if request.operation == "CreateMultipartUpload" {
+            let (id, key, object) =
+                (response.xml("UploadId").unwrap(), place.key.unwrap(), self.world.written_object(request));
+            self.server
+                .http
+                .put(&format!("/{}/{key}?partNumber=1&uploadId={id}", BUCKETS[place.bucket]), "")
+                .await
+                .ok();
+            self.world.buckets[place.bucket].uploads.push(super::world::Upload {
+                id,
+                key,
+                initiator: parent.who,
+                object,
+            });
+        } else if let Some(token) = response.xml("SessionToken") {
+            let signer = Signer::new(&response.xml("AccessKeyId").unwrap(), &response.xml("SecretAccessKey").unwrap());
+            let mut session = Credential {
+                signer,
+                token: Some(token),
+                chained: parent.token.is_some(),
+                team: request.team,
+                ..parent
+            };
+            if request.operation == "AssumeRole" {
+                session.who = Who::Session(request.account, request.team.unwrap_or("plain"));
+                session.ancestors.push(Who::Holder(request.account, ROLE));
+            }
+            session.policies.iter_mut().for_each(|policy| policy.1 = true);
+            session.policies.extend((!request.policy.is_empty()).then(|| (request.policy.clone(), false)));
+            self.world.credentials.push(session);
+            if self.world.credentials.len() > KEY_COUNT + SESSIONS_MAX {
+                self.world.credentials.remove(KEY_COUNT);
+            }
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Upgrades. Nodes can return to the previous release until an operator finalizes the upgrade, which raises the state machine
+//! version.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The state machine version in use, and the versions that the nodes support.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UpgradeStatus {
+    /// The version in use. A release that does not support it cannot start.
+    pub version: u8,
+    /// The newest version that any node supports, if it is above the one in use.
+    pub target: Option<u8>,
+    /// Why the upgrade to `target` cannot be finalized yet; empty if it can, or if there is no target.
+    pub blockers: Vec<String>,
+    /// All registered nodes.
+    pub nodes: Vec<NodeRelease>,
+}
+
+/// The release of one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeRelease {
+    /// The node id.
+    pub node: String,
+    /// Its address, or else its id.
+    pub name: String,
+    /// Its release; null if it did not respond.
+    pub release: Option<String>,
+    /// The newest state machine version that it supports; null if it did not respond.
+    pub version_max: Option<u8>,
+}
+
+/// Finalizes an upgrade.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FinalizeUpgradeRequest {
+    /// The state machine version to use from now on: the `target` in the status.
+    pub version: u8,
+}
+
+impl UpgradeStatus {
+    /// Derives the target and its blockers from the nodes.
+    pub fn new(version: u8, nodes: Vec<NodeRelease>) -> Self {
+        let target = nodes.iter().filter_map(|node| node.version_max).max().filter(|newest| *newest > version);
+        let status = Self { version, target, blockers: Vec::new(), nodes };
+        Self { blockers: target.map(|target| status.blockers_of(target)).unwrap_or_default(), ..status }
+    }
+
+    /// One reason for each node that is not known to support this version.
+    pub fn blockers_of(&self, version: u8) -> Vec<String> {
+        let blocker = |NodeRelease { name, version_max, .. }: &NodeRelease| match *version_max {
+            None => Some(format!("node {name} does not respond: start it, or remove it with `cairn node remove`")),
+            Some(max) if max < version => Some(format!("node {name} supports only up to version {max}: upgrade it")),
+            Some(_) => None,
+        };
+        self.nodes.iter().filter_map(blocker).collect()
+    }
+
+    /// The next step of an upgrade that is in progress.
+    pub fn advice(&self) -> Option<&'static str> {
+        self.target.map(|_| match self.blockers.is_empty() {
+            true => "the upgrade is not finalized: `cairn upgrade finalize` enables its new features and rules out a rollback",
+            false => "an upgrade is in progress, and can still be rolled back: see `cairn upgrade status`",
+        })
+    }
+}

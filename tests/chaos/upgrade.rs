@@ -1,0 +1,112 @@
+//! Upgrades and rollbacks. `--state-machine-version` makes the program act as an earlier release.
+
+use bytes::Bytes;
+use cairn_harness::server::Launch;
+use cairn_harness::{S3, Testbed};
+use cairn_node::config::credentials::Credentials;
+use cairn_state_machine::STATE_MACHINE_VERSION;
+use serde_json::{Value, json};
+
+use crate::CAIRN;
+
+/// The last version without history.
+const EARLIER: [&str; 2] = ["--state-machine-version", "9"];
+
+const NEW_FEATURE: &str = "cairn bucket history photos --window 1d";
+
+const TOO_OLD: &str = "supports only up to 9; upgrade this node";
+
+fn body(key: &str) -> Bytes {
+    key.repeat(100_000 / key.len()).into()
+}
+
+async fn assert_readable(s3: &S3, keys: &[&str]) {
+    for key in keys {
+        assert!(s3.get("photos", key).await.ok() == body(key), "{key} differs");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standalone_server_can_be_rolled_back_until_the_upgrade_is_finalized() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    let drives = [1, 2, 3].map(|number| home.path().join(format!("disk-{number}")));
+    let new = Launch::server(CAIRN, &testbed.path("one", "/etc/cairn"), &drives);
+    let old = new.clone().args(&EARLIER);
+    let server = old.start();
+    server.s3().make_bucket("photos").await.ok();
+    assert!(testbed.run_ok("one", "cairn upgrade finalize").contains("There is no upgrade to finalize"));
+    server.stop();
+
+    let server = new.start();
+    server.s3().put("photos", "new", body("new")).await.ok();
+    testbed.assert_fails("one", NEW_FEATURE, &["version 10", "cairn upgrade finalize"]);
+    assert!(testbed.run("one", "cairn status").0.contains("the upgrade is not finalized"));
+    let (text, code) = testbed.run("one", "cairn upgrade finalize");
+    assert!(code == 1 && text.contains("nothing was changed"), "{text}");
+    let unknown = json!({ "version": STATE_MACHINE_VERSION + 1 }).to_string().into();
+    assert_eq!(server.s3().request("POST", "/.cairn/v1/upgrade", "", &[], unknown).await.status(), Some(409));
+    server.kill();
+
+    let server = old.start();
+    assert_readable(&server.s3(), &["new"]).await;
+    server.s3().put("photos", "old", body("old")).await.ok();
+    server.stop();
+
+    let server = new.start();
+    let status: Value = serde_json::from_str(&testbed.run_ok("one", "cairn upgrade finalize --yes --json")).unwrap();
+    assert_eq!((&status["version"], &status["target"]), (&json!(STATE_MACHINE_VERSION), &Value::Null));
+    assert!(!testbed.run("one", "cairn status").0.contains("upgrade"));
+    testbed.run_ok("one", NEW_FEATURE);
+    server.stop();
+
+    // The attempt to roll back damages nothing.
+    let (status, errors) = old.start_expecting_failure();
+    assert!(!status.success() && errors.contains(TOO_OLD), "{errors}");
+    let server = new.start();
+    assert_readable(&server.s3(), &["new", "old"]).await;
+    testbed.run_ok("one", "cairn audit --physical");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_must_run_the_new_release_before_and_after_finalizing() {
+    let home = tempfile::tempdir().unwrap();
+    // No drive is declared lost while its node restarts.
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
+    let token = testbed.form(&["one"], "/srv/disk-1 /srv/disk-2", &EARLIER);
+    let join = |number| format!("cairn join /srv/disk-1 --peer-listen 10.0.0.{number}:7000 --token {token}");
+    // A node that joins with the new release does not raise the version.
+    testbed.run_ok("two", &join(2));
+    testbed.start("two");
+    testbed.run_ok("three", &format!("{} --roles storage", join(3)));
+    testbed.start_with("three", &EARLIER);
+    let key = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
+    let s3 = S3::new(&testbed.address("http://10.0.0.2:9000"), key);
+    s3.make_bucket("photos").await.ok();
+    s3.put("photos", "mixed", body("mixed")).await.ok();
+
+    // Gossip may not have reported a node that has just started.
+    let blocked_by = |testbed: &mut Testbed, reason: &str| {
+        testbed.run_until_ok("two", &format!("cairn upgrade status | grep '{reason}'"));
+        testbed.assert_fails("two", "cairn upgrade finalize --yes", &[reason]);
+    };
+    blocked_by(&mut testbed, "10.0.0.1:7000 supports only up to version 9");
+    testbed.kill("one");
+    testbed.start("one");
+    blocked_by(&mut testbed, "10.0.0.3:7000 supports only up to version 9");
+    let request = json!({ "version": STATE_MACHINE_VERSION }).to_string().into();
+    assert_eq!(s3.request("POST", "/.cairn/v1/upgrade", "", &[], request).await.status(), Some(409));
+    testbed.kill("three");
+    blocked_by(&mut testbed, "10.0.0.3:7000 does not respond");
+    testbed.start("three");
+
+    testbed.run_until_ok("two", "cairn upgrade finalize --yes");
+    testbed.run_ok("two", NEW_FEATURE);
+    for machine in ["three", "two"] {
+        testbed.kill(machine);
+        let errors = testbed.start_expecting_failure_with(machine, &EARLIER);
+        assert!(errors.contains(TOO_OLD), "{machine}: {errors}");
+        testbed.start(machine);
+    }
+    assert_readable(&s3, &["mixed"]).await;
+}

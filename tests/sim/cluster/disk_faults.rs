@@ -1,0 +1,225 @@
+//! Faults of a machine's first disk, and the check that the cluster repairs their damage.
+//!
+//! Data and metadata tolerate the loss of two machines. Faults that can destroy data therefore strike at most two in one run.
+
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use cairn_journal::files::faulty::FaultPlan;
+use cairn_repair::scan::drive_states;
+use cairn_state_machine::rows::topology::DriveState;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::faults::FaultKind;
+use super::invariants::chunks;
+use super::machine::{DRIVE, Machine};
+use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
+
+const DAMAGED_MACHINES_MAX: usize = 2;
+
+/// Longer than it takes to declare a drive lost.
+const REPAIR_START_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A node forgets the findings of a scrub when it restarts, so the operator repeats it.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(30);
+
+impl Machine {
+    /// Changes a part of the first disk's plan, so that different faults add up.
+    fn change_plan(&self, change: impl FnOnce(&mut FaultPlan)) {
+        let mut plan = self.disk().plan();
+        change(&mut plan);
+        self.plan(plan);
+    }
+}
+
+impl World {
+    /// A random machine that may lose data.
+    fn machine_to_damage(&self) -> &Rc<Machine> {
+        let mut faults = self.faults.borrow_mut();
+        let number = match faults.damaged.len() {
+            DAMAGED_MACHINES_MAX => *self.draw(|rng| faults.damaged.choose(rng)).unwrap(),
+            _ => self.random_machine().number,
+        };
+        if !faults.damaged.contains(&number) {
+            faults.damaged.push(number);
+        }
+        &self.machines[number]
+    }
+
+    /// One machine, or in one of three cases all.
+    fn one_or_all_machines(&self) -> Vec<usize> {
+        let is_all = self.draw(|rng| rng.random_ratio(1, 3));
+        if is_all { (0..self.machines.len()).collect() } else { vec![self.random_machine().number] }
+    }
+
+    pub(super) fn disk_errors(&self) {
+        let machine = self.random_machine();
+        let errors = [0.05, 0.02, 0.02]
+            .map(|most| self.draw(|rng| if rng.random_ratio(1, 2) { rng.random::<f64>() * most } else { 0.0 }));
+        self.note(&format!("the disk of machine {} fails reads, writes and syncs: {errors:?}", machine.number));
+        self.faults.borrow_mut().needs_restart.insert(machine.number);
+        machine.change_plan(|plan| [plan.read_error, plan.write_error, plan.sync_error] = errors);
+    }
+
+    pub(super) fn full_disk(&self) {
+        let machine = self.random_machine();
+        let left: u64 = self.draw(|rng| rng.random_range(0..20 << 20));
+        // In half of the cases another program also takes whatever is freed. A full disk needs no restart afterwards.
+        let filled = left.is_multiple_of(2);
+        self.note(&format!("the disk of machine {} has {left} bytes left, filled: {filled}", machine.number));
+        machine.change_plan(|plan| (plan.capacity_bytes, plan.filled) = (machine.used_bytes() + left, filled));
+    }
+
+    pub(super) fn start_filling(&self) {
+        let (numbers, left) = (self.one_or_all_machines(), self.draw(|rng| 1 << rng.random_range(24..32)));
+        self.note(&format!("the disks of machines {numbers:?} have {left} bytes left, and fill up"));
+        for machine in numbers.iter().map(|&number| &self.machines[number]) {
+            machine.change_plan(|plan| plan.capacity_bytes = machine.used_bytes() + left);
+        }
+        self.faults.borrow_mut().filling.extend(numbers);
+    }
+
+    /// Takes a share of the free space, so that a disk spends some time between any two thresholds.
+    pub(super) fn continue_filling(&self) {
+        for machine in self.faults.borrow().filling.iter().map(|&number| &self.machines[number]) {
+            let used = machine.used_bytes();
+            if used > 0 {
+                machine.change_plan(|plan| plan.capacity_bytes -= plan.capacity_bytes.saturating_sub(used) / 8);
+            }
+        }
+    }
+
+    pub(super) fn slow_disk(&self) {
+        let numbers = self.one_or_all_machines();
+        let longest = Duration::from_millis(*self.draw(|rng| [3, 30, 300, 2_000].choose(rng)).unwrap());
+        self.note(&format!("the disks of machines {numbers:?} take up to {longest:?}"));
+        for machine in numbers.iter().map(|&number| &self.machines[number]) {
+            machine.latency.set_longest(longest);
+            machine.change_plan(|plan| plan.cache_miss = 0.5);
+        }
+    }
+
+    /// Returns when the disk continues.
+    pub(super) fn hang_disk(&self) -> Instant {
+        let (machine, time) = (self.random_machine(), self.draw(|rng| rng.random_range(500..60_000)));
+        self.note(&format!("the disk of machine {} hangs for {time} ms", machine.number));
+        let until = Instant::now() + Duration::from_millis(time);
+        machine.latency.hang_until(until);
+        machine.change_plan(|plan| plan.cache_miss = 0.5);
+        until
+    }
+
+    /// These count as damage, because recovery truncates or deletes what it finds to be invalid.
+    pub(super) fn false_reads(&self, kind: FaultKind) {
+        let (machine, chance) = (self.machine_to_damage(), *self.draw(|rng| [0.003, 0.03, 0.3].choose(rng)).unwrap());
+        self.note(&format!("the disk of machine {}: {kind:?} with probability {chance}", machine.number));
+        self.faults.borrow_mut().needs_restart.insert(machine.number);
+        machine.change_plan(|plan| match kind {
+            FaultKind::StaleReads => plan.stale_read = chance,
+            _ => plan.misdirected_read = chance,
+        });
+    }
+
+    /// Spares the files that identify the drive, without which only an operator can bring it back.
+    pub(super) fn bit_rot(&self) {
+        let name = *self.draw(|rng| ["chunks", "chunks", "log", "runs", "metadata.reserve"].choose(rng)).unwrap();
+        self.rot(self.machine_to_damage(), name);
+    }
+
+    fn rot(&self, machine: &Machine, name: &str) {
+        let chance = *self.draw(|rng| [0.005, 0.05, 0.3].choose(rng)).unwrap();
+        let flipped = machine.disk().rot(&Path::new(DRIVE).join(name), chance);
+        self.note(&format!("{flipped} bits flip in {name} of machine {}", machine.number));
+        if name != "chunks" {
+            // Otherwise a cache could hide the damage until the final checks.
+            self.faults.borrow_mut().needs_restart.insert(machine.number);
+        }
+    }
+
+    /// Makes repair move chunks, and meanwhile damages the chunks of a machine, which may be a source or a target.
+    pub(super) async fn rot_during_repair(&self) {
+        let is_lost = self.lose_a_disk().await;
+        if !is_lost {
+            self.drain().await;
+        }
+        let is_repairing = |machine: &Rc<Machine>| {
+            let drives = machine.running().and_then(|running| drive_states(&running.log.read_stale()).ok());
+            drives.is_some_and(|it| it.values().any(|row| matches!(row.state, DriveState::Lost | DriveState::Draining)))
+        };
+        let deadline = Instant::now() + if is_lost { REPAIR_START_TIMEOUT } else { POLL_INTERVAL };
+        while !self.machines.iter().any(is_repairing) && Instant::now() < deadline {
+            sleep(POLL_INTERVAL / 5).await;
+        }
+        let machine = self.machine_to_damage();
+        for _ in 0..4 {
+            // Repair is instantaneous on disks without latency.
+            machine.latency.set_longest(Duration::from_millis(100));
+            self.rot(machine, "chunks");
+            sleep(Duration::from_millis(self.draw(|rng| rng.random_range(0..700)))).await;
+        }
+    }
+
+    /// Cuts the power of the one machine that loses its whole disk in this run. Returns `None` if there was one already.
+    fn machine_to_lose(&self) -> Option<&Rc<Machine>> {
+        let is_first = !std::mem::replace(&mut self.faults.borrow_mut().has_lost_a_disk, true);
+        is_first.then(|| self.machine_to_damage()).inspect(|machine| machine.cut_power())
+    }
+
+    /// Restarts a machine with an empty disk. Returns whether it did.
+    pub(super) async fn lose_a_disk(&self) -> bool {
+        let Some(machine) = self.machine_to_lose() else { return false };
+        self.note(&format!("machine {} loses its disk", machine.number));
+        // Let the node exit before the disk is replaced.
+        sleep(Duration::from_millis(1)).await;
+        machine.replace_disk();
+        sleep(Duration::from_millis(self.draw(|rng| rng.random_range(0..9_000)))).await;
+        machine.start();
+        true
+    }
+
+    /// The final checks need machine 0 and five voters. Returns whether a machine was lost.
+    pub(super) fn lose_a_machine(&self) -> bool {
+        let Some(machine) = self.machine_to_lose() else { return false };
+        let is_lost = machine.number > 0 && self.machines.len() == 6;
+        self.note(&format!("machine {} loses power; for good: {is_lost}", machine.number));
+        machine.is_lost.set(is_lost);
+        is_lost
+    }
+
+    /// Scrubs until each damaged machine can read all rows, and all chunks that the rows place on it.
+    pub(super) async fn repair_damage(&self) {
+        let damaged = self.faults.borrow().damaged.clone();
+        for machine in self.members().filter(|machine| damaged.contains(&machine.number)) {
+            let (started, mut scrub_at) = (Instant::now(), Instant::now());
+            loop {
+                let is_scrub_due = Instant::now() >= scrub_at;
+                let attempt = async {
+                    let running = machine.wait_until_running().await;
+                    if is_scrub_due {
+                        let request = r#"{"bytes_per_second": 100000000}"#.into();
+                        if running.s3.send("POST", "/.cairn/v1/scrub", "", request).await.0 == 200 {
+                            scrub_at = Instant::now() + SCRUB_INTERVAL;
+                        }
+                    }
+                    let view = running.log.read().await?;
+                    cairn_state_machine::check::check(&view)?;
+                    let chunks = chunks(&view)?;
+                    for drive in running.drives.iter().filter_map(|drive| drive.upgrade()) {
+                        for (_, name) in chunks.iter().filter(|(id, _)| *id == drive.drive()) {
+                            drive.read_back(*name).await?;
+                        }
+                    }
+                    anyhow::Ok(())
+                };
+                let result = timeout(SCRUB_INTERVAL, Box::pin(attempt)).await;
+                let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) else { break };
+                assert!(started.elapsed() < REPAIR_TIMEOUT, "machine {} stays damaged: {error:#}", machine.number);
+                sleep(Duration::from_secs(2)).await;
+            }
+            self.note(&format!("machine {} is intact after {:?}", machine.number, started.elapsed()));
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! Replication and migration, with the simulated cluster as its own remote site.
+//!
+//! A migrated bucket starts from the model's state of its source. A replica must end with the current objects of its source.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_events::s3::S3Transport;
+use cairn_http_client::HttpError;
+use futures::StreamExt;
+use futures::channel::{mpsc, oneshot};
+use futures::future::BoxFuture;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::checker::Checker;
+use super::request::{KEYS, Outcome, Request};
+use super::wire::{self, Call, Response};
+use super::{Deadline, ModelClient, admin, bucket_name, describe, send};
+use crate::cluster::workload::REQUEST_TIMEOUT;
+use crate::cluster::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
+use crate::coverage;
+
+type Exchange = (Call, oneshot::Sender<Response>);
+
+/// The network between the nodes' S3 clients and the gateways. It delays requests, and loses some of them or their responses.
+#[derive(Debug)]
+pub struct RemoteSite {
+    sender: mpsc::UnboundedSender<Exchange>,
+    receiver: Mutex<Option<mpsc::UnboundedReceiver<Exchange>>>,
+}
+
+impl RemoteSite {
+    pub fn new() -> Arc<Self> {
+        let (sender, receiver) = mpsc::unbounded();
+        Arc::new(Self { sender, receiver: Mutex::new(Some(receiver)) })
+    }
+
+    /// Runs until it is dropped.
+    pub(in crate::cluster) async fn serve(&self, world: &World) {
+        let (requests, mut rng) =
+            (self.receiver.lock().unwrap().take().unwrap(), StdRng::seed_from_u64(world.env.seed));
+        let serve = |(call, responder): Exchange| {
+            let (machine, (delay, fate)) = (world.machines.choose(&mut rng).unwrap(), rng.random::<(u8, u8)>());
+            async move {
+                // A few requests arrive after their retry has.
+                let is_late = fate < 6 && world.until.get().is_none();
+                let responder = (!is_late).then_some(responder);
+                sleep(Duration::from_millis(u64::from(delay) * if is_late { 16 } else { 1 } / 4)).await;
+                let Some(running) = machine.running() else { return };
+                let response = send(&running, &call, Deadline::Time(Duration::from_secs(5))).await;
+                coverage::operation("ReplicateOrMigrate", describe(response.as_ref()));
+                world.note(&format!(
+                    "remote: {} {}?{} -> {:?}",
+                    call.method,
+                    call.path,
+                    call.query,
+                    response.as_ref().map(|it| it.0)
+                ));
+                if let Some((responder, response)) = responder.zip(response).filter(|(_, it)| fate < 248 && it.0 != 599)
+                {
+                    // The node may have been stopped.
+                    drop(responder.send(response));
+                }
+            }
+        };
+        requests.for_each_concurrent(None, serve).await;
+    }
+}
+
+impl S3Transport for RemoteSite {
+    fn send(&self, request: http::Request<Bytes>) -> BoxFuture<'_, Result<http::Response<Bytes>, HttpError>> {
+        let (head, body) = request.into_parts();
+        let mut call =
+            Call::new(head.method.as_str(), head.uri.path().into(), head.uri.query().unwrap_or_default(), body);
+        // The request is signed again, because signatures are checked against the real clock.
+        let replaced = ["authorization", "host", "content-length", "x-amz-date", "x-amz-content-sha256"];
+        let kept = head.headers.iter().filter(|(name, _)| !replaced.contains(&name.as_str()));
+        call.headers.extend(kept.map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned())));
+        let (responder, response) = oneshot::channel();
+        let is_sent = self.sender.unbounded_send((call, responder)).is_ok();
+        Box::pin(async move {
+            let lost = || HttpError::Transport(if is_sent { "connection reset" } else { "connection refused" }.into());
+            let (status, headers, body) = response.await.map_err(|_| lost())?;
+            let mut response = http::Response::new(body);
+            (*response.status_mut(), *response.headers_mut()) = (status.try_into().unwrap(), headers);
+            Ok(response)
+        })
+    }
+}
+
+fn add_target(name: &str, path: &str) -> Call {
+    let url = format!("http://remote.invalid/{path}");
+    admin(
+        "POST",
+        "targets",
+        &json!({"name": name, "kind": "s3", "url": url, "user": "user", "secret": "secret", "replace": true}),
+    )
+}
+
+/// The replica is versioned, because a late write could otherwise restore a deleted key (ADR 0094).
+pub(super) fn replication_setup(bucket: &str) -> [Call; 4] {
+    let (replica, versioning) = (format!("{bucket}-replica"), Request::Configure("versioning", Some("Enabled".into())));
+    let rules = format!(
+        "<ReplicationConfiguration><Role></Role><Rule><Priority>1</Priority><Status>Enabled</Status><Filter/>\
+         <DeleteMarkerReplication><Status>Enabled</Status></DeleteMarkerReplication>\
+         <Destination><Bucket>arn:aws:s3:::{replica}</Bucket></Destination></Rule></ReplicationConfiguration>"
+    );
+    [
+        wire::encode(&replica, &Request::CreateBucket { lock: false }),
+        wire::encode(&replica, &versioning),
+        add_target(&replica, &replica),
+        Call::new("PUT", format!("/{bucket}"), "replication=", rules),
+    ]
+}
+
+impl ModelClient<'_> {
+    async fn until_success(&mut self, call: &Call) -> Value {
+        let started = Instant::now();
+        loop {
+            match self.call(call).await {
+                Some((200..300, _, body)) => return serde_json::from_slice(&body).unwrap_or_default(),
+                other => assert!(started.elapsed() < 2 * REPAIR_TIMEOUT, "{call:?} keeps failing: {other:?}"),
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Goes on in a new bucket, into which the current one is migrated, unless that may still change.
+    pub(super) async fn start_migration(&mut self) {
+        let (source, state) = (self.bucket(), self.state().clone());
+        if !state.exists || self.checkers[source].undecided() > 0 || self.checkers[source].is_ambiguous() {
+            return;
+        }
+        self.checkers.push(Checker::new());
+        let versioning = state.configs.get("versioning");
+        while !self.state().exists
+            || self.state().configs.get("versioning") != versioning
+            || self.checkers[source + 1].is_ambiguous()
+        {
+            if self.checkers[source + 1].undecided() >= super::UNDECIDED_MAX {
+                return;
+            }
+            let request = match self.state().exists {
+                true => Request::Configure("versioning", versioning.cloned()),
+                false => Request::CreateBucket { lock: state.configs.contains_key("object-lock") },
+            };
+            self.round(vec![request], false).await;
+            sleep(Duration::from_millis(20)).await;
+        }
+        let bucket = bucket_name(source + 1);
+        self.until_success(&add_target("source", "")).await;
+        let start = admin(
+            "POST",
+            "migrations",
+            &json!({"bucket": bucket, "target": "source", "source_bucket": bucket_name(source)}),
+        );
+        // A conflict may mean that an earlier attempt has succeeded.
+        while !matches!(
+            self.call(&admin("GET", &format!("migrations/report?bucket={bucket}"), &Value::Null)).await,
+            Some((200, ..))
+        ) {
+            let response = self.call(&start).await;
+            coverage::operation("StartMigration", describe(response.as_ref()));
+            assert!(!matches!(response, Some((400..409, ..))), "{response:?}");
+            if !matches!(response, Some((200..300, ..))) {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        self.checkers[source + 1].import(&state);
+        self.migrated = Some(source + 1);
+    }
+
+    pub(super) async fn finish_migration(&mut self) {
+        let Some(bucket) = self.migrated.map(bucket_name) else { return };
+        loop {
+            let report =
+                self.until_success(&admin("GET", &format!("migrations/report?bucket={bucket}"), &Value::Null)).await;
+            let migration = &report["migration"];
+            match migration["state"].as_str().unwrap() {
+                "finished" => return,
+                "verified" => {
+                    // Keys may fail while the source is unreliable. They are reported, and an administrator repairs them.
+                    let action = if migration["failed"] == 0 { "finish" } else { "repair" };
+                    let has_differences = ["missing", "extra", "different"].iter().any(|name| migration[name] != 0);
+                    assert!(action == "repair" || !has_differences, "the migration is incomplete: {report}");
+                    self.call(&admin("POST", "migrations/control", &json!({"bucket": bucket, "action": action}))).await;
+                }
+                _ => {}
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn check_replicas(&mut self) {
+        while let Some(call) = self.setup.pop_front() {
+            self.until_success(&call).await;
+        }
+        for bucket in self.replicated.clone().into_iter().map(bucket_name) {
+            let (replica, started) = (format!("{bucket}-replica"), Instant::now());
+            let query = format!("bucket={bucket}&target={replica}");
+            loop {
+                let (wanted, found) = (self.current_objects(&bucket).await, self.current_objects(&replica).await);
+                if wanted == found {
+                    break;
+                }
+                let failures = self
+                    .until_success(&admin("GET", &format!("consumers/failures?{query}"), &Value::Null))
+                    .await
+                    .to_string();
+                // Replication requires clocks that are within an hour of each other.
+                if failures.contains("its time is in the future") {
+                    break;
+                }
+                if failures.contains("reason") {
+                    self.call(&admin(
+                        "POST",
+                        "consumers/failures/retry",
+                        &json!({"bucket": bucket, "target": replica}),
+                    ))
+                    .await;
+                }
+                if started.elapsed() > REPAIR_TIMEOUT {
+                    let status = self.until_success(&admin("GET", &format!("consumers?{query}"), &Value::Null)).await;
+                    panic!("{replica} has {found:?} instead of {wanted:?}: {status} {failures}");
+                }
+                sleep(Duration::from_secs(2)).await;
+            }
+        }
+    }
+
+    /// What replication preserves of each key.
+    async fn current_objects(&self, bucket: &str) -> Vec<String> {
+        let (running, mut objects) = (self.world.machines[0].wait_until_running().await, Vec::new());
+        for read in KEYS.into_iter().flat_map(|key| [Request::Get((key, None), None), Request::GetTag((key, None))]) {
+            let response = send(&running, &wire::encode(bucket, &read), Deadline::Time(REQUEST_TIMEOUT)).await;
+            let Some((_, Outcome::Replied(reply))) = wire::decode(&read, response.as_ref()).pop() else {
+                panic!("{read:?} of {bucket} fails after the faults: {response:?}")
+            };
+            let field = |name| reply.fields.get(name);
+            objects.push(format!(
+                "{:?}",
+                (&reply.error, field("contents"), field("label"), field("encryption").is_some())
+            ));
+        }
+        objects
+    }
+}

@@ -1,0 +1,181 @@
+//! What the clients of the model send and receive, apart from its encoding.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use md5::{Digest, Md5};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+pub type Key = &'static str;
+pub const KEYS: [Key; 3] = ["a", "b", "c/d"];
+
+pub const PART_BYTES_MIN: usize = 5 << 20;
+pub const POOL_BYTES: usize = 6 << 20;
+
+/// Contents, as offsets and lengths in one pool of random bytes. That makes states cheap to copy and compare.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Data(pub Vec<(usize, usize)>);
+
+impl Data {
+    pub fn size(&self) -> usize {
+        self.0.iter().map(|(_, length)| length).sum()
+    }
+
+    /// The bytes from `first` to `last` inclusive, as far as they exist.
+    pub fn slice(&self, (first, last): (usize, usize)) -> Self {
+        let (mut pieces, mut at) = (Vec::new(), 0);
+        for &(offset, length) in &self.0 {
+            let (start, end) = (first.max(at), (last + 1).min(at + length));
+            pieces.extend((start < end).then(|| (offset + start - at, end - start)));
+            at += length;
+        }
+        Self(pieces)
+    }
+
+    pub fn bytes(&self) -> Bytes {
+        static POOL: LazyLock<Bytes> =
+            LazyLock::new(|| cairn_harness::seed::bytes(&mut StdRng::seed_from_u64(0), POOL_BYTES));
+        self.0.iter().map(|&(offset, length)| &POOL[offset..][..length]).collect::<Vec<_>>().concat().into()
+    }
+
+    pub fn md5(&self) -> String {
+        thread_local!(static KNOWN: RefCell<BTreeMap<Data, String>> = RefCell::default());
+        KNOWN.with_borrow_mut(|known| known.entry(self.clone()).or_insert_with(|| md5(&self.bytes())).clone())
+    }
+}
+
+pub fn md5(bytes: &[u8]) -> String {
+    hex::encode(Md5::digest(bytes))
+}
+
+/// A key, and a version id unless the newest version is meant.
+pub type Target = (Key, Option<String>);
+
+/// A key and an upload id.
+pub type UploadRef = (Key, String);
+
+/// The mode, and the year in which the retention ends. No simulated clock gets that far.
+pub type Retention = (&'static str, u32);
+
+/// What a request specifies about a new object.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Attributes {
+    /// A metadata value that is unique to the request.
+    pub label: u32,
+    pub tag: Option<u32>,
+    pub encryption: Option<String>,
+    pub retention: Option<Retention>,
+    pub hold: Option<bool>,
+}
+
+#[derive(Debug, Clone)]
+pub enum Source {
+    Body(Data),
+    /// With the first and the last byte, for a part.
+    Copy(Target, Option<(usize, usize)>),
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Condition {
+    Always,
+    Absent,
+    Etag(String),
+}
+
+#[derive(Debug, Clone)]
+pub enum Amendment {
+    Tag(Option<u32>),
+    Public(bool),
+    Retention { to: Option<Retention>, bypass: bool },
+    Hold(bool),
+}
+
+#[derive(Debug, Clone)]
+pub enum Request {
+    CreateBucket {
+        lock: bool,
+    },
+    DeleteBucket,
+    /// Never sent. DeleteBucket may do this first, even if it then fails.
+    AbortUploads,
+    /// Sets or deletes a subresource of the bucket. One value in its document varies.
+    Configure(&'static str, Option<String>),
+    /// A copy takes the label and the tag from its source, unless it `replaces` them.
+    Write {
+        key: Key,
+        source: Source,
+        attributes: Attributes,
+        replaces: bool,
+        condition: Condition,
+    },
+    Rename {
+        from: Key,
+        to: Key,
+        condition: Condition,
+        token: u32,
+    },
+    /// An atomic commit of a write and a delete.
+    Commit {
+        put: Key,
+        data: Data,
+        delete: Key,
+        condition: Condition,
+        token: u32,
+    },
+    Delete {
+        target: Target,
+        bypass: bool,
+        condition: Condition,
+    },
+    DeleteMany {
+        targets: Vec<Target>,
+        bypass: bool,
+    },
+    Amend(Target, Amendment),
+    CreateUpload(Key, Attributes),
+    Part(UploadRef, u16, Source),
+    Complete(UploadRef, Vec<(u16, String)>, Condition),
+    Abort(UploadRef),
+    Get(Target, Option<(usize, usize)>),
+    GetTag(Target),
+    GetAcl(Target),
+    GetConfig(&'static str),
+    ListObjects,
+    ListVersions,
+    ListUploads,
+    ListParts(UploadRef),
+}
+
+impl Request {
+    pub fn is_read(&self) -> bool {
+        use Request::{Get, GetAcl, GetConfig, GetTag, ListObjects, ListParts, ListUploads, ListVersions};
+        let is_get = matches!(self, Get(..) | GetTag(_) | GetAcl(_) | GetConfig(_));
+        is_get || matches!(self, ListObjects | ListVersions | ListUploads | ListParts(_))
+    }
+}
+
+/// Named values of a response. An absent one is empty.
+pub type Fields = BTreeMap<&'static str, String>;
+
+#[derive(Debug, Clone, Default)]
+pub struct Reply {
+    /// The S3 error code, if any.
+    pub error: Option<String>,
+    pub fields: Fields,
+    /// The ids that the server chose: that of a new version or upload, or those in a listing.
+    pub ids: Vec<String>,
+}
+
+#[derive(Debug, Clone)]
+pub enum Outcome {
+    Replied(Reply),
+    /// The server refused the request for a reason outside the model, such as a full disk. It must have no effect.
+    Refused,
+    /// It may have taken effect, but cannot do so any more.
+    Optional,
+    /// It may take effect at any later time.
+    Unknown,
+}

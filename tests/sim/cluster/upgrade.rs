@@ -1,0 +1,44 @@
+//! An upgrade of the state machine during the faults. The cluster is formed by a node of the previous release.
+
+use std::time::Duration;
+
+use cairn_state_machine::STATE_MACHINE_VERSION;
+use rand::RngExt;
+use tokio::time::{sleep, timeout};
+
+use super::workload::REQUEST_TIMEOUT;
+use super::{POLL_INTERVAL, World};
+use crate::coverage;
+
+/// Call it before the cluster is formed.
+pub fn install_previous_release(world: &World) {
+    world.machines[0].state_machine_version.set(STATE_MACHINE_VERSION - 1);
+}
+
+/// Returns when the upgrade is final. It must be refused while the old node runs.
+pub async fn run(world: &World) {
+    let old = &world.machines[0];
+    sleep(Duration::from_millis(world.draw(|rng| rng.random_range(0..3_000)))).await;
+    assert!(!finalize(world).await, "the upgrade was finalized while a node runs the previous release");
+    world.note("machine 0 gets the new release");
+    old.state_machine_version.set(STATE_MACHINE_VERSION);
+    if old.is_switched_on() {
+        old.cut_power();
+        old.start();
+    }
+    while !finalize(world).await {
+        sleep(POLL_INTERVAL).await;
+    }
+    world.note("the upgrade is final");
+}
+
+async fn finalize(world: &World) -> bool {
+    let Some(running) = world.random_machine().running() else { return false };
+    let is_final = tokio::select! {
+        biased;
+        () = running.power.wait_until_off() => false,
+        result = timeout(REQUEST_TIMEOUT, Box::pin(running.log.finalize_upgrade(STATE_MACHINE_VERSION))) => matches!(result, Ok(Ok(()))),
+    };
+    coverage::operation("FinalizeUpgrade", if is_final { "ok" } else { "unknown" });
+    is_final
+}
