@@ -86,7 +86,7 @@ fn releases() -> impl Iterator<Item = (tempfile::TempDir, Expected)> {
         files.filter(|path| path.extension().is_some_and(|extension| extension == "xz")).collect();
     assert!(archives.iter().any(|path| path.ends_with("0.1.0.tar.xz")), "the archive of the first release is missing");
     if Command::new("xz").arg("--version").output().is_err() {
-        cairn_harness::skip("xz is not installed");
+        cairn_harness::skip("xz is not installed; on Debian, install the package xz-utils");
         archives.clear();
     }
     archives.into_iter().map(|archive| {

@@ -24,7 +24,7 @@ use crate::timeline::{self, Failure, Timeline, percentile};
 use crate::workload::BUCKET;
 
 /// Deleted data is freed after checkpoints, which are up to ten minutes apart. Each third of a run must contain one.
-const JUDGED_DURATION_MIN: Duration = Duration::from_secs(30 * 60);
+const TREND_DURATION_MIN: Duration = Duration::from_secs(30 * 60);
 
 const CLIENTS: usize = 6;
 const KEYS_PER_CLIENT: usize = 100;
@@ -123,7 +123,7 @@ fn sample(server: &Server, home: &Path) -> [f64; 3] {
 
 #[tokio::test]
 async fn resources_stay_flat_under_mixed_load() {
-    let Some(duration) = timeline::duration("soak::resources_stay_flat_under_mixed_load", JUDGED_DURATION_MIN) else {
+    let Some(duration) = timeline::duration("soak::resources_stay_flat_under_mixed_load", TREND_DURATION_MIN) else {
         return;
     };
     let seed = Seed::take("soak");
@@ -158,14 +158,14 @@ async fn resources_stay_flat_under_mixed_load() {
 
     let latency = Gauge { title: "p99 (ms)", noise: 10.0, points: timeline.p99() };
     let mut rows = vec![["Quantity", "First decile", "Ninth decile", "Trend"].map(String::from).to_vec()];
-    let is_judged = duration >= JUDGED_DURATION_MIN;
+    let checks_trends = duration >= TREND_DURATION_MIN;
     for gauge in gauges.iter().chain([&latency]) {
         let (row, is_flat) = gauge.trend(duration.as_secs_f64());
         eprintln!("{}", row.join("; "));
-        failure = failure.or((is_judged && !is_flat).then(|| row.join("; ")));
+        failure = failure.or((checks_trends && !is_flat).then(|| row.join("; ")));
         rows.push(row);
     }
-    let caveat = if is_judged { "" } else { "; too short to judge trends" };
+    let caveat = if checks_trends { "" } else { "; too short to check trends" };
     let mut report = timeline.report("Soak test", &format!("CAIRN_SEED={}{caveat}", seed.0), failure);
     let chart = |Gauge { title, points, .. }| Chart { title, logarithmic: false, series: vec![(title, points)] };
     report.charts.splice(..0, gauges.map(chart));

@@ -350,7 +350,7 @@ impl World {
             }
     }
 
-    /// Whether a public access block or a lock forbids a request, whoever sends it.
+    /// Whether a public access block or a lock forbids a request for every caller.
     fn is_blocked(&self, request: &Request) -> bool {
         let Request { operation, place, .. } = request;
         let (object, block) = (self.object(place), self.buckets[place.bucket].stored.block);
