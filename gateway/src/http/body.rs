@@ -10,6 +10,7 @@
 
 pub mod document;
 pub mod paced;
+pub mod xml;
 
 use core::pin::Pin;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -21,7 +21,8 @@ use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Request, S3Response, S3Res
 use sha2::{Digest as _, Sha256};
 
 use crate::authn::VerifiedKey;
-use crate::http::body::document::{DocumentLimits, check_xml};
+use crate::http::body::document::DocumentLimits;
+use crate::http::body::xml::check_xml;
 use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::headers::CLIENT_HEADERS;
 use crate::http::{query_string, url_encoding};

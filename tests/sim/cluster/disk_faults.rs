@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::faults::FaultKind;
 use super::invariants::chunks;
 use super::machine::{DRIVE, Machine};
-use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
+use super::{POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World};
 
 const DAMAGED_MACHINES_MAX: usize = 2;
 
@@ -196,6 +196,10 @@ impl World {
             let (started, mut scrub_at) = (Instant::now(), Instant::now());
             loop {
                 let is_scrub_due = Instant::now() >= scrub_at;
+                if is_scrub_due && started.elapsed() >= SCRUB_INTERVAL {
+                    // The drains may have left no drive to rebuild onto.
+                    self.within(SERVE_TIMEOUT, "all drives are active again", self.reactivate_drives()).await;
+                }
                 let attempt = async {
                     let running = machine.wait_until_running().await;
                     if is_scrub_due {

@@ -30,20 +30,6 @@ pub struct DocumentLimits {
     pub check: fn(&[u8]) -> Result<(), BodyError>,
 }
 
-/// `s3s` skips CDATA sections, so a key or a prefix in one would be read as a shorter one.
-pub fn check_xml(document: &[u8]) -> Result<(), BodyError> {
-    memchr::memmem::find(document, b"<![CDATA[").map_or(Ok(()), |_| Err(BodyError::Cdata))
-}
-
-/// `s3s` also reads control characters that it refuses to write, so a configuration with one could not be returned. And it
-/// skips text where it expects elements, so `<Filter>logs/</Filter>` would select every object.
-pub fn check_configuration(document: &[u8]) -> Result<(), BodyError> {
-    let is_control = |byte: &u8| *byte < b' ' && !b"\t\n\r".contains(byte);
-    let is_text = |at: usize| !document[at + "<Filter>".len()..].trim_ascii_start().starts_with(b"<");
-    let is_malformed = document.iter().any(is_control) || memchr::memmem::find_iter(document, b"<Filter>").any(is_text);
-    if is_malformed { Err(BodyError::Xml) } else { check_xml(document) }
-}
-
 /// A request body that streams, unless it has been [declared a document](crate::http::body::BodyMonitor::buffer) before it is first read.
 pub enum MaybeDocument<B> {
     /// Not known to be a document.
