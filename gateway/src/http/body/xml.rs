@@ -1,17 +1,43 @@
 //! Rejects XML that `s3s` would read as something else than was written.
 //!
-//! `s3s` skips CDATA sections, skips text where it expects elements, and reads only the leading digits of a number. A rule for
-//! `<Filter>logs/</Filter>` would thus apply to every object, and `<Days>1,000</Days>` would mean one day.
+//! `s3s` skips CDATA sections, attributes, text where it expects elements, and unknown children of roots and lists. It reads only
+//! the leading digits of a number. A rule for `<Filter>logs/</Filter>` would thus apply to every object, a misspelled `<mode>` would
+//! remove a retention, and `<Days>1,000</Days>` would mean one day.
 
 use quick_xml::Reader;
-use quick_xml::events::Event;
+use quick_xml::events::{BytesStart, Event};
 
 use crate::http::body::BodyError;
 
-/// Elements that contain other elements, but are also valid when empty. The root is always one.
-const CONTAINERS: [&str; 21] = [
+/// The valid children of the roots and lists in which a skipped element would delete data or remove a protection.
+fn known_children(name: &str) -> Option<&'static [&'static str]> {
+    Some(match name {
+        "AccessControlList" | "TargetGrants" => &["Grant"],
+        "AccessControlPolicy" => &["AccessControlList", "Owner"],
+        "BucketLoggingStatus" => &["LoggingEnabled"],
+        "Delete" => &["Object", "Quiet"],
+        "LegalHold" | "ObjectLockLegalHold" => &["Status"],
+        "LifecycleConfiguration" | "BucketLifecycleConfiguration" => &["Rule", "ExpiryUpdatedAt"],
+        "NotificationConfiguration" => {
+            &["CloudFunctionConfiguration", "EventBridgeConfiguration", "QueueConfiguration", "TopicConfiguration"]
+        }
+        "ObjectLockConfiguration" => &["ObjectLockEnabled", "Rule"],
+        "PublicAccessBlockConfiguration" => {
+            &["BlockPublicAcls", "BlockPublicPolicy", "IgnorePublicAcls", "RestrictPublicBuckets"]
+        }
+        "ReplicationConfiguration" => &["Role", "Rule"],
+        "Retention" | "ObjectLockRetention" => &["Mode", "RetainUntilDate"],
+        "RoutingRules" => &["RoutingRule"],
+        "Tagging" => &["TagSet"],
+        "TagSet" | "Tags" => &["Tag"],
+        "VersioningConfiguration" => &["ExcludedPrefixes", "ExcludeFolders", "MfaDelete", "Status"],
+        _ => return None,
+    })
+}
+
+/// Elements that contain other elements, but that `s3s` also accepts when they are empty.
+const STRUCTURES: [&str; 17] = [
     "AbortIncompleteMultipartUpload",
-    "AccessControlList",
     "And",
     "Condition",
     "DefaultRetention",
@@ -24,12 +50,9 @@ const CONTAINERS: [&str; 21] = [
     "NoncurrentVersionTransition",
     "Part",
     "Redirect",
-    "RoutingRules",
     "Rule",
     "S3Key",
     "Tag",
-    "TagSet",
-    "TargetGrants",
     "Transition",
 ];
 
@@ -58,7 +81,30 @@ enum Content {
     Integer,
     /// The integer has been read.
     Complete,
-    Elements,
+    /// With the valid names, unless `s3s` checks them.
+    Elements(Option<&'static [&'static str]>),
+}
+
+/// What a new element may contain. `parent` is `None` for the root.
+fn open_element(start: &BytesStart<'_>, parent: Option<&mut Content>) -> Result<Content, BodyError> {
+    let name = start.name().into_inner();
+    let Some(parent) = parent else { return Ok(Content::Elements(known_children(name))) };
+    match parent {
+        Content::Unknown => *parent = Content::Elements(None),
+        Content::Elements(known) if known.is_none_or(|known| known.contains(&name)) => {}
+        _ => return Err(BodyError::Xml),
+    }
+    if STRUCTURES.contains(&name) {
+        let mut attributes = start.attributes();
+        let has_data =
+            attributes.with_checks(false).any(|it| it.is_ok_and(|it| it.key.as_namespace_binding().is_none()));
+        return if has_data { Err(BodyError::Xml) } else { Ok(Content::Elements(None)) };
+    }
+    Ok(match known_children(name) {
+        Some(known) => Content::Elements(Some(known)),
+        None if INTEGERS.contains(&name) => Content::Integer,
+        None => Content::Unknown,
+    })
 }
 
 /// A document that is not well-formed passes, and `s3s` reports it.
@@ -68,16 +114,9 @@ pub fn check_xml(document: &[u8]) -> Result<(), BodyError> {
     let mut open: Vec<Content> = Vec::new();
     loop {
         let text = match reader.read_event() {
+            Ok(Event::Start(_)) if open.len() == DEPTH_MAX => return Err(BodyError::Xml),
             Ok(Event::Start(start)) => {
-                let name = start.name();
-                if open.len() == DEPTH_MAX || open.last() == Some(&Content::Text) {
-                    return Err(BodyError::Xml);
-                }
-                let content = match open.last_mut().map(|parent| *parent = Content::Elements) {
-                    Some(()) if INTEGERS.contains(&name.as_ref()) => Content::Integer,
-                    Some(()) if !CONTAINERS.contains(&name.as_ref()) => Content::Unknown,
-                    _ => Content::Elements,
-                };
+                let content = open_element(&start, open.last_mut())?;
                 open.push(content);
                 continue;
             }
@@ -95,7 +134,7 @@ pub fn check_xml(document: &[u8]) -> Result<(), BodyError> {
         *content = match content {
             Content::Unknown | Content::Text => Content::Text,
             Content::Integer if text.is_some_and(|it| it.trim_ascii().parse::<i64>().is_ok()) => Content::Complete,
-            Content::Integer | Content::Complete | Content::Elements => return Err(BodyError::Xml),
+            Content::Integer | Content::Complete | Content::Elements(_) => return Err(BodyError::Xml),
         };
     }
 }
@@ -115,10 +154,12 @@ mod tests {
     }
 
     #[test]
-    fn text_that_would_be_dropped_is_rejected() {
+    fn content_that_would_be_dropped_is_rejected() {
         for content in [
             "<Filter>logs/</Filter>",
             r#"<Filter xmlns="x" >logs/</Filter>"#,
+            r#"<Filter Prefix="logs/"/>"#,
+            "<TagSet><tag/></TagSet>",
             "<Filter><!-- -->logs/</Filter>",
             "<Filter>&#97;</Filter>",
             "<Filter><And>logs/</And></Filter>",
@@ -132,14 +173,21 @@ mod tests {
         ] {
             assert_eq!(check_rule(content), Err(BodyError::Xml), "{content}");
         }
-        assert_eq!(check_xml(b"<LegalHold>ON</LegalHold>"), Err(BodyError::Xml));
+        for document in [
+            "<LegalHold>ON</LegalHold>",
+            "<Retention><mode>GOVERNANCE</mode></Retention>",
+            "<Delete><Object><Key>a</Key></Object><VersionId>1</VersionId></Delete>",
+            "<LifecycleConfiguration><Rule/><Filter/></LifecycleConfiguration>",
+        ] {
+            assert_eq!(check_xml(document.as_bytes()), Err(BodyError::Xml), "{document}");
+        }
         assert_eq!(check_rule("<Key>a<![CDATA[.tmp]]></Key>"), Err(BodyError::Cdata));
     }
 
     #[test]
     fn ordinary_documents_pass() {
         for content in [
-            "<Filter/>",
+            r#"<Filter xmlns="x"/><TagSet><Tag/></TagSet>"#,
             "<Filter>\n  <!-- <![CDATA[ --> <Prefix> a &amp; b </Prefix>\n</Filter>",
             "<Expiration><Days>-1</Days></Expiration><Key>Filter</Key>",
         ] {

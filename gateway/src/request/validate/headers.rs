@@ -1,7 +1,7 @@
 //! Checks that the operation supports every `x-amz-*` and `x-cairn-*` header of a request. Some headers are supported
 //! only with their default value.
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use s3s::{S3Result, s3_error};
 
 use crate::request::validate::operations::{BodyKind, OperationSpec};
@@ -35,6 +35,7 @@ pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
             ));
         }
         if !name.starts_with("x-amz-") && !name.starts_with("x-cairn-") {
+            validate_standard(spec, name, value)?;
             continue;
         }
         if !is_supported(spec, name) {
@@ -47,6 +48,27 @@ pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
         validate_value(spec, name, value.to_str().unwrap_or_default())?;
     }
     Ok(())
+}
+
+/// Rejects the HTTP headers that restrict a write, where the operation would ignore them and overwrite or delete the object.
+fn validate_standard(spec: &OperationSpec, name: &str, value: &HeaderValue) -> S3Result<()> {
+    let is_ignored = match name {
+        "if-unmodified-since" => {
+            matches!(spec.name, "PutObject" | "CopyObject" | "CompleteMultipartUpload" | "DeleteObject")
+        }
+        "if-none-match" => spec.name == "DeleteObject",
+        "content-range" => spec.name == "PutObject" && is_whole_range(value) != Some(true),
+        _ => false,
+    };
+    if is_ignored {
+        return Err(s3_error!(NotImplemented, "The header {name} of {} is not implemented.", spec.name));
+    }
+    Ok(())
+}
+
+fn is_whole_range(content_range: &HeaderValue) -> Option<bool> {
+    let (last, size) = content_range.to_str().ok()?.strip_prefix("bytes 0-")?.split_once('/')?;
+    Some(last.parse::<u64>().ok()?.checked_add(1)? == size.parse::<u64>().ok()?)
 }
 
 fn is_supported(spec: &OperationSpec, name: &str) -> bool {
@@ -67,7 +89,11 @@ fn is_body_header(name: &str) -> bool {
 
 /// Rejects non-default values of headers that are supported only with their default.
 fn validate_value(spec: &OperationSpec, name: &str, value: &str) -> S3Result<()> {
+    let invalid = || Err(s3_error!(InvalidArgument, "The value of {name} is not valid."));
     let default = match name {
+        // s3s would drop an empty condition, and read only the leading digits of a number.
+        "x-amz-if-match-size" if value.parse::<i64>().is_err() => return invalid(),
+        "x-amz-if-match-last-modified-time" if value.is_empty() => return invalid(),
         // A single-part object cannot have a composite checksum. On a part, this header repeats the upload's setting
         // and does not affect the part's checksum.
         "x-amz-checksum-type" if spec.body == BodyKind::Object => value == "FULL_OBJECT",
@@ -117,6 +143,10 @@ mod tests {
             ("PutObject", "x-amz-api-version", "2030-01-01"),
             ("PutObject", "x-amz-checksum-type", "COMPOSITE"),
             ("DeleteObject", "x-amz-mfa", "1 2"),
+            ("DeleteObject", "if-none-match", "*"),
+            ("PutObject", "if-unmodified-since", "Sun, 06 Nov 1994 08:49:37 GMT"),
+            ("PutObject", "content-range", "bytes 2-3/10"),
+            ("PutObject", "content-range", "bytes 0-3/10"),
             ("GetObject", "x-amz-meta-a", "b"),
             ("CopyObject", "x-amz-copy-source-range", "bytes=0-1"),
             ("CopyObject", "x-amz-object-annotation-directive", "REPLACE"),
@@ -128,6 +158,10 @@ mod tests {
         }
         for operation in ["GetObject", "HeadObject", "DeleteObject", "PutBucketTagging"] {
             assert_eq!(code(operation, METHOD_HEADER, "AES256").as_deref(), Some("InvalidArgument"), "{operation}");
+        }
+        for (name, value) in [("size", ""), ("size", "1,000"), ("last-modified-time", "")] {
+            let name = format!("x-amz-if-match-{name}");
+            assert_eq!(code("DeleteObject", &name, value).as_deref(), Some("InvalidArgument"), "{name}: {value}");
         }
         assert_eq!(code("GetObject", "x-amz-security-token", "t"), None);
     }
@@ -173,6 +207,7 @@ mod tests {
             ("GetObject", "x-amz-date", "20260101T000000Z"),
             ("DeleteObject", "x-amz-if-match-size", "5"),
             ("DeleteObject", "cache-control", "no-cache"),
+            ("PutObject", "content-range", "bytes 0-9/10"),
         ] {
             assert_eq!(code(operation, name, value), None, "{operation} {name}: {value}");
         }
