@@ -5,6 +5,7 @@ use cairn_iam::Principal;
 use cairn_iam::condition_keys::{ConditionContext, ConditionValue, HEADER_KEYS, KeyValues, QUERY_KEYS};
 use cairn_state_machine::rows::object::Attributes;
 use http::{HeaderMap, Uri};
+use percent_encoding::percent_decode;
 
 use crate::http::peer::Peer;
 use crate::http::query_string;
@@ -71,9 +72,17 @@ impl<'r> RequestContext<'r> {
         Self { list_prefix: Some(key.to_owned()), ..self.clone() }
     }
 
+    /// The header as operations read it, so that another spelling cannot bypass a condition: an empty one is absent, and the
+    /// source of a copy is decoded and has no leading slash.
     fn header(&self, name: &str) -> ConditionValue {
-        let text = |value: &http::HeaderValue| value.to_str().unwrap_or_default().to_owned();
-        self.headers.get_all(name).iter().map(text).collect()
+        let text = |value: &http::HeaderValue| {
+            if name != "x-amz-copy-source" {
+                return String::from_utf8_lossy(value.as_bytes()).into_owned();
+            }
+            let source = percent_decode(value.as_bytes()).decode_utf8_lossy();
+            source.strip_prefix('/').unwrap_or(&source).to_owned()
+        };
+        self.headers.get_all(name).iter().filter(|value| !value.is_empty()).map(text).collect()
     }
 
     fn parameter(&self, name: &str) -> ConditionValue {

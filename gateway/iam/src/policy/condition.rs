@@ -110,6 +110,10 @@ pub(super) fn parse(value: &Value, parser: &Parser<'_>) -> Result<Vec<Condition>
     for (name, keys) in operators {
         let operator = operator(name).ok_or_else(|| malformed("unknown condition operator").at(name))?;
         let Value::Object(keys) = keys else { return Err(malformed("must be an object").at(name)) };
+        // The statement would apply without the condition that its author intended.
+        if keys.is_empty() {
+            return Err(malformed("must have a condition key").at(name));
+        }
         for (key, values) in keys {
             let values = parse_values(operator, key, values, parser).map_err(|error| error.at(key).at(name))?;
             conditions.push(Condition { operator, key: key.clone(), values });
@@ -136,7 +140,9 @@ fn parse_values(
         if !is_valid_value(operator, &text) {
             return Err(malformed("the value does not have the type that the operator compares"));
         }
-        parser.pattern(&text)
+        // The source of a copy may be written with a leading slash, and is compared without it.
+        let is_copy_source = key.eq_ignore_ascii_case("s3:x-amz-copy-source");
+        parser.pattern(text.strip_prefix('/').filter(|_| is_copy_source).unwrap_or(&text))
     })
 }
 

@@ -89,6 +89,7 @@ fn malformed_policy_is_rejected() {
         (r#"a*""#, r#"a*", "Condition": {"StringIs": {"s3:prefix": "a"}}"#),
         (r#"a*""#, r#"a*", "Condition": {"StringEquals": {"aws:MadeUp": "a"}}"#),
         (r#"a*""#, r#"a*", "Condition": {"StringEquals": {"s3:prefix": []}}"#),
+        (r#"a*""#, r#"a*", "Condition": {"IpAddress": {}}"#),
         (r#"a*""#, r#"a*", "Condition": {"IpAddress": {"aws:SourceIp": "10.0.0.0/33"}}"#),
         (r#"a*""#, r#"a*", "Condition": {"NumericLessThan": {"s3:max-keys": "many"}}"#),
         (r#"a*""#, r#"a*", "Condition": {"Null": {"s3:prefix": "maybe"}}"#),
@@ -131,9 +132,16 @@ fn condition_operators_evaluate_correctly() {
     let (uri, mut headers) = (Uri::from_static("/?prefix=a/b&max-keys=5"), HeaderMap::new());
     headers.insert("x-amz-acl", "public-read".parse().unwrap());
     headers.insert("x-amz-tagging", "one=1&two=2".parse().unwrap());
+    headers.insert("x-amz-copy-source", "%2Fb/%73ecret%2F100%".parse().unwrap());
+    headers.insert("x-amz-storage-class", "".parse().unwrap());
+    headers.insert("user-agent", http::HeaderValue::from_bytes(b"bad\xe9").unwrap());
     let identity = user("a");
     let context = request_context(&uri, &headers, &identity);
     for (condition, expected) in [
+        (r#"{"StringLike": {"s3:x-amz-copy-source": "b/secret/*"}}"#, true),
+        (r#"{"StringLike": {"s3:x-amz-copy-source": "/b/secret/*"}}"#, true),
+        (r#"{"Null": {"s3:x-amz-storage-class": true}}"#, true),
+        (r#"{"StringLike": {"aws:UserAgent": "bad*"}}"#, true),
         (r#"{"StringEquals": {"s3:prefix": ["x", "a/b"]}}"#, true),
         (r#"{"StringEquals": {"s3:PREFIX": "a/B"}}"#, false),
         (r#"{"StringEqualsIgnoreCase": {"s3:prefix": "A/B"}}"#, true),
