@@ -49,14 +49,14 @@ pub fn is_null(version: &Listed) -> bool {
 }
 
 pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &LocalKey) -> Difference<'a> {
-    let MigrationKeyRow { changed, null_replaced, next_rank } = local.state;
+    let MigrationKeyRow { changed, null_replaced, next_rank, changed_at } = local.state;
     let rank = |row: &ObjectRow| rank_of(migration.id, row.version).map(usize::from);
     // A listing of current versions does not say which ones are null.
     let is_wanted = |version: &&Listed| !(null_replaced && (!migration.settings.all_versions || is_null(version)));
     let (mut difference, mut matched) = (Difference::default(), Vec::new());
     // `rest` is the first source version after the last match, and `rest_rank` is the rank that it would have got.
     let (mut rest, mut rest_rank) = (0, 0);
-    for row in &local.versions {
+    for row in local.versions.iter().filter(|row| changed_at.is_none_or(|at| row.version < at)) {
         let is_match = |version: &Listed| is_same(row, rank(row).is_some(), version);
         // Versions with the same time can look alike. If a client has removed one of them, only the rank tells which.
         let by_rank = rank(row).filter(|_| changed).and_then(|rank| rank.checked_sub(rest_rank));
@@ -102,4 +102,62 @@ fn is_same(row: &ObjectRow, is_ranked: bool, version: &Listed) -> bool {
                 && attributes.size == version.size
                 && parse_etag(&version.etag).is_none_or(|etag| etag == attributes.etag)
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::{LogIndex, WallTime};
+    use cairn_state_machine::rows::migration::{MigrationSettings, MigrationState};
+    use cairn_state_machine::rows::object::VersionKind;
+
+    use super::*;
+
+    #[test]
+    fn version_of_a_client_is_not_taken_for_an_import_that_looks_alike() {
+        let (id, version) = [5, 9].map(|index| VersionId { index: LogIndex(index), ordinal: 0 }).into();
+        let (modified, text) = (WallTime(1000), String::new);
+        let migration = MigrationRow {
+            id,
+            settings: MigrationSettings {
+                target: text(),
+                source_bucket: text(),
+                all_versions: true,
+                read_through: true,
+                expected: None,
+                unversioned: None,
+            },
+            state: MigrationState::Copying,
+            pass: 1,
+            step: id,
+            started: modified,
+            updated: modified,
+            progress: Default::default(),
+            deletes: false,
+            finishes: None,
+        };
+        let source = [false, true].map(|is_delete_marker| Listed {
+            key: text(),
+            version: Some(is_delete_marker.to_string()),
+            is_latest: !is_delete_marker,
+            is_delete_marker,
+            size: 0,
+            etag: text(),
+            modified,
+            class: None,
+        });
+        let kind = VersionKind::DeleteMarker;
+        let marker = ObjectRow {
+            version,
+            null: false,
+            modified,
+            kind,
+            older_null: None,
+            writer: None,
+            since: None,
+            origin: None,
+        };
+        let state = MigrationKeyRow { changed: true, changed_at: Some(version), ..MigrationKeyRow::default() };
+        let difference = compare(&migration, &source, &LocalKey { versions: vec![marker], state });
+        assert_eq!(Vec::from_iter(difference.beneath.iter().map(|(rank, _)| *rank)), [0, 1]);
+    }
 }

@@ -156,7 +156,8 @@ impl Importer {
         version: &Listed,
         place: ImportPlace,
     ) -> Result<Option<VersionId>, ImportError> {
-        let import = Import { migration: self.migration.id, place, null: is_null(version), modified: version.modified };
+        let null = is_null(version) || self.migration.settings.unversioned == Some(true);
+        let import = Import { migration: self.migration.id, place, null, modified: version.modified };
         let outcome = match version.is_delete_marker {
             true => self.propose(import.of(self.deletion(key, VersionChoice::Newest))).await?,
             false => self.copy(key, version, import).await?,

@@ -112,6 +112,7 @@ pub(super) async fn start(deps: Deps, request: StartMigrationRequest) -> Result<
         source_bucket,
         all_versions: !current_only && row.versioning != Versioning::Off,
         read_through: !no_read_through,
+        unversioned: (row.versioning == Versioning::Off).then_some(true),
         expected: expected.map(|MigrationVolume { versions, bytes }| Volume { versions, bytes }),
     };
     apply(&deps.0, (id, bucket), MigrationChange::Start(settings)).await

@@ -95,6 +95,10 @@ pub struct MigrationSettings {
     /// The size of the source, if the plan counted all of it.
     #[n(4)]
     pub expected: Option<Volume>,
+    /// `Some(true)` if the bucket had no versioning at the start. Its objects are then null versions, even if they arrive after
+    /// versioning was enabled.
+    #[n(5)]
+    pub unversioned: Option<bool>,
 }
 
 /// The keys of the source that have been copied without a failure.
@@ -220,6 +224,9 @@ pub struct MigrationKeyRow {
     /// delete without versioning.
     #[n(2)]
     pub next_rank: u16,
+    /// The position of a client's first change. Versions from there on are not imports, even if they look like one.
+    #[n(3)]
+    pub changed_at: Option<VersionId>,
 }
 
 impl Row for MigrationKeyRow {

@@ -16,7 +16,14 @@ const TIME: WallTime = WallTime(1_700_000_000_123);
 pub(crate) fn migration() -> MigrationRow {
     let volume = Volume { versions: 7, bytes: 8 };
     let (target, source_bucket, expected) = ("old".into(), "photos".into(), Some(volume));
-    let settings = MigrationSettings { target, source_bucket, all_versions: true, read_through: false, expected };
+    let settings = MigrationSettings {
+        target,
+        source_bucket,
+        all_versions: true,
+        read_through: false,
+        expected,
+        unversioned: None,
+    };
     let progress = MigrationProgress {
         cursor: Some(key()),
         settled: Settled::Through(key()),
@@ -37,7 +44,12 @@ fn report() -> MigrationReportRow {
 
 pub(super) fn rows(on: &mut impl Examples) {
     on.row("migration", &BUCKET, migration());
-    on.row("migration_key", &(BUCKET, key()), MigrationKeyRow { changed: true, null_replaced: false, next_rank: 3 });
+    let changed = MigrationKeyRow { changed: true, null_replaced: false, next_rank: 3, changed_at: None };
+    on.row("migration_key", &(BUCKET, key()), changed);
+    on.row("migration_key_changed_at", &(BUCKET, key()), MigrationKeyRow { changed_at: Some(version()), ..changed });
+    let mut unversioned = migration();
+    unversioned.settings.unversioned = Some(true);
+    on.row("migration_unversioned", &BUCKET, unversioned);
     on.row("migration_report", &BUCKET, report());
     on.row("change_imported", &(BUCKET, version()), ChangeRow { imported: Some(true), ..super::history::change() });
 }

@@ -115,6 +115,7 @@ impl KeyChanges {
             changed: self.before.changed || by_client,
             null_replaced: self.before.null_replaced || (by_client && replaces_null),
             next_rank: if replaces_all { RANKS_MAX } else { self.next_rank },
+            changed_at: self.before.changed_at.or(by_client.then(|| context.version())),
         };
         if after == self.before { Ok(()) } else { rows.put(&(bucket, key.clone()), after) }
     }
