@@ -101,10 +101,10 @@ fn check_status(status: &ClusterStatus) -> Report {
         healthy: status::is_healthy(status),
         problems: status.reasons.clone(),
         remedies: advice::remedies(status),
-        warnings: advice::damage_warnings(status).collect(),
+        warnings: durability::excess_failures(status).into_iter().chain(advice::damage_warnings(status)).collect(),
         advice: advice::drive_advice(status),
         metadata: advice::metadata_locations(status),
-        healing: status.durability.as_ref().map(durability::healing),
+        healing: status.durability.as_ref().map(|estimate| durability::healing(status, estimate)),
         quorum: None,
     };
     report.warnings.extend(consumer::warnings(&status.transfers).iter().map(|warning| output::escape(warning)));

@@ -34,6 +34,7 @@ fn render(status: &ClusterStatus) -> String {
     let redundancy = match status.fully_redundant {
         true if status.standard.ends_with("+0") => "HEALTHY, but without redundancy: the data has no parity",
         true => "SAFE: fully redundant",
+        false if status.data.stripes_lost > 0 => "DATA LOST: some objects cannot be read",
         false => "NOT FULLY REDUNDANT",
     };
     text.line(capacity::headline(&status.capacity, redundancy));
@@ -58,9 +59,12 @@ fn render(status: &ClusterStatus) -> String {
         text.field("Transfers", summary);
     }
     if let Some(estimate) = &status.durability {
-        text.field("Healing", durability::healing(estimate));
+        text.field("Healing", durability::healing(status, estimate));
         text.field("Estimate", durability::summary(estimate));
         text.field("", durability::assumptions(estimate));
+    }
+    if let Some(warning) = durability::excess_failures(status) {
+        text.field("Warning", warning);
     }
     for warning in advice::damage_warnings(status).chain(advice::quarantine_warning(status)) {
         text.field("Warning", warning);
@@ -86,6 +90,7 @@ fn add_data(text: &mut Text, status: &ClusterStatus) {
     let redundancy = match data.survives_drives {
         None if data.stripes_lost > 0 => "some data is lost".to_owned(),
         None if data.stripes_unreachable > 0 => "some data is unreadable until its drives return".to_owned(),
+        None if status.fully_redundant => "was written with full redundancy, and is being counted".to_owned(),
         None if data.as_of_index.is_some() => "redundancy is being checked".to_owned(),
         None => "is waiting for the redundancy check".to_owned(),
         Some(u8::MAX) if status.stored.versions > 0 => "no object has data on the drives".to_owned(),
@@ -130,9 +135,8 @@ fn add_metadata(text: &mut Text, status: &ClusterStatus) {
             text.field("", line);
         }
     }
-    let parts = metadata.under_replicated_parts;
-    if parts > 0 {
-        text.field("", format!("copying {} of the log to other drives", counted(parts, "part")));
+    if metadata.under_replicated_parts > 0 {
+        text.field("", "copying log entries to other drives");
     }
 }
 
@@ -164,6 +168,7 @@ fn add_repair(text: &mut Text, status: &ClusterStatus) {
         (0, 0) if jobs::all_blocked(&repair.jobs) => "waiting".to_owned(),
         (0, 0) if jobs::active(&repair.jobs).next().is_some() => "moving data".to_owned(),
         (0, 0) if status.data.as_of_index.is_none() => "is waiting for the redundancy check".to_owned(),
+        (0, 0) if status.data.stripes_lost > 0 => "cannot rebuild the lost data".to_owned(),
         (0, 0) => "nothing to do".to_owned(),
         (0, waiting) => format!("{} waiting for a drive", counted(waiting, "chunk")),
         (planned, _) => format!("{} to rebuild", counted(planned, "chunk")),
@@ -175,5 +180,20 @@ fn add_repair(text: &mut Text, status: &ClusterStatus) {
     }
     if let Some(line) = durability::pending_loss(status) {
         text.field("", line);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_data_has_its_own_headline() {
+        let mut status = ClusterStatus::default();
+        status.data.as_of_index = Some(1);
+        assert!(render(&status).starts_with("NOT FULLY REDUNDANT"));
+        status.data.stripes_lost = 1;
+        let text = render(&status);
+        assert!(text.starts_with("DATA LOST") && text.contains("cannot rebuild the lost data"), "{text}");
     }
 }

@@ -55,7 +55,9 @@ pub async fn run(command: UpgradeCommand) -> anyhow::Result<ExitCode> {
 fn render(UpgradeStatus { version, target, blockers, nodes }: &UpgradeStatus) -> String {
     let mut table = Table::new(&["NODE", "RELEASE", "SUPPORTS"]);
     for node in nodes {
-        table.row(&[&node.name, &or_dash(node.release.as_ref()), &or_dash(node.version_max)]);
+        // A standalone server has no address, so its name is its id.
+        let name = if nodes.len() == 1 && node.name == node.node { "this server" } else { &node.name };
+        table.row(&[name, &or_dash(node.release.as_ref()), &or_dash(node.version_max)]);
     }
     let mut text = Text::default();
     text.append(&table.render());

@@ -89,7 +89,11 @@ fn server_and_node_start_without_drives_whose_records_are_damaged() {
     let launch = Launch::server(CAIRN, &home.path().join("state"), &drives);
     launch.clone().args(&["--form"]).start().stop();
     damage(&drives);
-    assert_eq!(launch.start().cli(&["bucket", "ls"]).1, 0);
+    let server = launch.start();
+    assert_eq!(server.cli(&["bucket", "ls"]).1, 0);
+    let (doctor, _) = server.cli(&["doctor"]);
+    assert!(doctor.contains("disk-1 is damaged. Replace the drive"), "{doctor}");
+    drop(server);
     for drive in &drives {
         fs::write(drive.join("drive.json"), "damaged").unwrap();
     }

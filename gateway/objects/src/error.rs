@@ -56,9 +56,9 @@ pub enum ObjectError {
     Unknown(String),
     #[error("metadata is not available: {0}")]
     Unavailable(String),
-    /// Metadata is read-only until an operator intervenes. The message is meant for the client.
+    /// The change is refused until an operator intervenes. The message is meant for the client.
     #[error("{0}")]
-    ReadOnly(String),
+    NeedsOperator(String),
     /// Too few drives accept writes for the redundancy of the profile (invariant 9).
     #[error("too few drives accept writes")]
     TooFewDrives(#[source] Option<WriteStripeError>),
@@ -157,8 +157,9 @@ impl From<ProposeError> for ObjectError {
         match error {
             ProposeError::Unavailable(reason) => Self::Unknown(reason),
             ProposeError::Overloaded | ProposeError::SessionEnded(_) => Self::Busy,
-            ProposeError::Closed | ProposeError::UnsupportedVersion { .. } => Self::Unavailable(error.to_string()),
-            ProposeError::ReadOnly(read_only) => Self::ReadOnly(read_only.to_string()),
+            ProposeError::Closed => Self::Unavailable(error.to_string()),
+            ProposeError::UnsupportedVersion { .. } => Self::NeedsOperator(error.to_string()),
+            ProposeError::ReadOnly(read_only) => Self::NeedsOperator(read_only.to_string()),
             ProposeError::Rejected(rejection) => rejection.into(),
             ProposeError::TooLarge { .. } => Self::UnexpectedRejection(Rejection::TooLarge),
         }

@@ -233,7 +233,7 @@ fn object_error(error: ObjectError) -> S3Error {
             s3_error!(ServiceUnavailable)
         }
         ObjectError::Full => insufficient_capacity(),
-        ObjectError::ReadOnly(reason) => s3_error!(ServiceUnavailable, "{reason}"),
+        ObjectError::NeedsOperator(reason) => s3_error!(ServiceUnavailable, "{reason}"),
         // A retry would not help, so this is not a 503.
         ObjectError::Unreadable(lost) if lost.is_data_loss() => {
             s3_error!(InternalError, "The object is lost: too few of its chunks remain to reconstruct it.")

@@ -71,7 +71,7 @@ impl Admission {
         if let Some(read_only) = self.authorizer.client.read_only()
             && !matches!(*method, Method::GET | Method::HEAD)
         {
-            return Err(GatewayError::from(ObjectError::ReadOnly(read_only.to_string())).into());
+            return Err(GatewayError::from(ObjectError::NeedsOperator(read_only.to_string())).into());
         }
         self.rate_limits.admit(spec.name, &mut admitted, monitor).await?;
         Ok((spec, admitted))

@@ -603,7 +603,7 @@ impl Writer {
             let path = self.segments.path(*ordinal);
             match self.segments.files.open(&path) {
                 Err(source) if source.kind() == io::ErrorKind::NotFound => {
-                    return Err(JournalError::io("find", &path, source));
+                    return Err(JournalError::io("missing segment", &path, source));
                 }
                 // Reads and writes report any other problem with this file.
                 _ => {}

@@ -24,11 +24,7 @@ pub enum RecoveryRejection {
     )]
     LogLost { drives: Vec<DriveId> },
     /// Acknowledged groups may exist only on the missing drives.
-    #[error(
-        "epoch {epoch} of the operation log needs more of its drives: missing are {}, and at most \
-         {missing_max} may be missing; reattach them",
-        DriveList(missing)
-    )]
+    #[error("too many drives of the operation log are missing (at most {missing_max} may be): {}", DriveList(missing))]
     TooManyMissing {
         epoch: EpochId,
         /// Drives that are unavailable or have lost data.

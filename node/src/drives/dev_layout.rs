@@ -33,6 +33,8 @@ pub enum DevLayoutError {
     TwoClusters { first: PathBuf, second: PathBuf },
     #[error("{first} and {second} hold the same drive: one of them is a copy; move it away")]
     Duplicate { first: PathBuf, second: PathBuf },
+    #[error("{path} is damaged: {reason}. Move the directory away, and the next start replaces the drive")]
+    Damaged { path: PathBuf, reason: String },
     /// More drives are missing than the data survives.
     #[error(
         "{} of {total} drives are missing, but at most {tolerated} may be: {}. Restore them; nothing was changed",
@@ -105,7 +107,7 @@ pub fn plan(files: &dyn FileSystem, dir: &Path, requested: Option<u16>) -> Resul
                 drives.insert(number, identity);
             }
             DirState::Foreign(names) => return Err(DirError::Foreign { path, names }.into()),
-            DirState::Corrupt(reason) => return Err(DirError::Corrupt { file: path, reason }.into()),
+            DirState::Corrupt(reason) => return Err(DevLayoutError::Damaged { path, reason }),
             DirState::Newer(found) => return Err(DirError::Newer { path, found }.into()),
         }
     }

@@ -97,7 +97,10 @@ pub fn discover(files: &dyn FileSystem, paths: &[PathBuf], form: bool) -> Result
             Ok(DirState::Newer(version)) => {
                 return Err(DirError::Newer { path: path.clone(), found: version }.into());
             }
-            Err(error @ DirError::Io { .. }) if !form => discovery.skipped.push(skipped(&error_chain(&error), true)),
+            Err(error @ DirError::Io { .. }) if !form => {
+                discovery.skipped.push(skipped(&error_chain(&error), true));
+                damaged.get_or_insert(error);
+            }
             Err(error) => return Err(error.into()),
         }
     }
@@ -204,6 +207,10 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let empty = vec![home.path().join("a"), home.path().join("b")];
         assert!(matches!(discover(&RealFs, &empty, false), Err(DiscoveryError::NoDrives(_))));
+        let unreadable = [home.path().join("file")];
+        std::fs::write(&unreadable[0], b"").unwrap();
+        let error = discover(&RealFs, &unreadable, false).unwrap_err();
+        assert!(matches!(error, DiscoveryError::Dir(DirError::Io { .. })), "must not advise --form: {error}");
         assert_eq!(discover(&RealFs, &empty, true).unwrap().to_format, empty);
         format_drive(&empty[0], 7, 1, 1, Formation::Forming);
         assert!(matches!(discover(&RealFs, &empty, false), Err(DiscoveryError::BootstrapInterrupted)));

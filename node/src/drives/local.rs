@@ -82,7 +82,8 @@ impl LocalDrives {
         }
         for MissingDrive { drive, label, is_needed } in missing {
             if *is_needed { &mut failed } else { &mut unneeded }.push(format!("{label} (drive {drive}) is missing"));
-            let error = OpenError::Directory { drive: *drive, reason: "the drive is missing".to_owned() };
+            let reason = locked.reason_at(label).unwrap_or("the drive is missing").to_owned();
+            let error = OpenError::Directory { drive: *drive, reason };
             placeholders.push(Arc::new(FailedDrive::new(*drive, Path::new(label), error)));
         }
         let dirs: Vec<_> = locked.dirs().iter().chain(locked.moved()).cloned().collect();

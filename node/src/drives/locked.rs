@@ -21,6 +21,8 @@ pub struct LockedDrives {
     moved: Vec<Arc<DriveDir>>,
     metadata: Arc<MetadataDrives>,
     unusable: Vec<UnusableDir>,
+    /// Directories of a standalone server whose identity cannot be read. Their drives already count as missing.
+    unidentified: Vec<UnusableDir>,
     secret: ClusterSecret,
     total: u16,
 }
@@ -81,6 +83,7 @@ impl LockedDrives {
             moved: Vec::new(),
             metadata: Arc::default(),
             unusable,
+            unidentified: Vec::new(),
             secret: file.secret.clone(),
             total: plan.total,
         })
@@ -126,14 +129,27 @@ impl LockedDrives {
         // The total is the count recorded when the drives were formatted or the number present now, whichever is
         // larger.
         let recorded = dirs.iter().filter_map(|dir| dir.identity().slot).map(|slot| slot.of).max().unwrap_or(0);
+        let unidentified = discovery.skipped.iter().filter(|dir| dir.io_error).map(|dir| UnusableDir {
+            path: dir.path.clone(),
+            drive: None,
+            reason: format!("{} {}", dir.path.display(), dir.reason),
+        });
         Ok(Self {
             dirs,
             moved: Vec::new(),
             metadata: Arc::default(),
             unusable,
+            unidentified: unidentified.collect(),
             secret: file.secret.clone(),
             total: recorded.max(count),
         })
+    }
+
+    /// Why the directory at the registered path of a missing drive cannot be used, if that is known.
+    pub fn reason_at(&self, label: &str) -> Option<&str> {
+        let is_at_label =
+            |dir: &&UnusableDir| std::path::absolute(&dir.path).is_ok_and(|path| path == Path::new(label));
+        self.unidentified.iter().chain(&self.unusable).find(is_at_label).map(|dir| dir.reason.as_str())
     }
 
     /// Opens the drives of a cluster node, and formats them if the node is new. Nothing is formatted next to existing
@@ -185,6 +201,7 @@ impl LockedDrives {
         Ok(Self {
             dirs,
             moved,
+            unidentified: Vec::new(),
             metadata: Arc::default(),
             unusable,
             secret: secret.clone(),

@@ -175,8 +175,8 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery) -> anyhow::Error {
     let mut advice: Vec<String> = discovery.skipped.iter().map(describe).collect();
     if let Some(missing) = missing {
         advice.push(format!(
-            "restore the drives. If they are permanently lost, start with --without {} --accept-loss; this \
-             discards the changes that only those drives hold, and the objects with too many chunks on them",
+            "reattach the drives. If they are permanently lost, start with --without {} --accept-loss, which \
+             discards the changes and objects that depend on them",
             id_list(missing)
         ));
     }

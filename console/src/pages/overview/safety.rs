@@ -106,7 +106,7 @@ pub fn durability(status: &ClusterStatus) -> Markup {
     let body = html! {
         (ui::table("Failures survived", &["Can still fail", "Data", "Metadata"], rows))
         @if let Some(estimate) = &status.durability {
-            p { "Healing is " (ui::message(&durability::healing(estimate))) "." }
+            p { "Healing is " (ui::message(&durability::healing(status, estimate))) "." }
             p { "Estimate: " strong { (durability::summary(estimate)) } span.muted { ", " (durability::assumptions(estimate)) "." } }
         }
     };

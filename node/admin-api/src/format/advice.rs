@@ -26,7 +26,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let mut add = |applies: bool, remedy: &str| remedies.extend(applies.then(|| remedy.to_owned()));
     add(
         data.stripes_lost + data.stripes_unreachable > 0,
-        "`cairn unreadable` lists the objects that cannot be read. They become readable when their drives return; otherwise restore them from a backup.",
+        "`cairn unreadable` lists the objects that cannot be read. They become readable when their drives return; otherwise upload them again from a replica or another copy. Metadata backups do not contain their data.",
     );
     add(
         data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0,
@@ -105,6 +105,9 @@ fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>, owner: Option<&Nod
         None => format!("mount a new disk and run `cairn drive replace {name} DIR` on its machine"),
     };
     match drive.available_bytes {
+        None if drive.problem.as_ref().is_some_and(|problem| problem.contains("is damaged: ")) => format!(
+            "{name} is damaged. Replace the drive: {replace}. To reuse the disk, check that `cairn unreadable` lists no objects, then empty the directory and pass it as DIR."
+        ),
         None => format!(
             "{name} is missing: check that its disk is mounted (`findmnt`), and restart its server once it is. If the disk has failed, {replace}."
         ),

@@ -1,14 +1,20 @@
 //! Describes automatic healing and the durability estimate.
 
+use cairn_core::Geometry;
+
 use crate::api::drive::{Drive, DriveState};
 use crate::api::durability::{Durability, Healing, NINES_MAX};
 use crate::api::status::ClusterStatus;
+use crate::format::safety::{data_margin, standard_tolerance};
 use crate::format::{bytes, counted, duration};
 
 /// Whether the next drive failure heals by itself, and what to do if it does not.
-pub fn healing(durability: &Durability) -> String {
+pub fn healing(status: &ClusterStatus, durability: &Durability) -> String {
     let delay = duration::elapsed(durability.delay_seconds);
     match durability.healing {
+        Healing::Rebuild | Healing::Reencode if data_margin(status) == Some(0) => {
+            "not possible if one more drive fails: some data has no redundancy left".to_owned()
+        }
         Healing::Rebuild => format!("automatic: the next drive to fail is rebuilt on the others after {delay}"),
         Healing::Reencode => format!(
             "automatic, but slow without a spare drive: if one more drive fails, data is re-encoded after {delay}"
@@ -25,24 +31,53 @@ pub fn healing(durability: &Durability) -> String {
 /// What will happen to the drives that have already failed, during their grace period.
 pub fn pending_loss(status: &ClusterStatus) -> Option<String> {
     let grace = duration::elapsed(status.durability?.grace_seconds?);
-    let has_failed =
-        |drive: &&Drive| drive.state == DriveState::Active && drive.problem.is_some() && !drive.out_of_space;
-    let failed = status.drives.iter().filter(has_failed).count();
-    (failed > 0 && status.repair.hold_reason.is_none()).then(|| {
-        let drives = counted(failed, "unavailable drive");
-        format!("{drives} will be declared lost when the grace period of {grace} ends; then the data is repaired")
+    let failed = status.drives.iter().filter(|drive| has_failed(drive)).count();
+    // Repair reports a hold only after the grace period.
+    if failed == 0 || status.repair.hold_reason.is_some() || excess_failures(status).is_some() {
+        return None;
+    }
+    let standard: Geometry = status.standard.parse().ok()?;
+    let left = status.drives.iter().filter(|drive| drive.state == DriveState::Active).count() - failed;
+    let drives = counted(failed, "unavailable drive");
+    if left <= standard.tolerance() {
+        return Some(format!("{drives} will not be declared lost, because too few drives would remain"));
+    }
+    let repair = match left >= standard.positions() {
+        true => "then the data is rebuilt on the other drives",
+        false => "without a spare drive, the data is re-encoded later",
+    };
+    Some(format!("{drives} will be declared lost when the grace period of {grace} ends; {repair}"))
+}
+
+/// A warning if more drives of a single server have failed than STANDARD tolerates.
+pub fn excess_failures(status: &ClusterStatus) -> Option<String> {
+    let tolerated = usize::from(standard_tolerance(status)?);
+    let failed = status.drives.iter().filter(|drive| has_failed(drive)).count();
+    let rebuilding = status.drives.iter().filter(|drive| drive.state == DriveState::Lost && drive.chunks > 0).count();
+    (status.nodes.len() == 1 && failed > 0 && failed + rebuilding > tolerated).then(|| {
+        format!(
+            "{} failed, but the data tolerates the loss of only {tolerated}. Repair waits for drives to return, and the \
+             server may refuse its next start without them (docs/how-to/one-machine.md)",
+            counted(failed + rebuilding, "drive")
+        )
     })
+}
+
+fn has_failed(drive: &Drive) -> bool {
+    drive.state == DriveState::Active && drive.problem.is_some() && !drive.out_of_space
 }
 
 /// For example, `7 nines of durability per year (risk of any loss: at most 1 in 10^7)`.
 pub fn summary(durability: &Durability) -> String {
     let cap = if durability.nines == NINES_MAX { "at least " } else { "" };
     let limit = if durability.metadata_nines < durability.data_nines { ", limited by the metadata" } else { "" };
-    let risk = match durability.nines {
-        0 => String::new(),
-        nines => format!(" (risk of any loss: at most 1 in 10^{nines})"),
-    };
-    format!("{cap}{} of durability per year{risk}{limit}", counted(durability.nines, "nine"))
+    match durability.nines {
+        0 => format!("less than 90% of durability per year (risk of any loss: more than 1 in 10){limit}"),
+        nines => {
+            let count = counted(nines, "nine");
+            format!("{cap}{count} of durability per year (risk of any loss: at most 1 in 10^{nines}){limit}")
+        }
+    }
 }
 
 pub fn assumptions(durability: &Durability) -> String {
@@ -51,11 +86,11 @@ pub fn assumptions(durability: &Durability) -> String {
         false => format!(", an operator responds in {},", duration::elapsed(durability.delay_seconds)),
     };
     format!(
-        "if {}% of drives fail per year, independently{} and repair runs at {}/s ({}), for {}",
+        "if {}% of drives fail per year, independently{} and a rebuild takes {} at {}/s ({})",
         durability.annual_failure_percent,
         if operator.is_empty() { "," } else { &operator },
+        duration::estimate(durability.rebuild_seconds),
         bytes(durability.rebuild_bytes_per_second),
-        if durability.rate_is_measured { "measured" } else { "assumed" },
-        duration::estimate(durability.rebuild_seconds)
+        if durability.rate_is_measured { "measured" } else { "assumed" }
     )
 }

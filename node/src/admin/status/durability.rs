@@ -200,6 +200,26 @@ mod tests {
     }
 
     #[test]
+    fn messages_promise_only_the_repair_that_is_possible() {
+        use cairn_admin_api::format::durability::{excess_failures, healing, pending_loss};
+        let after = |drives: usize, failures: usize| {
+            let mut status = ClusterStatus::default();
+            let durability = server(drives, |healthy, _| status = healthy.clone());
+            (status.durability, status.nodes) = (Some(durability), vec![Default::default()]);
+            for drive in &mut status.drives[..failures] {
+                (drive.problem, drive.chunks) = (Some("I/O error".into()), 1);
+            }
+            (healing(&status, &durability), pending_loss(&status), excess_failures(&status))
+        };
+        assert!(after(7, 1).1.unwrap().ends_with("rebuilt on the other drives"));
+        assert!(after(6, 1).1.unwrap().ends_with("re-encoded later"));
+        assert!(after(4, 2).1.unwrap().ends_with("too few drives would remain"));
+        assert!(after(6, 1).0.starts_with("automatic") && after(6, 2).0.ends_with("no redundancy left"));
+        assert_eq!((after(6, 2).2, after(6, 3).1), (None, None));
+        assert!(after(6, 3).2.unwrap().starts_with("3 drives failed"));
+    }
+
+    #[test]
     fn widest_and_weakest_assigned_geometries_count() {
         let with = |drives, geometry: &str| server_with(drives, &[geometry.parse().unwrap()], |_, _| {});
         assert_eq!([16, 17].map(|drives| with(drives, "12+2+2").healing), [Healing::Reencode, Healing::Rebuild]);

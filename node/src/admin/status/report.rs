@@ -141,9 +141,11 @@ fn data_reasons(scan: &Redundancy, drives: &[Drive], faults_waiting: usize) -> V
     for (count, one, many, rest) in counts.into_iter().filter(|(count, ..)| *count > 0) {
         reasons.push(format!("{} {rest}", counted_phrase(count, one, many)));
     }
+    let only_lost_remain = scan.stripes_lost > 0 && scan.stripes_degraded <= scan.stripes_lost;
+    let outlook = if only_lost_remain { "cannot be rebuilt" } else { "must still be rebuilt" };
     for drive in drives {
         if drive.state == DriveState::Lost && drive.chunks > 0 {
-            reasons.push(format!("{} of {} must still be rebuilt", counted(drive.chunks, "chunk"), drive.label));
+            reasons.push(format!("{} of {} {outlook}", counted(drive.chunks, "chunk"), drive.label));
         }
         if let Some(problem) = drive.problem.as_ref().filter(|_| drive.state == DriveState::Active) {
             reasons.push(format!("{}: {problem}", drive.label));
@@ -159,12 +161,7 @@ fn log_reasons(metadata: &MetadataRedundancy, drives: &[Drive]) -> Vec<String> {
     let mut reasons: Vec<String> =
         excluded.map(|(id, drive)| format!("the operation log does not use {}: {}", label(id), drive.reason)).collect();
     if metadata.under_replicated_parts > 0 {
-        let (parts, copies) = (metadata.under_replicated_parts, metadata.copies);
-        reasons.push(format!(
-            "the operation log has {} on fewer than {}",
-            counted(parts, "part"),
-            counted(copies, "drive")
-        ));
+        reasons.push(format!("the operation log has entries on fewer than {}", counted(metadata.copies, "drive")));
     }
     reasons
 }
