@@ -94,25 +94,15 @@ impl Authorizer {
         let path = (path.get_bucket_name().ok_or_else(|| s3_error!(AccessDenied))?, path.get_object_key());
         let mut request_context = RequestContext::new(operation, uri, headers, &principal, peer, received);
         request_context.provisional = has_document && operation == "PutObjectTagging";
-        // These writes read nothing that their guard does not cover, so a local view saves a round trip to the leader.
-        let local = principal.is_root() && matches!(operation, "PutObject" | "DeleteObject");
-        let decide = |view| Decision::make(&self.configs, view, path, &request_context);
-        let stale = local.then(|| decide(self.client.read_stale()).ok()).flatten();
-        let decision = match stale.filter(|decision| !decision.involves_migration()) {
-            Some(decision) => decision,
-            None => {
-                let view = self.client.read().await?;
-                match decide(view.clone()) {
-                    Ok(decision) if !decision.involves_migration() => decision,
-                    // A denial may be due to an object that is not here yet.
-                    first @ (Ok(_) | Err(GatewayError::Denied(_))) => {
-                        let authorizer = (&self.client, &self.configs);
-                        Box::pin(self.sources.decide(authorizer, (first, view), path, &request_context, throttle))
-                            .await?
-                    }
-                    Err(error) => return Err(error),
-                }
+        let view = self.client.read().await?;
+        let decision = match Decision::make(&self.configs, view.clone(), path, &request_context) {
+            Ok(decision) if !decision.involves_migration() => decision,
+            // A denial may be due to an object that is not here yet.
+            first @ (Ok(_) | Err(GatewayError::Denied(_))) => {
+                let authorizer = (&self.client, &self.configs);
+                Box::pin(self.sources.decide(authorizer, (first, view), path, &request_context, throttle)).await?
             }
+            Err(error) => return Err(error),
         };
         if matches!(*method, Method::GET | Method::HEAD) {
             return Ok(Authorization::Read(decision));

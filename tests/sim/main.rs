@@ -87,6 +87,16 @@ fn leader_clock_jump_does_not_delay_repair() {
 }
 
 #[test]
+fn idempotency_token_is_found_despite_a_wrong_clock() {
+    with_large_stack(cluster::scenarios::retry_through_wrong_clock);
+}
+
+#[test]
+fn lagging_node_applies_the_default_encryption() {
+    with_large_stack(cluster::scenarios::put_through_lagging_node);
+}
+
+#[test]
 fn follower_that_lost_the_end_of_its_log_catches_up() {
     with_large_stack(cluster::scenarios::follower_loses_log_tail);
 }

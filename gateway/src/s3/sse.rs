@@ -13,7 +13,7 @@ use crate::protocol::error::GatewayError;
 
 impl Context {
     /// Generates the data key of a new object, in the mode that the request or else the bucket's default selects. Returns `None` if
-    /// the object is not to be encrypted. The bucket's default may be read from a stale view.
+    /// the object is not to be encrypted. The default is read from the local rows, which are no older than the request's authorization.
     pub async fn new_data_key(
         &self,
         bucket: BucketId,

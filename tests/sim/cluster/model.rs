@@ -14,7 +14,7 @@ mod generator;
 mod reference;
 pub mod remote;
 mod request;
-mod wire;
+pub mod wire;
 
 use std::cell::Cell;
 use std::collections::VecDeque;

@@ -7,14 +7,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_cluster::network::simulated::Faults;
+use cairn_harness::object_mix::MixRequest;
 use cairn_journal::FileSystem as _;
 use cairn_journal::files::faulty::{FaultPlan, SilentFault};
 use tokio::time::{Instant, sleep};
 
 use super::machine::{DRIVE, Machine, ip};
+use super::model::wire::document;
 use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, run, run_on};
 
-const TEN_YEARS_MS: i64 = 10 * 365 * 86_400_000;
+const DAY_MS: i64 = 86_400_000;
+const TEN_YEARS_MS: i64 = 10 * 365 * DAY_MS;
 
 /// The leader's wall clock is briefly ten years ahead. When a machine is lost afterwards, re-encoding for the remaining
 /// machines must start within seconds, not ten years later.
@@ -44,6 +47,46 @@ pub fn leader_clock_jump() {
         world.run_with_workload(ahead).await;
     };
     run_scenario(6, scenario);
+}
+
+/// A rename is repeated through nodes whose wall clocks are a day ahead and a day behind. Both must find its idempotency token.
+pub fn retry_through_wrong_clock() {
+    let scenario = async |world: &World| {
+        world.form().await;
+        write_permanent_objects(world).await;
+        let headers = [("x-amz-rename-source", "kept-0"), ("x-amz-client-token", "token")];
+        let (method, path, query) = ("PUT", &format!("/{BUCKET}/renamed"), "renameObject=");
+        for (machine, jump) in world.machines.iter().zip([0, DAY_MS, -DAY_MS]) {
+            machine.clock.jump(jump);
+            let rename = MixRequest { method, path, query, headers: &headers, body: Bytes::new(), key: None };
+            let (status, _, body) = machine.wait_until_running().await.s3.request(rename).await;
+            assert_eq!(status, 200, "after a jump of {jump} ms: {body:?}");
+        }
+    };
+    run_scenario(5, scenario);
+}
+
+/// A PutObject begins at a node that has not yet received the bucket's default encryption. The object must be encrypted.
+pub fn put_through_lagging_node() {
+    let scenario = async |world: &World| {
+        world.form().await;
+        let leader = leader(world).await;
+        let follower = &world.machines[(leader.number + 1) % world.machines.len()];
+        let (current, lagging) = (leader.wait_until_running().await.s3, follower.wait_until_running().await.s3);
+        let (bucket, path) = (format!("/{BUCKET}"), format!("/{BUCKET}/secret"));
+        assert_eq!(lagging.send("HEAD", &bucket, "", Bytes::new()).await.0, 200);
+        world.env.network.partition(ip(leader.number), ip(follower.number));
+        let config = document("encryption").replace('$', "AES256");
+        assert_eq!(current.send("PUT", &bucket, "encryption=", config.into()).await.0, 200);
+        let heal = async {
+            sleep(Duration::from_millis(100)).await;
+            world.env.network.heal();
+        };
+        let ((status, headers, _), ()) = tokio::join!(lagging.exchange("PUT", &path, "", "text".into()), heal);
+        assert_eq!(status, 200);
+        assert!(headers.contains_key("x-amz-server-side-encryption"), "{headers:?}");
+    };
+    run_scenario(5, scenario);
 }
 
 /// A follower's disk acknowledges writes that it has not stored, and loses power. The log is then intact but shorter than the

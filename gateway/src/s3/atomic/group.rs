@@ -133,9 +133,10 @@ impl<'a> Group<'a> {
     }
 
     /// The result of an earlier request with the same token. This comes first, because that request may have deleted the sources.
+    /// Tokens are filed by the time in the log, which this node's wall clock may not match.
     pub fn recorded(&self) -> Result<Option<Committed>, GatewayError> {
         let Some(token) = self.token else { return Ok(None) };
-        match CommitTokenRow::find(self.decision.view(), token.id, self.context.clock.wall())? {
+        match CommitTokenRow::find(self.decision.view(), token.id, self.context.client.applied_time())? {
             Some(row) if row.request != token.request => Err(Rejection::TokenReused.into()),
             row => Ok(row.map(|row| Committed { index: row.index, outcomes: row.outcomes })),
         }
