@@ -177,6 +177,16 @@ fn parse_network(text: &str) -> Option<IpNet> {
     }
 }
 
+/// Whether a network is too small or too private to count as public access. The limits are those of AWS.
+fn is_restricted(network: IpNet) -> bool {
+    match network {
+        IpNet::V4(network) => network.prefix_len() >= 8,
+        IpNet::V6(network) => {
+            network.prefix_len() >= 32 || (network.network().is_unique_local() && network.prefix_len() >= 7)
+        }
+    }
+}
+
 fn compare_numbers(order: Order, a: f64, b: f64) -> bool {
     match order {
         Order::Equal => a == b,
@@ -290,9 +300,6 @@ impl Condition {
         // Any other key is chosen by the client, and `ForAllValues` holds for a key that is absent.
         addresses
             && self.key.eq_ignore_ascii_case("aws:SourceIp")
-            && self
-                .values
-                .iter()
-                .all(|value| value.literal().and_then(parse_network).is_some_and(|network| network.prefix_len() >= 8))
+            && self.values.iter().all(|value| value.literal().and_then(parse_network).is_some_and(is_restricted))
     }
 }

@@ -224,8 +224,9 @@ fn policy_is_public_if_it_allows_any_principal_from_any_address() {
     let public = |condition: &str| policy(&ALLOW.replace(r#"a*""#, &format!(r#"a*"{condition}"#))).unwrap().is_public();
     assert!(public(""));
     assert!(public(r#", "Condition": {"StringEquals": {"s3:prefix": "a"}}"#));
-    assert!(public(r#", "Condition": {"IpAddress": {"aws:SourceIp": "0.0.0.0/0"}}"#));
-    assert!(!public(r#", "Condition": {"IpAddress": {"aws:SourceIp": "10.0.0.0/32"}}"#));
+    let from = |network: &str| public(&format!(r#", "Condition": {{"IpAddress": {{"aws:SourceIp": "{network}"}}}}"#));
+    assert_eq!(["0.0.0.0/0", "2000::/8", "2001:db8::/31", "fc00::/6"].map(from), [true; 4]);
+    assert_eq!(["10.0.0.0/8", "10.0.0.0/32", "2001:db8::/32", "fd00::/8"].map(from), [false; 4]);
     assert!(!policy(&ALLOW.replace("Allow", "Deny")).unwrap().is_public());
     let one = ALLOW.replace(r#""*""#, r#"{"AWS": "arn:aws:iam::000000000000:user/a"}"#);
     assert!(!policy(&one).unwrap().is_public());
