@@ -1,5 +1,5 @@
 //! Checks that the operation supports every `x-amz-*` and `x-cairn-*` header of a request. Some headers are supported
-//! only with their default value.
+//! only with their default value. Also rejects the HTTP conditions that a write would ignore.
 
 use http::{HeaderMap, HeaderValue};
 use s3s::{S3Result, s3_error};
