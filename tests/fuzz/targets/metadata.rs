@@ -88,7 +88,7 @@ fn config(voter: u64, start_mode: StartMode) -> MetadataConfig {
 /// The parts of the input are the vote, the committed position and the entries with which a member starts.
 pub fn raft(input: &[u8]) -> bool {
     let parts: Vec<_> = split(input, SEPARATOR).into_iter().map(Bytes::copy_from_slice).collect();
-    let [vote, committed, entries @ ..] = &parts[..] else { return false };
+    let Some(([vote, committed], entries @ [_, ..])) = parts.split_first_chunk() else { return false };
     let records = vec![
         LogRecord::Vote { payload: vote.clone() },
         LogRecord::Append { first_index: 0, entries: entries.to_vec() },
