@@ -5,6 +5,7 @@
 //! has the measurements.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -217,9 +218,12 @@ impl SledMemtableFactory {
         for entry in fs::read_dir(&directory).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             if entry.file_name().to_string_lossy().starts_with(DIRECTORY_PREFIX) {
-                let is_directory = entry.file_type().map_err(failed)?.is_dir();
-                let remove = if is_directory { fs::remove_dir_all } else { fs::remove_file };
-                remove(entry.path()).map_err(failed)?;
+                let remove = |kind: fs::FileType| if kind.is_dir() { fs::remove_dir_all } else { fs::remove_file };
+                match entry.file_type().and_then(|kind| remove(kind)(entry.path())) {
+                    // sled's background threads may still be removing a memtable that this process has dropped.
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    removed => removed.map_err(failed)?,
+                }
             }
         }
         Ok(Self { directory, next_number: AtomicU64::new(0) })
