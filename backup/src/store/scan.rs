@@ -20,7 +20,7 @@ const READ_CONCURRENCY: usize = 32;
 
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A write that the disaster interrupted began at most this long after the last backup, given some clock skew.
+/// A write that the disaster interrupted began at most this long after the last backup, in the log's time.
 const INTERRUPTED_WRITE_AGE_MAX_MS: u64 = 300_000;
 
 /// A stripe, and a range of its data.
@@ -83,7 +83,8 @@ impl ScannedDrives {
 }
 
 async fn written_at(drives: &Drives, stripe: &FoundStripe) -> Option<WallTime> {
-    let (drive, chunk) = stripe.chunks.first()?;
+    // An original chunk has the log's time. A rebuilt one has the local time of the node that rebuilt it.
+    let (drive, chunk) = stripe.chunks.iter().min_by_key(|(_, chunk)| chunk.name.write != stripe.id.0)?;
     let header = tokio::time::timeout(HEADER_TIMEOUT, drives.get(*drive).ok()?.header(chunk.name)).await;
     Some(header.ok()?.ok()?.written_at())
 }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
 use cairn_core::{
     BucketId, ChunkError, ChunkName, Clock, DataKey, DriveId, Drives, ExtentId, Geometry, ObjectKey, Ring, StripeId,
-    WriteId,
+    WallTime, WriteId,
 };
 use cairn_erasure::{
     ChunkLocation, ChunkSource, CodingPool, ExtentSpan, Origin, StripeBuilder, StripeExtent, StripePlacement,
@@ -26,6 +26,7 @@ use cairn_erasure::{
 use cairn_metadata::{Client, WriteTicket};
 use cairn_state_machine::operation::{Guard, NewExtent, NewPlace, Operation, ProfileChange};
 use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::session::REPAIR_SESSION_MIN;
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Outcome, Rejection, RowError};
@@ -194,6 +195,12 @@ impl StripePlacer {
         self.topology.usable(layout).without(&self.writer.stragglers().pending())
     }
 
+    /// The time for chunk headers. Repair sessions use the log's time, because a scan of the drives compares their stripes
+    /// with the end of the metadata backup. A wrong local clock would make a current backup look outdated, or the reverse.
+    fn chunk_time(&self) -> WallTime {
+        if self.client.session() >= REPAIR_SESSION_MIN { self.client.applied_time() } else { self.clock.wall() }
+    }
+
     async fn write_stripe(
         &self,
         writer: &StripeWriter,
@@ -212,7 +219,7 @@ impl StripePlacer {
             |(extent, ordinal): (&PendingExtent, u16)| extent.id.unwrap_or(ExtentId { write: ticket.id(), ordinal });
         let ids: Vec<ExtentId> = pending.iter().zip(0..).map(named).collect();
         let written = encrypt::encrypt_extents(&self.pool, pending, &ids).await;
-        let mut builder = StripeBuilder::new(StripeId(ticket.id()), geometry, block_bytes, self.clock.wall());
+        let mut builder = StripeBuilder::new(StripeId(ticket.id()), geometry, block_bytes, self.chunk_time());
         for ((extent, id), data) in pending.iter().zip(ids).zip(written) {
             builder.push(StripeExtent {
                 id,
@@ -317,7 +324,7 @@ impl StripePlacer {
             let write = stripe.ticket.next_id();
             let chunk = self
                 .reader
-                .rebuild_chunk(&stripe.places, position, ChunkSource::CopyOrDecode, write, self.clock.wall())
+                .rebuild_chunk(&stripe.places, position, ChunkSource::CopyOrDecode, write, self.chunk_time())
                 .await?;
             let name: ChunkName = *chunk.header.name();
             self.writer.write_one(drive, chunk).await.map_err(|error| {

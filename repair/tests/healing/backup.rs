@@ -8,9 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_backup::store::{BackupStore, DirectoryStore, DriveStore, ScannedDrives, StoreContext};
 use cairn_backup::{BackupConfig, BackupDaemon, BackupDeps, BackupKey, Repository, hold_limit};
+use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::KIB;
-use cairn_core::{LogIndex, ObjectKey};
+use cairn_core::{LogIndex, ObjectKey, WallTime};
 use cairn_erasure::testing::DriveFault;
 use cairn_journal::WriterMode;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
@@ -272,6 +273,25 @@ fn scan_of_too_few_drives_notices_that_it_found_an_outdated_backup() {
             assert_eq!(scanned.misses_files_after(ranges[0].last.time), is_outdated);
         }
     });
+}
+
+#[test]
+fn scan_dates_unreadable_stripes_independently_of_the_writers_clock() {
+    for skew_ms in [3_600_000_i64, -3_600_000] {
+        run(async |cluster| {
+            let now = cluster.clock.wall();
+            let mut placer = cluster.placer(cluster.deps().await.client);
+            placer.clock = ManualClock::at(WallTime(now.0.saturating_add_signed(skew_ms)));
+            let store = DriveStore(Arc::new(placer));
+            store.put("file", Bytes::from_static(b"contents")).await.unwrap();
+            cluster.set_fault(&[4, 5, 6], Some(DriveFault::Unavailable));
+            let scanned = ScannedDrives::scan(&cluster.drives.drives, cluster.stripes.reader.clone(), &|_| ()).await;
+            let scanned = scanned.unwrap();
+            assert_eq!(scanned.unreadable_stripes, 1);
+            assert!(!scanned.misses_files_after(now), "a current backup is refused");
+            assert!(scanned.misses_files_after(WallTime(now.0 - 400_000)), "an outdated backup is accepted");
+        });
+    }
 }
 
 #[test]
