@@ -46,7 +46,8 @@ pub use parts::{ObjectPart, ObjectParts, parts};
 pub use profiles::profiles;
 pub use stored::{StoredAs, StoredVersion, VERSION_TABLES, version_table_of};
 pub use uploads::{
-    UploadsEntry, UploadsPage, UploadsRequest, UploadsStart, list_uploads, upload, upload_part, upload_parts,
+    MIGRATION_INITIATOR, UploadsEntry, UploadsPage, UploadsRequest, UploadsStart, list_client_uploads, list_uploads,
+    upload, upload_part, upload_parts,
 };
 pub use versions::{VersionEntry, VersionPage, VersionRequest, VersionStart, list_versions};
 

@@ -84,13 +84,13 @@ async fn migration_resumes_after_a_crash_and_an_outage_of_the_source() {
     // At this rate the last object takes half a minute.
     set_source(&server, &minio.endpoint(), minio.credentials(), Some(256 << 10)).await;
     assert_eq!(migrate(&server, "start old --yes", 0).await["expected"]["versions"], 101);
-    let uploads =
-        async |server: &Server| send(&server.s3(), "GET", "/data", "uploads=", "").await.all("Upload").count();
+    let uploads = async |server: &Server| cli(server, "bucket ls").await.0[0]["uploads"].as_u64().unwrap();
     let done = eventually("the large object is being copied", async || {
         let done = cli(&server, "migrate status").await.0[0]["done"]["versions"].as_u64().unwrap();
         (done > 0 && uploads(&server).await == 1).then_some(done)
     });
     let done = done.await;
+    assert_eq!(send(&server.s3(), "GET", "/data", "uploads=", "").await.all("Upload").count(), 0);
 
     let launch = server.kill();
     minio.kill();

@@ -11,7 +11,7 @@ use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, PARTS_MAX, PUT_BYTES_MAX};
 use cairn_core::{BucketId, LogIndex, ObjectKey};
 use cairn_md5::Md5;
 use cairn_metadata::Client;
-use cairn_metadata::query::{self, UploadsEntry, UploadsRequest};
+use cairn_metadata::query::{self, MIGRATION_INITIATOR, UploadsEntry, UploadsRequest};
 use cairn_objects::checksum::{DEFAULT_KIND, ExpectedDigests, combine};
 use cairn_objects::encryption::digests::DigestView;
 use cairn_objects::encryption::{EncryptionMode, WrappedDataKey};
@@ -31,9 +31,6 @@ use super::failure::ImportError;
 use super::import::Importer;
 use super::source::{attributes, parse_etag};
 use crate::s3::{Download, ErrorKind, Listed, ObjectHead, ObjectRef, RANGE_BYTES};
-
-/// Identifies the uploads of migrations, so that those of an interrupted job can be aborted.
-const INITIATOR: &str = "cairn:migration";
 
 /// The parts of one object that are copied at a time.
 const PARTS_IN_FLIGHT: usize = 4;
@@ -172,7 +169,7 @@ impl Importer {
             let part = PART_BYTES.max(size.div_ceil(u64::from(PARTS_MAX)));
             (0..size.div_ceil(part).max(1)).map(|number| part.min(size - number * part)).collect()
         });
-        let (bucket, initiator, checksum, acl) = (self.bucket, INITIATOR.into(), None, None);
+        let (bucket, initiator, checksum, acl) = (self.bucket, MIGRATION_INITIATOR.into(), None, None);
         let create = Operation::CreateUpload {
             bucket,
             key: key.clone(),
@@ -289,7 +286,7 @@ pub(super) async fn abort_uploads(client: &Client, bucket: BucketId) -> Result<(
         let page = query::list_uploads(&client.read().await?, &request)?;
         for entry in page.entries {
             if let UploadsEntry::Upload { key, upload, row } = entry
-                && row.initiator == INITIATOR
+                && row.initiator == MIGRATION_INITIATOR
             {
                 abort(client, UploadRef { bucket, key, upload }).await?;
             }

@@ -90,8 +90,17 @@ impl RemoteBucket {
         parse().ok_or_else(|| S3Error::malformed("listing"))
     }
 
-    /// One page of ListObjectVersions.
+    /// One page of ListObjectVersions. It may be shorter than `max_keys` although more follow.
     pub async fn list_versions(
+        &self,
+        prefix: &str,
+        after: Option<&VersionMarker>,
+        max_keys: Option<usize>,
+    ) -> Result<VersionPage, S3Error> {
+        ordered_page(max_keys, |max_keys| self.versions_as_sent(prefix, after, max_keys)).await
+    }
+
+    async fn versions_as_sent(
         &self,
         prefix: &str,
         after: Option<&VersionMarker>,
@@ -113,7 +122,7 @@ impl RemoteBucket {
                     Some(Some(next).filter(|next| Some(next) != after)?)
                 }
             };
-            Some(VersionPage { versions: interleave(versions), next })
+            Some(VersionPage { versions, next })
         };
         parse().ok_or_else(|| S3Error::malformed("listing of versions"))
     }
@@ -149,13 +158,39 @@ impl RemoteBucket {
 
 /// Some servers list versions and delete markers as two groups, which are merged by time. Any other order is the server's
 /// own, and more reliable than the times.
+///
+/// If a version and a delete marker have the same time, only a page boundary between them shows their order. The page is then
+/// requested again, so that it ends with the first entry of that time.
+async fn ordered_page<F: Future<Output = Result<VersionPage, S3Error>>>(
+    mut max_keys: Option<usize>,
+    mut request: impl FnMut(Option<usize>) -> F,
+) -> Result<VersionPage, S3Error> {
+    loop {
+        let mut page = request(max_keys).await?;
+        if page.versions.chunk_by(|a, b| a.is_delete_marker == b.is_delete_marker).count() != 2 {
+            return Ok(page);
+        }
+        page.versions = interleave(page.versions);
+        match first_tie(&page.versions) {
+            // The limit must decrease, because a server may ignore it.
+            Some(at) if max_keys.is_none_or(|limit| at + 1 < limit) => max_keys = Some(at + 1),
+            _ => return Ok(page),
+        }
+    }
+}
+
+fn order(entry: &Listed) -> (&str, bool, Reverse<WallTime>) {
+    (entry.key.as_str(), !entry.is_latest, Reverse(entry.modified))
+}
+
+/// The position of the first entry that [`order`] cannot tell from one of the other kind.
+fn first_tie(merged: &[Listed]) -> Option<usize> {
+    let is_tie = |a: &Listed, b: &Listed| a.is_delete_marker != b.is_delete_marker && order(a) == order(b);
+    let tie = merged.windows(2).find(|pair| is_tie(&pair[0], &pair[1]))?;
+    merged.iter().position(|entry| order(entry) == order(&tie[0]))
+}
+
 fn interleave(entries: Vec<Listed>) -> Vec<Listed> {
-    if entries.chunk_by(|a, b| a.is_delete_marker == b.is_delete_marker).count() != 2 {
-        return entries;
-    }
-    fn order(entry: &Listed) -> impl Ord {
-        (&entry.key, !entry.is_latest, Reverse(entry.modified))
-    }
     let first_kind = entries[0].is_delete_marker;
     let (first, second): (Vec<_>, Vec<_>) = entries.into_iter().partition(|it| it.is_delete_marker == first_kind);
     let (mut merged, mut second) = (Vec::new(), second.into_iter().peekable());
@@ -165,4 +200,39 @@ fn interleave(entries: Vec<Listed>) -> Vec<Listed> {
     }
     merged.extend(second);
     merged
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn versions_and_delete_markers_with_the_same_time_keep_their_order() {
+        for markers in 0..32_u32 {
+            let entry = |at: u32| Listed {
+                key: "a".into(),
+                version: Some(at.to_string()),
+                is_latest: at == 0,
+                is_delete_marker: (markers >> at) & 1 == 1,
+                size: 0,
+                etag: String::new(),
+                modified: WallTime(1000),
+                class: None,
+            };
+            let source: Vec<Listed> = (0..5).map(entry).collect();
+            let mut listed: Vec<Listed> = Vec::new();
+            while listed.len() < source.len() {
+                let rest = &source[listed.len()..];
+                let request = |max_keys: Option<usize>| {
+                    let mut versions: Vec<Listed> = rest.iter().take(max_keys.unwrap_or(1000)).cloned().collect();
+                    versions.sort_by_key(|entry| !entry.is_delete_marker);
+                    std::future::ready(Ok::<_, S3Error>(VersionPage { versions, next: None }))
+                };
+                listed.extend(ordered_page(None, request).now_or_never().unwrap().unwrap().versions);
+            }
+            assert_eq!(listed, source);
+        }
+    }
 }

@@ -9,6 +9,12 @@ use cairn_state_machine::{Cursor, RowError, RowSource};
 
 use super::cursor::{after, bucket_key, common_prefix};
 
+/// Identifies the uploads of migrations, which are hidden from clients and aborted after an interrupted job.
+pub const MIGRATION_INITIATOR: &str = "cairn:migration";
+
+/// A page ends early after this many hidden uploads, which bounds its work.
+const HIDDEN_MAX: usize = 1000;
+
 pub fn upload<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,
@@ -105,7 +111,23 @@ impl UploadsEntry {
 
 /// Lists uploads in progress. Every scanned row produces an entry, so the limit bounds the work.
 pub fn list_uploads<S: RowSource + ?Sized>(rows: &S, request: &UploadsRequest<'_>) -> Result<UploadsPage, RowError> {
-    let mut page = UploadsPage::default();
+    list(rows, request, None)
+}
+
+/// Lists uploads except those of migrations. A page may be short or empty although more follow.
+pub fn list_client_uploads<S: RowSource + ?Sized>(
+    rows: &S,
+    request: &UploadsRequest<'_>,
+) -> Result<UploadsPage, RowError> {
+    list(rows, request, Some(MIGRATION_INITIATOR))
+}
+
+fn list<S: RowSource + ?Sized>(
+    rows: &S,
+    request: &UploadsRequest<'_>,
+    hidden_initiator: Option<&str>,
+) -> Result<UploadsPage, RowError> {
+    let (mut page, mut hidden) = (UploadsPage::default(), 0);
     if request.limit == 0 {
         return Ok(page);
     }
@@ -125,18 +147,27 @@ pub fn list_uploads<S: RowSource + ?Sized>(rows: &S, request: &UploadsRequest<'_
         }
     }
     while let Some((bytes, value)) = cursor.advance()? {
+        let (_, key, upload) = UploadRow::parse_key(&bytes)?;
+        let row = UploadRow::decode(&bytes, &value)?;
+        if hidden_initiator == Some(row.initiator.as_str()) {
+            hidden += 1;
+            if hidden == HIDDEN_MAX {
+                page.next = Some(UploadsStart::Upload { key: key.as_str().to_owned(), upload });
+                return Ok(page);
+            }
+            continue;
+        }
         if page.entries.len() == request.limit {
             page.next = page.entries.last().map(UploadsEntry::start_after);
             return Ok(page);
         }
-        let (_, key, upload) = UploadRow::parse_key(&bytes)?;
         let common = common_prefix(key.as_str(), request.prefix, request.delimiter).map(str::to_owned);
         page.entries.push(match common {
             Some(common) => {
                 cursor.seek(cairn_state_machine::row::prefix_end(&range_prefix(bucket, &common)).as_deref());
                 UploadsEntry::CommonPrefix(common)
             }
-            None => UploadsEntry::Upload { key, upload, row: UploadRow::decode(&bytes, &value)? },
+            None => UploadsEntry::Upload { key, upload, row },
         });
     }
     Ok(page)

@@ -23,8 +23,10 @@ pub fn list(decision: &Decision, input: ListMultipartUploadsInput) -> Result<Lis
     let (view, bucket) = (decision.view(), decision.bucket());
     let start_after =
         start(non_empty_parameter(input.key_marker.as_deref()), input.upload_id_marker.as_deref(), prefix, delimiter)?;
-    let page = query::list_uploads(view, &UploadsRequest { bucket, prefix, delimiter, start_after, limit })?;
+    let page = query::list_client_uploads(view, &UploadsRequest { bucket, prefix, delimiter, start_after, limit })?;
     let url = url || !page.entries.iter().all(|entry| names::fits_xml(text_of(entry)));
+    // The marker may name a hidden upload, which is not among the entries.
+    let url = url || matches!(&page.next, Some(UploadsStart::Upload { key, .. }) if !names::fits_xml(key));
     let mut output = to_s3(&grants::owner_to_s3(&decision.target().row.owner), view, page, url)?;
     output.prefix = Some(encoded(prefix, url));
     output.delimiter = delimiter.map(|delimiter| encoded(delimiter, url));

@@ -171,3 +171,22 @@ fn upload_and_part_are_found_by_full_key() {
     rows.apply([(PartRow::key(&(id(3), 5)), Some(vec![1, 0xFF].into()))]);
     assert!(matches!(upload_parts(&rows, id(3), 0, 9), Err(RowError::Corrupt { .. })));
 }
+
+#[test]
+fn uploads_of_migrations_are_hidden_from_clients() {
+    let mut rows = uploads_of(&BTreeSet::from([("b".to_owned(), 1), ("c/2".to_owned(), 1)]));
+    let hidden = UploadRow { initiator: MIGRATION_INITIATOR.into(), ..row(1) };
+    for (text, count) in [("a/1", 1), ("c/1", 1500), ("d", 1)] {
+        for index in 1..=count {
+            put(&mut rows, &(BUCKET, key(text), id(index)), &hidden);
+        }
+    }
+    let request = UploadsRequest { bucket: BUCKET, prefix: "", delimiter: Some("/"), start_after: None, limit: 9 };
+    assert_eq!(listed(&list_uploads(&rows, &request).unwrap()), ["Pa/", "Kb 1", "Pc/", "Kd 1"]);
+    // The first page ends among the hidden uploads of `c/1`.
+    let first = list_client_uploads(&rows, &request).unwrap();
+    assert_eq!(listed(&first), ["Kb 1"]);
+    let second = list_client_uploads(&rows, &UploadsRequest { start_after: first.next, limit: 1, ..request }).unwrap();
+    assert_eq!(listed(&second), ["Pc/"]);
+    assert_eq!(second.next, None);
+}
