@@ -226,7 +226,7 @@ impl ObjectStore {
 
     /// The error for a write whose stored conditions were false. `requested` are the client's conditions.
     ///
-    /// Rewriting an encrypted object changes its stored ETag even if the content, and so the visible ETag, is the same.
+    /// If the old or the new version is encrypted, a rewrite changes the stored ETag even if the visible one stays the same.
     /// If the client's ETag conditions still hold, the write lost a race and can be retried.
     pub async fn precondition_error(
         &self,
@@ -239,8 +239,7 @@ impl ObjectStore {
             Ok(row) => row,
             Err(error) => return error,
         };
-        let current = row.as_ref().and_then(ObjectRow::object);
-        let Some((attributes, _)) = current.filter(|(attributes, _)| attributes.encryption.is_some()) else {
+        let Some((attributes, _)) = row.as_ref().and_then(ObjectRow::object) else {
             return ObjectError::PreconditionFailed;
         };
         let etag = match self.data_keys.visible_etag(attributes).await {
