@@ -466,6 +466,13 @@ impl MetadataNode {
         Box::pin(async move { self.inner.raft.transfer(to).await.map_err(MembershipError::Unavailable) })
     }
 
+    /// Completes as soon as this member is not the leader of `term`.
+    pub async fn leadership_lost(&self, term: u64) {
+        let (id, mut leadership) = (self.inner.raft.id(), self.inner.raft.leadership());
+        // An error means that Raft has stopped, which also ends the leadership.
+        _ = leadership.wait_for(|known| known.leader != Some(id) || known.term != term).await;
+    }
+
     /// Transfers leadership and waits until the target is the leader. Fails if this node is not the leader or the
     /// target is not a voter.
     pub async fn transfer_leadership(&self, to: u64, timeout: Duration) -> Result<(), MembershipError> {

@@ -107,6 +107,26 @@ fn node_with_corrupt_epoch_record_rejoins() {
 }
 
 #[test]
+fn node_with_divergent_log_rejoins() {
+    with_large_stack(cluster::scenarios::log_segment_is_misread_once);
+}
+
+#[test]
+fn voter_that_gossip_never_lists_is_replaced() {
+    with_large_stack(cluster::scenarios::voter_is_lost_in_a_blackout);
+}
+
+#[test]
+fn deposed_leader_removes_no_voter() {
+    with_large_stack(cluster::scenarios::isolated_leader_plans_a_removal);
+}
+
+#[test]
+fn write_that_races_with_an_identical_rewrite_gets_409() {
+    with_large_stack(cluster::scenarios::conditional_write_races_with_rewrite);
+}
+
+#[test]
 fn sessions_survive_quorum_outage() {
     with_large_stack(cluster::scenarios::quorum_outage);
 }

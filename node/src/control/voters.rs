@@ -2,7 +2,7 @@
 
 mod plan;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use cairn_metadata::{Client, MemberStatus, MetadataNode};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{NodeRow, VoterRow};
 use cairn_state_machine::{Row, RowError, RowSource, Table};
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use crate::control::voters::plan::{Snapshot, Step, next_step};
+use crate::control::voters::plan::{Snapshot, Step, next_step, unfinished_removal};
 use crate::drives::names::registered_nodes;
 use crate::peers::view::LocalNode;
 
@@ -76,18 +76,21 @@ fn read_topology(client: &Client) -> Result<Option<(usize, RegisteredNodes)>, Ro
     Ok(Some((standard.geometry.tolerance(), registered_nodes(&view)?)))
 }
 
-/// Reconciles the voters whenever this node is the leader, until `stop` is cancelled.
+/// Reconciles the voters whenever this node is the leader, until `stop` is cancelled. `grace` is that of the failure detector.
 pub async fn reconcile(
     node: MetadataNode,
     client: Client,
     local: LocalNode,
     members: watch::Receiver<Arc<Members>>,
+    grace: Duration,
     stop: CancellationToken,
 ) {
+    let mut unseen = UnseenVoters::default();
     let mut ticks = tokio::time::interval(RECONCILE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while stop.run_until_cancelled(ticks.tick()).await.is_some() {
-        let status = node.status();
+        let (status, gossip) = (node.status(), members.borrow().clone());
+        unseen.update(&status.members, &gossip);
         if status.leader != Some(status.voter) {
             continue;
         }
@@ -99,24 +102,49 @@ pub async fn reconcile(
                 continue;
             }
         };
-        let gossip = members.borrow().clone();
-        let excluded = excluded_nodes(&nodes);
-        let zones = nodes.into_iter().map(|(node, row)| (node, row.zone)).collect();
-        let step = next_step(&Snapshot::new(&status.members, local, parity, &gossip, excluded).with_zones(zones));
-        let Some(step) = step else { continue };
-        let result = match step {
-            Step::Promote(member) => stop.run_until_cancelled(client.promote(member)).await,
-            Step::Demote(member) => stop.run_until_cancelled(client.demote(member)).await,
-            Step::Remove(member) => stop.run_until_cancelled(client.remove_member(member)).await,
-            Step::TransferLeadership(member) => {
-                stop.run_until_cancelled(node.transfer_leadership(member, TRANSFER_TIMEOUT)).await
+        let snapshot = Snapshot::new(&status.members, local, parity, &gossip, excluded_nodes(&nodes))
+            .with_zones(nodes.iter().map(|(node, row)| (*node, row.zone.clone())).collect())
+            .with_dead(unseen.longer_than(grace));
+        let recorded = nodes.iter().filter_map(|(_, row)| row.voter);
+        let Some(step) = unfinished_removal(recorded, &status.members).or_else(|| next_step(&snapshot)) else {
+            continue;
+        };
+        let change = async {
+            match step {
+                Step::Promote(member) => client.promote(member).await,
+                Step::Demote(member) => client.demote(member).await,
+                Step::Remove(member) => client.remove_member(member).await,
+                Step::TransferLeadership(member) => node.transfer_leadership(member, TRANSFER_TIMEOUT).await,
             }
         };
+        // The client would forward the step to the next leader. But a leader that was cut off takes the other voters for dead,
+        // and does not know which changes its successor has made.
+        let result = tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            () = node.leadership_lost(status.term), if !matches!(step, Step::TransferLeadership(_)) => continue,
+            result = change => result,
+        };
         match result {
-            Some(Ok(())) => tracing::info!(?step, "changed the Raft membership"),
+            Ok(()) => tracing::info!(?step, "changed the Raft membership"),
             // The next tick retries. A learner may have caught up by then.
-            Some(Err(error)) => tracing::debug!(%error, ?step, "cannot change the Raft membership yet"),
-            None => return,
+            Err(error) => tracing::debug!(%error, ?step, "cannot change the Raft membership yet"),
         }
+    }
+}
+
+/// The voters that gossip does not list, and since when. Gossip forgets a failed node when all other nodes restart.
+#[derive(Debug, Default)]
+struct UnseenVoters(BTreeMap<NodeId, Instant>);
+
+impl UnseenVoters {
+    fn update(&mut self, members: &[MemberStatus], gossip: &Members) {
+        let unseen = members.iter().filter(|member| member.is_voter && !gossip.0.contains_key(&member.node));
+        let since = |node| self.0.get(&node).copied().unwrap_or_else(Instant::now);
+        self.0 = unseen.map(|member| (member.node, since(member.node))).collect();
+    }
+
+    fn longer_than(&self, grace: Duration) -> impl Iterator<Item = NodeId> {
+        self.0.iter().filter(move |(_, since)| since.elapsed() > grace).map(|(node, _)| *node)
     }
 }

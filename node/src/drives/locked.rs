@@ -180,7 +180,8 @@ impl LockedDrives {
             }));
         } else if let Some(UnusableDir { path, reason, .. }) = unusable.first() {
             anyhow::bail!(
-                "cannot initialize a new node while an unreadable directory may hold one of its drives: {}: {reason}",
+                "cannot initialize a new node while an unreadable directory may hold one of its drives: {}: {reason}. \
+                 Make it readable; or, if it is damaged and the other nodes are healthy, erase it to join as a new node",
                 path.display()
             );
         }

@@ -266,7 +266,7 @@ async fn finish_joining(
     peers.storage_nodes.set(Arc::new(storage_nodes));
     let deadline = tokio::time::Instant::now() + FORMATION_TIMEOUT;
     wait_for_nodes(&client, options.expected_nodes, 0, deadline).await?;
-    start_peer_tasks(peers, store, &client, drives, options.roles.metadata).await?;
+    start_peer_tasks(peers, store, &client, drives, options).await?;
     // Storage-only nodes are expected too, but never vote.
     let candidates = options.expected_nodes.min(store.node.status().members.len());
     wait_for_nodes(&client, options.expected_nodes, if candidates < 3 { 0 } else { 3 }, deadline).await?;
@@ -591,7 +591,7 @@ async fn start_peer_tasks(
     store: &MetadataStore,
     client: &Client,
     drives: &Arc<cairn_core::Drives>,
-    may_vote: bool,
+    options: &MemberOptions,
 ) -> anyhow::Result<()> {
     let remote = RemoteDrives {
         pool: peers.pool.clone(),
@@ -602,12 +602,13 @@ async fn start_peer_tasks(
     let (polled, mut first_poll) = watch::channel(false);
     peers.tasks.spawn(remote.run(polled, peers.stop.clone()));
     first_poll.wait_for(|polled| *polled).await.context("the remote drive task stopped")?;
-    let local = local_node(store, may_vote);
+    let local = local_node(store, options.roles.metadata);
     peers.tasks.spawn(voters::reconcile(
         store.node.clone(),
         client.clone(),
         local,
         peers.members(),
+        options.detector_config.grace,
         peers.stop.clone(),
     ));
     Ok(())

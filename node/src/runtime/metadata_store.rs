@@ -190,6 +190,8 @@ fn is_log_unusable(error: &anyhow::Error) -> bool {
     let lost = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref() {
         // The record of an epoch is corrupt on every drive that has it.
         Some(OpLogError::Rejected { rejection: RecoveryRejection::UnknownEpoch { .. }, .. }) => true,
+        // A drive returned wrong data at an earlier start, which therefore missed an epoch and began another.
+        Some(OpLogError::Rejected { rejection: RecoveryRejection::DivergentHistories { .. }, .. }) => true,
         Some(OpLogError::Rejected { rejection, .. }) => is_log_lost(rejection),
         Some(OpLogError::Unreadable { .. }) => true,
         _ => matches!(

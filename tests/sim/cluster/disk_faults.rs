@@ -7,8 +7,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cairn_journal::files::faulty::FaultPlan;
+use cairn_journal::files::reserve::RESERVE_FILE;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::topology::DriveState;
+use cairn_storage_node::{DirError, DriveDir};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::time::{Instant, sleep, timeout};
@@ -123,9 +125,9 @@ impl World {
         });
     }
 
-    /// Spares the files that identify the drive, without which only an operator can bring it back.
+    /// Spares the files that identify the drive, without which only an operator can bring it back, unless they are in the reserve.
     pub(super) fn bit_rot(&self) {
-        let name = *self.draw(|rng| ["chunks", "chunks", "log", "runs", "metadata.reserve"].choose(rng)).unwrap();
+        let name = *self.draw(|rng| ["chunks", "chunks", "log", "runs", RESERVE_FILE].choose(rng)).unwrap();
         self.rot(self.machine_to_damage(), name);
     }
 
@@ -136,6 +138,21 @@ impl World {
         if name != "chunks" {
             // Otherwise a cache could hide the damage until the final checks.
             self.faults.borrow_mut().needs_restart.insert(machine.number);
+        }
+        if name == RESERVE_FILE && flipped > 0 {
+            self.faults.borrow_mut().corrupt_reserves.insert(machine.number);
+        }
+    }
+
+    /// A full disk keeps `member.json` in the reserve. If bit rot has hit it there, the operator erases the drive, as
+    /// docs/reliability.md says. The machines must be off.
+    pub(super) fn erase_drives_with_corrupt_member_record(&self) {
+        for machine in self.faults.borrow().corrupt_reserves.iter().map(|&number| &self.machines[number]) {
+            let record = DriveDir::open(machine.disk().shared(), Path::new(DRIVE)).and_then(|dir| dir.member_record());
+            if let Err(error @ DirError::Corrupt { .. }) = record {
+                self.note(&format!("the drive of machine {} is erased: {error}", machine.number));
+                machine.replace_disk();
+            }
         }
     }
 

@@ -104,6 +104,7 @@ pub struct FaultState {
     pub has_lost_a_disk: bool,
     /// A drive that returned errors stays failed until an operator restarts its node.
     pub needs_restart: BTreeSet<usize>,
+    pub corrupt_reserves: BTreeSet<usize>,
     pub filling: BTreeSet<usize>,
 }
 
@@ -287,6 +288,7 @@ impl World {
         }
         self.faults.borrow().needs_restart.iter().for_each(|&number| self.machines[number].cut_power());
         sleep(POLL_INTERVAL).await;
+        self.erase_drives_with_corrupt_member_record();
         self.machines.iter().for_each(|machine| machine.start());
     }
 }

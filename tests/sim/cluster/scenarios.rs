@@ -1,6 +1,7 @@
 //! Scripted failure scenarios that random fault injection is unlikely to produce.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -89,6 +90,33 @@ pub fn put_through_lagging_node() {
     run_scenario(5, scenario);
 }
 
+/// An encrypted object is rewritten without encryption while a write with `If-Match` is under way. The ETag matches throughout,
+/// so the write must not fail with 412.
+pub fn conditional_write_races_with_rewrite() {
+    let scenario = async |world: &World| {
+        world.form().await;
+        let s3 = leader(world).await.wait_until_running().await.s3;
+        let delay = Duration::from_millis(10);
+        world.env.network.set_faults(Faults { delay: delay..=delay, ..Faults::default() });
+        let path = &format!("/{BUCKET}/raced");
+        let put = async |headers: &[(&'static str, &str)]| {
+            s3.request(MixRequest { method: "PUT", path, query: "", headers, body: "text".into(), key: None }).await
+        };
+        let mut statuses = BTreeSet::new();
+        for head_start in 0..20 {
+            let (_, encrypted, _) = put(&[("x-amz-server-side-encryption", "AES256")]).await;
+            let condition = [("if-match", encrypted["etag"].to_str().unwrap())];
+            let rewrite = async {
+                sleep(delay / 2 * head_start).await;
+                assert_eq!(put(&[]).await.0, 200);
+            };
+            statuses.insert(futures::join!(put(&condition), rewrite).0.0);
+        }
+        assert_eq!(statuses, BTreeSet::from([200, 409]));
+    };
+    run_scenario(5, scenario);
+}
+
 /// A follower's disk acknowledges writes that it has not stored, and loses power. The log is then intact but shorter than the
 /// leader knows it to be. A stale read at the start has the same effect. The node must serve again without a new election.
 pub fn follower_loses_log_tail() {
@@ -134,6 +162,73 @@ pub fn epoch_record_rots() {
         world.within(SERVE_TIMEOUT, "the node rejoins", world.wait_until_serving()).await;
     };
     run_scenario(5, scenario);
+}
+
+/// One start reads other data in place of the newest segment of the log, so the next start finds two histories.
+pub fn log_segment_is_misread_once() {
+    let scenario = async |world: &World| {
+        world.form().await;
+        let (machine, dir) = (&world.machines[1], Path::new(DRIVE).join("log"));
+        let restart_after = async |change: &dyn Fn()| {
+            machine.cut_power();
+            sleep(POLL_INTERVAL).await;
+            change();
+            machine.start();
+            world.within(SERVE_TIMEOUT, "the node serves", world.wait_until_serving()).await;
+        };
+        restart_after(&|| ()).await;
+        let (disk, newest, hidden) = (machine.disk(), dir.join("0000000002.segment"), dir.join("hidden"));
+        restart_after(&|| {
+            disk.rename(&newest, &hidden).unwrap();
+            disk.create(&newest).unwrap().write_all_vectored_at(&[vec![0x55; 8192].into()], 0).unwrap();
+            disk.sync_dir(&dir).unwrap();
+        })
+        .await;
+        let member = machine.wait_until_running().await.metadata.status().voter;
+        restart_after(&|| disk.rename(&hidden, &newest).unwrap()).await;
+        assert_ne!(machine.wait_until_running().await.metadata.status().voter, member, "neither history is complete");
+    };
+    run_scenario(5, scenario);
+}
+
+/// A voter does not return from a blackout, so gossip never lists it. The learner must take its place.
+pub fn voter_is_lost_in_a_blackout() {
+    let scenario = async |world: &World| {
+        world.form().await;
+        let lost = leader(world).await;
+        let member = lost.wait_until_running().await.metadata.status().voter;
+        lost.is_lost.set(true);
+        world.machines.iter().for_each(|machine| machine.cut_power());
+        sleep(POLL_INTERVAL).await;
+        world.machines.iter().for_each(|machine| machine.start());
+        let observer = world.members().next().unwrap();
+        let replaced = wait_for_voters(observer, |voters| voters.len() == 5 && !voters.contains(&member));
+        world.within(SERVE_TIMEOUT, "the voter is replaced", replaced).await;
+    };
+    run_scenario(6, scenario);
+}
+
+/// The leader is cut off while there is one voter too many, and so tries to remove a voter that it takes for dead. Its successor
+/// must not receive that change.
+pub fn isolated_leader_plans_a_removal() {
+    let scenario = async |world: &World| {
+        world.form().await;
+        let leader = leader(world).await;
+        let running = leader.wait_until_running().await;
+        let status = running.metadata.status();
+        running.log.promote(status.members.iter().find(|it| !it.is_voter).unwrap().member).await.unwrap();
+        let others = || world.machines.iter().filter(|machine| machine.number != leader.number);
+        others().for_each(|other| world.env.network.partition(ip(leader.number), ip(other.number)));
+        sleep(Duration::from_secs(22)).await;
+        world.env.network.heal();
+        sleep(Duration::from_secs(20)).await;
+        let now = others().next().unwrap().wait_until_running().await.metadata.status().members;
+        for before in status.members.iter().filter(|it| it.member != status.voter) {
+            assert!(now.iter().any(|it| it.member == before.member), "member {} was removed", before.member);
+        }
+        world.within(SERVE_TIMEOUT, "all serve again", world.wait_until_serving()).await;
+    };
+    run_scenario(6, scenario);
 }
 
 /// All nodes are isolated for two minutes. The leader sees no session renewals and does not learn that it is deposed.
@@ -252,6 +347,16 @@ async fn leader(world: &World) -> Rc<Machine> {
             if status.leader == Some(status.voter) {
                 return machine.clone();
             }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn wait_for_voters(observer: &Machine, is_done: impl Fn(Vec<u64>) -> bool) {
+    loop {
+        let members = observer.wait_until_running().await.metadata.status().members;
+        if is_done(members.iter().filter(|it| it.is_voter).map(|it| it.member).collect()) {
+            return;
         }
         sleep(POLL_INTERVAL).await;
     }

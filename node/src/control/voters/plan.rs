@@ -10,7 +10,8 @@
 //! - A node excluded from voting (`cairn raft remove`) is never promoted. If it is a voter, a replacement is promoted
 //!   first, if there is one. If it is the leader, it first transfers leadership. A failure meanwhile does not lower the
 //!   target either: a suspect node is waited for, and a dead voter keeps its vote.
-//! - A voter whose node now runs as storage-only counts as dead, because that node runs no Raft member.
+//! - A voter whose node now runs as storage-only counts as dead, because that node runs no Raft member. So does one that gossip
+//!   has not listed for the grace period.
 //! - A member id is removed once its node announces a later one, so that no log is retained for it. An id later than
 //!   the announced one stays: it may have just been assigned, and gossip is slower than the log.
 
@@ -79,6 +80,14 @@ impl<'a> Snapshot<'a> {
         Self { zones, ..self }
     }
 
+    /// Counts these nodes as dead, unless their state is known.
+    pub(super) fn with_dead(mut self, unseen: impl IntoIterator<Item = NodeId>) -> Self {
+        for node in unseen {
+            self.nodes.entry(node).or_insert(Node { liveness: Liveness::Dead, member: None, may_vote: false });
+        }
+        self
+    }
+
     fn voters(&self) -> Vec<&MemberStatus> {
         self.members.iter().filter(|status| status.is_voter).collect()
     }
@@ -131,6 +140,12 @@ impl<'a> Snapshot<'a> {
         }
         (now, self.target())
     }
+}
+
+/// Finds a voter that has left Raft but is still `recorded` in the rows, because its removal was interrupted. Its node receives
+/// no entries, and gets no new member id while the row exists.
+pub(super) fn unfinished_removal(recorded: impl IntoIterator<Item = u64>, members: &[MemberStatus]) -> Option<Step> {
+    recorded.into_iter().find(|id| members.iter().all(|status| status.member != *id)).map(Step::Remove)
 }
 
 pub(super) fn next_step(snapshot: &Snapshot<'_>) -> Option<Step> {
@@ -240,6 +255,12 @@ mod tests {
             zones: BTreeMap::new(),
             excluded,
         })
+    }
+
+    #[test]
+    fn interrupted_removal_is_finished() {
+        assert_eq!(unfinished_removal([10, 20, 30, 40], &members(4, 3)), None, "a demoted voter stays recorded");
+        assert_eq!(unfinished_removal([10, 40, 20, 30], &members(3, 3)), Some(Step::Remove(40)));
     }
 
     #[test]
