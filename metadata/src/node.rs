@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::watch::{self, channel};
-use cairn_core::{Clock, Entropy, LogIndex, SessionId, WallTime};
+use cairn_core::{Clock, Entropy, LogIndex, NodeId, SessionId, WallTime};
 use cairn_lsm::{CacheStatus, LsmOptions, LsmStore, ReadClass, RunSet};
 use cairn_oplog::{OpLog, Recovered};
 use cairn_state_machine::rows::cluster::ClusterRow;
@@ -464,6 +464,16 @@ impl MetadataNode {
     /// result.
     pub fn start_leadership_transfer(&self, to: u64) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move { self.inner.raft.transfer(to).await.map_err(MembershipError::Unavailable) })
+    }
+
+    /// On the leader, completes a change of the voters that a crash, an election or a timeout has interrupted. Returns whether
+    /// there was one. A voter that leaves becomes a learner if its node is alive.
+    pub async fn finish_voter_change(&self, is_alive: impl Fn(NodeId) -> bool) -> Result<bool, MembershipError> {
+        let timeout = self.inner.config.request_timeout;
+        match tokio::time::timeout(timeout, self.inner.raft.finish_joint_change(is_alive)).await {
+            Ok(result) => result.map_err(|failure| MembershipError::Rejected(failure.to_string())),
+            Err(_) => Err(MembershipError::Unavailable(format!("no quorum confirmed it within {timeout:?}"))),
+        }
     }
 
     /// Completes as soon as this member is not the leader of `term`.

@@ -139,6 +139,8 @@ pub(crate) struct Raft {
     sole_member: SoleMember,
     /// When a message from the leader was last accepted.
     last_leader_contact: Arc<Mutex<Option<Instant>>>,
+    /// Shared by the membership changes in progress, so that none is taken for interrupted.
+    running_changes: Arc<tokio::sync::RwLock<()>>,
 }
 
 cairn_core::opaque_debug!(Raft, id);
@@ -194,6 +196,7 @@ impl Raft {
             leadership,
             sole_member,
             last_leader_contact: Arc::default(),
+            running_changes: Arc::default(),
         };
         started.elect_if_sole_voter().await.map_err(RaftStartError::Raft)?;
         tasks.spawn(speculator.run(started.sole_member.clone(), tasks.stopping()));

@@ -127,6 +127,11 @@ fn write_that_races_with_an_identical_rewrite_gets_409() {
 }
 
 #[test]
+fn interrupted_promotion_is_completed() {
+    with_large_stack(cluster::scenarios::promotion_is_interrupted);
+}
+
+#[test]
 fn sessions_survive_quorum_outage() {
     with_large_stack(cluster::scenarios::quorum_outage);
 }

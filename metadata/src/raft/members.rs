@@ -102,6 +102,7 @@ impl Raft {
 
     /// Makes a change if this member is the leader. Idempotent. `timeout` limits the wait for a learner to catch up.
     pub(crate) async fn change_members(&self, change: MemberChange, timeout: Duration) -> Result<(), ChangeFailure> {
+        let _running = self.running_changes.read().await;
         let members = self.members();
         let known = |id: u64| members.iter().find(|status| status.member == id);
         // A demoted voter stays in the group as a learner.
@@ -145,6 +146,21 @@ impl Raft {
                 Some(_) => ChangeMembers::RemoveNodes(BTreeSet::from([member])),
             },
         };
+        self.commit_change(change, retain).await
+    }
+
+    /// Leaves a joint configuration that no running change will leave, and returns whether there was one. openraft writes the
+    /// second entry of a change only from the call that wrote the first, and until then a quorum needs both majorities.
+    pub(crate) async fn finish_joint_change(&self, is_alive: impl Fn(NodeId) -> bool) -> Result<bool, ChangeFailure> {
+        let stored = self.raft.metrics().borrow_watched().membership_config.clone();
+        let [old, new] = &stored.membership().get_joint_config()[..] else { return Ok(false) };
+        let Ok(_exclusive) = self.running_changes.try_write() else { return Ok(false) };
+        // The entry does not tell a demotion from a removal. Live voters are demoted, and dead ones removed.
+        let retain = stored.nodes().all(|(id, voter)| !old.contains(id) || new.contains(id) || is_alive(voter.node));
+        self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::new()), retain).await.map(|()| true)
+    }
+
+    async fn commit_change(&self, change: ChangeMembers<u64, Voter>, retain: bool) -> Result<(), ChangeFailure> {
         match self.raft.change_membership(change, retain).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => Err(match error {

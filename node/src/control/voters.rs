@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_cluster::Members;
+use cairn_cluster::{Liveness, Members};
 use cairn_core::NodeId;
 use cairn_core::watch;
 use cairn_metadata::{Client, MemberStatus, MetadataNode};
@@ -93,6 +93,19 @@ pub async fn reconcile(
         unseen.update(&status.members, &gossip);
         if status.leader != Some(status.voter) {
             continue;
+        }
+        let is_alive = |id| id == local.node || gossip.liveness(id) == Liveness::Alive;
+        match stop.run_until_cancelled(node.finish_voter_change(is_alive)).await {
+            Some(Ok(false)) => {}
+            Some(Ok(true)) => {
+                tracing::info!("completed an interrupted change of the voters");
+                continue;
+            }
+            Some(Err(error)) => {
+                tracing::debug!(%error, "cannot complete an interrupted change of the voters yet");
+                continue;
+            }
+            None => return,
         }
         let (parity, nodes) = match read_topology(&client) {
             Ok(Some(found)) => found,

@@ -231,6 +231,29 @@ pub fn isolated_leader_plans_a_removal() {
     run_scenario(6, scenario);
 }
 
+/// The leader crashes between the two entries that promote a fifth voter. The cluster must then survive the loss of any two.
+pub fn promotion_is_interrupted() {
+    let scenario = async |world: &World| {
+        world.form().await;
+        let leader = leader(world).await;
+        let other = |distance: usize| &world.machines[(leader.number + distance) % world.machines.len()];
+        let delay = Duration::from_millis(10);
+        world.env.network.set_faults(Faults { delay: delay..=delay, ..Faults::default() });
+        let member = other(1).wait_until_running().await.metadata.status().voter;
+        leader.wait_until_running().await.log.demote(member).await.unwrap();
+        // The reconciler promotes it again.
+        for count in [4, 5] {
+            world.within(SERVE_TIMEOUT, "the voters change", wait_for_voters(other(2), |it| it.len() == count)).await;
+        }
+        leader.cut_power();
+        sleep(Duration::from_secs(5)).await;
+        other(2).cut_power();
+        sleep(POLL_INTERVAL).await;
+        other(3).wait_until_running().await.log.read().await.expect("three of five voters are a quorum");
+    };
+    run_scenario(5, scenario);
+}
+
 /// All nodes are isolated for two minutes. The leader sees no session renewals and does not learn that it is deposed.
 /// It must not expire the sessions.
 pub fn quorum_outage() {
@@ -358,7 +381,7 @@ async fn wait_for_voters(observer: &Machine, is_done: impl Fn(Vec<u64>) -> bool)
         if is_done(members.iter().filter(|it| it.is_voter).map(|it| it.member).collect()) {
             return;
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(Duration::from_millis(2)).await;
     }
 }
 

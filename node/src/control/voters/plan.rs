@@ -9,7 +9,7 @@
 //!   than another zone with an eligible learner, a vote moves there.
 //! - A node excluded from voting (`cairn raft remove`) is never promoted. If it is a voter, a replacement is promoted
 //!   first, if there is one. If it is the leader, it first transfers leadership. A failure meanwhile does not lower the
-//!   target either: a suspect node is waited for, and a dead voter keeps its vote.
+//!   target either: a learner that is down is waited for, and a dead voter keeps its vote.
 //! - A voter whose node now runs as storage-only counts as dead, because that node runs no Raft member. So does one that gossip
 //!   has not listed for the grace period.
 //! - A member id is removed once its node announces a later one, so that no log is retained for it. An id later than
@@ -118,27 +118,28 @@ impl<'a> Snapshot<'a> {
         best.map(|best| best.member)
     }
 
-    pub(super) fn target(&self) -> usize {
+    /// The number of nodes that are not excluded, and that vote or can be promoted now.
+    fn candidates(&self) -> usize {
         let mut voters = self.voters();
-        let voting = voters.len();
         voters.retain(|voter| !self.excluded.contains(&voter.node));
         let is_voter = |node: &NodeId| voters.iter().any(|voter| voter.node == *node);
-        let candidates = self.nodes.keys().filter(|node| self.is_promotable(node) || is_voter(node)).count();
-        // An excluded voter keeps its vote while its replacement is only suspect.
-        let is_expected = |node: &NodeId| self.liveness(node).is_some_and(|liveness| liveness != Liveness::Dead);
-        let expected = self.nodes.keys().filter(|node| is_expected(node) || is_voter(node)).count();
-        target_voters(self.parity, candidates.max(voters.len()).max(expected.min(voting)))
+        self.nodes.keys().filter(|node| self.is_promotable(node) || is_voter(node)).count().max(voters.len())
+    }
+
+    pub(super) fn target(&self) -> usize {
+        // An excluded voter keeps its vote while its replacement is down.
+        let may_vote = |it: &&MemberStatus| it.is_voter || self.nodes.get(&it.node).is_none_or(|node| node.may_vote);
+        let expected: BTreeSet<NodeId> = self.members.iter().filter(may_vote).map(|it| it.node).collect();
+        let expected = expected.difference(&self.excluded).count();
+        target_voters(self.parity, self.candidates().max(expected.min(self.voters().len())))
     }
 
     /// The target number of voters now, and after `node` is excluded from voting.
     pub(super) fn target_without(mut self, node: NodeId) -> (usize, usize) {
         let now = self.target();
         self.excluded.insert(node);
-        // Do not count on a suspect node: it may not return.
-        for state in self.nodes.values_mut().filter(|state| state.liveness == Liveness::Suspect) {
-            state.liveness = Liveness::Dead;
-        }
-        (now, self.target())
+        // Do not count on a learner that is down: it may not return.
+        (now, target_voters(self.parity, self.candidates()))
     }
 }
 
@@ -299,6 +300,9 @@ mod tests {
         assert_eq!(step_without(&[2], &list, &nodes, 1), Some(Step::Demote(20)));
         list[1].is_voter = false;
         assert_eq!(step_without(&[2], &list, &nodes, 1), None, "the dead voter keeps its vote");
+        // The replacement is dead, or not listed after a restart.
+        assert_eq!(step_without(&[2], &members(4, 3), &with(4, Liveness::Dead), 1), None);
+        assert_eq!(step_without(&[2], &members(4, 3), &alive(3), 1), None);
         // The replacement is suspect.
         let (list, nodes) = (members(4, 3), with(4, Liveness::Suspect));
         assert_eq!(step_without(&[2], &list, &nodes, 1), None);
