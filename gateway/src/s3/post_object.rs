@@ -26,6 +26,7 @@ use s3s::{Body, HttpResponse, S3Result, s3_error};
 use crate::authn::Authenticator;
 use crate::authn::session_token::{self, SessionToken};
 use crate::http::body::BodyError;
+use crate::http::body::xml::check_xml;
 use crate::http::headers::{CLIENT_HEADERS, content_length};
 use crate::http::host::Hosts;
 use crate::http::peer::scheme;
@@ -154,6 +155,10 @@ fn target(uri: &Uri, key: &str) -> S3Result<Uri> {
 }
 
 fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
+    let is_sent = |name: &&str| sent.contains_key(*name) || form.fields.iter().any(|(field, _)| field == name);
+    if let Some(name) = ["if-match", "if-none-match", "if-unmodified-since"].into_iter().find(is_sent) {
+        return Err(s3_error!(NotImplemented, "The condition {name} of PostObject is not implemented."));
+    }
     let mut headers = HeaderMap::new();
     for name in ["host"].iter().chain(CLIENT_HEADERS) {
         for value in sent.get_all(*name) {
@@ -189,6 +194,7 @@ fn header_value(name: &str, value: &str) -> S3Result<HeaderValue> {
 
 /// Converts the `tagging` XML field to an `x-amz-tagging` value.
 fn tagging(document: &str) -> S3Result<String> {
+    check_xml(document.as_bytes()).map_err(|_| s3_error!(MalformedXML))?;
     let malformed = |_| s3_error!(MalformedXML);
     let mut xml = Deserializer::new(document.as_bytes());
     let tagging = Tagging::deserialize(&mut xml).map_err(malformed)?;

@@ -211,6 +211,10 @@ async fn unauthorized_or_malformed_form_creates_nothing() {
     post(http, "/bucket", changed("key", "elsewhere/k")).await.assert_error(403, "AccessDenied");
     post(http, "/bucket", changed("Content-Type", "image/png")).await.assert_error(403, "AccessDenied");
     post(http, "/bucket", with(&valid[1..], &signature)).await.assert_error(400, "InvalidArgument");
+    let misspelled = changed("tagging", "<Tagging><TagSet><tag/></TagSet></Tagging>");
+    post(http, "/bucket", misspelled).await.assert_error(400, "MalformedXML");
+    let conditional = form(&[("key", "user/k"), ("If-None-Match", "*")], "f", b"x", "--");
+    post(http, "/bucket", conditional).await.assert_error(501, "NotImplemented");
     let more = [&valid[..], &[("acl", "private")]].concat();
     post(http, "/bucket", with(&more, &signature)).await.assert_error(403, "AccessDenied");
     let long = form(&signed(&valid, &policy, &signature), "f", &vec![7; 3_000_001], "--");

@@ -6,6 +6,7 @@
 
 use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
+use quick_xml::name::QName;
 
 use crate::http::body::BodyError;
 
@@ -88,20 +89,20 @@ enum Content {
 /// What a new element may contain. `parent` is `None` for the root.
 fn open_element(start: &BytesStart<'_>, parent: Option<&mut Content>) -> Result<Content, BodyError> {
     let name = start.name().into_inner();
+    // Only the type of a grantee is an attribute in S3.
+    let is_allowed = |key: QName<'_>| key.as_namespace_binding().is_some() || name == "Grantee";
+    if !start.attributes().with_checks(false).all(|attribute| attribute.is_ok_and(|it| is_allowed(it.key))) {
+        return Err(BodyError::Xml);
+    }
     let Some(parent) = parent else { return Ok(Content::Elements(known_children(name))) };
     match parent {
         Content::Unknown => *parent = Content::Elements(None),
         Content::Elements(known) if known.is_none_or(|known| known.contains(&name)) => {}
         _ => return Err(BodyError::Xml),
     }
-    if STRUCTURES.contains(&name) {
-        let mut attributes = start.attributes();
-        let has_data =
-            attributes.with_checks(false).any(|it| it.is_ok_and(|it| it.key.as_namespace_binding().is_none()));
-        return if has_data { Err(BodyError::Xml) } else { Ok(Content::Elements(None)) };
-    }
     Ok(match known_children(name) {
         Some(known) => Content::Elements(Some(known)),
+        None if STRUCTURES.contains(&name) => Content::Elements(None),
         None if INTEGERS.contains(&name) => Content::Integer,
         None => Content::Unknown,
     })
@@ -159,6 +160,9 @@ mod tests {
             "<Filter>logs/</Filter>",
             r#"<Filter xmlns="x" >logs/</Filter>"#,
             r#"<Filter Prefix="logs/"/>"#,
+            r#"<Filter><Prefix value="logs/"/></Filter>"#,
+            "<Filter logs/>",
+            r#"<Object VersionId="1"><Key>a</Key></Object>"#,
             "<TagSet><tag/></TagSet>",
             "<Filter><!-- -->logs/</Filter>",
             "<Filter>&#97;</Filter>",
@@ -175,6 +179,7 @@ mod tests {
         }
         for document in [
             "<LegalHold>ON</LegalHold>",
+            r#"<Retention Mode="COMPLIANCE"/>"#,
             "<Retention><mode>GOVERNANCE</mode></Retention>",
             "<Delete><Object><Key>a</Key></Object><VersionId>1</VersionId></Delete>",
             "<LifecycleConfiguration><Rule/><Filter/></LifecycleConfiguration>",
@@ -189,6 +194,7 @@ mod tests {
         for content in [
             r#"<Filter xmlns="x"/><TagSet><Tag/></TagSet>"#,
             "<Filter>\n  <!-- <![CDATA[ --> <Prefix> a &amp; b </Prefix>\n</Filter>",
+            r#"<Grant><Grantee xmlns:xsi="x" xsi:type="Group"><URI>a</URI></Grantee></Grant>"#,
             "<Expiration><Days>-1</Days></Expiration><Key>Filter</Key>",
         ] {
             assert_eq!(check_rule(content), Ok(()), "{content}");

@@ -53,6 +53,7 @@ pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
 /// Rejects the HTTP headers that restrict a write, where the operation would ignore them and overwrite or delete the object.
 fn validate_standard(spec: &OperationSpec, name: &str, value: &HeaderValue) -> S3Result<()> {
     let is_ignored = match name {
+        "if-match" | "if-none-match" | "if-unmodified-since" if spec.name == "DeleteObjects" => true,
         "if-unmodified-since" => {
             matches!(spec.name, "PutObject" | "CopyObject" | "CompleteMultipartUpload" | "DeleteObject")
         }
