@@ -23,7 +23,7 @@ const KEYS_DIFFER: &str = "the gateways have different master keys, so some obje
 pub enum KmsCommand {
     /// List the master keys of each node, and count the versions and uploads that each key protects
     ///
-    /// Exit code: 0 if all gateways have the same keys and can use Vault, 3 if not, 1 if no node responds.
+    /// Exit code: 0 if all gateways have the same keys, none is missing and Vault works, 3 if not, 1 if no node responds.
     #[command(after_help = "Example:\n  cairn kms status")]
     Status(ConnectionArgs),
     /// Make every node read its master key file again, and discard the keys that it has cached from Vault
@@ -75,8 +75,13 @@ pub async fn run(command: KmsCommand) -> anyhow::Result<ExitCode> {
             let mut text = render_nodes(&status);
             text.line("");
             text.append(&render_usage(&usage));
-            output::print(args.json, &serde_json::json!({ "nodes": status.nodes, "usage": usage }), text.into())?;
-            Ok(output::exit_code(is_healthy(&status)))
+            let missing = missing_keys(&status, &usage);
+            text.list(missing.iter().map(|name| {
+                format!("MISSING: {name} is in use, but no key file has it. Restore it, and run `cairn kms reload`")
+            }));
+            let json = serde_json::json!({ "nodes": status.nodes, "usage": usage, "missing": missing });
+            output::print(args.json, &json, text.into())?;
+            Ok(output::exit_code(is_healthy(&status) && missing.is_empty()))
         }
         KmsCommand::Reload(args) => {
             let status = args.client()?.call(endpoints::RELOAD_KMS, &Empty {}).await?;
@@ -162,6 +167,12 @@ fn summary(rewrap: &Rewrap) -> String {
 
 fn is_healthy(status: &KmsStatus) -> bool {
     status.is_uniform() && status.nodes.iter().all(|node| node.problem.is_none() && node.vault_problem.is_none())
+}
+
+/// The keys that protect data and should be in a key file, but that no node has.
+fn missing_keys<'a>(status: &KmsStatus, usage: &'a [KeyUsage]) -> Vec<&'a str> {
+    let is_present = |name: &str| status.nodes.iter().flat_map(|node| &node.keys).any(|key| key.name == name);
+    usage.iter().filter(|key| key.vault_version.is_none() && !is_present(&key.name)).map(|key| &*key.name).collect()
 }
 
 /// Describes each node that cannot use Vault.

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use cairn_admin_api::api::unreadable::{UnreadableRequest, UnreadableVersion};
 use cairn_admin_api::endpoints;
-use cairn_admin_api::format::bytes;
+use cairn_admin_api::format::{bytes, counted};
 use clap::Args;
 
 use crate::connection::ConnectionArgs;
@@ -38,8 +38,8 @@ pub async fn run(UnreadableArgs { bucket, connection }: UnreadableArgs) -> anyho
     match (count, truncated) {
         _ if connection.json => {}
         (0, false) => writeln!(out, "all objects are readable")?,
-        (_, false) => writeln!(out, "{count} versions cannot be read")?,
-        (_, true) => writeln!(out, "at least {count} versions cannot be read")?,
+        (_, false) => writeln!(out, "{} cannot be read", counted(count, "version"))?,
+        (_, true) => writeln!(out, "at least {} cannot be read", counted(count, "version"))?,
     }
     Ok(output::exit_code(count == 0))
 }

@@ -356,7 +356,7 @@ pub fn missing_lock_configuration() -> S3Error {
 }
 
 fn no_such_master_key(name: &str) -> S3Error {
-    let message = format!("This server has no master key named '{name}'.");
+    let message = format!("This server has no master key named '{name}', or has a different key under that name.");
     custom_error(StatusCode::BAD_REQUEST, "KMS.NotFoundException", message)
 }
 

@@ -20,7 +20,7 @@ const HEADER: &str = "# Cairn master keys: one name and 32 bytes in Base64 per l
 
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
-    #[error("{path}: {source}", path = path.display())]
+    #[error("cannot access the master key file {path}: {source}", path = path.display())]
     File { path: PathBuf, source: io::Error },
     #[error("{path} is not a valid master key file: {source}", path = path.display())]
     Malformed { path: PathBuf, source: MasterKeysError },

@@ -232,7 +232,9 @@ fn print_banner(banner: &Banner<'_>, runtime: &NodeRuntime, warnings: &[String])
         0 => terminal::print(format_args!(
             "  coding       {standard}: no redundancy; the data is lost if the drive fails"
         )),
-        m => terminal::print(format_args!("  coding       {standard}: any {m} of them may be lost")),
+        m => terminal::print(format_args!(
+            "  coding       {standard}: any {m} may be lost while `cairn status` says SAFE"
+        )),
     }
     terminal::print(runtime.memory().banner_line());
     if let Some(metrics_endpoint) = metrics_endpoint {

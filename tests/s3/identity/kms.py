@@ -97,6 +97,10 @@ def key_file(first_node, other_node):
     s3.put_bucket_encryption(Bucket=BUCKET, ServerSideEncryptionConfiguration={"Rules": [default]})
     assert "nothing was changed" in cairn(rewrap, code=1)
 
+    path.write_text(new_line)
+    cairn("kms reload")
+    assert cairn("kms status", code=3)["missing"] == [old]
+
     path.write_text(old_line + new_line)
     assert [len(node["keys"]) for node in cairn("kms reload")["nodes"]] == [2, 2, 2]
     assert "no master key named" in cairn("kms rewrap --from misspelled --to new", code=1)

@@ -57,7 +57,8 @@ pub fn excess_failures(status: &ClusterStatus) -> Option<String> {
     (status.nodes.len() == 1 && failed > 0 && failed + rebuilding > tolerated).then(|| {
         format!(
             "{} failed, but the data tolerates the loss of only {tolerated}. Repair waits for drives to return, and the \
-             server may refuse its next start without them (docs/how-to/one-machine.md)",
+             server may refuse its next start without them. Before a restart, copy out what is still readable \
+             (docs/how-to/one-machine.md)",
             counted(failed + rebuilding, "drive")
         )
     })
