@@ -216,10 +216,17 @@ pub fn isolated_leader_plans_a_removal() {
         let leader = leader(world).await;
         let running = leader.wait_until_running().await;
         let status = running.metadata.status();
-        running.log.promote(status.members.iter().find(|it| !it.is_voter).unwrap().member).await.unwrap();
         let others = || world.machines.iter().filter(|machine| machine.number != leader.number);
+        // While a voter is suspect, the leader does not demote the extra one.
+        others().next().unwrap().cut_power();
+        sleep(Duration::from_secs(7)).await;
+        running.log.promote(status.members.iter().find(|it| !it.is_voter).unwrap().member).await.unwrap();
         others().for_each(|other| world.env.network.partition(ip(leader.number), ip(other.number)));
-        sleep(Duration::from_secs(22)).await;
+        // The others are off meanwhile, or they would remove the leader, which would never learn of its successor.
+        others().for_each(|other| other.cut_power());
+        sleep(Duration::from_secs(6)).await;
+        others().for_each(|other| other.start());
+        futures::future::join_all(others().map(|other| other.wait_until_running())).await;
         world.env.network.heal();
         sleep(Duration::from_secs(20)).await;
         let now = others().next().unwrap().wait_until_running().await.metadata.status().members;
