@@ -41,8 +41,9 @@ impl Worker<'_> {
         let bucket = BucketRow::get(&self.deps.client.read_stale(), &self.id.0)?;
         let repair = match pass.cause {
             _ if !pass.repair => Repair::Nothing,
-            // A key that is absent may just not have been imported yet.
-            _ if bucket.is_none_or(|bucket| bucket.migration.is_some()) => Repair::Objects,
+            _ if bucket.is_none() => Repair::Objects,
+            // The target may be the source of the migration, so what others wrote there must stay.
+            ComparisonCause::Verify if bucket.is_some_and(|bucket| bucket.migration.is_some()) => Repair::Gap,
             ComparisonCause::Verify => Repair::All,
             // A change of the rules replaces the comparison that a gap has started.
             ComparisonCause::Configured if row.last_gap.is_none() => Repair::Objects,

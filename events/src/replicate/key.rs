@@ -6,7 +6,9 @@
 use cairn_core::ObjectKey;
 use cairn_metadata::query::{self, Pending};
 use cairn_state_machine::Row;
+use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::consumer::{DifferenceKind, FailureRow};
+use cairn_state_machine::rows::migration::MigrationKeyRow;
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
 use cairn_state_machine::rows::replication::{ReplicationRule, Stamp};
 use tokio::sync::SemaphorePermit;
@@ -52,6 +54,8 @@ pub(super) type Finding = Option<(DifferenceKind, bool)>;
 struct Local {
     newest: Option<ObjectRow>,
     rule: ReplicationRule,
+    /// A migration runs and no client has changed the key, so its absence does not mean that it was deleted.
+    may_await_import: bool,
 }
 
 /// What the attempts for one key share.
@@ -132,7 +136,9 @@ impl Worker<'_> {
     fn local(&self, view: &cairn_metadata::View, key: &ObjectKey) -> Result<Option<Local>, WorkerError> {
         let newest = query::newest(view, self.id.0, key)?;
         let rule = self.row(view)?.replication_rule(key.as_str(), newest.as_ref()).cloned();
-        Ok(rule.map(|rule| Local { newest, rule }))
+        let may_await_import = BucketRow::get(view, &self.id.0)?.is_none_or(|bucket| bucket.migration.is_some())
+            && !MigrationKeyRow::get(view, &(self.id.0, key.clone()))?.is_some_and(|row| row.changed);
+        Ok(rule.map(|rule| Local { newest, rule, may_await_import }))
     }
 
     pub(super) async fn slots(&self, count: u32) -> SemaphorePermit<'_> {
@@ -157,7 +163,7 @@ impl Worker<'_> {
         };
         drop(slot);
         let local = self.local(&self.deps.client.read().await.map_err(WorkerError::from)?, key)?;
-        let Some(Local { newest, rule }) = local else { return Ok(true) };
+        let Some(Local { newest, rule, may_await_import }) = local else { return Ok(true) };
         let sent = remote.as_ref().and_then(|remote| Source::of(self.deps.cluster, remote));
         let object = newest.as_ref().and_then(|row| {
             let (attributes, source) = (row.object()?.0, Source::new(self.deps.cluster, row));
@@ -190,6 +196,7 @@ impl Worker<'_> {
         task.difference = Some(difference);
         let may_write = match (repair, &object) {
             (Some(Repair::Nothing), _) | (Some(Repair::Objects), None) => false,
+            (Some(_), None) if may_await_import => false,
             (Some(Repair::Gap), None) => !is_contested && (sent.is_some() || newest.is_some()),
             (Some(Repair::All), None) => !is_contested,
             (None, _) | (_, Some(_)) => true,
