@@ -57,6 +57,8 @@ fn writer() {
         let drive = open(&path);
         // Each line is one write, so a kill never truncates it.
         let print_line = |line: String| std::io::stdout().write_all(line.as_bytes()).unwrap();
+        // The test harness has printed this test's name without a newline, which would hide the first line.
+        print_line("\n".to_owned());
         let tasks: Vec<_> = (0..8u64)
             .map(|task| {
                 let drive = drive.clone();
