@@ -128,7 +128,7 @@ enum Command {
     /// Check for problems and suggest fixes
     ///
     /// Checks for drives that share a device, missing filesystem features, clock skew, unreachable nodes, version differences,
-    /// world-readable secrets, unusable master keys, inconsistent TLS settings, expiring certificates and failing targets.
+    /// world-readable secrets, missing or unusable keys, inconsistent TLS settings, expiring certificates and failing targets.
     ///
     /// Exit code: 0 if there are no problems (warnings and advice do not count), 3 if there are, 1 if no node responds.
     #[command(after_help = "Examples:\n  cairn doctor\n  cairn doctor --endpoint http://10.0.0.1:9000 --json")]

@@ -23,6 +23,9 @@ use super::{kms, status};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Text};
 
+/// Finding the master keys that are in use reads every version, which takes too long above this number.
+const KEY_SCAN_VERSIONS_MAX: u64 = 1_000_000;
+
 #[derive(Debug, Default, Serialize)]
 struct Report {
     /// Whether there are no problems. Warnings and advice do not count.
@@ -86,14 +89,25 @@ async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), Clien
         |line: &&String| [&report.problems, &report.remedies, &report.advice].iter().all(|lines| !lines.contains(line));
     let other_advice: Vec<String> = status.advice.iter().filter(is_new).cloned().collect();
     report.advice.extend(other_advice);
-    match client.call(endpoints::GET_KMS, &Empty {}).await {
-        Ok(keys) => {
-            report.add((kms::vault_problems(&keys), Vec::new()));
-            report.warnings.extend(kms::warning(&keys));
-        }
-        Err(error) => report.advice.push(format!("the master keys could not be checked: {error}")),
+    if let Err(error) = check_master_keys(client, &status, &mut report).await {
+        report.advice.push(format!("the master keys could not be checked: {error}"));
     }
     Ok((report, status))
+}
+
+async fn check_master_keys(client: &Client, status: &ClusterStatus, report: &mut Report) -> Result<(), ClientError> {
+    let keys = client.call(endpoints::GET_KMS, &Empty {}).await?;
+    report.add((kms::vault_problems(&keys), Vec::new()));
+    report.warnings.extend(kms::warning(&keys));
+    if status.stored.versions > KEY_SCAN_VERSIONS_MAX {
+        report
+            .advice
+            .push("run `cairn kms status` to check that no master key is missing; it reads all metadata".into());
+        return Ok(());
+    }
+    let usage = client.call(endpoints::GET_KMS_USAGE, &Empty {}).await?;
+    report.add((kms::missing_keys(&keys, &usage).into_iter().map(kms::missing_key_problem).collect(), Vec::new()));
+    Ok(())
 }
 
 fn check_status(status: &ClusterStatus) -> Report {
@@ -109,7 +123,7 @@ fn check_status(status: &ClusterStatus) -> Report {
     };
     report.warnings.extend(consumer::warnings(&status.transfers).iter().map(|warning| output::escape(warning)));
     report.advice.extend(advice::metadata_advice(status));
-    report.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
+    report.add((Vec::from_iter(undecryptable_keys_advice(status.undecryptable_access_keys)), Vec::new()));
     let findings = if status.capacity.is_full() { &mut report.problems } else { &mut report.warnings };
     findings.extend(capacity::findings(&status.capacity));
     report.remedies.extend(capacity::remedy(&status.capacity));

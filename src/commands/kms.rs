@@ -76,9 +76,7 @@ pub async fn run(command: KmsCommand) -> anyhow::Result<ExitCode> {
             text.line("");
             text.append(&render_usage(&usage));
             let missing = missing_keys(&status, &usage);
-            text.list(missing.iter().map(|name| {
-                format!("MISSING: {name} is in use, but no key file has it. Restore it, and run `cairn kms reload`")
-            }));
+            text.list(missing.iter().copied().map(missing_key_problem));
             let json = serde_json::json!({ "nodes": status.nodes, "usage": usage, "missing": missing });
             output::print(args.json, &json, text.into())?;
             Ok(output::exit_code(is_healthy(&status) && missing.is_empty()))
@@ -170,9 +168,13 @@ fn is_healthy(status: &KmsStatus) -> bool {
 }
 
 /// The keys that protect data and should be in a key file, but that no node has.
-fn missing_keys<'a>(status: &KmsStatus, usage: &'a [KeyUsage]) -> Vec<&'a str> {
+pub fn missing_keys<'a>(status: &KmsStatus, usage: &'a [KeyUsage]) -> Vec<&'a str> {
     let is_present = |name: &str| status.nodes.iter().flat_map(|node| &node.keys).any(|key| key.name == name);
     usage.iter().filter(|key| key.vault_version.is_none() && !is_present(&key.name)).map(|key| &*key.name).collect()
+}
+
+pub fn missing_key_problem(name: &str) -> String {
+    format!("the master key {name} is in use, but MISSING from the key files. Restore it, and run `cairn kms reload`")
 }
 
 /// Describes each node that cannot use Vault.

@@ -154,6 +154,7 @@ async fn missing_or_wrong_key_file_destroys_nothing() {
     for command in ["status", "doctor"] {
         assert!(server.cli(&[command]).0.contains("2 access keys cannot be decrypted"), "{command}");
     }
+    assert_eq!(server.cli(&["doctor"]).1, 3);
     server.stop();
     fs::remove_dir_all(&state).unwrap();
     fs::rename(&backup, &state).unwrap();

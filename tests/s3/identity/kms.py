@@ -100,6 +100,7 @@ def key_file(first_node, other_node):
     path.write_text(new_line)
     cairn("kms reload")
     assert cairn("kms status", code=3)["missing"] == [old]
+    assert any(f"master key {old} " in problem for problem in cairn("doctor", code=3)["problems"])
 
     path.write_text(old_line + new_line)
     assert [len(node["keys"]) for node in cairn("kms reload")["nodes"]] == [2, 2, 2]
