@@ -98,6 +98,8 @@ pub struct RecoveryReport {
     pub segments_unsealed: u64,
     /// Files that are named like segments but contain no journal data. They are left unchanged.
     pub segments_unknown: u64,
+    /// Whether the newest segment is one of those, and may have had records. The next append starts a newer one.
+    pub newest_overwritten: bool,
     pub records: u64,
     /// Punched records.
     pub records_deleted: u64,

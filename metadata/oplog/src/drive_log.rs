@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_core::{DriveId, Entropy, EpochId};
 use cairn_journal::{
     Append, BodyReader, Damage, DamageKind, Journal, JournalError, Options as JournalOptions, Reader, RecordHeader,
-    RecordInfo, RecordLocation, RecoveryHandler,
+    RecordInfo, RecordLocation, RecoveryHandler, RecoveryReport,
 };
 
 use crate::epoch::{EpochDecodeError, EpochRecord};
@@ -122,7 +122,11 @@ impl DriveLog {
             }
         }
         let mut collector = RecordCollector::default();
-        log.open(&mut collector)?;
+        // Later groups reveal the loss of an older segment. The loss of the newest would look like the end of the log.
+        if log.open(&mut collector)?.newest_overwritten {
+            tracing::warn!(dir = %log.dir().display(), "the newest segment of the operation log is corrupt");
+            scan.incomplete = true;
+        }
         for record in &collector.records {
             log.add_record(record, &mut scan)?;
         }
@@ -134,7 +138,7 @@ impl DriveLog {
         self.drive.dir.join(LOG_DIR)
     }
 
-    fn open(&mut self, collector: &mut RecordCollector) -> Result<(), ScanError> {
+    fn open(&mut self, collector: &mut RecordCollector) -> Result<RecoveryReport, ScanError> {
         let opened = Journal::open(self.drive.files.clone(), &self.dir(), self.options.clone(), collector);
         let (journal, recovery) = opened.map_err(|error| match error {
             JournalError::Newer { .. } | JournalError::Foreign { .. } => {
@@ -144,7 +148,7 @@ impl DriveLog {
         })?;
         tracing::debug!(drive = %self.drive.id, ?recovery, "opened operation log journal");
         self.journal = Some(journal);
-        Ok(())
+        Ok(recovery)
     }
 
     fn add_record(&mut self, record: &RecordInfo, scan: &mut DriveScan) -> Result<(), ScanError> {

@@ -24,7 +24,10 @@ pub enum RecoveryRejection {
     )]
     LogLost { drives: Vec<DriveId> },
     /// Acknowledged groups may exist only on the missing drives.
-    #[error("too many drives of the operation log are missing (at most {missing_max} may be): {}", DriveList(missing))]
+    #[error(
+        "too many drives of the operation log are missing or damaged (at most {missing_max} may be): {}",
+        DriveList(missing)
+    )]
     TooManyMissing {
         epoch: EpochId,
         /// Drives that are unavailable or have lost data.

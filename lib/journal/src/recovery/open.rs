@@ -43,6 +43,8 @@ enum SegmentKind {
     Unused,
     /// Could not be identified because of read errors. It may hold records.
     Unreadable,
+    /// Contains unrecognizable data after its header. A crash cannot cause that, because the header is synced first.
+    Overwritten,
     /// Contains no data of this journal.
     Unknown,
 }
@@ -102,7 +104,7 @@ pub(crate) fn open(
         kinds.push((ordinal, opener.classify(ordinal)?));
         opener.handler.progress(done, 2 * count);
     }
-    // An unreadable segment may be the newest, so an older one must not be treated as the tail.
+    // An unreadable or overwritten segment may be the newest, so an older one must not be treated as the tail.
     let ours = |kind: &SegmentKind| !matches!(kind, SegmentKind::Unused | SegmentKind::Unknown);
     let newest = kinds.iter().rev().find(|(_, kind)| ours(kind)).map(|&(ordinal, _)| ordinal);
     let mut scanned = Vec::new();
@@ -131,8 +133,9 @@ pub(crate) fn open(
             }
             SegmentKind::Unused => opener.remove(ordinal)?,
             SegmentKind::Unreadable => opener.report_unreadable(ordinal)?,
-            SegmentKind::Unknown => {
+            SegmentKind::Overwritten | SegmentKind::Unknown => {
                 opener.recovery.segments_unknown += 1;
+                opener.recovery.newest_overwritten |= newest == Some(ordinal);
                 false
             }
         };
@@ -258,7 +261,8 @@ impl Opener<'_> {
         let read = footer_state == FooterState::Missing && searched == KeySearch::NotFound;
         Ok(match block {
             Ok(block) if read && rest_is_zero && SegmentHeader::may_be_torn(&block) => SegmentKind::Unused,
-            Ok(_) if read => SegmentKind::Unknown,
+            Ok(_) if read && rest_is_zero => SegmentKind::Unknown,
+            Ok(_) if read => SegmentKind::Overwritten,
             Ok(_) | Err(_) => SegmentKind::Unreadable,
         })
     }

@@ -186,6 +186,43 @@ async fn corrupt_group_is_read_from_another_drive() {
     assert_eq!(log.read(0..40, usize::MAX).await.unwrap().len(), 40);
 }
 
+/// A log whose oldest segments are intact, and whose newest one is overwritten on the first `drives` of three drives.
+async fn with_overwritten_tail(drives: usize) -> Fixture {
+    let mut fixture = Fixture::new(11, 3);
+    let (log, _) = fixture.open().await.unwrap();
+    for number in 0..40_u64 {
+        log.append(vec![entries(number, &["entry"])]).unwrap().await.unwrap();
+    }
+    log.close().await.unwrap();
+    fixture.options.initialized = true;
+    for (_, disk) in &fixture.disks[..drives] {
+        let segments = bytes_of(disk);
+        assert!(segments.len() > 1);
+        let (name, bytes) = segments.iter().max().unwrap();
+        let file = disk.open(&Path::new("/drive/log").join(name)).unwrap();
+        file.write_all_vectored_at(&[vec![0x55; bytes.len()].into()], 0).unwrap();
+        file.sync_data().unwrap();
+    }
+    fixture
+}
+
+#[tokio::test]
+async fn tail_that_is_overwritten_on_all_drives_is_not_discarded() {
+    let error = with_overwritten_tail(3).await.open().await.map(drop).unwrap_err();
+    assert!(
+        matches!(error, OpLogError::Rejected { rejection: RecoveryRejection::TooManyMissing { .. }, .. }),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn overwritten_tail_is_restored_from_another_drive() {
+    let fixture = with_overwritten_tail(2).await;
+    fixture.open().await.unwrap().0.close().await.unwrap();
+    let (_, mut recovered) = fixture.open_with(|drive| drive.0 == 1).await.unwrap();
+    assert_eq!(read_all(&mut recovered).await.len(), 40);
+}
+
 #[tokio::test]
 async fn full_drives_are_not_reported_as_missing() {
     let fixture = filled(1).await;
