@@ -145,6 +145,7 @@ mod tests {
             ("PutObject", "x-amz-checksum-type", "COMPOSITE"),
             ("DeleteObject", "x-amz-mfa", "1 2"),
             ("DeleteObject", "if-none-match", "*"),
+            ("DeleteObjects", "if-match", "\"etag\""),
             ("PutObject", "if-unmodified-since", "Sun, 06 Nov 1994 08:49:37 GMT"),
             ("PutObject", "content-range", "bytes 2-3/10"),
             ("PutObject", "content-range", "bytes 0-3/10"),
