@@ -225,9 +225,13 @@ pub fn isolated_leader_plans_a_removal() {
         // The others are off meanwhile, or they would remove the leader, which would never learn of its successor.
         others().for_each(|other| other.cut_power());
         sleep(Duration::from_secs(6)).await;
-        others().for_each(|other| other.start());
-        futures::future::join_all(others().map(|other| other.wait_until_running())).await;
+        // One starts later. The successor would otherwise demote the extra voter, and reject any other change meanwhile.
+        let late = others().next_back().unwrap();
+        others().filter(|other| other.number != late.number).for_each(|other| other.start());
+        others().next().unwrap().wait_until_running().await.log.read().await.unwrap();
         world.env.network.heal();
+        sleep(Duration::from_secs(3)).await;
+        late.start();
         sleep(Duration::from_secs(20)).await;
         let now = others().next().unwrap().wait_until_running().await.metadata.status().members;
         for before in status.members.iter().filter(|it| it.member != status.voter) {
