@@ -16,6 +16,7 @@ fn known_children(name: &str) -> Option<&'static [&'static str]> {
         "AccessControlList" | "TargetGrants" => &["Grant"],
         "AccessControlPolicy" => &["AccessControlList", "Owner"],
         "BucketLoggingStatus" => &["LoggingEnabled"],
+        "CompleteMultipartUpload" | "CompletedMultipartUpload" => &["Part"],
         "Delete" => &["Object", "Quiet"],
         "LegalHold" | "ObjectLockLegalHold" => &["Status"],
         "LifecycleConfiguration" | "BucketLifecycleConfiguration" => &["Rule", "ExpiryUpdatedAt"],
@@ -32,6 +33,7 @@ fn known_children(name: &str) -> Option<&'static [&'static str]> {
         "Tagging" => &["TagSet"],
         "TagSet" | "Tags" => &["Tag"],
         "VersioningConfiguration" => &["ExcludedPrefixes", "ExcludeFolders", "MfaDelete", "Status"],
+        "WebsiteConfiguration" => &["ErrorDocument", "IndexDocument", "RedirectAllRequestsTo", "RoutingRules"],
         _ => return None,
     })
 }
@@ -179,6 +181,8 @@ mod tests {
         }
         for document in [
             "<LegalHold>ON</LegalHold>",
+            "<CompleteMultipartUpload><Part/><part/></CompleteMultipartUpload>",
+            "<WebsiteConfiguration><errorDocument/></WebsiteConfiguration>",
             r#"<Retention Mode="COMPLIANCE"/>"#,
             "<Retention><mode>GOVERNANCE</mode></Retention>",
             "<Delete><Object><Key>a</Key></Object><VersionId>1</VersionId></Delete>",
