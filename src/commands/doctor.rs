@@ -11,7 +11,7 @@ use cairn_admin_api::api::certificate::check_expiry;
 use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
 use cairn_admin_api::client::{Client, ClientError};
-use cairn_admin_api::format::{advice, capacity, consumer, durability};
+use cairn_admin_api::format::{advice, backup, capacity, consumer, durability};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
@@ -33,7 +33,7 @@ struct Report {
     problems: Vec<String>,
     /// Fixes for the problems whose description does not include one.
     remedies: Vec<String>,
-    /// Conditions that need attention although nothing is failing.
+    /// Conditions that need attention although requests and redundancy are not affected.
     warnings: Vec<String>,
     advice: Vec<String>,
     /// Where the nodes keep their metadata.
@@ -85,19 +85,20 @@ async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), Clien
     let probes = client.call(endpoints::CHECK_NODES, &Empty {}).await?;
     report.add(nodes::check(&probes));
     report.add(check_expiry(probes.iter().map(|node| (node.name(), node.certificates)), SystemClock::start().wall()));
-    let is_new =
-        |line: &&String| [&report.problems, &report.remedies, &report.advice].iter().all(|lines| !lines.contains(line));
+    let is_new = |line: &&String| {
+        [&report.problems, &report.remedies, &report.warnings, &report.advice].iter().all(|lines| !lines.contains(line))
+    };
     let other_advice: Vec<String> = status.advice.iter().filter(is_new).cloned().collect();
     report.advice.extend(other_advice);
     if let Err(error) = check_master_keys(client, &status, &mut report).await {
-        report.advice.push(format!("the master keys could not be checked: {error}"));
+        report.warnings.push(format!("the master keys could not be checked: {error}"));
     }
     Ok((report, status))
 }
 
 async fn check_master_keys(client: &Client, status: &ClusterStatus, report: &mut Report) -> Result<(), ClientError> {
     let keys = client.call(endpoints::GET_KMS, &Empty {}).await?;
-    report.add((kms::vault_problems(&keys), Vec::new()));
+    report.add((kms::node_problems(&keys), Vec::new()));
     report.warnings.extend(kms::warning(&keys));
     if status.stored.versions > KEY_SCAN_VERSIONS_MAX {
         report
@@ -106,16 +107,16 @@ async fn check_master_keys(client: &Client, status: &ClusterStatus, report: &mut
         return Ok(());
     }
     let usage = client.call(endpoints::GET_KMS_USAGE, &Empty {}).await?;
-    report.add((kms::missing_keys(&keys, &usage).into_iter().map(kms::missing_key_problem).collect(), Vec::new()));
+    report.add((kms::usage_problems(&keys, &usage), Vec::new()));
     Ok(())
 }
 
 fn check_status(status: &ClusterStatus) -> Report {
     let mut report = Report {
         healthy: status::is_healthy(status),
-        problems: status.reasons.clone(),
+        problems: durability::excess_failures(status).into_iter().chain(status.reasons.clone()).collect(),
         remedies: advice::remedies(status),
-        warnings: durability::excess_failures(status).into_iter().chain(advice::damage_warnings(status)).collect(),
+        warnings: advice::damage_warnings(status).chain(status.backups.iter().filter_map(backup::advice)).collect(),
         advice: advice::drive_advice(status),
         metadata: advice::metadata_locations(status),
         healing: status.durability.as_ref().map(|estimate| durability::healing(status, estimate)),
@@ -147,7 +148,7 @@ fn render(report: &Report) -> String {
     let mut text = Text::default();
     text.line(match (report.healthy, report.warnings.is_empty()) {
         (true, true) => "No problems found.",
-        (true, false) => "Nothing is failing, but there are warnings.",
+        (true, false) => "No problems found, but there are warnings.",
         (false, _) => "Problems:",
     });
     text.list(&report.problems);

@@ -75,11 +75,11 @@ pub async fn run(command: KmsCommand) -> anyhow::Result<ExitCode> {
             let mut text = render_nodes(&status);
             text.line("");
             text.append(&render_usage(&usage));
-            let missing = missing_keys(&status, &usage);
-            text.list(missing.iter().copied().map(missing_key_problem));
+            let (missing, problems) = (missing_keys(&status, &usage), usage_problems(&status, &usage));
+            text.list(&problems);
             let json = serde_json::json!({ "nodes": status.nodes, "usage": usage, "missing": missing });
             output::print(args.json, &json, text.into())?;
-            Ok(output::exit_code(is_healthy(&status) && missing.is_empty()))
+            Ok(output::exit_code(is_healthy(&status) && problems.is_empty()))
         }
         KmsCommand::Reload(args) => {
             let status = args.client()?.call(endpoints::RELOAD_KMS, &Empty {}).await?;
@@ -164,24 +164,44 @@ fn summary(rewrap: &Rewrap) -> String {
 }
 
 fn is_healthy(status: &KmsStatus) -> bool {
-    status.is_uniform() && status.nodes.iter().all(|node| node.problem.is_none() && node.vault_problem.is_none())
+    status.is_uniform() && status.nodes.iter().all(|node| node.problem.is_none()) && node_problems(status).is_empty()
 }
 
-/// The keys that protect data and should be in a key file, but that no node has.
-pub fn missing_keys<'a>(status: &KmsStatus, usage: &'a [KeyUsage]) -> Vec<&'a str> {
-    let is_present = |name: &str| status.nodes.iter().flat_map(|node| &node.keys).any(|key| key.name == name);
-    usage.iter().filter(|key| key.vault_version.is_none() && !is_present(&key.name)).map(|key| &*key.name).collect()
+/// The keys that protect data and should be in a key file, but that a responding node lacks.
+fn missing_keys<'a>(status: &KmsStatus, usage: &'a [KeyUsage]) -> Vec<&'a str> {
+    let lacks = |node: &NodeKeys, name: &str| node.problem.is_none() && node.keys.iter().all(|key| key.name != name);
+    let is_missing =
+        |key: &&KeyUsage| key.vault_version.is_none() && status.nodes.iter().any(|node| lacks(node, &key.name));
+    usage.iter().filter(is_missing).map(|key| &*key.name).collect()
 }
 
-pub fn missing_key_problem(name: &str) -> String {
-    format!("the master key {name} is in use, but MISSING from the key files. Restore it, and run `cairn kms reload`")
+/// Describes each key in use that is missing, or has been replaced with other bytes.
+pub fn usage_problems(status: &KmsStatus, usage: &[KeyUsage]) -> Vec<String> {
+    let missing = missing_keys(status, usage).into_iter().map(|name| {
+        format!(
+            "the master key {name} is in use, but MISSING from a key file. Restore it to the file that `--master-keys` \
+             names, and run `cairn kms reload`"
+        )
+    });
+    let replaced = usage.iter().filter(|key| key.undecryptable > 0).map(|KeyUsage { name, undecryptable, .. }| {
+        format!(
+            "the master key {name} cannot decrypt {}: a different key with that name was used earlier. See \
+             docs/how-to/keys.md",
+            counted(*undecryptable, "data key")
+        )
+    });
+    missing.chain(replaced).collect()
 }
 
-/// Describes each node that cannot use Vault.
-pub fn vault_problems(status: &KmsStatus) -> Vec<String> {
-    let describe =
-        |node: &NodeKeys| Some(format!("node {} cannot use Vault: {}", node.node, node.vault_problem.as_ref()?));
-    status.nodes.iter().filter_map(describe).collect()
+/// Describes each node that cannot read its key file or use Vault.
+pub fn node_problems(status: &KmsStatus) -> Vec<String> {
+    let describe = |NodeKeys { node, file_problem, vault_problem, .. }: &NodeKeys| {
+        let file =
+            file_problem.as_ref().map(|error| format!("node {node} would not start again: {error}. Restore the file"));
+        let vault = vault_problem.as_ref().map(|error| format!("node {node} cannot use Vault: {error}"));
+        file.into_iter().chain(vault)
+    };
+    status.nodes.iter().flat_map(describe).collect()
 }
 
 pub fn warning(status: &KmsStatus) -> Option<String> {
@@ -189,7 +209,7 @@ pub fn warning(status: &KmsStatus) -> Option<String> {
 }
 
 fn render_nodes(status: &KmsStatus) -> Text {
-    let (mut table, mut notes) = (Table::new(&["NODE", "DEFAULT", "KEY FILE", "VAULT"]), vault_problems(status));
+    let (mut table, mut notes) = (Table::new(&["NODE", "DEFAULT", "KEY FILE", "VAULT"]), node_problems(status));
     for node in &status.nodes {
         let keys: Vec<String> = node.keys.iter().map(|key| format!("{} ({})", key.name, key.fingerprint)).collect();
         let keys = or_dash((!keys.is_empty()).then(|| keys.join(", ")));

@@ -35,6 +35,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(8);
 #[serde(rename_all = "snake_case")]
 pub(super) enum NodeRequest {
     Describe,
+    /// Also checks that the key file can still be read.
     CheckVault,
     Reload,
     StopRewrap,
@@ -103,19 +104,22 @@ impl Kms {
         if self.nodes.cluster.as_ref().is_some_and(|cluster| cluster.info.s3.is_none()) {
             return Ok(None);
         }
-        let (keys, mut vault_problem) = (self.keys.master_keys(), None);
+        let (keys, mut file_problem, mut vault_problem) = (self.keys.master_keys(), None, None);
+        let read_file = || {
+            let path = keys.path.clone();
+            tokio::task::spawn_blocking(move || master_keys::read(path.as_deref(), &[]))
+        };
         match request {
             NodeRequest::Describe => {}
             NodeRequest::CheckVault => {
+                file_problem = read_file().await?.err().map(|error| error.to_string());
                 if let Some(external) = &keys.external {
                     vault_problem = check_vault(external).await.err().map(|error| error.to_string());
                 }
             }
             NodeRequest::Reload => {
                 self.clear_cache();
-                let path = keys.path.clone();
-                let reloaded = tokio::task::spawn_blocking(move || master_keys::read(path.as_deref(), &[])).await?;
-                keys.replace(&reloaded.map_err(conflict)?).map_err(conflict)?;
+                keys.replace(&read_file().await?.map_err(conflict)?).map_err(conflict)?;
                 tracing::info!(?keys, "reloaded the master keys");
             }
             NodeRequest::StopRewrap => self.rewrap.stop().await,
@@ -134,6 +138,7 @@ impl Kms {
             default_key: keys.default_name(),
             keys: described,
             vault: keys.external.as_ref().map(|external| external.service().address().to_owned()),
+            file_problem,
             vault_problem,
             rewrap: self.rewrap.progress(),
             ..NodeKeys::default()

@@ -102,6 +102,19 @@ def key_file(first_node, other_node):
     assert cairn("kms status", code=3)["missing"] == [old]
     assert any(f"master key {old} " in problem for problem in cairn("doctor", code=3)["problems"])
 
+    path.write_text(f"{old} {new_line.split()[1]}\n")
+    cairn("kms reload")
+    assert [key["undecryptable"] for key in cairn("kms status", code=3)["usage"]] == [5]
+    assert any("cannot decrypt 5 data keys" in problem for problem in cairn("doctor", code=3)["problems"])
+
+    path.unlink()
+    assert all(node["file_problem"] for node in cairn("kms status", code=3)["nodes"])
+    assert any("would not start again" in problem for problem in cairn("doctor", code=3)["problems"])
+
+    # A reload refuses to change the bytes of a loaded key, so the wrong one is unloaded first.
+    path.touch(0o600)
+    path.write_text(new_line)
+    cairn("kms reload")
     path.write_text(old_line + new_line)
     assert [len(node["keys"]) for node in cairn("kms reload")["nodes"]] == [2, 2, 2]
     assert "no master key named" in cairn("kms rewrap --from misspelled --to new", code=1)

@@ -11,6 +11,7 @@ use cairn_state_machine::rows::object::VersionKind;
 use cairn_state_machine::rows::upload::UploadRow;
 use cairn_state_machine::{Operation, Row, RowError, RowSource};
 
+use crate::MasterKeys;
 use crate::encryption::KeyManager;
 use crate::encryption::key_service::Envelope;
 use crate::error::ObjectError;
@@ -52,6 +53,14 @@ pub struct StoredKey {
     pub target: RewrapTarget,
     pub master: MasterKeyId,
     encryption: Encryption,
+}
+
+impl StoredKey {
+    /// Whether the key file has a key with the name of this one's master key, but with other bytes.
+    pub fn has_other_master(&self, keys: &MasterKeys) -> bool {
+        let named = keys.named(&self.master.name).filter(|_| self.master.version.is_none());
+        named.is_some_and(|key| key.unwrap_key(&self.encryption.wrapped_key).is_none())
+    }
 }
 
 /// A position in the scan of all versions, past rows and uploads. A scan is complete only if all of its steps read the same view.

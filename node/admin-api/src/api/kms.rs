@@ -33,6 +33,8 @@ pub struct NodeKeys {
     pub default_key: Option<String>,
     /// The keys from its key file.
     pub keys: Vec<FileKey>,
+    /// Why its key file can no longer be read. It keeps the keys in memory, but would not start again.
+    pub file_problem: Option<String>,
     /// The address of its Vault server.
     pub vault: Option<String>,
     /// Why it cannot use its default key in Vault.
@@ -63,6 +65,8 @@ pub struct KeyUsage {
     pub versions: u64,
     /// The number of multipart uploads in progress.
     pub uploads: u64,
+    /// How many of both were encrypted with another key of the same name than the one in the responding node's key file.
+    pub undecryptable: u64,
 }
 
 /// Selects the data keys to rewrap.

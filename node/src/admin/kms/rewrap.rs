@@ -179,7 +179,7 @@ impl Rotation {
             }
         }
         let view = self.kms.nodes.client.read().await?.into_rows_only();
-        for (master, counts) in usage::count(&view, &*self.kms.clock).await? {
+        for (master, counts) in usage::count(&view, &self.kms).await? {
             if master.is_replaced(&self.from, &self.to) {
                 plan.versions += counts.versions;
                 plan.uploads += counts.uploads;

@@ -31,23 +31,26 @@ const BUCKETS_LISTED_MAX: usize = 100;
 pub(super) struct Counts {
     pub versions: u64,
     pub uploads: u64,
+    pub undecryptable: u64,
 }
 
 pub(in crate::admin) async fn get(kms: Arc<Kms>, _: Empty) -> Result<Vec<KeyUsage>> {
     let view = kms.nodes.client.read().await?.into_rows_only();
-    let counts = count(&view, &*kms.clock).await?;
+    let counts = count(&view, &kms).await?;
     let mut usage = Vec::new();
-    for (MasterKeyId { name, version }, Counts { versions, uploads }) in counts {
-        usage.push(KeyUsage { name, vault_version: version, versions, uploads });
+    for (MasterKeyId { name, version }, Counts { versions, uploads, undecryptable }) in counts {
+        usage.push(KeyUsage { name, vault_version: version, versions, uploads, undecryptable });
     }
     Ok(usage)
 }
 
-pub(super) async fn count(view: &View, clock: &dyn Clock) -> Result<BTreeMap<MasterKeyId, Counts>> {
+pub(super) async fn count(view: &View, kms: &Kms) -> Result<BTreeMap<MasterKeyId, Counts>> {
     let (mut scan, mut usage) = (KeyScan::default(), BTreeMap::<MasterKeyId, Counts>::new());
     while !scan.is_finished() {
-        for stored in step(&mut scan, view.clone(), clock).await? {
+        for stored in step(&mut scan, view.clone(), &*kms.clock).await? {
+            let is_undecryptable = stored.has_other_master(kms.keys.master_keys());
             let counts = usage.entry(stored.master).or_default();
+            counts.undecryptable += u64::from(is_undecryptable);
             match stored.target {
                 RewrapTarget::Version(_) | RewrapTarget::Past(_) => counts.versions += 1,
                 RewrapTarget::Upload(_) => counts.uploads += 1,
