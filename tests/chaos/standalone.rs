@@ -267,6 +267,7 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     let server = Launch::server(CAIRN, &state, &drives).args(&["--form"]).start();
     server.s3().make_bucket(BUCKET).await.ok();
     let mut model = Model::default();
+    server.s3().put(BUCKET, "striped", vec![7; 1 << 20].into()).await.ok();
     model.write(&server.s3(), &mut generator, 4, 20).await;
     server.stop();
     let cli_output =
@@ -281,6 +282,8 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     let server = Launch::server(CAIRN, &state, &drives[..3]).args(&["--without", &names, "--accept-loss"]).start();
     let (text, _) = server.cli(&["status"]);
     assert!(text.contains("disk-1"), "{text}");
+    let response = server.s3().get(BUCKET, "striped").await;
+    assert_eq!(response.status(), Some(500), "a retry cannot help: {response:?}");
     let (log, _) = server.cli(&["log", "tail"]);
     assert!(log.contains("SuspectRollback"), "{log}");
     server.stop();
@@ -292,6 +295,32 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     })
     .await;
     assert!(cli_ok(&server, &["log", "tail", "--from", "1"]).contains("SuspectRollback"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overwritten_log_is_recovered_as_the_error_advises() {
+    let home = tempfile::tempdir().unwrap();
+    let (state, drives) = (home.path().join("state"), disks(home.path(), 1..=3));
+    let launch = || Launch::server(CAIRN, &state, &drives).args(&["--backup-interval-seconds", "1"]);
+    let server = launch().start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    // After a crash, the log continues in a new segment.
+    server.kill();
+    let server = launch().start();
+    server.s3().put(BUCKET, "kept", Bytes::from_static(b"in the newest segment")).await.ok();
+    cli_ok(&server, &["backup", "status", "--wait"]);
+    server.stop();
+    for drive in &drives {
+        let newest = fs::read_dir(drive.join("log")).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
+        fs::write(newest, vec![0x55; 1 << 20]).unwrap();
+    }
+    let error = assert_start_fails(&launch(), &["missing or damaged", "cairn recover --scan"]);
+    assert!(!error.contains("--accept-loss"), "{error}");
+    let mut recover = Command::new(CAIRN);
+    let output =
+        recover.args(["recover", "--yes", "--state"]).arg(&state).arg("--scan").args(&drives).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(launch().start().s3().get(BUCKET, "kept").await.ok(), "in the newest segment");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -34,7 +34,9 @@ impl From<S3Error> for AttemptError {
 impl From<ObjectError> for AttemptError {
     fn from(error: ObjectError) -> Self {
         match error {
-            ObjectError::Unreadable(_) | ObjectError::NoMasterKey { .. } => Self::Suspect(error.to_string()),
+            ObjectError::Unreadable(_) | ObjectError::Lost(_) | ObjectError::NoMasterKey { .. } => {
+                Self::Suspect(error.to_string())
+            }
             _ => Self::Unavailable(format!("cannot read an object: {error}")),
         }
     }

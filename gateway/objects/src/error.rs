@@ -64,9 +64,11 @@ pub enum ObjectError {
     TooFewDrives(#[source] Option<WriteStripeError>),
     #[error("drives are full")]
     Full,
-    /// Stored data is temporarily unreadable, or lost.
+    /// Stored data is unreadable, at least until a drive returns.
     #[error("object data cannot be read")]
     Unreadable(#[from] ReadStripeError),
+    #[error("object data is lost")]
+    Lost(#[source] ReadStripeError),
     /// This node lacks the master key that wraps the object's data key. No data is lost if the key is restored.
     #[error("master key {name:?} is missing, or a different key has that name")]
     NoMasterKey { name: String },
@@ -99,6 +101,7 @@ impl ObjectError {
             self,
             Self::TooFewDrives(_)
                 | Self::Unreadable(_)
+                | Self::Lost(_)
                 | Self::NoMasterKey { .. }
                 | Self::Encryption(EncryptionError::KeyService { .. })
                 | Self::Rows(_)

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use cairn_core::units::KIB;
-use cairn_core::{Buffers, DataKey, ExtentId, spans};
+use cairn_core::{Buffers, DataKey, DriveId, ExtentId, spans};
 use cairn_erasure::{CodingPool, ReadStripeError, StripeReader};
 use cairn_metadata::principal::propagate;
 use cairn_metadata::query::{self, LocatedPlace, LocatedRange};
@@ -32,6 +32,7 @@ use cairn_placement::placement_of;
 use cairn_state_machine::rows::extent::ExtentRow;
 use cairn_state_machine::rows::manifest::{ManifestRow, ManifestState};
 use cairn_state_machine::rows::object::Content;
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Row, RowError, RowSource};
 use futures::Stream;
 use tokio::sync::mpsc;
@@ -133,6 +134,20 @@ impl ObjectReader {
     /// Reads a range that lies within the version. The first step is read before this returns, so that an unreadable
     /// object yields an error response instead of an aborted connection.
     pub async fn read(&self, source: ReadSource, range: Range<u64>) -> Result<ObjectBody, ObjectError> {
+        self.start_reading(source, range).await.map_err(|error| match error {
+            ObjectError::Unreadable(error) if error.is_data_loss(|drive| self.is_lost(drive)) => {
+                ObjectError::Lost(error)
+            }
+            other => other,
+        })
+    }
+
+    /// If the drive's row cannot be read, the client is told to retry.
+    fn is_lost(&self, drive: DriveId) -> bool {
+        matches!(DriveRow::get(&self.client.read_stale(), &drive), Ok(Some(row)) if row.state == DriveState::Lost)
+    }
+
+    async fn start_reading(&self, source: ReadSource, range: Range<u64>) -> Result<ObjectBody, ObjectError> {
         let length = range.end - range.start;
         if length == 0 {
             return Ok(ObjectBody::Whole(Bytes::new()));

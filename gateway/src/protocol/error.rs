@@ -235,7 +235,7 @@ fn object_error(error: ObjectError) -> S3Error {
         ObjectError::Full => insufficient_capacity(),
         ObjectError::NeedsOperator(reason) => s3_error!(ServiceUnavailable, "{reason}"),
         // A retry would not help, so this is not a 503.
-        ObjectError::Unreadable(lost) if lost.is_data_loss() => {
+        ObjectError::Lost(_) => {
             s3_error!(InternalError, "The object is lost: too few of its chunks remain to reconstruct it.")
         }
         ObjectError::Unreadable(_) => {

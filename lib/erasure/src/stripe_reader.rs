@@ -60,11 +60,13 @@ impl ReadStripeError {
         faults.iter().any(|fault| matches!(fault.error, ChunkError::NotFound(..)))
     }
 
-    /// Whether the data is lost even if all unavailable drives return, because too many chunks are missing or corrupt.
-    pub fn is_data_loss(&self) -> bool {
+    /// Whether the data is lost even if all unavailable drives return, because too many chunks are missing, corrupt,
+    /// or on drives that have been declared lost.
+    pub fn is_data_loss(&self, is_lost: impl Fn(DriveId) -> bool) -> bool {
         let Self::TooFewChunks { geometry, faults, .. } = self;
-        let gone =
-            |fault: &&PositionFault| matches!(fault.error, ChunkError::NotFound(..) | ChunkError::Damaged { .. });
+        let gone = |fault: &&PositionFault| {
+            matches!(fault.error, ChunkError::NotFound(..) | ChunkError::Damaged { .. }) || is_lost(fault.drive)
+        };
         !geometry.is_decodable(faults.iter().filter(gone).map(|fault| fault.position))
     }
 }

@@ -147,6 +147,13 @@ impl DriveLog {
             error => ScanError::Failed(Arc::new(error)),
         })?;
         tracing::debug!(drive = %self.drive.id, ?recovery, "opened operation log journal");
+        if recovery.truncated_bytes > 0 {
+            tracing::warn!(
+                dir = %self.dir().display(),
+                bytes = recovery.truncated_bytes,
+                "discarded invalid data at the end of the operation log; unless the power failed, check the disk"
+            );
+        }
         self.journal = Some(journal);
         Ok(recovery)
     }

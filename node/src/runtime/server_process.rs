@@ -173,14 +173,17 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery) -> anyhow::Error {
         _ => None,
     });
     let mut advice: Vec<String> = discovery.skipped.iter().map(describe).collect();
-    if let Some(missing) = missing {
+    let is_attached = |drive: &DriveId| discovery.present.iter().any(|(_, identity)| identity.drive == *drive);
+    // An attached drive counts as missing if its log is damaged. Its chunks are still needed, so it must not be given up.
+    let detached = missing.filter(|missing| !missing.iter().all(is_attached));
+    if let Some(missing) = detached {
         advice.push(format!(
             "reattach the drives. If they are permanently lost, start with --without {} --accept-loss, which \
              discards the changes and objects that depend on them",
             id_list(missing)
         ));
     }
-    if missing.is_none() && metadata_store::is_unusable(&error) {
+    if missing.is_none_or(|missing| missing.iter().any(is_attached)) && metadata_store::is_unusable(&error) {
         advice.push(
             "if the metadata is permanently lost, rebuild it with `cairn recover --scan`, or with `cairn restore` from an \
              external backup"

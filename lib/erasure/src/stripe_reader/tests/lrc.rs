@@ -64,7 +64,7 @@ async fn four_losses_are_data_loss_only_within_one_group() {
         lost.into_iter().for_each(|position| stripe.fail(position, FaultKind::Missing));
         match stripe.reader.read(&stripe.places, 0..180_000).await {
             Ok(read) => assert!(is_readable && read.concat() == stripe.data, "{lost:?}"),
-            Err(error) => assert!(!is_readable && error.is_data_loss(), "{lost:?}: {error}"),
+            Err(error) => assert!(!is_readable && error.is_data_loss(|_| false), "{lost:?}: {error}"),
         }
     }
 }
