@@ -94,7 +94,9 @@ fn render_plan(plan: &DrainPlan) -> String {
     let time =
         plan.seconds.map_or_else(String::new, |seconds| format!(", which takes {}", duration::estimate(seconds)));
     text.line(format!("  {chunks} ({size}) will move to {}{time}", counted(plan.drives_remaining, "other drive")));
-    text.line(format!("  available space: {}", bytes(plan.headroom_bytes)));
+    if plan.chunks > 0 {
+        text.line(format!("  available space: {}", bytes(plan.headroom_bytes)));
+    }
     text.line(format!(
         "  data survives the loss of {} during and after the drain",
         counted(plan.survives_drives, "drive")

@@ -31,13 +31,16 @@ pub fn is_healthy(status: &ClusterStatus) -> bool {
 
 fn render(status: &ClusterStatus) -> String {
     let mut text = Text::default();
+    let excess_failures = durability::excess_failures(status);
     let redundancy = match status.fully_redundant {
         true if status.standard.ends_with("+0") => "HEALTHY, but without redundancy: the data has no parity",
         true => "SAFE: fully redundant",
         false if status.data.stripes_lost > 0 => "DATA LOST: some objects cannot be read",
+        false if excess_failures.is_some() => "TOO MANY DRIVES HAVE FAILED",
         false => "NOT FULLY REDUNDANT",
     };
     text.line(capacity::headline(&status.capacity, redundancy));
+    text.list(excess_failures);
     text.list(cairn_admin_api::format::recovery::warning(status));
     text.list(capacity::findings(&status.capacity));
     text.list(&status.reasons);
@@ -63,17 +66,15 @@ fn render(status: &ClusterStatus) -> String {
         text.field("Estimate", durability::summary(estimate));
         text.field("", durability::assumptions(estimate));
     }
-    if let Some(warning) = durability::excess_failures(status) {
-        text.field("Warning", warning);
-    }
     for warning in advice::damage_warnings(status).chain(advice::quarantine_warning(status)) {
         text.field("Warning", warning);
     }
     for warning in consumer::warnings(&status.transfers) {
         text.field("Warning", output::escape(&warning));
     }
+    let backup_warnings: Vec<String> = status.backups.iter().filter_map(backup::advice).collect();
     for advice in &status.advice {
-        text.field("Advice", advice);
+        text.field(if backup_warnings.contains(advice) { "Warning" } else { "Advice" }, advice);
     }
     text.line("");
     text.append(&drive_table(&status.drives));
@@ -186,7 +187,18 @@ fn add_repair(text: &mut Text, status: &ClusterStatus) {
 
 #[cfg(test)]
 mod tests {
+    use cairn_admin_api::api::drive::Drive;
+    use cairn_admin_api::api::node::Node;
+
     use super::*;
+
+    #[test]
+    fn warning_about_too_many_failed_drives_comes_first() {
+        let drives = vec![Drive { problem: Some("missing".into()), ..Drive::default() }; 3];
+        let (standard, nodes) = ("4+2".into(), vec![Node::default()]);
+        let text = render(&ClusterStatus { drives, standard, nodes, ..ClusterStatus::default() });
+        assert!(text.starts_with("TOO MANY DRIVES HAVE FAILED\n  - 3 drives failed"), "{text}");
+    }
 
     #[test]
     fn lost_data_has_its_own_headline() {

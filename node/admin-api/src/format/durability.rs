@@ -73,7 +73,7 @@ pub fn summary(durability: &Durability) -> String {
     let cap = if durability.nines == NINES_MAX { "at least " } else { "" };
     let limit = if durability.metadata_nines < durability.data_nines { ", limited by the metadata" } else { "" };
     match durability.nines {
-        0 => format!("less than 90% of durability per year (risk of any loss: more than 1 in 10){limit}"),
+        0 => format!("less than 90% durability per year (risk of any loss: more than 1 in 10){limit}"),
         nines => {
             let count = counted(nines, "nine");
             format!("{cap}{count} of durability per year (risk of any loss: at most 1 in 10^{nines}){limit}")

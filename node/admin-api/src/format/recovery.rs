@@ -77,9 +77,12 @@ pub fn objects_and_parts(count: u64) -> String {
 fn salvage(unknown: &UnknownData) -> Option<String> {
     let UnknownData { complete_objects, encrypted_objects, incomplete_objects, .. } = *unknown;
     (complete_objects + encrypted_objects + incomplete_objects > 0).then(|| {
+        let rest = match encrypted_objects + incomplete_objects {
+            0 => String::new(),
+            _ => format!("; {encrypted_objects} encrypted and {incomplete_objects} incomplete cannot"),
+        };
         format!(
-            "{}{} can be salvaged with `cairn recover salvage DIR`; {encrypted_objects} encrypted and \
-             {incomplete_objects} incomplete cannot",
+            "{}{} can be salvaged with `cairn recover salvage DIR`{rest}",
             if unknown.approximate { "about " } else { "" },
             objects_and_parts(complete_objects)
         )

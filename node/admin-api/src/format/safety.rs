@@ -2,7 +2,7 @@
 
 use cairn_core::Geometry;
 
-use crate::api::drive::DriveState;
+use crate::api::drive::{Drive, DriveState};
 use crate::api::status::ClusterStatus;
 use crate::format::counted;
 
@@ -56,7 +56,9 @@ pub fn data_margin(status: &ClusterStatus) -> Option<u8> {
 
 /// The failed drives whose chunks the last scan still found: it ran before the failure, or read them through files that are open.
 fn uncounted_failures(ClusterStatus { data, drives, .. }: &ClusterStatus) -> u8 {
-    let failed = drives.iter().filter(|drive| drive.problem.is_some() && !drive.out_of_space && drive.chunks > 0);
+    let has_failed =
+        |drive: &&Drive| drive.state == DriveState::Lost || (drive.problem.is_some() && !drive.out_of_space);
+    let failed = drives.iter().filter(has_failed).filter(|drive| drive.chunks > 0);
     let on_lost_drives = drives.iter().filter(|drive| drive.state == DriveState::Lost).map(|drive| drive.chunks).sum();
     let uncounted = match data.chunks_missing + data.chunks_unreachable {
         0 => failed.count(),
@@ -104,7 +106,6 @@ fn redundancy(status: &ClusterStatus) -> (Level, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::drive::Drive;
 
     fn safety(change: impl FnOnce(&mut ClusterStatus)) -> Safety {
         let mut status = ClusterStatus { standard: "4+2".into(), ..ClusterStatus::default() };
@@ -142,6 +143,14 @@ mod tests {
         (status.data.survives_drives, status.data.chunks_missing) = (Some(2), 5);
         assert_eq!(data_margin(&status), Some(1));
         (status.data.survives_drives, status.data.chunks_unreachable) = (Some(1), 5);
+        assert_eq!(data_margin(&status), Some(1));
+    }
+
+    #[test]
+    fn drive_that_was_just_replaced_reduces_the_margin() {
+        let drives = vec![Drive { state: DriveState::Lost, chunks: 5, ..Drive::default() }];
+        let mut status = ClusterStatus { drives, ..ClusterStatus::default() };
+        status.data.survives_drives = Some(2);
         assert_eq!(data_margin(&status), Some(1));
     }
 
