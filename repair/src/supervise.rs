@@ -12,6 +12,8 @@
 //! rebuilt anyway. On a single machine, each drive is a failure domain. A lost drive becomes active again when its node is
 //! alive and it works; the scan then finds its obsolete chunks.
 //!
+//! A node that died while it was full cannot withdraw its report, which blocks all writes. That is done here too.
+//!
 //! Only the lease holder proposes changes. The other daemons track liveness too, so a new leader need not start from
 //! scratch.
 
@@ -26,6 +28,7 @@ use std::time::Duration;
 use cairn_core::{Clock, DriveId, Drives, Geometry, MonotonicTime, NodeId, watch};
 use cairn_metadata::Client;
 use cairn_state_machine::row::Table;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use tokio::sync::Notify;
@@ -335,8 +338,15 @@ impl Supervisor {
             self.wake.notify_one();
         }
         let (_, decision) = self.decide_from_rows(&view, observed, failing, started)?;
+        let cluster = ClusterRow::get(&view, &())?;
         drop(view);
         self.status.update(|progress| progress.hold_reason = decision.hold_reason.as_ref().map(HoldReason::to_string));
+        let full_nodes = cluster.iter().flat_map(ClusterRow::full_nodes);
+        for &node in full_nodes.filter(|node| liveness.get(node) == Some(&NodeLiveness::Dead)) {
+            // If it returns and is still full, it reports that again.
+            let outcomes = self.client.propose(vec![Operation::ReportFull(node, false)]).await?;
+            tracing::warn!(%node, ?outcomes, "a full node is dead, so writes no longer wait for it to have space");
+        }
         if decision.changes.is_empty() {
             return Ok(());
         }
