@@ -20,7 +20,7 @@ use super::invariants::chunks;
 use super::machine::{DRIVE, Machine};
 use super::{POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World};
 
-const DAMAGED_MACHINES_MAX: usize = 2;
+const DAMAGED_DISKS_MAX: usize = 2;
 
 /// Longer than it takes to declare a drive lost.
 const REPAIR_START_TIMEOUT: Duration = Duration::from_secs(15);
@@ -38,17 +38,24 @@ impl Machine {
 }
 
 impl World {
-    /// A random machine that may lose data.
-    fn machine_to_damage(&self) -> &Rc<Machine> {
+    /// A random machine whose failure the cluster still tolerates. A lost disk counts apart from the one that replaces it.
+    fn machine_to_risk(&self) -> &Rc<Machine> {
         let mut faults = self.faults.borrow_mut();
-        let number = match faults.damaged.len() {
-            DAMAGED_MACHINES_MAX => *self.draw(|rng| faults.damaged.choose(rng)).unwrap(),
+        let number = match faults.at_risk.len() + usize::from(faults.has_lost_a_disk) {
+            DAMAGED_DISKS_MAX => *self.draw(|rng| faults.at_risk.choose(rng)).unwrap(),
             _ => self.random_machine().number,
         };
-        if !faults.damaged.contains(&number) {
-            faults.damaged.push(number);
+        if !faults.at_risk.contains(&number) {
+            faults.at_risk.push(number);
         }
         &self.machines[number]
+    }
+
+    /// A random machine that may lose data.
+    fn machine_to_damage(&self) -> &Rc<Machine> {
+        let machine = self.machine_to_risk();
+        self.faults.borrow_mut().damaged.insert(machine.number);
+        machine
     }
 
     /// One machine, or in one of three cases all.
@@ -57,8 +64,10 @@ impl World {
         if is_all { (0..self.machines.len()).collect() } else { vec![self.random_machine().number] }
     }
 
+    /// Errors at its start make a node give up its log and its vote. That needs a quorum, so it is safe unless other faults destroy logs.
     pub(super) fn disk_errors(&self) {
-        let machine = self.random_machine();
+        let may_destroy_logs = self.faults.borrow().may_destroy_logs;
+        let machine = if may_destroy_logs { self.machine_to_risk() } else { self.random_machine() };
         let errors = [0.05, 0.02, 0.02]
             .map(|most| self.draw(|rng| if rng.random_ratio(1, 2) { rng.random::<f64>() * most } else { 0.0 }));
         self.note(&format!("the disk of machine {} fails reads, writes and syncs: {errors:?}", machine.number));
@@ -181,8 +190,15 @@ impl World {
 
     /// Cuts the power of the one machine that loses its whole disk in this run. Returns `None` if there was one already.
     fn machine_to_lose(&self) -> Option<&Rc<Machine>> {
-        let is_first = !std::mem::replace(&mut self.faults.borrow_mut().has_lost_a_disk, true);
-        is_first.then(|| self.machine_to_damage()).inspect(|machine| machine.cut_power())
+        if self.faults.borrow().has_lost_a_disk {
+            return None;
+        }
+        let machine = self.machine_to_damage();
+        machine.cut_power();
+        let mut faults = self.faults.borrow_mut();
+        faults.has_lost_a_disk = true;
+        faults.at_risk.retain(|number| *number != machine.number);
+        Some(machine)
     }
 
     /// Restarts a machine with an empty disk. Returns whether it did.

@@ -100,7 +100,11 @@ pub struct FaultState {
     /// The kinds that are in effect, and their ends if these are known.
     active: BTreeMap<FaultKind, Option<Instant>>,
     /// The machines that may have lost data.
-    pub damaged: Vec<usize>,
+    pub damaged: BTreeSet<usize>,
+    /// The machines whose present disks count against what the cluster tolerates.
+    pub at_risk: Vec<usize>,
+    /// Whether the run has kinds of faults that can destroy a node's log.
+    pub may_destroy_logs: bool,
     pub has_lost_a_disk: bool,
     /// A drive that returned errors stays failed until an operator restarts its node.
     pub needs_restart: BTreeSet<usize>,
@@ -129,6 +133,8 @@ impl World {
 
     pub(super) async fn inject_faults(&self, mix: &FaultMix) {
         coverage::declare_faults(&KINDS);
+        self.faults.borrow_mut().may_destroy_logs =
+            mix.kinds.iter().any(|it| it.affects_redundancy() && *it != Draining);
         let faults = async {
             for _ in 0..mix.faults {
                 sleep(mix.pause.mul_f64(self.draw(|rng| rng.random()))).await;
