@@ -282,8 +282,13 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     let server = Launch::server(CAIRN, &state, &drives[..3]).args(&["--without", &names, "--accept-loss"]).start();
     let (text, _) = server.cli(&["status"]);
     assert!(text.contains("disk-1"), "{text}");
-    let response = server.s3().get(BUCKET, "striped").await;
-    assert_eq!(response.status(), Some(500), "a retry cannot help: {response:?}");
+    // At least one of the four data chunks is gone. A retry cannot help, so the status is not 503.
+    let mut statuses = Vec::new();
+    for quarter in 0..4 {
+        let (path, range) = (format!("/{BUCKET}/striped"), format!("bytes={0}-{0}", (2 * quarter + 1) << 17));
+        statuses.push(server.s3().request("GET", &path, "", &[("range", &range)], Bytes::new()).await.status());
+    }
+    assert!(statuses.contains(&Some(500)) && !statuses.contains(&Some(503)), "{statuses:?}");
     let (log, _) = server.cli(&["log", "tail"]);
     assert!(log.contains("SuspectRollback"), "{log}");
     server.stop();
