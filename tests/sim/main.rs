@@ -117,6 +117,11 @@ fn voter_that_gossip_never_lists_is_replaced() {
 }
 
 #[test]
+fn concurrent_abort_does_not_fail_delete_bucket() {
+    with_large_stack(cluster::scenarios::bucket_deletion_races_with_abort);
+}
+
+#[test]
 fn deposed_leader_removes_no_voter() {
     with_large_stack(cluster::scenarios::isolated_leader_plans_a_removal);
 }

@@ -208,6 +208,31 @@ pub fn voter_is_lost_in_a_blackout() {
     run_scenario(6, scenario);
 }
 
+/// DeleteBucket finds an upload in an otherwise empty bucket, and a client aborts that upload at each moment of the request.
+pub fn bucket_deletion_races_with_abort() {
+    let scenario = async |world: &World| {
+        world.form().await;
+        let leader = leader(world).await;
+        let near = leader.wait_until_running().await.s3;
+        let far = world.machines[(leader.number + 1) % world.machines.len()].wait_until_running().await.s3;
+        let delay = Duration::from_millis(10);
+        world.env.network.set_faults(Faults { delay: delay..=delay, ..Faults::default() });
+        for offset in (0..100).step_by(5).map(Duration::from_millis) {
+            assert_eq!(near.send("PUT", "/raced", "", Bytes::new()).await.0, 200);
+            let (_, created) = near.send("POST", "/raced/key", "uploads=", Bytes::new()).await;
+            let created = String::from_utf8_lossy(&created);
+            let upload = created.split_once("<UploadId>").and_then(|(_, rest)| rest.split_once('<')).unwrap().0;
+            let abort = async {
+                sleep(offset).await;
+                near.send("DELETE", "/raced/key", &format!("uploadId={upload}"), Bytes::new()).await
+            };
+            let ((status, body), _) = futures::join!(far.send("DELETE", "/raced", "", Bytes::new()), abort);
+            assert_eq!(status, 204, "with an abort after {offset:?}: {body:?}");
+        }
+    };
+    run_scenario(5, scenario);
+}
+
 /// The leader is cut off while there is one voter too many, and so tries to remove a voter that it takes for dead. Its successor
 /// must not receive that change.
 pub fn isolated_leader_plans_a_removal() {

@@ -44,7 +44,7 @@ pub async fn delete(context: &Context, mut authorized: AuthorizedWrite) -> Resul
     }
 }
 
-/// Aborts one batch of uploads. Returns `false` if there are none, or if the bucket has object versions.
+/// Aborts one batch of uploads. Returns `false` if the bucket has object versions. Other requests may have left nothing to abort.
 async fn abort_batch(context: &Context, decision: &Decision) -> Result<bool, GatewayError> {
     let (view, bucket, guard) = (decision.view(), decision.bucket(), decision.guard()?);
     let versions = BucketLedgerRow::get(view, &bucket)?.ok_or(ObjectError::NoSuchBucket)?.versions;
@@ -63,7 +63,6 @@ async fn abort_batch(context: &Context, decision: &Decision) -> Result<bool, Gat
             UploadsEntry::CommonPrefix(_) => None,
         })
         .collect();
-    let any = !aborts.is_empty();
     for outcome in context.client.propose(aborts).await? {
         match outcome {
             // NoSuchUpload means that another request completed or aborted the upload.
@@ -72,5 +71,5 @@ async fn abort_batch(context: &Context, decision: &Decision) -> Result<bool, Gat
             other => return Err(unexpected("AbortUpload", &other)),
         }
     }
-    Ok(any)
+    Ok(true)
 }
