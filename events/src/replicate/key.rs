@@ -208,7 +208,8 @@ impl Worker<'_> {
         let may_override = !is_contested && (repair == Some(Repair::All) || sent.is_some());
         stamp = newest.as_ref().map_or(stamp, ObjectRow::stamp);
         if task.overrides && may_override {
-            stamp.time = stamp.time.max(now);
+            // Not this node's clock: if it is ahead of the log, a delete marker would supersede the key's next changes.
+            stamp.time = stamp.time.max(self.deps.client.applied_time());
         }
         let condition = match &remote {
             Some(remote) => Some(("if-match".to_owned(), format!("\"{}\"", remote.etag))),

@@ -103,7 +103,7 @@ fn add_target(name: &str, path: &str) -> Call {
 }
 
 /// The replica is versioned, because a late write could otherwise restore a deleted key (ADR 0094).
-pub(super) fn replication_setup(bucket: &str) -> [Call; 4] {
+pub fn replication_setup(bucket: &str) -> [Call; 4] {
     let (replica, versioning) = (format!("{bucket}-replica"), Request::Configure("versioning", Some("Enabled".into())));
     let rules = format!(
         "<ReplicationConfiguration><Role></Role><Rule><Priority>1</Priority><Status>Enabled</Status><Filter/>\
