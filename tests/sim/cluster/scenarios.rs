@@ -201,7 +201,7 @@ pub fn epoch_record_rots() {
     run_scenario(5, scenario);
 }
 
-/// One start reads other data in place of the newest segment of the log, so the next start finds two histories.
+/// One start reads zeros in place of the newest segment of the log, so the next start finds two histories.
 pub fn log_segment_is_misread_once() {
     let scenario = async |world: &World| {
         world.form().await;
@@ -217,7 +217,7 @@ pub fn log_segment_is_misread_once() {
         let (disk, newest, hidden) = (machine.disk(), dir.join("0000000002.segment"), dir.join("hidden"));
         restart_after(&|| {
             disk.rename(&newest, &hidden).unwrap();
-            disk.create(&newest).unwrap().write_all_vectored_at(&[vec![0x55; 8192].into()], 0).unwrap();
+            disk.create(&newest).unwrap().write_all_vectored_at(&[vec![0; 8192].into()], 0).unwrap();
             disk.sync_dir(&dir).unwrap();
         })
         .await;
