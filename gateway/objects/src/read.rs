@@ -142,7 +142,7 @@ impl ObjectReader {
         })
     }
 
-    /// If the drive's row cannot be read, the client is told to retry.
+    /// A drive whose row cannot be read does not count as lost, so the error remains retryable.
     fn is_lost(&self, drive: DriveId) -> bool {
         matches!(DriveRow::get(&self.client.read_stale(), &drive), Ok(Some(row)) if row.state == DriveState::Lost)
     }
