@@ -7,6 +7,9 @@ use crate::rows::session::Lease;
 
 impl Operation {
     /// The lowest state machine version that supports this operation. An upgrade requires its target version.
+    ///
+    /// The match has no wildcard, so that a new operation does not compile until it has a version.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn min_version(&self) -> u8 {
         match self.unguarded() {
             Self::UpgradeStateMachine { to } => *to,
@@ -42,7 +45,65 @@ impl Operation {
             | Self::DeleteObject { conditions: Conditions { revision: Some(_), .. }, .. }
             | Self::CompleteUpload { conditions: Conditions { revision: Some(_), .. }, .. }
             | Self::PutObject { content: NewContent::Shared { at: Some(_), .. }, .. } => HISTORY_VERSION,
-            _ => 1,
+            Self::Bootstrap { .. }
+            | Self::PutRootKey { .. }
+            | Self::RegisterSession { .. }
+            | Self::RenewSession { .. }
+            | Self::EndSession { .. }
+            | Self::TakeLease { .. }
+            | Self::RegisterDrives { .. }
+            | Self::SetDriveState { .. }
+            | Self::ReportCheckpoint { .. }
+            | Self::CreateBucket { .. }
+            | Self::DeleteBucket { .. }
+            | Self::SetVersioning { .. }
+            | Self::CreateStripe { .. }
+            | Self::FinalizeStripe { .. }
+            | Self::PutObject { .. }
+            | Self::DeleteObject { .. }
+            | Self::AddManifestPage { .. }
+            | Self::AbandonManifest { .. }
+            | Self::RetirePage { .. }
+            | Self::MovePosition { .. }
+            | Self::MoveExtent { .. }
+            | Self::Condemn { .. }
+            | Self::GarbageCollected { .. }
+            | Self::CreateUpload { .. }
+            | Self::PutPart { .. }
+            | Self::AbortUpload { .. }
+            | Self::AddPartsPage { .. }
+            | Self::CompleteUpload { .. }
+            | Self::RetireUpload { .. }
+            | Self::AddSharedPage { .. }
+            | Self::SetObjectTags { .. }
+            | Self::PutBucketConfig { .. }
+            | Self::RemoveBucketConfig { .. }
+            | Self::RegisterNode { .. }
+            | Self::AddMember { .. }
+            | Self::PromoteToVoter { .. }
+            | Self::RemoveMember { .. }
+            | Self::LockBucket { .. }
+            | Self::SetRetention { .. }
+            | Self::SetLegalHold { .. }
+            | Self::SetObjectAcl { .. }
+            | Self::Guarded(..)
+            | Self::ControlRepair(..)
+            | Self::Profile(..)
+            | Self::SetQuota(..)
+            | Self::RemoveNode(..)
+            | Self::MoveDrive(..)
+            | Self::SetVoterEligibility(..)
+            | Self::SetLocation(..)
+            | Self::ReportFull(..)
+            | Self::SuspectRollback
+            | Self::PurgeQuarantine(..)
+            | Self::SetBucketLimit(..)
+            | Self::Identity(..)
+            | Self::SetLimits(..)
+            | Self::RewrapKey(..)
+            | Self::Backup(..)
+            | Self::BeginRecovery(..)
+            | Self::FinishRecovery(..) => 1,
         }
     }
 
