@@ -303,7 +303,7 @@ enum Command {
     ///
     /// The backup has no object data: the drives must still hold the chunks. No chunk is deleted until `cairn recover finish`.
     #[command(
-        after_help = "Examples:\n  cairn restore --config /etc/cairn/node.toml --from /mnt/backup --key-file backup.key --dry-run\n  cairn restore --config /etc/cairn/node.toml --from s3://backups/cairn --key-file backup.key\n  cairn restore /srv/disk-1 /srv/disk-2 --from /mnt/backup --key-file backup.key --to 2026-03-01T14:30:00Z"
+        after_help = "Examples:\n  cairn restore --config /etc/cairn/node.toml --from /mnt/backup --key-file backup.key --dry-run\n  cairn restore --config /etc/cairn/node.toml --from s3://backups/cairn --key-file backup.key\n  cairn restore /srv/disk-1 /srv/disk-2 --from /mnt/backup --key-file backup.key --to 2026-03-01T14:30:00Z\n  cairn restore /copy/disk-1 /copy/disk-2 --state /copy/state --from /mnt/backup --key-file backup.key --drill"
     )]
     Restore(Box<recover::RestoreArgs>),
     /// Benchmark any S3 server

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-pub use confirm::confirm;
+pub use confirm::{confirm, read_reply};
 pub use progress::Progress;
 pub use table::{Table, or_dash};
 

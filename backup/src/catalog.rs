@@ -15,6 +15,7 @@ use cairn_state_machine::rows::backup::LogPoint;
 
 use crate::error::BackupError;
 use crate::name::{BaseName, FileName, PieceName, RunName, SegmentName, Timeline};
+use crate::owner::Ownership;
 use crate::store::StoreError;
 
 /// How many bases are kept within the restore window. More would shorten the replay, but keep more old runs.
@@ -36,7 +37,7 @@ pub struct Catalog {
 /// Consecutive indexes, any of which can be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestorableRange {
-    /// The index of the recovery or rollback that began this history, or 0.
+    /// The history that they belong to.
     pub timeline: LogIndex,
     pub first: LogPoint,
     pub last: LogPoint,
@@ -80,14 +81,61 @@ impl Catalog {
         ranges
     }
 
+    /// The newest timeline that has a base or a segment.
     pub(crate) fn newest_timeline(&self) -> Option<Timeline> {
-        let timeline = |name: &FileName| match name {
-            FileName::Base(BaseName { timeline, .. }) | FileName::Segment(SegmentName { timeline, .. }) => {
-                Some(*timeline)
-            }
-            FileName::Label | FileName::Piece(_) => None,
+        let is_history = |name: &&FileName| matches!(name, FileName::Base(_) | FileName::Segment(_));
+        self.files.keys().filter(is_history).filter_map(FileName::timeline).max()
+    }
+
+    /// The highest timeline in the name of any file.
+    pub fn highest_timeline(&self) -> LogIndex {
+        self.files.keys().filter_map(FileName::timeline).max().unwrap_or_default()
+    }
+
+    pub(crate) fn ownership(&self) -> Ownership {
+        Ownership::of(self.files.keys())
+    }
+
+    /// Leaves only the history that an operator has chosen.
+    pub fn choose(&self, timeline: LogIndex) -> Result<Self, BackupError> {
+        if self.newest_base(timeline).is_none() {
+            let problem = format!("the backup has no usable timeline {}", timeline.0);
+            return Err(BackupError::Incomplete { problem, available: self.describe() });
+        }
+        let mut chosen = self.clone();
+        chosen
+            .files
+            .retain(|name, _| name.timeline().is_none_or(|it| it == timeline) && !matches!(name, FileName::Rival(_)));
+        chosen.bases.retain(|base, _| base.timeline == timeline);
+        Ok(chosen)
+    }
+
+    /// Refuses a target that more than one history has. That includes the history of a rival, of which only the beginning is here.
+    pub(crate) fn require_one_history(&self, target: RestoreTarget) -> Result<(), BackupError> {
+        let (ranges, ownership) = (self.ranges(), self.ownership());
+        let may_have_target = |range: &&RestorableRange| match target {
+            RestoreTarget::Latest => true,
+            RestoreTarget::Index(index) => (range.first.index..=range.last.index).contains(&index),
+            RestoreTarget::Time(time) => range.first.time <= time,
         };
-        self.files.keys().filter_map(timeline).max()
+        let timelines: BTreeSet<Timeline> = ranges.iter().filter(may_have_target).map(|range| range.timeline).collect();
+        let is_shared = |last| matches!(target, RestoreTarget::Index(index) if index <= last);
+        if timelines.len() <= 1 && timelines.iter().filter_map(|timeline| ownership.rival(*timeline)).all(is_shared) {
+            return Ok(());
+        }
+        let line = |RestorableRange { timeline, first, last }| {
+            let rival = ownership.rival(timeline).map(|index| {
+                format!("; another copy of the cluster was refused here, and its own backup ends at index {}", index.0)
+            });
+            let (until, rival) = (date(last.time), rival.unwrap_or_default());
+            format!("  timeline {}: index {} to {} (until {until}){rival}", timeline.0, first.index.0, last.index.0)
+        };
+        Err(BackupError::SeveralTimelines(ranges.into_iter().map(line).collect::<Vec<_>>().join("\n")))
+    }
+
+    /// Whether a segment has the entry that precedes `next`.
+    pub(crate) fn has_entry_before(&self, timeline: Timeline, next: LogIndex) -> bool {
+        self.segments(timeline).any(|segment| segment.first < next && next.0 <= segment.last.0 + 1)
     }
 
     pub(crate) fn newest_base(&self, timeline: Timeline) -> Option<BaseName> {
@@ -148,7 +196,7 @@ impl Catalog {
             let is_later = |name: &FileName| match name {
                 FileName::Base(other) => other.timeline == base.timeline && other.next > next,
                 FileName::Segment(segment) => segment.timeline == base.timeline && segment.last >= next,
-                FileName::Label | FileName::Piece(_) => false,
+                FileName::Label | FileName::Piece(_) | FileName::Claim(_) | FileName::Rival(_) => false,
             };
             !self.files.keys().any(is_later)
         };
@@ -173,8 +221,8 @@ impl Catalog {
     }
 
     fn describe(&self) -> String {
-        let range = |RestorableRange { first, last, .. }| {
-            format!("{} to {} (until {})", first.index.0, last.index.0, date(last.time))
+        let range = |RestorableRange { timeline, first, last }| {
+            format!("{} to {} (timeline {}, until {})", first.index.0, last.index.0, timeline.0, date(last.time))
         };
         let ranges: Vec<String> = self.ranges().into_iter().map(range).collect();
         let available = match ranges.is_empty() {
@@ -192,10 +240,10 @@ impl Catalog {
     }
 
     /// The files that are not needed to restore any point from `start` on, bases first. The newest point of a timeline is kept
-    /// until another one has replaced it before `replaced_by`.
-    pub(crate) fn obsolete(&self, start: WallTime, window: Duration, replaced_by: WallTime) -> Vec<FileName> {
+    /// until another one has replaced it before `start`. The timelines below `spared` are kept entirely.
+    pub(crate) fn obsolete(&self, start: WallTime, window: Duration, spared: Timeline) -> Vec<FileName> {
         // A base can be much older than its timeline, but a segment cannot.
-        let has_begun = |base: &&BaseName| self.segments(base.timeline).any(|segment| segment.time <= replaced_by);
+        let has_begun = |base: &&BaseName| self.segments(base.timeline).any(|segment| segment.time <= start);
         let first_timeline = self.bases.keys().rfind(has_begun).map(|base| base.timeline);
         let is_replaced = |base: &BaseName| {
             let is_better = |other: &BaseName| other.timeline == base.timeline && other > base && other.time <= start;
@@ -215,9 +263,12 @@ impl Catalog {
         if kept.is_empty() {
             return Vec::new();
         }
+        kept.extend(self.bases.keys().filter(|base| base.timeline < spared));
         let runs: BTreeSet<&RunName> = kept.iter().flat_map(|base| &self.bases[*base]).collect();
         let is_needed = |name: &FileName| match name {
+            _ if name.timeline().is_some_and(|timeline| timeline < spared) => true,
             FileName::Label => true,
+            FileName::Claim(_) | FileName::Rival(_) => name.timeline() >= first_timeline,
             FileName::Base(base) => kept.contains(&base),
             FileName::Segment(segment) => {
                 kept.iter().any(|base| base.timeline == segment.timeline && segment.last >= base.next)

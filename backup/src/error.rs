@@ -1,8 +1,9 @@
 //! Why a backup cannot be written or read.
 
-use cairn_core::{ClusterId, LogIndex};
+use cairn_core::ClusterId;
 use cairn_metadata::export::SourceError;
 
+use crate::owner::DISPLACED;
 use crate::store::StoreError;
 
 #[derive(Debug, thiserror::Error)]
@@ -23,15 +24,27 @@ pub enum BackupError {
     #[error("{problem}; {available}")]
     Incomplete { problem: String, available: String },
     #[error(
-        "the backup location holds a later history of this cluster, which began at index {0}. Another set of nodes may have \
-         been recovered from it; otherwise enable the backup with a new location"
+        "the backup holds more than one history of this cluster, and the newest may be that of a clone, a drill or an abandoned \
+         recovery:\n{0}\nChoose one with `--timeline NUMBER`; `--dry-run` shows its plan"
     )]
-    Superseded(LogIndex),
+    SeveralTimelines(String),
+    #[error(
+        "the backup files {first} and {second} differ in entry {index}, so two copies of the cluster have written them, and \
+         later points may belong to either. On a running cluster, start a new backup with `cairn backup enable` and a new location"
+    )]
+    Forked { first: String, second: String, index: u64 },
+    /// The text is the evidence.
+    #[error(
+        "{DISPLACED} ({0}): a clone, a recovered copy, or this cluster before its disks were reverted. THIS CLUSTER IS NOT \
+         BACKED UP THERE, because that would mix two histories. If this is production, stop the other copy and run `cairn backup \
+         take-over`; otherwise run `cairn backup disable`"
+    )]
+    Displaced(String),
     #[error("the backup location has no file `{}`; check that it is mounted on this node", crate::LABEL_NAME)]
     NoLabel,
     #[error(
         "the backup has entries that this cluster does not have, so its metadata was rolled back. The backup continues in a new \
-         timeline; if this error persists, enable it with a new location"
+         timeline; if this error persists, disable it and enable it again"
     )]
     RolledBack,
     #[error("the backup was interrupted because it is slow and drives are low on space; it will be resumed")]
@@ -52,6 +65,11 @@ impl BackupError {
 
     /// Whether one file is unusable, as opposed to the whole backup or the way to it.
     pub(crate) fn is_damage(&self) -> bool {
-        matches!(self, Self::Damaged { .. } | Self::Store(StoreError::NotFound(_) | StoreError::Unreadable(_)))
+        matches!(
+            self,
+            Self::Damaged { .. }
+                | Self::Forked { .. }
+                | Self::Store(StoreError::NotFound(_) | StoreError::Unreadable(_))
+        )
     }
 }

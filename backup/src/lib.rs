@@ -11,19 +11,22 @@
 //! - a **piece** is a part of a run. Bases share the runs that they have in common.
 //! - a **segment** holds consecutive log entries.
 //!
-//! A base and the unbroken sequence of segments after it can be restored to any index that they cover. Each recovery or
-//! rollback starts a new **timeline**, so that the entries of two histories are never mixed.
+//! A base and the unbroken sequence of segments after it can be restored to any index that they cover. Each recovery, rollback
+//! or takeover starts a new **timeline**, so that the entries of two histories are never mixed.
 //!
 //! Modules:
 //! - `name`, `envelope`: the names and the encoding of the files (`docs/formats/backup.md`)
 //! - `catalog`: what a set of files can restore, and which files are obsolete. Pure.
+//! - `owner`: which copy of a cluster may write to a location; `chain`: whether segments belong to one history. Pure.
 //! - [`store`]: where files are kept; `repository`: reads, writes and verifies them
 //! - `shipper`: keeps a backup up to date on the repair leader, and holds back garbage collection for it
 
 mod catalog;
+mod chain;
 mod envelope;
 mod error;
 mod name;
+mod owner;
 mod repository;
 mod shipper;
 pub mod store;
@@ -32,5 +35,6 @@ pub use catalog::{Catalog, RestorableRange};
 pub use envelope::BackupKey;
 pub use error::BackupError;
 pub use name::LABEL_NAME;
+pub use owner::{Ownership, is_displaced, supports_claims};
 pub use repository::{Repository, RestorePoint, Verification};
 pub use shipper::{BackupConfig, BackupDaemon, BackupDeps, OpenExternal, hold_limit};

@@ -8,7 +8,10 @@ use cairn_metadata::export::RunRef;
 /// The file that marks a location as the backup of one cluster under one key.
 pub const LABEL_NAME: &str = "cairn-backup";
 
-/// The log index at which a history began: 0, or that of the latest recovery or rollback.
+/// The names of claims and rivals begin with this.
+pub(crate) const OWNER_PREFIX: &str = "owner-";
+
+/// Identifies a history: 0, the log index of the latest recovery or rollback, or the number that a takeover chose.
 pub(crate) type Timeline = LogIndex;
 
 /// The first half of a run's hash.
@@ -46,12 +49,32 @@ pub(crate) struct PieceName {
     pub next: Option<u32>,
 }
 
+/// See [`crate::owner`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ClaimName {
+    pub timeline: Timeline,
+    pub sequence: u64,
+    pub token: u64,
+    /// Data that was deleted up to this index may have been freed.
+    pub hold: LogIndex,
+}
+
+/// Left by a copy of the cluster that found the timeline claimed by another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RivalName {
+    pub timeline: Timeline,
+    /// The newest point that this copy had backed up.
+    pub last: LogIndex,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FileName {
     Label,
     Base(BaseName),
     Segment(SegmentName),
     Piece(PieceName),
+    Claim(ClaimName),
+    Rival(RivalName),
 }
 
 impl fmt::Display for FileName {
@@ -67,11 +90,28 @@ impl fmt::Display for FileName {
             Self::Piece(PieceName { run, block, next }) => {
                 write!(f, "run-{:032x}-{block}-{}", run.0, next.unwrap_or(0))
             }
+            Self::Claim(ClaimName { timeline, sequence, token, hold }) => {
+                write!(f, "{OWNER_PREFIX}{:015}-{sequence:015}-{token:016x}-{:015}", timeline.0, hold.0)
+            }
+            Self::Rival(RivalName { timeline, last }) => {
+                write!(f, "{OWNER_PREFIX}{:015}-rival-{:015}", timeline.0, last.0)
+            }
         }
     }
 }
 
 impl FileName {
+    /// `None` for the files that all timelines share.
+    pub(crate) fn timeline(&self) -> Option<Timeline> {
+        match *self {
+            Self::Base(BaseName { timeline, .. })
+            | Self::Segment(SegmentName { timeline, .. })
+            | Self::Claim(ClaimName { timeline, .. })
+            | Self::Rival(RivalName { timeline, .. }) => Some(timeline),
+            Self::Label | Self::Piece(_) => None,
+        }
+    }
+
     /// Returns `None` for anything that a backup would not have written. Such files are left alone.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         // Log indexes have 48 bits, so arithmetic on these cannot overflow.
@@ -90,6 +130,15 @@ impl FileName {
                 let (run, block) = (RunName(u128::from_str_radix(run, 16).ok()?), block.parse().ok()?);
                 Self::Piece(PieceName { run, block, next: Some(next.parse().ok()?).filter(|next| *next > block) })
             }
+            ["owner", timeline, "rival", last] => {
+                Self::Rival(RivalName { timeline: index(timeline)?, last: index(last)? })
+            }
+            ["owner", timeline, sequence, token, hold] => Self::Claim(ClaimName {
+                timeline: index(timeline)?,
+                sequence: index(sequence)?.0,
+                token: u64::from_str_radix(token, 16).ok()?,
+                hold: index(hold)?,
+            }),
             _ => Self::Label,
         };
         (name.to_string() == text).then_some(name)
@@ -108,6 +157,8 @@ mod tests {
             "log-001085000000000-001085000000004-001085000000009-1767225600000",
             "run-000000000000000000000000000000ab-0-1024",
             "run-000000000000000000000000000000ab-1024-0",
+            "owner-000000000000001-000000000000007-00000000000000ab-000000000000041",
+            "owner-000000000000001-rival-000000000000041",
         ] {
             assert_eq!(FileName::parse(text).unwrap().to_string(), text);
         }

@@ -1,6 +1,7 @@
 //! Reads, writes and verifies the files of one backup in a store.
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,9 +13,11 @@ use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 
 use crate::catalog::Catalog;
+use crate::chain::{Chain, Segment};
 use crate::envelope::{BackupKey, Envelope};
 use crate::error::BackupError;
-use crate::name::{BaseName, FileName, RunName, SegmentName};
+use crate::name::{BaseName, FileName, OWNER_PREFIX, RunName, SegmentName, Timeline};
+use crate::owner::Ownership;
 use crate::store::{BackupStore, FILE_BYTES_MAX, StoreError};
 
 /// For one file, or one batch of deletions.
@@ -46,7 +49,7 @@ pub struct Verification {
     pub files: u64,
     pub bytes: u64,
     pub total_bytes: u64,
-    /// Empty if every file is intact and the newest point can be restored.
+    /// Empty if every file is intact, the segments form a chain, and the newest point can be restored.
     pub problems: Vec<String>,
 }
 
@@ -63,11 +66,26 @@ impl Repository {
         self.write(FileName::Label, &[], entropy).await
     }
 
+    /// The files whose names begin with `prefix`, and their sizes.
+    pub(crate) async fn files(&self, prefix: &'static str) -> Result<BTreeMap<FileName, u64>, BackupError> {
+        let listed = within(LIST_TIMEOUT, self.store.list_prefix(prefix)).await?;
+        Ok(listed.into_iter().filter_map(|(name, bytes)| Some((FileName::parse(&name)?, bytes))).collect())
+    }
+
+    pub async fn ownership(&self) -> Result<Ownership, BackupError> {
+        Ok(Ownership::of(self.files(OWNER_PREFIX).await?.keys()))
+    }
+
+    /// Deletes the marks of the copies that were refused in the newest timeline. One that still runs writes its mark again.
+    pub async fn dismiss_rivals(&self, ownership: &Ownership) -> Result<(), BackupError> {
+        let rivals = ownership.rivals.iter().filter(|rival| ownership.newest().any(|it| it.timeline == rival.timeline));
+        let names: Vec<FileName> = rivals.copied().map(FileName::Rival).collect();
+        self.delete(&names).await
+    }
+
     /// Lists the files, and reads the label and the bases.
     pub async fn catalog(&self) -> Result<Catalog, BackupError> {
-        let listed = within(LIST_TIMEOUT, self.store.list()).await?;
-        let files = listed.into_iter().filter_map(|(name, bytes)| Some((FileName::parse(&name)?, bytes))).collect();
-        let mut catalog = Catalog { files, ..Catalog::default() };
+        let mut catalog = Catalog { files: self.files("").await?, ..Catalog::default() };
         let is_read = |name: &FileName| matches!(name, FileName::Label | FileName::Base(_));
         for name in catalog.files.keys().copied().take_while(is_read).collect::<Vec<_>>() {
             let checked = match name {
@@ -86,19 +104,35 @@ impl Repository {
 
     /// Selects the files from which `target` is restored. They are verified as they are read.
     pub async fn restore_point(&self, catalog: Catalog, target: RestoreTarget) -> Result<RestorePoint, BackupError> {
+        catalog.require_one_history(target)?;
         let name = catalog.select(target)?;
         let (file, segments) = (self.read_base(name).await?, catalog.log_after(&name));
-        Ok(RestorePoint { repository: self.clone(), catalog, file, segments })
+        Ok(RestorePoint {
+            repository: self.clone(),
+            catalog,
+            file,
+            segments,
+            timeline: name.timeline,
+            chain: Mutex::default(),
+        })
     }
 
-    /// Reads and authenticates every file. The backup may be written to meanwhile.
+    /// Reads and authenticates every file, and follows the chain of segments. The backup may be written to meanwhile.
     pub async fn verify(&self, progress: &(dyn Fn(&Verification) + Sync)) -> Result<Verification, BackupError> {
         let catalog = self.catalog().await?;
         let mut result = Verification { total_bytes: catalog.bytes(), ..Verification::default() };
+        let (mut chain, mut linked) = (Chain::default(), BTreeSet::new());
         for (name, bytes) in &catalog.files {
-            match self.read(*name).await {
+            let checked = match *name {
+                FileName::Segment(name) => self.read_segment(name).await.and_then(|segment| {
+                    linked.extend(segment.link.map(|_| name));
+                    chain.add(name, &segment)
+                }),
+                name => self.read(name).await.map(drop),
+            };
+            match checked {
                 // A file may have become obsolete since the listing. The new listing below shows whether it is needed.
-                Ok(_) | Err(BackupError::Store(StoreError::NotFound(_))) => {}
+                Ok(()) | Err(BackupError::Store(StoreError::NotFound(_))) => {}
                 Err(error @ BackupError::Store(StoreError::Unavailable(_))) => return Err(error),
                 Err(error) if result.problems.len() < PROBLEMS_MAX => result.problems.push(error.to_string()),
                 Err(_) => {}
@@ -108,7 +142,8 @@ impl Repository {
         }
         let catalog = self.catalog().await?;
         let incomplete = catalog.select(RestoreTarget::Latest).err().map(|error| error.to_string());
-        for problem in catalog.problems.into_iter().chain(incomplete) {
+        let gaps = gaps(&catalog, &linked);
+        for problem in catalog.problems.into_iter().chain(incomplete).chain(gaps) {
             if !result.problems.contains(&problem) {
                 result.problems.push(problem);
             }
@@ -121,7 +156,9 @@ impl Repository {
         let contents = self.envelope.decode(&text, within(CALL_TIMEOUT, self.store.get(&text)).await?);
         match (contents, name) {
             // The label and the bases have already shown that the cluster and the key are right.
-            (Err(BackupError::Foreign { .. } | BackupError::WrongKey), FileName::Segment(_) | FileName::Piece(_)) => {
+            (Err(BackupError::Foreign { .. } | BackupError::WrongKey), name)
+                if !matches!(name, FileName::Label | FileName::Base(_)) =>
+            {
                 Err(BackupError::damaged(name, "its header names another cluster or key"))
             }
             (contents, _) => contents,
@@ -133,9 +170,9 @@ impl Repository {
         minicbor::decode(&self.read(name).await?).map_err(|error| BackupError::damaged(name, error))
     }
 
-    pub(crate) async fn read_segment(&self, segment: SegmentName) -> Result<Entries, BackupError> {
+    pub(crate) async fn read_segment(&self, segment: SegmentName) -> Result<Segment, BackupError> {
         let name = FileName::Segment(segment);
-        let entries: Entries =
+        let entries: Segment =
             minicbor::decode(&self.read(name).await?).map_err(|error| BackupError::damaged(name, error))?;
         match entries.frames.len() as u64 == segment.last.0 - segment.first.0 + 1 {
             true => Ok(entries),
@@ -176,6 +213,21 @@ impl Repository {
     }
 }
 
+/// Describes each linked segment whose predecessor is missing, although an earlier base needs it.
+fn gaps(catalog: &Catalog, linked: &BTreeSet<SegmentName>) -> Vec<String> {
+    let after_gap = |base: &BaseName| {
+        let next = catalog.next_index(base);
+        let segment = catalog.segments(base.timeline).find(|it| it.first > next).filter(|it| linked.contains(it))?;
+        Some(format!(
+            "the segment before {} is missing, so points from index {} on cannot be restored until the next base. This is \
+             reported until they leave the restore window",
+            FileName::Segment(segment),
+            next.0
+        ))
+    };
+    catalog.bases.keys().filter_map(after_gap).collect()
+}
+
 async fn within<T>(timeout: Duration, call: BoxFuture<'_, Result<T, StoreError>>) -> Result<T, StoreError> {
     let timed_out = |_| StoreError::Unavailable(format!("the backup location did not respond within {timeout:?}"));
     tokio::time::timeout(timeout, call).await.map_err(timed_out)?
@@ -187,11 +239,45 @@ pub struct RestorePoint {
     catalog: Catalog,
     file: BaseFile,
     segments: Vec<SegmentName>,
+    timeline: Timeline,
+    chain: Mutex<Chain>,
 }
 
 cairn_core::opaque_debug!(RestorePoint, repository);
 
 impl RestorePoint {
+    pub fn timeline(&self) -> LogIndex {
+        self.timeline
+    }
+
+    /// Data that was deleted up to this index may have been freed. Only claims record it.
+    pub fn hold(&self) -> Option<LogIndex> {
+        self.catalog.ownership().hold(self.timeline)
+    }
+
+    /// The first entry of the timeline after `index` that is a change, or is missing or damaged and may be one.
+    pub async fn change_after(&self, index: LogIndex) -> Result<Option<LogIndex>, BackupError> {
+        let mut next = LogIndex(index.0 + 1);
+        for segment in self.segments.iter().skip_while(|segment| segment.last <= index) {
+            let entries = match self.entries_of(*segment, next).await {
+                Err(error) if error.is_damage() => return Ok(Some(next)),
+                entries => entries?,
+            };
+            if let Some(offset) = entries.first_change() {
+                return Ok(Some(LogIndex(next.0 + offset as u64)));
+            }
+            next = LogIndex(segment.last.0 + 1);
+        }
+        Ok(self.catalog.newest_base(self.timeline).is_some_and(|base| base.next > next).then_some(next))
+    }
+
+    async fn entries_of(&self, name: SegmentName, from: LogIndex) -> Result<Entries, BackupError> {
+        let mut segment = self.repository.read_segment(name).await?;
+        self.chain.lock().unwrap_or_else(PoisonError::into_inner).add(name, &segment)?;
+        segment.frames.drain(..from.0.saturating_sub(name.first.0) as usize);
+        Ok(segment.into())
+    }
+
     /// The secret with which the access keys in the rows are encrypted. Only an external backup has it.
     pub fn cluster_secret(&self) -> Option<[u8; 32]> {
         self.file.cluster_secret.map(Into::into)
@@ -214,15 +300,13 @@ impl MetadataSource for RestorePoint {
         Box::pin(async move {
             let at = self.segments.partition_point(|segment| segment.last < from);
             let Some(&segment) = self.segments.get(at) else { return Ok(Entries::default()) };
-            let mut entries = match self.repository.read_segment(segment).await {
+            match self.entries_of(segment, from).await {
                 Err(error) if error.is_damage() && from.0 > 0 => {
                     let available = format!("`--to {}` restores what precedes it", from.0 - 1);
-                    return Err(BackupError::Incomplete { problem: error.to_string(), available }.into());
+                    Err(BackupError::Incomplete { problem: error.to_string(), available }.into())
                 }
-                entries => entries?,
-            };
-            entries.frames.drain(..usize::try_from(from.0.saturating_sub(segment.first.0))?);
-            Ok(entries)
+                entries => Ok(entries?),
+            }
         })
     }
 }

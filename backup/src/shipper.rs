@@ -2,7 +2,7 @@
 //! repair leader. All its progress is in the store's listing and in the target's row, so any node can take over.
 //!
 //! ```text
-//! each round: ship new entries -> upload a base, if one is due -> delete obsolete files -> report, which moves the hold
+//! each round: check the owner -> ship new entries -> upload a base, if due -> report, which moves the hold -> delete obsolete files
 //! ```
 //!
 //! The **hold** keeps garbage collection from deleting chunks that a restore may need. It moves only after the files that make
@@ -32,7 +32,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::BackupError;
-use crate::name::{FileName, Timeline};
+use crate::name::{FileName, RivalName, Timeline};
+use crate::owner::{is_displaced, supports_claims};
 use crate::repository::Repository;
 use crate::store::DriveStore;
 use round::{Listing, Round};
@@ -132,10 +133,13 @@ struct Shipper {
 struct Assignment {
     row: BackupRow,
     timeline: Timeline,
-    /// The operator may still want another point of the old timeline, so no file is deleted.
+    /// The operator may still want another point of the old timeline, so no file is deleted, and nothing external is written.
     is_recovering: bool,
-    /// Whether the timeline began with a rollback instead of a recovery.
-    is_after_rollback: bool,
+    /// The generation of the latest recovery, or 0.
+    generation: LogIndex,
+    /// When that recovery was finished.
+    recovered: Option<WallTime>,
+    supports_claims: bool,
 }
 
 impl Shipper {
@@ -179,13 +183,15 @@ impl Shipper {
         if LeaseRow::get(rows, &Lease::Repair)?.is_none_or(|lease| lease.holder != self.client().session()) {
             return Ok(None);
         }
-        let (timeline, recovery) =
-            (QuarantineRow::get(rows, &())?.unwrap_or_default().rollback_before, RecoveryRow::get(rows, &())?);
+        let (row, recovery) = (BackupRow::of(rows, self.target)?, RecoveryRow::get(rows, &())?);
+        let rollback = QuarantineRow::get(rows, &())?.unwrap_or_default().rollback_before;
         Ok(Some(Assignment {
-            row: BackupRow::of(rows, self.target)?,
-            timeline,
+            timeline: row.owner.as_ref().map_or(rollback, |owner| owner.timeline.max(rollback)),
+            row,
             is_recovering: recovery.as_ref().is_some_and(|recovery| recovery.finished.is_none()),
-            is_after_rollback: timeline > recovery.map_or(LogIndex(0), |recovery| recovery.generation),
+            generation: recovery.as_ref().map_or(LogIndex(0), |recovery| recovery.generation),
+            recovered: recovery.and_then(|recovery| recovery.finished),
+            supports_claims: supports_claims(rows)?,
         }))
     }
 
@@ -201,11 +207,20 @@ impl Shipper {
             (BackupTarget::Drives, _) => {
                 Ok(Repository::new(Arc::new(DriveStore(self.deps.stripes.clone())), self.deps.cluster, None))
             }
-            (BackupTarget::External, Some(destination)) => (self.deps.open_external)(destination),
-            (BackupTarget::External, None) => return Ok(()),
+            (BackupTarget::External, Some(destination)) if !assignment.is_recovering => {
+                (self.deps.open_external)(destination)
+            }
+            (BackupTarget::External, _) => return Ok(()),
         };
         if !assignment.row.enabled {
             return if assignment.is_recovering { Ok(()) } else { round::delete_all(&repository?).await };
+        }
+        if let Some(failure) =
+            assignment.row.progress.failure.as_ref().filter(|_| is_displaced(&assignment.row.progress))
+        {
+            let progress = self.behind(&assignment.row.progress, failure.reason.clone());
+            self.report(&mut assignment.row, progress).await?;
+            return self.mark_rival(&assignment).await;
         }
         let client = self.client().clone();
         let shipped = tokio::select! {
@@ -221,14 +236,36 @@ impl Shipper {
                 }
             }
             Err(error) => {
-                if assignment.row.progress.failure.is_none() {
+                if matches!(error, BackupError::Displaced(_)) {
+                    tracing::error!(%error, "the external backup has stopped");
+                } else if assignment.row.progress.failure.is_none() {
                     tracing::warn!(backup = self.target.name(), %error, "the metadata backup failed; it will be retried");
                 }
                 let progress = self.behind(&assignment.row.progress, error.to_string());
                 self.report(&mut assignment.row, progress).await?;
+                if is_displaced(&assignment.row.progress) {
+                    // The other copy may need this file now.
+                    self.unverified = None;
+                    // If the disks were reverted, this keeps the chunks of the lost history in the quarantine.
+                    self.propose(Operation::SuspectRollback).await?;
+                    self.mark_rival(&assignment).await?;
+                }
             }
         }
         Ok(())
+    }
+
+    /// Records in the location that this cluster was refused, so that the owner keeps their common history and a restore asks.
+    async fn mark_rival(&self, Assignment { row, supports_claims, .. }: &Assignment) -> Result<(), BackupError> {
+        let Some(destination) = row.destination.as_ref().filter(|_| *supports_claims) else { return Ok(()) };
+        let repository = (self.deps.open_external)(destination)?;
+        let ownership = repository.ownership().await?;
+        let last = row.progress.last.map_or(LogIndex(0), |last| last.index);
+        let rival = ownership.newest().next().map(|claim| RivalName { timeline: claim.timeline, last });
+        match rival.filter(|rival| !ownership.rivals.contains(rival)) {
+            Some(rival) => repository.write(FileName::Rival(rival), &[], &*self.deps.entropy).await,
+            None => Ok(()),
+        }
     }
 
     async fn follow_standard_geometry(&mut self) -> Result<(), BackupError> {
@@ -255,7 +292,7 @@ impl Shipper {
         }
         reason.truncate(reason.floor_char_boundary(BACKUP_TEXT_BYTES_MAX));
         let failure = Some(BackupFailure { since, reason });
-        BackupProgress { last: before.last, hold: before.hold.filter(|_| !releases), failure, upload: None }
+        BackupProgress { hold: before.hold.filter(|_| !releases), failure, upload: None, ..*before }
     }
 
     /// Commits the progress, unless the row has it already.
@@ -265,11 +302,16 @@ impl Shipper {
         }
         let report =
             BackupChange::Report { target: self.target, configured: row.configured, progress: progress.clone() };
-        match self.client().propose(vec![Operation::Backup(report)]).await.map_err(BackupError::metadata)?.pop() {
-            Some(Outcome::Rejected(rejection)) => return Err(BackupError::metadata(rejection)),
-            _ => row.progress = progress,
-        }
+        self.propose(Operation::Backup(report)).await?;
+        row.progress = progress;
         Ok(())
+    }
+
+    async fn propose(&self, operation: Operation) -> Result<(), BackupError> {
+        match self.client().propose(vec![operation]).await.map_err(BackupError::metadata)?.pop() {
+            Some(Outcome::Rejected(rejection)) => Err(BackupError::metadata(rejection)),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -46,6 +46,13 @@ pub trait BackupStore: Send + Sync + Debug {
     /// The name and size of every file, in any order. Files that a backup would not have written may be omitted.
     fn list(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>>;
 
+    /// The same for the names that begin with `prefix`.
+    fn list_prefix(&self, prefix: &'static str) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
+        Box::pin(
+            async move { Ok(self.list().await?.into_iter().filter(|(name, _)| name.starts_with(prefix)).collect()) },
+        )
+    }
+
     /// Deletes files in this order. Those that do not exist are ignored.
     fn delete<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Result<(), StoreError>>;
 }

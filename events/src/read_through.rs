@@ -11,6 +11,7 @@ use cairn_objects::remote::{
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::migration::MigrationRow;
 use cairn_state_machine::rows::object::{Attributes, Etag};
+use cairn_state_machine::rows::recovery::{DRILL_REFUSAL, RecoveryRow};
 use cairn_state_machine::rows::target::TargetRow;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -104,6 +105,9 @@ impl ReadThrough {
     fn open(&self, bucket: BucketId) -> Result<(MigrationRow, Arc<Target>, RemoteBucket), RemoteError> {
         let (view, ended) = (self.deps.client.read_stale(), || failed("the migration has ended"));
         let migration = MigrationRow::get(&view, &bucket).map_err(failed)?.ok_or_else(ended)?;
+        if RecoveryRow::is_drill(&view).map_err(failed)? {
+            return Err(failed(DRILL_REFUSAL));
+        }
         let name = &migration.settings.target;
         let row = TargetRow::get(&view, name).map_err(failed)?.ok_or_else(ended)?;
         let open = lock(&self.targets).get(name).filter(|(old, _)| old.changed == row.changed).map(|it| it.1.clone());

@@ -9,13 +9,14 @@ use cairn_core::{LogIndex, WallTime};
 use cairn_lsm::{LsmError, PinnedRuns};
 pub use cairn_lsm::{RunPiece, RunRef};
 use cairn_oplog::OpLogError;
+use cairn_state_machine::Batch;
 use cairn_state_machine::rows::backup::LogPoint;
 use futures::future::BoxFuture;
 use minicbor::bytes::{ByteArray, ByteVec};
 use minicbor::{Decode, Encode};
 
 use crate::node::MetadataNode;
-use crate::raft::{FormatError, StoredRecord, decode_entry};
+use crate::raft::{FormatError, StoredEntry, StoredRecord, decode_entry};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Base {
@@ -40,6 +41,16 @@ pub struct Entries {
     /// The state hash after the last of them, if it is known.
     #[n(1)]
     pub hash: Option<ByteArray<32>>,
+}
+
+impl Entries {
+    /// The position of the first entry that is not routine. One that cannot be decoded counts as a change.
+    pub fn first_change(&self) -> Option<usize> {
+        self.frames.iter().position(|frame| match decode_entry(frame) {
+            Ok((_, StoredEntry::Batch(bytes))) => Batch::decode(bytes).map_or(true, |batch| batch.needs_backup()),
+            other => other.is_err(),
+        })
+    }
 }
 
 pub type SourceError = Box<dyn std::error::Error + Send + Sync>;

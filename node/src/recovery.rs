@@ -10,6 +10,7 @@
 //! next attempt or start deletes, and consent to a generation that never appears. After it, the next start completes the rest.
 
 mod commit;
+mod freed;
 mod plan;
 mod rebuild;
 mod rejoin;
@@ -27,6 +28,7 @@ use cairn_cluster::Network;
 use cairn_core::{ClusterId, LogIndex, NodeId};
 use cairn_metadata::restore::RestoreProgress;
 pub use cairn_metadata::restore::RestoreTarget;
+pub use cairn_state_machine::rows::recovery::DRILL_REFUSAL;
 use cairn_storage_node::DirError;
 
 pub use commit::Prepared;
@@ -70,14 +72,28 @@ impl RecoveryOptions {
 /// Opens the backup of the cluster to which the drives belong.
 pub type OpenBackup<'a> = Box<dyn FnOnce(ClusterId) -> anyhow::Result<Repository> + 'a>;
 
+/// The point of a backup that an operator has asked for.
+#[derive(Debug, Clone, Copy)]
+pub struct PointChoice {
+    pub target: RestoreTarget,
+    /// Required if more than one history has the target.
+    pub timeline: Option<LogIndex>,
+    /// Accept a point of an external backup whose data is no longer kept.
+    pub force: bool,
+}
+
+impl PointChoice {
+    pub const LATEST: Self = Self { target: RestoreTarget::Latest, timeline: None, force: false };
+}
+
 /// Where the metadata comes from.
 pub enum Source<'a> {
     /// The most advanced copy on this node and its running peers.
     Survivors,
     /// The backup in the stripes on this node's drives, in these directories, and on the running peers.
-    Scan { dirs: Vec<PathBuf>, target: RestoreTarget },
+    Scan { dirs: Vec<PathBuf>, point: PointChoice },
     /// An external backup. `location` names it for operators.
-    Backup { open: OpenBackup<'a>, location: String, target: RestoreTarget },
+    Backup { open: OpenBackup<'a>, location: String, point: PointChoice },
 }
 
 impl fmt::Debug for Source<'_> {
@@ -179,6 +195,11 @@ pub enum Refusal {
          metadata, and accept writes that are then lost"
     )]
     NothingToRejoin,
+    #[error(
+        "{0}, so objects of the restored point may be unreadable. Choose a later point with --to or --timeline, or accept the \
+         loss with --force; `cairn unreadable` then lists the objects"
+    )]
+    DataFreed(String),
 }
 
 #[cfg(test)]

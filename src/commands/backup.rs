@@ -36,9 +36,22 @@ pub enum BackupCommand {
     /// Stop the external backup, or the one on the drives
     #[command(after_help = "Examples:\n  cairn backup disable\n  cairn backup disable --drives --yes")]
     Disable(settings::DisableArgs),
+    /// Make this cluster the owner of the external backup, after another copy of it has used the location
+    ///
+    /// Run it on production when `cairn backup status` reports another copy, such as a cloned machine. If that copy wrote last,
+    /// this cluster begins a new timeline, the other's is kept, and its backup stops. Otherwise the command only ends the warning,
+    /// and old files are deleted again as they leave the restore window.
+    #[command(after_help = "Example:\n  cairn backup take-over")]
+    TakeOver {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
     /// Show the age and the state of both backups
     ///
-    /// Exit code: 0 on success, 3 if a backup is failing or --wait timed out, 1 if no node responds.
+    /// Exit code: 0 on success, 3 if a backup is failing, paused or contested, or --wait timed out, 1 if no node responds.
     #[command(after_help = "Examples:\n  cairn backup status\n  cairn backup status --wait --timeout 1m")]
     Status {
         /// Wait until the enabled backups contain everything that was committed before this command
@@ -55,7 +68,7 @@ pub enum BackupCommand {
     /// Exit code: 0 on success, 3 if a file is known to be damaged or missing, 1 on failure.
     #[command(after_help = "Example:\n  cairn backup ls")]
     Ls(ConnectionArgs),
-    /// Read and authenticate every file of the enabled backups
+    /// Read and authenticate every file of the enabled backups, and check that they form one history
     ///
     /// The verification runs on a node, and continues if this command is interrupted. Running the command again joins it.
     ///
@@ -68,6 +81,9 @@ pub async fn run(command: BackupCommand) -> anyhow::Result<ExitCode> {
     match command {
         BackupCommand::Enable(args) => settings::enable(*args).await.map(|()| ExitCode::SUCCESS),
         BackupCommand::Disable(args) => settings::disable(args).await.map(|()| ExitCode::SUCCESS),
+        BackupCommand::TakeOver { yes, connection } => {
+            settings::take_over(yes, &connection).await.map(|()| ExitCode::SUCCESS)
+        }
         BackupCommand::Status { wait, timeout, connection } => status(wait.then_some(timeout), &connection).await,
         BackupCommand::Ls(connection) => list(&connection).await,
         BackupCommand::Verify(connection) => verify(&connection).await,
@@ -79,11 +95,15 @@ async fn status(wait: Option<Duration>, connection: &ConnectionArgs) -> anyhow::
     let mut status = client.call(endpoints::GET_BACKUPS, &Empty {}).await?;
     let needed = status.last_change_index;
     let is_behind = |backup: &&BackupStatus| backup.enabled && backup.last.is_none_or(|last| last.index < needed);
-    let mut timed_out = false;
+    let mut gave_up = false;
     while let Some((timeout, behind)) = wait.zip(status.backups.iter().find(is_behind)) {
         let name = backup::name(behind.target);
-        timed_out = started.elapsed() >= timeout;
-        if timed_out {
+        if behind.paused || behind.displaced {
+            gave_up = true;
+            break;
+        }
+        gave_up = started.elapsed() >= timeout;
+        if gave_up {
             output::notice(format_args!("the {name} did not reach index {needed} within {timeout:?}"));
             break;
         }
@@ -96,13 +116,13 @@ async fn status(wait: Option<Duration>, connection: &ConnectionArgs) -> anyhow::
         enabled_targets(&status)?;
     }
     let mut text = render_status(&status);
-    if wait.is_some() && !timed_out && status.backups.iter().any(|it| it.enabled && it.pending) {
+    if wait.is_some() && !gave_up && status.backups.iter().any(|it| it.enabled && it.pending) {
         text.push_str(
             "Everything that was committed before this command is backed up; the pending changes were made later.\n",
         );
     }
     output::print(connection.json, &status, text)?;
-    Ok(output::exit_code(!timed_out && status.backups.iter().all(|it| backup::advice(it).is_none())))
+    Ok(output::exit_code(!gave_up && !status.backups.iter().any(backup::needs_action)))
 }
 
 fn render_point(point: BackupPoint) -> String {

@@ -7,11 +7,13 @@ use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::Context as _;
+use cairn_backup::BackupError;
+use cairn_core::LogIndex;
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::ranges;
 use cairn_node::config::sources::Settings;
 use cairn_node::environment::Environment;
-use cairn_node::recovery::{self, NodeReport, Plan, RecoveryOptions, RestoreTarget, Source, parse_target};
+use cairn_node::recovery::{self, NodeReport, Plan, PointChoice, RecoveryOptions, RestoreTarget, Source, parse_target};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -30,6 +32,12 @@ pub struct RecoverArgs {
     /// With --scan: recover up to this log index or time (RFC 3339) [default: the latest]
     #[arg(long, value_name = "INDEX|TIME", requires = "scan", value_parser = parse_target)]
     to: Option<RestoreTarget>,
+    /// With --scan: the history to recover, if the drives hold several [default: list them and ask]
+    #[arg(long, value_name = "NUMBER", requires = "scan")]
+    timeline: Option<u64>,
+    /// Rehearse on copies of the drives: the result never writes the external backup, contacts a target or is finished
+    #[arg(long)]
+    drill: bool,
     #[command(flatten)]
     offline: OfflineArgs,
 }
@@ -56,6 +64,15 @@ pub struct RestoreArgs {
     /// Restore up to this log index or time (RFC 3339) [default: the latest]
     #[arg(long, value_name = "INDEX|TIME", value_parser = parse_target)]
     to: Option<RestoreTarget>,
+    /// The history to restore, if the backup has several [default: list them and ask]
+    #[arg(long, value_name = "NUMBER")]
+    timeline: Option<u64>,
+    /// Restore a point whose deleted and overwritten data is no longer kept
+    #[arg(long)]
+    force: bool,
+    /// Rehearse on copies of the drives: the result never writes the external backup, contacts a target or is finished
+    #[arg(long)]
+    drill: bool,
     #[command(flatten)]
     location: LocationArgs,
     #[command(flatten)]
@@ -89,13 +106,13 @@ struct Outcome<'a, P> {
 }
 
 pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
-    let source = match (args.command, args.scan) {
+    let to_scan = match (args.command, args.scan) {
         (Some(RecoverCommand::Online(command)), _) => return super::block_on(online::run(command)),
         (Some(RecoverCommand::Rejoin(args)), _) => {
             let (config, env) = args.load()?;
             return super::serve(&config.log, rejoin(&args, &config, &env));
         }
-        (None, None) => Source::Survivors,
+        (None, None) => None,
         (None, Some(patterns)) => {
             let mut dirs = Vec::new();
             for pattern in patterns {
@@ -103,11 +120,13 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
                     dirs.push(std::path::absolute(PathBuf::from(dir))?);
                 }
             }
-            Source::Scan { dirs, target: args.to.unwrap_or(RestoreTarget::Latest) }
+            Some(dirs)
         }
     };
     let (config, env) = args.offline.load()?;
-    super::serve(&config.log, rebuild(&args.offline, &config, &env, source))
+    let source = |point| to_scan.clone().map_or(Source::Survivors, |dirs| Source::Scan { dirs, point });
+    let point = point_choice(args.to, args.timeline);
+    super::serve(&config.log, rebuild(&args.offline, &config, &env, source, point, args.drill))
 }
 
 pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
@@ -116,9 +135,14 @@ pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     if !from.contains("://") && Path::new(&from).is_relative() {
         from = std::fs::canonicalize(&from).with_context(|| format!("--from {from}"))?.display().to_string();
     }
-    let open = Box::new(|cluster| args.location.open(&from, cluster, &env.backup_context()));
-    let source = Source::Backup { open, location: from.clone(), target: args.to.unwrap_or(RestoreTarget::Latest) };
-    super::serve(&config.log, rebuild(&args.offline, &config, &env, source))
+    let open = |cluster| args.location.open(&from, cluster, &env.backup_context());
+    let source = |point| Source::Backup { open: Box::new(open), location: from.clone(), point };
+    let point = PointChoice { force: args.force, ..point_choice(args.to, args.timeline) };
+    super::serve(&config.log, rebuild(&args.offline, &config, &env, source, point, args.drill))
+}
+
+fn point_choice(to: Option<RestoreTarget>, timeline: Option<u64>) -> PointChoice {
+    PointChoice { target: to.unwrap_or(RestoreTarget::Latest), timeline: timeline.map(LogIndex), force: false }
 }
 
 impl OfflineArgs {
@@ -127,6 +151,15 @@ impl OfflineArgs {
         let config = NodeConfig { memtable_dir: None, ..self.settings.resolve()? };
         let env = Environment::real(&config)?;
         Ok((config, env))
+    }
+
+    /// Asks for a timeline if `error` says that one must be chosen. Without a reply, it returns the error, which names the flag.
+    fn ask_timeline(&self, error: anyhow::Error) -> anyhow::Result<LogIndex> {
+        let Some(BackupError::SeveralTimelines(list)) = error.downcast_ref().filter(|_| !self.yes) else {
+            return Err(error);
+        };
+        let reply = output::read_reply(&format!("The backup holds more than one history:\n{list}\nWhich timeline?"));
+        reply.ok().and_then(|reply| reply.trim().parse().ok()).map(LogIndex).ok_or(error)
     }
 
     /// Shows the plan, and returns whether to proceed. With --json, the plan goes to standard error if there will be a prompt.
@@ -146,9 +179,16 @@ impl OfflineArgs {
     }
 }
 
-async fn rebuild(args: &OfflineArgs, config: &NodeConfig, env: &Environment, source: Source<'_>) -> anyhow::Result<()> {
-    let options = RecoveryOptions::from_config(config).await?;
-    let prepared = {
+async fn rebuild<'a>(
+    args: &OfflineArgs,
+    config: &NodeConfig,
+    env: &Environment,
+    source: impl Fn(PointChoice) -> Source<'a>,
+    mut point: PointChoice,
+    is_drill: bool,
+) -> anyhow::Result<()> {
+    let mut prepared = loop {
+        let options = RecoveryOptions::from_config(config).await?;
         let bar = Mutex::new(Progress::new());
         // Scripts read standard output and standard error together.
         let show = |step: recovery::Progress| {
@@ -156,8 +196,16 @@ async fn rebuild(args: &OfflineArgs, config: &NodeConfig, env: &Environment, sou
                 bar.lock().unwrap_or_else(PoisonError::into_inner).message(&step.to_string());
             }
         };
-        recovery::prepare(env, options, source, &show).await?
+        let prepared = recovery::prepare(env, options, source(point), &show).await;
+        drop(bar);
+        match prepared {
+            Ok(prepared) => break prepared,
+            Err(error) => point.timeline = Some(args.ask_timeline(error)?),
+        }
     };
+    if is_drill {
+        prepared.plan.make_drill();
+    }
     let (plan, cluster_path) = (prepared.plan.clone(), config.cluster_file_path());
     let decided = args.decide(&plan, render_plan(&plan), "Replace the cluster's metadata with this copy?");
     let is_written = match decided.and_then(|yes| yes.then(|| prepared.restore_cluster_file(&cluster_path)).transpose())
@@ -217,6 +265,9 @@ fn render_plan(plan: &Plan) -> String {
     let mut text = Text::default();
     let drives: Vec<String> = plan.drives.iter().map(|dir| dir.display().to_string()).collect();
     text.field("Source", &plan.source);
+    if let Some(timeline) = plan.timeline.filter(|timeline| *timeline > 0) {
+        text.field("Timeline", timeline.to_string());
+    }
     text.field("Recovers", format!("up to index {} ({})", plan.index, plan.time));
     text.field("Onto", format!("node {}, with the drives {}", plan.node, drives.join(", ")));
     for (at, node) in plan.nodes.iter().enumerate() {

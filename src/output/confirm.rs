@@ -15,14 +15,19 @@ pub fn confirm(yes: bool, prompt: &str) -> Result<(), NotConfirmed> {
     if yes {
         return Ok(());
     }
+    if is_yes(&read_reply(&format!("{prompt} [y/N]"))?) { Ok(()) } else { Err(NotConfirmed::Declined) }
+}
+
+/// Prompts on the terminal, and reads one line.
+pub fn read_reply(prompt: &str) -> Result<String, NotConfirmed> {
     let input = std::io::stdin();
     if !input.is_terminal() {
         return Err(NotConfirmed::NoTerminal);
     }
-    eprint!("{prompt} [y/N] ");
+    eprint!("{prompt} ");
     let mut reply = String::new();
     let read = std::io::stderr().flush().and_then(|()| input.lock().read_line(&mut reply));
-    if read.is_ok() && is_yes(&reply) { Ok(()) } else { Err(NotConfirmed::Declined) }
+    read.map(|_| reply).map_err(|_| NotConfirmed::Declined)
 }
 
 fn is_yes(reply: &str) -> bool {

@@ -27,7 +27,7 @@ impl Catalog {
     }
 
     fn pruned(mut self, start: u64, window: u64) -> Self {
-        self.obsolete(WallTime(start), Duration::from_millis(window), WallTime(start))
+        self.obsolete(WallTime(start), Duration::from_millis(window), LogIndex(0))
             .iter()
             .for_each(|name| self.remove(name));
         self
@@ -84,7 +84,7 @@ fn run_is_complete_only_with_every_piece() {
 
 #[test]
 fn old_base_is_deleted_with_the_runs_that_only_it_needs() {
-    assert_eq!(two_bases().obsolete(WallTime(19), Duration::ZERO, WallTime(19)), []);
+    assert_eq!(two_bases().obsolete(WallTime(19), Duration::ZERO, LogIndex(0)), []);
     let pruned = two_bases().pruned(20, 0);
     assert_eq!((pruned.bases.len(), pruned.file_count()), (1, 5));
     assert!(pruned.piece(RunName(1), 0).is_none() && pruned.piece(RunName(2), 0).is_some());
@@ -97,6 +97,26 @@ fn replaced_timeline_is_kept_for_the_window_even_if_the_new_base_is_old() {
     let rolled_back = rolled_back.with_log(7, 6, 25);
     assert_eq!(rolled_back.clone().pruned(24, 0).chosen(index(30)), Some(20));
     assert_eq!(rolled_back.pruned(25, 0).chosen(index(30)), None);
+}
+
+#[test]
+fn spared_timeline_loses_no_file() {
+    let catalog = two_bases().with_base(7, 5, &[]).with_log(7, 6, 25);
+    assert_eq!(catalog.obsolete(WallTime(999), Duration::ZERO, LogIndex(7)), []);
+}
+
+#[test]
+fn target_in_several_histories_needs_a_choice() {
+    let targets = [index(15), index(28), RestoreTarget::Time(WallTime(28)), RestoreTarget::Latest];
+    let mut with_rival = two_bases();
+    with_rival.files.insert(FileName::parse("owner-000000000000000-rival-000000000000025").unwrap(), 1);
+    for catalog in [with_rival, two_bases().with_base(7, 25, &[]).with_log(7, 26, 40)] {
+        assert_eq!(targets.map(|target| catalog.require_one_history(target).is_ok()), [true, false, false, false]);
+        let chosen = catalog.choose(LogIndex(0)).unwrap();
+        assert!(targets.iter().all(|target| chosen.require_one_history(*target).is_ok()));
+        assert_eq!(chosen.chosen(RestoreTarget::Latest), Some(20));
+        assert!(catalog.choose(LogIndex(3)).is_err());
+    }
 }
 
 #[test]

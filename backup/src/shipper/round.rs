@@ -6,20 +6,23 @@ use std::time::Duration;
 use cairn_core::{LogIndex, WallTime};
 use cairn_metadata::export::{Export, MetadataSource};
 use cairn_state_machine::Operation;
-use cairn_state_machine::rows::backup::{BackupProgress, BackupTarget};
+use cairn_state_machine::operation::BackupChange;
+use cairn_state_machine::rows::backup::{BackupProgress, BackupTarget, OWNER_TOKENS_MAX};
 use tokio::time::Instant;
 
 use super::{Assignment, Shipper, earlier};
 use crate::catalog::Catalog;
+use crate::chain::{Segment, entry_hash};
 use crate::error::BackupError;
-use crate::name::{BaseName, FileName, PieceName, RunName, SegmentName};
+use crate::name::{BaseName, FileName, PieceName, RunName, SegmentName, Timeline};
+use crate::owner::Ownership;
 use crate::repository::Repository;
 
 /// How often the store is listed again, which finds files that have disappeared.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(600);
 
-/// The minimum time for which an external backup keeps the history that a rollback has replaced.
-const ROLLBACK_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The minimum time for which an external backup keeps the history that a finished recovery has replaced.
+const RECOVERY_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 const DELETE_BATCH: usize = 64;
 
@@ -37,6 +40,8 @@ pub(super) struct Round<'a> {
     repository: Repository,
     catalog: Catalog,
     listed: Instant,
+    /// As of the latest check.
+    ownership: Ownership,
 }
 
 impl<'a> Round<'a> {
@@ -48,8 +53,21 @@ impl<'a> Round<'a> {
     ) -> Result<Self, BackupError> {
         let is_fresh =
             |it: &Listing| it.configured == assignment.row.configured && it.listed.elapsed() < LISTING_AGE_MAX;
-        let known = known.filter(is_fresh);
-        let mut round = Self { shipper, assignment, repository, catalog: Catalog::default(), listed: Instant::now() };
+        let mut known = known.filter(is_fresh);
+        let mut round = Self {
+            shipper,
+            assignment,
+            repository,
+            catalog: Catalog::default(),
+            listed: Instant::now(),
+            ownership: Ownership::default(),
+        };
+        round.check_owner().await?;
+        if round.is_external() && !round.uses_claims() && known.is_some() {
+            // Without claims, only the complete listing shows another writer.
+            let files = round.repository.files("").await?;
+            known = known.filter(|known| known.catalog.files.keys().eq(files.keys()));
+        }
         match known {
             Some(known) => (round.catalog, round.listed) = (known.catalog, known.listed),
             None => {
@@ -60,16 +78,67 @@ impl<'a> Round<'a> {
         Ok(round)
     }
 
+    fn is_external(&self) -> bool {
+        self.shipper.target == BackupTarget::External
+    }
+
+    fn uses_claims(&self) -> bool {
+        self.is_external() && self.assignment.supports_claims
+    }
+
+    /// Fails unless the newest claims are this cluster's. A copy may write them even if this cluster cannot yet.
+    async fn check_owner(&mut self) -> Result<(), BackupError> {
+        if !self.is_external() {
+            return Ok(());
+        }
+        self.ownership = self.repository.ownership().await?;
+        let current = self.shipper.current_assignment().await?;
+        let current = current.ok_or_else(|| BackupError::metadata("this node is no longer the repair leader"))?;
+        match self.ownership.admits(&current.row, current.generation) {
+            true => Ok(()),
+            false => Err(BackupError::Displaced("its owner token is not known here".to_owned())),
+        }
+    }
+
+    /// Permits writing what this node has applied so far, and nothing later. It also records the hold, for a restore.
+    async fn claim(&mut self, hold: Option<LogIndex>) -> Result<(), BackupError> {
+        if !self.uses_claims() {
+            return Ok(());
+        }
+        // If another copy has claimed during this round, a claim of the same rank would stop that copy too.
+        self.check_owner().await?;
+        let (entropy, configured) = (self.shipper.deps.entropy.clone(), self.assignment.row.configured);
+        let claim = self.ownership.next_claim(self.assignment.timeline, entropy.next_u64(), hold.unwrap_or_default());
+        let follows = self.ownership.newest().map(|claim| claim.token).take(OWNER_TOKENS_MAX).collect();
+        self.shipper
+            .propose(Operation::Backup(BackupChange::Claim { configured, token: claim.token, follows }))
+            .await?;
+        self.repository.write(FileName::Claim(claim), &[], &*entropy).await?;
+        self.check_owner().await?;
+        self.repository.delete(&self.ownership.replaced_by(claim)).await
+    }
+
+    /// The location has the new hold before any data is freed.
+    async fn report(&mut self, progress: BackupProgress) -> Result<(), BackupError> {
+        if progress.hold > self.ownership.hold(self.assignment.timeline) {
+            self.claim(progress.hold).await?;
+        }
+        self.shipper.report(&mut self.assignment.row, progress).await
+    }
+
     async fn list(&mut self) -> Result<(), BackupError> {
         let mut catalog = self.repository.catalog().await?;
         self.shipper.unverified.iter().for_each(|name| catalog.remove(name));
-        if self.shipper.target == BackupTarget::External && !catalog.files.contains_key(&FileName::Label) {
+        if self.is_external() && !catalog.files.contains_key(&FileName::Label) {
             return Err(BackupError::NoLabel);
         }
         if let Some(newest) = catalog.newest_timeline().filter(|newest| *newest > self.assignment.timeline) {
             // The later history may need any file.
             self.catalog = Catalog::default();
-            return Err(BackupError::Superseded(newest));
+            return Err(match self.is_external() {
+                true => BackupError::Displaced(format!("it has the later timeline {}", newest.0)),
+                false => BackupError::RolledBack,
+            });
         }
         (self.catalog, self.listed) = (catalog, Instant::now());
         Ok(())
@@ -108,19 +177,17 @@ impl<'a> Round<'a> {
         {
             return Ok(());
         }
+        if self.is_external() {
+            return Err(BackupError::Displaced("it has entries that this cluster does not have".to_owned()));
+        }
         // This starts a new timeline, and keeps the chunks of the lost history in the quarantine.
-        self.shipper.client().propose(vec![Operation::SuspectRollback]).await.map_err(BackupError::metadata)?;
+        self.shipper.propose(Operation::SuspectRollback).await?;
         Err(BackupError::RolledBack)
     }
 
     pub(super) async fn run(mut self) -> Result<Listing, BackupError> {
         let (shipped, (window, start)) = (self.ship().await, self.window());
-        // After a rollback, the old timeline may be the only copy of the lost changes, and no operator has given them up.
-        let replaced_by = match self.shipper.target == BackupTarget::External && self.assignment.is_after_rollback {
-            true => start.min(earlier(self.shipper.client().confirmed_time(), ROLLBACK_RETENTION)),
-            false => start,
-        };
-        let mut obsolete = self.catalog.obsolete(start, window, replaced_by);
+        let mut obsolete = self.catalog.obsolete(start, window, self.spared_timelines());
         // Files are deleted after a failure too, because the store may be full. An interrupted upload keeps its pieces.
         if shipped.is_err() {
             let known: BTreeSet<&RunName> = self.catalog.bases.values().flatten().collect();
@@ -128,6 +195,14 @@ impl<'a> Round<'a> {
         }
         shipped.and(self.prune(&obsolete).await)?;
         Ok(Listing { catalog: self.catalog, listed: self.listed, configured: self.assignment.row.configured })
+    }
+
+    /// The timelines below this one may be the only copy of another history. Only a finished recovery gives them up.
+    fn spared_timelines(&self) -> Timeline {
+        let Assignment { timeline, generation, recovered, .. } = *self.assignment;
+        let expired = earlier(self.shipper.client().confirmed_time(), RECOVERY_RETENTION);
+        let is_given_up = timeline == generation && recovered.is_some_and(|recovered| recovered <= expired);
+        if self.is_external() && !is_given_up { timeline } else { LogIndex(0) }
     }
 
     async fn ship(&mut self) -> Result<(), BackupError> {
@@ -155,8 +230,7 @@ impl<'a> Round<'a> {
                 node.request_checkpoint();
             }
         }
-        let progress = self.up_to_date();
-        self.shipper.report(&mut self.assignment.row, progress).await
+        self.report(self.up_to_date()).await
     }
 
     /// If a new base is due, the index that it must reach to replace half of the segments.
@@ -174,12 +248,20 @@ impl<'a> Round<'a> {
         if first > applied.last_change && first >= until {
             return Ok(());
         }
+        self.claim(self.up_to_date().hold).await?;
         while first <= applied.last.index {
+            let mut link = None;
+            let is_linked = self.assignment.supports_claims && self.catalog.has_entry_before(base.timeline, first);
+            if is_linked && first > node.first_log_index() {
+                let before = node.applied_entries(LogIndex(first.0 - 1), &applied, 0).await;
+                link = before.map_err(BackupError::metadata)?.frames.first().map(|frame| entry_hash(frame));
+            }
             let entries = node.applied_entries(first, &applied, self.shipper.config.file_bytes).await;
             let entries = entries.map_err(BackupError::metadata)?;
             let last = LogIndex(first.0 + entries.frames.len() as u64 - 1);
             let name = SegmentName { timeline: base.timeline, first, last, time: applied.last.time };
-            let contents = minicbor::to_vec(entries).expect("encoding to memory cannot fail");
+            let segment = Segment { frames: entries.frames, state_hash: entries.hash, link };
+            let contents = minicbor::to_vec(segment).expect("encoding to memory cannot fail");
             self.write(FileName::Segment(name), &contents).await?;
             first = LogIndex(last.0 + 1);
         }
@@ -193,6 +275,7 @@ impl<'a> Round<'a> {
         if let Some(current) = &current {
             self.ship_log(current, base.next).await?;
         }
+        self.claim(self.assignment.row.progress.hold).await?;
         let runs: Vec<RunName> = base.runs.iter().map(RunName::of).collect();
         let (mut done, total) = (0, base.runs.iter().map(|run| run.file_bytes).sum());
         let mut reported = Instant::now();
@@ -229,7 +312,7 @@ impl<'a> Round<'a> {
             false if before.hold.is_none() => before.clone(),
             false => self.shipper.behind(before, "the log has a gap; a new base is being uploaded".to_owned()),
         };
-        self.shipper.report(&mut self.assignment.row, BackupProgress { upload: Some(upload), ..progress }).await
+        self.report(BackupProgress { upload: Some(upload), ..progress }).await
     }
 
     async fn write(&mut self, name: FileName, contents: &[u8]) -> Result<(), BackupError> {
@@ -255,10 +338,19 @@ impl<'a> Round<'a> {
 
     fn up_to_date(&self) -> BackupProgress {
         let Assignment { row, timeline, .. } = &*self.assignment;
-        let start = if self.shipper.client().is_reclaim_urgent() { WallTime(u64::MAX) } else { self.window().1 };
-        let hold = Some(self.catalog.index_at(*timeline, start)).max(row.progress.hold);
         let last = self.catalog.newest_base(*timeline).map(|base| self.catalog.last_point(&base));
-        BackupProgress { last, hold, failure: None, upload: None }
+        let window_start = self.catalog.index_at(*timeline, self.window().1);
+        let was_released = row.progress.last.is_some() && row.progress.hold.is_none();
+        let is_shortened = self.shipper.client().is_reclaim_urgent() || was_released;
+        let shortened_to = last.filter(|_| is_shortened).map(|last| last.index).or(row.progress.shortened_to);
+        BackupProgress {
+            last,
+            hold: Some(window_start).max(shortened_to).max(row.progress.hold),
+            failure: None,
+            upload: None,
+            rival: self.ownership.rival(*timeline).filter(|_| self.uses_claims()),
+            shortened_to: shortened_to.filter(|index| *index > window_start && self.uses_claims()),
+        }
     }
 
     async fn prune(&mut self, obsolete: &[FileName]) -> Result<(), BackupError> {
@@ -266,6 +358,11 @@ impl<'a> Round<'a> {
             return Ok(());
         }
         for batch in obsolete.chunks(DELETE_BATCH) {
+            self.check_owner().await?;
+            // The rival's only backup is the beginning of this timeline.
+            if self.ownership.rival(self.assignment.timeline).is_some() {
+                break;
+            }
             // The lease is checked after the listing, so no file of a later leader is in the batch.
             if self.shipper.current_assignment().await?.is_none() {
                 break;

@@ -180,7 +180,7 @@ impl DirectoryStore {
     }
 
     /// Also removes the temporary files that a crash has left.
-    fn scan(&self, files: &dyn FileSystem) -> Result<Vec<(String, u64)>, StoreError> {
+    fn scan(&self, files: &dyn FileSystem, prefix: &str) -> Result<Vec<(String, u64)>, StoreError> {
         let entries = match files.list(&self.path) {
             Err(error) if is_missing(&error) => Vec::new(),
             entries => entries.map_err(self.failed("list it"))?,
@@ -189,7 +189,9 @@ impl DirectoryStore {
             return Err(unavailable(&self.path, "list it", format_args!("it has more than {FILES_MAX} files")));
         }
         let (now, mut listed) = (self.context.clock.wall().0, Vec::new());
-        for name in entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name) {
+        for name in
+            entries.into_iter().filter(|entry| !entry.is_dir && entry.name.starts_with(prefix)).map(|entry| entry.name)
+        {
             let path = self.path.join(&name);
             let created = name.strip_prefix(TEMPORARY_PREFIX).and_then(|rest| rest.split_once('-')?.0.parse().ok());
             if created.is_some_and(|created| now.abs_diff(created) > TEMPORARY_AGE_MAX_MS) {
@@ -238,7 +240,11 @@ impl BackupStore for DirectoryStore {
     }
 
     fn list(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
-        self.run(|store, files| store.scan(files))
+        self.list_prefix("")
+    }
+
+    fn list_prefix(&self, prefix: &'static str) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
+        self.run(move |store, files| store.scan(files, prefix))
     }
 
     fn delete<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Result<(), StoreError>> {

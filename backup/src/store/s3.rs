@@ -126,12 +126,13 @@ impl S3Store {
     /// Adds the files of one page, and returns the token of the next.
     async fn list_page(
         &self,
+        name_prefix: &str,
         token: Option<&str>,
         files: &mut Vec<(String, u64)>,
     ) -> Result<Option<String>, StoreError> {
         let (prefix, escape) = (&self.location.prefix, |text| utf8_percent_encode(text, QUERY_ESCAPED));
         let token = token.map(|token| format!("continuation-token={}&", escape(token))).unwrap_or_default();
-        let query = format!("{token}delimiter=%2F&list-type=2&prefix={}", escape(prefix));
+        let query = format!("{token}delimiter=%2F&list-type=2&prefix={}{}", escape(prefix), escape(name_prefix));
         let body = self.body(self.send(Method::GET, None, &query, Bytes::new()).await?, None)?;
         let invalid = || self.unavailable("the response is not an S3 listing; check the endpoint");
         let page = Element::parse(&body).filter(|page| page.name == "ListBucketResult").ok_or_else(invalid)?;
@@ -158,10 +159,14 @@ impl BackupStore for S3Store {
     }
 
     fn list(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
+        self.list_prefix("")
+    }
+
+    fn list_prefix(&self, prefix: &'static str) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
         Box::pin(async move {
             let (mut files, mut token) = (Vec::new(), None);
             for _ in 0..PAGES_MAX {
-                token = self.list_page(token.as_deref(), &mut files).await?;
+                token = self.list_page(prefix, token.as_deref(), &mut files).await?;
                 match &token {
                     _ if files.len() > FILES_MAX => break,
                     None => return Ok(files),

@@ -150,6 +150,8 @@ endpoints! {
     GET_BACKUPS: GET "backup", Empty => OK backup::Backups, SHORT, "cairn:GetBackup";
     /// Tests a directory or an S3 bucket, and starts backing up the metadata and the cluster secret to it.
     ENABLE_EXTERNAL_BACKUP: POST "backup/external", backup::EnableExternalRequest => OK backup::EnabledExternal, LONG, "cairn:EnableExternalBackup";
+    /// Makes this cluster the owner of the external backup's location, after another copy of it has used the location.
+    TAKE_OVER_BACKUP: POST "backup/take-over", Empty => OK backup::TakenOver, LONG, "cairn:EnableExternalBackup";
     /// Enables the backup on the cluster's own drives.
     ENABLE_DRIVE_BACKUP: POST "backup/drives", Empty => OK Empty, LONG, "cairn:EnableDriveBackup";
     /// Disables a backup.

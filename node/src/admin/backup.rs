@@ -9,7 +9,7 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::backup::{self as api, BackupContents, BackupRange, BackupRequest, Backups};
 use cairn_admin_api::format::backup::name;
 use cairn_backup::{BackupError, Repository};
-use cairn_core::{Clock, Entropy, LogIndex};
+use cairn_core::{Clock, Entropy};
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
@@ -39,8 +39,8 @@ impl BackupService {
         }
     }
 
-    /// An enabled backup, and the index at which its settings last changed.
-    async fn open(&self, target: api::BackupTarget) -> Result<(Repository, LogIndex)> {
+    /// An enabled backup, and its row.
+    async fn open(&self, target: api::BackupTarget) -> Result<(Repository, BackupRow)> {
         let key = match target {
             api::BackupTarget::Drives => BackupTarget::Drives,
             api::BackupTarget::External => BackupTarget::External,
@@ -51,7 +51,7 @@ impl BackupService {
             Some(destination) => self.access.external(destination).map_err(conflict)?,
             None => self.access.on_drives.clone(),
         };
-        Ok((repository, row.configured))
+        Ok((repository, row))
     }
 
     async fn change(&self, change: BackupChange) -> Result<Empty> {

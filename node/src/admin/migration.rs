@@ -38,6 +38,7 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(15);
 type Deps = (Client, Arc<Targets>);
 
 async fn open((client, targets): &Deps, name: &String) -> Result<S3Client> {
+    super::recovery::refuse_in_drill(&client.read().await?)?;
     let row = target::find(&client.read().await?, name)?;
     targets.open(name, &row).and_then(|target| target.s3().cloned()).map_err(invalid)
 }

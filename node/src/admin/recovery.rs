@@ -17,6 +17,7 @@ use cairn_metadata::{Client, View};
 use cairn_repair::RepairError;
 use cairn_repair::recovery::salvage::{Cursor, ListedStripe, Salvager};
 use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::recovery::{DRILL_REFUSAL, RecoveryRow};
 use cairn_state_machine::{Operation, Row, RowError};
 
 use super::error::{Result, commit, conflict, invalid, not_found};
@@ -31,12 +32,17 @@ pub(super) async fn get(status: Arc<StatusService>, _: Empty) -> Result<Recovery
     status.cluster().await?.recovery.ok_or_else(|| not_found("this cluster has never been recovered"))
 }
 
+pub(super) fn refuse_in_drill(view: &View) -> Result<()> {
+    if RecoveryRow::is_drill(view)? { Err(conflict(DRILL_REFUSAL)) } else { Ok(()) }
+}
+
 /// The purge and the end of the recovery are one proposal, so an interrupted request has either all its effects or none.
 pub(super) async fn finish(status: Arc<StatusService>, request: FinishRecoveryRequest) -> Result<Recovery> {
     let recovery = get(status.clone(), Empty {}).await?;
     if recovery.finished.is_some() {
         return Ok(recovery);
     }
+    refuse_in_drill(&status.client.read().await?)?;
     if recovery.adoption.state != AdoptionState::Complete || !(request.force || recovery.blockers.is_empty()) {
         return Err(conflict(format_args!("the recovery cannot be finished yet: {}", recovery.blockers.join("; "))));
     }

@@ -76,6 +76,7 @@ pub(super) fn build(
     routes.add(api::STOP_REWRAP, master_keys, kms::stop_rewrap);
     routes.add(api::GET_BACKUPS, &backups, backup::get);
     routes.add(api::ENABLE_EXTERNAL_BACKUP, &backups, backup::external::enable);
+    routes.add(api::TAKE_OVER_BACKUP, &backups, backup::external::take_over);
     routes.add(api::ENABLE_DRIVE_BACKUP, &backups, backup::enable_drives);
     routes.add(api::DISABLE_BACKUP, &backups, backup::disable);
     routes.add(api::LIST_BACKUP, &backups, backup::list);

@@ -16,6 +16,7 @@ use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 
 use super::bucket::find_account;
 use super::error::{AdminError, Result, conflict, invalid, not_found};
+use super::recovery::refuse_in_drill;
 
 type Deps = (Client, Arc<Targets>);
 
@@ -42,6 +43,7 @@ pub(super) async fn put((client, targets): Deps, request: PutTargetRequest) -> R
     let mut row = TargetRow { bandwidth: request.bandwidth, ..TargetRow::new(kind, address, encrypted) };
 
     let view = client.read().await?;
+    refuse_in_drill(&view)?;
     let before = TargetRow::get(&view, &name)?;
     if let Some(before) = &before {
         if !request.replace {
@@ -88,6 +90,7 @@ fn check_overlap(view: &View, name: &str, row: &TargetRow) -> Result<()> {
 }
 
 pub(super) async fn test((client, targets): Deps, TargetRequest { name }: TargetRequest) -> Result<Target> {
+    refuse_in_drill(&client.read().await?)?;
     let row = find(&client.read().await?, &name)?;
     targets.test(&name, &row).await.map_err(|error| unusable(&name, &error))?;
     describe(&client.read().await?, name, row)

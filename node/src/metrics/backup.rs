@@ -20,6 +20,19 @@ pub fn register(registry: &mut Registry, backups: &[BackupStatus]) {
     gauge("backup_failing", "Whether the latest attempt to update a backup failed", |backup| {
         Some(backup.failure.is_some().into())
     });
+    gauge(
+        "backup_displaced",
+        "Whether a backup has stopped because another copy of the cluster has written to it",
+        |backup| Some(backup.displaced.into()),
+    );
+    gauge(
+        "backup_contested",
+        "Whether another copy of the cluster was refused at the location of a backup",
+        |backup| Some(backup.rival_index.is_some().into()),
+    );
+    gauge("backup_window_shortened", "Whether data was freed before it left the restore window", |backup| {
+        Some(backup.shortened_to_index.is_some().into())
+    });
     gauge("backup_hold_released", "Whether garbage collection has stopped waiting for a backup", |backup| {
         Some(backup.hold_released.into())
     });

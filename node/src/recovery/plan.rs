@@ -8,13 +8,18 @@ use cairn_admin_api::format::{counted, timestamp};
 use cairn_core::{NodeId, WallTime};
 use cairn_metadata::export::CopyStatus;
 use cairn_metadata::restore::Restored;
+use cairn_state_machine::Row;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
+use cairn_state_machine::rows::recovery::{DRILL_PREFIX, RecoveryRow};
 use serde::Serialize;
 
 use super::commit::Attempt;
 use super::stopped_node::StoppedNode;
 use crate::drives::names::registered_nodes;
 use crate::peers::recovery::LogState;
+
+const FINISH_STEP: &str =
+    "Run `cairn recover finish`. Until then no chunk is deleted, and no external backup is written.";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Plan {
@@ -24,6 +29,9 @@ pub struct Plan {
     pub drives: Vec<PathBuf>,
     pub standalone: bool,
     pub source: String,
+    /// The history that was taken from a backup.
+    pub timeline: Option<u64>,
+    pub drill: bool,
     /// The last log entry that is recovered.
     pub index: u64,
     /// Up to this time, the recovered history is known to be complete.
@@ -99,6 +107,10 @@ pub(super) struct Findings {
     pub has_target: bool,
     /// The source is an external backup.
     pub is_external: bool,
+    pub timeline: Option<u64>,
+    pub has_later_timeline: bool,
+    /// Why data may be gone. The operator has accepted that.
+    pub freed: Option<String>,
     pub scan: Option<ScanReport>,
     /// The time of the last entry that a survivor knows to be committed. A former leader may have appended entries much later.
     pub committed_time: Option<WallTime>,
@@ -124,6 +136,8 @@ impl Findings {
             drives: node.locked.dirs().iter().map(|dir| dir.path().to_owned()).collect(),
             standalone: !node.record.is_cluster_node(),
             source: self.source.clone(),
+            timeline: self.timeline,
+            drill: false,
             index: point.index.0,
             time: timestamp(self.committed_time.unwrap_or(point.time)),
             generation: attempt.generation,
@@ -134,11 +148,19 @@ impl Findings {
             warnings: Vec::new(),
             next_steps: next_steps(!node.record.is_cluster_node(), node.cluster_file.is_some()),
         };
-        plan.warnings = losses(&plan, self.has_target);
+        plan.warnings = losses(&plan, self.has_target, RecoveryRow::get(&restored.rows(), &())?.as_ref());
+        plan.warnings.extend(self.freed.iter().map(|reason| format!("Objects may be unreadable: {reason}.")));
+        if self.has_later_timeline {
+            plan.warnings.push(
+                "The backup has a later timeline. If the cluster on these drives wrote it, the data of this one may have been \
+                 freed since."
+                    .to_owned(),
+            );
+        }
         if self.is_external && !BackupRow::of(&restored.rows(), BackupTarget::External)?.enabled {
             plan.warnings.push(
                 "The external backup was not enabled at this point, so it will be off. Run `cairn backup enable` again once \
-                 the cluster runs."
+                 the recovery is finished."
                     .to_owned(),
             );
         }
@@ -178,14 +200,35 @@ impl Findings {
     }
 }
 
-fn losses(plan: &Plan, has_target: bool) -> Vec<String> {
+impl Plan {
+    /// Makes the recovery a drill. Call it before the commit, which records the source.
+    pub fn make_drill(&mut self) {
+        self.drill = true;
+        self.source.insert_str(0, DRILL_PREFIX);
+        self.warnings
+            .push("A drill replaces the metadata like any recovery, so these drives must be copies.".to_owned());
+        if !self.standalone {
+            self.warnings
+                .push("Give the drill its own network: it stops every node of production that it reaches.".to_owned());
+        }
+        self.next_steps.retain(|step| step != FINISH_STEP);
+        self.next_steps.push("Stop the drill and delete its drives. It cannot be finished.".to_owned());
+    }
+}
+
+/// `recovery` is the one that began the restored history.
+fn losses(plan: &Plan, has_target: bool, recovery: Option<&RecoveryRow>) -> Vec<String> {
     let mut warnings = vec![format!(
         "Any change after index {} ({}) is lost: later objects are missing, deleted objects return, revoked keys and \
          permissions are valid again, and later object locks are gone.",
         plan.index, plan.time
     )];
     for node in &plan.nodes {
-        if let Some(Position { index, time, .. }) = node.position.as_ref().filter(|it| it.index > plan.index) {
+        let Some(Position { index, time, .. }) = &node.position else { continue };
+        // Indexes compare only within one history. A later generation has higher ones, and so may a clone.
+        let left_at =
+            recovery.filter(|it| node.generation < it.generation.0).map_or(plan.index, |it| it.recovered.index.0);
+        if *index > left_at || (plan.timeline.is_some() && *time > plan.time) {
             let name = node.name();
             warnings.push(format!(
                 "The log of {name} goes further, to index {index} ({time}). The difference is discarded."
@@ -224,7 +267,7 @@ fn next_steps(is_standalone: bool, has_secret: bool) -> Vec<String> {
     let rest = [
         "Run `cairn recover status` to see which objects are unreadable and which data is unknown.",
         "Run `cairn recover salvage DIR` to save the objects that were written after the recovered point.",
-        "Run `cairn recover finish`. Until then no chunk is deleted.",
+        FINISH_STEP,
     ];
     [start].into_iter().chain((!is_standalone).then_some(others)).chain(rest).map(str::to_owned).collect()
 }

@@ -17,7 +17,7 @@ use super::commit::{Attempt, Prepared};
 use super::plan::{Findings, ScanReport};
 use super::stopped_node::{LocalCopy, StoppedNode, close_copy};
 use super::survey::{Survey, Surveyor, parse_addresses, rank};
-use super::{Progress, RecoveryOptions, Refusal, Source, advise_if_locked};
+use super::{PointChoice, Progress, RecoveryOptions, Refusal, Source, advise_if_locked};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
 use crate::drives::local::drive_options;
@@ -45,17 +45,17 @@ pub async fn prepare(
         StoppedNode::open(env, &options, to_scan, !matches!(source, Source::Survivors)).map_err(advise_if_locked)?;
     let has_target = match &source {
         Source::Survivors => false,
-        Source::Scan { target, .. } | Source::Backup { target, .. } => *target != RestoreTarget::Latest,
+        Source::Scan { point, .. } | Source::Backup { point, .. } => point.target != RestoreTarget::Latest,
     };
     let is_external = matches!(source, Source::Backup { .. });
     let mut findings = Findings { has_target, is_external, ..Findings::default() };
     let rebuilt = match source {
         Source::Survivors => Box::pin(from_survivors(&node, &options, &mut findings, progress)).await,
-        Source::Scan { target, .. } => Box::pin(from_scan(&node, &options, target, &mut findings, progress)).await,
-        Source::Backup { open, location, target } => {
+        Source::Scan { point, .. } => Box::pin(from_scan(&node, &options, point, &mut findings, progress)).await,
+        Source::Backup { open, location, point } => {
             findings.source = format!("the backup at {location}");
             let repository = open(node.locked.cluster())?;
-            Box::pin(from_backup(&mut node, &options, (&repository, target), &mut findings, progress)).await
+            Box::pin(from_backup(&mut node, &options, (&repository, point), &mut findings, progress)).await
         }
     };
     let planned = async {
@@ -179,26 +179,34 @@ async fn from_best_copy(
 async fn from_backup(
     node: &mut StoppedNode,
     options: &RecoveryOptions,
-    (repository, target): (&Repository, RestoreTarget),
+    (repository, choice): (&Repository, PointChoice),
     findings: &mut Findings,
     progress: Report<'_>,
 ) -> anyhow::Result<(Attempt, Restored)> {
     let catalog = repository.catalog().await?;
     let highest = note_catalog(&catalog, findings);
-    let point = repository.restore_point(catalog, target).await?;
+    let newest = catalog.highest_timeline();
+    let point = repository.restore_point(chosen(catalog, choice)?, choice.target).await?;
+    findings.timeline = Some(point.timeline().0);
+    findings.has_later_timeline = point.timeline() < newest;
     if let Some(secret) = point.cluster_secret().map(ClusterSecret::from_bytes) {
         let cluster = node.locked.cluster();
         let file = node.cluster_file.get_or_insert_with(|| ClusterFile::new(cluster, secret.clone()));
         (findings.is_secret_confirmed, findings.has_other_secret) = (file.secret == secret, file.secret != secret);
     }
     let attempt = begin_replacing(node, options, progress).await?;
-    rebuild(node, attempt, (&point, target), highest, progress).await
+    let (attempt, restored) = rebuild(node, attempt, (&point, choice.target), highest, progress).await?;
+    match attempt.local.freed.reason(&point, restored.point().index).await? {
+        Some(reason) if !choice.force => return Err(Refusal::DataFreed(reason).into()),
+        reason => findings.freed = reason,
+    }
+    Ok((attempt, restored))
 }
 
 async fn from_scan(
     node: &StoppedNode,
     options: &RecoveryOptions,
-    target: RestoreTarget,
+    choice: PointChoice,
     findings: &mut Findings,
     progress: Report<'_>,
 ) -> anyhow::Result<(Attempt, Restored)> {
@@ -229,7 +237,7 @@ async fn from_scan(
         let scanned = Arc::new(scanned);
         let repository = Repository::new(scanned.clone(), node.locked.cluster(), None);
         let catalog = repository.catalog().await?;
-        if let (RestoreTarget::Latest, Some(range)) = (target, catalog.ranges().last())
+        if let (RestoreTarget::Latest, Some(range)) = (choice.target, catalog.ranges().last())
             && scanned.misses_files_after(range.last.time)
         {
             anyhow::bail!(
@@ -240,14 +248,15 @@ async fn from_scan(
             );
         }
         let highest = note_catalog(&catalog, findings);
-        let point = repository.restore_point(catalog, target).await.map_err(|error| match error {
+        let point = repository.restore_point(chosen(catalog, choice)?, choice.target).await.map_err(|error| match error {
             BackupError::Empty | BackupError::Incomplete { .. } => anyhow::anyhow!(
                 "{error} ({report}). Add the drives of other nodes as directories, or start `cairn server` on those nodes and \
                  list them in --peers"
             ),
             error => error.into(),
         })?;
-        rebuild(node, attempt, (&point, target), highest, progress).await
+        findings.timeline = Some(point.timeline().0);
+        rebuild(node, attempt, (&point, choice.target), highest, progress).await
     };
     let rebuilt = rebuilt.await;
     for drive in opened {
@@ -258,6 +267,13 @@ async fn from_scan(
     findings.source = format!("a scan of {}", cairn_admin_api::format::counted(report.drives, "drive"));
     findings.scan = Some(report);
     rebuilt
+}
+
+fn chosen(catalog: Catalog, choice: PointChoice) -> Result<Catalog, BackupError> {
+    match choice.timeline {
+        Some(timeline) => catalog.choose(timeline),
+        None => Ok(catalog),
+    }
 }
 
 /// Returns the highest index that the backup mentions.

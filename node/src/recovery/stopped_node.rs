@@ -13,6 +13,7 @@ use cairn_metadata::{BlockingMode, MetadataConfig};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, copies_wanted};
 use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, MemberRecord};
 
+use super::freed::Freed;
 use super::{Progress, RecoveryOptions, Refusal};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
@@ -45,6 +46,7 @@ pub(super) struct LocalCopy {
     pub can_vote: bool,
     /// The addresses of the nodes in its rows.
     pub addresses: Vec<String>,
+    pub freed: Freed,
 }
 
 impl StoppedNode {
@@ -118,7 +120,12 @@ impl StoppedNode {
 
     /// A copy that cannot be opened is described, and is no error. The caller must stop the store.
     pub async fn open_copy(&self) -> (LocalCopy, Option<MetadataStore>) {
-        let unusable = |reason| LocalCopy { log: LogState::Unusable(reason), can_vote: false, addresses: Vec::new() };
+        let unusable = |reason| LocalCopy {
+            log: LogState::Unusable(reason),
+            can_vote: false,
+            addresses: Vec::new(),
+            freed: Freed::default(),
+        };
         let store = match MetadataStore::open_alone(&self.env, &self.locked, self.record).await {
             Ok(Some(store)) => store,
             Ok(None) => return (unusable("it is not a Raft member".to_owned()), None),
@@ -128,10 +135,10 @@ impl StoppedNode {
             Err(error) => return (unusable(format!("{error:#}")), None),
         };
         let addresses = rpc::addresses(&store.node.local_rows());
-        let copy = match addresses {
-            Ok(addresses) => {
+        let copy = match addresses.and_then(|addresses| Ok((addresses, Freed::read(&store.node)?))) {
+            Ok((addresses, freed)) => {
                 let can_vote = store.node.read_only().is_none() && self.record.superseded_by.is_none();
-                LocalCopy { log: LogState::of(&store.node).await, can_vote, addresses }
+                LocalCopy { log: LogState::of(&store.node).await, can_vote, addresses, freed }
             }
             Err(error) => unusable(error.to_string()),
         };

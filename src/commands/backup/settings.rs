@@ -1,4 +1,4 @@
-//! `cairn backup enable` and `cairn backup disable`.
+//! `cairn backup enable`, `take-over` and `disable`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -101,6 +101,21 @@ fn create_key_if_missing(path: &Path) -> anyhow::Result<()> {
         path.display()
     ));
     Ok(())
+}
+
+pub async fn take_over(yes: bool, connection: &ConnectionArgs) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    output::notice("no other copy of this cluster will be backed up to the location, so do this only on production");
+    output::confirm(yes, "Make this cluster the owner of the external backup?")?;
+    let taken = client.call(endpoints::TAKE_OVER_BACKUP, &Empty {}).await?;
+    let text = match taken.timeline {
+        Some(timeline) => format!(
+            "the external backup continues in timeline {timeline}. The earlier ones are kept, so a restore needs `--timeline \
+             {timeline}`\n`cairn backup status --wait` waits for its first backup\n"
+        ),
+        None => "this cluster owns the location; any warning about another copy ends with the next round\n".to_owned(),
+    };
+    Ok(output::print(connection.json, &taken, text)?)
 }
 
 pub async fn disable(DisableArgs { drives, yes, connection }: DisableArgs) -> anyhow::Result<()> {

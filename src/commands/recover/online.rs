@@ -104,6 +104,7 @@ fn render(recovery: &Recovery) -> String {
     let mut text = Text::default();
     text.line(match (&recovery.finished, recovery.blockers.is_empty()) {
         (Some(_), _) => "FINISHED",
+        (None, _) if recovery.drill => "DRILL: it cannot be finished, and uses no external backup or target",
         (None, true) => "READY TO FINISH: no space is freed until you run `cairn recover finish`",
         (None, false) => "NOT READY TO FINISH: no space is freed meanwhile",
     });
@@ -122,6 +123,7 @@ async fn finish(FinishArgs { dry_run, yes, force, connection }: FinishArgs) -> a
         output::print(connection.json, &recovery, format!("The recovery was finished at {finished}\n"))?;
         return Ok(ExitCode::SUCCESS);
     }
+    anyhow::ensure!(!recovery.drill, cairn_node::recovery::DRILL_REFUSAL);
     let blockers = recovery.blockers.join("; ");
     anyhow::ensure!(recovery.adoption.state == AdoptionState::Complete, "{blockers}");
     // With `--json`, standard output has only the result.

@@ -15,7 +15,7 @@ use cairn_harness::object_mix::ObjectMix;
 use cairn_journal::FileSystem as _;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_node::environment::Environment;
-use cairn_node::recovery::{Refusal, RestoreTarget, Source, prepare, prepare_rejoin};
+use cairn_node::recovery::{PointChoice, Refusal, Source, prepare, prepare_rejoin};
 use cairn_state_machine::rows::topology::DriveState;
 use cairn_state_machine::{Operation, Outcome};
 use rand::RngExt;
@@ -149,13 +149,13 @@ async fn recover(world: &World, machine: &Machine, disaster: Disaster) {
     let attempts = world.draw(|rng| [Some(rng.random_range(0..30)), Some(rng.random_range(20..90)), None]);
     for writes in attempts {
         let command = async |env: &Environment, options| {
-            let (target, context) = (RestoreTarget::Latest, env.backup_context());
+            let (point, context) = (PointChoice::LATEST, env.backup_context());
             let store = Arc::new(DirectoryStore::new(context, PathBuf::from(BACKUP_DIR)));
             let open = Box::new(|cluster| Ok(Repository::new(store, cluster, Some(BackupKey::from_bytes(KEY)))));
             let source = match disaster {
                 Disaster::LostQuorum => Source::Survivors,
-                Disaster::StaleBackup => Source::Backup { open, location: BACKUP_DIR.into(), target },
-                Disaster::OnlyDrives => Source::Scan { dirs: Vec::new(), target },
+                Disaster::StaleBackup => Source::Backup { open, location: BACKUP_DIR.into(), point },
+                Disaster::OnlyDrives => Source::Scan { dirs: Vec::new(), point },
             };
             prepare(env, options, source, &|_| ()).await?.commit().await
         };

@@ -36,6 +36,8 @@ pub fn card(backups: &[BackupStatus]) -> Markup {
 fn state(backup: &BackupStatus) -> Markup {
     match backup {
         BackupStatus { enabled: false, .. } => ui::badge(Tone::Neutral, "Not enabled"),
+        BackupStatus { paused: true, .. } => ui::badge(Tone::Warning, "Paused"),
+        BackupStatus { displaced: true, .. } => ui::badge(Tone::Warning, "Stopped"),
         BackupStatus { upload: Some(upload), .. } => {
             ui::badge(Tone::Info, format!("Uploading, {}%", upload.done_bytes * 100 / upload.total_bytes.max(1)))
         }

@@ -9,7 +9,7 @@ use crate::operation::BackupChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::backup::{
     BACKUP_SECRETS_BYTES_MAX, BACKUP_TEXT_BYTES_MAX, BackupDestination, BackupFileRow, BackupProgress, BackupRow,
-    BackupTarget,
+    BackupTarget, OWNER_TOKENS_MAX,
 };
 use crate::rows::profile::ProfileId;
 use crate::rows::session::{Lease, LeaseRow};
@@ -32,6 +32,8 @@ pub(crate) fn change<S: RowSource + ?Sized>(
             rows.put(name, BackupFileRow { extent: new.id, length: new.length })?;
         }
         BackupChange::RemoveFile(name) => remove_file(rows, context, name)?,
+        BackupChange::Claim { configured, token, follows } => claim(rows, context, *configured, *token, follows)?,
+        BackupChange::TakeOver { configured, timeline } => take_over(rows, context, *configured, *timeline)?,
     }
     Ok(Outcome::Done)
 }
@@ -50,7 +52,8 @@ fn configure<S: RowSource + ?Sized>(
     let before = row(rows, target)?;
     let is_same_place = before.destination.as_ref().map(|to| &to.url) == destination.map(|to| &to.url);
     let progress = if enabled && is_same_place { before.progress } else { BackupProgress::default() };
-    rows.put(&target, BackupRow { configured: context.index, enabled, destination: destination.cloned(), progress })
+    let destination = destination.cloned();
+    rows.put(&target, BackupRow { configured: context.index, enabled, destination, progress, owner: before.owner })
 }
 
 fn report<S: RowSource + ?Sized>(
@@ -61,15 +64,61 @@ fn report<S: RowSource + ?Sized>(
     progress: &BackupProgress,
 ) -> Result<(), Stop> {
     check_length(progress.failure.as_ref().map_or(0, |failure| failure.reason.len()))?;
-    let before = row(rows, target)?;
-    let leader = rows.get::<LeaseRow>(&Lease::Repair)?.map(|lease| lease.holder);
-    if leader != context.session || !before.enabled || before.configured != configured {
-        return Err(Rejection::Conflict.into());
-    }
+    let before = row_for_leader(rows, context, target, configured)?;
     // Garbage before the previous hold may be gone. If there was none, so may any garbage up to now.
     let earliest = before.progress.hold.unwrap_or(context.index);
     let hold = progress.hold.map(|hold| hold.clamp(earliest, context.index));
     rows.put(&target, BackupRow { progress: BackupProgress { hold, ..progress.clone() }, ..before })
+}
+
+fn claim<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    configured: LogIndex,
+    token: u64,
+    follows: &[u64],
+) -> Result<(), Stop> {
+    if follows.len() > OWNER_TOKENS_MAX {
+        return Err(malformed("a claim of the backup follows too many others"));
+    }
+    let mut row = row_for_leader(rows, context, BackupTarget::External, configured)?;
+    let tokens = &mut row.owner.get_or_insert_default().tokens;
+    if tokens.len() >= OWNER_TOKENS_MAX {
+        tokens.remove(tokens.iter().position(|token| !follows.contains(token)).unwrap_or(0));
+    }
+    tokens.push(token);
+    rows.put(&BackupTarget::External, row)
+}
+
+fn take_over<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    configured: LogIndex,
+    timeline: LogIndex,
+) -> Result<(), Stop> {
+    let mut row = row(rows, BackupTarget::External)?;
+    let owner = row.owner.get_or_insert_default();
+    if !row.enabled || row.configured != configured || timeline <= owner.timeline {
+        return Err(Rejection::Conflict.into());
+    }
+    owner.timeline = timeline;
+    let progress = BackupProgress { hold: row.progress.hold, ..BackupProgress::default() };
+    rows.put(&BackupTarget::External, BackupRow { configured: context.index, progress, ..row })
+}
+
+/// Rejects any proposer but the repair leader, and one that does not know the current settings.
+fn row_for_leader<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    target: BackupTarget,
+    configured: LogIndex,
+) -> Result<BackupRow, Stop> {
+    let row = row(rows, target)?;
+    let leader = rows.get::<LeaseRow>(&Lease::Repair)?.map(|lease| lease.holder);
+    if leader != context.session || !row.enabled || row.configured != configured {
+        return Err(Rejection::Conflict.into());
+    }
+    Ok(row)
 }
 
 fn remove_file<S: RowSource + ?Sized>(

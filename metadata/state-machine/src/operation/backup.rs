@@ -4,7 +4,7 @@ use cairn_core::{LogIndex, NodeId, WallTime};
 use minicbor::{Decode, Encode};
 
 use super::{NewExtent, Operation};
-use crate::batch::{Batch, Proposal};
+use crate::batch::{Batch, Proposal, RELEASE_0_2_VERSION};
 use crate::rows::backup::{BackupDestination, BackupProgress, BackupTarget, LogPoint};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -30,6 +30,25 @@ pub enum BackupChange {
     PutFile(#[n(0)] String, #[n(1)] NewExtent),
     #[n(4)]
     RemoveFile(#[n(0)] String),
+    /// Adds the token of a claim that will be written to the external location. Accepted like a report.
+    #[n(5)]
+    Claim {
+        #[n(0)]
+        configured: LogIndex,
+        #[n(1)]
+        token: u64,
+        /// The tokens of the newest claims in the location. They are kept, however many later claims fail to be written.
+        #[n(2)]
+        follows: Vec<u64>,
+    },
+    /// Lets the external backup begin a timeline above those in its location. Rejected if the settings have changed.
+    #[n(6)]
+    TakeOver {
+        #[n(0)]
+        configured: LogIndex,
+        #[n(1)]
+        timeline: LogIndex,
+    },
 }
 
 /// Starts a new generation. It is applied offline, to metadata that was rebuilt from a backup or another node.
@@ -47,6 +66,17 @@ pub struct RecoveryStart {
 }
 
 impl BackupChange {
+    pub(super) fn min_version(&self) -> u8 {
+        match self {
+            Self::SetDrives(_)
+            | Self::SetExternal(_)
+            | Self::Report { progress: BackupProgress { rival: None, shortened_to: None, .. }, .. }
+            | Self::PutFile(..)
+            | Self::RemoveFile(_) => 1,
+            Self::Report { .. } | Self::Claim { .. } | Self::TakeOver { .. } => RELEASE_0_2_VERSION,
+        }
+    }
+
     pub(super) fn describe(&self) -> (&'static str, String) {
         let index = |index: Option<LogIndex>| index.map_or_else(|| "none".to_owned(), |index| index.0.to_string());
         match self {
@@ -60,6 +90,8 @@ impl BackupChange {
             }
             Self::PutFile(name, extent) => ("PutBackupFile", format!("name={name} bytes={}", extent.length)),
             Self::RemoveFile(name) => ("RemoveBackupFile", format!("name={name}")),
+            Self::Claim { token, .. } => ("ClaimBackup", format!("token={token:016x}")),
+            Self::TakeOver { timeline, .. } => ("TakeOverBackup", format!("timeline={}", timeline.0)),
         }
     }
 }
@@ -83,7 +115,7 @@ fn needs_backup(proposal: &Proposal) -> bool {
                 | Operation::ReportCheckpoint { .. }
                 | Operation::ReportFull(..)
                 | Operation::GarbageCollected { .. }
-                | Operation::Backup(BackupChange::Report { .. })
+                | Operation::Backup(BackupChange::Report { .. } | BackupChange::Claim { .. })
         )
     };
     let is_file = |operation: &Operation| matches!(operation, Operation::Backup(BackupChange::PutFile(..)));

@@ -14,6 +14,7 @@ impl Operation {
         match self.unguarded() {
             Self::UpgradeStateMachine { to } => *to,
             Self::SetZone(..) => ZONES_VERSION,
+            Self::Backup(change) => change.min_version(),
             // Every stripe takes its geometry from a profile.
             Self::Profile(ProfileChange::Put { geometry, .. }) if geometry.local_groups() > 0 => LOCAL_GROUPS_VERSION,
             Self::Profile(
@@ -101,7 +102,6 @@ impl Operation {
             | Self::Identity(..)
             | Self::SetLimits(..)
             | Self::RewrapKey(..)
-            | Self::Backup(..)
             | Self::BeginRecovery(..)
             | Self::FinishRecovery(..) => 1,
         }

@@ -17,6 +17,9 @@ pub const BACKUP_TEXT_BYTES_MAX: usize = 2048;
 /// The maximum length of the encrypted secrets, which may include CA certificates.
 pub const BACKUP_SECRETS_BYTES_MAX: usize = 20 * 1024;
 
+/// How many tokens a [`BackupOwner`] has at most.
+pub const OWNER_TOKENS_MAX: usize = 16;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum BackupTarget {
@@ -86,6 +89,23 @@ pub struct BackupProgress {
     /// The bytes done and in total, while a long upload of runs is in progress.
     #[n(3)]
     pub upload: Option<(u64, u64)>,
+    /// Another copy of the cluster was refused at the location. It was last backed up at this index.
+    #[n(4)]
+    pub rival: Option<LogIndex>,
+    /// The hold has moved to this point early, so the older part of the restore window lacks its data.
+    #[n(5)]
+    pub shortened_to: Option<LogIndex>,
+}
+
+/// What distinguishes this history of the cluster from its copies at the external location.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct BackupOwner {
+    /// The timeline that the latest takeover began, or 0.
+    #[n(0)]
+    pub timeline: LogIndex,
+    /// The tokens of the latest claims, oldest first.
+    #[n(1)]
+    pub tokens: Vec<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -101,6 +121,9 @@ pub struct BackupRow {
     pub destination: Option<BackupDestination>,
     #[n(3)]
     pub progress: BackupProgress,
+    /// Only for the external backup. It outlasts changes of the settings, which may name the same location in another way.
+    #[n(4)]
+    pub owner: Option<BackupOwner>,
 }
 
 impl BackupRow {
@@ -127,7 +150,8 @@ impl Row for BackupRow {
     }
 
     fn weight(&self) -> usize {
-        128 + 2 * BACKUP_TEXT_BYTES_MAX + self.destination.as_ref().map_or(0, |to| to.encrypted_secrets.len())
+        let owner = self.owner.as_ref().map_or(0, |_| 32 + 9 * OWNER_TOKENS_MAX);
+        128 + owner + 2 * BACKUP_TEXT_BYTES_MAX + self.destination.as_ref().map_or(0, |to| to.encrypted_secrets.len())
     }
 
     cbor_row!();

@@ -7,6 +7,13 @@ use crate::row::{Row, Table, cbor_row};
 use crate::rows::backup::LogPoint;
 use crate::source::{RowError, RowSource};
 
+/// The source of a drill begins with this. Unlike a field, it can be written at every state machine version.
+pub const DRILL_PREFIX: &str = "a drill with ";
+
+/// Why a drill refuses a request.
+pub const DRILL_REFUSAL: &str = "this cluster is a restore drill, which cannot be finished and must not reach the external \
+    backup or the targets of production. To put it into service, stop it and repeat the recovery without --drill";
+
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct RecoveryRow {
@@ -27,6 +34,11 @@ pub struct RecoveryRow {
 }
 
 impl RecoveryRow {
+    /// Whether the cluster is a drill: a recovery that is never finished.
+    pub fn is_drill(rows: &(impl RowSource + ?Sized)) -> Result<bool, RowError> {
+        Ok(Self::unfinished(rows)?.is_some_and(|row| row.source.starts_with(DRILL_PREFIX)))
+    }
+
     /// If the last recovery has undone this index, the one that it returned to.
     pub fn undone(rows: &(impl RowSource + ?Sized), index: LogIndex) -> Result<Option<LogIndex>, RowError> {
         let row = Self::get(rows, &())?.filter(|row| row.recovered.index < index && index < row.generation);

@@ -5,7 +5,7 @@ use cairn_core::{ExtentId, LogIndex, NodeId, StripeId, WallTime};
 use super::{Examples, write};
 use crate::operation::{BackupChange, NewExtent, NewPlace, Operation, RecoveryStart};
 use crate::rows::backup::{
-    BackupDestination, BackupFailure, BackupFileRow, BackupProgress, BackupRow, BackupTarget, LogPoint,
+    BackupDestination, BackupFailure, BackupFileRow, BackupOwner, BackupProgress, BackupRow, BackupTarget, LogPoint,
 };
 use crate::rows::recovery::RecoveryRow;
 
@@ -22,13 +22,27 @@ fn destination() -> BackupDestination {
 
 fn progress() -> BackupProgress {
     let failure = Some(BackupFailure { since: POINT.time, reason: "timed out".into() });
-    BackupProgress { last: Some(POINT), hold: Some(LogIndex(60)), failure, upload: Some((1, 2)) }
+    BackupProgress {
+        last: Some(POINT),
+        hold: Some(LogIndex(60)),
+        failure,
+        upload: Some((1, 2)),
+        ..BackupProgress::default()
+    }
 }
 
 pub(super) fn rows(on: &mut impl Examples) {
-    let row =
-        BackupRow { configured: LogIndex(9), enabled: true, destination: Some(destination()), progress: progress() };
-    on.row("backup", &BackupTarget::External, row);
+    let row = BackupRow {
+        configured: LogIndex(9),
+        enabled: true,
+        destination: Some(destination()),
+        progress: progress(),
+        owner: None,
+    };
+    on.row("backup", &BackupTarget::External, row.clone());
+    let owner = Some(BackupOwner { timeline: LogIndex(1), tokens: vec![7, 8] });
+    let progress = BackupProgress { rival: Some(LogIndex(50)), shortened_to: Some(LogIndex(60)), ..progress() };
+    on.row("backup_owned", &BackupTarget::External, BackupRow { owner, progress, ..row });
     let file = BackupFileRow { extent: ExtentId { write: write(3), ordinal: 0 }, length: 100 };
     on.row("backup_file", &"cairn-backup".to_owned(), file);
     let (source, began) = ("the drives".into(), POINT.time);
@@ -50,6 +64,14 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("backup_report", Operation::Backup(report)),
         ("backup_put_file", Operation::Backup(BackupChange::PutFile("cairn-backup".into(), extent))),
         ("backup_remove_file", Operation::Backup(BackupChange::RemoveFile("cairn-backup".into()))),
+        (
+            "backup_claim",
+            Operation::Backup(BackupChange::Claim { configured: LogIndex(9), token: 8, follows: vec![7] }),
+        ),
+        (
+            "backup_take_over",
+            Operation::Backup(BackupChange::TakeOver { configured: LogIndex(9), timeline: LogIndex(1) }),
+        ),
         ("begin_recovery", Operation::BeginRecovery(start)),
         ("finish_recovery", Operation::FinishRecovery(GENERATION)),
     ]

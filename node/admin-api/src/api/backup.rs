@@ -105,6 +105,23 @@ pub struct BackupStatus {
     pub failure: Option<BackupFailure>,
     /// The progress of a long upload.
     pub upload: Option<BackupProgress>,
+    /// Whether nothing is written because a recovery is unfinished.
+    #[serde(default)]
+    pub paused: bool,
+    /// Whether nothing is written because another copy of the cluster has written to the location.
+    #[serde(default)]
+    pub displaced: bool,
+    /// If another copy of the cluster was refused at the location, the log index at which its backup ends.
+    pub rival_index: Option<u64>,
+    /// If data was freed before it left the restore window, the oldest log index that still has all its data.
+    pub shortened_to_index: Option<u64>,
+}
+
+/// This cluster owns the location of its external backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TakenOver {
+    /// The timeline that it begins; null if it was the owner already, and continues its timeline.
+    pub timeline: Option<u64>,
 }
 
 /// A position in the operation log.
@@ -154,7 +171,7 @@ pub struct BackupContents {
 /// Consecutive log indexes, to any of which the metadata can be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupRange {
-    /// The log index of the recovery or rollback that began this history, or 0.
+    /// The history that they belong to. Each recovery, rollback or takeover begins one with a higher number.
     pub timeline: u64,
     /// The oldest point.
     pub first: BackupPoint,

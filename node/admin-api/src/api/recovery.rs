@@ -10,6 +10,9 @@ pub struct Recovery {
     pub generation: u64,
     /// Where the metadata came from.
     pub source: String,
+    /// Whether it is a drill, which cannot be finished.
+    #[serde(default)]
+    pub drill: bool,
     /// The index of the last log entry that was recovered.
     pub recovered_index: u64,
     /// The time of that entry. Later changes are undone.

@@ -17,6 +17,8 @@ pub fn name(target: BackupTarget) -> &'static str {
 pub fn summary(backup: &BackupStatus) -> String {
     let state = match backup {
         BackupStatus { enabled: false, .. } => return "not enabled".to_owned(),
+        BackupStatus { paused: true, .. } => return "paused during the recovery".to_owned(),
+        BackupStatus { displaced: true, .. } => "STOPPED by another copy of this cluster".to_owned(),
         BackupStatus { upload: Some(upload), .. } => {
             format!("uploading ({} of {})", bytes(upload.done_bytes), bytes(upload.total_bytes))
         }
@@ -42,7 +44,25 @@ pub fn advice(backup: &BackupStatus) -> Option<String> {
             format!("Deleted data is no longer kept for the {name}, so a restore from it may have unreadable objects")
         }),
     };
-    state.into_iter().chain(consequence).reduce(|state, consequence| format!("{state}. {consequence}"))
+    let paused = backup.paused.then(|| format!("Nothing is written to the {name} before `cairn recover finish`"));
+    let rival = backup.rival_index.filter(|_| !backup.displaced).map(|index| {
+        format!(
+            "Another copy of this cluster was refused at the location of the {name}, and has no backup after index {index}. No \
+             file is deleted there meanwhile. Stop the copy that is not production, and run `cairn backup take-over` on production"
+        )
+    });
+    let shortened = backup.shortened_to_index.map(|index| {
+        format!(
+            "The restore window of the {name} is shortened: deleted data was freed early, because space was low or the backup \
+             was failing, so a restore to before index {index} is refused. If space is low, add drives or choose a shorter --window"
+        )
+    });
+    [state, consequence, paused, rival, shortened].into_iter().flatten().reduce(|text, more| format!("{text}. {more}"))
+}
+
+/// Whether an operator must act. A shortened window grows again by itself.
+pub fn needs_action(backup: &BackupStatus) -> bool {
+    backup.failure.is_some() || backup.hold_released || backup.paused || backup.rival_index.is_some()
 }
 
 #[cfg(test)]
@@ -51,7 +71,7 @@ mod tests {
     use crate::api::backup::BackupFailure;
 
     #[test]
-    fn only_a_failure_or_a_released_hold_gives_advice() {
+    fn failure_and_released_hold_give_advice_but_age_does_not() {
         let idle = BackupStatus { enabled: true, age_seconds: Some(864_000), ..BackupStatus::default() };
         assert_eq!((summary(&idle).as_str(), advice(&idle)), ("up to date, last backup 10 days ago", None));
         let failing = |hold_until_ms: Option<u64>| {

@@ -6,6 +6,11 @@ use crate::format::{bytes, counted};
 
 pub fn warning(status: &ClusterStatus) -> Option<String> {
     let recovery = status.unfinished_recovery()?;
+    if recovery.drill {
+        return Some(
+            "this cluster is a restore drill: it frees no space, and uses no external backup or target".to_owned(),
+        );
+    }
     Some(format!(
         "the recovery to {} is unfinished, so no space is freed; see `cairn recover status`",
         recovery.recovered_at
@@ -94,7 +99,7 @@ pub fn deletions(recovery: &Recovery) -> Vec<String> {
     let mut deletions = unknown_chunks(&recovery.unknown);
     deletions.push(format!("{} of garbage, as soon as no backup needs it", bytes(recovery.garbage_bytes)));
     deletions.push("the logs and metadata files that the nodes have kept from before the recovery".to_owned());
-    deletions.push("the backups from before the recovery, once they leave the restore window".to_owned());
+    deletions.push("the backups from before the recovery, once they leave the restore window (external ones after a week at the earliest)".to_owned());
     deletions
 }
 
@@ -106,5 +111,10 @@ pub fn cautions(recovery: &Recovery) -> Vec<String> {
         recovery.recovered_at
     );
     let last_chance = salvage(&recovery.unknown).filter(|_| recovery.unknown.complete_objects > 0);
-    [undone].into_iter().chain(last_chance.map(|line| format!("Before you finish, {line}."))).collect()
+    let takeover = "This cluster then writes to the external backup and the targets, if it has any. Do not finish a rehearsal \
+                    beside production.";
+    [undone, takeover.to_owned()]
+        .into_iter()
+        .chain(last_chance.map(|line| format!("Before you finish, {line}.")))
+        .collect()
 }

@@ -1,4 +1,4 @@
-//! Enables the external backup. Nothing is committed until the location has been tested.
+//! Enables the external backup, or takes its location over. Nothing is committed until the location has been tested.
 //!
 //! ```text
 //! parse -> not inside a drive, not this cluster -> write the label and read it back -> other nodes see the same label -> commit
@@ -8,15 +8,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_admin_api::api::backup::{EnableExternalRequest, EnabledExternal};
-use cairn_backup::LABEL_NAME;
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::backup::{BackupTarget, EnableExternalRequest, EnabledExternal, TakenOver};
 use cairn_backup::store::{BackupStore as _, DirectoryStore, Location, S3Location, S3Store, StoreError};
+use cairn_backup::{BackupError, LABEL_NAME, is_displaced, supports_claims};
+use cairn_core::LogIndex;
+use cairn_state_machine::Row;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::BACKUP_SECRETS_BYTES_MAX;
+use cairn_state_machine::rows::quarantine::QuarantineRow;
+use cairn_state_machine::rows::recovery::RecoveryRow;
 use futures::future::join_all;
 
 use super::super::error::{Result, conflict, invalid};
 use super::super::node::id_of;
+use super::super::recovery::refuse_in_drill;
 use super::super::rpc;
 use super::BackupService;
 use crate::backup::{BackupAccess, ExternalSettings};
@@ -24,6 +30,9 @@ use crate::config::key_files::require_outside_drives;
 use crate::peers::rpc::BACKUP_LABEL;
 
 const WINDOW_SECONDS_MAX: u64 = 365 * 24 * 3600;
+
+/// A recovery begins above every timeline, and log indexes have 48 bits.
+const TIMELINE_MAX: LogIndex = LogIndex(3 << 46);
 
 /// For one node's check of a directory.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -37,6 +46,7 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
     if s3.as_ref().is_some_and(|s3| s3.session_token.is_some()) {
         return Err(invalid("temporary credentials expire: give the backup an access key without a session token"));
     }
+    require_no_recovery(&service).await?;
     let (access, settings) = (&service.access, ExternalSettings { url, key, s3 });
     let (location, repository) = access.open(&settings).map_err(invalid)?;
     let destination = access.destination(&location, &settings, window_seconds);
@@ -56,6 +66,53 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
     };
     service.change(BackupChange::SetExternal(Some(destination))).await?;
     Ok(EnabledExternal { location: location.to_string(), window_seconds, unchecked_nodes })
+}
+
+pub async fn take_over(service: Arc<BackupService>, _: Empty) -> Result<TakenOver> {
+    require_no_recovery(&service).await?;
+    let (repository, opened) = service.open(BackupTarget::External).await?;
+    let catalog = repository.catalog().await.map_err(conflict)?;
+    if catalog.file_count() == 0 {
+        return Err(conflict(BackupError::NoLabel));
+    }
+    let ownership = repository.ownership().await.map_err(conflict)?;
+    let (_, row) = service.open(BackupTarget::External).await?;
+    let view = service.nodes.client.read().await?;
+    if !supports_claims(&view)? {
+        return Err(conflict(
+            "a takeover writes files that the previous release does not know: run `cairn upgrade finalize` first, or `cairn \
+             backup enable` with a new location",
+        ));
+    }
+    let generation = RecoveryRow::get(&view, &())?.map_or(LogIndex(0), |recovery| recovery.generation);
+    let rollback = QuarantineRow::get(&view, &())?.unwrap_or_default().rollback_before;
+    drop(view);
+    if !is_displaced(&row.progress) && ownership.admits(&row, generation) {
+        repository.dismiss_rivals(&ownership).await.map_err(conflict)?;
+        return Ok(TakenOver { timeline: None });
+    }
+    let highest = catalog.highest_timeline().max(rollback).max(row.owner.unwrap_or_default().timeline);
+    if highest >= TIMELINE_MAX {
+        return Err(conflict(format_args!(
+            "the location has a file of timeline {}, which no cluster can have written: delete it, and repeat the command",
+            highest.0
+        )));
+    }
+    let timeline = LogIndex(highest.0 + 1);
+    service.change(BackupChange::TakeOver { configured: opened.configured, timeline }).await?;
+    Ok(TakenOver { timeline: Some(timeline.0) })
+}
+
+async fn require_no_recovery(service: &BackupService) -> Result<()> {
+    let view = service.nodes.client.read().await?;
+    refuse_in_drill(&view)?;
+    match RecoveryRow::unfinished(&view)? {
+        Some(_) => Err(conflict(
+            "the recovery is unfinished, and may still be repeated from an external backup, so nothing is written to one: run \
+             `cairn recover finish` first",
+        )),
+        None => Ok(()),
+    }
 }
 
 async fn require_other_cluster(service: &BackupService, bucket: &S3Location) -> Result<()> {

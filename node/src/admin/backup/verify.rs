@@ -8,8 +8,9 @@ use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::backup::{
     BackupProgress, BackupRequest, BackupTarget, BackupVerification, VerificationRequest,
 };
-use cairn_backup::{Repository, Verification};
+use cairn_backup::{Repository, Verification, is_displaced};
 use cairn_core::LogIndex;
+use cairn_state_machine::rows::backup::BackupRow;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -39,7 +40,9 @@ fn poll(state: &watch::Receiver<BackupVerification>) -> BackupVerification {
 
 /// Starts a verification, or joins the running one.
 pub async fn start(service: Arc<BackupService>, BackupRequest { target }: BackupRequest) -> Result<BackupVerification> {
-    let (repository, configured) = service.open(target).await?;
+    let (repository, BackupRow { configured, progress, .. }) = service.open(target).await?;
+    // The files may be intact, but they are not this cluster's backup.
+    let displaced = progress.failure.as_ref().filter(|_| is_displaced(&progress)).map(|failure| failure.reason.clone());
     let mut jobs = service.verifications.lock().unwrap_or_else(PoisonError::into_inner);
     let latest = jobs.get(&target).filter(|job| job.configured == configured).map(|job| poll(&job.state));
     if let Some(running) = latest.filter(|latest| !latest.finished) {
@@ -50,7 +53,7 @@ pub async fn start(service: Arc<BackupService>, BackupRequest { target }: Backup
     let (sender, state) = watch::channel(started.clone());
     jobs.insert(
         target,
-        Job { configured, state, _task: AbortOnDropHandle::new(tokio::spawn(run(repository, sender))) },
+        Job { configured, state, _task: AbortOnDropHandle::new(tokio::spawn(run(repository, displaced, sender))) },
     );
     Ok(started)
 }
@@ -70,11 +73,12 @@ pub async fn get(
     Ok(poll(&state))
 }
 
-async fn run(repository: Repository, sender: watch::Sender<BackupVerification>) {
+async fn run(repository: Repository, displaced: Option<String>, sender: watch::Sender<BackupVerification>) {
     let report = |found: &Verification| {
         let progress = BackupProgress { done_bytes: found.bytes, total_bytes: found.total_bytes };
         sender.send_modify(|it| (it.files, it.progress, it.problems) = (found.files, progress, found.problems.clone()));
     };
     let failure = repository.verify(&report).await.map(|found| report(&found)).err().map(|error| error.to_string());
+    sender.send_modify(|it| it.problems.extend(displaced));
     sender.send_modify(|it| (it.finished, it.failure) = (true, failure));
 }

@@ -1,10 +1,11 @@
 //! The state of the metadata backups, from their rows.
 
 use cairn_admin_api::api::backup::{self as api, BackupFailure, BackupPoint, BackupProgress, BackupStatus, Backups};
-use cairn_backup::hold_limit;
+use cairn_backup::{hold_limit, is_displaced};
 use cairn_core::WallTime;
 use cairn_metadata::MetadataNode;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, LogPoint};
+use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::{RowError, RowSource};
 
 /// `node` must have applied everything that `rows` contain.
@@ -13,6 +14,7 @@ pub fn read(rows: &impl RowSource, node: &MetadataNode, now: WallTime) -> Result
     for target in BackupTarget::ALL {
         let BackupRow { enabled, destination, progress, .. } = BackupRow::of(rows, target)?;
         let (last, hold) = (progress.last, progress.hold);
+        let displaced = is_displaced(&progress);
         let failure = progress.failure.map(|failure| BackupFailure {
             since_ms: failure.since.0,
             reason: failure.reason,
@@ -32,6 +34,10 @@ pub fn read(rows: &impl RowSource, node: &MetadataNode, now: WallTime) -> Result
             hold_index: hold.map(|hold| hold.0),
             hold_released: last.is_some() && hold.is_none(),
             failure,
+            paused: enabled && target == BackupTarget::External && RecoveryRow::unfinished(rows)?.is_some(),
+            displaced,
+            rival_index: progress.rival.map(|index| index.0),
+            shortened_to_index: progress.shortened_to.map(|index| index.0),
             upload: progress.upload.map(|(done_bytes, total_bytes)| BackupProgress { done_bytes, total_bytes }),
         });
     }

@@ -21,6 +21,7 @@ pub(super) fn build(
     let mut recovery = Recovery {
         generation: row.generation.0,
         source: row.source,
+        drill: RecoveryRow::is_drill(rows)?,
         recovered_index: row.recovered.index.0,
         recovered_at: timestamp(row.recovered.time),
         began: timestamp(row.began),

@@ -4,7 +4,7 @@ use cairn_core::ChunkName;
 
 use super::*;
 use crate::operation::{BackupChange, RecoveryStart};
-use crate::rows::backup::{BackupDestination, BackupProgress, BackupRow, BackupTarget, LogPoint};
+use crate::rows::backup::{BackupDestination, BackupProgress, BackupRow, BackupTarget, LogPoint, OWNER_TOKENS_MAX};
 use crate::rows::quarantine::quarantine_reason;
 use crate::rows::session::{Lease, SessionRow};
 use crate::rows::topology::{NodeRow, VoterRow};
@@ -55,6 +55,24 @@ fn begin_recovery(harness: &mut Harness, node: NodeId) -> LogIndex {
     harness.index
 }
 
+/// Failed claims never displace the token that is in the location, and a takeover voids the requests from before it.
+fn claim_and_take_over(harness: &mut Harness) {
+    set_external(harness, Some("/backup"));
+    let configured = harness.index;
+    let claim = |token| Operation::Backup(BackupChange::Claim { configured, token, follows: vec![0] });
+    let conflict = Outcome::Rejected(Rejection::Conflict);
+    assert_eq!(harness.one(GATEWAY, claim(0)), conflict);
+    assert_eq!(harness.propose(REPAIR, (0..20).map(claim).collect()), [const { Outcome::Done }; 20]);
+    let take_over = || Operation::Backup(BackupChange::TakeOver { configured, timeline: LogIndex(1) });
+    assert_eq!(harness.one(GATEWAY, take_over()), Outcome::Done);
+    assert_eq!(harness.one(GATEWAY, take_over()), conflict);
+    assert_eq!(harness.one(REPAIR, claim(20)), conflict);
+    set_external(harness, None);
+    let owner = BackupRow::of(&harness.rows, BackupTarget::External).unwrap().owner.unwrap();
+    assert_eq!((owner.timeline, owner.tokens.len()), (LogIndex(1), OWNER_TOKENS_MAX));
+    assert!(owner.tokens.contains(&0) && owner.tokens.contains(&19));
+}
+
 /// A step of the model test, on a copy of its rows: writes, replaces and removes a backup file, holds garbage, and recovers.
 pub(super) fn exercise(harness: &Harness, drives: &[u64]) {
     let mut harness = harness.clone();
@@ -69,6 +87,7 @@ pub(super) fn exercise(harness: &Harness, drives: &[u64]) {
     assert_eq!(harness.one(REPAIR, Operation::Backup(BackupChange::RemoveFile("f".into()))), Outcome::Done);
     harness.make_garbage_due();
     assert_eq!(Some(due_until(&harness.rows).unwrap().0 - 1), held.map(|held| held.0));
+    claim_and_take_over(&mut harness);
     let generation = begin_recovery(&mut harness, NODE);
     assert_eq!(due_until(&harness.rows).unwrap(), LogIndex(0));
     assert_eq!(harness.one(REPAIR, Operation::FinishRecovery(generation)), Outcome::Done);

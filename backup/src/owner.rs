@@ -1,0 +1,125 @@
+//! Decides which copy of a cluster may write to an external location (ADR 0101). Pure.
+//!
+//! A clone has every row and file of its original, so no fixed token can distinguish them. The token therefore changes:
+//!
+//! ```text
+//! choose what to write -> commit a random token -> write the next claim -> list: are all newest claims ours? -> write
+//! ```
+//!
+//! A copy from before the commit lacks the token, and stops. A copy from after it also has everything that is written under
+//! the claim. Of two copies that claim at once, at least one lists the claim of the other, so no conditional write is needed.
+
+use std::collections::BTreeSet;
+
+use cairn_core::LogIndex;
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
+use cairn_state_machine::rows::backup::{BackupProgress, BackupRow};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::{Row, RowError, RowSource};
+
+use crate::name::{ClaimName, FileName, RivalName, Timeline};
+
+/// The reason of a failure begins with this if the location was lost. It is part of the format: version 10 has no field for it.
+pub(crate) const DISPLACED: &str = "another copy of this cluster has written to the backup location";
+
+/// Whether the cluster has lost the location. That lasts until a takeover, because the evidence may be purged from the log.
+pub fn is_displaced(progress: &BackupProgress) -> bool {
+    progress.failure.as_ref().is_some_and(|failure| failure.reason.starts_with(DISPLACED))
+}
+
+/// Whether the state machine version allows claims, and links between segments.
+pub fn supports_claims(rows: &impl RowSource) -> Result<bool, RowError> {
+    Ok(ClusterRow::get(rows, &())?.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION))
+}
+
+/// The claims and rivals in a location.
+#[derive(Debug, Default)]
+pub struct Ownership {
+    claims: BTreeSet<ClaimName>,
+    pub(crate) rivals: BTreeSet<RivalName>,
+}
+
+impl Ownership {
+    pub(crate) fn of<'a>(names: impl Iterator<Item = &'a FileName>) -> Self {
+        let mut ownership = Self::default();
+        for name in names {
+            match *name {
+                FileName::Claim(claim) => ownership.claims.insert(claim),
+                FileName::Rival(rival) => ownership.rivals.insert(rival),
+                _ => continue,
+            };
+        }
+        ownership
+    }
+
+    /// The claims with the highest timeline and sequence number.
+    pub(crate) fn newest(&self) -> impl Iterator<Item = &ClaimName> {
+        let rank = |claim: &ClaimName| (claim.timeline, claim.sequence);
+        self.claims.iter().rev().take_while(move |claim| Some(rank(claim)) == self.claims.last().map(rank))
+    }
+
+    /// Whether a cluster may write. A finished recovery into `generation`, like a takeover, supersedes all earlier timelines.
+    /// Read `row` after the listing, so that it has every token that this cluster has written.
+    pub fn admits(&self, row: &BackupRow, generation: LogIndex) -> bool {
+        let owner = row.owner.clone().unwrap_or_default();
+        self.newest()
+            .all(|claim| claim.timeline < owner.timeline.max(generation) || owner.tokens.contains(&claim.token))
+    }
+
+    pub(crate) fn next_claim(&self, timeline: Timeline, token: u64, hold: LogIndex) -> ClaimName {
+        let sequence = self.claims_of(timeline).last().map_or(0, |last| last.sequence + 1);
+        ClaimName { timeline, sequence, token, hold: hold.max(self.hold(timeline).unwrap_or_default()) }
+    }
+
+    /// The claims that this one makes obsolete. Its predecessor stays, because a concurrent listing could otherwise miss both.
+    pub(crate) fn replaced_by(&self, claim: ClaimName) -> Vec<FileName> {
+        let replaced = self.claims_of(claim.timeline).filter(|old| old.sequence + 1 < claim.sequence);
+        replaced.copied().map(FileName::Claim).collect()
+    }
+
+    pub(crate) fn hold(&self, timeline: Timeline) -> Option<LogIndex> {
+        self.claims_of(timeline).map(|claim| claim.hold).max()
+    }
+
+    /// If other copies of the cluster were refused in this timeline, the index up to which all of them were backed up.
+    pub(crate) fn rival(&self, timeline: Timeline) -> Option<LogIndex> {
+        self.rivals.iter().find(|rival| rival.timeline == timeline).map(|rival| rival.last)
+    }
+
+    fn claims_of(&self, timeline: Timeline) -> impl Iterator<Item = &ClaimName> {
+        self.claims.iter().filter(move |claim| claim.timeline == timeline)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_state_machine::rows::backup::BackupOwner;
+
+    use super::*;
+
+    /// The cluster has taken over with timeline 5, and has the tokens 1 and 2. A claim is a timeline, a sequence and a token.
+    fn admits(claims: &[(u64, u64, u64)], generation: u64) -> bool {
+        let claim = |&(timeline, sequence, token)| ClaimName {
+            timeline: LogIndex(timeline),
+            sequence,
+            token,
+            hold: LogIndex(0),
+        };
+        let ownership = Ownership { claims: claims.iter().map(claim).collect(), ..Ownership::default() };
+        let owner = Some(BackupOwner { timeline: LogIndex(5), tokens: vec![1, 2] });
+        ownership.admits(&BackupRow { owner, ..BackupRow::default() }, LogIndex(generation))
+    }
+
+    #[test]
+    fn every_newest_claim_must_have_a_known_token() {
+        assert!(admits(&[], 0) && admits(&[(5, 7, 9), (5, 8, 1), (5, 8, 2)], 0));
+        assert!(!admits(&[(5, 8, 1), (5, 9, 9)], 0));
+        assert!(!admits(&[(5, 8, 1), (5, 8, 0)], 0) && !admits(&[(5, 8, 1), (5, 8, 9)], 0));
+    }
+
+    #[test]
+    fn takeover_and_recovery_supersede_only_earlier_timelines() {
+        assert!(admits(&[(4, 8, 9)], 0) && admits(&[(6, 8, 9)], 7));
+        assert!(!admits(&[(5, 8, 1), (6, 0, 9)], 0) && !admits(&[(7, 0, 9)], 7));
+    }
+}

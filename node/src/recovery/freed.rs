@@ -1,0 +1,63 @@
+//! Decides whether the data of a point in an external backup is still kept.
+//!
+//! The backup records its hold. The node's own rows, if they are readable, also cover what it cannot record: a hold that was
+//! released while the location was unreachable, a later recovery, and backups from before state machine version 11.
+
+use cairn_backup::{BackupError, RestorePoint};
+use cairn_core::LogIndex;
+use cairn_metadata::MetadataNode;
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::{Row, RowError, due_until};
+
+/// What a node's own rows say about garbage collection. The default is that nothing was freed.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Freed {
+    /// Data that was deleted up to this index may have been freed.
+    through: LogIndex,
+    last_change: LogIndex,
+    /// The newest point of the external backup, unless its hold was released.
+    held: Option<LogIndex>,
+    finished_recovery: Option<RecoveryRow>,
+}
+
+impl Freed {
+    pub fn read(node: &MetadataNode) -> Result<Self, RowError> {
+        let (rows, applied) = (node.local_rows(), node.applied_point());
+        let progress = BackupRow::of(&rows, BackupTarget::External)?.progress;
+        Ok(Self {
+            through: LogIndex(due_until(&rows)?.0.saturating_sub(1)).min(applied.last.index),
+            last_change: applied.last_change,
+            held: progress.hold.and(progress.last).map(|last| last.index),
+            finished_recovery: RecoveryRow::get(&rows, &())?.filter(|recovery| recovery.finished.is_some()),
+        })
+    }
+
+    /// Why the rows at `index` may refer to data that is gone.
+    pub async fn reason(&self, point: &RestorePoint, index: LogIndex) -> Result<Option<String>, BackupError> {
+        if let Some(RecoveryRow { recovered, generation, .. }) = &self.finished_recovery
+            && recovered.index < index
+            && index < *generation
+        {
+            return Ok(Some(format!(
+                "a finished recovery has freed the data that was written after index {}",
+                recovered.index.0
+            )));
+        }
+        let through = self.through.max(point.hold().unwrap_or_default());
+        if through <= index {
+            return Ok(None);
+        }
+        // Routine entries delete nothing, and the first hold is always a few of them after the first point.
+        let is_freed = match point.change_after(index).await? {
+            Some(change) => change <= through,
+            None => self.through.min(self.last_change) > index && self.held != Some(index),
+        };
+        Ok(is_freed.then(|| {
+            format!(
+                "the data that was deleted or overwritten between index {} and index {} is no longer kept",
+                index.0, through.0
+            )
+        }))
+    }
+}
