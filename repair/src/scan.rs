@@ -20,7 +20,8 @@
 //! more stripes.
 //!
 //! Drives are queried concurrently, with a timeout. Chunks on a drive that does not respond are *unknown*: they count
-//! as at risk, not as missing, and are not rebuilt until the log declares the drive lost.
+//! as at risk, not as missing, and are not rebuilt until the log declares the drive lost. Chunks on a detached drive are
+//! missing, although it still lists them.
 
 pub mod audit;
 mod backup;
@@ -211,7 +212,7 @@ where
                 let policy = GeometryPolicy::new(standard_geometry(rows)?, &state.states, accepts_writes, now, config);
                 let policy =
                     policy.with_profiles(query::profiles(rows)?.into_iter().map(|(id, row)| (id, row.geometry)));
-                slot.insert(policy.with_classes(&state.layout, &state.states))
+                slot.insert(policy.with_classes(&state.layout, &state.states).with_detached(drives.detached()))
             }
         };
         let may_be_special = |(id, row): &(StripeId, StripeRow)| {
@@ -253,7 +254,11 @@ where
     if result.redundancy.drives_unlisted > 0 || result.is_recovering {
         // An unresponsive drive will soon return or be declared lost. Do not move data to suit the interim layout.
         // During a recovery nodes are still joining, and no old copy would be freed.
-        result.plan.reshapes.clear();
+        // Data that only the open files of detached drives keep readable cannot wait.
+        let is_rescue = |reshape: &Reshape| {
+            reshape.margin == 0 && policy.as_ref().is_some_and(|policy| policy.has_detached(&reshape.row))
+        };
+        result.plan.reshapes.retain(is_rescue);
     }
     load_live_sizes(rows, &mut result.plan.reshapes).await?;
     let spare = policy.map_or(0, |policy| headroom(drives, policy.usable()));
@@ -352,7 +357,10 @@ impl ScanResult {
                 }
                 RangeContents::Lost => {
                     missing.push(position);
-                    let since = states.get(&placed.drive).map_or(*now, |row| row.changed);
+                    let since = states
+                        .get(&placed.drive)
+                        .filter(|row| row.state == DriveState::Lost)
+                        .map_or(*now, |row| row.changed);
                     self.unavailable.add_lost_drive(placed.drive, since);
                 }
                 contents if contents.contains(&name) && !damaged.contains(&name) => {}
@@ -412,7 +420,7 @@ impl ScanResult {
             StripeAction::Rebuild => *rebuildable += missing.len() as u64,
             StripeAction::Reshape(to) => {
                 redundancy.stripes_to_reshape += 1;
-                let margin = geometry.margin(missing.iter().chain(unreachable).copied()) as u8;
+                let margin = geometry.margin(missing.iter().chain(unreachable).copied()).max(0) as u8;
                 plan.reshape(Reshape { stripe: id, row: row.clone(), margin, extents: 0, bytes: 0, to });
             }
             StripeAction::Deferred { after, rebuild } => {

@@ -197,7 +197,8 @@ impl RepairStream {
 
     fn situation(&self, view: &View, settings: &Settings, mover: &Mover) -> Result<Situation, RowError> {
         let RepairDeps { drives, status, .. } = &self.deps;
-        let mut situation = Situation::read(view, |drive| drives.get(drive).is_ok_and(|it| it.writable().is_ok()))?;
+        let accepts_writes = |drive| drives.get(drive).is_ok_and(|it| it.writable().is_ok());
+        let mut situation = Situation::read(view, accepts_writes, drives.detached())?;
         let unavailable = status.unavailable();
         situation.unresponsive =
             situation.states.keys().copied().filter(|&it| unavailable.is_unresponsive(it)).collect();

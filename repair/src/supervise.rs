@@ -100,7 +100,7 @@ impl fmt::Display for HoldReason {
             Self::TooManyDrives { drives, tolerated } => write!(
                 f,
                 "{drives} drives have failed, but data tolerates the loss of only {tolerated}. No drive is declared \
-                 lost until some of them return: check their cables and mounts, and restart the server"
+                 lost until some of them return: check their cables and mounts, and follow the advice of `cairn doctor`"
             ),
             Self::StillNeeded => f.write_str(
                 "drives that accept no writes are not declared lost, because some data may be readable only with \
@@ -396,13 +396,14 @@ impl Supervisor {
         for (drive, _) in drives.iter().filter(|(_, row)| row.state == DriveState::Lost) {
             rebuilding += usize::from(DriveLedgerRow::get(rows, drive)?.is_some_and(|ledger| ledger.chunks > 0));
         }
+        let evacuated = self.evacuated(rows, &drives, standard)?;
         let cluster = ClusterState {
             liveness: &liveness,
             zones: &zones,
             drives: &drives,
-            failing: &failing.unreadable(),
+            failing: &(&failing.unreadable() - &evacuated),
             read_only: failing.read_only(),
-            failed: &failed,
+            failed: &(&failed | &evacuated),
             recovered: failing.recovered(),
             standard,
             margin: least_margin(&self.status.redundancy()).min(standard.tolerance()),
@@ -412,6 +413,28 @@ impl Supervisor {
         let mut decision = decide(&cluster);
         decision.changes.retain(|change| failing.is_fresh() || !failed.contains(&change.drive));
         Ok((true, decision))
+    }
+
+    /// The detached drives, if they hold no more chunks and too many drives have failed for a restart. They get no grace
+    /// period, because the operation log cannot be opened again until they have left its drive set.
+    fn evacuated(
+        &self,
+        rows: &impl RowSource,
+        drives: &BTreeMap<DriveId, DriveRow>,
+        standard: Geometry,
+    ) -> Result<BTreeSet<DriveId>, RowError> {
+        let detached = self.drives.detached();
+        let writable = self.drives.writable();
+        let mut failed = 0;
+        for (drive, _) in
+            drives.iter().filter(|(_, row)| matches!(row.state, DriveState::Active | DriveState::Draining))
+        {
+            if detached.contains(drive) && DriveLedgerRow::get(rows, drive)?.is_some_and(|ledger| ledger.chunks > 0) {
+                return Ok(BTreeSet::new());
+            }
+            failed += usize::from(!writable.contains(drive));
+        }
+        Ok(if failed > standard.tolerance() { detached } else { BTreeSet::new() })
     }
 
     /// This node's id, if its daemon is the leader according to `rows`.

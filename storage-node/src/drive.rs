@@ -56,11 +56,12 @@ pub struct Drive {
 /// State shared with the drive's tasks and blocking threads.
 struct DriveInner {
     id: DriveId,
+    /// Dropped before `dir`, through whose descriptor it reaches its files.
+    index: Box<dyn ChunkIndex>,
     dir: Arc<DriveDir>,
     journal: JournalHandle,
     /// The space that chunks must leave free in the filesystem.
     headroom_bytes: u64,
-    index: Box<dyn ChunkIndex>,
     heads: HeadCache,
     streams: SequentialDetector,
     names: NameLocks,
@@ -221,18 +222,14 @@ impl Drive {
         self.inner.journal.sync().await.map_err(|error| self.inner.write_error(&error))
     }
 
-    /// Checks that the drive's files still exist, and makes the drive read-only if not. Reads and syncs of deleted
-    /// files succeed, so nothing else would detect this. Returns whether further checks are useful.
+    /// Checks whether the drive is detached or its writer has failed, which an idle drive would not notice. Returns whether
+    /// further checks are useful.
     pub async fn check_files(&self) -> bool {
-        let Err(error) = self.inner.journal.check().await else { return true };
-        match &*error {
-            JournalError::Closed => {
+        self.check_dir().await;
+        match self.inner.journal.check().await {
+            Err(error) if matches!(*error, JournalError::Closed) => {
                 // If the journal closed because its writer failed, this makes the drive read-only.
                 drop(self.inner.write_error(&error));
-                false
-            }
-            JournalError::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
-                self.inner.faults.record_write_failure(&*error);
                 false
             }
             // Reads and writes will detect any other problem.
@@ -240,10 +237,26 @@ impl Drive {
         }
     }
 
+    async fn check_dir(&self) {
+        let checking = self.inner.run_blocking(|inner| {
+            inner.dir.check();
+            Ok(())
+        });
+        if let Err(error) = checking.await {
+            tracing::debug!(%error, "skipped a check of a drive's files");
+        }
+    }
+
     /// Finishes queued writes and closes the journal, so that the next open needs no scan. Reads continue to work;
     /// writes return `Unavailable`.
     pub async fn close(&self) -> Result<(), ChunkError> {
-        self.inner.journal.close().await.map_err(|error| self.inner.write_error(&error))
+        let closed = self.inner.journal.close().await;
+        self.check_dir().await;
+        match closed {
+            // A detached drive has reported its failure already.
+            Err(error) if !self.is_detached() => Err(self.inner.write_error(&error)),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -353,10 +366,9 @@ impl ChunkStore for Drive {
 
     fn health(&self) -> DriveHealth {
         let inner = &*self.inner;
-        // Not the drive's own directory: after an unmount that may still exist, on the parent filesystem.
         let space = inner.dir.files().space(&inner.dir.chunks()).unwrap_or_else(|error| {
             // Do not count more errors for a drive that has already failed.
-            if inner.faults.writable().is_ok() {
+            if inner.write_status().is_ok() {
                 inner.faults.record_fault(None, &error);
             }
             cairn_journal::files::Space { available_bytes: 0, total_bytes: 0 }

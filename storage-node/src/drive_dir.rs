@@ -24,19 +24,23 @@ use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
 use cairn_journal::files::{File, FileSystem};
 
 use crate::capacity::{DRIVE_BYTES_MIN, FREE_BYTES_MIN};
+use crate::drive_files::DriveFiles;
 use crate::generation_dirs::{self, GenerationDirs, LOG, RUNS};
 use crate::identity::{
     DRIVE_FORMAT_VERSION, DRIVE_JSON_BYTES_MAX, DriveClass, DriveIdentity, Formation, InvalidIdentity,
 };
 use crate::member_record::{InvalidMemberRecord, MemberRecord};
 
-const IDENTITY: &str = "drive.json";
-const MEMBER: &str = "member.json";
-const LOCK: &str = "lock";
+pub(crate) const IDENTITY: &str = "drive.json";
+pub(crate) const MEMBER: &str = "member.json";
+pub(crate) const LOCK: &str = "lock";
 const CHUNKS: &str = "chunks";
-const INDEX: &str = "index";
+pub(crate) const INDEX: &str = "index";
 const SCRUB: &str = "scrub.position";
-const CACHE: &str = "cache";
+pub(crate) const CACHE: &str = "cache";
+
+/// An empty file in a copy that took the place of a drive while that was in use.
+pub(crate) const REPLACED: &str = "replaced-while-in-use";
 
 /// An empty file that a data drive has while metadata drives hold its node's log or durable runs.
 pub const METADATA_ELSEWHERE: &str = "metadata.elsewhere";
@@ -78,7 +82,7 @@ pub enum DirState {
         /// Files that this release does not know. They are ignored.
         unknown: Vec<String>,
     },
-    /// A drive with a corrupt or missing identity. It must not be formatted, because its chunks may be intact.
+    /// A drive with a corrupt or missing identity, or an outdated copy. It must not be formatted, because its chunks may be intact.
     Corrupt(String),
     Newer(u32),
 }
@@ -147,6 +151,8 @@ fn list(names: &[String]) -> String {
 #[derive(Debug)]
 pub struct DriveDir {
     files: Arc<dyn FileSystem>,
+    /// The same object as `files`.
+    drive_files: Arc<DriveFiles>,
     reserve: Arc<Reserve>,
     path: PathBuf,
     identity: Mutex<DriveIdentity>,
@@ -175,6 +181,14 @@ impl DriveDir {
         let names = entries.iter().map(|e| e.name.clone()).filter(|name| !KNOWN.contains(&name.as_str()));
         let (generations, unknown): (Vec<String>, Vec<String>) =
             names.partition(|name| generation_dirs::parse_name(name).is_some());
+        if entries.iter().any(|entry| entry.name == REPLACED) {
+            return Ok(DirState::Corrupt(format!(
+                "its files were replaced by a copy while the server was running, so it may lack acknowledged writes. With \
+                 the server stopped, put the original back or copy it again. After that, or if the original is gone, run \
+                 `rm -f {}`",
+                path.join(REPLACED).display()
+            )));
+        }
         if entries.iter().any(|entry| entry.name == IDENTITY) {
             let file = path.join(IDENTITY);
             return Ok(match read_small(files, &file, DRIVE_JSON_BYTES_MAX)? {
@@ -211,35 +225,44 @@ impl DriveDir {
         // the lock, since another process may have been formatting it.
         ensure_formattable(Self::inspect(&*files, path)?, path)?;
         create_dir_durably(&*files, path)?;
-        let lock = lock(&*files, path)?;
-        ensure_formattable(Self::inspect(&*files, path)?, path)?;
-        create_subdirs(&*files, path, identity.class)?;
-        write_atomically(&*files, path, IDENTITY, identity.encode())?;
-        Self::locked(files, path, identity, Vec::new(), lock)
+        let root = files.open_dir(path).map_err(|error| io("open the directory", path, error))?;
+        let lock = lock(&*root, path)?;
+        ensure_formattable(Self::inspect(&*root, path)?, path)?;
+        let dir = Self::locked(files, root, path, identity, Vec::new(), lock)?;
+        write_atomically(&*dir.files, path, IDENTITY, identity.encode())?;
+        Ok(dir)
     }
 
     pub fn open(files: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
         // As in `format`, write nothing until the directory is known to be a drive.
         expect_drive(Self::inspect(&*files, path)?, path)?;
-        let lock = lock(&*files, path)?;
-        let (identity, unknown) = expect_drive(Self::inspect(&*files, path)?, path)?;
-        create_subdirs(&*files, path, identity.class)?;
+        let root = files.open_dir(path).map_err(|error| io("open the directory", path, error))?;
+        let lock = lock(&*root, path)?;
+        let (identity, unknown) = expect_drive(Self::inspect(&*root, path)?, path)?;
         if !unknown.is_empty() {
             tracing::warn!(drive = %identity.drive, path = %path.display(), names = list(&unknown),
                 "ignoring unknown files in the drive directory");
         }
-        Self::locked(files, path, identity, unknown, lock)
+        Self::locked(files, root, path, identity, unknown, lock)
     }
 
     fn locked(
-        files: Arc<dyn FileSystem>,
+        by_path: Arc<dyn FileSystem>,
+        root: Arc<dyn FileSystem>,
         path: &Path,
         identity: DriveIdentity,
         unknown: Vec<String>,
         lock: Arc<dyn File>,
     ) -> Result<Self, DirError> {
+        let drive_files = DriveFiles::new(by_path, root, path, identity.drive)
+            .map_err(|error| io("list the directory", path, error))?;
+        let files: Arc<dyn FileSystem> = drive_files.clone();
+        create_subdirs(&*files, path, identity.class)?;
+        // The first check records the identities of the files.
+        drive_files.check();
         Ok(Self {
             reserve: load_reserve(&files, path)?,
+            drive_files,
             files,
             path: path.to_owned(),
             identity: Mutex::new(identity),
@@ -248,6 +271,16 @@ impl DriveDir {
             unknown,
             _lock: lock,
         })
+    }
+
+    /// Why the drive is detached, if it is known to be. Does not block.
+    pub fn detached(&self) -> Option<Arc<str>> {
+        self.drive_files.detached()
+    }
+
+    /// Detaches the drive if its path no longer names its directories, or the next of its files in turn. Blocks.
+    pub fn check(&self) {
+        self.drive_files.check();
     }
 
     /// Fails unless the drive belongs to `cluster` and, if `drive` is given, has that id.

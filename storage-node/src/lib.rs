@@ -21,6 +21,7 @@
 //!
 //! Terms:
 //! - **drive**: one directory on one device; the unit of failure and of placement
+//! - **detached**: the drive's path no longer names its files; it acknowledges no write, and open files stay readable
 //! - **duplicate**: a second record with the same chunk name, left by a lost hole punch and removed at the next open
 //! - **generation**: one sled database of the index; a corrupt one is quarantined and replaced
 //!
@@ -33,6 +34,7 @@ pub mod conformance;
 pub mod device;
 mod drive;
 mod drive_dir;
+mod drive_files;
 mod failed_drive;
 mod faults;
 mod generation_dirs;

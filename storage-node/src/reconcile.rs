@@ -149,7 +149,7 @@ impl Candidate {
 
     fn first(dir: &DriveDir, kind: IndexKind, rebuilt: &mut Option<String>) -> Self {
         let IndexKind::Sled { cache_bytes } = kind else { return Self::in_memory() };
-        match open_generation(&dir.index(), cache_bytes) {
+        match open_generation(&dir.files().system_path(&dir.index()), cache_bytes) {
             Ok(generation) => {
                 let empty = generation.quarantined.is_some();
                 *rebuilt = generation.quarantined;
@@ -168,7 +168,7 @@ impl Candidate {
     /// Returns an empty sled index, or an in-memory index if an empty one has already failed.
     fn next(dir: &DriveDir, kind: IndexKind, failed: Option<u64>, reason: &str) -> Self {
         let (IndexKind::Sled { cache_bytes }, Some(number)) = (kind, failed) else { return Self::in_memory() };
-        match next_generation(&dir.index(), number, cache_bytes, reason.to_owned()) {
+        match next_generation(&dir.files().system_path(&dir.index()), number, cache_bytes, reason.to_owned()) {
             Ok(generation) => Self::in_sled(generation.index, generation.number, true),
             Err(error) => {
                 tracing::error!(drive = %dir.identity().drive, error = &error as &dyn std::error::Error,

@@ -7,6 +7,7 @@ mod change_feed;
 mod cluster;
 mod data_loss;
 mod dead_disk;
+mod detached;
 mod diagnostics;
 mod disaster;
 mod draining;

@@ -14,6 +14,7 @@
 //! - [`workload`], [`model`], [`identity`], [`history`] and [`notifications`]: clients; [`invariants`]: continuous checks
 
 mod clock;
+mod directories;
 mod disk_faults;
 pub mod disks;
 pub mod drive_replacement;

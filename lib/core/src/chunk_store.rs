@@ -130,6 +130,10 @@ pub struct DriveHealth {
     pub errors: u64,
 }
 
+/// Begins the reason in [`DriveHealth::writable`] if the drive's path no longer names its files. Other nodes receive only
+/// that text, so this is part of the wire format.
+pub const DETACHED: &str = "detached: ";
+
 /// The maximum number of candidates passed to [`ChunkStore::delete_with_neighbors`].
 pub const DELETE_CANDIDATES_MAX: usize = 128;
 
@@ -189,6 +193,11 @@ pub trait ChunkStore: Send + Sync + Debug {
         self.health().writable
     }
 
+    /// Whether its chunks will be missing at the next start. Those in open files can be read until then.
+    fn is_detached(&self) -> bool {
+        self.writable().is_err_and(|reason| reason.starts_with(DETACHED))
+    }
+
     /// Recent latencies, or empty if the implementation does not measure them.
     fn latencies(&self) -> Latencies {
         Latencies::default()
@@ -231,6 +240,12 @@ impl Drives {
 
     pub fn ids(&self) -> Vec<DriveId> {
         self.stores.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+    }
+
+    /// See [`ChunkStore::is_detached`].
+    pub fn detached(&self) -> BTreeSet<DriveId> {
+        let stores = self.stores.read().unwrap_or_else(PoisonError::into_inner);
+        stores.iter().filter(|(_, store)| store.is_detached()).map(|(drive, _)| *drive).collect()
     }
 
     /// The drives that currently accept writes from this process.

@@ -6,7 +6,7 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -25,6 +25,28 @@ pub mod timeout;
 /// Whether an error means that the filesystem, or a quota on it, has no space.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// The cause of an I/O error on a drive whose paths no longer name its files.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Detached(pub Arc<str>);
+
+pub fn is_detached(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<Detached>())
+}
+
+fn relative_to<'a>(dir: &Path, path: &'a Path) -> io::Result<&'a Path> {
+    path.strip_prefix(dir).map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "the path is outside the directory"))
+}
+
+/// Distinguishes a file or directory from all others, also from its copies. It survives a rename.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileIdentity {
+    pub device: u64,
+    pub inode: u64,
+    /// Seconds and nanoseconds, if known. The inode number of a deleted file that is not open is soon used again.
+    pub created: Option<(i64, u32)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +84,23 @@ pub trait FileSystem: Send + Sync + Debug + 'static {
     /// Makes creations, renames and removals in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     fn space(&self, path: &Path) -> io::Result<Space>;
+    /// Opens a directory. The result accepts the paths at and below `path`, and resolves them in that directory, wherever it
+    /// is moved. Only a filesystem on which drives are opened must support this and the two `identity` methods.
+    fn open_dir(&self, _path: &Path) -> io::Result<Arc<dyn FileSystem>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// What the path names now. Follows symbolic links.
+    fn identity(&self, _path: &Path) -> io::Result<FileIdentity> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// On a drive, checks a directory and the next of its files in turn. Fails with `NotFound` if the drive is [`Detached`].
+    fn verify(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
+    /// The path to give to a library that bypasses this interface. It is valid until `self` is dropped.
+    fn system_path(&self, path: &Path) -> PathBuf {
+        path.to_owned()
+    }
     /// Reserved bytes that new files can use in addition to [`Self::space`].
     fn reserved_bytes(&self) -> u64 {
         0
@@ -114,6 +153,9 @@ pub trait File: Send + Sync + Debug + 'static {
     fn allocated_bytes(&self) -> io::Result<u64>;
     fn is_empty(&self) -> io::Result<bool> {
         self.len().map(|length| length == 0)
+    }
+    fn identity(&self) -> io::Result<FileIdentity> {
+        Err(io::ErrorKind::Unsupported.into())
     }
     /// Takes an exclusive lock, which is released when the file is closed. Returns `Ok(false)` if it is already held.
     fn try_lock(&self) -> io::Result<bool>;

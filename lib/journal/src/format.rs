@@ -74,7 +74,8 @@ pub(crate) fn segment_file_name(ordinal: u32) -> String {
     format!("{ordinal:010}.segment")
 }
 
-pub(crate) fn segment_ordinal(name: &str) -> Option<u32> {
+/// `None` if this is not the name of a segment's file.
+pub fn segment_ordinal(name: &str) -> Option<u32> {
     let digits = name.strip_suffix(".segment")?;
     let all_digits = digits.len() == 10 && digits.bytes().all(|byte| byte.is_ascii_digit());
     if all_digits { digits.parse().ok() } else { None }

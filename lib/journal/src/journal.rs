@@ -105,8 +105,7 @@ impl Journal {
         self.writer.sync()
     }
 
-    /// Checks that segment files still exist and that there is space for another segment. Writes to an unlinked file
-    /// succeed, but are lost at the next start. Each call checks the active segment and the next few others in turn.
+    /// Checks the directory with [`FileSystem::verify`], and that there is space for another segment.
     ///
     /// Fails with [`JournalError::Io`] or [`JournalError::Full`].
     pub fn check(&mut self) -> Result<(), JournalError> {

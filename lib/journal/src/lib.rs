@@ -56,7 +56,7 @@ mod tests;
 
 pub use error::JournalError;
 pub use files::{File, FileSystem};
-pub use format::BLOCK_BYTES;
+pub use format::{BLOCK_BYTES, segment_ordinal};
 pub use handle::{JournalHandle, SharedResult, WriterMode};
 pub use journal::Journal;
 pub use location::RecordLocation;

@@ -115,12 +115,6 @@ impl Segments {
         self.table.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
     }
 
-    /// Up to `limit` ordinals from `first` on, continuing at the lowest after the highest.
-    pub fn ordinals_from(&self, first: u32, limit: usize) -> Vec<u32> {
-        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
-        table.range(first..).chain(table.range(..first)).map(|(ordinal, _)| *ordinal).take(limit).collect()
-    }
-
     /// Changes a segment's counts and returns them. Only the writer changes counts and the table.
     pub fn update(&self, segment: &Segment, change: impl FnOnce(&mut SegmentUsage)) -> SegmentUsage {
         let (before, mut after) = (segment.counts(), segment.counts());

@@ -139,8 +139,6 @@ pub(crate) struct Writer {
     punched: BTreeSet<u32>,
     /// Segments that were removed since the directory was last synced for that.
     removed: Vec<u32>,
-    /// The ordinal at which the next [`Self::check`] continues.
-    check_from: u32,
     batch_finder: BatchFinder,
     index: Option<IndexFile>,
     poisoned: Option<Arc<str>>,
@@ -167,7 +165,6 @@ impl Writer {
             durable,
             punched: BTreeSet::new(),
             removed: Vec::new(),
-            check_from: 0,
             batch_finder: BatchFinder::default(),
             index,
             poisoned: None,
@@ -595,21 +592,8 @@ impl Writer {
 
     /// See [`crate::Journal::check`].
     pub fn check(&mut self) -> Result<(), JournalError> {
-        /// Each may cost a seek, during which nothing is written.
-        const SEGMENTS_PER_CHECK: usize = 4;
-        let in_turn = self.segments.ordinals_from(self.check_from, SEGMENTS_PER_CHECK);
-        let active = self.active.as_ref().map(|active| active.segment.key.ordinal);
-        for ordinal in active.iter().chain(&in_turn) {
-            let path = self.segments.path(*ordinal);
-            match self.segments.files.open(&path) {
-                Err(source) if source.kind() == io::ErrorKind::NotFound => {
-                    return Err(JournalError::io("missing segment", &path, source));
-                }
-                // Reads and writes report any other problem with this file.
-                _ => {}
-            }
-        }
-        self.check_from = in_turn.last().map_or(0, |last| last.wrapping_add(1));
+        let Segments { files, dir, .. } = &*self.segments;
+        files.verify(dir).map_err(|source| JournalError::io("check", dir, source))?;
         self.plan_segment(0).map(drop)
     }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_journal::files::FileSystem;
+use cairn_journal::files::is_detached;
 
 use crate::error::{BadCopy, LsmError};
 use crate::run::build::{ReadBack, copy_run};
@@ -85,13 +86,18 @@ impl LsmStore {
     }
 
     /// The runs of which a known copy is no longer in its directory. A file that is open stays readable, so reads do not
-    /// notice. A directory that cannot be listed is skipped: its drive has failed, which the log detects. Blocks.
+    /// notice. A detached drive counts as empty. Any other directory that cannot be listed is skipped: its drive has failed,
+    /// which the log detects. Blocks.
     pub fn runs_with_deleted_files(&self, directories: &[PathBuf]) -> BTreeSet<RunId> {
         // Taken first, so that the files of its runs exist before and after they are listed.
         let tree = self.shared.tree();
         let mut deleted = BTreeSet::new();
         for directory in directories {
-            let Ok(entries) = self.shared.options.files.list(directory) else { continue };
+            let entries = match self.shared.options.files.list(directory) {
+                Ok(entries) => entries,
+                Err(error) if is_detached(&error) => Vec::new(),
+                Err(_) => continue,
+            };
             let listed: BTreeSet<_> = entries.iter().filter_map(|entry| RunId::from_file_name(&entry.name)).collect();
             let absent = tree.runs().filter(|run| !listed.contains(&run.name().id));
             let expected = absent.filter(|run| run.copies_in(std::slice::from_ref(directory)) > 0);
@@ -149,6 +155,10 @@ impl LsmStore {
         let mut known_readable = false;
         for directory in directories {
             let path = directory.join(run.name().id.file_name());
+            // A copy on a detached drive may be readable, but does not count.
+            if let Some(source) = files.list(directory).err().filter(is_detached) {
+                return Err(LsmError::Write { path, source });
+            }
             match verify_copy(files.as_ref(), &path, run) {
                 Ok(copy) => {
                     repaired.intact += 1;

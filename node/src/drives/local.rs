@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use cairn_admin_api::api::metadata::MetadataDrive;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex};
-use cairn_journal::WriterMode;
 use cairn_repair::scan::damage::{DamageRecord, DamageSet};
 use cairn_storage_node::{DamageSink, Drive, DriveOptions, FailedDrive, IndexKind, OpenError, Scrub, ScrubConfig};
 use futures::future::join_all;
@@ -26,7 +25,7 @@ use crate::drives::opening::open_all;
 use crate::drives::topology::MissingDrive;
 use crate::environment::Environment;
 
-/// How often each drive checks that its files still exist.
+/// How often each drive checks that its path still names its files.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -179,7 +178,7 @@ impl LocalDrives {
         for entry in &mut *self.entries() {
             assert!(entry.scrub.is_none(), "the scrub is already running");
             entry.scrub = Some(start_scrub(&entry.drive, env, damage));
-            monitor(&entry.drive, env);
+            monitor(&entry.drive);
         }
     }
 
@@ -187,14 +186,19 @@ impl LocalDrives {
     pub fn add(&self, drive: Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) {
         self.publish(drive.clone());
         let scrub = Some(start_scrub(&drive, env, damage));
-        monitor(&drive, env);
+        monitor(&drive);
         self.entries().push(OpenDrive { published: drive.clone(), drive, scrub, added: true, replaced: false });
     }
 
     pub fn substitute(&self, store: Arc<FailedDrive>) {
         let mut entries = self.entries();
         if let Some(entry) = entries.iter_mut().find(|entry| entry.drive.drive() == store.drive()) {
-            (entry.published, entry.replaced) = (store.clone(), true);
+            entry.replaced = true;
+            // A detached drive cannot return to service, and repair may need its open files.
+            if entry.drive.is_detached() {
+                return;
+            }
+            entry.published = store.clone();
         }
         self.publish(store);
     }
@@ -262,22 +266,22 @@ fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) -
     Scrub::start(drive.clone(), ScrubConfig::default(), sink, env.clock.clone())
 }
 
-/// Monitors a drive's files and free space while it is open. Skipped in simulations, where files do not disappear.
-fn monitor(drive: &Arc<Drive>, env: &Environment) {
-    if env.writer_mode == WriterMode::Thread {
-        let drive = Arc::downgrade(drive);
-        tokio::spawn(async move {
-            let mut fullness = FullnessLog::default();
-            loop {
-                tokio::time::sleep(MONITOR_INTERVAL).await;
-                let Some(drive) = drive.upgrade() else { return };
-                if !drive.check_files().await {
-                    return;
-                }
+/// Monitors a drive's files and free space while it is open.
+fn monitor(drive: &Arc<Drive>) {
+    let drive = Arc::downgrade(drive);
+    tokio::spawn(async move {
+        let mut fullness = FullnessLog::default();
+        loop {
+            tokio::time::sleep(MONITOR_INTERVAL).await;
+            let Some(drive) = drive.upgrade() else { return };
+            if !drive.check_files().await {
+                return;
+            }
+            if !drive.is_detached() {
                 fullness.observe(drive.dir().path(), &drive.health(), tokio::time::Instant::now());
             }
-        });
-    }
+        }
+    });
 }
 
 /// Forwards damage from a scrub to repair. The scrub read the device, so no second check is needed.

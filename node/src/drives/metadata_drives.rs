@@ -181,7 +181,9 @@ impl MetadataDrives {
 
     /// Unlocks all drives. Call it after the log is closed.
     pub fn close(&self) {
-        self.slots().clear();
+        let dirs = std::mem::take(&mut *self.slots()).into_values().filter_map(|slot| slot.dir);
+        // A copy may have taken the place of a detached drive since the last check.
+        dirs.filter(|dir| dir.detached().is_some()).for_each(|dir| dir.check());
     }
 
     pub fn describe(&self) -> Vec<MetadataDrive> {
@@ -229,14 +231,13 @@ pub fn format(env: &Environment, path: &Path, cluster: ClusterId, node: NodeId) 
     DriveDir::format(env.files.clone(), path, identity)
 }
 
-/// Checks that a drive is still mounted, and keeps its cache directory present, and empty unless it `is_cache`. Returns
+/// Checks that a drive is not detached, and keeps its cache directory present, and empty unless it `is_cache`. Returns
 /// whether the drive holds a durable copy of a run. The error is the drive's problem. Blocks.
 pub fn check(dir: &DriveDir, is_cache: bool) -> Result<bool, String> {
     let (files, cache) = (dir.reserve(), dir.run_cache());
-    if let Err(error) = files.open(&DriveDir::identity_path(dir.path())) {
-        // Other errors may be transient. The log and the cache handle them when they write.
-        let is_gone = error.kind() == io::ErrorKind::NotFound;
-        return if is_gone { Err(format!("its files have disappeared: {FORMAT_ADVICE}")) } else { Ok(false) };
+    dir.check();
+    if let Some(reason) = dir.detached() {
+        return Err(format!("{reason}: {FORMAT_ADVICE}"));
     }
     let tidied = match files.list(&cache) {
         Ok(entries) if !is_cache => entries.iter().try_for_each(|entry| files.remove(&cache.join(&entry.name))),

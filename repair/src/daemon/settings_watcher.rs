@@ -51,7 +51,7 @@ impl Settings {
     }
 }
 
-/// Wakes the main loop and the stream whenever the settings change. Rate limits are applied immediately.
+/// Wakes the main loop and the stream whenever the settings change or a drive is detached. Rate limits are applied immediately.
 pub(super) async fn watch(
     client: Client,
     drives: Arc<Drives>,
@@ -68,8 +68,9 @@ pub(super) async fn watch(
         match Settings::read(&client.read_stale()) {
             Ok(now) => {
                 client.set_reclaim_urgent(now.is_low_on_space(&drives));
-                let changed = previous.as_ref().is_some_and(|before| *before != now);
                 limiter.apply_settings(now.repair);
+                let now = (now, drives.detached());
+                let changed = previous.as_ref().is_some_and(|before| *before != now);
                 previous = Some(now);
                 if changed {
                     wake.iter().for_each(|task| task.notify_one());

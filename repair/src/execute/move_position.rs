@@ -156,7 +156,9 @@ impl Mover {
         let to = PlacedChunk { drive, write: ticket.id() };
         let sources = if let MoveReason::Adopt(sources) = reason { sources.clone() } else { placement_of(stripe, row) };
         let nodes = sources.positions.iter().map(|source| self.node(source.drive)).collect();
-        let is_missing = matches!(reason, MoveReason::Planned(Priority::Rebuild { .. }));
+        let source = self.deps.drives.get(row.positions[usize::from(position)].drive);
+        let is_missing = matches!(reason, MoveReason::Planned(Priority::Rebuild { .. }))
+            && !source.is_ok_and(|store| store.is_detached());
         let task = MoveTask { sources, nodes, position, to, copy_timeout: (!is_missing).then_some(self.copy_timeout) };
         if let Err(error) = self.dispatcher.submit(self.node(drive), task).await {
             let error = match error {

@@ -4,6 +4,7 @@
 //! ```text
 //! a degraded stripe, and too few drives to rebuild it --after a delay--> a narrower geometry (4+2 -> 2+2)
 //! a narrow stripe, and enough drives for a wider one ---after a delay--> wider, up to the profile's geometry
+//! a stripe that needs the files of detached drives ----at once--------> a narrower geometry, unless it can be rebuilt
 //! ```
 //!
 //! Delays are measured from the times in the drive rows, so they do not restart when another daemon takes over. Pure:
@@ -28,6 +29,7 @@ pub struct GeometryPolicy {
     others: BTreeMap<ProfileId, Geometry>,
     /// Active drives that respond and accept writes.
     usable: BTreeSet<DriveId>,
+    detached: BTreeSet<DriveId>,
     /// When each active drive became active, newest first.
     activated: Vec<WallTime>,
     /// When each other drive last changed state, newest first.
@@ -88,6 +90,7 @@ impl GeometryPolicy {
             standard,
             others: BTreeMap::new(),
             usable: active.filter(|&drive| accepts_writes(drive)).collect(),
+            detached: BTreeSet::new(),
             activated: changed(true),
             deactivated: changed(false),
             classes: BTreeMap::new(),
@@ -100,6 +103,15 @@ impl GeometryPolicy {
     /// Adds the geometries of profiles other than STANDARD.
     pub fn with_profiles(self, profiles: impl IntoIterator<Item = (ProfileId, Geometry)>) -> Self {
         Self { others: profiles.into_iter().collect(), ..self }
+    }
+
+    /// Adds the drives whose chunks are missing, but can be read until the next start.
+    pub fn with_detached(self, detached: BTreeSet<DriveId>) -> Self {
+        Self { detached, ..self }
+    }
+
+    pub fn has_detached(&self, row: &StripeRow) -> bool {
+        row.positions.iter().any(|placed| self.detached.contains(&placed.drive))
     }
 
     /// Adds the drive classes of the profiles. An intact stripe is never made wider than its class.
@@ -150,7 +162,8 @@ impl GeometryPolicy {
     pub fn decide(&self, row: &StripeRow, missing: &[u8], unreachable: &[u8]) -> StripeAction {
         let geometry = row.shape.geometry;
         let margin = geometry.margin(missing.iter().chain(unreachable).copied());
-        if margin < 0 {
+        let is_gone = |position: &u8| !self.detached.contains(&row.positions[usize::from(*position)].drive);
+        if margin < 0 && !geometry.is_decodable(missing.iter().chain(unreachable).copied().filter(is_gone)) {
             return StripeAction::Keep;
         }
         // Never reduce the tolerance: another object that shares the data may require it.
@@ -179,6 +192,7 @@ impl GeometryPolicy {
         let delay = if margin == 0 { self.critical_delay } else { self.normal_delay };
         // A degraded stripe may use the drives of any class.
         match self.profile_geometry(row).fit(self.usable.len()).filter(is_as_strong) {
+            Some(to) if to.positions() < geometry.positions() && margin < 0 => StripeAction::Reshape(to),
             Some(to) if to.positions() < geometry.positions() => {
                 self.reshape_after(self.short_since(geometry.positions()), delay, to, free > 0)
             }

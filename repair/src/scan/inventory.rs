@@ -39,7 +39,7 @@ pub(super) enum RangeContents {
     Matching,
     /// The drive did not respond.
     Unknown,
-    /// The drive is lost, removed or unknown.
+    /// The drive is lost, detached, removed or unknown.
     Lost,
     Differing {
         missing: BTreeSet<ChunkName>,
@@ -93,6 +93,9 @@ impl DriveScanner {
             Self::Responding => {}
             Self::Unresponsive => return Ok(RangeContents::Unknown),
             Self::Lost => return Ok(RangeContents::Lost),
+        }
+        if drives.get(drive).is_ok_and(|store| store.is_detached()) {
+            return Ok(RangeContents::Lost);
         }
         if range.after.is_none() && is_dead(drives, drive, timeout).await {
             tracing::warn!(%drive, "cannot read the chunks of a drive");

@@ -26,7 +26,9 @@ const QUEUE_LENGTH_MAX: usize = 8 * PAGE;
 #[derive(Debug, Default)]
 pub struct Situation {
     pub(super) states: BTreeMap<DriveId, DriveRow>,
-    /// Lost and draining drives that still hold positions.
+    /// Drives whose chunks are missing, but can be read until the next start.
+    detached: BTreeSet<DriveId>,
+    /// Lost or detached drives, and draining drives, that still hold positions.
     lost: BTreeSet<DriveId>,
     draining: BTreeSet<DriveId>,
     /// What their ledgers count.
@@ -44,11 +46,16 @@ pub struct Situation {
 }
 
 impl Situation {
-    pub fn read(rows: &impl RowSource, accepts_writes: impl Fn(DriveId) -> bool) -> Result<Self, RowError> {
+    pub fn read(
+        rows: &impl RowSource,
+        accepts_writes: impl Fn(DriveId) -> bool,
+        detached: BTreeSet<DriveId>,
+    ) -> Result<Self, RowError> {
         let tolerance = query::profiles(rows)?.into_iter().map(|(_, row)| row.geometry.tolerance()).min().unwrap_or(0);
-        let mut found = Self { states: drive_states(rows)?, tolerance, ..Self::default() };
+        let mut found = Self { states: drive_states(rows)?, tolerance, detached, ..Self::default() };
         for (&drive, row) in &found.states {
             let (drives, job) = match row.state {
+                _ if found.detached.contains(&drive) => (&mut found.lost, JobKind::Rebuild),
                 DriveState::Lost => (&mut found.lost, JobKind::Rebuild),
                 DriveState::Draining => (&mut found.draining, JobKind::Drain),
                 DriveState::Active if accepts_writes(drive) => {
@@ -92,7 +99,13 @@ impl Situation {
             return Relocator { states, draining, usable, rebalance: rebalance.as_deref() }.moves(stripe, row);
         }
         let unreachable = placed().filter(|(_, placed)| self.unresponsive.contains(&placed.drive)).map(|(at, _)| at);
-        let margin = u8::try_from(row.shape.geometry.margin(unreachable.chain(missing.iter().copied()))).ok()?;
+        let unavailable = unreachable.chain(missing.iter().copied());
+        let margin = row.shape.geometry.margin(unavailable.clone());
+        let is_gone = |position: &u8| !self.detached.contains(&row.positions[usize::from(*position)].drive);
+        if margin < 0 && !row.shape.geometry.is_decodable(unavailable.filter(is_gone)) {
+            return None;
+        }
+        let margin = margin.max(0) as u8;
         let taken =
             placed().filter(|(at, placed)| !missing.contains(at) && self.usable.contains(&placed.drive)).count();
         let moves = missing.into_iter().map(|position| PositionMove { position, to: None });

@@ -1,7 +1,7 @@
 //! Detects drives that do not work although their node is alive, such as a disk that failed, hangs or was not mounted at
 //! boot.
 //!
-//! A drive counts as failing if it is absent, accepts no writes or returns none of its sampled chunks, and its node is
+//! A drive counts as failing if it is absent or detached, accepts no writes or returns none of its sampled chunks, and its node is
 //! reachable: a node that only the repair leader cannot reach is no reason to move data. A full drive is not failing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +64,7 @@ impl FailingDrives {
             let is_trusted = used && !since.contains_key(&drive) && !is_suspect(drive);
             let condition = match drives.get(drive) {
                 Ok(store) if is_trusted && store.writable().is_ok() => Condition::Working,
+                Ok(store) if store.is_detached() => Condition::Unreadable,
                 Ok(store) if is_readable(&*store, timeout).await => match store.writable() {
                     Err(reason) if !is_out_of_space(&reason) => Condition::ReadOnly,
                     _ => Condition::Working,

@@ -80,7 +80,7 @@ impl DriveInner {
     /// Returns the reason if the drive is not writable. A failure is permanent, but a hung write counts only until it
     /// completes.
     pub(super) fn write_status(&self) -> Result<(), Arc<str>> {
-        self.faults.writable()?;
+        self.dir.detached().map_or_else(|| self.faults.writable(), Err)?;
         match self.journal.busy_since().map(|since| self.clock.elapsed().since(since)) {
             Some(busy) if busy >= WRITE_HANG_TIMEOUT => {
                 Err(format!("a write has hung for {} s", busy.as_secs()).into())
@@ -97,6 +97,9 @@ impl DriveInner {
         if let (JournalError::Closed, Some(reason)) = (error, self.journal.poisoned()) {
             // The journal closed because its writer failed.
             return self.write_error(&JournalError::Poisoned(reason));
+        }
+        if let Some(reason) = self.dir.detached() {
+            return ChunkError::Unavailable(self.id, reason);
         }
         match error {
             JournalError::Full { .. } => ChunkError::Full(self.id),

@@ -39,7 +39,7 @@ impl Machine {
 
 impl World {
     /// A random machine whose failure the cluster still tolerates. A lost disk counts apart from the one that replaces it.
-    fn machine_to_risk(&self) -> &Rc<Machine> {
+    pub(super) fn machine_to_risk(&self) -> &Rc<Machine> {
         let mut faults = self.faults.borrow_mut();
         let number = match faults.at_risk.len() + usize::from(faults.has_lost_a_disk) {
             DAMAGED_DISKS_MAX => *self.draw(|rng| faults.at_risk.choose(rng)).unwrap(),
@@ -59,7 +59,7 @@ impl World {
     }
 
     /// One machine, or in one of three cases all.
-    fn one_or_all_machines(&self) -> Vec<usize> {
+    pub(super) fn one_or_all_machines(&self) -> Vec<usize> {
         let is_all = self.draw(|rng| rng.random_ratio(1, 3));
         if is_all { (0..self.machines.len()).collect() } else { vec![self.random_machine().number] }
     }

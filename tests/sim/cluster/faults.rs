@@ -41,6 +41,9 @@ pub enum FaultKind {
     LostDisk,
     /// An operator drains a drive temporarily.
     Draining,
+    /// A drive's directory is replaced by its copy while its node runs.
+    ReplacedDirectory,
+    SwappedDirectories,
     SlowDisk,
     /// A disk completes no request for up to a minute.
     HungDisk,
@@ -57,9 +60,10 @@ pub enum FaultKind {
 use FaultKind::*;
 
 #[rustfmt::skip]
-const KINDS: [FaultKind; 18] = [
+const KINDS: [FaultKind; 20] = [
     Network, Partition, PowerCut, Blackout, Restart, DiskErrors, FullDisk, ClockJump, LostDisk, Draining, SlowDisk, HungDisk,
     FillingDisk, MisdirectedReads, StaleReads, BitRot, RotDuringRepair, LostMachine,
+    ReplacedDirectory, SwappedDirectories,
 ];
 
 impl FaultKind {
@@ -220,6 +224,15 @@ impl World {
                 machine.clock.jump(by);
             }
             Draining => self.drain().await,
+            ReplacedDirectory => {
+                let name = *self.draw(|rng| ["", "", "chunks", "log", "runs"].choose(rng)).unwrap();
+                self.replace_directory(&self.machines_to_detach(), name).await;
+                return Some(Instant::now() + AFTERMATH);
+            }
+            SwappedDirectories => {
+                self.swap_directories(&self.machines_to_detach()).await;
+                return Some(Instant::now() + AFTERMATH);
+            }
             DiskErrors => self.disk_errors(),
             FullDisk => self.full_disk(),
             FillingDisk => self.start_filling(),

@@ -10,7 +10,7 @@ use cairn_cluster::Network;
 use cairn_cluster::network::{Acceptor, BoxStream};
 use cairn_journal::FileSystem;
 use cairn_journal::files::faulty::FaultyFs;
-use cairn_journal::files::{DirEntry, File, SimulatedDelay, Space};
+use cairn_journal::files::{DirEntry, File, FileIdentity, SimulatedDelay, Space};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -87,6 +87,15 @@ impl FileSystem for PoweredFiles {
 
     fn space(&self, path: &Path) -> io::Result<Space> {
         self.at(path)?.space(path)
+    }
+
+    fn open_dir(&self, path: &Path) -> io::Result<Arc<dyn FileSystem>> {
+        let files = self.at(path)?.directory(path)?;
+        Ok(Arc::new(Self { files, disks: Disks::default(), latency: self.latency.clone(), power: self.power.clone() }))
+    }
+
+    fn identity(&self, path: &Path) -> io::Result<FileIdentity> {
+        self.at(path)?.identity(path)
     }
 
     fn simulated_delay(&self, path: &Path) -> Option<SimulatedDelay> {

@@ -28,6 +28,54 @@ fn timeout_fs_conforms() {
     conforms(&*TimeoutFs::shared(RealFs::shared(), Duration::from_secs(60)), dir.path());
 }
 
+#[test]
+fn real_directory_conforms() {
+    let home = tempfile::tempdir().unwrap();
+    let copy = |from: &Path, to: &Path| {
+        assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    };
+    directory_conforms(&RealFs, home.path(), |from, to| std::fs::rename(from, to).unwrap(), copy);
+}
+
+#[test]
+fn faulty_directory_conforms() {
+    let files = FaultyFs::new(1, FaultPlan::default());
+    directory_conforms(
+        &files,
+        Path::new("/somewhere"),
+        |from, to| files.move_tree(from, to),
+        |from, to| files.copy_tree(from, to),
+    );
+}
+
+/// A directory is replaced by its copy, and then the two are swapped.
+fn directory_conforms(
+    files: &dyn FileSystem,
+    home: &Path,
+    move_tree: impl Fn(&Path, &Path),
+    copy_tree: impl Fn(&Path, &Path),
+) {
+    let [path, aside, temporary, name] = ["drive", "aside", "temporary", "drive/file"].map(|name| home.join(name));
+    assert_eq!(files.open_dir(&path).unwrap_err().kind(), ErrorKind::NotFound);
+    files.create_dir_all(&path).unwrap();
+    let opened = files.open_dir(&path).unwrap();
+    assert_eq!(opened.create(&aside).unwrap_err().kind(), ErrorKind::InvalidInput);
+    let file = opened.create(&name).unwrap();
+    let original = [(&path, opened.identity(&path).unwrap()), (&name, file.identity().unwrap())];
+    let found_in = |files: &dyn FileSystem| original.map(|(path, identity)| files.identity(path).unwrap() == identity);
+    assert_eq!(found_in(files), [true; 2]);
+
+    move_tree(&path, &aside);
+    assert_eq!(files.identity(&name).unwrap_err().kind(), ErrorKind::NotFound);
+    copy_tree(&aside, &path);
+    assert_eq!((found_in(files), found_in(&*opened)), ([false; 2], [true; 2]));
+    conforms(&*opened, &path);
+    assert_eq!([&path, &aside].map(|dir| files.list(dir).unwrap().len()), [1, 2], "only the original has changed");
+
+    [(&path, &temporary), (&aside, &path), (&temporary, &aside)].into_iter().for_each(|(from, to)| move_tree(from, to));
+    assert_eq!(found_in(files), [true; 2]);
+}
+
 fn conforms(files: &dyn FileSystem, dir: &Path) {
     let dir = dir.join("a/b");
     assert_eq!(files.list(&dir).unwrap_err().kind(), ErrorKind::NotFound);

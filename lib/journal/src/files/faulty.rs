@@ -16,8 +16,8 @@
 //! [`FaultyFs::corrupt_next`], [`FaultyFs::power_off_after`], [`FaultyFs::flip_bit`], [`FaultyFs::rot`] and
 //! [`FaultyFs::before_each`] (delays).
 //!
-//! Directories are durable as soon as they are created, and only files can be renamed. No tested code depends on
-//! either.
+//! Directories are durable as soon as they are created, and only [`FaultyFs::move_tree`] renames them. No tested code
+//! depends on either.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::{DirEntry, File, FileSystem, Space};
+use super::{DirEntry, File, FileIdentity, FileSystem, Space, relative_to};
 
 mod content;
 mod disk;
@@ -43,6 +43,8 @@ pub use plan::{FaultPlan, FileOperation, SilentFault};
 pub struct FaultyFs {
     disk: Arc<Mutex<Disk>>,
     hook: Hook,
+    /// The open directory in which paths are resolved, and its path when it was opened.
+    base: Option<(FileId, PathBuf)>,
 }
 
 impl FaultyFs {
@@ -52,7 +54,7 @@ impl FaultyFs {
 
     /// Creates an independent filesystem from the durable state of another.
     pub fn from_snapshot(seed: u64, plan: FaultPlan, snapshot: Snapshot) -> Self {
-        Self { disk: Arc::new(Mutex::new(Disk::new(seed, plan, snapshot))), hook: Hook::default() }
+        Self { disk: Arc::new(Mutex::new(Disk::new(seed, plan, snapshot))), hook: Hook::default(), base: None }
     }
 
     pub fn shared(&self) -> Arc<dyn FileSystem> {
@@ -135,6 +137,39 @@ impl FaultyFs {
         self.disk().set_unreadable(path, range)
     }
 
+    /// Durably moves a file or a directory, as another program would. `to` must not exist. No fault applies.
+    pub fn move_tree(&self, from: &Path, to: &Path) {
+        self.disk().move_tree(from, to);
+    }
+
+    /// Makes a durable copy of the visible state of a file or a directory, as another program would. No fault applies.
+    pub fn copy_tree(&self, from: &Path, to: &Path) {
+        self.disk().copy_tree(from, to);
+    }
+
+    /// Durably deletes a file or a directory, if it exists, as another program would. No fault applies.
+    pub fn delete_tree(&self, path: &Path) {
+        self.disk().delete_tree(path);
+    }
+
+    /// [`FileSystem::open_dir`] with a concrete result.
+    pub fn directory(&self, path: &Path) -> io::Result<Self> {
+        Ok(Self { base: Some((self.at(path, Disk::inode_at)?, path.to_owned())), ..self.clone() })
+    }
+
+    fn resolve(&self, disk: &Disk, path: &Path) -> io::Result<PathBuf> {
+        match &self.base {
+            Some((dir, opened_as)) => Ok(disk.path_of(*dir)?.iter().chain(relative_to(opened_as, path)?).collect()),
+            None => Ok(path.to_owned()),
+        }
+    }
+
+    fn at<T>(&self, path: &Path, call: impl FnOnce(&mut Disk, &Path) -> io::Result<T>) -> io::Result<T> {
+        let mut disk = self.disk();
+        let path = self.resolve(&disk, path)?;
+        call(&mut disk, &path)
+    }
+
     fn disk(&self) -> MutexGuard<'_, Disk> {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -147,38 +182,53 @@ impl FaultyFs {
 
 impl FileSystem for FaultyFs {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let id = self.disk().create(path)?;
+        let id = self.at(path, Disk::create)?;
         Ok(self.handle(id, path))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let id = self.disk().open(path)?;
+        let id = self.at(path, Disk::open)?;
         Ok(self.handle(id, path))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.disk().create_dir_all(path)
+        self.at(path, Disk::create_dir_all)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        self.disk().list(path)
+        self.at(path, Disk::list)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.disk().rename(from, to)
+        self.at(from, |disk, from| {
+            let to = self.resolve(disk, to)?;
+            disk.rename(from, &to)
+        })
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.disk().remove(path)
+        self.at(path, Disk::remove)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.disk().sync_dir(path)
+        self.at(path, Disk::sync_dir)
     }
 
     fn space(&self, _path: &Path) -> io::Result<Space> {
         self.disk().space()
     }
+
+    fn open_dir(&self, path: &Path) -> io::Result<Arc<dyn FileSystem>> {
+        Ok(Arc::new(self.directory(path)?))
+    }
+
+    fn identity(&self, path: &Path) -> io::Result<FileIdentity> {
+        self.at(path, Disk::inode_at).map(identity_of)
+    }
+}
+
+fn identity_of(inode: FileId) -> FileIdentity {
+    FileIdentity { device: 0, inode, created: None }
 }
 
 /// An open file. It becomes unusable after a crash.
@@ -255,6 +305,10 @@ impl File for FaultyFile {
 
     fn allocated_bytes(&self) -> io::Result<u64> {
         self.disk()?.allocated_bytes(self.id)
+    }
+
+    fn identity(&self) -> io::Result<FileIdentity> {
+        Ok(identity_of(self.id))
     }
 
     fn try_lock(&self) -> io::Result<bool> {

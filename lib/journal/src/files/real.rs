@@ -10,10 +10,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, Mode, OFlags, SeekFrom};
+use rustix::fs::{Advice, CWD, FallocateFlags, FlockOperation, Mode, OFlags, SeekFrom, StatVfs};
 use rustix::io::{Errno, ReadWriteFlags};
 
-use super::{DirEntry, File, FileSystem, Space, direct};
+use self::directory::{RealDirectory, identity_at};
+use super::{DirEntry, File, FileIdentity, FileSystem, Space, direct};
+
+mod directory;
+
+/// Stored data must not be readable by other local users.
+const FILE_MODE: u32 = 0o600;
 
 static SYNCS: AtomicU64 = AtomicU64::new(0);
 
@@ -33,8 +39,7 @@ impl RealFs {
 
 impl FileSystem for RealFs {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        // Stored data must not be readable by other local users.
-        let file = fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
+        let file = fs::OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE).open(path)?;
         Ok(Arc::new(RealFile { file, direct: OnceLock::new() }))
     }
 
@@ -80,10 +85,21 @@ impl FileSystem for RealFs {
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
-        let stat = rustix::fs::statvfs(path)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-        Ok(Space { available_bytes: bytes(stat.f_bavail), total_bytes: bytes(stat.f_blocks) })
+        Ok(space_of(&rustix::fs::statvfs(path)?))
     }
+
+    fn open_dir(&self, path: &Path) -> io::Result<Arc<dyn FileSystem>> {
+        RealDirectory::open_at(CWD, path, path)
+    }
+
+    fn identity(&self, path: &Path) -> io::Result<FileIdentity> {
+        identity_at(CWD, path)
+    }
+}
+
+fn space_of(stat: &StatVfs) -> Space {
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+    Space { available_bytes: bytes(stat.f_bavail), total_bytes: bytes(stat.f_blocks) }
 }
 
 /// IOV_MAX on Linux.
@@ -224,6 +240,10 @@ impl File for RealFile {
         let stat = rustix::fs::fstat(self.file.as_fd())?;
         // `st_blocks` is always in units of 512 bytes.
         Ok(u64::try_from(stat.st_blocks).unwrap_or(0) * 512)
+    }
+
+    fn identity(&self) -> io::Result<FileIdentity> {
+        identity_at(&self.file, Path::new(""))
     }
 
     fn try_lock(&self) -> io::Result<bool> {

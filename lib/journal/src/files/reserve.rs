@@ -182,6 +182,10 @@ impl FileSystem for Reserve {
         self.files.space(path)
     }
 
+    fn verify(&self, dir: &Path) -> io::Result<()> {
+        self.files.verify(dir)
+    }
+
     fn reserved_bytes(&self) -> u64 {
         self.store.free_bytes()
     }

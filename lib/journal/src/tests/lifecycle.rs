@@ -300,17 +300,3 @@ fn zero_fill_follows_only_consecutive_small_groups() {
         segment = location.segment;
     }
 }
-
-#[test]
-fn checks_find_the_deleted_active_segment_at_once_and_any_other_in_turn() {
-    for (ordinal, checks) in [(0, 1), (9, 3), (19, 1)] {
-        let files = disk(1);
-        let (mut journal, ..) = try_open(&files, options(1, 1 << 20)).unwrap();
-        for number in 0..20 {
-            journal.append_group(vec![append(number, 600_000)]).unwrap();
-        }
-        let ordinal = journal.reader().segments()[ordinal];
-        crate::FileSystem::remove(&files, &segment_path(ordinal)).unwrap();
-        assert_eq!((1..=5).find(|_| journal.check().is_err()), Some(checks), "segment {ordinal}");
-    }
-}

@@ -160,6 +160,9 @@ async fn compare(
     mut expected: BTreeSet<ChunkName>,
 ) -> Result<(BTreeSet<ChunkName>, Vec<ChunkName>), ChunkError> {
     let store = drives.get(drive)?;
+    if store.is_detached() {
+        return Ok((expected, Vec::new()));
+    }
     if range.after.is_none() && is_dead(drives, drive, DRIVE_TIMEOUT).await {
         return Err(ChunkError::Unavailable(drive, "it has failed and returns no chunks".into()));
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 
 use cairn_journal::files::real::RealFs;
-use cairn_journal::files::{DirEntry, File, Space};
+use cairn_journal::files::{DirEntry, File, FileIdentity, Space};
 use tempfile::TempDir;
 
 use super::*;
@@ -111,6 +111,12 @@ impl Gated {
 }
 
 impl FileSystem for Gated {
+    fn open_dir(&self, path: &Path) -> io::Result<Arc<dyn FileSystem>> {
+        Ok(Arc::new(Self { files: self.files.directory(path)?, stop: self.stop.clone() }))
+    }
+    fn identity(&self, path: &Path) -> io::Result<FileIdentity> {
+        self.files.identity(path)
+    }
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.wrap(self.files.create(path))
     }
@@ -154,6 +160,9 @@ impl GatedFile {
 }
 
 impl File for GatedFile {
+    fn identity(&self) -> io::Result<FileIdentity> {
+        self.file.identity()
+    }
     fn write_all_vectored_at(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
         self.file.write_all_vectored_at(parts, offset)
     }

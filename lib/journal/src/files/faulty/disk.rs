@@ -15,6 +15,8 @@ use super::plan::{FaultPlan, FileOperation, SilentFault};
 use super::ranges::Ranges;
 use crate::files::{DirEntry, Space};
 
+mod directories;
+
 /// An inode number.
 pub(super) type FileId = u64;
 
@@ -66,6 +68,7 @@ pub(super) struct Disk {
     durable: BTreeMap<PathBuf, FileId>,
     pending: Vec<NameChange>,
     dirs: BTreeSet<PathBuf>,
+    dir_ids: BTreeMap<PathBuf, FileId>,
 }
 
 enum Outcome {
@@ -93,6 +96,7 @@ impl Disk {
             durable: snapshot.names,
             pending: Vec::new(),
             dirs: snapshot.dirs,
+            dir_ids: BTreeMap::new(),
         }
     }
 
@@ -190,6 +194,7 @@ impl Disk {
                 return Err(io::ErrorKind::DirectoryNotEmpty.into());
             }
             self.dirs.remove(path);
+            self.dir_ids.remove(path);
             return Ok(());
         }
         if !self.visible.contains_key(path) {

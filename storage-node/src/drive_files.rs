@@ -1,0 +1,364 @@
+//! The files of one drive, reached through the descriptors of its directories (ADR 0099).
+//!
+//! A descriptor keeps working when its file is unlinked, moved or hidden by a mount, but the next start finds files by path.
+//! A write is therefore durable only if the path still names the file:
+//!
+//! ```text
+//! write -> sync -> does the path name this file? --yes--> acknowledge
+//! each second: does it name the directories,     --no---> detached until the next start: syncs and changes of names fail,
+//!              and the next files in turn?                reads continue so that repair can copy the data out
+//! ```
+
+mod file;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Bound;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+
+use cairn_core::DriveId;
+use cairn_core::chunk_store::DETACHED;
+use cairn_journal::files::reserve::RESERVE_FILE;
+use cairn_journal::files::{Detached, DirEntry, File, FileIdentity, FileSystem, SimulatedDelay, Space};
+
+use self::file::DriveFile;
+use crate::drive_dir::{CACHE, DirState, DriveDir, IDENTITY, INDEX, LOCK, MEMBER, REPLACED};
+use crate::generation_dirs::RUNS;
+
+/// Files per directory and check. They take about half a millisecond, during which a journal writes nothing.
+const FILES_PER_CHECK: usize = 256;
+
+#[derive(Debug)]
+pub(crate) struct DriveFiles {
+    this: Weak<Self>,
+    /// Resolves paths as the next start will.
+    by_path: Arc<dyn FileSystem>,
+    root: Arc<Directory>,
+    /// Never held during I/O.
+    subdirs: Mutex<BTreeMap<PathBuf, Arc<Directory>>>,
+    drive: DriveId,
+    detached: OnceLock<Detachment>,
+}
+
+#[derive(Debug)]
+struct Directory {
+    path: PathBuf,
+    files: Arc<dyn FileSystem>,
+    identity: FileIdentity,
+    /// The files that should be here, with their identities once known. It is held while a name is changed, so that a check
+    /// cannot mistake that for the work of another program.
+    names: Mutex<Names>,
+    /// The file after which the next check continues.
+    checked: Mutex<PathBuf>,
+}
+
+type Names = BTreeMap<PathBuf, Option<FileIdentity>>;
+
+#[derive(Debug)]
+struct Detachment {
+    reason: Arc<str>,
+    path: PathBuf,
+    expected: Option<FileIdentity>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Directory {
+    fn read(files: Arc<dyn FileSystem>, path: &Path) -> io::Result<Arc<Self>> {
+        let listed = files.list(path)?.into_iter().filter(|entry| !entry.is_dir);
+        let names = Mutex::new(listed.map(|entry| (path.join(entry.name), None)).collect());
+        let identity = files.identity(path)?;
+        Ok(Arc::new(Self { path: path.to_owned(), files, identity, names, checked: Mutex::default() }))
+    }
+}
+
+impl DriveFiles {
+    /// `root` is the directory at `path`, opened with [`FileSystem::open_dir`] and locked by the caller.
+    pub fn new(
+        by_path: Arc<dyn FileSystem>,
+        root: Arc<dyn FileSystem>,
+        path: &Path,
+        drive: DriveId,
+    ) -> io::Result<Arc<Self>> {
+        let root = Directory::read(root, path)?;
+        Ok(Arc::new_cyclic(|this| Self {
+            this: this.clone(),
+            by_path,
+            root,
+            subdirs: Mutex::default(),
+            drive,
+            detached: OnceLock::new(),
+        }))
+    }
+
+    /// Why the drive is detached, if it is. Does not block.
+    pub fn detached(&self) -> Option<Arc<str>> {
+        self.detached.get().map(|detachment| detachment.reason.clone())
+    }
+
+    /// Checks every directory, and the next files of each. Also useful on a detached drive, whose copy may appear later.
+    pub fn check(&self) {
+        let subdirs: Vec<_> = lock(&self.subdirs).values().cloned().collect();
+        for dir in [&self.root].into_iter().chain(&subdirs) {
+            if let Err(error) = self.verify_in_turn(dir) {
+                // Either the drive is detached, or reads and writes will report the error.
+                tracing::debug!(path = %dir.path.display(), %error, "a directory of a drive failed its check");
+            }
+        }
+        self.mark_if_copied();
+    }
+
+    fn mark_if_copied(&self) {
+        if let Err(error) = self.mark_copy() {
+            tracing::warn!(path = %self.root.path.display(), %error, "cannot mark the copy that replaced a drive");
+        }
+    }
+
+    /// Fails with this kind of error if the drive is detached. Callers take `NotFound` from a removal for success.
+    fn ensure_attached(&self, kind: io::ErrorKind) -> io::Result<()> {
+        self.detached().map_or(Ok(()), |reason| Err(io::Error::new(kind, Detached(reason))))
+    }
+
+    fn detach(&self, path: &Path, expected: Option<FileIdentity>, found: Option<FileIdentity>) {
+        let seen =
+            if found.is_some() { "was replaced, or its mount changed" } else { "was deleted, moved or unmounted" };
+        let reason: Arc<str> =
+            format!("{DETACHED}{} {seen}, so writes to the drive would be lost at the next start", path.display())
+                .into();
+        if self.detached.set(Detachment { reason: reason.clone(), path: path.to_owned(), expected }).is_ok() {
+            tracing::error!(%reason, "a drive has failed, and repair copies out what is still open; run `cairn doctor` before a restart");
+        }
+    }
+
+    /// A copy lacks whatever was acknowledged after it was made, and the next start could not tell it from the original.
+    fn mark_copy(&self) -> io::Result<()> {
+        let Some(Detachment { path, expected, .. }) = self.detached.get() else { return Ok(()) };
+        let root = &self.root.path;
+        // The roots of two filesystems often have the same inode number, so the identity file is compared too.
+        let identity_file = root.join(IDENTITY);
+        let original = lock(&self.root.names).get(&identity_file).copied().flatten();
+        let mut is_copy = false;
+        for (path, expected) in [(path, *expected), (&identity_file, original)] {
+            // A disk that is attached again may have another device number.
+            let differs = |(found, expected): (FileIdentity, FileIdentity)| {
+                FileIdentity { device: expected.device, ..found } != expected
+            };
+            is_copy |= self.look_up(path)?.zip(expected).is_some_and(differs);
+        }
+        if !is_copy {
+            return Ok(());
+        }
+        let copy = self.by_path.open_dir(root)?;
+        match DriveDir::inspect(&*copy, root).map_err(io::Error::other)? {
+            DirState::Drive { identity, .. } if identity.drive == self.drive => {
+                match copy.create(&root.join(REPLACED)) {
+                    Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+                    _ => copy.sync_dir(root),
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn look_up(&self, path: &Path) -> io::Result<Option<FileIdentity>> {
+        match self.by_path.identity(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Detaches the drive unless the paths of the root and of `dir` still name them.
+    fn verify_directory(&self, dir: &Directory) -> io::Result<()> {
+        for dir in [&*self.root, dir] {
+            let found = self.look_up(&dir.path)?;
+            let is_in_use = || dir.path == self.root.path || lock(&self.subdirs).contains_key(&dir.path);
+            if found != Some(dir.identity) && is_in_use() {
+                self.detach(&dir.path, Some(dir.identity), found);
+            }
+        }
+        Ok(())
+    }
+
+    /// Records what was found at a path, and detaches the drive if it depends on the file that should be there. Returns
+    /// whether that file was found.
+    fn observe(&self, names: &mut Names, path: &Path, found: Option<FileIdentity>) -> bool {
+        let known = names.get(path).copied();
+        let matches = found.is_some() && known.flatten().is_none_or(|expected| found == Some(expected));
+        match known {
+            Some(expected) if !matches && is_essential(path, found.is_some()) => self.detach(path, expected, found),
+            _ if found.is_some() => {
+                names.insert(path.to_owned(), found);
+            }
+            _ => {
+                names.remove(path);
+            }
+        }
+        matches
+    }
+
+    fn verify_in_turn(&self, dir: &Directory) -> io::Result<()> {
+        self.ensure_attached(io::ErrorKind::NotFound)?;
+        self.verify_directory(dir)?;
+        let last = lock(&dir.checked).clone();
+        let paths: Vec<PathBuf> = {
+            let names = lock(&dir.names);
+            let later = names.range::<Path, _>((Bound::Excluded(&*last), Bound::Unbounded));
+            later.chain(names.iter()).take(FILES_PER_CHECK.min(names.len())).map(|(path, _)| path.clone()).collect()
+        };
+        for path in paths {
+            self.ensure_attached(io::ErrorKind::NotFound)?;
+            lock(&dir.checked).clone_from(&path);
+            let mut names = lock(&dir.names);
+            self.observe(&mut names, &path, self.look_up(&path)?);
+        }
+        self.ensure_attached(io::ErrorKind::NotFound)
+    }
+
+    /// Called after a sync. Fails unless the next start would find the file. It normally costs one lookup and takes no lock.
+    fn verify_file(&self, dir: &Directory, path: &Path, identity: FileIdentity) -> io::Result<()> {
+        if self.look_up(path)? == Some(identity) {
+            return self.ensure_attached(io::ErrorKind::Other);
+        }
+        self.verify_directory(dir)?;
+        // This process may have renamed it.
+        let mut names = lock(&dir.names);
+        let current = names.iter().find(|(_, known)| **known == Some(identity)).map(|(path, _)| path.clone());
+        let is_found = match current {
+            Some(path) => self.observe(&mut names, &path, self.look_up(&path)?),
+            None => false,
+        };
+        drop(names);
+        self.mark_if_copied();
+        self.ensure_attached(io::ErrorKind::Other)?;
+        if is_found { Ok(()) } else { Err(io::Error::other("the file was deleted or replaced")) }
+    }
+
+    /// Whether a path is in a directory that may be deleted at any time.
+    fn is_disposable(&self, path: &Path) -> bool {
+        path.strip_prefix(&self.root.path).is_ok_and(|name| name.starts_with(CACHE) || name.starts_with(INDEX))
+    }
+
+    /// The directory through which `path` and its files are reached. It stays open from its first use on.
+    fn directory(&self, path: &Path) -> io::Result<Arc<Directory>> {
+        if path == self.root.path || self.is_disposable(path) {
+            return Ok(self.root.clone());
+        }
+        if let Some(dir) = lock(&self.subdirs).get(path) {
+            return Ok(dir.clone());
+        }
+        let dir = Directory::read(self.root.files.open_dir(path)?, path)?;
+        Ok(lock(&self.subdirs).entry(path.to_owned()).or_insert(dir).clone())
+    }
+
+    fn parent(&self, path: &Path) -> io::Result<Arc<Directory>> {
+        self.directory(path.parent().ok_or(io::ErrorKind::InvalidInput)?)
+    }
+
+    fn wrap(&self, file: Arc<dyn File>, dir: &Arc<Directory>, path: &Path, identity: FileIdentity) -> Arc<dyn File> {
+        let drive = self.this.upgrade().expect("the caller holds a reference");
+        Arc::new(DriveFile { file, drive, dir: dir.clone(), path: path.to_owned(), identity })
+    }
+}
+
+/// Whether the drive has failed if this file was deleted, or `is_replaced`. The LSM tree restores a deleted run by itself.
+fn is_essential(path: &Path, is_replaced: bool) -> bool {
+    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    [IDENTITY, MEMBER, LOCK, RESERVE_FILE].contains(&name)
+        || cairn_journal::segment_ordinal(name).is_some()
+        || (is_replaced && path.parent().is_some_and(|dir| dir.ends_with(RUNS)))
+}
+
+impl FileSystem for DriveFiles {
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.ensure_attached(io::ErrorKind::Other)?;
+        if self.is_disposable(path) {
+            return self.root.files.create(path);
+        }
+        let dir = self.parent(path)?;
+        let mut names = lock(&dir.names);
+        let file = dir.files.create(path)?;
+        let identity = file.identity()?;
+        names.insert(path.to_owned(), Some(identity));
+        Ok(self.wrap(file, &dir, path, identity))
+    }
+
+    /// A file that was replaced is returned all the same: it may be a copy, and readers verify checksums.
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        if self.is_disposable(path) {
+            return self.root.files.open(path);
+        }
+        let dir = self.parent(path)?;
+        let mut names = lock(&dir.names);
+        let file = dir.files.open(path).inspect_err(|error| {
+            if error.kind() == io::ErrorKind::NotFound {
+                self.observe(&mut names, path, None);
+            }
+        })?;
+        let identity = file.identity()?;
+        self.observe(&mut names, path, Some(identity));
+        Ok(self.wrap(file, &dir, path, identity))
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.ensure_attached(io::ErrorKind::Other)?;
+        self.root.files.create_dir_all(path)?;
+        self.directory(path).map(drop)
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
+        self.ensure_attached(io::ErrorKind::NotFound)?;
+        self.directory(path)?.files.list(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        assert_eq!(from.parent(), to.parent(), "a file stays in its directory");
+        self.ensure_attached(io::ErrorKind::Other)?;
+        let dir = self.parent(from)?;
+        let mut names = lock(&dir.names);
+        // A call that fails may still have taken effect.
+        let known = names.remove(from);
+        names.remove(to);
+        dir.files.rename(from, to)?;
+        names.extend(known.map(|identity| (to.to_owned(), identity)));
+        Ok(())
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.ensure_attached(io::ErrorKind::Other)?;
+        let dir = self.parent(path)?;
+        let mut names = lock(&dir.names);
+        names.remove(path);
+        lock(&self.subdirs).remove(path);
+        dir.files.remove(path)
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        let dir = self.directory(path)?;
+        let synced = dir.files.sync_dir(path);
+        self.verify_directory(&dir)?;
+        self.ensure_attached(io::ErrorKind::Other).and(synced)
+    }
+
+    fn space(&self, path: &Path) -> io::Result<Space> {
+        self.ensure_attached(io::ErrorKind::NotFound)?;
+        self.directory(path)?.files.space(path)
+    }
+
+    fn verify(&self, dir: &Path) -> io::Result<()> {
+        self.verify_in_turn(&*self.directory(dir)?)
+    }
+
+    fn system_path(&self, path: &Path) -> PathBuf {
+        self.root.files.system_path(path)
+    }
+
+    fn simulated_delay(&self, path: &Path) -> Option<SimulatedDelay> {
+        self.by_path.simulated_delay(path)
+    }
+}
+
+#[cfg(test)]
+mod tests;
