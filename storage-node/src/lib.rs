@@ -10,6 +10,7 @@
 //!
 //! Modules:
 //! - `drive_dir`, [`identity`], [`member_record`]: the directory layout, `drive.json` and `member.json`
+//! - `drive_files`: access through the directory's descriptor, and the check that its path still names it
 //! - `drive`: the chunk store; `drive/write.rs` shows what happens before a put is acknowledged
 //! - `reconcile`: recovery when a drive is opened
 //! - [`index`]: maps chunk names to journal locations, in memory or in sled

@@ -100,7 +100,7 @@ async fn swapped_directories_lose_no_write() {
     machine.while_paused(&server, "mv d1 old; mv d2 d1; mv d3 d2; mv old d3");
     // The server restarts in-process and finds each drive at its new path. These writes begin a new segment.
     let started = Instant::now();
-    while machine.acknowledged.len() < 6 + 5 {
+    while machine.acknowledged.len() < 6 + 9 {
         machine.put(&server, 8 << 20).await;
         assert!(started.elapsed() < TIMEOUT, "writes do not resume");
     }
