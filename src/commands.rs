@@ -110,7 +110,7 @@ enum Command {
     ///
     /// Healing says what would follow the next drive failure. Estimate gives the durability: with N nines, the probability of losing any data within a year through independent drive failures is at most 1 in 10^N.
     ///
-    /// Exit code: 0 if all data is fully redundant, 3 if it is degraded, the cluster is full or there is no quorum, 1 if no node responds.
+    /// Exit code: 0 if the first line says SAFE or HEALTHY, 3 for any other verdict or if the cluster is full or has no quorum, 1 if no node responds.
     #[command(
         after_help = "Examples:\n  cairn status --dir ./cairn-data\n  cairn status --endpoint http://127.0.0.1:9000 --json"
     )]
@@ -127,7 +127,7 @@ enum Command {
     Health(health::HealthArgs),
     /// Check for problems and suggest fixes
     ///
-    /// Checks for drives that share a device, missing filesystem features, clock skew, unreachable nodes, version differences,
+    /// Checks for drives that share a disk, missing filesystem features, clock skew, unreachable nodes, version differences,
     /// world-readable secrets, missing or unusable keys, inconsistent TLS settings, expiring certificates and failing targets.
     ///
     /// Exit code: 0 if there are no problems (warnings and advice do not count), 3 if there are, 1 if no node responds.

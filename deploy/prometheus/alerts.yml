@@ -6,21 +6,29 @@ groups:
   - name: cairn
     rules:
       - alert: CairnDataLost
-        expr: max by (namespace, job) (cairn_stripes_lost) > 0
+        expr: >-
+          max by (namespace, job) (cairn_stripes_lost)
+          and max by (namespace, job) (cairn_safety_level{level="lost"}) == 1
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} stripes are permanently unreadable"
           runbook: docs/how-to/alerts.md#cairndatalost
 
+      - alert: CairnDiverged
+        expr: max by (namespace, job) (cairn_safety_level{level="diverged"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The metadata of a node differs from that of the others"
+          runbook: docs/how-to/alerts.md#cairndiverged
+
       - alert: CairnDataAtRisk
-        expr: >-
-          min by (namespace, job) (cairn_data_survives_drives) == 0
-          and min by (namespace, job) (cairn_fully_redundant) == 0
+        expr: max by (namespace, job) (cairn_safety_level{level=~"at_risk|may_be_unreadable"}) == 1
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "The next drive failure can lose data"
+          summary: "The next drive failure can lose data, or too many drives have failed already"
           runbook: docs/how-to/alerts.md#cairndataatrisk
 
       - alert: CairnUnavailable

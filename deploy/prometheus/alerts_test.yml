@@ -51,7 +51,7 @@ tests:
   - name: a healthy server without parity and with few errors is not reported
     interval: 1m
     input_series:
-      - { series: 'cairn_data_survives_drives{job="cairn"}', values: 0x70 }
+      - { series: 'cairn_safety_level{job="cairn",level="unprotected"}', values: 1x70 }
       - { series: 'cairn_fully_redundant{job="cairn"}', values: 1x70 }
       - { series: 'cairn_requests_total{job="cairn",status="200"}', values: 0+100x70 }
       - { series: 'cairn_requests_total{job="cairn",status="501"}', values: 0+100x70 }
@@ -106,7 +106,9 @@ tests:
     interval: 1m
     input_series:
       - { series: 'cairn_stripes_lost{job="cairn"}', values: 3x70 }
-      - { series: 'cairn_data_survives_drives{job="cairn"}', values: 0x70 }
+      - { series: 'cairn_safety_level{job="cairn",level="lost"}', values: 1x70 }
+      - { series: 'cairn_safety_level{job="cairn",level="may_be_unreadable"}', values: 1x70 }
+      - { series: 'cairn_safety_level{job="cairn",level="diverged"}', values: 1x70 }
       - { series: 'cairn_fully_redundant{job="cairn"}', values: 0x70 }
       - { series: 'cairn_capacity_exhausted{job="cairn"}', values: 1x70 }
       - { series: 'cairn_repair_chunks_waiting_for_a_drive{job="cairn"}', values: 5x70 }
@@ -123,6 +125,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="CairnDataLost"}', value: 1 }
           - { labels: '{alertname="CairnDataAtRisk"}', value: 1 }
+          - { labels: '{alertname="CairnDiverged"}', value: 1 }
           - { labels: '{alertname="CairnFull"}', value: 1 }
           - { labels: '{alertname="CairnRedundancyReduced"}', value: 1 }
           - { labels: '{alertname="CairnRepairNeedsDrive"}', value: 1 }

@@ -14,6 +14,7 @@ pub(crate) mod rejections;
 pub(crate) mod row_cache;
 pub(crate) mod speculate;
 pub(crate) mod state;
+pub(crate) mod stripe_observers;
 
 use std::sync::Arc;
 

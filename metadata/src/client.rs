@@ -9,7 +9,7 @@ pub(crate) mod session;
 mod upgrade;
 pub(crate) mod view;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use cairn_core::spans::{self, Step};
 use cairn_core::{BucketId, LogIndex, SessionId, WallTime, watch};
@@ -19,6 +19,7 @@ use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use crate::apply::stripe_observers::StripeObserver;
 use crate::client::propose::is_session_ended;
 use crate::client::session::{Session, WriteTicket};
 use crate::client::view::{RowsAt, View};
@@ -137,6 +138,11 @@ impl Client {
     /// Signals whenever this node has applied a change to a bucket's change feed. Views that are opened afterwards include it.
     pub fn watch_changes(&self, bucket: BucketId) -> watch::Receiver<()> {
         self.inner.node.applied.change_watchers.subscribe(bucket)
+    }
+
+    /// Reports every stripe row that this node applies from now on, until the observer is dropped.
+    pub fn observe_stripes(&self, observer: Weak<dyn StripeObserver>) {
+        self.inner.node.applied.stripe_observers.add(observer);
     }
 
     /// Returns the reason if this node is read-only, which lasts until it restarts.

@@ -63,6 +63,7 @@ mod wire;
 mod tests;
 
 pub use apply::rejections::RejectedOperations;
+pub use apply::stripe_observers::StripeObserver;
 pub use client::Client;
 pub use client::session::WriteTicket;
 pub use client::view::View;

@@ -51,6 +51,7 @@ use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_objects::MasterKeys;
+use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
 use futures::future::BoxFuture;
 
@@ -66,7 +67,7 @@ use crate::memory_monitor::MemoryMonitor;
 use crate::metrics_history::History;
 use crate::peers::certificates::Certificates;
 use crate::peers::rpc::{
-    ADD_DRIVE, BACKUP_LABEL, DRIVE_OPERATION, MASTER_KEYS, METRICS_HISTORY, STATUS, TRACE, UNREADABLE,
+    ADD_DRIVE, BACKUP_LABEL, DRIVE_OPERATION, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT, STATUS, TRACE, UNREADABLE,
 };
 use crate::peers::view::ClusterView;
 
@@ -87,6 +88,7 @@ pub struct AdminDeps {
     /// The repair rate limiter.
     pub repair_limiter: Arc<RateLimiter>,
     pub faults: Arc<FaultQueue>,
+    pub damage: Arc<DamageSet>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     /// The other nodes; `None` on a standalone server.
@@ -167,7 +169,8 @@ impl Service for Admin {
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
         Box::pin(async move {
             match request.method {
-                STATUS => rpc::reply(&self.status.local().await),
+                STATUS => rpc::reply(&self.status.assessed(None).await.map(|(status, _)| status)),
+                REPAIR_REPORT => rpc::reply(&self.status.local_report().await),
                 MASTER_KEYS => rpc::reply(&self.kms.execute(rpc::decode(&request.head)?).await),
                 UNREADABLE => rpc::reply(&self.unreadable.scan(rpc::decode(&request.head)?).await),
                 TRACE => rpc::reply(&self.tracer.read_local(&rpc::decode(&request.head)?)),

@@ -14,4 +14,5 @@ pub(crate) mod opening;
 pub(crate) mod raft_identity;
 pub mod registry;
 pub(crate) mod replacement;
+pub mod report;
 pub mod topology;

@@ -362,6 +362,7 @@ impl NodeRuntime {
             master_keys: gateway.master_keys.clone(),
             console: gateway.console.clone(),
             drive_adder,
+            damage,
             client: client.clone(),
             node: store.node.clone(),
             drives: drives.clone(),

@@ -21,6 +21,7 @@
 //! - [`recovery`]: after a disaster recovery, adopts data that had been moved and salvages newer objects
 //! - [`throttle`]: limits on data rate, memory and disk space
 //! - [`status`]: redundancy, degraded objects and job progress
+//! - [`margins`]: how many more failures the stripes survive, on every member
 //! - `config`: intervals, timeouts and limits
 //!
 //! The daemon only proposes changes, including that a drive is lost; the log decides. Every change is a compare-and-set
@@ -34,6 +35,7 @@ pub mod gc;
 mod history;
 pub mod lease;
 mod lifecycle;
+pub mod margins;
 pub mod plan;
 pub mod recovery;
 pub mod scan;

@@ -24,7 +24,7 @@
 //! missing, although it still lists them.
 
 pub mod audit;
-mod backup;
+pub(crate) mod backup;
 pub mod damage;
 pub(crate) mod drive_numbers;
 pub mod drive_timers;
@@ -44,7 +44,6 @@ use cairn_placement::Layout;
 use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
-use cairn_state_machine::rows::session::REPAIR_SESSION_MIN;
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{RowError, RowSource};
@@ -61,7 +60,6 @@ use crate::plan::{Orphan, Plan, Reshape};
 use crate::recovery::RECOVERING;
 use crate::scan::drive_timers::DriveStateTimers;
 use crate::status::Redundancy;
-use crate::status::health::domains::FailureDomains;
 use crate::status::health::{Health, Unavailable};
 use crate::status::jobs::{Amount, Backlog, JobKind};
 use crate::throttle::headroom::spare_bytes;
@@ -120,12 +118,11 @@ struct ScanState<'a> {
     states: BTreeMap<DriveId, DriveRow>,
     numbers: DriveNumbers,
     draining: BTreeSet<DriveId>,
-    domains: FailureDomains,
     layout: Layout,
     rebalances: bool,
     damaged: &'a BTreeSet<ChunkName>,
     now: WallTime,
-    /// The stripes that hold only backup files. Read when the first stripe is found for which that matters.
+    /// The stripes that hold only backup files. Read only during a recovery.
     backup: Option<BTreeSet<StripeId>>,
 }
 
@@ -135,20 +132,10 @@ impl<'a> ScanState<'a> {
         states: BTreeMap<DriveId, DriveRow>,
         input: &ScanInput<'a>,
     ) -> Result<Self, RowError> {
-        let (numbers, domains) = (DriveNumbers::new(&states), FailureDomains::new(rows, &states)?);
+        let numbers = DriveNumbers::new(&states);
         let draining = states.iter().filter(|(_, row)| row.state == DriveState::Draining).map(|(id, _)| *id).collect();
         let ScanInput { rebalances, damaged, now, .. } = *input;
-        Ok(Self {
-            states,
-            numbers,
-            draining,
-            domains,
-            layout: Layout::read(rows)?,
-            rebalances,
-            damaged,
-            now,
-            backup: None,
-        })
+        Ok(Self { states, numbers, draining, layout: Layout::read(rows)?, rebalances, damaged, now, backup: None })
     }
 }
 
@@ -215,10 +202,7 @@ where
                 slot.insert(policy.with_classes(&state.layout, &state.states).with_detached(drives.detached()))
             }
         };
-        let may_be_special = |(id, row): &(StripeId, StripeRow)| {
-            id.0.session >= REPAIR_SESSION_MIN && (result.is_recovering || policy.with_more_parity(row).is_some())
-        };
-        if state.backup.is_none() && page.iter().any(may_be_special) {
+        if state.backup.is_none() && result.is_recovering {
             state.backup = Some(backup::stripes(rows).await?);
         }
         let mut remaining = &placed[..];
@@ -232,10 +216,6 @@ where
             tokio::task::yield_now().await;
         }
         result.record_orphans(&scanners, contents);
-        let Redundancy { survives_nodes, survives_zones, .. } = &mut result.redundancy;
-        for (least, found) in [(survives_nodes, state.domains.nodes()), (survives_zones, state.domains.zones())] {
-            *least = least.iter().copied().chain(found).min();
-        }
         if until.is_none() {
             break view;
         }
@@ -306,7 +286,7 @@ impl ScanResult {
     /// Evaluates a stripe whose positions are on the drives numbered `on`, and plans any work for it.
     fn evaluate(
         &mut self,
-        state: &mut ScanState<'_>,
+        state: &ScanState<'_>,
         policy: &GeometryPolicy,
         id: StripeId,
         row: &StripeRow,
@@ -320,13 +300,14 @@ impl ScanResult {
         if is_backup && self.is_recovering && !Health::of(geometry, &missing, &unreachable).is_readable() {
             return;
         }
-        state
-            .domains
-            .add_stripe(geometry, on, |position| unreachable.contains(&position) || missing.contains(&position));
-        let ScanState { states, draining, layout, rebalances, .. } = &*state;
+        for &position in missing.iter().filter(|&&at| !matches!(contents[on[usize::from(at)]], RangeContents::Lost)) {
+            let placed = row.positions[usize::from(position)];
+            self.redundancy.damage.add(placed.drive, ChunkName { stripe: id, position, write: placed.write });
+        }
+        let ScanState { states, draining, layout, rebalances, .. } = state;
         let (rebalance, is_misplaced) = (rebalances.then_some(layout), layout.is_misplaced(row));
         self.redundancy.stripes_misplaced += u64::from(is_misplaced);
-        let stronger = is_backup.then(|| policy.with_more_parity(row)).flatten();
+        let stronger = policy.with_more_parity(row);
         let wanted =
             stronger.or_else(|| (is_misplaced && *rebalances).then(|| policy.narrowed_to_class(row)).flatten());
         if !self.plan_repair(policy, id, row, &missing, &unreachable, wanted)

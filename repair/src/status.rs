@@ -8,9 +8,11 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use cairn_core::{Geometry, LogIndex, WallTime, watch};
+use serde::{Deserialize, Serialize};
 
 use crate::error::RepairError;
 use crate::lease::Leadership;
+use crate::margins::Damage;
 use crate::recovery::AdoptionReport;
 use crate::scan::quarantine::Quarantine;
 use crate::status::health::count::HealthReport;
@@ -26,10 +28,8 @@ pub struct Redundancy {
     pub stripes: u64,
     /// Stripes by the number of further losses that they tolerate.
     pub stripes_by_margin: BTreeMap<u8, u64>,
-    /// Number of node failures that every stripe tolerates. `None` if there are no stripes.
-    pub survives_nodes: Option<u8>,
-    /// Number of zone failures that every stripe tolerates. `None` if there is only one zone.
-    pub survives_zones: Option<u8>,
+    /// The chunks that drives lack although they respond.
+    pub damage: Damage,
     /// Stripes with less redundancy than their geometry provides.
     pub stripes_degraded: u64,
     /// When the first of them became degraded. If the log has no timestamp, when this daemon first noticed.
@@ -121,7 +121,7 @@ pub struct RepairProgress {
 }
 
 /// How soon and how fast this daemon repairs a drive failure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealingReport {
     pub automatic: bool,
     pub grace: Duration,

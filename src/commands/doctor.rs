@@ -19,7 +19,7 @@ use cairn_node::config::permissions;
 use cairn_node::config::state_dir::read_nodes;
 use serde::Serialize;
 
-use super::{kms, status};
+use super::kms;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Text};
 
@@ -33,7 +33,7 @@ struct Report {
     problems: Vec<String>,
     /// Fixes for the problems whose description does not include one.
     remedies: Vec<String>,
-    /// Conditions that need attention although requests and redundancy are not affected.
+    /// Conditions that need attention although nothing has failed.
     warnings: Vec<String>,
     advice: Vec<String>,
     /// Where the nodes keep their metadata.
@@ -112,9 +112,10 @@ async fn check_master_keys(client: &Client, status: &ClusterStatus, report: &mut
 }
 
 fn check_status(status: &ClusterStatus) -> Report {
+    let verdict = status.verdict();
     let mut report = Report {
-        healthy: status::is_healthy(status),
-        problems: durability::excess_failures(status).into_iter().chain(status.reasons.clone()).collect(),
+        healthy: !verdict.needs_attention,
+        problems: verdict.problems(),
         remedies: advice::remedies(status),
         warnings: advice::damage_warnings(status).chain(status.backups.iter().filter_map(backup::advice)).collect(),
         advice: advice::drive_advice(status),
@@ -123,6 +124,10 @@ fn check_status(status: &ClusterStatus) -> Report {
         quorum: None,
     };
     report.warnings.extend(consumer::warnings(&status.transfers).iter().map(|warning| output::escape(warning)));
+    report.warnings.extend(verdict.caveats().map(|finding| match &finding.remedy {
+        Some(remedy) => format!("{}. {remedy}", finding.message),
+        None => finding.message.clone(),
+    }));
     report.advice.extend(advice::metadata_advice(status));
     report.add((Vec::from_iter(undecryptable_keys_advice(status.undecryptable_access_keys)), Vec::new()));
     let findings = if status.capacity.is_full() { &mut report.problems } else { &mut report.warnings };
@@ -211,15 +216,5 @@ mod tests {
         assert!(check_status(&status).remedies[0].starts_with("Wait for repair"));
         status.data.stripes_to_reencode = 1;
         assert!(check_status(&status).remedies[0].contains("`cairn drive add DIR`"));
-    }
-
-    #[test]
-    fn shared_device_is_advice_and_not_a_problem() {
-        let report = check_status(&cluster(&[1, 2, 3, 4, 5, 5]));
-        assert!(report.healthy);
-        assert_eq!(report.advice.len(), 1, "{report:?}");
-        assert!(report.advice[0].starts_with("disk-4, disk-5 share one device"), "{report:?}");
-        assert!(report.advice[0].contains("operation log"));
-        assert!(check_status(&cluster(&[1, 2, 3, 4, 5, 6])).advice.is_empty());
     }
 }

@@ -101,7 +101,7 @@ async fn put(
         let drives = effective.as_ref().map_or_else(String::new, |name| format!(" on the drive class {name}"));
         eprintln!("{class} will change from {} to {geometry}{drives}. This applies to new writes.", current.geometry);
         eprintln!(
-            "Existing stripes that are narrower than {geometry} are re-encoded once the set of drives has been stable for a day."
+            "Existing stripes with less parity are re-encoded now, and those that are narrower than {geometry} once the set of drives has been stable for a day."
         );
         if survives < current.survives {
             eprintln!(

@@ -5,7 +5,10 @@ mod degraded;
 use std::process::ExitCode;
 
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::format::{advice, backup, bytes, capacity, consumer, counted, counted_phrase, durability, jobs};
+use cairn_admin_api::api::verdict::SafetyLevel;
+use cairn_admin_api::format::{
+    advice, backup, bytes, capacity, consumer, counted, counted_phrase, durability, jobs, safety,
+};
 use cairn_admin_api::{Empty, endpoints};
 
 use crate::connection::ConnectionArgs;
@@ -22,28 +25,16 @@ pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
         }
     };
     output::print(args.json, &status, render(&status))?;
-    Ok(output::exit_code(is_healthy(&status)))
-}
-
-pub fn is_healthy(status: &ClusterStatus) -> bool {
-    status.fully_redundant && !status.capacity.is_full()
+    Ok(output::exit_code(!status.verdict().needs_attention))
 }
 
 fn render(status: &ClusterStatus) -> String {
     let mut text = Text::default();
-    let excess_failures = durability::excess_failures(status);
-    let redundancy = match status.fully_redundant {
-        true if status.standard.ends_with("+0") => "HEALTHY, but without redundancy: the data has no parity",
-        true => "SAFE: fully redundant",
-        false if status.data.stripes_lost > 0 => "DATA LOST: some objects cannot be read",
-        false if excess_failures.is_some() => "TOO MANY DRIVES HAVE FAILED",
-        false => "NOT FULLY REDUNDANT",
-    };
-    text.line(capacity::headline(&status.capacity, redundancy));
-    text.list(excess_failures);
+    let verdict = status.verdict();
+    text.line(capacity::headline(&status.capacity, &safety::headline(&verdict)));
     text.list(cairn_admin_api::format::recovery::warning(status));
     text.list(capacity::findings(&status.capacity));
-    text.list(&status.reasons);
+    text.list(verdict.findings.iter().map(|finding| &finding.message));
     text.line("");
     add_data(&mut text, status);
     text.append(&degraded::render(&status.degraded, status.as_of_ms));
@@ -88,24 +79,23 @@ fn alternative(count: Option<u8>, noun: &str) -> String {
 
 fn add_data(text: &mut Text, status: &ClusterStatus) {
     let data = &status.data;
-    let redundancy = match data.survives_drives {
-        None if data.stripes_lost > 0 => "some data is lost".to_owned(),
-        None if data.stripes_unreachable > 0 => "some data is unreadable until its drives return".to_owned(),
-        None if status.fully_redundant => "was written with full redundancy, and is being counted".to_owned(),
-        None if data.as_of_index.is_some() => "redundancy is being checked".to_owned(),
+    let margin = status.verdict().data;
+    let redundancy = match margin.drives {
+        _ if status.verdict().level == SafetyLevel::Lost => "some data is lost".to_owned(),
         None => "is waiting for the redundancy check".to_owned(),
-        Some(u8::MAX) if status.stored.versions > 0 => "no object has data on the drives".to_owned(),
-        Some(u8::MAX) => "nothing is stored yet".to_owned(),
+        Some(..0) => "some data may be unreadable until its drives return".to_owned(),
+        Some(_) if !status.has_chunks() && status.stored.versions == 0 => "nothing is stored yet".to_owned(),
+        Some(_) if !status.has_chunks() && status.stored.bytes_in_metadata == 0 => {
+            "no object has data on the drives".to_owned()
+        }
         Some(drives) => {
-            let drives = cairn_admin_api::format::safety::data_margin(status).unwrap_or(drives);
-            let nodes = data.survives_nodes.filter(|_| status.nodes.len() > 1).map(|nodes| nodes.min(drives));
-            let nodes = alternative(nodes, "node");
-            let zones = alternative(data.survives_zones, "zone");
+            let nodes = alternative(margin.nodes.filter(|_| status.nodes.len() > 1), "node");
+            let zones = alternative(margin.zones, "zone");
             format!("survives the loss of {}{nodes}{zones}", counted(drives, "more drive"))
         }
     };
-    // Before the first scan, a count of zero would suggest data loss.
-    let is_counted = data.survives_drives.is_some() || data.stripes > 0;
+    // Until a scan has counted the stripes, a zero would suggest data loss.
+    let is_counted = data.stripes > 0 || !status.has_chunks();
     let stripes = if is_counted { counted(data.stripes, "stripe") + ", " } else { String::new() };
     text.field("Data", format!("{redundancy} ({stripes}STANDARD is {})", status.standard));
     if data.stripes_narrow > 0 {
@@ -125,7 +115,7 @@ fn add_metadata(text: &mut Text, status: &ClusterStatus) {
     };
     let line = format!(
         "survives the loss of {} ({replicas}{} of the log on {}, at index {})",
-        counted(metadata.survives_drives, "more drive"),
+        counted(status.verdict().metadata.spare_drives().unwrap_or(0), "more drive"),
         counted(metadata.copies, "copy"),
         counted(metadata.log_drives.len(), "drive"),
         metadata.applied_index
@@ -143,6 +133,7 @@ fn add_metadata(text: &mut Text, status: &ClusterStatus) {
 
 fn add_nodes(text: &mut Text, status: &ClusterStatus) {
     let metadata = &status.metadata;
+    let margin = status.verdict().metadata;
     let storage_only = match status.nodes.iter().filter(|node| node.storage_only).count() {
         0 => String::new(),
         count => format!(" ({count} storage-only)"),
@@ -153,8 +144,8 @@ fn add_nodes(text: &mut Text, status: &ClusterStatus) {
         status.nodes.len(),
         counted(metadata.voters, "voter"),
         metadata.voters_target,
-        metadata.survives_nodes,
-        alternative(metadata.survives_zones, "zone")
+        margin.nodes.unwrap_or(0),
+        alternative(margin.zones, "zone")
     );
     text.field("Nodes", line);
     for node in status.nodes.iter().filter(|node| !node.is_alive()) {
@@ -169,7 +160,7 @@ fn add_repair(text: &mut Text, status: &ClusterStatus) {
         (0, 0) if jobs::all_blocked(&repair.jobs) => "waiting".to_owned(),
         (0, 0) if jobs::active(&repair.jobs).next().is_some() => "moving data".to_owned(),
         (0, 0) if status.data.as_of_index.is_none() => "is waiting for the redundancy check".to_owned(),
-        (0, 0) if status.data.stripes_lost > 0 => "cannot rebuild the lost data".to_owned(),
+        (0, 0) if status.verdict().level == SafetyLevel::Lost => "cannot rebuild the lost data".to_owned(),
         (0, 0) if status.data.stripes_degraded > 0 => "waiting".to_owned(),
         (0, 0) => "nothing to do".to_owned(),
         (0, waiting) => format!("{} waiting for a drive", counted(waiting, "chunk")),
@@ -187,18 +178,7 @@ fn add_repair(text: &mut Text, status: &ClusterStatus) {
 
 #[cfg(test)]
 mod tests {
-    use cairn_admin_api::api::drive::Drive;
-    use cairn_admin_api::api::node::Node;
-
     use super::*;
-
-    #[test]
-    fn warning_about_too_many_failed_drives_comes_first() {
-        let drives = vec![Drive { problem: Some("missing".into()), ..Drive::default() }; 3];
-        let (standard, nodes) = ("4+2".into(), vec![Node::default()]);
-        let text = render(&ClusterStatus { drives, standard, nodes, ..ClusterStatus::default() });
-        assert!(text.starts_with("TOO MANY DRIVES HAVE FAILED\n  - 3 drives failed"), "{text}");
-    }
 
     #[test]
     fn lost_data_has_its_own_headline() {

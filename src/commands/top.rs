@@ -7,8 +7,9 @@ use std::time::Duration;
 use cairn_admin_api::api::metrics::{HistoryRequest, MetricsHistory, Traffic};
 use cairn_admin_api::api::repair::Job;
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::api::verdict::Verdict;
 use cairn_admin_api::client::{Client, ClientError};
-use cairn_admin_api::format::safety::Safety;
+use cairn_admin_api::format::safety;
 use cairn_admin_api::format::traffic::{self, latency, rate, throughput};
 use cairn_admin_api::format::{bytes, jobs};
 use cairn_admin_api::{Empty, endpoints};
@@ -31,6 +32,7 @@ const CLEAR_BELOW: &str = "\x1b[J";
 #[derive(Debug, Serialize)]
 struct Snapshot<'a> {
     safety: String,
+    verdict: Verdict,
     jobs: Vec<&'a Job>,
     #[serde(flatten)]
     history: &'a MetricsHistory,
@@ -38,7 +40,12 @@ struct Snapshot<'a> {
 
 impl<'a> Snapshot<'a> {
     fn new((status, history): &'a (ClusterStatus, MetricsHistory)) -> Self {
-        Self { safety: Safety::of(status).sentence, jobs: jobs::active(&status.repair.jobs).collect(), history }
+        Self {
+            safety: safety::sentence(status),
+            verdict: status.verdict(),
+            jobs: jobs::active(&status.repair.jobs).collect(),
+            history,
+        }
     }
 }
 
@@ -72,10 +79,10 @@ async fn fetch(client: &Client) -> Result<(ClusterStatus, MetricsHistory), Clien
     )
 }
 
-fn render(Snapshot { safety, jobs, history }: &Snapshot<'_>) -> String {
+fn render(Snapshot { safety, verdict, jobs, history }: &Snapshot<'_>) -> String {
     let (mut text, now, space) = (Text::default(), &history.latest, &history.space);
     text.line(safety);
-    text.list(traffic::shared_disks(history).into_iter().chain(traffic::missing_nodes(history)));
+    text.list(verdict.caveats().map(|finding| finding.message.clone()).chain(traffic::missing_nodes(history)));
     text.line("");
     let mut row = |label, value: String, of: fn(&Traffic) -> Option<f64>| {
         let values: Vec<_> = history.points.iter().map(|point| of(&point.traffic)).collect();

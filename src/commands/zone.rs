@@ -90,8 +90,8 @@ fn group_by_zone(status: &ClusterStatus) -> Zones {
     };
     Zones {
         zones: zones.into_iter().map(summarize).collect(),
-        data_survives: status.data.survives_zones,
-        metadata_survives: status.metadata.survives_zones,
+        data_survives: status.verdict().data.zones,
+        metadata_survives: status.verdict().metadata.zones,
     }
 }
 

@@ -224,6 +224,7 @@ fn banner(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterSt
         ));
     }
     lines.push(String::new());
+    lines.extend(cairn_admin_api::format::safety::banner_lines(&status.verdict()));
     if !console.is_empty() {
         lines.extend(console);
         lines.push(String::new());

@@ -66,7 +66,7 @@ async fn cluster_survives_two_killed_nodes_under_load() {
         println!("killed {killed:?}: writes stalled for {stall:?}, {acknowledged} were acknowledged");
         assert!(stall < STALL_MAX, "writes stalled for {stall:?}");
         model.verify(gateways.choose(&mut generator).unwrap()).await;
-        let elapsed = cluster.wait_until("fully redundant", REPAIR_TIMEOUT, |status| status["fully_redundant"] == true);
+        let elapsed = cluster.wait_until("fully redundant", REPAIR_TIMEOUT, cairn_harness::cluster::is_rebuilt);
         println!("fully redundant without them after {elapsed:?}: {}", cluster.status()["data"]);
         for s3 in &gateways {
             model.verify(s3).await;

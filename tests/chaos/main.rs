@@ -48,6 +48,7 @@ mod startup;
 mod storage_only;
 mod timeline;
 mod upgrade;
+mod verdict;
 mod voters;
 mod wire_versions;
 mod workload;

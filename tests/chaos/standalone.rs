@@ -172,7 +172,7 @@ async fn drive_is_replaced_under_load() {
     model.verify(&server.s3()).await;
     let (cli_output, code) = server.cli(&["doctor"]);
     assert_eq!(code, 0, "advice must not fail the command: {cli_output}");
-    assert!(cli_output.contains("share one device"), "{cli_output}");
+    assert!(cli_output.contains("share one disk"), "{cli_output}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -202,7 +202,7 @@ async fn server_heals_by_itself_and_accepts_a_new_disk_at_the_same_path() {
     until_node("the old drive is removed", async || {
         let text = cli_unchecked(&server, &["status"]);
         text.contains("rebuilt on the others after 2 s")
-            && text.contains("nines of durability")
+            && text.contains("1 nine of durability")
             && !text.contains("is lost")
     })
     .await;

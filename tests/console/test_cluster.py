@@ -256,7 +256,8 @@ def test_killed_node_is_lost_rebuilt_and_removed(server, tab):
     # A reload would have discarded the record. The states before "Lost" are brief.
     states = tab.evaluate("[...states]")
     assert states.index("Alive") < states.index("Lost") < states.index("Rebuilt")
-    wait_for(lambda: server.cairn("status")["fully_redundant"])
+    # The dead node keeps its vote until it is removed.
+    wait_for(lambda: [reason.endswith(" is down") for reason in server.cairn("status")["reasons"]] == [True])
 
     address = find(server, "nodes", victim["id"])["address"]
     open_node(tab, victim["id"])

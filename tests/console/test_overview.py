@@ -35,14 +35,14 @@ def restart(server, while_stopped=lambda: None):
 
 def test_new_server_shows_first_steps_and_then_live_charts(server, tab):
     tab.open()
-    tab.expect_text("Your data will be safe: any 2 drives can fail without loss")
-    tab.expect_text("All 6 drives are on one disk")
+    tab.expect_text("Healthy, but not protected against a disk failure")
+    tab.expect_text("all 6 drives share one disk")
     tab.expect_text("A forecast needs 6 hours of history")
     expect(tab.link("Create a bucket")).to_be_visible()
     tab.audit("overview-empty")
 
     make_traffic(server, "photos")
-    tab.expect_text("Your data is safe: any 2 drives can fail without loss")
+    expect(tab.link("Create a bucket")).to_have_count(0)
     expect(tab.get_by_role("img", name="Errors: 0 server errors")).to_be_visible()
     chart = tab.get_by_role("img", name="Requests: ")
     expect(chart.locator("canvas")).to_be_visible()
@@ -70,7 +70,7 @@ def test_user_without_cluster_rights_lands_on_buckets(server, new_tab):
 def test_status_is_shown_without_the_right_to_the_history(server, new_tab):
     tab = new_tab().log_in(server.new_user("watcher", ["cairn:GetStatus"]))
     tab.open()
-    tab.expect_text("any 2 drives can fail without loss")
+    tab.expect_text("Healthy, but not protected against a disk failure")
     tab.expect_text("cairn:GetMetricsHistory")
 
 

@@ -11,7 +11,7 @@
 //! - [`recovery`]: backups, the loss of the metadata, and its recovery
 //! - [`faults`] and [`disk_faults`]: random faults
 //! - [`upgrade`]: an upgrade of the state machine
-//! - [`workload`], [`model`], [`identity`], [`history`] and [`notifications`]: clients; [`invariants`]: continuous checks
+//! - [`workload`], [`model`], [`identity`], [`history`] and [`notifications`]: clients; [`invariants`] and [`verdict`]: continuous checks
 
 mod clock;
 mod directories;
@@ -33,6 +33,7 @@ pub mod storage_only;
 mod tiers;
 mod trace;
 mod upgrade;
+mod verdict;
 mod workload;
 
 use std::cell::{Cell, RefCell};
@@ -301,7 +302,7 @@ impl World {
             self.note(&format!("all serve after {:?}", started.elapsed()));
             self.until.set(Some(Instant::now() + COOLDOWN));
         };
-        let watching = Box::pin(self.check_continuously());
+        let watching = select(Box::pin(self.check_continuously()), Box::pin(verdict::margins_are_never_too_high(self)));
         match select(Box::pin(async { futures::join!(scenario, clients, users, past, events, modeled) }), watching)
             .await
         {
@@ -374,6 +375,7 @@ impl World {
         let redundant = timeout(REPAIR_TIMEOUT, self.wait_until_redundant(now, &last)).await;
         assert!(redundant.is_ok(), "not fully redundant within {REPAIR_TIMEOUT:?}: {}", last.borrow());
         self.note(&format!("fully redundant after {:?}", started.elapsed()));
+        Box::pin(verdict::margins_become_exact(self)).await;
         self.within(SERVE_TIMEOUT, "all have the same rows", self.wait_until_converged()).await;
         (0..self.machines.len()).for_each(|turn| self.check_invariants(turn));
         assert!(

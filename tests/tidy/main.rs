@@ -259,6 +259,34 @@ fn gateway_resolves_bucket_names_only_during_authorization() {
 }
 
 #[test]
+fn only_the_verdict_decides_on_safety() {
+    let verdict = ["node/admin-api/src/api/verdict.rs", "node/src/admin/status/verdict"];
+    // The fields that repeat the verdict, the means to make one, and what it is made from; each with its other legitimate users.
+    let rules: [(&str, &[&str]); 9] = [
+        (".fully_redundant", &[]),
+        ("status.reasons", &[]),
+        ("data.survives_", &[]),
+        ("SafetyFinding {", &[]),
+        ("needs_attention:", &[]),
+        (".set_verdict(", &["node/src/admin/status/observe.rs"]),
+        (".margins(", &["node/src/admin/status/observe.rs"]),
+        (".stripes_by_margin", &["node/src/admin/status/report.rs", "node/src/metrics/status.rs"]),
+        ("\"SAFE", &["node/admin-api/src/format/safety.rs"]),
+    ];
+    let mut wrong = Vec::new();
+    for path in files(".rs") {
+        let (name, text) = (relative(&path), fs::read_to_string(&path).unwrap());
+        let is_in = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
+        if is_in(&["src/", "node/", "console/"]) && !is_in(&verdict) && !name.contains("/tests") {
+            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            let broken = rules.iter().filter(|(pattern, allowed)| code.contains(pattern) && !is_in(allowed));
+            wrong.extend(broken.map(|(pattern, _)| format!("{name}: {pattern}")));
+        }
+    }
+    assert!(wrong.is_empty(), "display `ClusterStatus::verdict()` instead: {wrong:#?}");
+}
+
+#[test]
 fn every_crate_has_a_readme() {
     for manifest in files("Cargo.toml") {
         let readme = manifest.with_file_name("README.md");

@@ -13,8 +13,8 @@ mod upgrade;
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::quorum::NoQuorumReport;
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::format::safety::data_margin;
-use cairn_admin_api::format::{bytes, counted};
+use cairn_admin_api::api::verdict::SafetyLevel;
+use cairn_admin_api::format::{bytes, counted, safety};
 use cairn_admin_api::{Empty, endpoints};
 use maud::{Markup, html};
 
@@ -90,28 +90,29 @@ fn actions(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
 
 fn summary(status: &ClusterStatus) -> Markup {
     let ClusterStatus { nodes, drives, metadata, .. } = status;
+    let verdict = status.verdict();
     let alive = nodes.iter().filter(|node| node.is_alive()).count();
     let voters = match nodes.len() {
         1 => "Single node".to_owned(),
-        _ => format!("{}, of which {} more may fail", counted(metadata.voters, "voter"), metadata.survives_nodes),
+        _ => format!(
+            "{}, of which {} more may fail",
+            counted(metadata.voters, "voter"),
+            verdict.metadata.nodes.unwrap_or(0)
+        ),
     };
     let in_use = drives.iter().filter(|drive| drive.state != DriveState::Lost && drive.problem.is_none()).count();
     let in_state = |state| drives.iter().filter(|drive| drive.state == state).count();
     let others = format!("{} draining, {} lost", in_state(DriveState::Draining), in_state(DriveState::Lost));
     let stored = bytes(drives.iter().map(|drive| drive.bytes).sum());
-    let redundancy = match status.data.as_of_index {
-        None => "Unknown",
-        Some(_) if status.fully_redundant => "Complete",
-        Some(_) => "Reduced",
-    };
-    let margin = match data_margin(status) {
+    let margin = match verdict.data.drives {
         None => "The margin is not known".to_owned(),
-        Some(_) if status.data.survives_drives == Some(u8::MAX) => "No data is on the drives yet".to_owned(),
+        Some(..0) => "Some data may be unreadable".to_owned(),
+        Some(_) if !status.has_chunks() => "No data is on the drives yet".to_owned(),
         Some(drives) => format!("Survives the loss of {}", counted(drives, "more drive")),
     };
     html! {
         div.stats {
-            (ui::stat("Redundancy", redundancy, margin))
+            (ui::stat("Redundancy", safety::label(verdict.level), margin))
             (ui::stat("Nodes alive", format!("{alive} of {}", nodes.len()), voters))
             (ui::stat("Drives in use", format!("{in_use} of {}", drives.len()), others))
             (ui::stat("On the drives", stored, format!("With parity; erasure coding {}", status.standard)))
@@ -120,12 +121,12 @@ fn summary(status: &ClusterStatus) -> Markup {
 }
 
 fn findings(status: &ClusterStatus) -> Markup {
-    let is_unreadable = status.data.stripes_lost + status.data.stripes_unreachable > 0;
+    let verdict = status.verdict();
     html! {
         (overview::recovery_banner(status))
-        @if !status.fully_redundant {
-            (ui::notice(if is_unreadable { Tone::Danger } else { Tone::Warning }, html! {
-                strong { "The cluster is not fully redundant." } (list(&status.reasons))
+        @if !verdict.level.is_healthy() {
+            (ui::notice(if verdict.level >= SafetyLevel::AtRisk { Tone::Danger } else { Tone::Warning }, html! {
+                strong { (safety::sentence(status)) "." } (list(&verdict.problems()))
             }))
         }
         @if status.repair.paused {

@@ -40,7 +40,7 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
         // One element for the parts that come and go, so that a refresh keeps the charts.
         div.stack {
             (recovery_banner(&status))
-            (safety::banner(&status, history.as_ref().ok()))
+            (safety::banner(&status))
             (jobs(&status))
             @if status.stored.buckets == 0 { (first_steps()) }
         }

@@ -16,6 +16,7 @@ use crate::apply::change_watchers::ChangeWatchers;
 use crate::apply::hash_history::{HashHistory, HashSample};
 use crate::apply::rejections::{RejectedOperations, RejectionHistory};
 use crate::apply::row_cache::RowCache;
+use crate::apply::stripe_observers::StripeObservers;
 use crate::checkpoint::space::{APPEND_OVERHEAD_BYTES, SpaceState};
 use crate::config::FlushPolicy;
 use crate::leader::clock::Timestamps;
@@ -42,6 +43,7 @@ pub(crate) struct Applied {
     reclaim_urgent: AtomicBool,
     pub(crate) space: SpaceState,
     pub(crate) change_watchers: ChangeWatchers,
+    pub(crate) stripe_observers: StripeObservers,
     /// Notified when a flush becomes due or its deadline changes.
     flush_wanted: Notify,
 }
@@ -143,6 +145,7 @@ impl Applied {
             reclaim_urgent,
             space: SpaceState::default(),
             change_watchers: ChangeWatchers::default(),
+            stripe_observers: StripeObservers::default(),
             flush_wanted,
         }
     }
@@ -229,6 +232,7 @@ impl Applied {
             self.flush_wanted.notify_one();
         }
         drop(inner);
+        self.stripe_observers.notify(step.effects);
         self.index.replace(index);
         self.change_watchers.notify(step.effects);
         Ok(())
@@ -248,6 +252,7 @@ impl Applied {
         inner.hash_history = HashHistory::default();
         inner.snapshots_installed += 1;
         drop(inner);
+        self.stripe_observers.notify_replaced();
         self.index.replace(index);
         self.change_watchers.notify_all();
         Ok(())

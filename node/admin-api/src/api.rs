@@ -45,6 +45,7 @@ pub mod target;
 pub mod trace;
 pub mod unreadable;
 pub mod upgrade;
+pub mod verdict;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,8 @@
 //! Produces the cluster status.
 //!
 //! Every figure is counted: stripes by the repair daemon's reconciliation scan, drives by the ledgers, and copies of the log by the
-//! log itself. Only the repair leader has the results of the scan, so other nodes fetch the status from it.
+//! log itself. Only the repair leader has the results of the scan, so other nodes fetch them from it (`observe`). The
+//! responding node then decides whether the data is safe (`verdict`).
 
 pub(super) mod backup;
 mod capacity;
@@ -10,13 +11,15 @@ mod degraded;
 mod durability;
 pub mod engine;
 pub(super) mod nodes;
+mod observe;
 pub(super) mod probe;
 pub mod quorum;
 pub(super) mod recovery;
 mod report;
 pub(super) mod transfers;
+mod verdict;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_admin_api::Empty;
@@ -24,23 +27,21 @@ use cairn_admin_api::api::certificate::check_expiry;
 use cairn_admin_api::api::drive::EngineStats;
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
-use cairn_cluster::Liveness;
 use cairn_core::{Clock, DriveId, Drives};
 use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, MetadataNode};
+use cairn_repair::margins::{Damage, MarginTracker};
+use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
 
-use self::probe::Probes;
 use self::report::Sources;
 pub(super) use self::report::drive_state;
 use super::AdminDeps;
 use super::error::Result;
-use super::rpc::{self, RpcError};
+use super::rpc;
 use crate::drives::local::LocalDrives;
-use crate::drives::names::Names;
 use crate::memory_monitor::MemoryMonitor;
 use crate::peers::certificates::Certificates;
-use crate::peers::rpc::STATUS;
 use crate::peers::view::ClusterView;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,14 +62,15 @@ pub struct StatusService {
     repair_status: StatusTracker,
     repair_limiter: Arc<RateLimiter>,
     faults: Arc<FaultQueue>,
+    damage: Arc<DamageSet>,
+    known_damage: Mutex<Damage>,
+    margins: MarginTracker,
 }
 
-/// The status for an operator: corrected by probing the nodes, and with advice.
+/// The status for an operator, with advice.
 pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<ClusterStatus> {
     let cluster = service.cluster_view.as_ref();
-    let (status, probes) = futures::join!(service.cluster(), Probes::of_alive(cluster));
-    let mut status = status?;
-    probes.apply(&mut status);
+    let (mut status, probes) = service.assessed(rpc::remote_repair_leader(&service.repair_status, cluster)).await?;
     for (drive, count) in service.local_drives.damaged() {
         probe::record_damage(&mut status, drive, count);
     }
@@ -119,31 +121,20 @@ impl StatusService {
             repair_status: deps.repair_status.clone(),
             repair_limiter: deps.repair_limiter.clone(),
             faults: deps.faults.clone(),
+            damage: deps.damage.clone(),
+            known_damage: Mutex::default(),
+            margins: MarginTracker::start(deps.client.clone()),
         }
     }
 
-    /// The repair leader's status. If it does not respond, the local status, marked as not fully redundant.
+    /// The status with its verdict, but without advice.
     pub async fn cluster(&self) -> Result<ClusterStatus> {
-        let Some((cluster, repair_leader)) = rpc::remote_repair_leader(&self.repair_status, self.cluster_view.as_ref())
-        else {
-            return self.local().await;
-        };
-        let liveness = cluster.members.borrow().liveness(repair_leader);
-        let response = match liveness {
-            Liveness::Alive => rpc::call(&cluster.pool, repair_leader, STATUS, &Empty {}, RPC_TIMEOUT).await,
-            Liveness::Suspect | Liveness::Dead => Err(RpcError::Unreachable),
-        };
-        let reason = match response {
-            Ok(status) => return Ok(status),
-            Err(error) => format!("the repair leader {repair_leader} does not respond: {error}"),
-        };
-        let mut status = self.local().await?;
-        status.reasons.push(Names::read(&self.client.read_stale())?.replace_ids(&reason));
-        status.fully_redundant = false;
-        Ok(status)
+        let leader = rpc::remote_repair_leader(&self.repair_status, self.cluster_view.as_ref());
+        Ok(Box::pin(self.assessed(leader)).await?.0)
     }
 
-    pub(super) async fn local(&self) -> Result<ClusterStatus> {
+    /// The status from this node's rows and repair daemon, without a verdict.
+    async fn local(&self) -> Result<ClusterStatus> {
         let view = self.client.read().await?;
         let (metadata, nodes) = nodes::read(&view, &self.node.status(), self.cluster_view.as_ref())?;
         let sources = Sources {
@@ -152,7 +143,6 @@ impl StatusService {
             repair_status: &self.repair_status,
             throttle: self.repair_limiter.status(),
             now: self.clock.elapsed(),
-            faults_waiting: self.faults.waiting(),
             metadata,
             nodes,
             wall: self.clock.wall(),
@@ -160,15 +150,6 @@ impl StatusService {
         let mut status = report::build(&view, &sources)?;
         status.undecryptable_access_keys = self.secret_cipher.count_undecryptable(&view)?;
         status.backups = backup::read(&view, &self.node, self.clock.wall())?.backups;
-        if let runs @ 1.. = self.node.status().maintenance.runs_with_deleted_files {
-            let runs = cairn_admin_api::format::counted(runs, "metadata run");
-            status.fully_redundant = false;
-            status.reasons.push(format!("files of {runs} were deleted from a drive and are being restored"));
-        }
-        if let Some(read_only) = self.client.read_only() {
-            status.fully_redundant = false;
-            status.reasons.insert(0, read_only.to_string());
-        }
         Ok(status)
     }
 

@@ -7,14 +7,19 @@
 //! A drive that cannot be opened is represented by a placeholder that returns the error. Its chunks may be intact, so
 //! it is not declared lost; reads use the other drives.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_admin_api::api::metadata::MetadataDrive;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex};
+use cairn_journal::WriterMode;
+use cairn_metadata::MetadataStatus;
 use cairn_repair::scan::damage::{DamageRecord, DamageSet};
-use cairn_storage_node::{DamageSink, Drive, DriveOptions, FailedDrive, IndexKind, OpenError, Scrub, ScrubConfig};
+use cairn_storage_node::{
+    DamageSink, Drive, DriveDir, DriveOptions, FailedDrive, IndexKind, OpenError, Scrub, ScrubConfig,
+};
 use futures::future::join_all;
 
 use crate::drives::fullness_log::FullnessLog;
@@ -22,6 +27,7 @@ use crate::drives::locked::LockedDrives;
 use crate::drives::locked::UnusableDir;
 use crate::drives::metadata_drives::MetadataDrives;
 use crate::drives::opening::open_all;
+use crate::drives::report::{LogReport, StorageReport, disk_names};
 use crate::drives::topology::MissingDrive;
 use crate::environment::Environment;
 
@@ -40,6 +46,7 @@ pub struct LocalDrives {
     /// Kept here so that their locks are released together with those of the data drives.
     metadata: Arc<MetadataDrives>,
     notices: Vec<String>,
+    disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
 }
 
 #[derive(Debug)]
@@ -115,7 +122,34 @@ impl LocalDrives {
         notices.extend(failed.iter().chain(&unneeded).map(|failed| format!("a drive cannot be used: {failed}")));
         let metadata = locked.metadata().clone();
         notices.extend(metadata.describe().iter().filter_map(MetadataDrive::warning));
-        Ok(Self { entries: Mutex::new(entries), failed: placeholders, sets: Mutex::default(), metadata, notices })
+        let drives = Self {
+            entries: Mutex::new(entries),
+            failed: placeholders,
+            sets: Mutex::default(),
+            metadata,
+            notices,
+            disks: Mutex::default(),
+        };
+        drives.opened().iter().for_each(|drive| drives.record_disks(drive.dir(), env));
+        drives.metadata.usable().iter().for_each(|dir| drives.record_disks(dir, env));
+        Ok(drives)
+    }
+
+    /// Finds the disks of a drive that has just been opened: later, the disk may hang. A simulated drive has none.
+    pub fn record_disks(&self, dir: &DriveDir, env: &Environment) {
+        if env.writer_mode == WriterMode::Thread {
+            let names = disk_names(dir);
+            self.disks.lock().unwrap_or_else(PoisonError::into_inner).insert(dir.identity().drive, names);
+        }
+    }
+
+    /// Needs no I/O. `metadata` is the status of this node's member, if it has one.
+    pub fn report(&self, metadata: Option<&MetadataStatus>) -> StorageReport {
+        let problem = |store: &dyn ChunkStore| Some((store.drive(), store.writable().err()?.to_string()));
+        let mut problems: BTreeMap<_, _> = self.failed.iter().filter_map(|drive| problem(&**drive)).collect();
+        problems.extend(self.entries().iter().filter_map(|entry| problem(&*entry.published)));
+        let disks = self.disks.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        StorageReport { disks, log: metadata.map(|status| LogReport::new(status, &problems)), problems }
     }
 
     pub fn metadata(&self) -> &MetadataDrives {
@@ -158,7 +192,7 @@ impl LocalDrives {
     }
 
     /// The open drives that have returned damaged chunks, and how many.
-    pub fn damaged(&self) -> std::collections::BTreeMap<DriveId, u64> {
+    pub fn damaged(&self) -> BTreeMap<DriveId, u64> {
         let counts = self.opened().into_iter().map(|drive| (drive.drive(), drive.damaged_chunks()));
         counts.filter(|(_, damaged)| *damaged > 0).collect()
     }
@@ -184,6 +218,7 @@ impl LocalDrives {
 
     /// Adds a drive while the process runs.
     pub fn add(&self, drive: Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) {
+        self.record_disks(drive.dir(), env);
         self.publish(drive.clone());
         let scrub = Some(start_scrub(&drive, env, damage));
         monitor(&drive);

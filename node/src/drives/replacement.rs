@@ -223,6 +223,7 @@ impl DriveAdder {
         }
         let dir = Arc::new(metadata_drives::format(&self.env, path, self.cluster, self.node)?);
         dir.use_generation(self.generation)?;
+        self.local.record_disks(&dir, &self.env);
         log_drives.add_metadata_drive(dir.clone());
         let error = match self.registry.read_only_reason() {
             Some(reason) => Some(format!("It is not used yet, because {reason}")),

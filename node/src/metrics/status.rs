@@ -3,6 +3,7 @@
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::api::verdict::{SafetyLevel, Verdict};
 use prometheus_client::registry::Registry;
 
 use crate::metrics::degraded;
@@ -12,14 +13,7 @@ use crate::metrics::register::{Labels, counter, counters, gauge, gauges};
 pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     let version = vec![("version", status.version.clone())];
     gauges(registry, "build", "Always 1; the label holds the version", [(version, 1)]);
-    let help = "Whether every stripe has the full redundancy of its profile";
-    gauge(registry, "fully_redundant", help, u64::from(status.fully_redundant));
-    gauge(
-        registry,
-        "redundancy_problems",
-        "Number of reasons why the cluster is not fully redundant",
-        status.reasons.len() as u64,
-    );
+    verdict(registry, &status.verdict());
     data(registry, status);
     degraded::register(registry, status);
     metadata(registry, status);
@@ -30,15 +24,31 @@ pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     repair(registry, status);
 }
 
+fn verdict(registry: &mut Registry, verdict: &Verdict) {
+    let levels = SafetyLevel::ALL.map(|level| (vec![("level", level.to_string())], u64::from(level == verdict.level)));
+    gauges(registry, "safety_level", "1 for the level of the verdict on safety, and 0 for the others", levels);
+    let help = "Whether every stripe has the full redundancy of its profile";
+    gauge(registry, "fully_redundant", help, u64::from(verdict.level.is_healthy()));
+    let help = "Number of reasons why the cluster is not fully redundant";
+    gauge(registry, "redundancy_problems", help, verdict.problems().len() as u64);
+    let Verdict { data, metadata, .. } = verdict;
+    for (name, help, margin) in [
+        ("data_survives_drives", "Further drives that may be lost without losing data", data.spare_drives()),
+        ("data_survives_nodes", "Further nodes that may be lost without losing data", data.nodes),
+        ("data_survives_zones", "Further zones that may be lost without losing data", data.zones),
+        (
+            "metadata_survives_drives",
+            "Further drives that may be lost without losing metadata",
+            metadata.spare_drives(),
+        ),
+        ("metadata_survives_nodes", "Further nodes that may be lost without losing quorum", metadata.nodes),
+    ] {
+        gauges(registry, name, help, margin.map(|margin| (Labels::new(), u64::from(margin))));
+    }
+}
+
 fn data(registry: &mut Registry, status: &ClusterStatus) {
     let data = &status.data;
-    // Omitted until the first scan has finished.
-    let survives = data.survives_drives.map(|drives| (Labels::new(), u64::from(drives)));
-    gauges(registry, "data_survives_drives", "Further drives that may be lost without losing data", survives);
-    let nodes = data.survives_nodes.map(|nodes| (Labels::new(), u64::from(nodes)));
-    gauges(registry, "data_survives_nodes", "Further nodes that may be lost without losing data", nodes);
-    let zones = data.survives_zones.map(|zones| (Labels::new(), u64::from(zones)));
-    gauges(registry, "data_survives_zones", "Further zones that may be lost without losing data", zones);
     let nines = status.durability.map(|durability| (Labels::new(), u64::from(durability.nines)));
     gauges(registry, "durability_nines", "Estimated annual durability against independent drive failures", nines);
     let heals = status.durability.map(|durability| (Labels::new(), u64::from(durability.healing.is_automatic())));
@@ -71,10 +81,6 @@ fn data(registry: &mut Registry, status: &ClusterStatus) {
 
 fn metadata(registry: &mut Registry, status: &ClusterStatus) {
     let metadata = &status.metadata;
-    let drives = "Further drives that may be lost without losing metadata";
-    gauge(registry, "metadata_survives_drives", drives, u64::from(metadata.survives_drives));
-    let nodes = "Further nodes that may be lost without losing quorum";
-    gauge(registry, "metadata_survives_nodes", nodes, u64::from(metadata.survives_nodes));
     gauge(registry, "voters", "Raft voters", metadata.voters as u64);
     gauge(registry, "voters_target", "Target number of Raft voters", metadata.voters_target as u64);
     gauge(registry, "leader_known", "Whether a Raft leader is known", u64::from(metadata.leader.is_some()));

@@ -14,6 +14,7 @@ use cairn_metadata::SnapshotProgress;
 use minicbor::{Decode, Encode};
 
 use crate::drives::local::LocalDrives;
+use crate::drives::report::StorageReport;
 use crate::memory_monitor::MemoryMonitor;
 use crate::peers::certificates::Certificates;
 use crate::peers::certificates::ExpiryTimes;
@@ -67,6 +68,9 @@ pub struct NodeInfoResponse {
     /// The newest state machine version that it supports.
     #[n(11)]
     pub version_max: u8,
+    /// `None` while it is starting, and from release 0.1.0.
+    #[n(12)]
+    pub storage: Option<StorageReport>,
     /// Set if it has outgrown its memory budget. A sentence without its subject.
     #[n(20)]
     pub memory_warning: Option<String>,
@@ -156,6 +160,10 @@ impl NodeInfoService {
             version_max: self.version_max,
             wall_ms: self.clock.wall().as_millis(),
             nodes: std::iter::once(local_node.clone()).chain(others).take(NODES_MAX).collect(),
+            storage: self
+                .local
+                .get()
+                .map(|(.., local)| local.report(self.raft.node().ok().map(|node| node.status()).as_ref())),
             ready: self.is_ready(),
             transport_security: self.transport_security,
             certificates: self.local.get().map(|(certificates, ..)| certificates.expiry()).unwrap_or_default(),

@@ -17,8 +17,11 @@ use crate::peers::secret_manager::PeerSecretManager;
 /// Registers a node and assigns its Raft member id.
 pub const REGISTER: Method = Method(1);
 
-/// Returns the cluster status, from the repair leader.
+/// Returns the cluster status, from the repair leader. Used only between release 0.1.0 and later ones.
 pub const STATUS: Method = Method(2);
+
+/// Returns the status without a verdict, and the damage that the repair leader knows.
+pub const REPAIR_REPORT: Method = Method(70);
 
 /// Lists unreadable objects, from the repair leader.
 pub const UNREADABLE: Method = Method(6);
@@ -130,7 +133,7 @@ impl Service for ControlService {
                 STATUS | MASTER_KEYS | DRIVE_OPERATION | ADD_DRIVE | UNREADABLE | TRACE | METRICS_HISTORY => {
                     self.admin.get()?.handle(request).await
                 }
-                BACKUP_LABEL => self.admin.get()?.handle(request).await,
+                BACKUP_LABEL | REPAIR_REPORT => self.admin.get()?.handle(request).await,
                 FORMATION => Ok(Reply::head(self.membership.clone())),
                 NODE_INFO => self.node_info.handle(),
                 CLIENT_LATENCY | REPORT_DAMAGE | RELAY_DAMAGE => self.repair.get()?.handle(request).await,

@@ -149,6 +149,10 @@ pub async fn serve(
     let Some(runtime) = Box::pin(startup_setup::apply(runtime, setup, signals.received())).await? else {
         return Ok(StopReason::Signal);
     };
+    let safety: Vec<String> = match runtime.admin.status().cluster().await {
+        Ok(status) => cairn_admin_api::format::safety::banner_lines(&status.verdict()).collect(),
+        Err(error) => vec![format!("  safety       unknown: {error}")],
+    };
     let certificate = runtime.gateway().tls().map(|tls| tls.files().certificate.clone());
     let endpoint = tls::endpoint(address, certificate.is_some());
     let entry = RunningNode {
@@ -174,6 +178,7 @@ pub async fn serve(
         console: console.as_ref(),
         login_link: *prints_login_link,
         drives,
+        safety: &safety,
     };
     print_banner(&banner, &runtime, warnings);
     service_manager::ready(format_args!("Serving S3 on {endpoint}"));
@@ -221,21 +226,16 @@ struct Banner<'a> {
     console: Option<&'a ConsoleListener>,
     login_link: bool,
     drives: &'a str,
+    safety: &'a [String],
 }
 
 fn print_banner(banner: &Banner<'_>, runtime: &NodeRuntime, warnings: &[String]) {
-    let &Banner { state, endpoint, address, metrics_endpoint, console, login_link, drives } = banner;
+    let &Banner { state, endpoint, address, metrics_endpoint, console, login_link, drives, safety } = banner;
     let standard = runtime.standard_geometry();
     terminal::print(format_args!("Cairn {} serves S3 on {endpoint}", env!("CARGO_PKG_VERSION")));
     terminal::print(format_args!("  drives       {}{drives}", runtime.drive_count()));
-    match standard.tolerance() {
-        0 => terminal::print(format_args!(
-            "  coding       {standard}: no redundancy; the data is lost if the drive fails"
-        )),
-        m => terminal::print(format_args!(
-            "  coding       {standard}: any {m} may be lost while `cairn status` says SAFE"
-        )),
-    }
+    terminal::print(format_args!("  coding       {standard}; `cairn status` shows how many drives may fail"));
+    safety.iter().for_each(terminal::print);
     terminal::print(runtime.memory().banner_line());
     if let Some(metrics_endpoint) = metrics_endpoint {
         terminal::print(format_args!("  metrics      http://{metrics_endpoint}/metrics"));

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{DriveId, Drives};
+use cairn_core::{DriveId, Drives, Geometry};
 use cairn_metadata::{Client, query};
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
@@ -26,6 +26,7 @@ pub(crate) struct Settings {
     drives: BTreeMap<DriveId, DriveState>,
     /// The drive class of each drive, and then of each profile.
     classes: Vec<Option<String>>,
+    geometries: Vec<Geometry>,
     pub repair: RepairSettingsRow,
     pub is_recovering: bool,
 }
@@ -40,9 +41,11 @@ impl Settings {
     pub fn read(rows: &impl RowSource) -> Result<Self, RowError> {
         let (drives, mut classes): (_, Vec<_>) =
             drive_states(rows)?.into_iter().map(|(drive, row)| ((drive, row.state), row.class)).unzip();
-        classes.extend(query::profiles(rows)?.into_iter().map(|(_, row)| row.drive_class));
+        let profiles = query::profiles(rows)?;
+        let geometries = profiles.iter().map(|(_, row)| row.geometry).collect();
+        classes.extend(profiles.into_iter().map(|(_, row)| row.drive_class));
         let repair = RepairSettingsRow::get(rows, &())?.unwrap_or_default();
-        Ok(Self { drives, classes, repair, is_recovering: RecoveryRow::unfinished(rows)?.is_some() })
+        Ok(Self { drives, classes, geometries, repair, is_recovering: RecoveryRow::unfinished(rows)?.is_some() })
     }
 
     /// Whether any active drive has used up its headroom.

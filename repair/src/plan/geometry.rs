@@ -5,6 +5,7 @@
 //! a degraded stripe, and too few drives to rebuild it --after a delay--> a narrower geometry (4+2 -> 2+2)
 //! a narrow stripe, and enough drives for a wider one ---after a delay--> wider, up to the profile's geometry
 //! a stripe that needs the files of detached drives ----at once--------> a narrower geometry, unless it can be rebuilt
+//! a stripe with less parity than its profile ----------at once--------> the profile's parity
 //! ```
 //!
 //! Delays are measured from the times in the drive rows, so they do not restart when another daemon takes over. Pure:

@@ -1,9 +1,7 @@
-//! Identifies the stripes that hold only files of the metadata backup. They are repaired like any other, with two exceptions:
+//! Identifies the stripes that hold only files of the metadata backup.
 //!
-//! - The first backup is written as soon as the cluster exists, possibly on one drive. When more drives allow more parity, its
-//!   stripes are re-encoded at once; otherwise they would determine the redundancy that the cluster reports.
-//! - After a recovery, files of the old backup may be gone. They are not user data, and their rows are deleted once the recovery
-//!   is finished, so they are not reported as lost.
+//! After a recovery, files of the old backup may be gone. They are not user data, and their rows are deleted once the recovery is
+//! finished, so they are not reported as lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -16,7 +14,7 @@ use cairn_state_machine::{Row, RowError, RowSource, Table};
 
 use super::{PAGE, scan_table};
 
-pub(super) async fn stripes(rows: &(impl RowSource + Sync)) -> Result<BTreeSet<StripeId>, RowError> {
+pub(crate) async fn stripes(rows: &(impl RowSource + Sync)) -> Result<BTreeSet<StripeId>, RowError> {
     let mut extents = Vec::new();
     scan_table::<BackupFileRow>(rows, Table::BackupFile, &[Table::BackupFile as u8], &mut |_, file| {
         extents.push(file.extent);

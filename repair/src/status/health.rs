@@ -11,7 +11,6 @@
 //! ```
 
 pub mod count;
-pub mod domains;
 pub mod walk;
 
 use std::collections::BTreeMap;
@@ -119,6 +118,10 @@ impl Unavailable {
 
     pub fn is_unresponsive(&self, drive: DriveId) -> bool {
         self.drives.get(&drive).is_some_and(|entry| entry.unresponsive)
+    }
+
+    pub fn unresponsive_drives(&self) -> impl Iterator<Item = DriveId> {
+        self.drives.iter().filter(|(_, entry)| entry.unresponsive).map(|(drive, _)| *drive)
     }
 
     /// The chunks that are missing or corrupt on responsive drives.

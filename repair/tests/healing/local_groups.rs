@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use cairn_core::{DriveId, NodeId};
 use cairn_erasure::testing::DriveFault;
 use cairn_repair::Redundancy;
+use cairn_repair::margins::{Conditions, Margin, MarginTracker};
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
@@ -40,6 +41,12 @@ fn all(geometry: &'static str, tolerance: u8) -> impl Fn(&TestCluster, &Redundan
     }
 }
 
+async fn margin(cluster: &TestCluster) -> Margin {
+    let conditions = Conditions::read(&cluster.client.read_stale()).unwrap();
+    let margins = MarginTracker::start(cluster.client.clone()).margins(&conditions).await.unwrap();
+    margins.unwrap().into_values().reduce(Margin::least).unwrap()
+}
+
 async fn read_without_each_zone(cluster: &TestCluster) {
     for zone in 0..4 {
         let drives: Vec<u64> = (1..=20).filter(|node| node % 4 == zone).collect();
@@ -58,8 +65,9 @@ fn bucket_is_reencoded_to_local_groups_and_back() {
         let daemon = cluster.daemon().await;
         for (geometry, tolerance) in [("12+2+2", 3), ("12+4", 4)] {
             change_to(cluster, geometry).await;
-            let found = cluster.until(&daemon, geometry, all(geometry, tolerance)).await;
-            assert_eq!((found.survives_nodes, found.survives_zones), (Some(tolerance), Some(1)));
+            cluster.until(&daemon, geometry, all(geometry, tolerance)).await;
+            let found = margin(cluster).await;
+            assert_eq!((found.nodes, found.zones), (Some(tolerance.into()), Some(1)));
             read_without_each_zone(cluster).await;
         }
         daemon.daemon.stop().await;
@@ -79,8 +87,8 @@ fn four_lost_drives_are_rebuilt_so_that_a_zone_can_still_fail() {
         cluster.set_drive_state(&lost, Active, Lost).await;
         cluster.set_liveness(&lost, cairn_repair::NodeLiveness::Dead);
         let daemon = cluster.daemon().await;
-        let found = cluster.until(&daemon, "the stripe is rebuilt", all("12+2+2", 3)).await;
-        assert_eq!(found.survives_zones, Some(1));
+        cluster.until(&daemon, "the stripe is rebuilt", all("12+2+2", 3)).await;
+        assert_eq!(margin(cluster).await.zones, Some(1));
         daemon.daemon.stop().await;
         read_without_each_zone(cluster).await;
     });

@@ -248,3 +248,13 @@ impl Drop for Cluster {
         }
     }
 }
+
+/// Whether a status shows fully redundant stripes. Voters may still be down, which repair cannot change.
+pub fn is_rebuilt(status: &serde_json::Value) -> bool {
+    let is_about_voters = |finding: &serde_json::Value| {
+        ["node_down", "metadata_degraded", "weak_metadata", "shared_disk"].iter().any(|kind| finding["kind"] == *kind)
+    };
+    let holds_up_repair = |drive: &serde_json::Value| drive["problem"].is_string();
+    status["verdict"]["findings"].as_array().is_some_and(|findings| findings.iter().all(is_about_voters))
+        && status["drives"].as_array().is_some_and(|drives| !drives.iter().any(holds_up_repair))
+}

@@ -189,6 +189,11 @@ impl Machine {
         self.switched_on.replace(!self.is_lost.get());
     }
 
+    /// While the power is off, the number of boots so far.
+    pub fn off_since_boot(&self) -> Option<u64> {
+        self.power.borrow().is_off().then(|| self.boots.get())
+    }
+
     /// Shuts the node down gracefully.
     pub fn stop(&self) {
         self.switched_on.replace(false);

@@ -475,7 +475,7 @@ async fn wait_until_reencoded(world: &World, gone: &Machine) {
         let counted = status["data"]["as_of_index"].as_u64().is_some_and(|counted| counted > before);
         let lost =
             status["drives"].as_array().is_some_and(|drives| drives.iter().any(|drive| drive["state"] == "lost"));
-        if counted && lost && status["fully_redundant"] == true {
+        if counted && lost && cairn_harness::cluster::is_rebuilt(&status) {
             assert_ne!(status["data"]["stripes_narrow"], 0, "some stripes must have been narrowed");
             return;
         }

@@ -1,9 +1,9 @@
 //! Whether the data is safe, what to do if it is not, and how many failures it survives.
 
-use cairn_admin_api::api::metrics::MetricsHistory;
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::format::safety::{Level, Safety, data_margin, standard_tolerance};
-use cairn_admin_api::format::{advice, capacity, durability, traffic};
+use cairn_admin_api::api::verdict::{SafetyLevel, Verdict};
+use cairn_admin_api::format::safety::{sentence, standard_tolerance};
+use cairn_admin_api::format::{advice, capacity, durability};
 use maud::{Markup, html};
 
 use crate::ui::{self, Tone, icon};
@@ -14,24 +14,26 @@ const ITEMS_MAX: usize = 8;
 
 const MARKS_MAX: u8 = 8;
 
-pub fn banner(status: &ClusterStatus, history: Option<&MetricsHistory>) -> Markup {
-    let Safety { level, sentence } = Safety::of(status);
-    let (tone, symbol) = match level {
-        Level::Safe => (Tone::Good, icon("shield-check")),
-        Level::Checking => (Tone::Info, icon("hourglass")),
-        Level::Warning => (Tone::Warning, icon("shield-alert")),
-        Level::Critical => (Tone::Danger, icon("shield-x")),
+pub fn banner(status: &ClusterStatus) -> Markup {
+    let verdict = status.verdict();
+    let (tone, symbol) = match verdict.level {
+        level if level >= SafetyLevel::AtRisk || status.capacity.refuses_data() => (Tone::Danger, icon("shield-x")),
+        SafetyLevel::Safe if !verdict.needs_attention => (Tone::Good, icon("shield-check")),
+        SafetyLevel::Unknown => (Tone::Info, icon("hourglass")),
+        _ => (Tone::Warning, icon("shield-alert")),
     };
-    let (problems, remedies) = problems_and_remedies(status, level);
-    let recommendations: Vec<String> = status.advice.iter().cloned().chain(advice::drive_advice(status)).collect();
+    let (problems, remedies) = problems_and_remedies(status, &verdict);
+    let improvements = verdict.caveats().filter_map(|caveat| caveat.remedy.clone());
+    let recommendations: Vec<String> =
+        improvements.chain(status.advice.iter().cloned()).chain(advice::drive_advice(status)).collect();
     html! {
         section.card.safety.(tone.class()) {
             div.safety-summary {
                 (symbol)
                 div {
-                    h2 aria-live="polite" { (sentence) }
-                    @if let Some(caveat) = history.and_then(traffic::shared_disks) {
-                        p.warning { (Tone::Warning.icon()) " " (caveat) "." }
+                    h2 aria-live="polite" { (sentence(status)) }
+                    @for caveat in verdict.caveats().take(ITEMS_MAX) {
+                        p.warning { (Tone::Warning.icon()) " Note: " (caveat.message) "." }
                     }
                 }
                 a.button href=(url!("cluster")) { "Cluster map" (icon("chevron-right")) }
@@ -50,18 +52,11 @@ pub fn banner(status: &ClusterStatus, history: Option<&MetricsHistory>) -> Marku
     }
 }
 
-fn problems_and_remedies(status: &ClusterStatus, level: Level) -> (Vec<String>, Vec<String>) {
-    let down = status.nodes.iter().filter(|node| !node.is_alive());
-    let mut problems: Vec<String> = down.map(|node| format!("Node {} is {}", node.name(), node.liveness)).collect();
-    let mut remedies = Vec::new();
-    if level != Level::Checking {
-        problems.extend(status.reasons.iter().cloned());
-        remedies.extend(advice::remedies(status));
-    }
-    if status.fully_redundant && standard_tolerance(status) == Some(0) {
-        let remedy = "Add drives with `cairn drive add DIR`: three drives tolerate one failure, and six tolerate two.";
-        remedies.push(remedy.to_owned());
-    }
+fn problems_and_remedies(status: &ClusterStatus, verdict: &Verdict) -> (Vec<String>, Vec<String>) {
+    let (mut problems, mut remedies) = match verdict.level {
+        SafetyLevel::Unknown => (Vec::new(), Vec::new()),
+        _ => (verdict.problems(), advice::remedies(status)),
+    };
     problems.extend(capacity::findings(&status.capacity));
     problems.extend(advice::damage_warnings(status).chain(advice::quarantine_warning(status)));
     remedies.extend(capacity::remedy(&status.capacity));
@@ -80,12 +75,8 @@ fn list(messages: &[String]) -> Markup {
 }
 
 pub fn durability(status: &ClusterStatus) -> Markup {
-    let (data, metadata) = (&status.data, &status.metadata);
-    let unknown = match data.survives_drives {
-        Some(_) => "No chunks yet",
-        None if data.stripes_lost + data.stripes_unreachable > 0 => "Partly unreadable",
-        None => "Being checked",
-    };
+    let Verdict { data, metadata, .. } = status.verdict();
+    let unknown = if status.has_chunks() { "Being checked" } else { "No chunks yet" };
     let row = |name: &str, of_data: Option<u8>, of_metadata: u8, target: u8| {
         html! {
             tr {
@@ -95,12 +86,10 @@ pub fn durability(status: &ClusterStatus) -> Markup {
             }
         }
     };
-    let known = |margin: Option<u8>| margin.filter(|margin| *margin != u8::MAX);
-    let nodes = known(data.survives_nodes).map(|nodes| nodes.min(data_margin(status).unwrap_or(nodes)));
     let rows = html! {
-        (row("Drives", data_margin(status), metadata.survives_drives, standard_tolerance(status).unwrap_or(0)))
-        @if status.nodes.len() > 1 { (row("Nodes", nodes, metadata.survives_nodes, 0)) }
-        @if let Some(zones) = metadata.survives_zones { (row("Zones", known(data.survives_zones), zones, 0)) }
+        (row("Drives", data.spare_drives(), metadata.spare_drives().unwrap_or(0), standard_tolerance(status).unwrap_or(0)))
+        @if status.nodes.len() > 1 { (row("Nodes", data.nodes, metadata.nodes.unwrap_or(0), 0)) }
+        @if let Some(zones) = metadata.zones { (row("Zones", data.zones, zones, 0)) }
     };
     let coding = ui::badge(Tone::Neutral, format!("Erasure coding {}", status.standard));
     let body = html! {

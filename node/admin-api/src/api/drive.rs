@@ -48,6 +48,13 @@ pub struct Drive {
     pub engine: Option<EngineStats>,
 }
 
+impl Drive {
+    /// Whether it has a problem other than a lack of space, and has not been declared lost yet.
+    pub fn has_failed(&self) -> bool {
+        self.state != DriveState::Lost && self.problem.is_some() && !self.out_of_space
+    }
+}
+
 /// The state of a drive in the metadata.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

@@ -153,6 +153,11 @@ impl Node {
         self.liveness == Liveness::Alive
     }
 
+    /// Whether its process runs, so that it may serve chunks.
+    pub fn responds(&self) -> bool {
+        matches!(self.liveness, Liveness::Alive | Liveness::NotReady)
+    }
+
     /// Its name in messages: the address, or else the id.
     pub fn name(&self) -> &str {
         self.address.as_deref().unwrap_or(&self.id)

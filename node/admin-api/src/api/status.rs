@@ -11,6 +11,7 @@ use super::consumer::Transfers;
 use super::durability::Durability;
 use super::profile::ClassUsage;
 use super::upgrade::UpgradeStatus;
+use super::verdict::Verdict;
 use super::{drive::Drive, node::Node, quarantine::Quarantine, recovery::Recovery, repair::RepairStatus};
 
 /// The state of the whole cluster.
@@ -22,7 +23,10 @@ pub struct ClusterStatus {
     pub as_of_ms: u64,
     /// The cluster id.
     pub cluster: String,
-    /// Whether every stripe tolerates as many drive failures as it has parity chunks.
+    /// Whether the data is safe. Release 0.1.0 omits it.
+    #[serde(default)]
+    pub verdict: Option<Verdict>,
+    /// Whether the verdict's level is `safe` or `unprotected`: nothing has failed or awaits repair.
     pub fully_redundant: bool,
     /// Why the cluster is not fully redundant; empty if it is.
     pub reasons: Vec<String>,
@@ -68,11 +72,11 @@ pub struct ClusterStatus {
     pub upgrade: UpgradeStatus,
 }
 
-/// The redundancy of the stripes, as of the last reconciliation scan.
+/// The redundancy of the stripes. The margins repeat the verdict, and the counts are from the last reconciliation scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DataRedundancy {
-    /// How many more drives can fail without data loss; 255 without any stripe. Null if data is already unreadable or
-    /// the first scan has not finished.
+    /// How many more drives can fail without data loss; 255 without any data. Null if data may be unreadable already, or
+    /// the verdict is `unknown`.
     pub survives_drives: Option<u8>,
     /// The same for nodes; null if unknown or if there is no data.
     pub survives_nodes: Option<u8>,
@@ -272,6 +276,11 @@ impl ClusterStatus {
 }
 
 impl Capacity {
+    /// Whether new data is refused.
+    pub fn refuses_data(&self) -> bool {
+        self.data_refused || !self.full_nodes.is_empty()
+    }
+
     /// Whether an operator must free or add space.
     pub fn is_full(&self) -> bool {
         self.state == Fullness::Full

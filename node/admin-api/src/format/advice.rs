@@ -14,6 +14,9 @@ use crate::format::{bytes, counted};
 /// The remedies, causes before consequences.
 pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let mut remedies: Vec<String> = status.nodes.iter().filter(|node| !node.is_alive()).map(for_node).collect();
+    let verdict = status.verdict();
+    remedies.extend(verdict.findings.iter().filter(|it| !it.level.is_healthy()).filter_map(|it| it.remedy.clone()));
+    remedies.dedup();
     remedies.extend(for_lost_metadata_drives(status));
     // Drives of a node that is down need no remedy of their own.
     let is_on_live_node = |drive: &&Drive| status.nodes.iter().all(|node| node.id != drive.node || node.is_alive());
@@ -34,14 +37,14 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
         data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0,
         "Repair has no drive to rebuild on: add one with `cairn drive add DIR`.",
     );
-    add(repair.paused && !status.fully_redundant, "Repair is paused: run `cairn repair resume`.");
+    add(repair.paused && !verdict.level.is_healthy(), "Repair is paused: run `cairn repair resume`.");
     let is_idle = repair.chunks_planned + repair.stripes_planned == 0;
     let is_unrebuilt = |drive: &Drive| drive.state == DriveState::Lost && drive.chunks > 0;
     add(
         is_idle && data.stripes_to_reencode > 0 && status.drives.iter().any(is_unrebuilt),
         "Too few drives remain to rebuild the widest stripes: replace the lost drive with `cairn drive replace DRIVE DIR`, or add one with `cairn drive add DIR`. Otherwise they are re-encoded later, by default after a day.",
     );
-    if remedies.is_empty() && !status.fully_redundant {
+    if remedies.is_empty() && !verdict.level.is_healthy() {
         remedies.push(
             "Wait for repair to finish checking and rebuilding: `cairn repair status` shows its progress.".to_owned(),
         );
@@ -140,27 +143,12 @@ pub fn damage_warnings(status: &ClusterStatus) -> impl Iterator<Item = String> {
 pub fn drive_advice(status: &ClusterStatus) -> Vec<String> {
     let mut advice = Vec::new();
     let drives: Vec<&Drive> = status.drives.iter().filter(|drive| drive.state != DriveState::Lost).collect();
-    let mut by_device: BTreeMap<(&str, u64), Vec<&Drive>> = BTreeMap::new();
-    for drive in &drives {
-        if let Some(device) = drive.device {
-            by_device.entry((&drive.node, device)).or_default().push(drive);
-        }
-    }
-    for sharing in by_device.values().filter(|sharing| sharing.len() > 1) {
-        let names = sharing.iter().map(|drive| drive.label.as_str()).collect::<Vec<_>>().join(", ");
-        let log_drives = sharing.iter().filter(|drive| status.metadata.log_drives.contains(&drive.id)).count();
-        let log = if log_drives > 1 { " and several copies of the operation log" } else { "" };
-        advice.push(format!(
-            "{names} share one device: its failure would destroy several chunks of a stripe{log} at once"
-        ));
-    }
     for drive in &drives {
         let warnings = drive.engine.iter().flat_map(|engine| &engine.filesystem_warnings);
         advice.extend(warnings.map(|warning| format!("the filesystem of {}: {warning}", drive.label)));
     }
-    if status.nodes.len() == 1 && drives.len() < 3 {
-        let drives = counted(drives.len(), "drive");
-        advice.push(format!("only {drives}: three drives tolerate one failure, and six tolerate two"));
+    if status.nodes.len() == 1 && drives.len() == 2 {
+        advice.push("only 2 drives: writes stop when one fails; with three they continue".to_owned());
     }
     advice
 }

@@ -2,23 +2,25 @@
 
 use cairn_core::Geometry;
 
-use crate::api::drive::{Drive, DriveState};
+use crate::api::drive::DriveState;
 use crate::api::durability::{Durability, Healing, NINES_MAX};
 use crate::api::status::ClusterStatus;
-use crate::format::safety::{data_margin, standard_tolerance};
+use crate::api::verdict::SafetyLevel;
+use crate::format::safety::standard_tolerance;
 use crate::format::{bytes, counted, duration};
 
 /// Whether the next drive failure heals by itself, and what to do if it does not.
 pub fn healing(status: &ClusterStatus, durability: &Durability) -> String {
     let delay = duration::elapsed(durability.delay_seconds);
     match durability.healing {
-        Healing::Rebuild | Healing::Reencode if data_margin(status) == Some(0) => {
+        Healing::Rebuild | Healing::Reencode if status.verdict().data.drives == Some(0) => {
             "not possible if one more drive fails: some data has no redundancy left".to_owned()
         }
         Healing::Rebuild => format!("automatic: the next drive to fail is rebuilt on the others after {delay}"),
         Healing::Reencode => format!(
             "automatic, but slow without a spare drive: if one more drive fails, data is re-encoded after {delay}"
         ),
+        Healing::NeedsDrive if standard_tolerance(status) == Some(0) => "not possible without parity".to_owned(),
         Healing::NeedsDrive => {
             "not possible if one more drive fails: add a drive with `cairn drive add DIR`".to_owned()
         }
@@ -31,9 +33,9 @@ pub fn healing(status: &ClusterStatus, durability: &Durability) -> String {
 /// What will happen to the drives that have already failed, during their grace period.
 pub fn pending_loss(status: &ClusterStatus) -> Option<String> {
     let grace = duration::elapsed(status.durability?.grace_seconds?);
-    let failed = status.drives.iter().filter(|drive| has_failed(drive)).count();
+    let failed = status.drives.iter().filter(|drive| drive.state == DriveState::Active && drive.has_failed()).count();
     // Repair reports a hold only after the grace period.
-    if failed == 0 || status.repair.hold_reason.is_some() || excess_failures(status).is_some() {
+    if failed == 0 || status.repair.hold_reason.is_some() || status.verdict().level == SafetyLevel::MayBeUnreadable {
         return None;
     }
     let standard: Geometry = status.standard.parse().ok()?;
@@ -47,25 +49,6 @@ pub fn pending_loss(status: &ClusterStatus) -> Option<String> {
         false => "without a spare drive, the data is re-encoded later",
     };
     Some(format!("{drives} will be declared lost when the grace period of {grace} ends; {repair}"))
-}
-
-/// A warning if more drives of a single server have failed than STANDARD tolerates.
-pub fn excess_failures(status: &ClusterStatus) -> Option<String> {
-    let tolerated = usize::from(standard_tolerance(status)?);
-    let failed = status.drives.iter().filter(|drive| has_failed(drive)).count();
-    let rebuilding = status.drives.iter().filter(|drive| drive.state == DriveState::Lost && drive.chunks > 0).count();
-    (status.nodes.len() == 1 && failed > 0 && failed + rebuilding > tolerated).then(|| {
-        format!(
-            "{} failed, but the data tolerates the loss of only {tolerated}. Repair waits for drives to return, and the \
-             server may refuse its next start without them. Before a restart, copy out what is still readable \
-             (docs/how-to/one-machine.md)",
-            counted(failed + rebuilding, "drive")
-        )
-    })
-}
-
-fn has_failed(drive: &Drive) -> bool {
-    drive.state == DriveState::Active && drive.problem.is_some() && !drive.out_of_space
 }
 
 /// For example, `7 nines of durability per year (risk of any loss: at most 1 in 10^7)`.

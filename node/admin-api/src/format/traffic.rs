@@ -47,18 +47,3 @@ pub fn missing_nodes(history: &MetricsHistory) -> Option<String> {
     let names: Vec<&str> = history.nodes.iter().filter(|node| node.error.is_some()).map(|node| node.name()).collect();
     (!names.is_empty()).then(|| format!("Traffic and space do not include {}, which did not respond", names.join(", ")))
 }
-
-/// Qualifies the number of drive failures that the data survives, if drives do not fail independently.
-pub fn shared_disks(MetricsHistory { space, nodes, .. }: &MetricsHistory) -> Option<String> {
-    match (space.drives, space.filesystems) {
-        // The drives of a node that did not respond have not been counted.
-        (2.., 1) if nodes.iter().all(|node| node.error.is_none()) => {
-            Some(format!("All {} drives are on one disk: if that disk fails, all data is lost", space.drives))
-        }
-        (drives, disks) if disks < drives => Some(format!(
-            "{drives} drives are on only {}: one disk failure can count as several",
-            super::counted(disks, "disk")
-        )),
-        _ => None,
-    }
-}

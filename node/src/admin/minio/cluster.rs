@@ -2,8 +2,9 @@
 
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::bucket::SetQuotaRequest;
-use cairn_admin_api::api::drive::{Drive, DriveState};
+use cairn_admin_api::api::drive::Drive;
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::format::safety;
 use cairn_core::Geometry;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -13,13 +14,10 @@ use crate::admin::error::{Result, invalid};
 use crate::admin::{bucket, status};
 
 pub(super) async fn info(call: Call) -> Result<Value> {
-    let ClusterStatus { version, cluster, standard, stored, nodes, drives, .. } =
-        status::get(call.status, Empty {}).await?;
-    let is_online = |drive: &Drive| {
-        drive.state != DriveState::Lost
-            && (drive.problem.is_none() || drive.out_of_space)
-            && nodes.iter().any(|node| node.id == drive.node && node.is_alive())
-    };
+    let status = status::get(call.status, Empty {}).await?;
+    let verdict = status.verdict();
+    let ClusterStatus { version, cluster, standard, stored, nodes, drives, .. } = status;
+    let is_online = |drive: &Drive| !verdict.failed_drives.contains(&drive.id);
     let describe = |drive: &Drive| {
         let used = drive.allocated_bytes.unwrap_or(drive.bytes);
         let available = drive.available_bytes.unwrap_or(0);
@@ -37,7 +35,8 @@ pub(super) async fn info(call: Call) -> Result<Value> {
         json!({
             "endpoint": node.name(),
             "state": if node.is_alive() { "online" } else { "offline" },
-            "version": format!("Cairn {version}"),
+            // This is the only free text that mc prints.
+            "version": format!("Cairn {version} ({})", safety::headline(&verdict)),
             "is_leader": node.is_leader,
             "drives": drives.iter().filter(|drive| drive.node == node.id).map(describe).collect::<Value>(),
         })

@@ -56,9 +56,10 @@ pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanSto
     let view = service.client.read().await?;
     let states = drive_states(&view)?;
     let stays = |owner: &NodeId| *owner != id && ready.contains(owner);
+    let failed = status.verdict().failed_drives;
     let unavailable: BTreeSet<DriveId> = states
         .iter()
-        .filter(|(_, row)| row.state == DriveState::Lost || !stays(&row.node))
+        .filter(|(id, row)| row.state == DriveState::Lost || failed.contains(&id.to_string()) || !stays(&row.node))
         .map(|(id, _)| *id)
         .collect();
     let left = states.iter().filter(|(id, row)| row.state == DriveState::Active && !unavailable.contains(id));

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::durability::{Durability, Healing, NINES_MAX};
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::format::safety::data_margin;
+use cairn_admin_api::api::verdict::{FindingKind, SafetyLevel};
 use cairn_core::Geometry;
 use cairn_metadata::query;
 use cairn_repair::status::HealingReport;
@@ -54,7 +54,8 @@ pub(super) fn estimate(status: &ClusterStatus, assigned: &[Geometry], report: He
     let standard: Geometry = status.standard.parse().ok()?;
     let width = assigned.iter().map(|geometry| geometry.positions()).fold(standard.positions(), usize::max);
     let weakest = assigned.iter().map(|geometry| geometry.tolerance()).fold(standard.tolerance(), usize::min);
-    let margin = usize::from(data_margin(status)?).min(weakest);
+    let verdict = Some(status.verdict()).filter(|verdict| verdict.level != SafetyLevel::Unknown)?;
+    let margin = usize::try_from(verdict.data.drives?).ok()?.min(weakest);
     let drive_bytes = status.drives.iter().map(|drive| drive.bytes).max()?;
     let total_bytes: u64 = status.drives.iter().map(|drive| drive.bytes).sum();
     let healing = healing(status, report, standard, assigned, &healthy, total_bytes);
@@ -73,7 +74,7 @@ pub(super) fn estimate(status: &ClusterStatus, assigned: &[Geometry], report: He
     let rebuild_seconds = bytes.div_ceil(rate);
 
     // While nothing is degraded, the least margin is the tolerance of the weakest geometry in use.
-    let has_failed = |drive: &Drive| drive.problem.is_some() && !drive.out_of_space && drive.chunks > 0;
+    let has_failed = |drive: &Drive| drive.has_failed() && drive.chunks > 0;
     let is_degraded = status.data.stripes_degraded > 0 || status.drives.iter().any(has_failed);
     let tolerance = if is_degraded { weakest } else { margin };
     let data = Chain {
@@ -93,13 +94,16 @@ pub(super) fn estimate(status: &ClusterStatus, assigned: &[Geometry], report: He
         drives: log_drives,
         drives_per_domain: 1.0,
         width: log_drives,
-        tolerance: usize::from(log.survives_drives),
+        tolerance: usize::try_from(verdict.metadata.drives?).ok()?,
         missing: 0,
         delay_seconds: if report.automatic && has_spare { report.grace.as_secs() } else { OPERATOR_SECONDS } as f64,
         rebuild_seconds: METADATA_COPY_SECONDS,
         ..data
     };
     let (data, metadata) = (data.annual_loss_probability(), metadata.annual_loss_probability());
+    let depends_on_one_disk =
+        verdict.caveats().any(|it| it.kind == FindingKind::SharedDisk && it.level != SafetyLevel::Safe);
+    let data = if depends_on_one_disk { data.max(f64::from(ANNUAL_FAILURE_PERCENT) / 100.0) } else { data };
     Some(Durability {
         nines: nines(data + metadata),
         data_nines: nines(data),
@@ -201,7 +205,7 @@ mod tests {
 
     #[test]
     fn messages_promise_only_the_repair_that_is_possible() {
-        use cairn_admin_api::format::durability::{excess_failures, healing, pending_loss};
+        use cairn_admin_api::format::durability::{healing, pending_loss};
         let after = |drives: usize, failures: usize| {
             let mut status = ClusterStatus::default();
             let durability = server(drives, |healthy, _| status = healthy.clone());
@@ -209,14 +213,17 @@ mod tests {
             for drive in &mut status.drives[..failures] {
                 (drive.problem, drive.chunks) = (Some("I/O error".into()), 1);
             }
-            (healing(&status, &durability), pending_loss(&status), excess_failures(&status))
+            let mut verdict = status.verdict();
+            verdict.data.drives = Some(2 - failures as i32);
+            verdict.level = if failures > 2 { SafetyLevel::MayBeUnreadable } else { SafetyLevel::Degraded };
+            status.set_verdict(verdict);
+            (healing(&status, &durability), pending_loss(&status))
         };
         assert!(after(7, 1).1.unwrap().ends_with("rebuilt on the other drives"));
         assert!(after(6, 1).1.unwrap().ends_with("re-encoded later"));
         assert!(after(4, 2).1.unwrap().ends_with("too few drives would remain"));
         assert!(after(6, 1).0.starts_with("automatic") && after(6, 2).0.ends_with("no redundancy left"));
-        assert_eq!((after(6, 2).2, after(6, 3).1), (None, None));
-        assert!(after(6, 3).2.unwrap().starts_with("3 drives failed"));
+        assert_eq!(after(6, 3).1, None);
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! The nodes in the status, and the redundancy of the metadata.
+//! The nodes in the status, and the state of the local log.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use cairn_admin_api::api::node::{self as api, Node};
 use cairn_admin_api::api::status::{ExcludedDrive, MetadataRedundancy};
-use cairn_cluster::{Liveness, Members, NodeInfo};
+use cairn_cluster::{Liveness, NodeInfo};
 use cairn_core::NodeId;
 use cairn_metadata::{MemberStatus, MetadataStatus};
 use cairn_state_machine::row::Row;
@@ -55,51 +55,12 @@ pub(in crate::admin) fn read(
         };
         (place(a), &a.id).cmp(&(place(b), &b.id))
     });
-    let metadata = metadata(log, members, cluster, &gossip, target, leader);
-    Ok((MetadataRedundancy { survives_zones: zones_survived(&nodes), ..metadata }, nodes))
+    Ok((metadata(log, target, leader), nodes))
 }
 
-/// How many zones can fail, those with the most voters first, while a majority remains. `None` if there is only one zone.
-pub(super) fn zones_survived(nodes: &[Node]) -> Option<u8> {
-    let mut voters: BTreeMap<&str, usize> = BTreeMap::new();
-    for node in nodes {
-        let counts = node.is_voter && node.is_alive() && !node.storage_only;
-        *voters.entry(&node.zone).or_default() += usize::from(counts);
-    }
-    if voters.len() < 2 {
-        return None;
-    }
-    let majority = nodes.iter().filter(|node| node.is_voter).count() / 2 + 1;
-    let mut remaining: usize = voters.values().sum();
-    let mut zones: Vec<usize> = voters.into_values().collect();
-    zones.sort_unstable_by(|a, b| b.cmp(a));
-    let survived = zones.into_iter().take_while(|voters| {
-        remaining -= voters;
-        remaining >= majority
-    });
-    Some(u8::try_from(survived.count()).unwrap_or(u8::MAX))
-}
-
-fn metadata(
-    log: &MetadataStatus,
-    members: &[MemberStatus],
-    cluster: Option<&ClusterView>,
-    gossip: &Members,
-    target: usize,
-    leader: Option<NodeId>,
-) -> MetadataRedundancy {
-    let voters: Vec<&MemberStatus> = members.iter().filter(|member| member.is_voter).collect();
-    let is_local = |node: NodeId| cluster.is_none_or(|cluster| cluster.local.node == node);
-    let can_vote = |node: NodeId| gossip.liveness(node) == Liveness::Alive && !gossip.is_storage_only(node);
-    let alive = voters.iter().filter(|voter| is_local(voter.node) || can_vote(voter.node)).count();
-    let majority = voters.len() / 2 + 1;
-    let survives_nodes = u8::try_from(alive.saturating_sub(majority)).unwrap_or(u8::MAX);
+/// Leaves the margins to the verdict.
+fn metadata(log: &MetadataStatus, target: usize, leader: Option<NodeId>) -> MetadataRedundancy {
     let quorum = &log.log.epoch.quorum;
-    // A restart tolerates `copies - 1` missing log drives, and drives that have already failed count against that.
-    let gone = quorum.drive_set.len().saturating_sub(log.log.healthy.len());
-    let own = quorum.copies.saturating_sub(1).saturating_sub(u8::try_from(gone).unwrap_or(u8::MAX));
-    // Each further node must lose as many drives as its log has copies.
-    let survives_drives = survives_nodes.saturating_mul(quorum.copies.max(1)).saturating_add(own);
     let excluded = log.log.failures.iter().map(|failure| {
         (
             failure.drive.to_string(),
@@ -107,10 +68,7 @@ fn metadata(
         )
     });
     MetadataRedundancy {
-        survives_drives,
-        survives_nodes,
-        survives_zones: None,
-        voters: voters.len(),
+        voters: log.members.iter().filter(|member| member.is_voter).count(),
         voters_target: target,
         leader: leader.map(|node| node.to_string()),
         copies: quorum.copies,
@@ -119,6 +77,7 @@ fn metadata(
         under_replicated_parts: log.log.under_replicated as u64,
         applied_index: log.applied_index.0,
         checkpoint_index: log.run_index.0,
+        ..MetadataRedundancy::default()
     }
 }
 

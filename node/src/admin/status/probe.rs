@@ -84,26 +84,16 @@ impl Probes {
         }
     }
 
-    /// Corrects the liveness of the nodes and the figures derived from it, and adds the damage and the snapshot transfers
-    /// that the nodes report.
+    /// Corrects the liveness of the nodes, and adds the damage and the snapshot transfers that they report.
     pub fn apply(&self, status: &mut ClusterStatus) {
-        let mut absent_voters = 0u8;
         for node in &mut status.nodes {
             let liveness = match self.get(node) {
                 Some(Ok(response)) if !response.ready => Liveness::NotReady,
                 Some(Err(_)) if node.is_alive() => Liveness::Unreachable,
                 _ => continue,
             };
-            let was_counted = node.is_voter && node.is_alive() && !node.storage_only;
-            absent_voters = absent_voters.saturating_add(u8::from(was_counted));
             node.liveness = liveness;
         }
-        let metadata = &mut status.metadata;
-        let spent = absent_voters.min(metadata.survives_nodes);
-        metadata.survives_nodes -= spent;
-        metadata.survives_drives =
-            metadata.survives_drives.saturating_sub(spent.saturating_mul(metadata.copies.max(1)));
-        metadata.survives_zones = super::nodes::zones_survived(&status.nodes);
         for node in &status.nodes {
             if let Some(Ok(NodeInfoResponse { snapshot: Some(progress), .. })) = self.get(node) {
                 let (name, progress) = (node.name(), snapshot_transfer(*progress));

@@ -146,7 +146,6 @@ impl LocalState<'_> {
             repair_status: &StatusTracker::default(),
             throttle: Default::default(),
             now: self.clock.elapsed(),
-            faults_waiting: 0,
             metadata,
             nodes,
             wall: self.clock.wall(),

@@ -24,10 +24,9 @@ use cairn_state_machine::rows::topology::{self, DriveLedgerRow, DriveRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 use cairn_state_machine::{RowError, RowSource};
 
-use super::{capacity, classes, degraded, durability, engine, recovery};
+use super::{capacity, classes, degraded, engine, recovery};
 use crate::admin::quarantine;
 use crate::drives::names::Names;
-use cairn_admin_api::format::{counted, counted_phrase};
 
 /// The inputs of the status other than the rows.
 pub(super) struct Sources<'a> {
@@ -37,8 +36,6 @@ pub(super) struct Sources<'a> {
     pub throttle: cairn_repair::throttle::ThrottleStatus,
     /// The monotonic clock, by which the jobs measure their rates.
     pub now: MonotonicTime,
-    /// Faults that readers have reported and repair has not examined yet.
-    pub faults_waiting: usize,
     pub metadata: MetadataRedundancy,
     pub nodes: Vec<Node>,
     pub wall: WallTime,
@@ -51,36 +48,19 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
     let names = Names::read(rows)?;
     let drives = drives(rows, sources, &names)?;
     let stored = usage(rows)?;
-    let mut data = data(&redundancy);
-    if stored.bytes_in_metadata > 0 {
-        // Inline objects are only as redundant as the metadata.
-        let metadata = &sources.metadata;
-        data.survives_drives = data.survives_drives.map(|drives| drives.min(metadata.survives_drives));
-        data.survives_nodes = data.survives_nodes.map(|nodes| nodes.min(metadata.survives_nodes));
-    }
-    let mut reasons = data_reasons(&redundancy, &drives, sources.faults_waiting);
-    reasons.extend(progress.hold_reason.clone());
-    reasons.extend(log_reasons(&sources.metadata, &drives));
-    if data.survives_drives.is_none() && reasons.is_empty() {
-        reasons.push("the data has not been counted yet".to_owned());
-    }
-    if data.survives_drives == Some(u8::MAX) && drives.iter().any(|drive| drive.chunks > 0) {
-        // The last scan found no stripes, and some were written since.
-        data.survives_drives = None;
-    }
-    let healing = progress.healing;
     let mut status = ClusterStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         as_of_ms: sources.wall.as_millis(),
         cluster: cluster.map(|row| row.id.to_string()).unwrap_or_default(),
-        fully_redundant: reasons.is_empty(),
-        reasons: reasons.iter().map(|reason| names.replace_ids(reason)).collect(),
+        verdict: None,
+        fully_redundant: false,
+        reasons: Vec::new(),
         advice: Vec::new(),
         undecryptable_access_keys: 0,
         capacity: Capacity::default(),
         standard: standard.map(|row| row.geometry.to_string()).unwrap_or_default(),
         classes: classes::usage(rows, sources.drives)?,
-        data,
+        data: data(&redundancy),
         degraded: degraded::objects(rows, sources.repair_status, &stored)?,
         metadata: sources.metadata.clone(),
         stored,
@@ -96,18 +76,11 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
     };
     status.recovery = recovery::build(rows, &status, sources.repair_status.adoption(), &names)?;
     capacity::add(&mut status, rows, sources)?;
-    let assigned = durability::assigned_geometries(rows)?;
-    status.durability = healing.and_then(|healing| durability::estimate(&status, &assigned, healing));
     Ok(status)
 }
 
 fn data(scan: &Redundancy) -> DataRedundancy {
-    let least_margin = scan.stripes_by_margin.keys().next().copied();
-    let all_readable = scan.as_of_index.is_some() && scan.stripes_lost == 0 && scan.stripes_unreachable == 0;
     DataRedundancy {
-        survives_drives: all_readable.then(|| least_margin.unwrap_or(u8::MAX)),
-        survives_nodes: scan.survives_nodes.filter(|_| all_readable),
-        survives_zones: scan.survives_zones.filter(|_| all_readable),
         stripes: scan.stripes,
         stripes_by_margin: scan.stripes_by_margin.clone(),
         stripes_degraded: scan.stripes_degraded,
@@ -120,50 +93,8 @@ fn data(scan: &Redundancy) -> DataRedundancy {
         chunks_missing: scan.positions_missing,
         chunks_unreachable: scan.positions_unreachable,
         as_of_index: scan.as_of_index.map(|index| index.0),
+        ..DataRedundancy::default()
     }
-}
-
-/// The reasons why the data may not be fully redundant.
-fn data_reasons(scan: &Redundancy, drives: &[Drive], faults_waiting: usize) -> Vec<String> {
-    let mut reasons = Vec::new();
-    if scan.as_of_index.is_none() {
-        reasons.push("the redundancy check has not finished".to_owned());
-    }
-    let unreadable = scan.stripes_lost + scan.stripes_unreachable;
-    let counts = [
-        (scan.stripes_lost, "stripe has", "stripes have", "too few chunks to be read"),
-        (scan.stripes_unreachable, "stripe", "stripes", "cannot be read, because drives are unreachable"),
-        (scan.stripes_degraded.saturating_sub(unreadable), "stripe is", "stripes are", "degraded"),
-        (scan.stripes_needing_a_drive, "stripe needs", "stripes need", "a drive or free space to be repaired"),
-        (scan.drives_unlisted, "drive could not list its", "drives could not list their", "chunks"),
-        (faults_waiting as u64, "chunk was", "chunks were", "reported as damaged and not checked yet"),
-    ];
-    for (count, one, many, rest) in counts.into_iter().filter(|(count, ..)| *count > 0) {
-        reasons.push(format!("{} {rest}", counted_phrase(count, one, many)));
-    }
-    let only_lost_remain = scan.stripes_lost > 0 && scan.stripes_degraded <= scan.stripes_lost;
-    let outlook = if only_lost_remain { "cannot be rebuilt" } else { "must still be rebuilt" };
-    for drive in drives {
-        if drive.state == DriveState::Lost && drive.chunks > 0 {
-            reasons.push(format!("{} of {} {outlook}", counted(drive.chunks, "chunk"), drive.label));
-        }
-        if let Some(problem) = drive.problem.as_ref().filter(|_| drive.state == DriveState::Active) {
-            reasons.push(format!("{}: {problem}", drive.label));
-        }
-    }
-    reasons
-}
-
-/// The reasons why the operation log may have too few copies.
-fn log_reasons(metadata: &MetadataRedundancy, drives: &[Drive]) -> Vec<String> {
-    let label = |id: &String| drives.iter().find(|drive| drive.id == *id).map_or(id, |drive| &drive.label).clone();
-    let excluded = metadata.excluded_drives.iter();
-    let mut reasons: Vec<String> =
-        excluded.map(|(id, drive)| format!("the operation log does not use {}: {}", label(id), drive.reason)).collect();
-    if metadata.under_replicated_parts > 0 {
-        reasons.push(format!("the operation log has entries on fewer than {}", counted(metadata.copies, "drive")));
-    }
-    reasons
 }
 
 pub(in crate::admin) fn drive_state(state: topology::DriveState) -> DriveState {

@@ -1,0 +1,41 @@
+//! Reports every change of a stripe's row to observers in this process.
+
+use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+
+use bytes::Bytes;
+use cairn_state_machine::Table;
+
+/// Follows the stripe rows of one member. The methods delay the applying of entries, so they must not wait.
+pub trait StripeObserver: Send + Sync {
+    /// A row was written, or deleted if `value` is `None`. New views include the change already, and a linearizable read
+    /// that must include it has not returned yet.
+    fn changed(&self, key: &[u8], value: Option<&Bytes>);
+
+    /// A snapshot has replaced all rows.
+    fn replaced(&self);
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct StripeObservers(Mutex<Vec<Weak<dyn StripeObserver>>>);
+
+impl StripeObservers {
+    fn observers(&self) -> MutexGuard<'_, Vec<Weak<dyn StripeObserver>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn add(&self, observer: Weak<dyn StripeObserver>) {
+        let mut observers = self.observers();
+        observers.retain(|observer| observer.strong_count() > 0);
+        observers.push(observer);
+    }
+
+    pub(crate) fn notify(&self, effects: &[(Bytes, Option<Bytes>)]) {
+        for (key, value) in effects.iter().filter(|(key, _)| key.first() == Some(&(Table::Stripe as u8))) {
+            self.observers().iter().filter_map(Weak::upgrade).for_each(|it| it.changed(key, value.as_ref()));
+        }
+    }
+
+    pub(crate) fn notify_replaced(&self) {
+        self.observers().iter().filter_map(Weak::upgrade).for_each(|observer| observer.replaced());
+    }
+}

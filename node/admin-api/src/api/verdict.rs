@@ -1,0 +1,200 @@
+//! The verdict on the safety of the data. The responding node decides it, and everything else only displays it.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::status::ClusterStatus;
+
+/// Whether the data is safe, and why not.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Verdict {
+    /// The worst level of any finding.
+    pub level: SafetyLevel,
+    /// Whether the level is worse than `unprotected`, or the storage is full. `cairn status` then exits with 3.
+    pub needs_attention: bool,
+    /// What was found, worst first.
+    pub findings: Vec<SafetyFinding>,
+    /// What the objects' data survives. Without any data, `drives` is what STANDARD provides for.
+    pub data: SafetyMargin,
+    /// What the metadata and its quorum survive.
+    pub metadata: SafetyMargin,
+    /// The ids of the drives that count as failed.
+    pub failed_drives: Vec<String>,
+}
+
+/// How safe the data is, from best to worst.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SafetyLevel {
+    /// Data and metadata survive as many drive failures as the profiles provide for, and the failure of any one disk.
+    Safe,
+    /// Nothing has failed, but the installation does not provide that protection.
+    Unprotected,
+    /// Nothing is known to be wrong, but the check has not finished.
+    #[default]
+    Unknown,
+    /// Something has failed, or some data survives less than its profile.
+    Degraded,
+    /// The same, and one more drive failure can lose data.
+    AtRisk,
+    /// More may have failed than some data tolerates.
+    MayBeUnreadable,
+    /// The metadata of a member differs from that of the others.
+    Diverged,
+    /// A scan has found stripes with too few chunks.
+    Lost,
+}
+
+display_as_json!(SafetyLevel);
+
+/// How many more failures are survived at least, whichever they are. Null if that is not known.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SafetyMargin {
+    /// Drives; negative if too many may have failed already.
+    pub drives: Option<i32>,
+    /// Nodes.
+    pub nodes: Option<u8>,
+    /// Zones; also null if there is only one.
+    pub zones: Option<u8>,
+}
+
+/// One reason for a verdict.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SafetyFinding {
+    /// What it is about.
+    pub kind: FindingKind,
+    /// The level that it causes.
+    pub level: SafetyLevel,
+    /// What was seen.
+    pub message: String,
+    /// What to do; null if repair resolves it, or if `cairn doctor` derives the remedy from the drive or node.
+    pub remedy: Option<String>,
+}
+
+/// What a finding is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum FindingKind {
+    /// A member has diverged.
+    Diverged,
+    /// A node that votes or holds drives is down.
+    NodeDown,
+    /// A drive has failed, or has not been rebuilt.
+    DriveFailed,
+    /// Stripes lack chunks.
+    ChunksMissing,
+    /// Stripes have less parity than their profile.
+    BelowProfile,
+    /// The metadata lacks copies.
+    MetadataDegraded,
+    /// Repair cannot proceed.
+    RepairBlocked,
+    /// The check has not finished.
+    Unchecked,
+    /// A profile that is in use has no parity.
+    NoParity,
+    /// Drives share a physical disk.
+    SharedDisk,
+    /// The metadata survives fewer drive failures than the data, although nothing has failed.
+    WeakMetadata,
+    /// A node's release does not report everything that a verdict needs.
+    EarlierRelease,
+    /// A kind that a later release has added.
+    #[serde(other)]
+    Other,
+}
+
+impl SafetyLevel {
+    /// Every level, from best to worst.
+    pub const ALL: [Self; 8] = [
+        Self::Safe,
+        Self::Unprotected,
+        Self::Unknown,
+        Self::Degraded,
+        Self::AtRisk,
+        Self::MayBeUnreadable,
+        Self::Diverged,
+        Self::Lost,
+    ];
+
+    /// Whether it is known that nothing has failed or awaits repair.
+    pub fn is_healthy(self) -> bool {
+        self <= Self::Unprotected
+    }
+}
+
+impl SafetyMargin {
+    /// The drives that can still fail: 0 if too many have already.
+    pub fn spare_drives(self) -> Option<u8> {
+        self.drives.map(|drives| u8::try_from(drives.max(0)).unwrap_or(u8::MAX))
+    }
+}
+
+impl Verdict {
+    /// The messages of the findings that need attention.
+    pub fn problems(&self) -> Vec<String> {
+        self.findings.iter().filter(|it| !it.level.is_healthy()).map(|it| it.message.clone()).collect()
+    }
+
+    /// The other findings, which describe the installation.
+    pub fn caveats(&self) -> impl Iterator<Item = &SafetyFinding> {
+        self.findings.iter().filter(|finding| finding.level.is_healthy())
+    }
+}
+
+impl ClusterStatus {
+    /// The verdict. A server of release 0.1.0 sends none, so its own assessment is translated, which never yields `safe`.
+    pub fn verdict(&self) -> Verdict {
+        self.verdict.clone().unwrap_or_else(|| {
+            let Self { data, metadata, .. } = self;
+            let level = match self.fully_redundant {
+                true => SafetyLevel::Unprotected,
+                false if data.stripes_lost > 0 => SafetyLevel::Lost,
+                false => SafetyLevel::Degraded,
+            };
+            let caveat = format!("the server runs release {}, whose margins are those of its last scan", self.version);
+            let messages =
+                self.reasons.iter().map(|it| (level, it.clone())).chain([(SafetyLevel::Unprotected, caveat)]);
+            let kind = FindingKind::EarlierRelease;
+            Verdict {
+                level,
+                needs_attention: !self.fully_redundant || self.capacity.is_full(),
+                findings: messages
+                    .map(|(level, message)| SafetyFinding { kind, level, message, remedy: None })
+                    .collect(),
+                data: SafetyMargin {
+                    drives: data.survives_drives.map(i32::from),
+                    nodes: data.survives_nodes,
+                    zones: data.survives_zones,
+                },
+                metadata: SafetyMargin {
+                    drives: Some(metadata.survives_drives.into()),
+                    nodes: Some(metadata.survives_nodes),
+                    zones: metadata.survives_zones,
+                },
+                failed_drives: Vec::new(),
+            }
+        })
+    }
+
+    /// Sets the verdict, and the older fields that repeat parts of it.
+    pub fn set_verdict(&mut self, verdict: Verdict) {
+        self.fully_redundant = verdict.level.is_healthy();
+        self.reasons = verdict.problems();
+        let is_known = verdict.level != SafetyLevel::Unknown && verdict.data.drives >= Some(0);
+        let data = if is_known { verdict.data } else { SafetyMargin::default() };
+        let is_empty = !self.has_chunks() && self.stored.bytes_in_metadata == 0;
+        self.data.survives_drives = data.spare_drives().map(|drives| if is_empty { u8::MAX } else { drives });
+        self.data.survives_nodes = data.nodes;
+        self.data.survives_zones = data.zones;
+        self.metadata.survives_drives = verdict.metadata.spare_drives().unwrap_or(0);
+        self.metadata.survives_nodes = verdict.metadata.nodes.unwrap_or(0);
+        self.metadata.survives_zones = verdict.metadata.zones;
+        self.verdict = Some(verdict);
+    }
+
+    /// Whether any stripe exists.
+    pub fn has_chunks(&self) -> bool {
+        self.drives.iter().any(|drive| drive.chunks > 0)
+    }
+}

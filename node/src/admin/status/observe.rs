@@ -1,0 +1,191 @@
+//! Gathers the observations for the verdict: from the repair leader, from every node, and from the local rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::PoisonError;
+
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::node::Liveness;
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_cluster::CallError;
+use cairn_cluster::service::Declined;
+use cairn_core::{DriveId, NodeId};
+use cairn_metadata::query;
+use cairn_repair::execute::profile_change;
+use cairn_repair::margins::{Conditions, Damage};
+use cairn_repair::status::HealingReport;
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::{Row, RowError, RowSource};
+use serde::{Deserialize, Serialize};
+
+use super::probe::Probes;
+use super::verdict::{self, Observations};
+use super::{RPC_TIMEOUT, StatusService, durability};
+use crate::admin::error::Result;
+use crate::admin::rpc::{self, RpcError};
+use crate::drives::names::Names;
+use crate::drives::report::StorageReport;
+use crate::peers::rpc::{REPAIR_REPORT, STATUS};
+use crate::peers::view::ClusterView;
+
+/// What a node's repair daemon knows. Only that of the repair leader has scanned the drives.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(in crate::admin) struct RepairReport {
+    /// Has no verdict yet.
+    status: ClusterStatus,
+    damage: Damage,
+    /// The drives that did not respond to the last scan.
+    unresponsive: BTreeSet<DriveId>,
+    faults_waiting: usize,
+    healing: Option<HealingReport>,
+}
+
+impl StatusService {
+    pub(in crate::admin) async fn local_report(&self) -> Result<RepairReport> {
+        let status = self.local().await?;
+        let mut damage = Damage::reported(&self.damage, &self.client.read_stale()).await?;
+        damage.merge(&self.repair_status.redundancy().damage);
+        Ok(RepairReport {
+            status,
+            damage,
+            unresponsive: self.repair_status.unavailable().unresponsive_drives().collect(),
+            faults_waiting: self.faults.waiting(),
+            healing: self.repair_status.progress().healing,
+        })
+    }
+
+    /// The repair leader's report, or else the local one and the reason.
+    async fn report_from(&self, leader: Option<(&ClusterView, NodeId)>) -> Result<(RepairReport, Option<String>)> {
+        let Some((cluster, leader)) = leader else { return Ok((self.local_report().await?, None)) };
+        match request_report(cluster, leader).await {
+            Ok(mut report) => {
+                // The margins must include every acknowledged stripe, which needs a linearizable read.
+                report.damage.merge(&Damage::reported(&self.damage, &self.client.read().await?).await?);
+                report.faults_waiting += self.faults.waiting();
+                Ok((report, None))
+            }
+            Err(error) => {
+                let reason = format!("the repair leader {leader} does not respond: {error}");
+                Ok((self.local_report().await?, Some(reason)))
+            }
+        }
+    }
+
+    /// The status with its verdict. `leader` is the repair leader, if it is another node.
+    pub(in crate::admin) async fn assessed(
+        &self,
+        leader: Option<(&ClusterView, NodeId)>,
+    ) -> Result<(ClusterStatus, Probes)> {
+        let cluster = self.cluster_view.as_ref();
+        let (report, probes) = futures::join!(Box::pin(self.report_from(leader)), Probes::of_alive(cluster));
+        let (RepairReport { mut status, damage, unresponsive, faults_waiting, healing }, leader_problem) = report?;
+        let (view, metadata) = (self.client.read_stale().into_rows_only(), self.node.status());
+        let names = Names::read(&view)?;
+        probes.apply(&mut status);
+        let mut reports = BTreeMap::new();
+        for node in &mut status.nodes {
+            let report = match probes.get(node) {
+                _ if cluster.is_none_or(|cluster| cluster.local.node.to_string() == node.id) => {
+                    Some(self.local_drives.report(Some(&metadata)))
+                }
+                Some(Ok(response)) => response.storage.clone(),
+                // The repair leader has its heartbeats, but this node has not.
+                None if node.is_alive() => {
+                    node.liveness = Liveness::Suspect;
+                    None
+                }
+                _ => None,
+            };
+            reports.extend(report.map(|report| (node.id.clone(), report)));
+        }
+        self.record_failures(&mut status, &reports, &unresponsive, &names);
+
+        let mut conditions = Conditions::read(&view)?;
+        let failed = status.drives.iter().filter(|drive| drive.has_failed());
+        conditions.failed.extend(failed.filter_map(|drive| drive.id.parse::<DriveId>().ok()));
+        conditions.damage = self.remember(damage, status.data.as_of_index.is_some());
+        conditions.disks = verdict::shared_disks(&reports);
+        let margins = self.margins.margins(&conditions).await?;
+        let assigned = durability::assigned_geometries(&view)?;
+        let verdict = verdict::assess(&Observations {
+            status: &status,
+            margins,
+            profiles: query::profiles(&view)?.into_iter().map(|(id, row)| (id, (row.class, row.geometry))).collect(),
+            profile_changes: profile_changes(&view)?,
+            reports,
+            disks: conditions.disks,
+            faults_waiting,
+            leader_problem,
+            read_only: self.client.read_only().map(ToString::to_string),
+            names,
+        });
+        status.set_verdict(verdict);
+        let healing = healing.or(self.repair_status.progress().healing);
+        status.durability = healing.and_then(|healing| durability::estimate(&status, &assigned, healing));
+        Ok((status, probes))
+    }
+
+    /// Keeps the known damage until another scan has finished, so that it outlasts the repair leader.
+    fn remember(&self, damage: Damage, is_from_scan: bool) -> Damage {
+        let mut known = self.known_damage.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_from_scan {
+            *known = damage;
+        } else {
+            known.merge(&damage);
+        }
+        known.clone()
+    }
+
+    /// Adds the failures that a drive's own node, this node or the scan has seen, and the repair leader's requests have not.
+    fn record_failures(
+        &self,
+        status: &mut ClusterStatus,
+        reports: &BTreeMap<String, StorageReport>,
+        unresponsive: &BTreeSet<DriveId>,
+        names: &Names,
+    ) {
+        for drive in status.drives.iter_mut().filter(|drive| drive.state != DriveState::Lost && !drive.has_failed()) {
+            let Ok(id) = drive.id.parse::<DriveId>() else { continue };
+            let owner = status.nodes.iter().find(|node| node.id == drive.node);
+            let refusal = |reason: &str| format!("does not accept writes: {reason}");
+            let problems = [
+                reports.get(&drive.node).and_then(|report| report.problems.get(&id)).map(|reason| refusal(reason)),
+                self.drives.get(id).ok().and_then(|store| store.writable().err()).map(|reason| refusal(&reason)),
+                owner
+                    .filter(|node| !node.responds())
+                    .map(|node| refusal(&format!("node {} is unreachable", node.name()))),
+                unresponsive.contains(&id).then(|| "did not respond to the last scan".to_owned()),
+            ];
+            if let Some(problem) = problems.iter().flatten().find(|problem| !cairn_repair::is_out_of_space(problem)) {
+                drive.problem = Some(names.replace_ids(problem));
+                drive.out_of_space = false;
+            }
+        }
+    }
+}
+
+async fn request_report(cluster: &ClusterView, leader: NodeId) -> Result<RepairReport, RpcError> {
+    if cluster.members.borrow().liveness(leader) != cairn_cluster::Liveness::Alive {
+        return Err(RpcError::Unreachable);
+    }
+    match rpc::call(&cluster.pool, leader, REPAIR_REPORT, &Empty {}, RPC_TIMEOUT).await {
+        // Release 0.1.0.
+        Err(RpcError::Call(CallError::Declined(_, Declined::NoMethod))) => {
+            let status = rpc::call(&cluster.pool, leader, STATUS, &Empty {}, RPC_TIMEOUT).await?;
+            Ok(RepairReport { status, ..RepairReport::default() })
+        }
+        response => response,
+    }
+}
+
+/// The buckets whose data is being moved to another profile.
+fn profile_changes(rows: &impl RowSource) -> Result<Vec<(String, ProfileId)>, RowError> {
+    let mut changes = Vec::new();
+    for (bucket, profile) in profile_change::unfinished(rows)? {
+        if BucketLedgerRow::get(rows, &bucket)?.is_some_and(|ledger| ledger.bytes > 0) {
+            changes.extend(BucketRow::get(rows, &bucket)?.map(|row| (row.name.to_string(), profile)));
+        }
+    }
+    Ok(changes)
+}

@@ -1,0 +1,324 @@
+//! Decides whether the data is safe. [`assess`] is pure, and is the only code that does so (docs/adr/0103-one-verdict.md).
+
+mod metadata;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_admin_api::api::drive::{Drive, DriveState};
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUnreadable, Safe, Unknown, Unprotected};
+use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
+use cairn_admin_api::format::{counted, counted_phrase};
+use cairn_core::chunk_store::DETACHED;
+use cairn_core::{DriveId, Geometry};
+use cairn_repair::margins::{Margin, Margins};
+use cairn_state_machine::rows::profile::ProfileId;
+
+use crate::drives::names::Names;
+use crate::drives::report::StorageReport;
+
+pub(super) struct Observations<'a> {
+    /// The nodes and drives after all probes, and the counts of the last scan.
+    pub status: &'a ClusterStatus,
+    /// What the stripes survive with the failures in `status`. `None` if they have not been counted yet.
+    pub margins: Option<Margins>,
+    /// The storage class and the geometry of each profile.
+    pub profiles: BTreeMap<ProfileId, (String, Geometry)>,
+    /// The buckets whose data is being moved to another profile.
+    pub profile_changes: Vec<(String, ProfileId)>,
+    /// By node id. A node that is down or runs release 0.1.0 has none.
+    pub reports: BTreeMap<String, StorageReport>,
+    /// The result of [`shared_disks`].
+    pub disks: BTreeMap<DriveId, DriveId>,
+    /// Faults that readers have reported and repair has not examined yet.
+    pub faults_waiting: usize,
+    /// Why there is no report from the repair leader.
+    pub leader_problem: Option<String>,
+    /// Why the metadata is read-only.
+    pub read_only: Option<String>,
+    pub names: Names,
+}
+
+#[derive(Default)]
+struct Findings(Vec<SafetyFinding>);
+
+impl Findings {
+    fn add(&mut self, kind: FindingKind, level: SafetyLevel, message: String) {
+        self.0.push(SafetyFinding { kind, level, message, remedy: None });
+    }
+
+    fn add_with_remedy(&mut self, kind: FindingKind, level: SafetyLevel, message: String, remedy: impl Into<String>) {
+        self.0.push(SafetyFinding { kind, level, message, remedy: Some(remedy.into()) });
+    }
+
+    fn level(&self) -> SafetyLevel {
+        self.0.iter().map(|finding| finding.level).max().unwrap_or(Safe)
+    }
+}
+
+pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
+    let (status, mut findings) = (seen.status, Findings::default());
+    let metadata = metadata::margin(seen);
+    let data = data_margin(seen, metadata);
+    check_excess(status, data.drives.into_iter().chain(metadata.drives), &mut findings);
+    check_nodes(seen, &mut findings);
+    check_scan(seen, &mut findings);
+    check_drives(status, &mut findings);
+    check_profiles(seen, &mut findings);
+    check_disks(seen, &mut findings);
+    metadata::check(seen, &mut findings);
+    let level = findings.level();
+    let Findings(mut findings) = findings;
+    findings.sort_by_key(|finding| Reverse(finding.level));
+    for finding in &mut findings {
+        finding.message = seen.names.replace_ids(&finding.message);
+    }
+    Verdict {
+        level,
+        needs_attention: !level.is_healthy() || status.capacity.is_full(),
+        findings,
+        data,
+        metadata,
+        failed_drives: status.drives.iter().filter(|it| is_unavailable(it)).map(|drive| drive.id.clone()).collect(),
+    }
+}
+
+impl Observations<'_> {
+    fn tolerance(&self, profile: ProfileId) -> i32 {
+        self.profiles.get(&profile).map_or(0, |(_, geometry)| geometry.tolerance() as i32)
+    }
+
+    fn stripes(&self) -> impl Iterator<Item = (ProfileId, Geometry, Margin)> {
+        self.margins.iter().flatten().map(|(&(profile, geometry), &margin)| (profile, geometry, margin))
+    }
+
+    /// STANDARD, and the profiles that have stripes.
+    fn profiles_in_use(&self) -> BTreeSet<ProfileId> {
+        self.stripes().map(|(profile, ..)| profile).chain([ProfileId::STANDARD]).collect()
+    }
+}
+
+fn is_unavailable(drive: &Drive) -> bool {
+    drive.state == DriveState::Lost || drive.has_failed()
+}
+
+fn saturate(count: usize) -> u8 {
+    u8::try_from(count).unwrap_or(u8::MAX)
+}
+
+fn data_margin(seen: &Observations<'_>, metadata: SafetyMargin) -> SafetyMargin {
+    let scan = &seen.status.data;
+    let mut margin = match seen.stripes().map(|(.., margin)| margin).reduce(Margin::least) {
+        Some(Margin { drives, nodes, zones, .. }) => {
+            SafetyMargin { drives: Some(drives), nodes: nodes.map(saturate), zones: zones.map(saturate) }
+        }
+        None if seen.margins.is_none() => return SafetyMargin::default(),
+        None => SafetyMargin { drives: Some(seen.tolerance(ProfileId::STANDARD)), nodes: None, zones: None },
+    };
+    // A repair leader of release 0.1.0 reports what its scan found only in these counts.
+    if scan.stripes_lost + scan.stripes_unreachable > 0 {
+        margin.drives = margin.drives.min(Some(-1));
+    } else if let Some(&least) = scan.stripes_by_margin.keys().next().filter(|_| scan.stripes_degraded > 0) {
+        margin.drives = margin.drives.min(Some(least.into()));
+    }
+    if seen.status.stored.bytes_in_metadata > 0 {
+        // Inline objects are only as redundant as the metadata.
+        margin.drives = margin.drives.min(metadata.drives);
+        margin.nodes = margin.nodes.min(metadata.nodes);
+        margin.zones = margin.zones.min(metadata.zones);
+    }
+    SafetyMargin {
+        nodes: margin.nodes.min(margin.spare_drives()),
+        zones: margin.zones.min(margin.spare_drives()),
+        ..margin
+    }
+}
+
+fn check_excess(status: &ClusterStatus, mut margins: impl Iterator<Item = i32>, findings: &mut Findings) {
+    if !margins.any(|margin| margin < 0) {
+        return;
+    }
+    let failed = status.drives.iter().filter(|it| it.has_failed() || (is_unavailable(it) && it.chunks > 0)).count();
+    let mut message = match failed {
+        0 => "more is damaged or unavailable than some of the data tolerates".to_owned(),
+        _ => format!("{} failed, and some of the data may be unreadable", counted(failed, "drive")),
+    };
+    if status.nodes.len() == 1 && status.drives.iter().any(Drive::has_failed) {
+        message += ". The server may refuse its next start: before a restart, copy out what is still readable \
+                    (docs/how-to/one-machine.md)";
+    }
+    findings.add(FindingKind::ChunksMissing, MayBeUnreadable, message);
+}
+
+fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
+    for node in &seen.status.nodes {
+        let name = node.name();
+        let is_in_use = |drive: &Drive| drive.node == node.id && drive.state != DriveState::Lost;
+        if !node.is_voter && !seen.status.drives.iter().any(is_in_use) {
+            continue;
+        }
+        if !node.is_alive() {
+            let state = if node.responds() { "starting or stopping" } else { "down" };
+            findings.add(FindingKind::NodeDown, Degraded, format!("node {name} is {state}"));
+        } else if node.is_voter && node.storage_only {
+            let message = format!("node {name} is a voter, but runs as a storage-only node");
+            findings.add_with_remedy(FindingKind::NodeDown, Degraded, message, "Start it with its previous roles.");
+        } else if !seen.reports.contains_key(&node.id) {
+            let message = format!("node {name} runs an earlier release, which does not report its disks and its log");
+            findings.add_with_remedy(FindingKind::EarlierRelease, Unprotected, message, "See docs/how-to/upgrade.md.");
+        }
+    }
+}
+
+fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
+    let scan = &seen.status.data;
+    if let Some(problem) = &seen.leader_problem {
+        findings.add(FindingKind::Unchecked, Unknown, problem.clone());
+    } else if scan.as_of_index.is_none() || seen.margins.is_none() || seen.stripes().any(|(.., it)| it.disks.is_none())
+    {
+        findings.add(FindingKind::Unchecked, Unknown, "the redundancy check has not finished".to_owned());
+    }
+    let degraded = scan.stripes_degraded.saturating_sub(scan.stripes_lost + scan.stripes_unreachable);
+    // The scan counts the chunks of a detached drive as missing, but they may still be copied out, or be mounted again.
+    let is_detached =
+        |drive: &Drive| drive.chunks > 0 && drive.problem.as_ref().is_some_and(|it| it.contains(DETACHED));
+    let (loss, lack) = match seen.status.drives.iter().any(is_detached) {
+        true => (MayBeUnreadable, "too few chunks without the detached drives"),
+        false => (Lost, "too few chunks to be read"),
+    };
+    let counts = [
+        (loss, scan.stripes_lost, "stripe has", "stripes have", lack),
+        (
+            MayBeUnreadable,
+            scan.stripes_unreachable,
+            "stripe",
+            "stripes",
+            "cannot be read, because drives are unreachable",
+        ),
+        (Degraded, degraded, "stripe is", "stripes are", "degraded"),
+        (
+            Degraded,
+            scan.stripes_needing_a_drive,
+            "stripe needs",
+            "stripes need",
+            "a drive or free space to be repaired",
+        ),
+        (Degraded, seen.faults_waiting as u64, "chunk was", "chunks were", "reported as damaged and not checked yet"),
+    ];
+    for (level, count, one, many, rest) in counts.into_iter().filter(|(_, count, ..)| *count > 0) {
+        findings.add(FindingKind::ChunksMissing, level, format!("{} {rest}", counted_phrase(count, one, many)));
+    }
+    if let Some(reason) = &seen.status.repair.hold_reason {
+        findings.add(FindingKind::RepairBlocked, Degraded, reason.clone());
+    }
+}
+
+fn check_drives(status: &ClusterStatus, findings: &mut Findings) {
+    let only_lost_remain = status.data.stripes_lost > 0 && status.data.stripes_degraded <= status.data.stripes_lost;
+    let outlook = if only_lost_remain { "cannot be rebuilt" } else { "must still be rebuilt" };
+    for drive in &status.drives {
+        let message = match (drive.state, &drive.problem) {
+            (DriveState::Lost, _) if drive.chunks > 0 => {
+                format!("{} of {} {outlook}", counted(drive.chunks, "chunk"), drive.label)
+            }
+            (DriveState::Draining, _) if drive.chunks == 0 || drive.out_of_space => continue,
+            // A node that is down is one finding, whatever the number of its drives.
+            (_, Some(problem)) if status.nodes.iter().all(|node| node.id != drive.node || node.responds()) => {
+                format!("{}: {problem}", drive.label)
+            }
+            _ => continue,
+        };
+        findings.add(FindingKind::DriveFailed, Degraded, message);
+    }
+}
+
+/// The level of data that survives less than it should.
+fn shortfall(margin: i32) -> SafetyLevel {
+    if margin > 0 { Degraded } else { AtRisk }
+}
+
+fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
+    let incomplete = seen.stripes().filter(|(_, geometry, margin)| margin.drives < geometry.tolerance() as i32);
+    if let Some(least) = incomplete.map(|(.., margin)| margin.drives).min()
+        && shortfall(least) > findings.level()
+    {
+        let message = format!("some stripes lack chunks, and survive the loss of {}", counted(least, "more drive"));
+        findings.add(FindingKind::ChunksMissing, shortfall(least), message);
+    }
+    let usable = seen.status.drives.iter().filter(|it| it.state == DriveState::Active && it.problem.is_none()).count();
+    let remedy = |wanted: Geometry| match wanted.fit(usable) {
+        Some(_) => format!("Wait for the data to be re-encoded as {wanted}: `cairn repair status` shows the progress."),
+        None => format!("{wanted} needs at least {} drives: run `cairn drive add DIR`.", wanted.tolerance() + 1),
+    };
+    let in_use = seen.profiles_in_use();
+    for (id, (class, wanted)) in &seen.profiles {
+        let weaker = || seen.stripes().filter(|(_, geometry, _)| geometry.tolerance() < wanted.tolerance());
+        for (_, geometry, margin) in weaker().filter(|(profile, ..)| profile == id) {
+            let message = format!("{class} is {wanted}, but some of its data is still stored as {geometry}");
+            findings.add_with_remedy(FindingKind::BelowProfile, shortfall(margin.drives), message, remedy(*wanted));
+        }
+        // A stripe's row does not name its buckets, so any weaker stripe may hold their data.
+        if let Some((bucket, _)) = seen.profile_changes.iter().find(|(_, profile)| profile == id)
+            && let Some((_, geometry, _)) = weaker().find(|(profile, ..)| profile != id)
+        {
+            let message = format!("bucket {bucket} uses {class}, but may still have data that is stored as {geometry}");
+            findings.add_with_remedy(FindingKind::BelowProfile, Degraded, message, remedy(*wanted));
+        }
+        if wanted.tolerance() == 0 && in_use.contains(id) {
+            let better = Geometry::standard_for(usable.max(2));
+            let first = if usable < 2 { "Add a drive with `cairn drive add DIR`, and run" } else { "Run" };
+            let command = if *id == ProfileId::STANDARD { "set-default" } else { &format!("add {class}") };
+            let message = format!("{class} is {wanted}, which has no redundancy: a drive failure loses data");
+            let remedy = format!("{first} `cairn profile {command} {better}`.");
+            findings.add_with_remedy(FindingKind::NoParity, Unprotected, message, remedy);
+        }
+    }
+}
+
+fn check_disks(seen: &Observations<'_>, findings: &mut Findings) {
+    let drives: BTreeSet<DriveId> =
+        seen.status.drives.iter().filter(|it| !is_unavailable(it)).filter_map(|drive| drive.id.parse().ok()).collect();
+    let holds_log = |drive| seen.reports.values().flat_map(|it| &it.log).any(|log| log.drives.contains(drive));
+    let mut groups = BTreeMap::<DriveId, BTreeSet<DriveId>>::new();
+    for (drive, disk) in seen.disks.iter().filter(|(drive, _)| drives.contains(drive) || holds_log(drive)) {
+        groups.entry(*disk).or_default().insert(*drive);
+    }
+    groups.retain(|_, group| group.len() > 1);
+    let is_fatal = seen.stripes().any(|(.., margin)| margin.disks == Some(0))
+        || groups.values().any(|group| drives.is_subset(group) || metadata::drives_survived(seen, group) < 0);
+    let describe = |group: &BTreeSet<DriveId>| match *group == drives {
+        true => format!("all {} drives share one disk", drives.len()),
+        false => {
+            let names: BTreeSet<String> = group.iter().map(|drive| seen.names.drive(*drive)).collect();
+            format!("{} share one disk", Vec::from_iter(names).join(", "))
+        }
+    };
+    let Some(largest) = groups.values().max_by_key(|group| group.len()).map(describe) else { return };
+    let others = match groups.len() - 1 {
+        0 => String::new(),
+        count => format!(" (other drives share {count} more)"),
+    };
+    let (level, effect) = if is_fatal { (Unprotected, "can lose data") } else { (Safe, "counts as several") };
+    let message = format!("{largest}{others}, so a disk failure {effect}");
+    let remedy =
+        "For data that matters, give each drive its own disk: `cairn drive add DIR`, then `cairn drive drain DRIVE`.";
+    findings.add_with_remedy(FindingKind::SharedDisk, level, message, remedy);
+}
+
+/// Maps each drive that shares a disk to the first drive of its group. A drive that spans disks joins their groups.
+pub(super) fn shared_disks(reports: &BTreeMap<String, StorageReport>) -> BTreeMap<DriveId, DriveId> {
+    let (mut first_on_disk, mut groups) = (BTreeMap::new(), BTreeMap::new());
+    for (&drive, disks) in reports.values().flat_map(|report| &report.disks) {
+        for disk in disks {
+            let first = *first_on_disk.entry(disk).or_insert(drive);
+            if first != drive {
+                let [kept, joined] = [first, drive].map(|drive| *groups.entry(drive).or_insert(drive));
+                groups.values_mut().filter(|group| **group == joined).for_each(|group| *group = kept);
+            }
+        }
+    }
+    groups
+}

@@ -1,0 +1,90 @@
+//! The metadata's part of the verdict. It survives while a majority of the voters each have a complete log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_admin_api::api::node::Node;
+use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Unprotected};
+use cairn_admin_api::api::verdict::{FindingKind, SafetyMargin};
+use cairn_admin_api::format::counted;
+use cairn_core::DriveId;
+use cairn_state_machine::rows::profile::ProfileId;
+
+use super::{Findings, Observations, saturate};
+
+/// How many more drive failures can destroy a voter's log, if the drives in `also_failed` fail too. 0 if it does not count.
+fn copies_left(seen: &Observations<'_>, node: &Node, also_failed: &BTreeSet<DriveId>) -> usize {
+    if !node.is_voter || !node.is_alive() || node.storage_only {
+        return 0;
+    }
+    // Release 0.1.0 does not report its copies.
+    let Some(report) = seen.reports.get(&node.id) else { return 1 };
+    let Some(log) = &report.log else { return 0 };
+    // A start tolerates `copies - 1` missing drives, even after their entries have been copied to others.
+    let lacks_a_copy = log.copies > 1 && log.under_replicated_parts + log.runs_with_deleted_files > 0;
+    let further = log.drives.difference(&log.failed).filter(|drive| also_failed.contains(drive)).count();
+    usize::from(log.copies).saturating_sub(log.failed.len().max(lacks_a_copy.into()) + further)
+}
+
+fn majority(seen: &Observations<'_>) -> usize {
+    seen.status.metadata.voters / 2 + 1
+}
+
+/// The drive failures that are survived after those in `also_failed`, or -1. The worst ones hit the voters with the fewest copies.
+pub(super) fn drives_survived(seen: &Observations<'_>, also_failed: &BTreeSet<DriveId>) -> i32 {
+    let mut copies: Vec<usize> = seen.status.nodes.iter().map(|node| copies_left(seen, node, also_failed)).collect();
+    copies.sort_unstable();
+    copies.iter().rev().skip(majority(seen) - 1).sum::<usize>() as i32 - 1
+}
+
+pub(super) fn margin(seen: &Observations<'_>) -> SafetyMargin {
+    let mut by_zone = BTreeMap::<&str, usize>::new();
+    for node in &seen.status.nodes {
+        *by_zone.entry(&node.zone).or_default() += usize::from(copies_left(seen, node, &BTreeSet::new()) > 0);
+    }
+    let mut zones: Vec<usize> = by_zone.into_values().collect();
+    zones.sort_unstable();
+    let remaining_voters = |lost_zones: usize| zones.iter().rev().skip(lost_zones).sum::<usize>();
+    let zones_survived = (1..zones.len()).take_while(|&lost| remaining_voters(lost) >= majority(seen)).count();
+    SafetyMargin {
+        drives: Some(drives_survived(seen, &BTreeSet::new())),
+        nodes: Some(saturate(remaining_voters(0).saturating_sub(majority(seen)))),
+        zones: (zones.len() > 1).then_some(saturate(zones_survived)),
+    }
+}
+
+pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
+    let nodes = &seen.status.nodes;
+    let mut problems = Vec::from_iter(seen.read_only.clone());
+    for (node, log) in nodes.iter().filter_map(|node| Some((node, seen.reports.get(&node.id)?.log.as_ref()?))) {
+        let owner = if nodes.len() > 1 { format!(" of node {}", node.name()) } else { String::new() };
+        let unexplained = log.failed.iter().filter(|drive| !log.excluded.contains_key(drive));
+        problems.extend(unexplained.map(|drive| format!("the operation log{owner} has lost its copies on {drive}")));
+        for (drive, reason) in &log.excluded {
+            problems.push(format!("the operation log{owner} does not use {drive}: {reason}"));
+        }
+        if log.under_replicated_parts > 0 {
+            problems
+                .push(format!("the operation log{owner} has entries on fewer than {}", counted(log.copies, "drive")));
+        }
+        if log.runs_with_deleted_files > 0 {
+            let runs = counted(log.runs_with_deleted_files, "metadata run");
+            problems.push(format!("files of {runs}{owner} were deleted from a drive and are being restored"));
+        }
+    }
+    let voters = || nodes.iter().filter(|node| node.is_voter);
+    let has_failure = !problems.is_empty() || voters().any(|node| copies_left(seen, node, &BTreeSet::new()) == 0);
+    problems.into_iter().for_each(|problem| findings.add(FindingKind::MetadataDegraded, Degraded, problem));
+
+    let survived = drives_survived(seen, &BTreeSet::new());
+    let wanted = seen.profiles_in_use().into_iter().map(|profile| seen.tolerance(profile)).max().unwrap_or(0);
+    let is_exact = voters().all(|node| !node.is_alive() || seen.reports.contains_key(&node.id));
+    if has_failure && survived == 0 && seen.tolerance(ProfileId::STANDARD) > 0 {
+        findings.add(FindingKind::MetadataDegraded, AtRisk, "the metadata may not survive another failure".to_owned());
+    } else if !has_failure && is_exact && survived < wanted {
+        let message =
+            format!("the metadata survives the loss of {}, and the data of {wanted}", counted(survived, "drive"));
+        let remedy =
+            "Add drives to the voters with `cairn drive add DIR`, or add nodes until there are three or five voters.";
+        findings.add_with_remedy(FindingKind::WeakMetadata, Unprotected, message, remedy);
+    }
+}

@@ -1,0 +1,112 @@
+//! The verdict for each kind of observation.
+
+use cairn_admin_api::api::node::{Liveness, Node};
+use cairn_admin_api::api::status::Fullness;
+use cairn_admin_api::format::safety::banner_lines;
+
+use super::*;
+use crate::drives::report::LogReport;
+
+/// Three voters with two drives each and 4+2, after a change of the status and one of the other observations.
+fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&mut Observations<'_>)) -> Verdict {
+    let (mut status, mut reports) = (ClusterStatus::default(), BTreeMap::new());
+    (status.data.as_of_index, status.metadata.voters) = (Some(1), 3);
+    for number in 0..3 {
+        let (node, drives) = (number.to_string(), [DriveId(2 * number), DriveId(2 * number + 1)]);
+        status.drives.extend(drives.map(|id| Drive { id: id.to_string(), node: node.clone(), ..Drive::default() }));
+        status.nodes.push(Node { id: node.clone(), zone: node.clone(), is_voter: true, ..Node::default() });
+        let log = Some(LogReport { copies: 2, drives: drives.into(), ..LogReport::default() });
+        reports.insert(node, StorageReport { log, ..StorageReport::default() });
+    }
+    change_status(&mut status);
+    let mut seen = Observations {
+        status: &status,
+        margins: stripes("4+2", 2, 1),
+        profiles: [(ProfileId::STANDARD, ("STANDARD".to_owned(), "4+2".parse().unwrap()))].into(),
+        profile_changes: Vec::new(),
+        reports,
+        disks: BTreeMap::new(),
+        faults_waiting: 0,
+        leader_problem: None,
+        read_only: None,
+        names: Names::default(),
+    };
+    change(&mut seen);
+    assess(&seen)
+}
+
+fn stripes(geometry: &str, drives: i32, disks: usize) -> Option<Margins> {
+    let margin = Margin { drives, disks: Some(disks), nodes: Some(1), zones: Some(1) };
+    Some([((ProfileId::STANDARD, geometry.parse().unwrap()), margin)].into())
+}
+
+fn log<'a>(seen: &'a mut Observations<'_>, node: &str) -> &'a mut LogReport {
+    seen.reports.get_mut(node).unwrap().log.as_mut().unwrap()
+}
+
+#[test]
+fn level_follows_the_margin_before_a_scan_has_noticed() {
+    let level = |geometry, drives| verdict(|_| {}, |seen| seen.margins = stripes(geometry, drives, 0)).level;
+    assert_eq!([2, 1, 0, -1].map(|drives| level("4+2", drives)), [Safe, Degraded, AtRisk, MayBeUnreadable]);
+    assert_eq!([level("2+2", 2), level("2+1", 1), level("1+0", 0)], [Safe, Degraded, AtRisk]);
+    assert_eq!(verdict(|status| status.data.stripes_lost = 1, |_| {}).level, Lost);
+}
+
+#[test]
+fn data_is_not_safe_before_it_has_been_checked() {
+    assert_eq!(verdict(|status| status.data.as_of_index = None, |_| {}).level, Unknown);
+    assert_eq!(verdict(|_| {}, |seen| seen.margins = None).level, Unknown);
+    assert_eq!(verdict(|_| {}, |seen| seen.reports.clear()).level, Unprotected);
+}
+
+#[test]
+fn bucket_that_moves_to_a_stronger_profile_is_not_safe_yet() {
+    let moving = |seen: &mut Observations<'_>| {
+        seen.profiles.insert(ProfileId(7), ("STRONG".to_owned(), "3+3".parse().unwrap()));
+        seen.profile_changes.push(("photos".to_owned(), ProfileId(7)));
+    };
+    assert_eq!(verdict(|_| {}, moving).level, Degraded);
+}
+
+#[test]
+fn full_storage_needs_attention_although_the_data_is_safe() {
+    let full = verdict(|status| status.capacity.state = Fullness::Full, |_| {});
+    assert_eq!((full.level, full.needs_attention), (Safe, true));
+}
+
+#[test]
+fn metadata_margin_counts_the_log_of_each_voter() {
+    assert_eq!(verdict(|_| {}, |_| {}).metadata, SafetyMargin { drives: Some(3), nodes: Some(1), zones: Some(1) });
+    let weak = verdict(|_| {}, |seen| ["1", "2"].into_iter().for_each(|node| log(seen, node).copies = 1));
+    assert_eq!((weak.level, weak.metadata.drives), (Unprotected, Some(1)));
+    let kill = |status: &mut ClusterStatus| status.nodes[0].liveness = Liveness::Dead;
+    assert_eq!(verdict(kill, |_| {}).problems(), ["node 0 is down"]);
+    let failing = verdict(kill, |seen| log(seen, "2").failed = [DriveId(4)].into());
+    assert_eq!(
+        (failing.level, failing.metadata),
+        (AtRisk, SafetyMargin { drives: Some(0), nodes: Some(0), zones: Some(0) })
+    );
+}
+
+#[test]
+fn shared_disk_is_safe_only_if_data_and_metadata_survive_it() {
+    let sharing = |drives, disks_survived| {
+        let share = |seen: &mut Observations<'_>| {
+            seen.disks = (0..drives).map(|drive| (DriveId(drive), DriveId(0))).collect();
+            seen.margins = stripes("4+2", 2, disks_survived);
+        };
+        verdict(|_| {}, share)
+    };
+    assert_eq!([sharing(2, 1), sharing(3, 0), sharing(4, 1)].map(|it| it.level), [Safe, Unprotected, Unprotected]);
+    let banner: Vec<String> = banner_lines(&sharing(6, 0)).collect();
+    assert_eq!(banner, ["  safety       all 6 drives share one disk, so a disk failure can lose data"]);
+}
+
+#[test]
+fn volume_that_spans_disks_joins_their_drives() {
+    let disks =
+        (0..).zip(["a", "b", "b", "ab", "c"]).map(|(id, on)| (DriveId(id), on.chars().map(String::from).collect()));
+    let groups =
+        shared_disks(&[(String::new(), StorageReport { disks: disks.collect(), ..Default::default() })].into());
+    assert_eq!((groups.len(), groups.values().collect::<BTreeSet<_>>().len()), (4, 1));
+}

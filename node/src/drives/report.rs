@@ -1,0 +1,78 @@
+//! What only a node itself knows about its drives and its copy of the metadata. The verdict on safety needs it from every node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
+
+use cairn_core::DriveId;
+use cairn_metadata::MetadataStatus;
+use cairn_storage_node::{DriveDir, device};
+use minicbor::{Decode, Encode};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct StorageReport {
+    /// The physical disks below each data and metadata drive. Equal names mean the same disk, also on different nodes.
+    #[n(0)]
+    pub disks: BTreeMap<DriveId, Vec<String>>,
+    /// Why drives do not accept writes.
+    #[n(1)]
+    pub problems: BTreeMap<DriveId, String>,
+    /// `None` if the node has no open log.
+    #[n(2)]
+    pub log: Option<LogReport>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct LogReport {
+    /// Each entry is on this many of the drives.
+    #[n(0)]
+    pub copies: u8,
+    #[n(1)]
+    pub drives: BTreeSet<DriveId>,
+    /// Those of the drives whose copies are missing or unreadable. A full drive keeps its copies.
+    #[n(2)]
+    pub failed: BTreeSet<DriveId>,
+    /// Why the log has stopped using drives.
+    #[n(3)]
+    pub excluded: BTreeMap<DriveId, String>,
+    #[n(4)]
+    pub under_replicated_parts: u64,
+    #[n(5)]
+    pub runs_with_deleted_files: u64,
+}
+
+impl LogReport {
+    /// `problems` are those of the chunk stores, which may notice a failure before the log does.
+    pub(super) fn new(status: &MetadataStatus, problems: &BTreeMap<DriveId, String>) -> Self {
+        let (log, quorum) = (&status.log, &status.log.epoch.quorum);
+        let has_failed = |drive: &DriveId| {
+            let is_full = log.failures.iter().any(|failure| failure.drive == *drive && failure.is_full());
+            !(log.healthy.contains(drive) || is_full)
+                || problems.get(drive).is_some_and(|problem| !cairn_repair::is_out_of_space(problem))
+        };
+        Self {
+            copies: quorum.copies,
+            drives: quorum.drive_set.iter().copied().collect(),
+            failed: quorum.drive_set.iter().copied().filter(has_failed).collect(),
+            excluded: log.failures.iter().map(|failure| (failure.drive, failure.source.to_string())).collect(),
+            under_replicated_parts: log.under_replicated as u64,
+            runs_with_deleted_files: status.maintenance.runs_with_deleted_files as u64,
+        }
+    }
+}
+
+/// Names the physical disks below a drive, or its filesystem if the system does not expose them.
+pub(super) fn disk_names(dir: &DriveDir) -> Vec<String> {
+    let location = device::locate(dir.identity().drive, dir.path());
+    let mut names: Vec<String> = location.disks.into_iter().map(|disk| disk.name).collect();
+    // Each ZFS dataset and btrfs subvolume has a device number of its own.
+    names.extend(location.mount.and_then(|mount| match mount.filesystem.as_str() {
+        "zfs" => mount.device.split('/').next().map(|pool| format!("zfs:{pool}")),
+        "btrfs" => Some(mount.device),
+        _ => None,
+    }));
+    names.extend(std::fs::metadata(dir.path()).map(|directory| directory.dev().to_string()));
+    // The names are unique within one running kernel, which several nodes may share.
+    let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    let machine = kernel.unwrap_or_else(|_| dir.identity().node.to_string());
+    names.iter().map(|name| format!("{}/{name}", machine.trim())).collect()
+}
