@@ -411,7 +411,10 @@ fn serve(log: &LogConfig, server: impl Future<Output = anyhow::Result<()>>) -> a
     logging::init(log)?;
     cairn_node::runtime::file_limit::raise_limit();
     let runtime = Builder::new_multi_thread().enable_all().build()?;
+    cairn_core::task::set_exit_on_panic(true);
     let result = runtime.block_on(Box::pin(server));
+    // The node has stopped. A task that is left may panic because its timers and threads are gone.
+    cairn_core::task::set_exit_on_panic(false);
     runtime.shutdown_timeout(BLOCKED_THREAD_TIMEOUT);
     result.map(|()| ExitCode::SUCCESS)
 }

@@ -54,6 +54,9 @@ pub async fn run(args: DevArgs, config: NodeConfig) -> anyhow::Result<()> {
 }
 
 async fn run_single_process(args: DevArgs, config: NodeConfig) -> anyhow::Result<()> {
+    if let Some(failpoint) = args.panic_at {
+        failpoint.arm_panic();
+    }
     if let Some(failpoint) = args.crash_at {
         failpoint.arm();
     }

@@ -14,6 +14,7 @@ mod round;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::task::restarting;
 use cairn_core::units::MIB;
 use cairn_core::{ClusterId, Entropy, Geometry, LogIndex, WallTime};
 use cairn_metadata::{Client, MetadataNode};
@@ -101,9 +102,15 @@ pub struct BackupDaemon {
 impl BackupDaemon {
     pub fn start(deps: &BackupDeps, config: BackupConfig) -> Self {
         let stop = CancellationToken::new();
-        let shipper =
-            |target| Shipper { deps: deps.clone(), config, target, listing: None, unverified: None, narrowed_to: None };
-        Self { tasks: BackupTarget::ALL.map(|target| tokio::spawn(shipper(target).run(stop.clone()))), stop }
+        let spawn = |target| {
+            let deps = deps.clone();
+            let stop = stop.clone();
+            tokio::spawn(restarting("metadata backup", stop.clone().cancelled_owned(), move || {
+                Shipper { deps: deps.clone(), config, target, listing: None, unverified: None, narrowed_to: None }
+                    .run(stop.clone())
+            }))
+        };
+        Self { tasks: BackupTarget::ALL.map(spawn), stop }
     }
 
     /// Tries briefly to ship the last entries. Call this before the repair daemon ends its session.

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::task::restarting;
 use cairn_core::{BucketId, LogIndex};
 use cairn_metadata::Client;
 use cairn_state_machine::operation::{ConsumerChange, Progress};
@@ -18,7 +18,6 @@ use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::{Lease, LeaseRow};
 use cairn_state_machine::rows::target::TargetRow;
 use cairn_state_machine::{Operation, Row, RowError, RowSource, Table};
-use futures::FutureExt;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -44,8 +43,9 @@ pub struct EventsDaemon {
 impl EventsDaemon {
     pub fn start(deps: Deps) -> Self {
         let stop = CancellationToken::new();
-        let supervisor = Supervisor { deps, targets: BTreeMap::new() };
-        Self { task: tokio::spawn(supervisor.run(stop.clone())), stop }
+        let stopping = stop.clone();
+        let start = move || Supervisor { deps: deps.clone(), targets: BTreeMap::new() }.run(stopping.clone());
+        Self { task: tokio::spawn(restarting("events", stop.clone().cancelled_owned(), start)), stop }
     }
 
     /// Drops the workers. Their successors repeat what they had not reported.
@@ -65,6 +65,14 @@ enum Job {
 }
 
 impl Job {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Notify => "notification",
+            Self::Replicate => "replication",
+            Self::Migrate => "migration",
+        }
+    }
+
     async fn run(self, deps: &Deps, target: &Arc<Target>, bucket: BucketId) -> Result<(), WorkerError> {
         match self {
             Self::Notify => Box::pin(crate::notify::run(deps, target, bucket)).await,
@@ -162,8 +170,11 @@ impl Supervisor {
             running.workers.retain(|job, _| jobs.binary_search(job).is_ok());
             for job in jobs {
                 running.workers.entry(job).or_insert_with(|| {
-                    let worker = keep_running(self.deps.clone(), job, name.clone(), running.target.clone());
-                    AbortOnDropHandle::new(tokio::spawn(worker))
+                    let deps = self.deps.clone();
+                    let name = name.clone();
+                    let target = running.target.clone();
+                    let start = move || keep_running(deps.clone(), job, name.clone(), target.clone());
+                    AbortOnDropHandle::new(tokio::spawn(restarting(job.0.name(), std::future::pending::<()>(), start)))
                 });
             }
             self.targets.insert(name, running);
@@ -181,17 +192,13 @@ async fn keep_running(
     let mut backoff = Backoff::new(deps.entropy.clone());
     loop {
         let started = Instant::now();
-        let running = async {
-            match &target {
-                Ok(target) => job.run(&deps, target, bucket).await,
-                Err(error) if job == Job::Migrate => crate::migrate::report_unusable(&deps, bucket, error).await,
-                Err(error) => report_unusable(&deps.client, (bucket, name.clone()), error).await,
-            }
+        let result = match &target {
+            Ok(target) => job.run(&deps, target, bucket).await,
+            Err(error) if job == Job::Migrate => crate::migrate::report_unusable(&deps, bucket, error).await,
+            Err(error) => report_unusable(&deps.client, (bucket, name.clone()), error).await,
         };
-        match AssertUnwindSafe(running).catch_unwind().await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(?job, %bucket, target = name, %error, "a worker failed; restarting it"),
-            Err(_) => tracing::error!(?job, %bucket, target = name, "a worker panicked; restarting it"),
+        if let Err(error) = result {
+            tracing::warn!(?job, %bucket, target = name, %error, "a worker failed; restarting it");
         }
         if started.elapsed() >= STABLE_AFTER {
             backoff.reset();

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 
+use cairn_core::task::essential;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -20,9 +21,9 @@ impl Tasks {
         Self { runtime: Handle::current(), tracker: TaskTracker::new(), stopping: CancellationToken::new() }
     }
 
-    /// Spawns a task from any thread. The task must exit when [`Self::stopping`] is cancelled.
+    /// Spawns a task from any thread. The task must exit when [`Self::stopping`] is cancelled. Its panic ends the process.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tracker.spawn_on(task, &self.runtime);
+        self.tracker.spawn_on(essential("metadata", task), &self.runtime);
     }
 
     pub(crate) fn stopping(&self) -> CancellationToken {

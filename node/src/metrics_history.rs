@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cairn_core::task::restarting_thread;
 use cairn_core::{ChunkStore as _, Clock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
@@ -72,7 +73,8 @@ impl History {
         self.store.set(sender.downgrade()).expect("the history is recorded only once");
         // Not `spawn_blocking`, for which the runtime would wait at exit.
         let thread = std::thread::Builder::new().name("metrics-history".to_owned());
-        if let Err(error) = thread.spawn(move || serve(Store::new(directory), receiver)) {
+        let serving = move || serve(Store::new(directory.clone()), &receiver);
+        if let Err(error) = thread.spawn(|| restarting_thread("metrics history", serving)) {
             tracing::warn!(%error, "cannot start the metrics history");
         }
         let (interval_ms, mut previous) = (Tier::Raw.step() * 1000, self.clock.elapsed());

@@ -36,6 +36,7 @@ use cairn_cluster::{
     ChunkService, DetectorConfig, Listener, ListenerMetrics, ListenerOptions, Liveness, Membership, Network, NodeInfo,
     Pool, ServiceId, Services,
 };
+use cairn_core::task::essential;
 use cairn_core::{Clock, ClusterId, Drives, Entropy, NodeId, watch};
 use cairn_repair::{LivenessMap, NodeLiveness};
 use cairn_storage_node::MemberRecord;
@@ -207,15 +208,18 @@ impl PeerNetwork {
         };
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let (sender, members) = watch::channel(running.membership().members());
-        tasks.spawn(departures.merge(running.membership().watch(), sender, stop.clone()));
+        tasks.spawn(essential("departures", departures.merge(running.membership().watch(), sender, stop.clone())));
         node_info.serve(options.node, info.address, members.clone());
         if let (RunningProtocol::Gossip(gossip), true) = (&running, seeds.can_change()) {
             let contacting = contact_seeds(seeds.clone(), info.address, members.clone(), gossip.contacts());
-            tasks.spawn(stop.clone().run_until_cancelled_owned(contacting));
+            tasks.spawn(essential("seed contacts", stop.clone().run_until_cancelled_owned(contacting)));
         }
-        tasks.spawn(remote_drives::track_addresses(pool.clone(), members.clone(), stop.clone()));
+        tasks.spawn(essential(
+            "peer addresses",
+            remote_drives::track_addresses(pool.clone(), members.clone(), stop.clone()),
+        ));
         let raft_client = RaftClient::new(pool.clone());
-        tasks.spawn(recovery.clone().run(stop.clone()));
+        tasks.spawn(essential("recovery service", recovery.clone().run(stop.clone())));
         Ok(Self {
             pool,
             raft_client,
@@ -258,11 +262,11 @@ impl PeerNetwork {
         let mut members = self.members();
         let (sender, liveness) = watch::channel(liveness_of(&members.borrow_and_update(), self.pool.node()));
         let (local, stop) = (self.pool.node(), self.stop.clone());
-        self.tasks.spawn(async move {
+        self.tasks.spawn(essential("liveness", async move {
             while let Some(Ok(())) = stop.run_until_cancelled(members.changed()).await {
                 sender.replace(liveness_of(&members.borrow_and_update(), local));
             }
-        });
+        }));
         liveness
     }
 

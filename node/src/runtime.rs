@@ -37,6 +37,7 @@ use std::time::Duration;
 use cairn_admin_api::api::status::undecryptable_keys_advice;
 use cairn_backup::BackupDaemon;
 use cairn_cluster::Liveness;
+use cairn_core::task::essential;
 use cairn_core::{Drives, Geometry, NodeId};
 use cairn_erasure::StripeReader;
 use cairn_events::{EventsDaemon, ReadThrough, Targets};
@@ -123,7 +124,7 @@ struct LogDriveTask {
 impl LogDriveTask {
     fn start(log_drives: Arc<LogDrives>, local_drives: Arc<LocalDrives>) -> Self {
         let stop = CancellationToken::new();
-        Self { task: tokio::spawn(log_drives.run(local_drives, stop.clone())), stop }
+        Self { task: tokio::spawn(essential("log drives", log_drives.run(local_drives, stop.clone()))), stop }
     }
 
     async fn stop(self) {
@@ -444,7 +445,7 @@ impl NodeRuntime {
 
     pub fn serve(&self, listener: TcpListener) -> ServerHandle {
         let (gateway, stop) = (self.gateway.clone(), CancellationToken::new());
-        let task = tokio::spawn(gateway.serve(listener, stop.clone().cancelled_owned()));
+        let task = tokio::spawn(essential("S3 listener", gateway.serve(listener, stop.clone().cancelled_owned())));
         ServerHandle { gateway, stop, task }
     }
 

@@ -3,7 +3,8 @@
 //!
 //! The daemon runs on every node but acts only while it holds the lease. Work that must not wait for a scan runs in separate
 //! tasks: the repair stream, packing, node supervision, watching the settings, counting degraded objects, lifecycle
-//! expiration and transitions, bucket history, compaction, garbage collection, profile changes and adoption.
+//! expiration and transitions, bucket history, compaction, garbage collection, profile changes and adoption. Each is
+//! restarted if it panics.
 
 mod packing;
 pub(crate) mod settings_watcher;
@@ -48,6 +49,7 @@ use crate::status::health::count::count_after_scans;
 use crate::status::jobs::{Amount, JobKind, PAUSED};
 use crate::stream::RepairStream;
 use crate::supervise::{LivenessMap, Supervisor};
+use crate::tasks::Tasks;
 use crate::throttle::peers::{self, RepairPeers};
 use crate::throttle::{RateLimiter, Urgency};
 use steps::run_steps;
@@ -62,8 +64,7 @@ const SCAN_PAUSE_MAX: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct RepairDaemon {
     wake: Arc<Notify>,
-    stop: CancellationToken,
-    tasks: Vec<tokio::task::JoinHandle<()>>,
+    tasks: Tasks,
     client: Client,
     limiter: Arc<RateLimiter>,
 }
@@ -89,7 +90,9 @@ pub struct RepairDeps {
 
 impl RepairDaemon {
     pub fn start(deps: RepairDeps, config: RepairConfig) -> Self {
-        let (wake, stop) = (Arc::new(Notify::new()), CancellationToken::new());
+        let mut tasks = Tasks::default();
+        let stop = tasks.stop.clone();
+        let wake = Arc::new(Notify::new());
         let RepairDeps { client, drives, pool, faults, clock, .. } = &deps;
         let reader = StripeReader::new(drives.clone(), pool.clone(), faults.clone()).uncached();
         let stripes = StripePlacer::new(client.clone(), drives.clone(), pool.clone(), reader, clock.clone());
@@ -102,7 +105,7 @@ impl RepairDaemon {
             config: config.clone(),
             stop: stop.clone(),
         };
-        let mut tasks = vec![tokio::spawn(packing::pack(context.clone()))];
+        tasks.spawn("packing", context.clone(), packing::pack);
         let supervisor = Supervisor {
             client: deps.client.clone(),
             drives: deps.drives.clone(),
@@ -114,7 +117,7 @@ impl RepairDaemon {
             wake: wake.clone(),
             stop: stop.clone(),
         };
-        tasks.push(tokio::spawn(supervisor.run()));
+        tasks.spawn("drive supervision", supervisor, Supervisor::run);
         let wake_stream = Arc::new(Notify::new());
         let stream = RepairStream {
             deps: deps.clone(),
@@ -124,22 +127,30 @@ impl RepairDaemon {
             request_scan: wake.clone(),
             stop: stop.clone(),
         };
-        tasks.push(tokio::spawn(stream.run()));
-        tasks.push(tokio::spawn(settings_watcher::watch(
-            client.clone(),
-            deps.drives.clone(),
-            deps.limiter.clone(),
-            [wake.clone(), wake_stream.clone()],
-            config.supervise_interval,
-            stop.clone(),
-        )));
+        tasks.spawn("repair stream", stream, RepairStream::run);
+        let woken = [wake.clone(), wake_stream.clone()];
+        let drives = deps.drives.clone();
+        tasks.spawn("repair settings", context.clone(), move |it| {
+            let client = it.stripes.client.clone();
+            settings_watcher::watch(
+                client,
+                drives.clone(),
+                it.limiter,
+                woken.clone(),
+                it.config.supervise_interval,
+                it.stop,
+            )
+        });
         let limiter = deps.limiter.clone();
         if let Some(peers) = deps.peers.clone() {
-            tasks.push(tokio::spawn(peers::poll_latencies(peers, limiter.clone(), status.clone(), stop.clone())));
+            tasks.spawn("latency polling", context.clone(), move |it| {
+                peers::poll_latencies(peers.clone(), it.limiter, it.status, it.stop)
+            });
         }
-        let (reading, clock) = (client.clone(), deps.clock.clone());
-        tasks.push(tokio::spawn(count_after_scans(reading, status.clone(), clock.clone(), stop.clone())));
-        tasks.push(tokio::spawn(ProfileChangeWorker(context.clone()).run()));
+        tasks.spawn("degraded object count", context.clone(), |it| {
+            count_after_scans(it.stripes.client.clone(), it.status, it.clock, it.stop)
+        });
+        tasks.spawn("profile change", context.clone(), |context| ProfileChangeWorker(context).run());
         let lifecycles = LifecycleWorker {
             client: deps.client.clone(),
             clock: deps.clock.clone(),
@@ -147,10 +158,10 @@ impl RepairDaemon {
             interval: config.lifecycle_interval,
             stop: stop.clone(),
         };
-        tasks.push(tokio::spawn(lifecycles.run()));
-        tasks.push(tokio::spawn(TransitionWorker(context.clone()).run()));
-        tasks.push(tokio::spawn(HistoryWorker(context.clone()).run()));
-        tasks.push(tokio::spawn(Compaction(context).run()));
+        tasks.spawn("lifecycle expiration", lifecycles, LifecycleWorker::run);
+        tasks.spawn("lifecycle transition", context.clone(), |context| TransitionWorker(context).run());
+        tasks.spawn("bucket history", context.clone(), |context| HistoryWorker(context).run());
+        tasks.spawn("stripe compaction", context, |context| Compaction(context).run());
         let gc = GcWorker {
             client: client.clone(),
             drives: deps.drives.clone(),
@@ -161,7 +172,7 @@ impl RepairDaemon {
             removes_lost_drives: deps.liveness.is_none(),
             stop: stop.clone(),
         };
-        tasks.push(tokio::spawn(gc.run()));
+        tasks.spawn("garbage collection", gc, GcWorker::run);
         let adopter = Adopter {
             deps: deps.clone(),
             stripes: stripes.clone(),
@@ -169,7 +180,7 @@ impl RepairDaemon {
             wake: wake.clone(),
             stop: stop.clone(),
         };
-        tasks.push(tokio::spawn(adopter.run()));
+        tasks.spawn("adoption", adopter, Adopter::run);
         let main_loop = MainLoop {
             wake_stream,
             deps,
@@ -180,8 +191,8 @@ impl RepairDaemon {
             drive_timers: DriveStateTimers::default(),
             scan_duration: Duration::ZERO,
         };
-        tasks.push(tokio::spawn(main_loop.run()));
-        Self { wake, stop, tasks, client, limiter }
+        tasks.spawn("repair scan", main_loop, MainLoop::run);
+        Self { wake, tasks, client, limiter }
     }
 
     /// Requests a pass now, for example after a drive's state has changed.
@@ -191,13 +202,9 @@ impl RepairDaemon {
 
     /// Stops after the current step and ends the session.
     pub async fn stop(self) {
-        self.stop.cancel();
+        self.tasks.stop.cancel();
         self.limiter.stop();
-        for task in self.tasks {
-            if let Err(error) = task.await {
-                tracing::error!(%error, "a repair task panicked or was aborted");
-            }
-        }
+        self.tasks.join().await;
         self.client.close().await;
     }
 }
@@ -207,6 +214,7 @@ pub(crate) fn failed(status: &StatusTracker, error: &RepairError) {
     status.record_failure(error);
 }
 
+#[derive(Clone)]
 struct MainLoop {
     deps: RepairDeps,
     stripes: Arc<StripePlacer>,
@@ -232,6 +240,8 @@ enum Next {
 
 impl MainLoop {
     async fn run(mut self) {
+        // If every scan panics, the findings of an earlier one must not stay published.
+        self.deps.status.set_leadership(Leadership::Unknown);
         let mut next = Next::Again;
         let (mut interval, mut retry) = (self.config.scan_interval_min, self.config.retry_delay);
         loop {

@@ -42,6 +42,7 @@ pub mod scan;
 pub mod status;
 pub mod stream;
 mod supervise;
+mod tasks;
 pub mod throttle;
 
 pub use config::RepairConfig;

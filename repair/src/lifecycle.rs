@@ -43,7 +43,7 @@ const PAGE: usize = 250;
 /// The pause after a page, as a multiple of its duration, to give clients priority.
 const BACKOFF_FACTOR: u32 = 1;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct LifecycleWorker {
     pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,

@@ -40,6 +40,7 @@ use crate::status::jobs::{Amount, JobKind};
 /// How long a stopping daemon waits for its moves. Those that are abandoned leave orphans.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
+#[derive(Clone)]
 pub(crate) struct RepairStream {
     pub deps: RepairDeps,
     pub stripes: Arc<StripePlacer>,
@@ -90,7 +91,8 @@ struct Tally {
 
 impl RepairStream {
     pub async fn run(self) {
-        let mut state = State::default();
+        // A run that panicked has consumed the notification for the work that it left.
+        let mut state = State { is_woken: true, ..State::default() };
         while let Some(stepped) = self.stop.run_until_cancelled(Box::pin(self.step(&mut state))).await {
             let delay = stepped.unwrap_or_else(|error| {
                 if !matches!(error, RepairError::Halted) {

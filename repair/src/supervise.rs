@@ -246,7 +246,7 @@ fn fill_liveness(
 }
 
 /// The task that gathers the inputs for [`decide`] and proposes its changes.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Supervisor {
     pub(crate) client: Client,
     pub(crate) drives: Arc<Drives>,

@@ -82,6 +82,7 @@ async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), Clien
     let mut report = check_status(&status);
     let rollback = cairn_admin_api::format::recovery::warning(&status).or_else(|| advice::quarantine_warning(&status));
     report.add((Vec::from_iter(rollback), Vec::new()));
+    report.add((status.repair.restarted_tasks.iter().map(ToString::to_string).collect(), Vec::new()));
     let probes = client.call(endpoints::CHECK_NODES, &Empty {}).await?;
     report.add(nodes::check(&probes));
     report.add(check_expiry(probes.iter().map(|node| (node.name(), node.certificates)), SystemClock::start().wall()));

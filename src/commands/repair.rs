@@ -117,6 +117,9 @@ fn render(repair: &RepairStatus) -> String {
         let steps = counted_phrase(repair.failures, "step failed and was", "steps failed and were");
         text.line(format!("{steps} rescheduled; last error: {failure}"));
     }
+    for task in &repair.restarted_tasks {
+        text.line(task.to_string());
+    }
     if repair.jobs.is_empty() {
         text.line("Nothing to do");
         return text.into();

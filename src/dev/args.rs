@@ -43,6 +43,9 @@ pub struct DevArgs {
     /// Fault injection: crash when repair reaches this failpoint
     #[arg(long, hide = true, value_name = "FAILPOINT", conflicts_with = "processes")]
     pub crash_at: Option<cairn_repair::execute::failpoints::Failpoint>,
+    /// Fault injection: the first repair task that reaches this failpoint panics
+    #[arg(long, hide = true, value_name = "FAILPOINT", conflicts_with = "processes")]
+    pub panic_at: Option<cairn_repair::execute::failpoints::Failpoint>,
     /// Fault injection: this drive acknowledges writes without storing them
     #[arg(long, hide = true, value_name = "LABEL", conflicts_with = "processes")]
     pub lose_writes_on: Option<String>,

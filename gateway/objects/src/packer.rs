@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use cairn_core::ExtentId;
 use cairn_core::spans::{self, Step, Traces};
+use cairn_core::task::essential;
 use cairn_core::units::{KIB, MIB, STRIPE_EXTENTS_MAX};
 use cairn_erasure::Origin;
 use cairn_metadata::principal;
@@ -156,7 +157,7 @@ impl Packer {
         let (queue, receiver) = mpsc::channel(QUEUE_MAX);
         let flush_permits = Arc::new(Semaphore::new(FLUSHES_MAX));
         let shared = Arc::new(Shared { flush_permits, linger: Mutex::default(), stripes });
-        tokio::spawn(pack(receiver, Arc::clone(&shared)));
+        tokio::spawn(essential("packer", pack(receiver, Arc::clone(&shared))));
         Self { queue, shared }
     }
 

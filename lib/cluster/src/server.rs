@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_core::admission;
+use cairn_core::task::essential;
 use cairn_core::{Entropy, NodeId};
 use futures::future::{AbortHandle, AbortRegistration, Abortable, BoxFuture};
 use hyper::body::Incoming;
@@ -172,7 +173,7 @@ impl Listener {
                 last_rejection_logged: std::sync::Mutex::default(),
             });
             let tasks = TaskTracker::new();
-            tasks.spawn(accept(acceptor, shared.clone(), tasks.clone()));
+            tasks.spawn(essential("peer listener", accept(acceptor, shared.clone(), tasks.clone())));
             Ok(Self { address, shared, tasks })
         })
     }

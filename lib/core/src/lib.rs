@@ -12,6 +12,7 @@
 //! - `cipher`: encryption at rest
 //! - [`clock`], [`entropy`]: the interfaces to time and randomness
 //! - [`watch`]: a deterministic watch channel
+//! - [`task`]: what happens when a long-lived task panics
 //! - [`latency`]: latency histograms
 //! - [`spans`]: the timed steps of a traced request
 //! - `buffers`: a pool of large buffers
@@ -34,6 +35,7 @@ pub mod names;
 pub mod ring;
 pub mod spans;
 pub mod stripe;
+pub mod task;
 pub mod units;
 pub mod watch;
 

@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::task::essential;
 use cairn_core::{Clock, DriveId, Entropy};
 use cairn_journal::{JournalHandle, Reader, WriterMode};
 use tokio::sync::{Notify, oneshot};
@@ -213,10 +214,16 @@ impl OpLog {
             reconfigure_lock: tokio::sync::Mutex::new(()),
         });
         if !read_only {
-            tokio::spawn(hedge_slow_writes(Arc::downgrade(&shared), shared.group_formed.clone()));
-            tokio::spawn(rereplicate(Arc::downgrade(&shared), shared.under_replicated.clone()));
+            tokio::spawn(essential(
+                "log hedging",
+                hedge_slow_writes(Arc::downgrade(&shared), shared.group_formed.clone()),
+            ));
+            tokio::spawn(essential(
+                "log re-replication",
+                rereplicate(Arc::downgrade(&shared), shared.under_replicated.clone()),
+            ));
             for drive in 0..shared.drives_len() {
-                tokio::spawn(monitor_drive(Arc::downgrade(&shared), drive));
+                tokio::spawn(essential("log drive monitor", monitor_drive(Arc::downgrade(&shared), drive)));
             }
         }
         let log = Self { shared };

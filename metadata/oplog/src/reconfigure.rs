@@ -15,6 +15,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairn_core::task::essential;
 use cairn_core::{DriveId, EpochId};
 use cairn_journal::{JournalError, JournalHandle, WriterMode};
 
@@ -243,7 +244,7 @@ async fn open_joining_drive(shared: &Arc<Shared>, drive: LogDrive) -> Result<usi
         handle.map_err(|source| ReconfigureError::Drive(DriveFailure { drive: id, source: Arc::new(source) }))?;
     let position =
         shared.admit(OpenDrive::new(id, reader, Some(handle)), dir, SegmentUsage { highest, newest, epoch: None });
-    tokio::spawn(monitor_drive(Arc::downgrade(shared), position));
+    tokio::spawn(essential("log drive monitor", monitor_drive(Arc::downgrade(shared), position)));
     Ok(position)
 }
 

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
+use cairn_core::task::essential;
 use cairn_core::watch::{Receiver, Ref, Sender, channel};
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
@@ -42,7 +43,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Tokio::spawn(future)
+        Tokio::spawn(essential("raft", future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

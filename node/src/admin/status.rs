@@ -26,7 +26,9 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::certificate::check_expiry;
 use cairn_admin_api::api::drive::EngineStats;
 use cairn_admin_api::api::node::Node;
+use cairn_admin_api::api::repair::RestartedTask;
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
+use cairn_core::task::{TaskPanic, recent_panics};
 use cairn_core::{Clock, DriveId, Drives};
 use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, MetadataNode};
@@ -85,6 +87,15 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
         node.metadata = if is_local(node) { service.local_drives.metadata().location() } else { remote() };
         let problems = node.metadata.iter().flat_map(|location| location.problems());
         status.advice.extend(problems.map(|problem| format!("node {}, {problem}", node.name())));
+    }
+    for node in &status.nodes {
+        let remote = || Some(probes.get(node)?.as_ref().ok()?.panics.clone());
+        let panics = if is_local(node) { recent_panics() } else { remote().unwrap_or_default() };
+        for TaskPanic { task, count, message } in panics {
+            let restarted = RestartedTask { node: node.name().to_string(), task, panics: count, message };
+            status.advice.push(restarted.to_string());
+            status.repair.restarted_tasks.push(restarted);
+        }
     }
     let remedy = cairn_admin_api::format::advice::for_lost_metadata_drives(&status);
     status.advice.extend(remedy);

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_cluster::{Liveness, Members};
+use cairn_core::task::essential;
 use cairn_core::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -22,7 +23,7 @@ pub fn read(dir: &Path) -> Vec<String> {
 
 /// Keeps the file current until the handle is dropped.
 pub fn maintain(dir: PathBuf, mut members: watch::Receiver<Arc<Members>>) -> AbortOnDropHandle<()> {
-    AbortOnDropHandle::new(tokio::spawn(async move {
+    AbortOnDropHandle::new(tokio::spawn(essential("peers file", async move {
         let mut written = Vec::new();
         loop {
             let current = endpoints(&members.borrow_and_update());
@@ -36,7 +37,7 @@ pub fn maintain(dir: PathBuf, mut members: watch::Receiver<Arc<Members>>) -> Abo
                 return;
             }
         }
-    }))
+    })))
 }
 
 /// Where to send a command that reached a node without a gateway.

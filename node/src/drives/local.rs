@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_admin_api::api::metadata::MetadataDrive;
+use cairn_core::task::essential;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex};
 use cairn_journal::WriterMode;
 use cairn_metadata::MetadataStatus;
@@ -304,7 +305,7 @@ fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) -
 /// Monitors a drive's files and free space while it is open.
 fn monitor(drive: &Arc<Drive>) {
     let drive = Arc::downgrade(drive);
-    tokio::spawn(async move {
+    tokio::spawn(essential("drive monitor", async move {
         let mut fullness = FullnessLog::default();
         loop {
             tokio::time::sleep(MONITOR_INTERVAL).await;
@@ -316,7 +317,7 @@ fn monitor(drive: &Arc<Drive>) {
                 fullness.observe(drive.dir().path(), &drive.health(), tokio::time::Instant::now());
             }
         }
-    });
+    }));
 }
 
 /// Forwards damage from a scrub to repair. The scrub read the device, so no second check is needed.

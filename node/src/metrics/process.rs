@@ -1,4 +1,4 @@
-//! The standard `process_*` metrics.
+//! The standard `process_*` metrics, and the panics of the process.
 
 use std::sync::atomic::AtomicU64;
 
@@ -9,6 +9,8 @@ use crate::metrics::register::gauge;
 
 /// Registers the metrics that `/proc` provides, and omits the others.
 pub fn register(registry: &mut Registry) {
+    let restarted = cairn_core::task::recent_panics().len() as u64;
+    gauge(registry, "cairn_tasks_restarted", "Background tasks that have panicked within the last hour", restarted);
     let stat = std::fs::read_to_string("/proc/self/stat").ok().and_then(|line| Stat::parse(&line));
     if let Some(stat) = stat {
         let ticks = rustix::param::clock_ticks_per_second() as f64;

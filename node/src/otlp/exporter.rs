@@ -9,6 +9,7 @@ use bytes::Bytes;
 use cairn_core::Entropy;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::{SeededEntropy, SystemEntropy};
+use cairn_core::task::restarting;
 use cairn_gateway::TraceSampler;
 use cairn_http_client::{HttpClient, HttpError};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
@@ -135,7 +136,7 @@ impl Exporter {
                 sleep(FLUSH_TIMEOUT).await;
             };
             tokio::select! {
-                () = collector.run(&queue, &stopped) => {}
+                () = restarting("trace export", stopped.cancelled(), || collector.run(&queue, &stopped)) => {}
                 () = expired => tracing::warn!(url = %collector.url, "traces were lost at shutdown: the collector is too slow"),
             }
         };

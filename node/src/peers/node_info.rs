@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_cluster::service::{Declined, Reply, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Liveness, Members, Pool, ServiceId, Target, TransportSecurity};
+use cairn_core::task::{TaskPanic, recent_panics};
 use cairn_core::{Clock, DriveId, Drives, NodeId, watch};
 use cairn_metadata::SnapshotProgress;
 use minicbor::{Decode, Encode};
@@ -71,6 +72,9 @@ pub struct NodeInfoResponse {
     /// `None` while it is starting, and from release 0.1.0.
     #[n(12)]
     pub storage: Option<StorageReport>,
+    #[n(30)]
+    #[cbor(default)]
+    pub panics: Vec<TaskPanic>,
     /// Set if it has outgrown its memory budget. A sentence without its subject.
     #[n(20)]
     pub memory_warning: Option<String>,
@@ -169,6 +173,7 @@ impl NodeInfoService {
             certificates: self.local.get().map(|(certificates, ..)| certificates.expiry()).unwrap_or_default(),
             writable_drives: self.local.get().and_then(|(_, drives, _)| Some(drives.as_ref()?.writable())),
             damaged: self.local.get().map(|(.., local)| local.damaged()).unwrap_or_default(),
+            panics: recent_panics(),
             memory_warning: self.memory.get().and_then(|memory| memory.warning()),
             metadata_location: self
                 .local

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, Class, Liveness, Members, Pool, Service, ServiceId};
+use cairn_core::task::essential;
 use cairn_core::{NodeId, watch};
 use cairn_gateway::rate_limit::{Demand, RateLimiter};
 use futures::FutureExt as _;
@@ -23,10 +24,10 @@ pub fn start(peers: &PeerNetwork, limiter: &Arc<RateLimiter>) {
     peers.rate_demand.set(Arc::new(DemandService(limiter.clone())));
     let reporter = Reporter { limiter: limiter.clone(), pool: peers.pool.clone(), members: peers.members() };
     let stop = peers.stop.clone();
-    peers.tasks.spawn(async move {
+    peers.tasks.spawn(essential("rate demand", async move {
         let round = || join(reporter.report(), tokio::time::sleep(REPORT_INTERVAL));
         while stop.run_until_cancelled(round()).await.is_some() {}
-    });
+    }));
 }
 
 struct DemandService(Arc<RateLimiter>);

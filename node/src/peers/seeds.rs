@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::task::essential;
 use cairn_core::watch;
 use futures::future::join_all;
 use tokio_util::task::AbortOnDropHandle;
@@ -53,9 +54,9 @@ impl Seeds {
         }
         let interval = REFRESH_INTERVAL.max(INTERVAL_PER_NAME * names.len() as u32);
         let (remaining, mut first_lookups) = watch::channel(names.len());
-        let lookups = tokio::spawn(async move {
+        let lookups = tokio::spawn(essential("seed lookup", async move {
             join_all(names.into_iter().map(|(at, name)| refresh(at, name, interval, &sender, &remaining))).await;
-        });
+        }));
         let seeds = Self { current, lookups: Some(Arc::new(AbortOnDropHandle::new(lookups))) };
         if tokio::time::timeout(FIRST_LOOKUP_TIMEOUT, first_lookups.wait_for(|count| *count == 0)).await.is_err() {
             terminal::notice("resolving the host names of the peers is slow; check this machine's DNS");

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::task::restarting_thread;
 use cairn_gateway::{RequestObserver, RequestRecord};
 
 use crate::request_log::to_api;
@@ -94,7 +95,9 @@ impl AccessLog {
         }
         let queue = Arc::new(Queue::default());
         let shared = Arc::clone(&queue);
-        std::thread::Builder::new().name("access-log".into()).spawn(move || writer.run(&shared))?;
+        std::thread::Builder::new()
+            .name("access-log".into())
+            .spawn(move || restarting_thread("access log", || writer.run(&shared)))?;
         Ok(Self(queue))
     }
 
@@ -124,7 +127,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn run(mut self, queue: &Queue) {
+    fn run(&mut self, queue: &Queue) {
         loop {
             let mut state = queue.wait_while(RETRY_INTERVAL, |state| state.records.is_empty() && !state.closing);
             let (records, dropped, closing) = (std::mem::take(&mut state.records), state.dropped, state.closing);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use cairn_console::{Console, ConsoleConfig};
+use cairn_core::task::essential;
 use cairn_gateway::ConsoleAddress;
 use cairn_iam::Principal;
 use tokio::net::TcpListener;
@@ -107,7 +108,11 @@ impl ConsoleListener {
         let console = Arc::new(Console::new(self.config.clone(), cluster, runtime.directory.clone(), clock));
         let (listener, stop) = (restart::duplicate_listener(&self.listener)?, CancellationToken::new());
         let serving = runtime.gateway.serve_frontend(listener, console.clone(), stop.clone().cancelled_owned());
-        Ok(ConsoleServer { console, stop, task: AbortOnDropHandle::new(tokio::spawn(serving)) })
+        Ok(ConsoleServer {
+            console,
+            stop,
+            task: AbortOnDropHandle::new(tokio::spawn(essential("console listener", serving))),
+        })
     }
 }
 

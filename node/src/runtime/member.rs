@@ -17,6 +17,7 @@ use std::time::Duration;
 use anyhow::Context;
 use cairn_cluster::{DetectorConfig, Network, NodeInfo};
 use cairn_core::ClusterId;
+use cairn_core::task::essential;
 use cairn_core::watch;
 use cairn_gateway::GatewayConfig;
 use cairn_iam::SecretCipher;
@@ -600,16 +601,19 @@ async fn start_peer_tasks(
         members: peers.members(),
     };
     let (polled, mut first_poll) = watch::channel(false);
-    peers.tasks.spawn(remote.run(polled, peers.stop.clone()));
+    peers.tasks.spawn(essential("remote drives", remote.run(polled, peers.stop.clone())));
     first_poll.wait_for(|polled| *polled).await.context("the remote drive task stopped")?;
     let local = local_node(store, options.roles.metadata);
-    peers.tasks.spawn(voters::reconcile(
-        store.node.clone(),
-        client.clone(),
-        local,
-        peers.members(),
-        options.detector_config.grace,
-        peers.stop.clone(),
+    peers.tasks.spawn(essential(
+        "voter reconciler",
+        voters::reconcile(
+            store.node.clone(),
+            client.clone(),
+            local,
+            peers.members(),
+            options.detector_config.grace,
+            peers.stop.clone(),
+        ),
     ));
     Ok(())
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::Context;
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::{DetectorConfig, Network};
+use cairn_core::task::essential;
 use cairn_gateway::GatewayConfig;
 use cairn_metadata::SessionPolicy;
 use futures::future::join;
@@ -244,7 +245,7 @@ fn open_network(config: &NodeConfig) -> anyhow::Result<Arc<dyn Network>> {
         return Ok(TcpNetwork::shared());
     };
     // Runs for the lifetime of the process.
-    tokio::spawn(tls.clone().reload_periodically());
+    tokio::spawn(essential("certificate reload", tls.clone().reload_periodically()));
     Ok(tls.network())
 }
 

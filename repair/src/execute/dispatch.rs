@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::NodeId;
+use cairn_core::task::restarting;
 use futures::future::join_all;
 use tokio::sync::oneshot;
 
@@ -65,7 +66,10 @@ impl Dispatcher {
         queue.waiting.push_back((task, reply));
         if queue.calls < CALLS_MAX {
             queue.calls += 1;
-            tokio::spawn(self.clone().send_batches(node));
+            // A panic fails the batch. The next run takes over the call, which would otherwise be counted forever.
+            let dispatcher = self.clone();
+            let start = move || dispatcher.clone().send_batches(node);
+            tokio::spawn(restarting("chunk moves", std::future::pending::<()>(), start));
         }
         async { result.await.unwrap_or_else(|_| Err(TaskError::Write("the worker gave no result".to_owned()))) }
     }

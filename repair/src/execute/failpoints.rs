@@ -35,6 +35,9 @@ pub enum Failpoint {
 /// The failpoint that is armed in this process, if any.
 static ARMED: AtomicU8 = AtomicU8::new(UNARMED);
 
+/// The failpoint that panics when it is next reached, if any.
+static PANICS: AtomicU8 = AtomicU8::new(UNARMED);
+
 const UNARMED: u8 = u8::MAX;
 
 impl Failpoint {
@@ -68,8 +71,16 @@ impl Failpoint {
         ARMED.store(self as u8, Ordering::Relaxed);
     }
 
-    /// Aborts the process if this failpoint is armed.
+    /// Makes the first task that reaches this failpoint panic.
+    pub fn arm_panic(self) {
+        PANICS.store(self as u8, Ordering::Relaxed);
+    }
+
+    /// Panics or aborts the process if this failpoint is armed.
     pub(crate) fn hit(self) {
+        if PANICS.compare_exchange(self as u8, UNARMED, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
+            panic!("failpoint {}", self.name());
+        }
         if ARMED.load(Ordering::Relaxed) == self as u8 {
             std::process::abort();
         }

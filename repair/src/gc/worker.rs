@@ -35,6 +35,7 @@ const URGENT_DIVISOR: u32 = 5;
 /// Maximum number of retirement plans per cleanup. Deleting an object of 10,000 parts takes about forty.
 const RETIRE_PLANS_MAX: usize = 16;
 
+#[derive(Clone)]
 pub(crate) struct GcWorker {
     pub client: Client,
     pub drives: Arc<Drives>,

@@ -42,6 +42,7 @@ use crate::throttle::Urgency;
 /// A pass that left work undone is repeated after this many times its duration. The recovery cannot be finished during a pass.
 const RETRY_BACKOFF_FACTOR: u32 = 4;
 
+#[derive(Clone)]
 pub(crate) struct Adopter {
     pub deps: RepairDeps,
     pub stripes: Arc<StripePlacer>,

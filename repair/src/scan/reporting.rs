@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use cairn_core::{Clock, Drives};
 use cairn_metadata::Client;
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 
 use self::forwarder::DamageForwarder;
 use self::verifier::FaultVerifier;
 use crate::scan::damage::DamageSet;
 use crate::scan::faults::FaultQueue;
+use crate::tasks::Tasks;
 use crate::throttle::peers::RepairPeers;
 
 #[derive(Debug, Clone)]
@@ -30,29 +29,29 @@ pub struct ReportingDeps {
 
 #[derive(Debug)]
 pub struct DamageReporter {
-    stop: CancellationToken,
-    tasks: Vec<JoinHandle<()>>,
+    tasks: Tasks,
 }
 
 impl DamageReporter {
     /// Starts the tasks, which pause for `interval` between rounds.
     pub fn start(deps: ReportingDeps, interval: Duration) -> Self {
-        let stop = CancellationToken::new();
-        let mut tasks = vec![tokio::spawn(FaultVerifier::new(deps.clone(), interval, stop.clone()).run())];
-        if let Some(peers) = deps.peers {
-            let forwarder = DamageForwarder::new(deps.client, deps.damage, peers, deps.clock);
-            tasks.push(tokio::spawn(forwarder.run(interval, stop.clone())));
+        let mut tasks = Tasks::default();
+        let stop = tasks.stop.clone();
+        tasks.spawn("fault verification", deps.clone(), move |deps| {
+            FaultVerifier::new(deps, interval, stop.clone()).run()
+        });
+        if let Some(peers) = deps.peers.clone() {
+            let stop = tasks.stop.clone();
+            tasks.spawn("damage forwarding", deps, move |deps| {
+                DamageForwarder::new(deps.client, deps.damage, peers.clone(), deps.clock).run(interval, stop.clone())
+            });
         }
-        Self { stop, tasks }
+        Self { tasks }
     }
 
     /// Stops the tasks immediately. Pending reports are dropped; later reads or scrubs repeat them.
     pub async fn stop(self) {
-        self.stop.cancel();
-        for task in self.tasks {
-            if let Err(error) = task.await {
-                tracing::error!(%error, "a damage reporting task panicked or was aborted");
-            }
-        }
+        self.tasks.stop.cancel();
+        self.tasks.join().await;
     }
 }

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_core::chunk_store::ChunkStat;
+use cairn_core::task::restarting;
 use cairn_core::{ChunkError, ChunkStore as _, Clock};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -26,6 +27,7 @@ pub struct Scrub {
     task: JoinHandle<()>,
 }
 
+#[derive(Clone)]
 struct ScrubTask {
     drive: Arc<Drive>,
     config: ScrubConfig,
@@ -61,7 +63,9 @@ impl Scrub {
         let (stop, stopped) = watch::channel(false);
         let (progress, requests) = (drive.scrub_progress(), drive.scrub_requests());
         let task = ScrubTask { drive, config, sink, clock, stop: stopped, progress, requests, manual_rate: None };
-        Self { stop, task: tokio::spawn(task.run()) }
+        let mut stopping = stop.subscribe();
+        let stopped = async move { stopping.changed().await };
+        Self { stop, task: tokio::spawn(restarting("scrub", stopped, move || task.clone().run())) }
     }
 
     /// Stops after the current chunk and saves the position.

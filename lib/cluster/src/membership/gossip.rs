@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::task::essential;
 use cairn_core::{Clock, ClusterId, NodeId, watch};
 use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
 use tokio::time::{MissedTickBehavior, interval};
@@ -99,7 +100,8 @@ impl GossipMembership {
         let (contacts, requested) = watch::channel(Vec::new());
         let detector = FailureDetector::new(node, detector_config);
         let watcher = Watcher { chitchat, detector, announced, requested, published, clock };
-        let watcher_task = tokio::spawn(watcher.run(detector_config.interval / 2, stopping.clone()));
+        let watcher_task =
+            tokio::spawn(essential("gossip", watcher.run(detector_config.interval / 2, stopping.clone())));
         Ok(Self { node, members, info, contacts, stopping, watcher_task })
     }
 

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::task::essential;
 use cairn_core::{Clock, NodeId, watch};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
@@ -181,7 +182,7 @@ impl Heartbeats {
         let stopping = CancellationToken::new();
         let sending = beat(shared.clone(), pool, self.options.seeds, self.options.detector_config.interval);
         let stop = stopping.clone();
-        tokio::spawn(async move { stop.run_until_cancelled(sending).await });
+        tokio::spawn(essential("heartbeats", async move { stop.run_until_cancelled(sending).await }));
         HeartbeatMembership { shared, stopping }
     }
 }

@@ -34,6 +34,9 @@ pub struct RepairStatus {
     pub failures: u64,
     /// The error of the last failed step.
     pub last_failure: Option<String>,
+    /// The background tasks, of repair or any other part of a node, that have panicked within the last hour.
+    #[serde(default)]
+    pub restarted_tasks: Vec<RestartedTask>,
     /// The progress of each job.
     pub jobs: Vec<Job>,
     /// The id of the repair leader, if there is one.
@@ -130,4 +133,28 @@ pub enum RepairCommand {
     StartRebalance,
     /// Stops a rebalance.
     StopRebalance,
+}
+
+/// A background task that is restarted because it has panicked.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestartedTask {
+    /// The name of its node.
+    pub node: String,
+    /// What it does, such as `garbage collection`.
+    pub task: String,
+    /// How often it has panicked since the node started.
+    pub panics: u64,
+    /// The message of the last panic.
+    pub message: String,
+}
+
+impl std::fmt::Display for RestartedTask {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { node, task, panics, message } = self;
+        write!(
+            f,
+            "node {node}: the task \"{task}\" was restarted after a panic ({panics} so far; last: {message}). Report this bug \
+             with the node's log. If the count keeps growing, the task's work is not being done: restart the node"
+        )
+    }
 }

@@ -242,6 +242,7 @@ fn repair(rows: &impl RowSource, progress: RepairProgress, sources: &Sources<'_>
         orphans_marked: progress.orphans_condemned,
         failures: progress.failures,
         last_failure: progress.last_failure,
+        restarted_tasks: Vec::new(),
         jobs: sources
             .repair_status
             .jobs()

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use cairn_core::task::essential;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -40,7 +41,11 @@ pub(super) async fn run(mut config: NodeConfig, args: NodeOptions, mut signals: 
     let serve_not_ready = || {
         let (listener, startup) = (metrics_listener.as_ref().map(restart::duplicate_listener), startup.clone());
         let serve = |listener| async move { not_ready::serve_not_ready(&listener, None, startup).await };
-        anyhow::Ok(listener.transpose()?.map(|listener| AbortOnDropHandle::new(tokio::spawn(serve(listener)))))
+        anyhow::Ok(
+            listener
+                .transpose()?
+                .map(|listener| AbortOnDropHandle::new(tokio::spawn(essential("listener", serve(listener))))),
+        )
     };
     let mut not_ready = serve_not_ready()?;
     let (seeds, own_address, FoundCluster { file: cluster, mut is_saved, .. }) = tokio::select! {

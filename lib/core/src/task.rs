@@ -1,0 +1,157 @@
+//! Supervision of long-lived tasks (ADR 0102). A task that panics is either restarted and reported, or ends the process.
+//!
+//! A task can be restarted if it derives its state from the rows or the drives. One that owns a queue, or state that others
+//! depend on, is essential. Like the panic hook, the record of panics belongs to the process.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use minicbor::{Decode, Encode};
+
+const RESTART_DELAY_MIN: Duration = Duration::from_secs(1);
+
+/// A task that has run for this long is restarted after the shortest delay again.
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(60);
+
+/// How long a panic is reported.
+const REPORTED_FOR: Duration = Duration::from_secs(3600);
+
+/// The records of all tasks must fit in one control message.
+const MESSAGE_BYTES_MAX: usize = 200;
+
+static PANICS: Mutex<BTreeMap<&str, (Instant, TaskPanic)>> = Mutex::new(BTreeMap::new());
+static EXITS_ON_PANIC: AtomicBool = AtomicBool::new(false);
+
+/// A task that has panicked and is restarted.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct TaskPanic {
+    #[n(0)]
+    pub task: String,
+    /// Its panics since the process started.
+    #[n(1)]
+    pub count: u64,
+    /// The message of the last one.
+    #[n(2)]
+    pub message: String,
+}
+
+/// The tasks of this process that have panicked within the last hour.
+pub fn recent_panics() -> Vec<TaskPanic> {
+    let panics = PANICS.lock().unwrap_or_else(PoisonError::into_inner);
+    panics.values().filter(|(time, _)| time.elapsed() < REPORTED_FOR).map(|(_, panic)| panic.clone()).collect()
+}
+
+fn message_of(panic: &(dyn Any + Send)) -> &str {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    let message = formatted.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+    &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)]
+}
+
+fn record(task: &'static str, panic: &(dyn Any + Send)) {
+    let message = message_of(panic).replace(char::is_control, " ");
+    tracing::error!(task, panic = message, "a background task panicked and will be restarted");
+    let mut panics = PANICS.lock().unwrap_or_else(PoisonError::into_inner);
+    let count = panics.get(task).map_or(0, |(_, earlier)| earlier.count) + 1;
+    panics.insert(task, (Instant::now(), TaskPanic { task: task.to_owned(), count, message }));
+}
+
+/// Runs the future that `start` returns. After a panic it waits and starts another, unless `stopped` completes first.
+pub async fn restarting<F: Future<Output = ()>>(
+    name: &'static str,
+    stopped: impl Future,
+    mut start: impl FnMut() -> F,
+) {
+    let mut stopped = pin!(stopped);
+    let mut delay = RESTART_DELAY_MIN;
+    loop {
+        let started = tokio::time::Instant::now();
+        match AssertUnwindSafe(Box::pin(start())).catch_unwind().await {
+            Ok(()) => return,
+            Err(panic) => record(name, &*panic),
+        }
+        if started.elapsed() >= RESTART_DELAY_MAX {
+            delay = RESTART_DELAY_MIN;
+        }
+        if tokio::time::timeout(delay, &mut stopped).await.is_ok() {
+            return;
+        }
+        delay = (delay * 2).min(RESTART_DELAY_MAX);
+    }
+}
+
+/// Like [`restarting`], for the body of a thread. The delay does not grow, because a shutdown cannot interrupt it.
+pub fn restarting_thread(name: &'static str, mut run: impl FnMut()) {
+    while let Err(panic) = catch_unwind(AssertUnwindSafe(&mut run)) {
+        record(name, &*panic);
+        std::thread::sleep(RESTART_DELAY_MIN);
+    }
+}
+
+/// Sets whether the panic of an [`essential`] task ends the process. It is off in tests, which run many nodes in one process.
+pub fn set_exit_on_panic(exits: bool) {
+    EXITS_ON_PANIC.store(exits, Ordering::Relaxed);
+}
+
+/// Ends the process if `task` panics. An orderly shutdown could wait for that task, and a crash loses nothing that was acknowledged.
+pub fn essential<F: Future>(name: &'static str, task: F) -> impl Future<Output = F::Output> {
+    AssertUnwindSafe(task).catch_unwind().map(move |result| {
+        result.unwrap_or_else(|panic| {
+            if EXITS_ON_PANIC.load(Ordering::Relaxed) {
+                tracing::error!(
+                    task = name,
+                    panic = message_of(&*panic),
+                    "stopping, because an essential task panicked. Start the node again, and report this bug"
+                );
+                std::process::exit(1);
+            }
+            resume_unwind(panic)
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::process::Command;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn task_is_restarted_with_a_growing_delay_and_reported() {
+        let began = tokio::time::Instant::now();
+        let mut starts = Vec::new();
+        restarting("flaky", pending::<()>(), || {
+            starts.push(began.elapsed().as_secs());
+            let run = starts.len();
+            async move { assert!(run > 8, "run\n{run}") }
+        })
+        .await;
+        assert_eq!(starts, [0, 1, 3, 7, 15, 31, 63, 123, 183]);
+        assert!(recent_panics().contains(&TaskPanic { task: "flaky".into(), count: 8, message: "run 8".into() }));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stopped_task_is_not_restarted() {
+        restarting("stopped", async {}, || async { panic!("always") }).await;
+        assert!(recent_panics().contains(&TaskPanic { task: "stopped".into(), count: 1, message: "always".into() }));
+    }
+
+    #[tokio::test]
+    async fn panic_of_an_essential_task_ends_the_process() {
+        const IS_CHILD: &str = "ESSENTIAL_TASK_CHILD";
+        if std::env::var_os(IS_CHILD).is_some() {
+            set_exit_on_panic(true);
+            tokio::spawn(essential("test", async { panic!("broken") })).await.unwrap_err();
+            return;
+        }
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        let output = child.arg("panic_of_an_essential_task").env(IS_CHILD, "1").output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+    }
+}
