@@ -139,7 +139,7 @@ impl Worker<'_> {
     async fn next_page(&self, after: VersionId) -> Result<Option<(Vec<Step>, VersionId)>, WorkerError> {
         let mut changed = self.deps.client.watch_changes(self.id.0);
         loop {
-            let pending = self.pending(&self.deps.client.read_stale(), after, PAGE_CHANGES)?;
+            let pending = self.pending_to_send(after)?;
             match pending {
                 Pending::Changes { changes, next } => return Ok(Some((steps_of(changes, next), next))),
                 Pending::Gap { next } => return Ok(Some((vec![Step::Gap(next)], next))),
@@ -150,10 +150,34 @@ impl Worker<'_> {
         }
     }
 
-    /// Retries failures and runs comparisons, when the row asks for them.
+    /// The next page of the feed, without the changes that need no request.
+    fn pending_to_send(&self, after: VersionId) -> Result<Pending, WorkerError> {
+        let view = self.deps.client.read_stale();
+        let mut pending = self.pending(&view, after, PAGE_CHANGES)?;
+        if let Pending::Changes { changes, .. } = &mut pending {
+            for (position, change) in std::mem::take(changes) {
+                let is_relevant = match change.event {
+                    // ACLs are not replicated, but a site that kept a raised stamp to itself would refuse the other's changes.
+                    Event::Acl => query::newest(&view, self.id.0, &change.key)?
+                        .is_some_and(|row| row.stamp().last_position() == position),
+                    // Removing a delete marker that hid nothing must not delete what another site has written since.
+                    Event::Delete => change.subject.size.is_some() || change.current().is_some(),
+                    _ => true,
+                };
+                changes.extend(is_relevant.then_some((position, change)));
+            }
+        }
+        Ok(pending)
+    }
+
+    /// Retries failures and runs comparisons, when the row or a rollback asks for them.
     async fn serve_requests(&self) -> Result<(), WorkerError> {
         loop {
             let row = self.row(&self.deps.client.read_stale())?;
+            if query::needs_comparison(&self.deps.client.read_stale(), &row)? {
+                Box::pin(self.compare_after_rollback()).await?;
+                continue;
+            }
             if row.retry.is_none() && row.running_comparison().is_none() {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
@@ -163,7 +187,7 @@ impl Worker<'_> {
             if let Some(retry) = row.retry {
                 let failures = query::failures(&self.deps.client.read_stale(), self.id.0, &self.id.1)?;
                 let retries = failures.into_iter().map(|failure| async move {
-                    let stamp = Stamp { time: failure.time, position: failure.position };
+                    let stamp = Stamp::new(failure.time, failure.position);
                     self.replicate(&failure.key, Cause::Change(stamp)).await
                 });
                 futures::future::try_join_all(retries).await?;
@@ -205,17 +229,10 @@ impl Drop for KeyGuard<'_> {
 
 /// The cursor may pass a change that is left out, because a later one of its key remains in the feed.
 fn steps_of(changes: Vec<(VersionId, ChangeRow)>, next: VersionId) -> Vec<Step> {
-    // ACLs are not replicated. Removing a delete marker that hid nothing must not delete what another site has written since.
-    let is_relevant = |change: &ChangeRow| match change.event {
-        Event::Acl => false,
-        Event::Delete => change.subject.size.is_some() || change.current().is_some(),
-        _ => true,
-    };
-    let relevant = changes.iter().filter(|(_, change)| is_relevant(change));
-    let last: BTreeMap<_, _> = relevant.clone().map(|(position, it)| ((&it.key, it.imported), position)).collect();
-    let own = relevant.filter(|(position, it)| last[&(&it.key, it.imported)] == position && it.replica.is_none());
+    let last: BTreeMap<_, _> = changes.iter().map(|(position, it)| ((&it.key, it.imported), position)).collect();
+    let own = changes.iter().filter(|(position, it)| last[&(&it.key, it.imported)] == position && it.replica.is_none());
     let step = |&(position, ref change): &(VersionId, ChangeRow)| {
-        let stamp = Stamp { time: change.time, position };
+        let stamp = Stamp::new(change.time, position);
         // The target may be the source of the migration, and have the object already.
         let cause =
             if change.imported.is_some() { Cause::Comparison(stamp, Repair::Objects) } else { Cause::Change(stamp) };

@@ -69,11 +69,11 @@ impl History {
     /// Records samples until dropped, in `directory` or else in memory. It uses a thread and real files, so only the main loop of a
     /// process may call it. Panics if called twice.
     pub async fn record(&self, directory: Option<PathBuf>) -> Infallible {
-        let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
+        let (sender, mut receiver) = mpsc::channel(QUEUE_LENGTH);
         self.store.set(sender.downgrade()).expect("the history is recorded only once");
         // Not `spawn_blocking`, for which the runtime would wait at exit.
         let thread = std::thread::Builder::new().name("metrics-history".to_owned());
-        let serving = move || serve(Store::new(directory.clone()), &receiver);
+        let serving = move || serve(Store::new(directory.clone()), &mut receiver);
         if let Err(error) = thread.spawn(|| restarting_thread("metrics history", serving)) {
             tracing::warn!(%error, "cannot start the metrics history");
         }
@@ -123,7 +123,7 @@ impl History {
     }
 }
 
-fn serve(mut store: Store, mut commands: mpsc::Receiver<Command>) {
+fn serve(mut store: Store, commands: &mut mpsc::Receiver<Command>) {
     while let Some(command) = commands.blocking_recv() {
         match command {
             Command::Record { time, sample } => store.record(time, sample),

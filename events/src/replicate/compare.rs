@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use cairn_core::ObjectKey;
 use cairn_metadata::query::{self, ListEntry, ListRequest, ListStart};
 use cairn_state_machine::Row;
-use cairn_state_machine::operation::{ComparisonStep, PROGRESS_KEYS_MAX};
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
+use cairn_state_machine::operation::{ComparisonStep, ConsumerChange, PROGRESS_KEYS_MAX};
 use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::{Comparison, ComparisonCause, ConsumerRow, Difference, Rules};
 use cairn_state_machine::rows::replication::Stamp;
 
@@ -27,6 +29,32 @@ const EMPTY_PAGES_MAX: usize = 10_000;
 type Page = (BTreeSet<String>, Option<String>);
 
 impl Worker<'_> {
+    /// Replaces the last comparison, which a rollback has made obsolete even if it is still running.
+    pub(super) async fn compare_after_rollback(&self) -> Result<(), WorkerError> {
+        let view = self.deps.client.read().await?;
+        let row = self.row(&view)?;
+        let is_needed = query::needs_comparison(&view, &row)?;
+        let is_upgraded = ClusterRow::get(&view, &())?.is_some_and(|it| it.machine_version >= RELEASE_0_2_VERSION);
+        drop(view);
+        let Some(obsolete) = row.comparison.clone().filter(|_| is_needed) else { return Ok(()) };
+        let end = Some(ComparisonStep { id: obsolete.id, after: None, compared: 0, differences: Vec::new() });
+        if is_upgraded {
+            return self
+                .report(|progress| {
+                    progress.comparison = end;
+                    progress.gap = true;
+                })
+                .await;
+        }
+        // Release 0.1.0 could take over a recorded pass, and would delete. So the pass runs in memory, and a verification follows.
+        let mut pass = Comparison { cause: ComparisonCause::Gap, repair: true, after: None, ..obsolete };
+        while let Some(after) = self.compare_page(&row, &pass).await?.after {
+            pass.after = Some(after);
+        }
+        self.report(|progress| progress.comparison = end).await?;
+        self.propose(ConsumerChange::Compare { repair: false }).await
+    }
+
     pub(super) async fn compare_page(
         &self,
         row: &ConsumerRow,
@@ -49,7 +77,7 @@ impl Worker<'_> {
             ComparisonCause::Configured if row.last_gap.is_none() => Repair::Objects,
             ComparisonCause::Configured | ComparisonCause::Gap => Repair::Gap,
         };
-        let cause = Cause::Comparison(Stamp { time: pass.started, position: pass.id }, repair);
+        let cause = Cause::Comparison(Stamp::new(pass.started, pass.id), repair);
         // A key that Cairn cannot hold was not replicated from here.
         let tasks = keys.into_iter().filter_map(|key| ObjectKey::new(key).ok()).map(|key| async move {
             let finding = self.replicate(&key, cause).await?;

@@ -14,6 +14,8 @@ pub(super) enum AttemptError {
     Permanent(String),
     /// The key or its replica changed during the attempt.
     Raced,
+    /// The key has no row that could reject an object which the target may be sending here.
+    InTransit,
     /// A Cairn target has a newer state of the key.
     Superseded,
     Worker(WorkerError),

@@ -4,7 +4,7 @@
 //! deposed worker therefore cannot replace a newer replica with an older state. Cairn also compares the stamps.
 
 use cairn_core::ObjectKey;
-use cairn_metadata::query::{self, Pending};
+use cairn_metadata::query::{self, Pending, Rollback};
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::consumer::{DifferenceKind, FailureRow};
@@ -27,6 +27,14 @@ const SUSPECT_ATTEMPTS_MIN: u32 = 4;
 /// The bound otherwise. It takes about ten minutes.
 const SUSPECT_ATTEMPTS_MAX: u32 = 32;
 
+/// How often a delete waits for an object in transit. It takes a few minutes, which covers the other site's backoff.
+const IN_TRANSIT_ATTEMPTS_MAX: u32 = 14;
+
+const STILL_IN_TRANSIT: &str = "the target has yet to replicate its own change of this key; retry when it has";
+
+const NEWER_THAN_ROLLBACK: &str = "the replica has a later change, which this cluster may have lost in a rollback. Copy it \
+                                   back, or discard it with `cairn replication verify BUCKET TARGET --repair`";
+
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Cause {
     /// The key has changed, or a change is retried. The stamp is that of a delete which left no marker.
@@ -41,7 +49,7 @@ pub(super) enum Repair {
     Nothing,
     /// Sends objects, and deletes nothing: the rules are new, and the target may have the only copy of the other keys.
     Objects,
-    /// Also deletes replicas that this cluster has sent, whose deletion it may have missed.
+    /// Also deletes replicas that this cluster has sent, whose deletion it may have missed, unless a rollback explains them.
     Gap,
     /// Also deletes or overwrites what others wrote, as an administrator has asked.
     All,
@@ -56,6 +64,7 @@ struct Local {
     rule: ReplicationRule,
     /// A migration runs and no client has changed the key, so its absence does not mean that it was deleted.
     may_await_import: bool,
+    rollback: Option<Rollback>,
 }
 
 /// What the attempts for one key share.
@@ -76,6 +85,7 @@ impl Worker<'_> {
         let mut task = Task { key, cause, difference: None, overrides: false, permit: None };
         let mut backoff = Backoff::new(self.deps.entropy.clone());
         let (mut suspicions, mut delivered_before, mut has_object) = (0, None, false);
+        let mut waits = 0;
         let (failure, is_repaired) = loop {
             let turn = self.turns.acquire().await.expect("the semaphore is never closed");
             let Some(local) = self.local(&self.deps.client.read_stale(), key)? else { break (None, true) };
@@ -112,6 +122,8 @@ impl Worker<'_> {
                 Err(AttemptError::Permanent(reason)) => break (Some(reason), false),
                 Err(AttemptError::Superseded) if !task.overrides => break (None, false),
                 Err(AttemptError::Superseded | AttemptError::Raced) => {}
+                Err(AttemptError::InTransit) if waits < IN_TRANSIT_ATTEMPTS_MAX => waits += 1,
+                Err(AttemptError::InTransit) => break (Some(STILL_IN_TRANSIT.to_owned()), false),
                 Err(AttemptError::Unavailable(reason)) => self.reporter.failed(reason),
                 Err(AttemptError::Suspect(reason)) => self.reporter.failed(format!("{}: {reason}", key.as_str())),
                 Err(AttemptError::Worker(error)) => return Err(error),
@@ -138,7 +150,8 @@ impl Worker<'_> {
         let rule = self.row(view)?.replication_rule(key.as_str(), newest.as_ref()).cloned();
         let may_await_import = BucketRow::get(view, &self.id.0)?.is_none_or(|bucket| bucket.migration.is_some())
             && !MigrationKeyRow::get(view, &(self.id.0, key.clone()))?.is_some_and(|row| row.changed);
-        Ok(rule.map(|rule| Local { newest, rule, may_await_import }))
+        let rollback = Rollback::last(view)?;
+        Ok(rule.map(|rule| Local { newest, rule, may_await_import, rollback }))
     }
 
     pub(super) async fn slots(&self, count: u32) -> SemaphorePermit<'_> {
@@ -163,7 +176,7 @@ impl Worker<'_> {
         };
         drop(slot);
         let local = self.local(&self.deps.client.read().await.map_err(WorkerError::from)?, key)?;
-        let Some(Local { newest, rule, may_await_import }) = local else { return Ok(true) };
+        let Some(Local { newest, rule, may_await_import, rollback }) = local else { return Ok(true) };
         let sent = remote.as_ref().and_then(|remote| Source::of(self.deps.cluster, remote));
         let object = newest.as_ref().and_then(|row| {
             let (attributes, source) = (row.object()?.0, Source::new(self.deps.cluster, row));
@@ -194,22 +207,46 @@ impl Worker<'_> {
             return Ok(true);
         }
         task.difference = Some(difference);
+        stamp = newest.as_ref().map_or(stamp, ObjectRow::stamp);
+        // A rollback may have undone later changes of the key. Only an administrator can discard their replicas.
+        let undone = rollback.filter(|it| it.is_after(stamp.last_position()) && repair != Some(Repair::All));
+        let is_replica_later = sent.as_ref().map(|sent| sent.revision > stamp.last_position());
         let may_write = match (repair, &object) {
             (Some(Repair::Nothing), _) | (Some(Repair::Objects), None) => false,
             (Some(_), None) if may_await_import => false,
-            (Some(Repair::Gap), None) => !is_contested && (sent.is_some() || newest.is_some()),
+            (Some(Repair::Gap), None) if newest.is_none() => {
+                !is_contested
+                    && sent.as_ref().is_some_and(|sent| rollback.is_none_or(|it| !it.may_have_undone(sent.revision)))
+            }
+            (Some(Repair::Gap), None) => !is_contested && (undone.is_none() || is_replica_later == Some(false)),
             (Some(Repair::All), None) => !is_contested,
             (None, _) | (_, Some(_)) => true,
         };
         if !may_write {
             return Ok(false);
         }
+        if undone.is_some() && is_replica_later == Some(true) {
+            return Err(AttemptError::Permanent(NEWER_THAN_ROLLBACK.to_owned()));
+        }
+        if newest.is_none() && remote.as_ref().is_some_and(state::is_in_transit) {
+            return Err(AttemptError::InTransit);
+        }
+        // Equal content has different stamps if one site was migrated from the other, or both were filled from a third.
+        let is_amended_copy = match (&object, &remote) {
+            (Some((row, attributes, ..)), Some(remote)) if stamp.amended.is_some() => {
+                self.has_content(row, attributes, remote).await?
+            }
+            _ => false,
+        };
         // A replica from this cluster can have the greater stamp after an earlier override, or if the clock was set back.
-        let may_override = !is_contested && (repair == Some(Repair::All) || sent.is_some());
-        stamp = newest.as_ref().map_or(stamp, ObjectRow::stamp);
+        let may_override = !is_contested && (repair == Some(Repair::All) || sent.is_some() || is_amended_copy);
+        // A recovery has undone the deletes up to its time, which left markers in a versioned replica.
+        let recovery = undone.and_then(|it| it.recovery).filter(|_| remote.is_none() && object.is_some());
         if task.overrides && may_override {
             // Not this node's clock: if it is ahead of the log, a delete marker would supersede the key's next changes.
             stamp.time = stamp.time.max(self.deps.client.applied_time());
+        } else if let Some((_, began)) = recovery.filter(|_| task.overrides) {
+            stamp.time = stamp.time.max(began);
         }
         let condition = match &remote {
             Some(remote) => Some(("if-match".to_owned(), format!("\"{}\"", remote.etag))),
@@ -220,6 +257,7 @@ impl Worker<'_> {
         if let Some(permit) = task.permit.take_if(|_| object.as_ref().is_some_and(|it| it.1.size > PART_BYTES)) {
             permit.succeeded();
         }
+        let is_present = object.is_some() || remote.is_some();
         let result = match object {
             Some((row, attributes, properties, _)) => self.upload((key, row, attributes), properties, &commit).await,
             None => {
@@ -228,10 +266,24 @@ impl Worker<'_> {
             }
         };
         if matches!(result, Err(AttemptError::Superseded)) {
-            task.overrides = may_override;
+            task.overrides = may_override || recovery.is_some() && !task.overrides;
+            if undone.is_some() && !task.overrides && !is_contested && is_present {
+                return Err(AttemptError::Permanent(NEWER_THAN_ROLLBACK.to_owned()));
+            }
         }
         self.reporter.delivered(result?);
         Ok(true)
+    }
+
+    async fn has_content(
+        &self,
+        row: &ObjectRow,
+        attributes: &Attributes,
+        remote: &ObjectHead,
+    ) -> Result<bool, AttemptError> {
+        Ok(remote.size == attributes.size
+            && (Source::of(self.deps.cluster, remote).is_some_and(|source| source.has_content_of(row))
+                || remote.etag == self.deps.objects.keys().visible_etag(attributes).await?.to_string()))
     }
 
     async fn is_equal(
@@ -239,10 +291,7 @@ impl Worker<'_> {
         (key, row, attributes, wanted): (&ObjectKey, &ObjectRow, &Attributes, &Properties),
         remote: &ObjectHead,
     ) -> Result<bool, AttemptError> {
-        let has_content = remote.size == attributes.size
-            && (Source::of(self.deps.cluster, remote).is_some_and(|source| source.has_content_of(row))
-                || remote.etag == self.deps.objects.keys().visible_etag(attributes).await?.to_string());
-        if !has_content || !state::has_properties(&remote.properties, wanted) {
+        if !self.has_content(row, attributes, remote).await? || !state::has_properties(&remote.properties, wanted) {
             return Ok(false);
         }
         let tags = attributes.tags.as_deref().unwrap_or_default();
@@ -258,7 +307,7 @@ impl Worker<'_> {
         let view = self.deps.client.read_stale();
         let cursor = self.row(&view)?.cursor;
         Ok(match newest {
-            Some(row) => row.revision() > cursor,
+            Some(row) => row.stamp().last_position() > cursor,
             None => matches!(self.pending(&view, cursor, WINDOW_KEYS)?,
                 Pending::Changes { changes, .. } if changes.iter().any(|(_, change)| change.key == *key)),
         })

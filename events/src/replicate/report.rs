@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::{ObjectKey, VersionId};
+use cairn_metadata::query;
 use cairn_state_machine::operation::{ConsumerChange, PROGRESS_KEYS_MAX, Progress};
 use cairn_state_machine::rows::consumer::{FailureRow, REASON_BYTES_MAX};
 use cairn_state_machine::{Operation, Outcome, Row};
@@ -116,7 +117,8 @@ impl Worker<'_> {
         let _turn = self.reporter.turn.lock().await;
         let view = self.deps.client.read().await?;
         let row = self.row(&view)?;
-        let is_idle = self.busy_keys().is_empty() && row.running_comparison().is_none();
+        let is_comparing = row.running_comparison().is_some() || query::needs_comparison(&view, &row)?;
+        let is_idle = self.busy_keys().is_empty() && !is_comparing;
         let (to, error, Unreported { gap, delivered, bytes, failures }) = {
             let mut state = self.reporter.state();
             state.is_dirty = false;
@@ -145,11 +147,15 @@ impl Worker<'_> {
         progress = Progress { to, gap, delivered, bytes, error, ..progress };
         complete(&mut progress);
         for progress in reports.into_iter().chain([progress]).filter(|progress| *progress != unchanged) {
-            let operation =
-                Operation::Consumer(self.id.0, self.id.1.clone(), ConsumerChange::Advance(Box::new(progress)));
-            if let Some(Outcome::Rejected(rejection)) = self.deps.client.propose(vec![operation]).await?.pop() {
-                return Err(rejection.into());
-            }
+            self.propose(ConsumerChange::Advance(Box::new(progress))).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn propose(&self, change: ConsumerChange) -> Result<(), WorkerError> {
+        let operation = Operation::Consumer(self.id.0, self.id.1.clone(), change);
+        if let Some(Outcome::Rejected(rejection)) = self.deps.client.propose(vec![operation]).await?.pop() {
+            return Err(rejection.into());
         }
         Ok(())
     }

@@ -20,12 +20,13 @@ const METADATA_BYTES_MAX: usize = 2 * 1024;
 pub(super) struct Source {
     cluster: String,
     version: VersionId,
-    revision: VersionId,
+    /// The position of the last change that is replicated.
+    pub revision: VersionId,
 }
 
 impl Source {
     pub(super) fn new(cluster: ClusterId, row: &ObjectRow) -> Self {
-        Self { cluster: cluster.to_string(), version: row.version, revision: row.revision() }
+        Self { cluster: cluster.to_string(), version: row.version, revision: row.stamp().last_position() }
     }
 
     /// The source of a replica that this cluster has sent.
@@ -95,4 +96,10 @@ pub(super) fn has_properties(replica: &Properties, wanted: &Properties) -> bool 
 /// Whether the target's own replication has yet to send this object, possibly to this site.
 pub(super) fn is_being_replicated(remote: &ObjectHead) -> bool {
     remote.headers.get("x-amz-replication-status").is_some_and(|status| status == "PENDING" || status == "FAILED")
+}
+
+/// Whether another Cairn is about to send a change of this object that its own client has made.
+pub(super) fn is_in_transit(remote: &ObjectHead) -> bool {
+    let has = |name: &str, value: &str| remote.headers.get(name).is_some_and(|found| found == value);
+    has("server", "Cairn") && has("x-amz-replication-status", "PENDING")
 }

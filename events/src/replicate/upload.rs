@@ -41,9 +41,9 @@ impl Commit {
         &self,
         request: impl Fn(Vec<(String, String)>) -> F,
     ) -> Result<(), S3Error> {
-        let stamp = (Stamp::HEADER.to_owned(), self.stamp.header_value());
-        match request(self.condition.iter().cloned().chain([stamp.clone()]).collect()).await {
-            Err(error) if error.status == 501 && self.condition.is_some() => request(vec![stamp]).await,
+        let stamp = self.stamp.headers();
+        match request(self.condition.iter().cloned().chain(stamp.clone()).collect()).await {
+            Err(error) if error.status == 501 && self.condition.is_some() => request(stamp).await,
             result => result,
         }
     }

@@ -4,7 +4,7 @@
 pub mod fast_verify;
 pub mod signing_key;
 
-use cairn_state_machine::rows::replication::Stamp;
+use cairn_state_machine::rows::replication::{Amendment, Stamp};
 use http::{HeaderMap, HeaderValue, header, request};
 use s3s::region::Region;
 use s3s::{S3Error, S3Result, s3_error};
@@ -67,10 +67,12 @@ pub fn require_signed_stamp(headers: &HeaderMap) -> S3Result<()> {
     }
     let components = headers.get(header::AUTHORIZATION).and_then(|sent| sent.to_str().ok()?.strip_prefix(ALGORITHM));
     let signed = components.unwrap_or_default().split(',').find_map(|it| it.trim().strip_prefix("SignedHeaders="));
-    if signed.is_some_and(|names| names.split(';').any(|name| name == Stamp::HEADER)) {
-        return Ok(());
+    for name in [Stamp::HEADER, Amendment::HEADER] {
+        if headers.contains_key(name) && !signed.unwrap_or_default().split(';').any(|signed| signed == name) {
+            return Err(s3_error!(AccessDenied, "The header {name} must be signed in the Authorization header."));
+        }
     }
-    Err(s3_error!(AccessDenied, "The header {} must be signed in the Authorization header.", Stamp::HEADER))
+    Ok(())
 }
 
 fn validate_header(sent: &str, headers: &HeaderMap, server_region: &str) -> S3Result<()> {

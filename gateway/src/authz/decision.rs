@@ -112,12 +112,23 @@ impl Target {
         if self.row.filling.is_some() {
             return Err(Rejection::BucketFilling.into());
         }
+        let Some(past) = &self.past else { return Ok(()) };
+        let administrator = request_context.principal.is_history_administrator(request_context);
+        let at = |index| view.at(self.bucket, index, administrator);
+        let opened = match query::resolve_moment((view, view.index()), self.bucket, &past.moment, request_context.now) {
+            // History may have the only copy of what a client wrote during a migration.
+            Err(query::MomentError::Migrating { index, .. }) if self.exists_in(&at(index))? => at(index),
+            resolved => at(resolved?),
+        };
         if let Some(past) = &mut self.past {
-            let index = query::resolve_moment((view, view.index()), self.bucket, &past.moment, request_context.now)?;
-            let administrator = request_context.principal.is_history_administrator(request_context);
-            past.view = Some(view.at(self.bucket, index, administrator));
+            past.view = Some(opened);
         }
         Ok(())
+    }
+
+    /// Whether the target is a version that the view has.
+    fn exists_in(&self, view: &View) -> Result<bool, GatewayError> {
+        Ok(self.key.is_some() && query::version(view, self.bucket, &self.key()?, self.version()?)?.is_some())
     }
 
     /// The rate limits of a request for this target, with the source of a copy.

@@ -116,7 +116,9 @@ impl From<MomentError> for GatewayError {
         Self::Request(match error {
             MomentError::NoHistory => custom_error(StatusCode::NOT_FOUND, "NoSuchHistory", message),
             MomentError::NoSuchSnapshot(_) => custom_error(StatusCode::NOT_FOUND, "NoSuchSnapshot", message),
-            MomentError::Future { .. } => custom_error(StatusCode::BAD_REQUEST, "InvalidMoment", message),
+            MomentError::Future { .. } | MomentError::Migrating { .. } => {
+                custom_error(StatusCode::BAD_REQUEST, "InvalidMoment", message)
+            }
             MomentError::Expired { index, .. } => history_expired(message, index),
             MomentError::Lost(_) => custom_error(StatusCode::GONE, "HistoryExpired", message),
             MomentError::Rows(error) => return error.into(),

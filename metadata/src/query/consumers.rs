@@ -7,6 +7,7 @@ use cairn_state_machine::rows::change::{ChangeRow, end_of};
 use cairn_state_machine::rows::consumer::{ConsumerRow, FailureRow};
 use cairn_state_machine::rows::history::{HistoryRow, bucket_prefix};
 use cairn_state_machine::rows::object::ObjectRow;
+use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::target::TargetRow;
 use cairn_state_machine::{Row, RowError, RowSource, Table};
@@ -76,8 +77,7 @@ pub fn pending<S: RowSource + ?Sized>(
     if let Some(start) = HistoryRow::get(rows, &bucket)?.map(|it| it.feed_start()).filter(|start| after < *start) {
         return Ok(Pending::Gap { next: start.min(closed) });
     }
-    // A target may have received events of the lost generation. A replica may hold the only copy of its objects, so no
-    // comparison starts by itself.
+    // A target may have received events of the lost generation. For replication, see `Rollback`.
     let recovery = RecoveryRow::get(rows, &())?.filter(|_| !consumer.is_replication());
     let recovery = recovery.map(|it| end_of(it.generation)).filter(|start| after < *start && *start < closed);
     let (mut cursor, mut changes) = (ChangeCursor::after(rows, bucket, after), Vec::new());
@@ -119,6 +119,41 @@ pub fn lag<S: RowSource + ?Sized>(
     Ok(lag)
 }
 
+/// The last recovery or detected rollback of the metadata. A replica may have received changes that this cluster has lost.
+#[derive(Debug, Clone, Copy)]
+pub struct Rollback {
+    /// Every position from this index on was written after it.
+    before: LogIndex,
+    /// The generation that the last recovery began, and when.
+    pub recovery: Option<(LogIndex, WallTime)>,
+}
+
+impl Rollback {
+    pub fn last<S: RowSource + ?Sized>(rows: &S) -> Result<Option<Self>, RowError> {
+        let before = QuarantineRow::get(rows, &())?.unwrap_or_default().rollback_before;
+        if before == LogIndex(0) {
+            return Ok(None);
+        }
+        Ok(Some(Self { before, recovery: RecoveryRow::get(rows, &())?.map(|it| (it.generation, it.began)) }))
+    }
+
+    /// Whether a change at this position may have had successors that were lost.
+    pub fn is_after(&self, position: VersionId) -> bool {
+        position.index < self.before
+    }
+
+    /// Whether a position that a replica names may be that of a lost change. Only a new generation does not reuse their indexes.
+    pub fn may_have_undone(&self, position: VersionId) -> bool {
+        self.is_after(position) || self.recovery.is_none_or(|(generation, _)| generation != self.before)
+    }
+}
+
+/// Whether no comparison has started since a rollback, so that the consumer's row says nothing about its replica.
+pub fn needs_comparison<S: RowSource + ?Sized>(rows: &S, consumer: &ConsumerRow) -> Result<bool, RowError> {
+    let Some(pass) = &consumer.comparison else { return Ok(false) };
+    Ok(Rollback::last(rows)?.is_some_and(|rollback| rollback.is_after(pass.id)))
+}
+
 /// With several targets, the greatest status counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReplicationStatus {
@@ -142,20 +177,21 @@ pub fn replication_status<S: RowSource + ?Sized>(
         return Ok(None);
     }
     let (mut status, revision) = (None, version.revision());
+    let changed = version.stamp().last_position();
     for ((_, target), consumer) in consumers(rows, Some(bucket))? {
         if consumer.replication_rule(key.as_str(), Some(version)).is_none() {
             continue;
         }
         let awaits_comparison = consumer.running_comparison().is_some_and(|pass| {
-            pass.repair && (pass.repeat || revision < pass.id && pass.after.as_deref() < Some(key.as_str()))
+            pass.repair && (pass.repeat || changed < pass.id && pass.after.as_deref() < Some(key.as_str()))
         });
         let has_failed =
             consumer.failures > 0 && FailureRow::get(rows, &FailureRow::id(bucket, &target, key))?.is_some();
-        status = status.max(Some(if revision > consumer.cursor {
+        status = status.max(Some(if changed > consumer.cursor {
             ReplicationStatus::Pending
         } else if has_failed {
             ReplicationStatus::Failed
-        } else if awaits_comparison || consumer.unlisted_failures > 0 {
+        } else if awaits_comparison || consumer.unlisted_failures > 0 || needs_comparison(rows, &consumer)? {
             // Any key may be among the unlisted failures, and clients delete what is completed.
             ReplicationStatus::Pending
         } else {

@@ -10,6 +10,7 @@ use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::history::{
     HistoryRow, SnapshotNameRow, SnapshotRow, bucket_prefix, is_pin, validate_snapshot_name,
 };
+use cairn_state_machine::rows::migration::{MigrationPeriod, MigrationRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::{Cursor, Row, RowError, RowSource, Table};
 use time::macros::format_description;
@@ -81,13 +82,26 @@ pub enum MomentError {
     Future { index: LogIndex, time: WallTime },
     #[error("the moment was lost in a disaster recovery, which returned to {}", Moment::Index(*.0))]
     Lost(LogIndex),
+    /// The rows at `index` are readable, but a key that they lack may have existed.
+    #[error(
+        "the bucket was being migrated at that moment, which lacks the objects that were still at the source; {}",
+        migration_advice(*end)
+    )]
+    Migrating { index: LogIndex, end: Option<LogIndex> },
     #[error("the bucket has no snapshot named {0}")]
     NoSuchSnapshot(String),
     #[error(transparent)]
     Rows(#[from] RowError),
 }
 
-/// The index of a moment, if it is readable in these rows. `present` is their index and `now` the wall clock.
+fn migration_advice(end: Option<LogIndex>) -> String {
+    match end {
+        Some(end) => format!("use {} or a later moment", Moment::Index(end)),
+        None => "run `cairn migrate finish BUCKET --wait`, and use a moment after that".to_owned(),
+    }
+}
+
+/// The index of a moment, if it is complete and readable in these rows. `present` is their index and `now` the wall clock.
 ///
 /// A time yields the index of the last change up to then. For the last few milliseconds, a write that is being committed can
 /// still raise it.
@@ -98,6 +112,27 @@ pub fn resolve_moment<S: RowSource + ?Sized>(
     now: WallTime,
 ) -> Result<LogIndex, MomentError> {
     let history = HistoryRow::get(rows, &bucket)?.filter(|it| it.settings.is_some()).ok_or(MomentError::NoHistory)?;
+    let mut index = readable_index((rows, present), bucket, &history, moment, now)?;
+    for period in MigrationPeriod::all(&history, MigrationRow::get(rows, &bucket)?.as_ref()) {
+        // The start and the end of a migration have no change rows.
+        if let Moment::Time(time) = moment {
+            let bounds = [(period.start, period.started)].into_iter().chain(period.end);
+            index = bounds.filter(|(_, date)| date <= time).map(|(bound, _)| bound).fold(index, Ord::max);
+        }
+        if period.contains(index) {
+            return Err(MomentError::Migrating { index, end: period.end.map(|(end, _)| end) });
+        }
+    }
+    Ok(index)
+}
+
+fn readable_index<S: RowSource + ?Sized>(
+    (rows, present): (&S, LogIndex),
+    bucket: BucketId,
+    history: &HistoryRow,
+    moment: &Moment,
+    now: WallTime,
+) -> Result<LogIndex, MomentError> {
     let (oldest, future) = (history.oldest_time(now), MomentError::Future { index: present, time: now });
     if let Moment::Index(index) = moment
         && let Some(recovered) = RecoveryRow::undone(rows, *index)?
@@ -112,7 +147,7 @@ pub fn resolve_moment<S: RowSource + ?Sized>(
         Moment::Index(index) if *index > present => Err(future),
         Moment::Index(index) if *index >= history.horizon || is_pinned(rows, bucket, *index)? => Ok(*index),
         Moment::Time(time) if *time > now => Err(future),
-        Moment::Time(time) if *time >= oldest => Ok(index_at((rows, present), (bucket, &history), *time)?),
+        Moment::Time(time) if *time >= oldest => Ok(index_at((rows, present), (bucket, history), *time)?),
         _ => Err(MomentError::Expired { index: history.horizon, time: oldest }),
     }
 }

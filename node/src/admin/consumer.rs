@@ -86,14 +86,26 @@ pub(super) async fn verify(
 }
 
 async fn change((client, clock): Deps, request: ConsumerRequest, change: ConsumerChange) -> Result<Consumer> {
-    let (id, before) = find(&client.read().await?, &request)?;
+    let view = client.read().await?;
+    let (id, before) = find(&view, &request)?;
+    let is_repairing =
+        query::needs_comparison(&view, &before)? || before.running_comparison().is_some_and(|it| it.repair);
+    let was_rolled_back = query::Rollback::last(&view)?.is_some();
+    drop(view);
     if change != ConsumerChange::Clear && !before.is_replication() {
         return Err(invalid(format_args!("{} receives notifications, which cannot be retried or compared", id.1)));
     }
-    if matches!(change, ConsumerChange::Compare { .. }) && before.running_comparison().is_some_and(|it| it.repair) {
+    if matches!(change, ConsumerChange::Compare { .. }) && is_repairing {
         return Err(conflict(format_args!(
             "a comparison is already repairing this replica; `cairn replication status {} --wait` waits for it",
             request.bucket
+        )));
+    }
+    if change == ConsumerChange::RetryFailures && before.unlisted_failures > 0 && was_rolled_back {
+        return Err(conflict(format_args!(
+            "retrying unlisted failures repairs the whole replica, which may have the only copy of what this cluster lost in \
+             a rollback. Copy back what you need, and run `cairn replication verify {} {} --repair`",
+            request.bucket, request.target
         )));
     }
     commit(&client, vec![Operation::Consumer(id.0, id.1.clone(), change)]).await?;

@@ -177,6 +177,10 @@ pub(super) async fn create_snapshot(
     let decide = |scope: &Scope| {
         let (id, row) = scope.bucket(action::CREATE_SNAPSHOT, &bucket)?;
         let index = at.as_ref().map(|at| scope.resolve((id, &row), at)).transpose()?.map(|at| LogIndex(at.index));
+        if index.is_none() {
+            // The present is refused during a migration, like any other moment in it.
+            scope.resolve((id, &row), &Moment::Index(scope.view.index()).to_string())?;
+        }
         let (name, administrator) = (name.clone(), scope.is_administrator());
         Ok((id, HistoryChange::CreateSnapshot { name, index, protected, administrator, scheduled: false }))
     };

@@ -92,7 +92,7 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
         let remote = || Some(probes.get(node)?.as_ref().ok()?.panics.clone());
         let panics = if is_local(node) { recent_panics() } else { remote().unwrap_or_default() };
         for TaskPanic { task, count, message } in panics {
-            let restarted = RestartedTask { node: node.name().to_string(), task, panics: count, message };
+            let restarted = RestartedTask { node: node.name().to_owned(), task, panics: count, message };
             status.advice.push(restarted.to_string());
             status.repair.restarted_tasks.push(restarted);
         }

@@ -8,6 +8,7 @@ use cairn_metadata::View;
 use cairn_metadata::query::{self, Moment};
 use cairn_state_machine::operation::HistoryChange;
 use cairn_state_machine::rows::history::{HistoryRow, SCHEDULED_PREFIX, SnapshotSchedule};
+use cairn_state_machine::rows::migration::MigrationRow;
 use cairn_state_machine::{Row, RowError};
 
 /// For each bucket that had nothing to do: its schedule, period and number of snapshots. This saves listing them in every scan.
@@ -24,6 +25,10 @@ impl Schedules {
         now: WallTime,
     ) -> Result<bool, RowError> {
         let Some(schedule) = schedule_of(history) else { return Ok(false) };
+        // A snapshot would be incomplete. The period gets its snapshot when the migration has ended.
+        if MigrationRow::get(view, &bucket)?.is_some_and(|migration| !migration.state.has_ended()) {
+            return Ok(false);
+        }
         let state = (schedule, period(schedule, now), history.snapshots);
         let is_due = previous.0.get(&bucket) != Some(&state) && !next_step(view, bucket, now)?.is_empty();
         self.0.extend((!is_due).then_some((bucket, state)));

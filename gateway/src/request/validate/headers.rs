@@ -1,10 +1,11 @@
 //! Checks that the operation supports every `x-amz-*` and `x-cairn-*` header of a request. Some headers are supported
-//! only with their default value. Also rejects the HTTP conditions that a write would ignore.
+//! only with their default value. Also rejects the HTTP conditions of a write that are empty or would be ignored.
 
 use http::{HeaderMap, HeaderValue};
 use s3s::{S3Result, s3_error};
 
 use crate::request::validate::operations::{BodyKind, OperationSpec};
+use crate::s3::object::preconditions;
 use crate::s3::sse::request::{KEY_ID_HEADER, METHOD_HEADER};
 
 /// Headers that every operation supports or that have no effect. `x-amz-cf-id` is CloudFront's request id.
@@ -23,6 +24,9 @@ const BODY_HEADERS: &[&str] = &["x-amz-sdk-checksum-algorithm", "x-amz-trailer"]
 /// Prefixes of other vendors' snapshot and fork headers. If they were ignored, a read of a snapshot would return the present.
 const FOREIGN_HEADERS: [&str; 3] = ["x-tigris-enable-snapshot", "x-tigris-fork-", "x-tigris-snapshot"];
 
+/// Prefixes of the headers that make a request conditional.
+const CONDITION_HEADERS: [&str; 4] = ["if-", "x-amz-if-", "x-amz-copy-source-if-", "x-amz-rename-source-if-"];
+
 /// The values of ACL and expected-owner headers are checked during authorization.
 pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
     for (name, value) in headers {
@@ -33,6 +37,9 @@ pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
                 "The header {name} is not implemented. Snapshots are created with \"cairn snapshot create\", and read as \
                  the bucket BUCKET--SNAPSHOT-s3alias."
             ));
+        }
+        if CONDITION_HEADERS.iter().any(|prefix| name.starts_with(prefix)) && is_write(spec) {
+            preconditions::require_value(name, value.as_bytes())?;
         }
         if !name.starts_with("x-amz-") && !name.starts_with("x-cairn-") {
             validate_standard(spec, name, value)?;
@@ -50,14 +57,21 @@ pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
     Ok(())
 }
 
+fn is_write(spec: &OperationSpec) -> bool {
+    !["Get", "Head", "List"].iter().any(|verb| spec.name.starts_with(verb))
+}
+
 /// Rejects the HTTP headers that restrict a write, where the operation would ignore them and overwrite or delete the object.
 fn validate_standard(spec: &OperationSpec, name: &str, value: &HeaderValue) -> S3Result<()> {
     let is_ignored = match name {
-        "if-match" | "if-none-match" | "if-unmodified-since" if spec.name == "DeleteObjects" => true,
-        "if-unmodified-since" => {
-            matches!(spec.name, "PutObject" | "CopyObject" | "CompleteMultipartUpload" | "DeleteObject")
-        }
-        "if-none-match" => spec.name == "DeleteObject",
+        "if-match" | "if-none-match" | "if-unmodified-since" => match spec.name {
+            "PutObject" | "CopyObject" | "CompleteMultipartUpload" => name == "if-unmodified-since",
+            "DeleteObject" => name != "if-match",
+            "RenameObject" => false,
+            // Some clients send the conditions of an upload with each of its requests. These change no object.
+            "CreateMultipartUpload" | "UploadPart" | "UploadPartCopy" | "AbortMultipartUpload" => false,
+            _ => is_write(spec),
+        },
         "content-range" => spec.name == "PutObject" && is_whole_range(value) != Some(true),
         _ => false,
     };
@@ -92,9 +106,8 @@ fn is_body_header(name: &str) -> bool {
 fn validate_value(spec: &OperationSpec, name: &str, value: &str) -> S3Result<()> {
     let invalid = || Err(s3_error!(InvalidArgument, "The value of {name} is not valid."));
     let default = match name {
-        // s3s would drop an empty condition, and read only the leading digits of a number.
+        // s3s would read only the leading digits of a number.
         "x-amz-if-match-size" if value.parse::<i64>().is_err() => return invalid(),
-        "x-amz-if-match-last-modified-time" if value.is_empty() => return invalid(),
         // A single-part object cannot have a composite checksum. On a part, this header repeats the upload's setting
         // and does not affect the part's checksum.
         "x-amz-checksum-type" if spec.body == BodyKind::Object => value == "FULL_OBJECT",

@@ -126,6 +126,9 @@ fn etag_condition(sent: &str) -> S3Result<EtagCondition> {
 impl RawMember {
     fn validate(&self, bucket: &str) -> S3Result<Member> {
         self.validate_fields()?;
+        if let Some(etag) = &self.source_if_match {
+            preconditions::require_value("source_if_match", etag.as_bytes())?;
+        }
         let revision = self.if_revision.as_deref().map(str::parse).transpose();
         let conditions = Conditions {
             if_match: self.if_match.as_deref().map(etag_condition).transpose()?,

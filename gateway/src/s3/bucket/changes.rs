@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::{BucketId, VersionId};
 use cairn_iam::Principal;
-use cairn_metadata::query::{self, ChangesError, ChangesPage, ChangesRequest, Moment};
+use cairn_metadata::query::{self, ChangesError, ChangesPage, ChangesRequest, Moment, MomentError};
 use cairn_objects::{ObjectError, format_version_id};
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::change::{ChangeRow, Event, VersionSummary, end_of};
@@ -134,7 +134,12 @@ impl ChangeFeed {
                     // The feed can reach further back than history.
                     Moment::Index(index) => index,
                     moment => {
-                        query::resolve_moment((view, view.index()), bucket, &moment, self.authorizer.clock.wall())?
+                        match query::resolve_moment((view, view.index()), bucket, &moment, self.authorizer.clock.wall())
+                        {
+                            // The feed has every import.
+                            Err(MomentError::Migrating { index, .. }) => index,
+                            resolved => resolved?,
+                        }
                     }
                 },
             },

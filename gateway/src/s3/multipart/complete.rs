@@ -133,7 +133,7 @@ pub async fn complete(
     let S3Request { input, headers, extensions, .. } = request;
     let location = location(scheme(&extensions), &headers, &input.bucket, &input.key);
     let mut completion = Completion::from_s3(input, location, headers)?;
-    completion.conditions.replica = replica::stamp(&completion.headers, context.clock.wall())?;
+    completion.conditions.replica = replica::stamp(&completion.headers, context)?;
     let key_headers = completion.customer.as_ref().map(customer_key_headers).unwrap_or_default();
     let context = Arc::clone(context);
     // Run in a separate task, so that a client disconnect cannot cancel it halfway.

@@ -101,7 +101,7 @@ pub async fn delete(
     let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
     let modified = input.if_match_last_modified_time.as_ref();
     let mut conditions = preconditions::for_delete(input.if_match.as_ref(), input.if_match_size, modified)?;
-    conditions.replica = replica::stamp(authorized.headers(), context.clock.wall())?;
+    conditions.replica = replica::stamp(authorized.headers(), context)?;
     if conditions.replica.is_some() && version != VersionChoice::Newest {
         return Err(s3_error!(InvalidArgument, "The replica of a delete cannot name a version.").into());
     }
@@ -217,7 +217,7 @@ fn parse_identifier(object: &ObjectIdentifier) -> Result<(ObjectKey, VersionChoi
     let key = names::key(object.key.clone())?;
     // Unlike in DeleteObject, a malformed version id means NoSuchVersion.
     let version = names::version(object.version_id.as_deref()).map_err(|_| s3_error!(NoSuchVersion))?;
-    let tag = object.e_tag.as_ref().map(preconditions::from_etag);
+    let tag = object.e_tag.as_ref().map(preconditions::from_etag).transpose()?;
     let conditions = preconditions::for_delete(tag.as_ref(), object.size, object.last_modified_time.as_ref())?;
     Ok((key, version, conditions))
 }

@@ -165,6 +165,18 @@ pub fn parse(tag: &str) -> Option<Etag> {
     Some(Etag { md5, parts })
 }
 
+/// Rejects a write's condition that names nothing, which is what an unset variable in a script produces.
+pub fn require_value(name: &str, value: &[u8]) -> S3Result<()> {
+    let value = value.trim_ascii();
+    if value.strip_prefix(b"W/").unwrap_or(value).iter().all(|byte| b"\"', \t".contains(byte)) {
+        return Err(s3_error!(
+            InvalidArgument,
+            "The condition {name} is empty, so it cannot protect the object. Give it a value, or omit it."
+        ));
+    }
+    Ok(())
+}
+
 /// Translates a write condition. An ETag in a foreign format matches no version.
 fn condition(sent: &S3Condition) -> EtagCondition {
     match sent {
@@ -192,8 +204,9 @@ pub fn for_delete(
 }
 
 /// Converts the ETag of a DeleteObjects entry into a condition.
-pub fn from_etag(tag: &ETag) -> S3Condition {
-    S3Condition::ETag(tag.clone())
+pub fn from_etag(tag: &ETag) -> S3Result<S3Condition> {
+    require_value("ETag", tag.value().as_bytes())?;
+    Ok(S3Condition::ETag(tag.clone()))
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub async fn put(
     let mut object_headers = ObjectHeaders::take(input)?;
     lock::require_future_date(object_headers.lock.as_ref(), context.clock.wall())?;
     let mut conditions = preconditions::for_put(input.if_match.as_ref(), input.if_none_match.as_ref())?;
-    conditions.replica = replica::stamp(headers, context.clock.wall())?;
+    conditions.replica = replica::stamp(headers, context)?;
     let (upload, size) = match extensions.get::<UnknownLength>() {
         Some(unknown_length) => (
             UploadBody::with_unknown_length(

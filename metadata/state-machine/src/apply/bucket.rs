@@ -12,7 +12,7 @@ use cairn_core::{BucketId, BucketName};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{config, consumer, history, quota};
+use crate::apply::{config, consumer, history, migration, quota};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use crate::rows::acl::Acl;
@@ -172,6 +172,7 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
     let configs = inherited_configs(rows, id)?;
     consumer::close(rows, context, id)?;
     config::remove_all(rows, context, id)?;
+    migration::keep_period(rows, context, id)?;
     if history::close(rows, id)? {
         rows.put(&id, DeletedBucketRow { row: (*row).clone(), deleted: context.time, configs })?;
     } else {

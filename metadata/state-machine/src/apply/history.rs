@@ -14,7 +14,7 @@ use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
-use crate::apply::{bucket, object};
+use crate::apply::{bucket, migration, object};
 use crate::operation::HistoryChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::past::{past_prefix, visible_from};
@@ -51,6 +51,7 @@ pub(crate) fn change<S: RowSource + ?Sized>(
             }
             bucket::usable(rows, bucket)?;
             let index = readable_or_now(rows, context, bucket, *index)?;
+            migration::check_outside(rows, context, bucket, index)?;
             let row = SnapshotRow { created: context.time, protected: *protected };
             add_snapshot(rows, (bucket, index, name), row, *administrator || *scheduled)?;
             Ok(Outcome::SnapshotCreated(index))

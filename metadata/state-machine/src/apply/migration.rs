@@ -1,24 +1,28 @@
 //! The states of a migration. [`object::import`](super::object::import) imports its versions.
 
-use cairn_core::BucketId;
 use cairn_core::units::OBJECT_KEY_BYTES_MAX;
+use cairn_core::{BucketId, LogIndex};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{bucket, capacity, history, target};
+use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::MigrationChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::bucket::{BucketLedgerRow, BucketRow};
-use crate::rows::history::bucket_prefix;
+use crate::rows::history::{HistoryRow, bucket_prefix};
 use crate::rows::migration::{
-    FINDINGS_MAX, Finding, MESSAGE_BYTES_MAX, MigrationKeyRow, MigrationProgress, MigrationReportRow, MigrationRow,
-    MigrationSettings, MigrationState, Verification, Volume,
+    FINDINGS_MAX, Finding, MESSAGE_BYTES_MAX, MigrationKeyRow, MigrationPeriod, MigrationProgress, MigrationReportRow,
+    MigrationRow, MigrationSettings, MigrationState, Verification, Volume,
 };
 use crate::source::RowSource;
 
 /// How many per-key rows one operation removes. With the longest keys, that is half of its budget.
 const CLEANED_KEYS_MAX: usize = 400;
+
+/// How many earlier migrations a bucket's history tells apart. Beyond that, the oldest two count as one.
+const PERIODS_MAX: usize = 16;
 
 pub(crate) fn change<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
@@ -100,6 +104,7 @@ fn start<S: RowSource + ?Sized>(
     if rows.require::<BucketLedgerRow>(&bucket)?.versions > 0 {
         return Err(Rejection::BucketNotEmpty.into());
     }
+    keep_period(rows, context, bucket)?;
     rows.remove::<MigrationReportRow>(&bucket)?;
     Ok(MigrationRow {
         id: context.version(),
@@ -113,6 +118,40 @@ fn start<S: RowSource + ?Sized>(
         updated: context.time,
         progress: MigrationProgress::default(),
     })
+}
+
+/// Must be called before the row of an ended migration is replaced or removed, because history can outlive it.
+pub(crate) fn keep_period<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    bucket: BucketId,
+) -> Result<(), Stop> {
+    if context.machine_version >= RELEASE_0_2_VERSION
+        && let Some(migration) = rows.get::<MigrationRow>(&bucket)?
+        && let Some(history) = rows.get::<HistoryRow>(&bucket)?.filter(|history| history.settings.is_some())
+    {
+        let mut periods = MigrationPeriod::all(&history, Some(&migration));
+        if periods.len() > PERIODS_MAX {
+            periods[0].end = periods.remove(1).end;
+        }
+        rows.put(&bucket, HistoryRow { migrations: Some(periods), ..(*history).clone() })?;
+    }
+    Ok(())
+}
+
+/// Rejects a readable index at which the bucket was being migrated. Before version 11, only the proposer checks that.
+pub(crate) fn check_outside<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    bucket: BucketId,
+    index: LogIndex,
+) -> Result<(), Stop> {
+    if context.machine_version < RELEASE_0_2_VERSION {
+        return Ok(());
+    }
+    let history = rows.require::<HistoryRow>(&bucket)?;
+    let periods = MigrationPeriod::all(&history, rows.get::<MigrationRow>(&bucket)?.as_deref());
+    if periods.iter().any(|period| period.contains(index)) { Err(Rejection::Migrating.into()) } else { Ok(()) }
 }
 
 /// A verification alone cannot find out again why a key was not copied, so without a copy pass the report `keeps_failures`.

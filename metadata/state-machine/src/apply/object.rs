@@ -16,6 +16,7 @@
 //! 12). Every row that is overwritten or removed goes through [`Recorder::save`], which keeps history (invariant 23).
 
 pub(crate) mod import;
+mod stamp;
 
 use std::rc::Rc;
 
@@ -132,7 +133,7 @@ pub(crate) fn revert<S: RowSource + ?Sized>(
                 event = if attributes.acl == acl { event } else { Event::Acl };
                 (attributes.tags, attributes.acl) = (past.tags.clone(), acl);
             }
-            row.origin = object.changed_now(context);
+            row.origin = object.amended_now(context, &newest, &row);
             (event, object.amend(rows, context, &newest, row)?)
         }
         (_, Some((past, content))) => {
@@ -302,7 +303,7 @@ fn update_attributes<S: RowSource + ?Sized>(
                 capacity::admit_row(rows)?;
             }
         }
-        row.origin = object.changed_now(context);
+        row.origin = object.amended_now(context, &before, &row);
         let subject = object.amend(rows, context, &before, row)?;
         object.close(rows, context, event, subject)?;
     }
@@ -523,7 +524,7 @@ impl<'k> ObjectUpdate<'k> {
     /// The origin of a row that a client changes. Its stamp exceeds that of the key, even if another site's clock is ahead.
     fn changed_now(&self, context: &Context<'_>) -> Option<Origin> {
         let earliest = match self.newest.as_ref().and_then(|newest| newest.origin) {
-            Some(Origin::Replica(stamp)) => WallTime(stamp.time.0.saturating_add(1)),
+            Some(Origin::Replica(stamp) | Origin::Local(stamp)) => WallTime(stamp.time.0.saturating_add(1)),
             Some(Origin::Changed(time)) => time,
             None => context.time,
         };
@@ -627,7 +628,8 @@ impl<'k> ObjectUpdate<'k> {
         if newest.version != row.version {
             rows.remove_at::<OlderVersionRow>(&older_key(self.bucket, self.key, row.version))?;
             if row.null {
-                self.amend(rows, context, &newest, ObjectRow { older_null: None, ..(*newest).clone() })?;
+                let origin = stamp::unchanged(context, &newest);
+                self.amend(rows, context, &newest, ObjectRow { older_null: None, origin, ..(*newest).clone() })?;
             }
             return Ok(removed);
         }

@@ -1,6 +1,7 @@
 //! Checks the rows of migrations (invariant 3).
 
 use super::Loaded;
+use crate::rows::migration::MigrationPeriod;
 
 /// A bucket is marked exactly while its migration is open, and per-key rows exist only until the migration has ended.
 pub(super) fn migrations_mark_their_buckets(rows: &Loaded, violations: &mut Vec<String>) {
@@ -13,6 +14,12 @@ pub(super) fn migrations_mark_their_buckets(rows: &Loaded, violations: &mut Vec<
     for id in rows.migrations.keys().chain(rows.migration_reports.keys()) {
         if !rows.buckets.contains_key(id) || !rows.migrations.contains_key(id) {
             violations.push(format!("{id:?} has a migration but does not exist, or a report but no migration"));
+        }
+    }
+    for (id, history) in &rows.histories {
+        let periods = MigrationPeriod::all(history, rows.migrations.get(id));
+        if !periods.is_sorted_by(|one, next| one.end.is_some_and(|(end, _)| one.start <= end && end <= next.start)) {
+            violations.push(format!("the migrations of {id:?} overlap: {periods:?}"));
         }
     }
     for (id, key) in rows.migration_keys.keys() {

@@ -1,7 +1,7 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
 use super::{Conditions, NewContent, Operation, ProfileChange};
-use crate::batch::{HISTORY_VERSION, LOCAL_GROUPS_VERSION, TIERS_VERSION, ZONES_VERSION};
+use crate::batch::{HISTORY_VERSION, LOCAL_GROUPS_VERSION, RELEASE_0_2_VERSION, TIERS_VERSION, ZONES_VERSION};
 use crate::rows::config::{BucketConfig, ConfigKind};
 use crate::rows::session::Lease;
 
@@ -26,6 +26,13 @@ impl Operation {
                 if rules.iter().any(|rule| rule.transitions.is_some()) =>
             {
                 TIERS_VERSION
+            }
+            Self::PutObject { conditions, .. }
+            | Self::DeleteObject { conditions, .. }
+            | Self::CompleteUpload { conditions, .. }
+                if conditions.replica.is_some_and(|stamp| stamp.amended.is_some()) =>
+            {
+                RELEASE_0_2_VERSION
             }
             Self::History(..)
             | Self::SetDefaultHistory(_)

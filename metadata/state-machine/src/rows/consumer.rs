@@ -194,8 +194,9 @@ impl ConsumerRow {
         let Rules::Replication(rules) = &self.rules else { return None };
         let object = newest.and_then(ObjectRow::object).map(|(attributes, _)| attributes);
         let rule = rules.iter().rev().filter(|rule| rule.matches(key, object)).max_by_key(|rule| rule.priority)?;
-        let is_excluded =
-            |row: &ObjectRow| row.is_replica() || rule.existing == Some(false) && row.revision() < self.created;
+        let is_excluded = |row: &ObjectRow| {
+            row.is_replica() || rule.existing == Some(false) && row.stamp().last_position() < self.created
+        };
         (!newest.is_some_and(is_excluded) && (object.is_some() || rule.replicates_deletes())).then_some(rule)
     }
 }

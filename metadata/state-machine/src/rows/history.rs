@@ -16,6 +16,7 @@ use crate::row::{Row, Table, cbor_row, read_cbor, read_terminated, write_cbor, w
 use crate::rows::bucket::BucketRow;
 use crate::rows::change::ChangeRow;
 use crate::rows::config::BucketConfig;
+use crate::rows::migration::MigrationPeriod;
 use crate::rows::object::{ObjectRow, read_descending, write_descending};
 
 /// The longest window, guaranteed age or feed retention: 100 years.
@@ -140,6 +141,9 @@ pub struct HistoryRow {
     /// When a listener last renewed its mark. Expiry clears it.
     #[n(14)]
     pub listened: Option<WallTime>,
+    /// From version 11: the migrations that no longer have a row, oldest first.
+    #[n(15)]
+    pub migrations: Option<Vec<MigrationPeriod>>,
 }
 
 /// A pass over the past rows that releases what a deleted snapshot kept.
@@ -176,6 +180,7 @@ impl HistoryRow {
             deleted: false,
             consumed: None,
             listened: None,
+            migrations: None,
         }
     }
 
@@ -263,6 +268,7 @@ impl Row for HistoryRow {
 
     fn weight(&self) -> usize {
         256 + self.sweep.as_ref().map_or(0, |sweep| sweep.next.len())
+            + 40 * self.migrations.as_ref().map_or(0, Vec::len)
     }
 
     bucket_key!();

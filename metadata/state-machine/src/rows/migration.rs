@@ -13,7 +13,7 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::bucket::BucketRow;
-use crate::rows::history::bucket_key;
+use crate::rows::history::{HistoryRow, bucket_key};
 use crate::rows::object::ObjectRow;
 use crate::source::{RowError, RowSource};
 
@@ -198,6 +198,37 @@ pub struct MigrationRow {
     /// `Some(true)` while a verification runs that finishes the migration if it finds no difference.
     #[n(9)]
     pub finishes: Option<bool>,
+}
+
+/// The moments at which a bucket may have lacked objects that were still at the source of a migration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct MigrationPeriod {
+    #[n(0)]
+    pub start: LogIndex,
+    #[n(1)]
+    pub started: WallTime,
+    /// The first moment after it. `None` until the migration has ended.
+    #[n(2)]
+    pub end: Option<(LogIndex, WallTime)>,
+}
+
+impl MigrationPeriod {
+    pub fn of(row: &MigrationRow) -> Self {
+        Self {
+            start: row.id.index,
+            started: row.started,
+            end: row.state.has_ended().then_some((row.step.index, row.updated)),
+        }
+    }
+
+    /// All periods of a bucket, oldest first.
+    pub fn all(history: &HistoryRow, latest: Option<&MigrationRow>) -> Vec<Self> {
+        history.migrations.iter().flatten().copied().chain(latest.map(Self::of)).collect()
+    }
+
+    pub fn contains(&self, index: LogIndex) -> bool {
+        self.start <= index && self.end.is_none_or(|(end, _)| index < end)
+    }
 }
 
 impl Row for MigrationRow {

@@ -268,12 +268,12 @@ impl ObjectRow {
         matches!(self.origin, Some(Origin::Replica(_)))
     }
 
-    /// What replication sends with the version, and compares a received replica with. It grows with each change of the key.
+    /// What replication sends with the version, and compares a received replica with. A change is sent if it raises this.
     pub fn stamp(&self) -> Stamp {
         match self.origin {
-            Some(Origin::Replica(stamp)) => stamp,
-            Some(Origin::Changed(time)) => Stamp { time, position: self.revision() },
-            None => Stamp { time: self.modified, position: self.revision() },
+            Some(Origin::Replica(stamp) | Origin::Local(stamp)) => stamp,
+            Some(Origin::Changed(time)) => Stamp::new(time, self.revision()),
+            None => Stamp::new(self.modified, self.revision()),
         }
     }
 

@@ -73,7 +73,7 @@ impl ReplicationRule {
     }
 }
 
-/// When a key got its current state, at the site where a client wrote it. The greater stamp wins.
+/// When a key got its current content, at the site where a client wrote it, and then its tags and lock. The greater stamp wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Stamp {
     #[n(0)]
@@ -81,19 +81,52 @@ pub struct Stamp {
     /// The position in that site's log. It orders the changes of one millisecond.
     #[n(1)]
     pub position: VersionId,
+    /// It is compared last, so that no change of attributes outranks newer content. Requires version 11.
+    #[n(2)]
+    pub amended: Option<Amendment>,
+}
+
+/// The last change of a version's tags or lock, at the site where a client made it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct Amendment {
+    /// A logical clock: the time in milliseconds, or more if that does not exceed the previous amendment's.
+    #[n(0)]
+    pub clock: u64,
+    #[n(1)]
+    pub position: VersionId,
+}
+
+impl Amendment {
+    /// Accompanies [`Stamp::HEADER`], in the same format. Release 0.1.0 ignores it, but would refuse a name with `x-cairn-`.
+    pub const HEADER: &str = "cairn-replica-amended";
+
+    pub fn parse(text: &str) -> Option<Self> {
+        Stamp::parse(text).map(|it| Self { clock: it.time.0, position: it.position })
+    }
 }
 
 impl Stamp {
     /// The HTTP header that marks a write or delete as a replica. Its value is `MILLISECONDS-POSITION`.
     pub const HEADER: &str = "x-cairn-replica";
 
-    pub fn parse(text: &str) -> Option<Self> {
-        let (time, position) = text.split_once('-')?;
-        Some(Self { time: WallTime(time.parse().ok()?), position: position.parse().ok()? })
+    pub const fn new(time: WallTime, position: VersionId) -> Self {
+        Self { time, position, amended: None }
     }
 
-    pub fn header_value(self) -> String {
-        format!("{}-{}", self.time.0, self.position)
+    /// The position of the change that set the stamp.
+    pub fn last_position(self) -> VersionId {
+        self.amended.map_or(self.position, |amended| amended.position)
+    }
+
+    pub fn parse(text: &str) -> Option<Self> {
+        let (time, position) = text.split_once('-')?;
+        Some(Self::new(WallTime(time.parse().ok()?), position.parse().ok()?))
+    }
+
+    pub fn headers(self) -> Vec<(String, String)> {
+        let mut headers = vec![(Self::HEADER.to_owned(), format!("{}-{}", self.time.0, self.position))];
+        headers.extend(self.amended.map(|it| (Amendment::HEADER.to_owned(), format!("{}-{}", it.clock, it.position))));
+        headers
     }
 }
 
@@ -106,4 +139,7 @@ pub enum Origin {
     /// The version was changed or became current again at this time, or it replaced one whose stamp was ahead of the clock.
     #[n(1)]
     Changed(#[n(0)] WallTime),
+    /// From version 11: the row was changed here, and has kept the stamp of its content.
+    #[n(2)]
+    Local(#[n(0)] Stamp),
 }

@@ -24,7 +24,7 @@ use crate::rows::target::{TargetKind, TargetRow};
 const BUCKET: BucketId = BucketId(9 << 16);
 const TIME: WallTime = WallTime(1_700_000_000_123);
 const LATER: VersionId = VersionId { index: LogIndex(0x1250), ordinal: 7 };
-const STAMP: Stamp = Stamp { time: TIME, position: LATER };
+const STAMP: Stamp = Stamp::new(TIME, LATER);
 
 pub(crate) fn target() -> TargetRow {
     let (buckets, row) = (vec![photos()], TargetRow::new(TargetKind::S3, "https://b.example/copy".into(), vec![1, 2]));

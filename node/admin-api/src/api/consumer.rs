@@ -80,9 +80,9 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// The differences that the latest comparison has left, if an administrator requested it and it has finished.
+    /// The differences that the latest comparison has left, if it has finished and was requested or follows a rollback.
     pub fn differences(&self) -> u64 {
-        let verification = self.comparison.as_ref().filter(|it| it.requested && it.finished);
+        let verification = self.comparison.as_ref().filter(|it| (it.requested || it.after_rollback) && it.finished);
         verification.map_or(0, |it| it.different.saturating_sub(it.repaired))
     }
 
@@ -99,6 +99,9 @@ pub struct Comparison {
     pub started_ms: u64,
     /// Whether an administrator requested it. The others leave the keys that only the replica has on purpose.
     pub requested: bool,
+    /// Whether the metadata was once recovered or rolled back, so that the replica may have the only copy of what differs.
+    #[serde(default)]
+    pub after_rollback: bool,
     /// Whether it repairs the differences.
     pub repair: bool,
     /// Whether it has reached the last key.

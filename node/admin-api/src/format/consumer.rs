@@ -45,16 +45,22 @@ pub fn comparison(Comparison { repair, compared, different, repaired, .. }: &Com
 /// What needs the attention of an operator.
 pub fn problems(consumer: &Consumer) -> Vec<String> {
     let command = format!("cairn target failures {} {}", consumer.target, consumer.bucket);
+    let after_rollback = consumer.comparison.as_ref().is_some_and(|it| it.after_rollback);
     let gap = consumer.has_gap.then(|| match consumer.kind {
         ConsumerKind::Notification => format!("events were lost; acknowledge the gap with `{command} --clear`"),
+        ConsumerKind::Replication if after_rollback => {
+            "changes were rolled back or have expired; a comparison repairs the gap, once any recovery is finished"
+                .to_owned()
+        }
         ConsumerKind::Replication => "changes expired before they were sent; a comparison repairs the gap".to_owned(),
     });
     let failures = consumer.failures + consumer.failures_unlisted;
     let failures = (failures > 0).then(|| format!("{} could not be sent; see `{command}`", counted(failures, "key")));
     let differences = (consumer.differences() > 0).then(|| {
         let command = format!("cairn replication verify {} {}", consumer.bucket, consumer.target);
+        let caution = if after_rollback { ". First copy back what this cluster has lost in its rollback" } else { "" };
         format!(
-            "the last verification left {}; repeat `{command}`, with --repair to remove them",
+            "the last verification left {}; repeat `{command}`, with --repair to remove them{caution}",
             counted(consumer.differences(), "difference")
         )
     });

@@ -177,6 +177,7 @@ impl Scope {
                 AdminError(ApiError::new(ErrorCode::HistoryExpired, error))
             }
             MomentError::Future { .. } => invalid(error),
+            MomentError::Migrating { .. } => conflict(error),
             MomentError::NoSuchSnapshot(_) => not_found(format_args!("{error}; see `cairn snapshot ls {}`", row.name)),
             MomentError::Rows(error) => error.into(),
         })?;

@@ -20,6 +20,10 @@ pub fn consumer(
     now: WallTime,
 ) -> Result<Consumer, RowError> {
     let lag = query::lag(rows, (bucket, &row), lag_limit)?;
+    let is_unknown = query::needs_comparison(rows, &row)?;
+    let was_rolled_back = query::Rollback::last(rows)?.is_some();
+    let awaited =
+        api::Comparison { started_ms: now.0, repair: true, after_rollback: true, ..api::Comparison::default() };
     Ok(Consumer {
         bucket: row.bucket_name.to_string(),
         bucket_deleted: row.closed.is_some(),
@@ -31,16 +35,16 @@ pub fn consumer(
         sent: row.delivered,
         sent_bytes: row.bytes,
         gaps: row.gaps + u64::from(lag.in_gap),
-        has_gap: lag.in_gap || row.last_gap.is_some(),
+        has_gap: lag.in_gap || row.last_gap.is_some() || is_unknown,
         failures: row.failures.into(),
         failures_unlisted: row.unlisted_failures,
         retrying: row.retry.is_some(),
         last_error: row.error.map(|error| error.reason),
-        comparison: row.comparison.map(comparison),
+        comparison: if is_unknown { Some(awaited) } else { row.comparison.map(|it| comparison(it, was_rolled_back)) },
     })
 }
 
-fn comparison(row: Comparison) -> api::Comparison {
+fn comparison(row: Comparison, was_rolled_back: bool) -> api::Comparison {
     let difference = |Difference { key, kind, .. }| {
         let kind = match kind {
             DifferenceKind::Missing => ReplicaDifferenceKind::Missing,
@@ -52,6 +56,7 @@ fn comparison(row: Comparison) -> api::Comparison {
     api::Comparison {
         started_ms: row.started.0,
         requested: row.cause == ComparisonCause::Verify,
+        after_rollback: was_rolled_back && row.cause != ComparisonCause::Configured,
         repair: row.repair,
         finished: row.finished.is_some(),
         compared: row.compared,

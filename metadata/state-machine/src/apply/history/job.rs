@@ -15,7 +15,7 @@ use super::{
 };
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
-use crate::apply::{bucket, capacity, object};
+use crate::apply::{bucket, capacity, migration, object};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::BucketRow;
 use crate::rows::history::{SnapshotRow, pin_name};
@@ -82,6 +82,7 @@ fn start<S: RowSource + ?Sized>(
         counts: JobCounts::default(),
         exceptions: Vec::new(),
     };
+    migration::check_outside(rows, context, job.source(bucket), index)?;
     admit(rows, &job)?;
     let snapshot = SnapshotRow { created: context.time, protected: administrator };
     for index in job.pins() {
