@@ -173,6 +173,14 @@ groups:
           summary: "Metadata compaction keeps failing on {{ $labels.instance }}"
           runbook: docs/how-to/alerts.md#cairncompactionfailing
 
+      - alert: CairnTaskRestarted
+        expr: cairn_tasks_restarted > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A background task has panicked on {{ $labels.instance }}"
+          runbook: docs/how-to/alerts.md#cairntaskrestarted
+
       - alert: CairnCertificateExpiring
         expr: cairn_certificate_days_left < 14
         for: 15m

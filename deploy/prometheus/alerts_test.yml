@@ -117,6 +117,7 @@ tests:
       - { series: 'cairn_requests_total{job="cairn",status="200"}', values: 0+100x70 }
       - { series: 'cairn_requests_total{job="cairn",status="503"}', values: 0+10x70 }
       - { series: 'cairn_quarantine_chunks{job="cairn"}', values: 7x70 }
+      - { series: 'cairn_tasks_restarted{job="cairn"}', values: 1x70 }
       - { series: 'cairn_metadata_compaction_failing{job="cairn"}', values: 1x70 }
       - { series: 'cairn_certificate_days_left{job="cairn",certificate="s3"}', values: 13x70 }
     promql_expr_test:
@@ -133,5 +134,6 @@ tests:
           - { labels: '{alertname="CairnHistoryLimitReached"}', value: 1 }
           - { labels: '{alertname="CairnServerErrors"}', value: 1 }
           - { labels: '{alertname="CairnChunksQuarantined"}', value: 1 }
+          - { labels: '{alertname="CairnTaskRestarted"}', value: 1 }
           - { labels: '{alertname="CairnCompactionFailing"}', value: 1 }
           - { labels: '{alertname="CairnCertificateExpiring"}', value: 1 }

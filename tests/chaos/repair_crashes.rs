@@ -60,6 +60,33 @@ async fn rebuild_resumes_after_crash_at_each_failpoint() {
     model.verify(&server.s3()).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rebuild_continues_after_its_task_has_panicked() {
+    let home = tempfile::tempdir().unwrap();
+    let launch = Launch::dev(CAIRN, home.path());
+    let mut model = Model::default();
+    let server = launch.start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    model.write(&server.s3(), &mut Seed::take("panics in a rebuild").generator(), 4, 60).await;
+    server.wait_until_redundant(TIMEOUT);
+    server.stop();
+    for (lost, failpoint, task) in [(1, "chunk-moved", "repair stream"), (2, "chunk-written", "chunk moves")] {
+        fs::remove_dir_all(home.path().join(format!("drive-{lost}"))).unwrap();
+        let server = launch.clone().args(&["--panic-at", failpoint, "--metrics", "127.0.0.1:0"]).start();
+        server.wait_until_redundant(TIMEOUT);
+        let report = format!("\"{task}\" was restarted after a panic (1 so far; last: failpoint {failpoint})");
+        for (command, expected_code) in [(&["repair", "status"][..], 0), (&["doctor"], 3)] {
+            let (output, code) = server.cli(command);
+            assert!(code == expected_code && output.contains(&report), "{output}");
+        }
+        let metrics = cairn_harness::s3::unsigned("GET", &server.metrics(), Bytes::new()).await.ok();
+        assert!(String::from_utf8_lossy(&metrics).contains("\ncairn_tasks_restarted 1\n"));
+        model.verify(&server.s3()).await;
+        audit(&server, failpoint);
+        server.stop();
+    }
+}
+
 /// Whether the whole bucket has been re-encoded to this class.
 fn is_reencoded(server: &Server, class: &str) -> bool {
     let found: serde_json::Value =

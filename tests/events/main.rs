@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod admin;
+mod conditions;
 mod migration;
 mod notify;
 mod replication;

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use bytes::Bytes;
 use cairn_admin_api::xml::Element;
+use cairn_core::Clock as _;
 use cairn_harness::server::Launch;
 use cairn_harness::{Minio, S3, Server};
 use cairn_node::config::credentials::Credentials;
@@ -236,4 +237,42 @@ async fn denied_and_throttled_requests_do_not_reach_the_source() {
     assert_eq!(cli(&server, "limit set --bucket data --requests 1").await.1, 0);
     let codes = futures::future::join_all(["public/b"; 32].map(&error_code)).await;
     assert!(codes.contains(&Some("SlowDown")) && codes.contains(&Some("ServiceUnavailable")), "{codes:?}");
+}
+
+#[tokio::test]
+async fn moments_during_a_migration_are_refused() {
+    let home = tempfile::tempdir().unwrap();
+    let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
+    let s3 = server.s3();
+    old.s3().make_bucket("data").await.ok();
+    s3.make_bucket("data").await.ok();
+    assert_eq!(cli(&server, "bucket history data --window 1d").await.1, 0);
+    set_source(&server, old.endpoint(), old.credentials(), None).await;
+    migrate(&server, "start old data --yes --wait", 0).await;
+    old.s3().put("data", "late", "not copied yet".into()).await.ok();
+    s3.put("data", "own", "written here".into()).await.ok();
+    let consumers = s3.request("GET", "/.cairn/v1/consumers", "", &[], Bytes::new()).await.ok();
+    let during = format!("i{}", serde_json::from_slice::<Value>(&consumers).unwrap()["index"]);
+    assert_refused(&server, "snapshot create data early", "cairn migrate finish");
+    migrate(&server, "verify data --repair --wait", 0).await;
+    migrate(&server, "finish data --wait", 0).await;
+
+    for command in [
+        "bucket rewind data --yes --to",
+        "bucket fork data copy --at",
+        "snapshot create data early --at",
+        "bucket diff data",
+    ] {
+        assert_refused(&server, &format!("{command} {during}"), "or a later moment");
+    }
+    let alias = format!("data--{during}-s3alias");
+    assert_eq!(s3.get(&alias, "own").await.ok(), "written here");
+    assert_eq!([s3.get(&alias, "late").await.status(), s3.get(&alias, "").await.status()], [Some(400); 2]);
+
+    // The last change before this time is an import.
+    let now = cairn_metadata::query::Moment::Time(cairn_core::clock::SystemClock::start().wall());
+    assert_eq!(cli(&server, &format!("snapshot create data complete --at {now}")).await.1, 0);
+    s3.delete("data", "late").await.ok();
+    assert_eq!(cli(&server, "bucket rewind data --to complete --yes --wait").await.1, 0);
+    s3.get("data", "late").await.ok();
 }

@@ -1,5 +1,6 @@
 //! Replication to MinIO and to a second Cairn.
 
+mod conflicts;
 mod proxy;
 
 use std::collections::BTreeMap;
@@ -98,6 +99,18 @@ impl Site {
     async fn start(is_locked: bool) -> Self {
         let home = tempfile::tempdir().unwrap();
         let server = Launch::dev(CAIRN, home.path()).start();
+        let bucket = Bucket::open(server.endpoint(), server.credentials(), "").create(is_locked).await;
+        Self { server, bucket, home }
+    }
+
+    /// A standalone server. Unless it `is_upgraded`, it has the state machine version of release 0.1.0.
+    async fn standalone(is_locked: bool, is_upgraded: bool) -> Self {
+        let home = tempfile::tempdir().unwrap();
+        let drives = ["1", "2", "3"].map(|name| home.path().join(name));
+        drives.iter().for_each(|drive| std::fs::create_dir(drive).unwrap());
+        let launch =
+            Launch::server(CAIRN, &home.path().join("state"), &drives).args(&["--backup-interval-seconds", "1"]);
+        let server = launch.args(if is_upgraded { &[] } else { &["--state-machine-version", "10"] }).start();
         let bucket = Bucket::open(server.endpoint(), server.credentials(), "").create(is_locked).await;
         Self { server, bucket, home }
     }

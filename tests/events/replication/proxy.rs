@@ -33,6 +33,7 @@ impl Proxy {
         proxy
     }
 
+    /// Also closes the open connections, at their next request.
     pub fn redirect(&self, upstream: &str) {
         self.state.lock().unwrap().upstream = upstream.trim_start_matches("http://").trim_end_matches('/').to_owned();
     }
@@ -53,7 +54,7 @@ impl Proxy {
 /// The first request with [`DELAYED_BODY`] is kept, and its connection is closed.
 async fn forward(mut client: TcpStream, state: Arc<Mutex<State>>) -> std::io::Result<()> {
     let upstream = state.lock().unwrap().upstream.clone();
-    let mut server = TcpStream::connect(upstream).await?;
+    let mut server = TcpStream::connect(&upstream).await?;
     client.set_nodelay(true).and(server.set_nodelay(true))?;
     let ((from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
     let requests = async {
@@ -69,6 +70,9 @@ async fn forward(mut client: TcpStream, state: Arc<Mutex<State>>) -> std::io::Re
             let mut body = vec![0; length.unwrap_or(0)];
             from_client.read_exact(&mut body).await?;
             let request = [head.as_bytes(), &body].concat();
+            if state.lock().unwrap().upstream != upstream {
+                return Ok(());
+            }
             if body == DELAYED_BODY.as_bytes() && state.lock().unwrap().delayed.is_none() {
                 state.lock().unwrap().delayed = Some(request);
                 return Ok(());

@@ -17,7 +17,7 @@ use crate::rows::identity::EntityId;
 use crate::rows::lifecycle::LifecycleFilter;
 use crate::rows::notification::{NotificationForm, NotificationRule};
 use crate::rows::object::ObjectRow;
-use crate::rows::replication::{Origin, Replication, ReplicationRule, Stamp};
+use crate::rows::replication::{Amendment, Origin, Replication, ReplicationRule, Stamp};
 use crate::rows::session::{Lease, LeaseRow};
 use crate::rows::target::{TargetKind, TargetRow};
 
@@ -126,7 +126,12 @@ pub(super) fn rows(on: &mut impl Examples) {
         &(BUCKET, LATER),
         ChangeRow { event: Event::TagsRemoved, replica: Some(STAMP), ..change() },
     );
-    for (name, origin) in [("object_replica", Origin::Replica(STAMP)), ("object_restamped", Origin::Changed(TIME))] {
+    let amended = Origin::Local(Stamp { amended: Some(Amendment { clock: 7, position: LATER }), ..STAMP });
+    for (name, origin) in [
+        ("object_replica", Origin::Replica(STAMP)),
+        ("object_restamped", Origin::Changed(TIME)),
+        ("object_amended", amended),
+    ] {
         on.row(name, &(BUCKET, key()), ObjectRow { origin: Some(origin), ..object() });
     }
 }

@@ -5,9 +5,10 @@ use cairn_core::{BucketId, WallTime};
 use super::{Examples, key, version};
 use crate::operation::{Conditions, Import, ImportPlace, MigrationChange, Operation, VersionChoice};
 use crate::rows::change::ChangeRow;
+use crate::rows::history::HistoryRow;
 use crate::rows::migration::{
-    Finding, MigrationKeyRow, MigrationProgress, MigrationReportRow, MigrationRow, MigrationSettings, MigrationState,
-    Settled, Verification, Volume,
+    Finding, MigrationKeyRow, MigrationPeriod, MigrationProgress, MigrationReportRow, MigrationRow, MigrationSettings,
+    MigrationState, Settled, Verification, Volume,
 };
 
 const BUCKET: BucketId = BucketId(9 << 16);
@@ -50,6 +51,8 @@ pub(super) fn rows(on: &mut impl Examples) {
     let mut unversioned = migration();
     unversioned.settings.unversioned = Some(true);
     on.row("migration_unversioned", &BUCKET, unversioned);
+    let migrations = Some(vec![MigrationPeriod::of(&MigrationRow { state: MigrationState::Finished, ..migration() })]);
+    on.row("history_with_migrations", &BUCKET, HistoryRow { migrations, ..HistoryRow::new(version(), TIME) });
     on.row("migration_report", &BUCKET, report());
     on.row("change_imported", &(BUCKET, version()), ChangeRow { imported: Some(true), ..super::history::change() });
 }

@@ -6,6 +6,7 @@ use super::history::{put_empty, tag};
 use super::model::all;
 use super::*;
 use crate::operation::{ComparisonStep, ConsumerChange, HistoryChange, PROGRESS_KEYS_MAX, Progress, TargetChange};
+use crate::rows::acl::Acl;
 use crate::rows::bucket::{BucketRow, Versioning};
 use crate::rows::change::{ChangeRow, end_of};
 use crate::rows::config::{BucketConfig, ConfigKind};
@@ -329,9 +330,10 @@ proptest! {
         prop_assert!(!harness.rows.0.keys().map(|key| key[0]).any(|table| is_left(&table)));
     }
 
-    /// Two sites write one key, with clocks that differ, and their replicas arrive in any order, also twice.
+    /// Two sites write one key, with clocks that differ, and their replicas arrive in any order, also twice. Only a change that
+    /// raises the stamp is sent, and the newest content wins.
     #[test]
-    fn two_sites_converge(skew in 0u64..8, steps in prop::collection::vec((0usize..2, 0..8, 0usize..12), 1..25)) {
+    fn two_sites_converge(skew in 0u64..8, steps in prop::collection::vec((0usize..2, 0..9, 0usize..12), 1..25)) {
         let (mut first, bucket) = Harness::bootstrapped();
         first.succeed(vec![Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled }]);
         let mut sites = [first.clone(), first];
@@ -340,6 +342,8 @@ proptest! {
         sites[1].index.0 += skew;
         let newest = |site: &Harness| site.get::<ObjectRow>(&(bucket, key("a")));
         let mut sent: [Vec<ObjectRow>; 2] = Default::default();
+        let content = |row: &ObjectRow| Stamp { amended: None, ..row.stamp() };
+        let mut newest_content = None;
         for (step, (at, kind, number)) in steps.into_iter().enumerate() {
             let (site, value) = (&mut sites[at], step.to_string());
             let before = newest(site);
@@ -350,18 +354,27 @@ proptest! {
                 (4, Some(row)) if !all::<OlderVersionRow>(&site.rows).is_empty() => {
                     delete_version(bucket, "a", VersionChoice::Exactly(row.version))
                 }
+                (5, _) => {
+                    let acl = Some(Acl { owner: Some(value), grants: Vec::new() });
+                    Operation::SetObjectAcl { bucket, key: key("a"), version: VersionChoice::Newest, acl }
+                }
                 _ if sent[1 - at].is_empty() => continue,
                 _ => replica_of(bucket, &sent[1 - at][number % sent[1 - at].len()]),
             };
             site.propose(GATEWAY, [padding[at].clone(), vec![operation]].concat());
             let after = newest(site);
             prop_assert!(after.as_ref().map(ObjectRow::stamp) >= before.as_ref().map(ObjectRow::stamp));
-            sent[at].extend(after.filter(|row| !row.is_replica()));
+            let is_raised = after.as_ref().map(ObjectRow::stamp) != before.as_ref().map(ObjectRow::stamp);
+            prop_assert!(kind != 5 || !is_raised);
+            newest_content = newest_content.max(after.as_ref().filter(|_| matches!(kind, 0..=2 | 4)).map(content));
+            sent[at].extend(after.filter(|row| is_raised && !row.is_replica()));
         }
         for (at, site) in sites.iter_mut().enumerate() {
             site.propose(GATEWAY, sent[1 - at].iter().rev().map(|row| replica_of(bucket, row)).collect());
         }
-        let [one, other] = sites.map(|site| newest(&site).map(|row| (row.stamp(), row.kind)));
+        prop_assert_eq!(newest(&sites[0]).as_ref().map(content), newest_content);
+        let replicated = |row: ObjectRow| (row.stamp(), row.object().map(|(it, _)| Attributes { acl: None, ..it.clone() }));
+        let [one, other] = sites.map(|site| newest(&site).map(replicated));
         prop_assert_eq!(one, other);
     }
 }

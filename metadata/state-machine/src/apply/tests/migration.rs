@@ -190,3 +190,38 @@ fn cancelled_migration_admits_no_import_and_removes_its_rows_in_steps() {
     harness.one(GATEWAY, delete(bucket, "a"));
     assert_eq!(harness.one(GATEWAY, Operation::DeleteBucket { id: bucket }), Outcome::Done);
 }
+
+#[test]
+fn moment_in_a_migration_stays_refused_when_its_row_is_gone() {
+    let (mut harness, bucket) = with_history(1000, 1000);
+    let uses = |index| {
+        [
+            HistoryChange::CreateSnapshot {
+                name: "then".into(),
+                index: Some(index),
+                protected: false,
+                administrator: true,
+                scheduled: false,
+            },
+            HistoryChange::Fork { name: BucketName::new("fork").unwrap(), index: Some(index), administrator: true },
+            HistoryChange::StartRewind { index, prefix: String::new(), administrator: true },
+        ]
+        .map(|change| Operation::History(bucket, change))
+    };
+    let mut during = Vec::new();
+    // More migrations than the history row tells apart.
+    for _ in 0..18 {
+        assert_eq!(start(&mut harness, bucket), Outcome::Done);
+        during.push(harness.index);
+        harness.succeed(vec![put_empty(bucket, "a"), delete(bucket, "a")]);
+        change(&mut harness, bucket, MigrationChange::Cancel);
+        assert_eq!(change(&mut harness, bucket, MigrationChange::Clean), Outcome::Done);
+    }
+    let after = harness.index;
+    harness.succeed(vec![Operation::DeleteBucket { id: bucket }]);
+    harness.succeed(vec![Operation::History(bucket, HistoryChange::Undelete(BucketName::new("photos").unwrap()))]);
+    for operation in during.into_iter().flat_map(uses) {
+        assert_eq!(harness.one(GATEWAY, operation), Outcome::Rejected(Rejection::Migrating));
+    }
+    harness.succeed(uses(after).into());
+}

@@ -1,0 +1,162 @@
+//! Sites whose histories differ, because they were apart or because one was restored.
+
+use std::process::Command;
+
+use super::{Bucket, Proxy, Site};
+use crate::long;
+
+/// An address that refuses connections.
+const UNREACHABLE: &str = "127.0.0.1:1";
+
+/// The subresources of an object, each with a new value. That of the ACL is in a header.
+const AMENDMENTS: [(&str, &str); 4] = [
+    ("acl", ""),
+    ("tagging", "<Tagging><TagSet><Tag><Key>t</Key><Value>v</Value></Tag></TagSet></Tagging>"),
+    ("legal-hold", "<LegalHold><Status>ON</Status></LegalHold>"),
+    (
+        "retention",
+        "<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>2100-01-01T00:00:00Z</RetainUntilDate></Retention>",
+    ),
+];
+
+impl Site {
+    async fn text(&self, key: &str) -> Option<String> {
+        let response = self.server.s3().get("data", key).await;
+        (response.status() != Some(404)).then(|| String::from_utf8(response.ok().to_vec()).unwrap())
+    }
+
+    async fn amend(&self, key: &str, subresource: &str, body: &'static str) {
+        let acl = body.is_empty().then(|| ("x-amz-acl", "authenticated-read".to_owned()));
+        let request =
+            self.bucket.s3.object_request(http::Method::PUT, key).query(subresource, "").headers(acl).body(body);
+        self.bucket.s3.client().send(request).await.unwrap();
+    }
+
+    /// Returns to a log index, from the external backup. The recovery is left unfinished.
+    fn restore(self, index: u64) -> Self {
+        let (launch, _) = self.server.stop();
+        let mut command = Command::new(&launch.program);
+        command.current_dir(self.home.path()).arg("restore").args(launch.drives.iter().flatten());
+        let options = format!("--state state --from backup --key-file backup.key --to {index} --yes");
+        let output = command.args(options.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let server = launch.start();
+        Self { bucket: Bucket::open(server.endpoint(), server.credentials(), ""), server, home: self.home }
+    }
+}
+
+/// While the sites are apart, B overwrites or deletes each key, and then A changes an attribute of its older object. The sites
+/// must converge. Returns A.
+async fn amend_while_apart(is_a_upgraded: bool, is_b_upgraded: bool) -> Site {
+    let a = Site::standalone(true, is_a_upgraded).await;
+    let b = Site::standalone(true, is_b_upgraded).await;
+    let to_a = Proxy::start(a.server.endpoint()).await;
+    let to_b = Proxy::start(b.server.endpoint()).await;
+    let keys = |subresource| ["overwritten", "deleted", "kept"].map(|fate| format!("{fate}-{subresource}"));
+    for key in AMENDMENTS.iter().flat_map(|(subresource, _)| keys(*subresource)) {
+        a.bucket.put(&key, "old", &[]).await;
+    }
+    a.bucket.put("removed", "old", &[]).await;
+    // Equal objects are not sent, so each keeps its own stamp.
+    a.bucket.put("seeded", "same", &[]).await;
+    b.bucket.put("seeded", "same", &[]).await;
+    a.replicate_to("copy", &format!("{}/data", to_b.endpoint), &b.bucket, "").await;
+    b.replicate_to("copy", &format!("{}/data", to_a.endpoint), &a.bucket, "").await;
+    tokio::join!(a.catch_up(0), b.catch_up(0));
+
+    to_a.redirect(UNREACHABLE);
+    to_b.redirect(UNREACHABLE);
+    for (subresource, body) in AMENDMENTS {
+        let keys = keys(subresource);
+        b.bucket.put(&keys[0], "new", &[]).await;
+        b.bucket.delete(&keys[1]).await;
+        for key in keys {
+            a.amend(&key, subresource, body).await;
+        }
+    }
+    a.bucket.set_tag("seeded", "changed").await;
+    b.bucket.put("removed", "new", &[]).await;
+    let version = format!("versionId={}", a.bucket.head("removed").await.headers["x-amz-version-id"].to_str().unwrap());
+    a.server.s3().request("DELETE", "/data/removed", &version, &[], "".into()).await.ok();
+    to_a.redirect(a.server.endpoint());
+    to_b.redirect(b.server.endpoint());
+
+    tokio::join!(a.catch_up(0), b.catch_up(0));
+    assert_eq!(a.bucket.contents().await, b.bucket.contents().await);
+    assert_eq!(a.text("removed").await.as_deref(), Some("new"));
+    assert_eq!(b.bucket.head("kept-tagging").await.tag_count, Some(1));
+    assert_eq!(b.bucket.head("kept-legal-hold").await.properties.lock.legal_hold, Some(true));
+    assert!(b.bucket.head("kept-retention").await.properties.lock.retention.is_some());
+    a
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn newer_content_wins_over_a_later_change_of_attributes() {
+    for is_b_upgraded in [true].into_iter().chain(long().then_some(false)) {
+        let a = amend_while_apart(true, is_b_upgraded).await;
+        for (subresource, _) in AMENDMENTS {
+            assert_eq!(a.text(&format!("overwritten-{subresource}")).await.as_deref(), Some("new"), "{subresource}");
+            assert_eq!(a.text(&format!("deleted-{subresource}")).await, None, "{subresource}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sites_converge_before_the_upgrade_is_finalized() {
+    if long() {
+        amend_while_apart(false, false).await;
+        amend_while_apart(false, true).await;
+    }
+}
+
+async fn restore_the_source(is_upgraded: bool, is_replica_versioned: bool) {
+    let site = Site::standalone(false, is_upgraded).await;
+    let replica = Site::start(is_replica_versioned).await;
+    let proxy = Proxy::start(replica.server.endpoint()).await;
+    let home = site.home.path().display();
+    site.cli(&format!("backup enable {home}/backup --key-file {home}/backup.key"), 0).await;
+    for key in ["deleted", "overwritten", "discarded", "recreated"] {
+        site.bucket.put(key, "old", &[]).await;
+    }
+    site.replicate_to("copy", &format!("{}/data", proxy.endpoint), &replica.bucket, "").await;
+    tokio::join!(site.catch_up(0), site.cli("backup status --wait", 0));
+    // This delete is still in the feed at the point to which the site returns.
+    proxy.redirect(UNREACHABLE);
+    site.bucket.delete("recreated").await;
+    let consumers = site.server.s3().request("GET", "/.cairn/v1/consumers", "", &[], "".into()).await.ok();
+    let point = serde_json::from_slice::<serde_json::Value>(&consumers).unwrap()["index"].as_u64().unwrap();
+    proxy.redirect(replica.server.endpoint());
+    let lost = ["overwritten", "discarded", "recreated", "created"];
+    for key in lost {
+        site.bucket.put(key, "only copy", &[]).await;
+    }
+    site.bucket.delete("deleted").await;
+    tokio::join!(site.catch_up(0), site.cli("backup status --wait", 0));
+
+    let site = site.restore(point);
+    let meanwhile = (site.bucket.status("deleted").await, site.server.cli_async(&["replication", "status"]).await);
+    site.server.cli_async(&["recover", "status", "--wait"]).await;
+    site.cli("recover finish --yes", 0).await;
+    let (report, code) = site.server.cli_async(&["replication", "status", "--wait"]).await;
+    let found = (replica.text("deleted").await, futures::future::join_all(lost.map(|key| replica.text(key))).await);
+    assert_eq!(found, (Some("old".into()), vec![Some("only copy".into()); 4]), "{report}");
+    assert!(meanwhile.0 == "PENDING" && meanwhile.1.0.contains("comparing"), "{meanwhile:?}");
+    assert!(code == 3 && report.contains("left 4 differences"), "{report}");
+    assert_eq!([site.bucket.status("deleted").await, site.bucket.status("overwritten").await], ["COMPLETED", "FAILED"]);
+
+    // The advice: copy back what is needed, and discard the rest.
+    site.bucket.put("overwritten", "only copy", &[]).await;
+    site.verify(" --repair", 0).await;
+    site.catch_up(0).await;
+    assert_eq!(replica.bucket.contents().await, site.bucket.contents().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_site_fills_its_replica_and_keeps_the_only_copies() {
+    restore_the_source(true, true).await;
+    if long() {
+        restore_the_source(true, false).await;
+        restore_the_source(false, true).await;
+        restore_the_source(false, false).await;
+    }
+}
