@@ -131,6 +131,16 @@ groups:
           summary: "The {{ $labels.target }} backup of the metadata is failing, behind or still missing"
           runbook: docs/how-to/alerts.md#cairnbackupbehind
 
+      - alert: CairnBackupShared
+        expr: >-
+          max by (namespace, job, target) (cairn_backup_displaced) == 1
+          or max by (namespace, job, target) (cairn_backup_contested) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Another copy of this cluster uses the location of the external backup"
+          runbook: docs/how-to/alerts.md#cairnbackupshared
+
       - alert: CairnBackupHoldReleased
         expr: max by (namespace, job, target) (cairn_backup_hold_released) == 1
         for: 5m

@@ -77,12 +77,15 @@ tests:
       - { series: 'cairn_backup_seconds_behind{job="cairn-a",target="drives"}', values: 0+60x70 }
       - { series: 'cairn_backup_failing{job="cairn-b",target="external"}', values: 1x70 }
       - { series: 'cairn_backup_hold_released{job="cairn-b",target="external"}', values: 1x70 }
+      - { series: 'cairn_backup_displaced{job="cairn-b",target="external"}', values: 1x70 }
+      - { series: 'cairn_backup_contested{job="cairn-c",target="external"}', values: 1x70 }
       - { series: 'cairn_backup_enabled{job="cairn-c",target="external"}', values: 1x70 }
     promql_expr_test:
       - expr: *firing
         eval_time: 70m
         exp_samples:
           - { labels: '{alertname="CairnBackupBehind"}', value: 3 }
+          - { labels: '{alertname="CairnBackupShared"}', value: 2 }
           - { labels: '{alertname="CairnBackupHoldReleased"}', value: 1 }
 
   - name: a target that is slow or down is reported, and one that is briefly behind is not

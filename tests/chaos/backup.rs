@@ -1,5 +1,6 @@
 //! `cairn backup` with real servers: enabling, listing and verifying a backup, and locations that are wrong or down.
 
+mod copies;
 mod stores;
 
 use std::collections::BTreeSet;
@@ -70,9 +71,13 @@ fn contents(server: &Server) -> Vec<BackupContents> {
     serde_json::from_str(&text).unwrap()
 }
 
+/// Omits the files that a running server replaces.
 fn files(dir: &Path) -> BTreeSet<(String, Vec<u8>)> {
     let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    names.filter(|name| !name.starts_with('.')).map(|name| (name.clone(), fs::read(dir.join(name)).unwrap())).collect()
+    names
+        .filter(|name| !name.starts_with('.') && !name.starts_with("owner-"))
+        .map(|name| (name.clone(), fs::read(dir.join(name)).unwrap()))
+        .collect()
 }
 
 #[tokio::test]

@@ -182,6 +182,11 @@ fn disasters_are_recovered() {
 }
 
 #[test]
+fn clone_never_mixes_its_history_into_the_backup() {
+    Seeds { test: "clone_never", default_count: 2, long_count: 300 }.run(cluster::recovery::cloned::simulate);
+}
+
+#[test]
 fn cluster_simulation_is_deterministic() {
     assert_deterministic(3, cluster::simulate);
     coverage::assert_report_is_meaningful();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_backup::store::{BackupStore, DirectoryStore, DriveStore, ScannedDrives, StoreContext};
-use cairn_backup::{BackupConfig, BackupDaemon, BackupDeps, BackupKey, Repository, hold_limit};
+use cairn_backup::{BackupConfig, BackupDaemon, BackupDeps, BackupKey, Repository, hold_limit, is_displaced};
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::KIB;
@@ -462,7 +462,7 @@ fn forged_or_damaged_end_of_the_log_is_written_again() {
 
 /// The second cluster has the same id and first entries, as if all drives had been reverted to a snapshot.
 #[test]
-fn reverted_cluster_starts_a_new_timeline_and_keeps_the_old_one() {
+fn reverted_cluster_stops_until_a_takeover_and_keeps_the_old_timeline() {
     for later_writes in [0, 30] {
         let mut saved = None;
         run(async |cluster| {
@@ -478,15 +478,76 @@ fn reverted_cluster_starts_a_new_timeline_and_keeps_the_old_one() {
             for number in 0..later_writes {
                 cluster.put(Packing::Packed, &[(&format!("other-{number}"), KIB)]).await;
             }
-            let daemons = Daemons::start(cluster, &external, BackupConfig::default()).await;
+            let (old_log, timeline) = (external.names("log-").await, LogIndex(1000));
+            let daemons = Daemons::start(cluster, &external, CONFIG).await;
             sleep(COLLECTION_TIME).await;
+            let row = BackupRow::of(&cluster.client.read_stale(), BackupTarget::External).unwrap();
+            assert!(is_displaced(&row.progress) && external.names("log-").await == old_log, "{row:?}");
+            change(cluster, BackupChange::TakeOver { configured: row.configured, timeline }).await;
+            write_for(cluster, 20).await;
             daemons.stop().await;
-            let ranges = external.repository.catalog().await.unwrap().ranges();
-            assert!(matches!(ranges[..], [old, new] if old.timeline < new.timeline), "{ranges:?}");
-            recover(cluster, &external.repository, RestoreTarget::Latest).await;
+            assert!(external.names("log-").await.starts_with(&old_log));
+            let catalog = external.repository.catalog().await.unwrap();
+            assert!(matches!(catalog.ranges()[..], [old, new] if old.timeline < new.timeline), "{catalog:?}");
+            let point = external.repository.restore_point(catalog.choose(timeline).unwrap(), RestoreTarget::Latest);
+            cluster.recover(&point.await.unwrap(), RestoreTarget::Latest).await.unwrap();
             cluster.read_all().await;
         });
     }
+}
+
+#[test]
+fn owner_deletes_nothing_while_a_rival_is_marked() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 0).await;
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        write_for(cluster, 2).await;
+        external.store.put("owner-000000000000000-rival-000000000000020", Bytes::new()).await.unwrap();
+        let shared = external.names("log-").await;
+        write_for(cluster, 20).await;
+        assert!(external.names("log-").await.starts_with(&shared));
+        external.repository.dismiss_rivals(&external.repository.ownership().await.unwrap()).await.unwrap();
+        write_for(cluster, 2).await;
+        assert!(!external.names("log-").await.contains(&shared[0]));
+        daemons.stop().await;
+    });
+}
+
+#[test]
+fn verify_finds_a_missing_segment_before_the_newest_base() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 3600).await;
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        write_for(cluster, 20).await;
+        daemons.stop().await;
+        let log = external.names("log-").await;
+        external.store.delete(&log[1..2]).await.unwrap();
+        let problems = external.repository.verify(&|_| ()).await.unwrap().problems;
+        assert!(matches!(&problems[..], [gap] if gap.contains(&log[2])), "{problems:?}");
+    });
+}
+
+#[test]
+fn low_space_shortens_the_window_visibly_until_it_has_passed() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 600).await;
+        // Without the repair daemon, nothing resets the urgency.
+        let client = cluster.deps().await.client;
+        client.propose(vec![Operation::TakeLease { lease: Lease::Repair, session: client.session() }]).await.unwrap();
+        let daemon = backup_daemon(cluster, client.clone(), &external, BackupConfig::default());
+        let mut shortened = Vec::new();
+        for is_urgent in [false, true, false] {
+            client.set_reclaim_urgent(is_urgent);
+            write_for(cluster, 3).await;
+            shortened.push(progress(cluster, BackupTarget::External).shortened_to);
+        }
+        let catalog = external.repository.catalog().await.unwrap();
+        let hold = external.repository.restore_point(catalog, RestoreTarget::Latest).await.unwrap().hold();
+        assert!(matches!(shortened[..], [None, Some(_), Some(index)] if hold == Some(index)), "{shortened:?} {hold:?}");
+        sleep(Duration::from_secs(660)).await;
+        assert_eq!(progress(cluster, BackupTarget::External).shortened_to, None);
+        daemon.stop().await;
+    });
 }
 
 #[test]
@@ -548,9 +609,9 @@ fn old_history_stays_restorable_until_the_recovery_is_finished() {
         sleep(Duration::from_secs(3600) + COLLECTION_TIME).await;
         daemons.stop().await;
         let generation = RecoveryRow::unfinished(&cluster.client.read_stale()).unwrap().unwrap().generation;
-        for repository in [&external.repository, &scan(cluster).await] {
-            assert!(try_restore(repository, RestoreTarget::Latest).await.unwrap().point().index > generation);
-        }
+        let on_drives = scan(cluster).await.catalog().await.unwrap().ranges();
+        assert!(matches!(on_drives[..], [old, .., new] if old.timeline.0 == 0 && new.last.index > generation));
+        assert_eq!(try_restore(&external.repository, RestoreTarget::Latest).await.unwrap().point().index, late);
         recover(cluster, &external.repository, RestoreTarget::Index(late)).await;
         cluster.objects = late_objects;
         cluster.read_all().await;

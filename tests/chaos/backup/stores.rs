@@ -57,6 +57,7 @@ async fn check_conformance(store: &dyn BackupStore, count: usize) {
     futures::stream::iter(&expected).for_each_concurrent(32, put).await;
     store.delete(&[piece(count), expected.pop().unwrap().0]).await.unwrap();
     expected.insert(0, (LABEL_NAME.to_owned(), 5));
+    assert_eq!(store.list_prefix(LABEL_NAME).await.unwrap().len(), 1);
     let mut listed = store.list().await.unwrap();
     listed.sort();
     assert_eq!(listed, expected);

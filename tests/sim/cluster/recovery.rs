@@ -2,6 +2,8 @@
 //!
 //! Afterwards every object must read back, no chunk may be gone, and no log index may be issued again.
 
+pub mod cloned;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
