@@ -126,6 +126,9 @@ pub enum NodeFailure {
     /// The log has an entry that this release cannot apply. Start the release that wrote it, or a newer one.
     #[error("cannot apply the log entry at index {index}: {reason}")]
     Entry { index: u64, reason: String },
+    /// Other members have committed other entries, or derived other rows from them. The log must be kept for an operator.
+    #[error("this node has diverged: its metadata differs from the cluster's at log index {index}")]
+    Diverged { index: u64 },
     #[error("raft stopped: {0}")]
     Raft(String),
 }

@@ -20,6 +20,7 @@
 //! - `device_reads`: keeps reads of uncached rows off the async runtime
 //! - `checkpoint`: flushes, compactions, log retention, scrubbing and space reserves
 //! - `leader`: routing to the leader, and its duties: timestamps, divergence checks and session expiry
+//! - `divergence`: compares this member's history with those of the others
 //! - [`query`]: typed reads over a view, such as object lookups and listings
 //! - [`export`], [`restore`]: copying the metadata out of a node, and rebuilding it offline for a disaster recovery
 //! - `peers`, `wire`: the transport trait and the message framing
@@ -44,6 +45,7 @@ mod checkpoint;
 mod client;
 mod config;
 mod device_reads;
+mod divergence;
 mod error;
 pub mod export;
 mod failure;

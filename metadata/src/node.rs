@@ -25,6 +25,7 @@ use crate::client::propose::{Batcher, Proposer, run_batcher};
 use crate::client::view::RowsAt;
 use crate::config::{MetadataConfig, RunLocations, StartMode};
 use crate::device_reads::DeviceReads;
+use crate::divergence::{self, HistoryComparer};
 use crate::error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, StartError};
 use crate::failure::FailureSignal;
 use crate::leader::LeaderClient;
@@ -68,8 +69,9 @@ pub(crate) struct Inner {
     pub(crate) run_locations: watch::Sender<RunLocations>,
     /// Every session that this process has started, including ended ones. Grows by 8 bytes per session.
     own_sessions: Mutex<BTreeSet<SessionId>>,
-    /// Members whose state hash differs from ours. Updated only while this node is the leader.
+    /// Members whose state hash differs from ours at the leader's probe, which also reaches those of release 0.1.0.
     pub(crate) diverged: Mutex<BTreeSet<u64>>,
+    pub(crate) histories: Arc<HistoryComparer>,
     swept: watch::Receiver<bool>,
     pub(crate) read_only: Option<Arc<NoWriteQuorum>>,
 }
@@ -172,7 +174,9 @@ impl MetadataNode {
             compaction_lock: compaction_lock.clone(),
             checkpoint_lock: checkpoint_lock.clone(),
         };
+        let histories = HistoryComparer::new(applied.clone(), log.clone(), config.peers.clone(), failure.clone());
         let parts = RaftArgs {
+            histories: histories.clone(),
             config: &config,
             log: log.clone(),
             recovered: &recovered,
@@ -264,6 +268,7 @@ impl MetadataNode {
             run_locations,
             own_sessions: Mutex::default(),
             diverged: Mutex::default(),
+            histories,
             swept,
             read_only,
         });
@@ -271,6 +276,7 @@ impl MetadataNode {
             tasks.spawn(sweep_until_done(inner.clone(), swept_sender));
             tasks.spawn(reap_expired_sessions(inner.clone()));
             tasks.spawn(probe_members(inner.clone()));
+            tasks.spawn(divergence::compare_periodically(inner.clone()));
             tasks.spawn(SnapshotReceiver { node: inner.clone(), store, runs: incoming_runs }.run());
             if let Some((reserves, locations)) = monitored {
                 tasks.spawn(crate::checkpoint::space::monitor(inner.clone(), reserves, locations));
@@ -318,6 +324,7 @@ impl MetadataNode {
                 }
                 let index = inner.leader.read_index_with_retry().await.ok_or_else(raft_stopped)?;
                 inner.applied.watch().wait_for(|applied| *applied >= index).await.map_err(|_| raft_stopped())?;
+                divergence::wait_for_agreement(inner).await;
                 inner.swept.clone().wait_for(|swept| *swept).await.map_err(|_| raft_stopped())?;
                 // The bootstrap may have been interrupted between the initial membership and the first operation.
                 let cluster_row = ClusterRow::get(&RowsAt(inner.rows.view()), &());
@@ -391,7 +398,7 @@ impl MetadataNode {
         let state = inner.applied.state();
         let index = |index: Option<u64>| LogIndex(index.unwrap_or(0));
         let diverged = match leadership.leader == Some(inner.config.voter) {
-            true => inner.diverged.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            true => &inner.histories.differing() | &*inner.diverged.lock().unwrap_or_else(PoisonError::into_inner),
             false => BTreeSet::new(),
         };
         let maintenance = inner.maintenance_report.failures().clone();
@@ -453,6 +460,7 @@ impl MetadataNode {
                 PeerCall::Propose => inner.proposer.handle_forwarded(&body).await,
                 PeerCall::ReadIndex => inner.leader.handle_read_index(&body).await,
                 PeerCall::Members => inner.leader.handle_membership_change(&body).await,
+                PeerCall::Compare => divergence::handle_compare(inner, &body).await,
                 PeerCall::Install => handle_offer(inner, &body).await,
                 PeerCall::Run => handle_piece_request(inner, &body).await,
                 PeerCall::Probe => probe::handle_probe(inner, &body),

@@ -34,10 +34,12 @@ pub enum PeerCall {
     Run,
     /// Probes a member for its supported version, clock and state hash.
     Probe,
+    /// Asks a member for the hashes of its state and its log entry at an index.
+    Compare,
 }
 
 impl PeerCall {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Append,
         Self::Heartbeat,
         Self::Vote,
@@ -49,6 +51,7 @@ impl PeerCall {
         Self::Members,
         Self::Run,
         Self::Probe,
+        Self::Compare,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -64,6 +67,7 @@ impl PeerCall {
             Self::Members => "members",
             Self::Run => "run",
             Self::Probe => "probe",
+            Self::Compare => "compare",
         }
     }
 

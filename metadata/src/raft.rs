@@ -8,6 +8,7 @@
 //! incoming RPCs -> handlers -> openraft -> Network -> outgoing RPCs          (both encoded by `message`)
 //! ```
 
+mod commit_guard;
 mod format;
 mod handlers;
 mod install;
@@ -56,9 +57,11 @@ pub(crate) use sole_member::SoleMember;
 
 use crate::apply::Applier;
 use crate::config::MetadataConfig;
+use crate::divergence::HistoryComparer;
 use crate::error::NodeFailure;
 use crate::failure::FailureSignal;
 use crate::tasks::Tasks;
+use commit_guard::CommitGuard;
 use log_store::{LogStore, WriteHooks};
 use network::Network;
 use runtime::Runtime;
@@ -122,6 +125,7 @@ pub(crate) struct RaftArgs<'a> {
     pub(crate) latest_checkpoint: LatestCheckpoint,
     pub(crate) installer: SnapshotInstaller,
     pub(crate) transfers: Arc<Transfers>,
+    pub(crate) histories: Arc<HistoryComparer>,
     pub(crate) failure: FailureSignal,
     pub(crate) entropy: &'a dyn Entropy,
     pub(crate) tasks: &'a Tasks,
@@ -137,6 +141,7 @@ pub(crate) struct Raft {
     raft: openraft::Raft<TypeConfig, StateMachine>,
     leadership: Receiver<Leadership>,
     sole_member: SoleMember,
+    guard: Arc<CommitGuard>,
     /// When a message from the leader was last accepted.
     last_leader_contact: Arc<Mutex<Option<Instant>>>,
     /// Shared by the membership changes in progress, so that none is taken for interrupted.
@@ -166,13 +171,16 @@ impl Raft {
             latest_checkpoint,
             installer,
             transfers,
+            histories,
             failure,
             entropy,
             tasks,
             read_only,
         } = args;
         let (sole_member, speculator) = (SoleMember::default(), applier.speculator().clone());
+        let guard = CommitGuard::new(installer.applied.clone(), failure.clone());
         let hooks = WriteHooks {
+            guard: guard.clone(),
             sole_member: sole_member.clone(),
             speculator: speculator.clone(),
             reserves: config.reserves.clone(),
@@ -184,7 +192,7 @@ impl Raft {
         let raft_config = raft_config(config).map_err(|error| RaftStartError::Raft(error.to_string()))?;
         // Every task that openraft spawns derives its randomness from this seed.
         let seed = entropy.next_u64();
-        let network = Network { id: config.voter, node: config.node, peers: config.peers.clone(), transfers, applied };
+        let network = Network { id: config.voter, node: config.node, histories, transfers, applied };
         let start = openraft::Raft::new(config.voter, Arc::new(raft_config), network, store, state_machine);
         let start = Runtime::seeded(seed, start);
         let raft = Box::pin(start).await.map_err(|error| RaftStartError::Raft(error.to_string()))?;
@@ -195,6 +203,7 @@ impl Raft {
             raft,
             leadership,
             sole_member,
+            guard,
             last_leader_contact: Arc::default(),
             running_changes: Arc::default(),
         };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_core::LogIndex;
+use cairn_core::{LogIndex, NodeId};
 use minicbor::{Decode, Encode};
 
 use crate::device_reads::DeviceReadStats;
@@ -89,6 +89,10 @@ impl MetadataStatus {
             Some(own) if own.is_voter => RaftRole::Voter,
             Some(_) => RaftRole::Learner,
         }
+    }
+
+    pub fn diverged_nodes(&self) -> BTreeSet<NodeId> {
+        self.members.iter().filter(|status| self.diverged.contains(&status.member)).map(|status| status.node).collect()
     }
 
     /// The number of entries by which a member lags. `None` if unknown or if this node is not the leader.

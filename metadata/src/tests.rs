@@ -10,6 +10,7 @@ mod compaction;
 mod corruption;
 mod crashes;
 mod differential;
+mod divergence;
 mod elections;
 mod lagging;
 mod lifecycle;

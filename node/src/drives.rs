@@ -8,6 +8,7 @@ pub(crate) mod layout;
 pub(crate) mod local;
 pub mod locked;
 pub(crate) mod log_drives;
+pub(crate) mod log_markers;
 pub mod metadata_drives;
 pub(crate) mod names;
 pub(crate) mod opening;

@@ -196,6 +196,12 @@ pub enum Refusal {
     )]
     NothingToRejoin,
     #[error(
+        "this node has diverged, but the running nodes have no quorum that could readmit it, so its metadata may still be needed. \
+         Start the other voters and repeat this command. If they have diverged too, or are lost, stop all nodes and run `cairn \
+         recover` on the one whose history is to be kept"
+    )]
+    NoQuorumToRejoin,
+    #[error(
         "{0}, so objects of the restored point may be unreadable. Choose a later point with --to or --timeline, or accept the \
          loss with --force; `cairn unreadable` then lists the objects"
     )]

@@ -12,12 +12,15 @@
 //! `node_process` and `server_process` are the main loops of a cluster node and of a standalone server. `find_cluster`
 //! and `member` start a cluster node, and `storage_node` is a node without metadata.
 
+mod accept_loss;
 pub mod console;
+mod diverged;
 pub mod fencing;
 pub mod file_limit;
 mod find_cluster;
 pub mod member;
 pub(crate) mod metadata_store;
+pub(crate) mod new_generation;
 pub mod node_process;
 mod not_ready;
 pub mod restart;
@@ -65,7 +68,6 @@ use crate::backup::BackupAccess;
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
 use crate::drives::dev_layout::Plan;
-use crate::drives::generation;
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
 use crate::drives::log_drives::LogDrives;
@@ -201,8 +203,7 @@ impl NodeRuntime {
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
-        generation::enter(&locked)?;
-        let store = MetadataStore::start_standalone(&env, &locked, policy.clone()).await?;
+        let store = Box::pin(accept_loss::start_store(&env, &locked, &policy)).await?;
         // No other node could set a root key. A new cluster does not inherit the key of an earlier one.
         let saved = root_key
             .saved
@@ -212,9 +213,6 @@ impl NodeRuntime {
         let root_key = RootKeySources { saved: Some(saved), ..root_key };
         let credentials = root_key::resolve(&env, &store, &locked, root_key, String::new()).await?;
         let client = store.node.client(SessionKind::Gateway).await?;
-        if policy.directives.accept_loss && store.node.read_only().is_none() {
-            cairn_repair::scan::quarantine::suspect_rollback(&client).await?;
-        }
         let changes = topology::reconcile_standalone(&client, &locked, &policy).await?;
         topology::record_location(&client, &locked, None).await;
         locked.mark_formed()?;
@@ -521,7 +519,7 @@ impl NodeRuntime {
 
     /// Waits for a failure that requires a restart.
     pub async fn failed(&self) -> NodeFailure {
-        self.store.node.failed().await
+        self.store.failed().await
     }
 
     /// Stops serving S3 and returns the number of connections that had to be closed forcibly.

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use cairn_admin_api::api::node::DIVERGED_REMEDY;
 use cairn_admin_api::api::raft::{self, RaftRole, RaftStatus};
 use cairn_admin_api::client::{Client, ClientError, Failover, Target};
 use cairn_admin_api::{Empty, endpoints};
@@ -148,8 +149,7 @@ fn render(status: &RaftStatus) -> String {
         text.line(format!("member {member} is receiving a snapshot: {progress}"));
     }
     for member in status.members.iter().filter(|member| member.diverged) {
-        let (id, reporter) = (member.member, status.member);
-        text.line(format!("member {id} has diverged from member {reporter}: their state differs at the same log index, so one is corrupt"));
+        text.line(format!("member {} has diverged. {DIVERGED_REMEDY}", member.member));
     }
     for member in status.members.iter().filter(|member| member.excluded_from_voting) {
         let id = member.member;

@@ -44,10 +44,13 @@ pub struct RecoverArgs {
 
 #[derive(Debug, Subcommand)]
 enum RecoverCommand {
-    /// Let a stopped node that missed a recovery set its metadata aside and join
+    /// Let a stopped node that missed a recovery, or has diverged, give up its metadata and join
     ///
     /// A node that has metadata of its own, and did not answer during the recovery, exits when it meets the recovered cluster. This
     /// command shows how far that metadata goes, and records your consent. The node keeps its chunks.
+    ///
+    /// A node that has diverged serves no requests until you run this command. Its log may be the only copy of some writes: to keep its
+    /// history instead of that of the others, stop all nodes and run `cairn recover` on it.
     #[command(
         after_help = "Examples:\n  cairn recover rejoin --config /etc/cairn/node.toml --dry-run\n  cairn recover rejoin --config /etc/cairn/node.toml"
     )]
@@ -242,11 +245,18 @@ async fn rejoin(args: &OfflineArgs, config: &NodeConfig, env: &Environment) -> a
     text.field("Metadata", describe(&plan.node));
     text.field("Joins", format!("generation {}", plan.generation));
     text.line("");
-    text.line("This node's metadata is set aside, and is deleted once the recovery is finished. Changes that only this node has");
-    text.line(
-        "are lost; `cairn recover status` shows up to which index the cluster was recovered. Its chunks are kept.",
-    );
-    if !args.decide(&plan, text.into(), "Set this node's metadata aside?")? {
+    let prompt = if plan.diverged_member.is_some() {
+        text.line("This node has diverged. Its metadata is deleted at its next start, and changes that only this node has are lost.");
+        text.line("Its chunks are kept. To keep its history instead of that of the others, stop all nodes and run `cairn recover` here.");
+        "Delete this node's metadata?"
+    } else {
+        text.line("This node's metadata is set aside, and is deleted once the recovery is finished. Changes that only this node has");
+        text.line(
+            "are lost; `cairn recover status` shows up to which index the cluster was recovered. Its chunks are kept.",
+        );
+        "Set this node's metadata aside?"
+    };
+    if !args.decide(&plan, text.into(), prompt)? {
         return Ok(());
     }
     rejoin.commit()?;

@@ -23,8 +23,9 @@ pub struct ServerArgs {
     /// operation log
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     without: Vec<DriveId>,
-    /// With --without: start even if operations stored only on those drives are lost
-    #[arg(long, requires = "without")]
+    /// Standalone: start even if the operation log has lost its end, or entries that only the drives of --without had. This begins a
+    /// recovery, which `cairn recover finish` ends
+    #[arg(long)]
     accept_loss: bool,
     /// Fault injection: add this offset to the wall clock
     #[arg(long, hide = true, value_name = "SECONDS", default_value_t = 0)]
@@ -59,6 +60,10 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
             without.is_empty(),
             "--without is for a standalone server: a cluster replaces lost drives itself"
         );
+        anyhow::ensure!(
+            !accept_loss,
+            "--accept-loss is for a standalone server: for a cluster, see `cairn recover --help`"
+        );
         return run_node(
             config,
             NodeOptions { form, accept_new_secret, clock_ahead, state_machine_version, exit_on_stdin_close },
@@ -83,9 +88,9 @@ mod tests {
     use crate::commands::{Command, parse};
 
     #[test]
-    fn accept_loss_requires_drive_ids() {
+    fn without_takes_drive_ids() {
         assert!(parse("cairn server a b c --form").is_ok());
-        assert!(parse("cairn server a --accept-loss").is_err());
+        assert!(parse("cairn server a --accept-loss").is_ok());
         let Ok(Command::Server(args)) =
             parse("cairn server a:b --without 00000000000000ab,00000000000000cd --accept-loss")
         else {

@@ -10,6 +10,7 @@ mod dead_disk;
 mod detached;
 mod diagnostics;
 mod disaster;
+mod divergence;
 mod draining;
 mod formation;
 mod full;

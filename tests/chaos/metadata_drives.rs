@@ -44,8 +44,10 @@ impl Machine {
     }
 }
 
+/// Without the marker of a clean shutdown, which every data drive has.
 fn files(dir: &Path) -> usize {
-    fs::read_dir(dir).unwrap().count()
+    let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
+    names.filter(|name| !name.to_string_lossy().starts_with("closed-")).count()
 }
 
 fn status(server: &Server) -> Value {

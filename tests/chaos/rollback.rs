@@ -71,7 +71,7 @@ impl Machine {
     }
 }
 
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     run(Command::new("cp").args(["-a", "--sparse=always"]).arg(from).arg(to));
 }
 

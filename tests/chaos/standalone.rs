@@ -12,6 +12,7 @@ use cairn_harness::{Response, S3, Seed};
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
+use crate::divergence::applied_index;
 use crate::workload::{BUCKET, Model};
 use crate::{CAIRN, destroy, long};
 
@@ -289,8 +290,7 @@ async fn starting_without_log_quorum_requires_accept_loss() {
         statuses.push(server.s3().request("GET", &path, "", &[("range", &range)], Bytes::new()).await.status());
     }
     assert!(statuses.contains(&Some(500)) && !statuses.contains(&Some(503)), "{statuses:?}");
-    let (log, _) = server.cli(&["log", "tail"]);
-    assert!(log.contains("SuspectRollback"), "{log}");
+    assert!(applied_index(&server) > 1 << 36, "invariant 22 (no index is issued twice)");
     server.stop();
     // Drives that return after all bring their chunks back, but do not undo the rollback.
     let server = Launch::server(CAIRN, &state, &drives).start();
@@ -299,7 +299,7 @@ async fn starting_without_log_quorum_requires_accept_loss() {
         text.matches(" active ").count() == 6 && text.contains("of the log on 6 drives")
     })
     .await;
-    assert!(cli_ok(&server, &["log", "tail", "--from", "1"]).contains("SuspectRollback"));
+    assert!(applied_index(&server) > 1 << 36);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

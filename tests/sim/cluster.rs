@@ -10,6 +10,7 @@
 //! - [`storage_only`]: a cluster with storage-only nodes, and changes of roles
 //! - [`recovery`]: backups, the loss of the metadata, and its recovery
 //! - [`faults`] and [`disk_faults`]: random faults
+//! - [`rollback`]: disks that return to an earlier state
 //! - [`upgrade`]: an upgrade of the state machine
 //! - [`workload`], [`model`], [`identity`], [`history`] and [`notifications`]: clients; [`invariants`] and [`verdict`]: continuous checks
 
@@ -28,6 +29,7 @@ mod model;
 mod notifications;
 pub mod power;
 pub mod recovery;
+pub mod rollback;
 pub mod scenarios;
 pub mod storage_only;
 mod tiers;

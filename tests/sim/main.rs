@@ -112,6 +112,21 @@ fn node_with_divergent_log_rejoins() {
 }
 
 #[test]
+fn minority_stops_after_the_rollback_of_a_majority() {
+    use cluster::rollback::{Choice, majority_is_rolled_back};
+    with_large_stack(|| {
+        majority_is_rolled_back(0, Choice::KeepMinority);
+        majority_is_rolled_back(1, Choice::KeepMajority);
+        majority_is_rolled_back(3, Choice::KeepMajority);
+    });
+}
+
+#[test]
+fn node_keeps_its_log_after_a_transient_read_error() {
+    with_large_stack(cluster::rollback::log_read_fails_once);
+}
+
+#[test]
 fn voter_that_gossip_never_lists_is_replaced() {
     with_large_stack(cluster::scenarios::voter_is_lost_in_a_blackout);
 }

@@ -9,6 +9,7 @@ use cairn_core::units::MIB;
 use cairn_core::{Clock, DriveId};
 use cairn_journal::{BLOCK_BYTES, FileSystem, OwnerKind};
 
+use crate::group::GroupNumber;
 use crate::group::{GROUP_BODY_BYTES_MAX, GROUP_HEAD_BYTES_MAX};
 use crate::hedging::Timeouts;
 use crate::record::CONTROL_BYTES_MAX;
@@ -40,6 +41,8 @@ pub struct Options {
     /// See [`crate::copies_wanted`].
     pub copies_wanted: u8,
     pub directives: RecoveryDirectives,
+    /// A group that is known to have been acknowledged. By itself, a log that has lost its end looks like one whose power failed.
+    pub acknowledged_min: GroupNumber,
     /// The size of a journal segment. Space is reclaimed in whole segments.
     pub segment_bytes: u64,
     /// The free space that must remain in the filesystem after a segment is allocated.
@@ -65,6 +68,7 @@ impl Options {
             initialized: false,
             copies_wanted: 1,
             directives: RecoveryDirectives::default(),
+            acknowledged_min: GroupNumber::ZERO,
             segment_bytes: 64 * MIB,
             reserve_bytes: 0,
             cache_bytes: 32 << 20,

@@ -23,6 +23,12 @@ pub enum RecoveryRejection {
         DriveList(drives)
     )]
     LogLost { drives: Vec<DriveId> },
+    /// The log ends before [`crate::Options::acknowledged_min`].
+    #[error(
+        "the operation log has lost its end: it stops at group {last}, but later groups were acknowledged. A power failure does \
+         not cause this; a disk has lost data, or was replaced by an older copy"
+    )]
+    Shortened { last: GroupNumber },
     /// Acknowledged groups may exist only on the missing drives.
     #[error(
         "too many drives of the operation log are missing or damaged (at most {missing_max} may be): {}",

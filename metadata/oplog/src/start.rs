@@ -23,6 +23,7 @@ use crate::error::{DriveFailure, OpLogError};
 use crate::group::{GroupDigest, GroupHead, GroupName, StoredName};
 use crate::options::{LogDrive, Options};
 use crate::recover::{Decision, GroupCopy, KeptGroups, RecoveryParams, StartPlan, decide};
+use crate::rejection::RecoveryRejection;
 use crate::scan::{DriveScan, ScannedGroup};
 
 /// The most bytes of copied groups in one write.
@@ -84,7 +85,7 @@ fn decide_and_start(
             new_epoch: epoch,
             directives: options.directives.clone(),
         };
-        match decide(&recovery.scans, &params) {
+        match require_end(decide(&recovery.scans, &params), options) {
             Decision::Reject(rejection) => return Err(OpLogError::Rejected { rejection, failed: recovery.failed }),
             Decision::ReadOnly(read_only_log) => {
                 return Ok(recovery.finish(&identity, read_only_log.kept, read_only_log.base, DriveMask::EMPTY));
@@ -98,6 +99,15 @@ fn decide_and_start(
         }
     }
     Err(OpLogError::NotStarted { epoch, failed: recovery.failed })
+}
+
+fn require_end(decision: Decision, options: &Options) -> Decision {
+    let last = match &decision {
+        Decision::Start(plan) => plan.kept.last,
+        Decision::ReadOnly(log) => log.kept.last,
+        Decision::Reject(_) => return decision,
+    };
+    if last < options.acknowledged_min { Decision::Reject(RecoveryRejection::Shortened { last }) } else { decision }
 }
 
 struct Recovery {

@@ -21,30 +21,45 @@ pub(crate) struct HashSample {
     effects: ByteArray<32>,
 }
 
-/// The most recent samples, oldest first.
+/// The last index up to `index` at which the hash is sampled.
+pub(crate) fn sample_index(index: LogIndex) -> LogIndex {
+    LogIndex(index.0 - index.0 % SAMPLE_INTERVAL)
+}
+
+/// Both lists are oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct HashHistory(VecDeque<HashSample>);
+pub(crate) struct HashHistory {
+    samples: VecDeque<HashSample>,
+    /// The hash after each of the latest entries.
+    recent: VecDeque<HashSample>,
+}
 
 impl HashHistory {
     /// Called for each applied entry, in ascending order.
     pub(crate) fn record(&mut self, index: LogIndex, effects: [u8; 32]) {
-        if !index.0.is_multiple_of(SAMPLE_INTERVAL) {
-            return;
+        let samples = (sample_index(index) == index).then_some(&mut self.samples);
+        for list in samples.into_iter().chain([&mut self.recent]) {
+            if list.len() == SAMPLES_MAX {
+                list.pop_front();
+            }
+            list.push_back(HashSample { index, effects: effects.into() });
         }
-        if self.0.len() == SAMPLES_MAX {
-            self.0.pop_front();
-        }
-        self.0.push_back(HashSample { index, effects: effects.into() });
     }
 
     pub(crate) fn newest(&self) -> Option<HashSample> {
-        self.0.back().copied()
+        self.samples.back().copied()
+    }
+
+    pub(crate) fn get(&self, index: LogIndex) -> Option<[u8; 32]> {
+        [&self.recent, &self.samples].into_iter().find_map(|list| {
+            let at = list.binary_search_by_key(&index, |sample| sample.index).ok()?;
+            Some(*list[at].effects)
+        })
     }
 
     /// Compares another member's sample with ours. Returns `None` if there is no sample at that index.
     pub(crate) fn matches(&self, other: &HashSample) -> Option<bool> {
-        let at = self.0.binary_search_by_key(&other.index, |sample| sample.index).ok()?;
-        Some(self.0[at] == *other)
+        Some(self.get(other.index)? == *other.effects)
     }
 }
 
@@ -68,7 +83,7 @@ mod tests {
         assert_eq!(ahead.matches(&behind.newest().unwrap()), Some(true));
         assert_eq!(ahead.matches(&diverged.newest().unwrap()), Some(false));
         assert_eq!(behind.matches(&ahead.newest().unwrap()), None, "the lagging member has no such sample");
-        assert_eq!(ahead.0.len(), SAMPLES_MAX);
+        assert_eq!(ahead.samples.len(), SAMPLES_MAX);
         let first = HashSample { index: LogIndex(SAMPLE_INTERVAL), effects: [7; 32].into() };
         assert_eq!(ahead.matches(&first), None, "forgotten");
     }

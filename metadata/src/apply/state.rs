@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_core::watch::{Receiver, Sender};
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::{Outcome, Table};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -32,6 +33,9 @@ const LOW_SPACE_LOG_BYTES: u64 = 4 << 20;
 /// in the runs and every scan reads them, so an idle node must not wait for the memtable to fill.
 const TOMBSTONES_MAX: u64 = 256;
 
+/// The number of elections that a member can miss, and still compare its history with a snapshot.
+const TERM_STARTS_MAX: usize = 64;
+
 /// The node's applied state. It has one writer task and any number of readers.
 #[derive(Debug)]
 pub(crate) struct Applied {
@@ -55,6 +59,7 @@ struct Inner {
     rejections: RejectionHistory,
     hash_history: HashHistory,
     snapshots_installed: u64,
+    snapshot_index: LogIndex,
     low_space: bool,
 }
 
@@ -131,6 +136,7 @@ impl Applied {
             rejections,
             hash_history: HashHistory::default(),
             snapshots_installed: 0,
+            snapshot_index: LogIndex(0),
             low_space: false,
         };
         let version = AtomicU8::new(version);
@@ -189,6 +195,28 @@ impl Applied {
         self.inner().rejections.get(index)
     }
 
+    pub(crate) fn position(&self) -> Option<Position> {
+        self.inner().state.last
+    }
+
+    /// The index of the last snapshot that this process has installed, or 0.
+    pub(crate) fn snapshot_index(&self) -> LogIndex {
+        self.inner().snapshot_index
+    }
+
+    /// The term of an applied entry, if it is still known.
+    pub(crate) fn term_at(&self, index: LogIndex) -> Option<u64> {
+        let inner = self.inner();
+        inner.state.term_starts.as_ref()?.iter().rfind(|start| start.index <= index.0).map(|start| start.term)
+    }
+
+    /// The state hash after an entry, if it is still known.
+    pub(crate) fn hash_at(&self, index: LogIndex) -> Option<[u8; 32]> {
+        let inner = self.inner();
+        let is_last = inner.state.last.is_some_and(|last| last.index == index.0);
+        if is_last { Some(inner.state.effects_hash) } else { inner.hash_history.get(index) }
+    }
+
     pub(crate) fn latest_hash_sample(&self) -> Option<HashSample> {
         self.inner().hash_history.newest()
     }
@@ -214,6 +242,9 @@ impl Applied {
         let mut inner = self.inner();
         let step = change()?;
         let index = LogIndex(step.position.index);
+        if self.version() >= RELEASE_0_2_VERSION {
+            inner.state.record_term(step.position);
+        }
         inner.state.record(&step);
         let effects_hash = inner.state.effects_hash;
         inner.hash_history.record(index, effects_hash);
@@ -251,6 +282,7 @@ impl Applied {
         inner.rejections = RejectionHistory::starting_after(index);
         inner.hash_history = HashHistory::default();
         inner.snapshots_installed += 1;
+        inner.snapshot_index = index;
         drop(inner);
         self.stripe_observers.notify_replaced();
         self.index.replace(index);
@@ -334,6 +366,14 @@ impl Applied {
 }
 
 impl AppliedState {
+    fn record_term(&mut self, position: Position) {
+        let starts = self.term_starts.get_or_insert_default();
+        if starts.last().is_none_or(|start| start.term != position.term) {
+            starts.push(position);
+            starts.drain(..starts.len().saturating_sub(TERM_STARTS_MAX));
+        }
+    }
+
     fn record(&mut self, step: &AppliedEntry<'_>) {
         let before = self.last.map_or(0, |last| last.index + 1);
         assert!(

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::Inner;
 use crate::client::view::View;
+use crate::divergence::difference_from_leader;
 use crate::error::ReadError;
 use crate::node::Inner as Node;
 
@@ -87,12 +88,17 @@ async fn view(client: &Inner) -> Result<View, ReadError> {
             node.applied.watch().wait_for(|applied| *applied >= index).await.ok().map(drop)
         };
         node.raft.read_barrier(catch_up).await.ok_or_else(stopped)?;
+        if let Some(index) = difference_from_leader(node) {
+            let reason =
+                format!("this node differs from the leader at log index {index}; run `cairn status` on another node");
+            return Err(ReadError::Unavailable(reason));
+        }
         Ok(View::open(node, &client.current()))
     };
     let result = tokio::select! {
         biased;
-        result = attempt => result,
         failure = node.failure.wait() => Err(ReadError::Unavailable(failure.to_string())),
+        result = attempt => result,
         () = tokio::time::sleep_until(deadline) => Err(no_quorum(node)),
     };
     if result.is_err() && node.tasks.is_stopping() { Err(ReadError::Closed) } else { result }

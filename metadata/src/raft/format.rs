@@ -284,6 +284,9 @@ pub(crate) struct AppliedState {
     /// The index of the last entry that a backup needs.
     #[n(6)]
     pub(crate) last_change: Option<u64>,
+    /// From version 11 on, the first entry of each of the latest terms, oldest first. It identifies a history whose log is purged.
+    #[n(10)]
+    pub(crate) term_starts: Option<Vec<Position>>,
 }
 
 impl Default for AppliedState {
@@ -296,6 +299,7 @@ impl Default for AppliedState {
             log_bytes: 0,
             confirmed: None,
             last_change: None,
+            term_starts: None,
         }
     }
 }

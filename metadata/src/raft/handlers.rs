@@ -8,15 +8,25 @@ use openraft::errors::RaftError;
 use tokio::time::Instant;
 
 use super::Raft;
+use super::format::Position;
 use super::message::{AppendReply, TransferMessage, TransferReply, VoteMessage, VoteReply, decode_append};
+use super::pieces::rejected;
 use crate::peers::PeerError;
-use crate::wire::{Message, WireError};
+use crate::wire::Message;
 
 impl Raft {
     /// Handles AppendEntries and heartbeats. Responds once the entries are durable.
     pub(crate) async fn handle_append(&self, body: &Bytes) -> Result<Bytes, PeerError> {
         let (to, request) = decode_append(body).map_err(rejected)?;
         self.check_target(to)?;
+        let term = request.vote.leader_id.term;
+        let named =
+            request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id).chain(request.leader_commit);
+        self.guard.check_leader(term, named.map(Position::from)).map_err(rejected)?;
+        // openraft would truncate here, before the leader's search has shown whether the committed entries match.
+        if request.prev_log_id.is_some_and(|previous| self.guard.has_older_entry(term, previous.into())) {
+            return Ok(AppendReply::Conflict.to_body());
+        }
         let response = self.raft.append_entries(request).await.map_err(stopped)?;
         let reply = AppendReply::from(response);
         if !matches!(reply, AppendReply::HigherVote(_)) {
@@ -54,10 +64,6 @@ impl Raft {
             Err(PeerError::Rejected(format!("the request is for member {to}, but this is member {}", self.id)))
         }
     }
-}
-
-fn rejected(error: WireError) -> PeerError {
-    PeerError::Rejected(error.to_string())
 }
 
 fn stopped<E: std::error::Error>(error: RaftError<super::type_config::TypeConfig, E>) -> PeerError {

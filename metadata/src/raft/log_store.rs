@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use cairn_oplog::{LogRecord, OpLog, OpLogError, Recovered};
@@ -21,6 +21,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
+use super::commit_guard::{CommitGuard, LogBounds};
 use super::format::{
     ENTRY_HEADER_BYTES, EntryKind, FormatError, MembershipRecord, Position, StoredPosition, StoredRecord, StoredVote,
     begin_entry, finish_entry, has_header, read_entry_header,
@@ -46,8 +47,6 @@ pub(super) struct LogStore {
     failure: FailureSignal,
     tasks: Tasks,
     purged: Option<Position>,
-    last: Option<Position>,
-    committed: Option<Position>,
     /// A commit index that is not yet logged. It is written with the next append, so that it needs no group commit of
     /// its own. Losing it is harmless: after a restart, a leader is elected before anything is served and
     /// re-establishes it.
@@ -58,6 +57,8 @@ pub(super) struct LogStore {
 /// Components that take part in each write.
 #[derive(Debug)]
 pub(super) struct WriteHooks {
+    /// Holds the bounds of the log, and checks each truncation.
+    pub(super) guard: Arc<CommitGuard>,
     /// Invalidated before a vote or membership is written.
     pub(super) sole_member: SoleMember,
     /// Receives locally proposed entries as soon as they are queued.
@@ -87,7 +88,12 @@ impl LogStore {
         };
         let volatile = read_only.then(|| Arc::new(Mutex::new(BTreeMap::new())));
         let reader = LogReader { log, vote: Arc::new(Mutex::new(vote)), volatile, failure: failure.clone() };
-        Ok(Self { reader, failure, tasks, purged, last, committed, committed_unlogged: None, hooks })
+        *hooks.guard.bounds() = LogBounds { term: vote.map_or(0, |vote| vote.term), committed, last };
+        Ok(Self { reader, failure, tasks, purged, committed_unlogged: None, hooks })
+    }
+
+    fn bounds(&self) -> MutexGuard<'_, LogBounds> {
+        self.hooks.guard.bounds()
     }
 
     fn log(&self) -> &OpLog {
@@ -151,7 +157,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogReader;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        Ok(LogState { last_purged_log_id: self.purged.map(LogId::from), last_log_id: self.last.map(LogId::from) })
+        Ok(LogState {
+            last_purged_log_id: self.purged.map(LogId::from),
+            last_log_id: self.bounds().last.map(LogId::from),
+        })
     }
 
     async fn get_log_reader(&mut self) -> LogReader {
@@ -161,6 +170,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.hooks.sole_member.invalidate();
         let stored = StoredVote::from(vote);
+        self.bounds().term = stored.term;
         let (done, acknowledged) = oneshot::channel();
         self.queue(vec![LogRecord::Vote { payload: stored.to_bytes() }], move |result| drop(done.send(result))).await?;
         acknowledged
@@ -171,14 +181,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.committed = committed.map(Position::from);
-        self.committed_unlogged = self.committed;
+        self.committed_unlogged = committed.map(Position::from);
+        self.bounds().committed = self.committed_unlogged;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         // This could exceed the last entry only if an acknowledged entry had been lost, which the log rules out.
-        Ok(self.committed.map(LogId::from))
+        Ok(self.bounds().committed.map(LogId::from))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
@@ -197,10 +207,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             callback.io_completed(Ok(()));
             return Ok(());
         };
-        let next = self.last.map_or(0, |last| last.index + 1);
+        let next = self.bounds().last.map_or(0, |last| last.index + 1);
         assert_eq!(first.0.index, next, "entries must be consecutive");
         let first_index = first.0.index;
-        self.last = Some(last.0);
+        self.bounds().last = Some(last.0);
         // Do not speculate on replicated entries: no local caller waits for their outcomes, and the leader is waiting
         // for this write.
         let own = (proposed_locally && framed.len() == 1).then(|| first.1.clone());
@@ -223,8 +233,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        self.last = last.map(Position::from);
-        let from_index = self.last.map_or(0, |last| last.index + 1);
+        let from_index = last.map_or(0, |last| last.index + 1);
+        self.hooks.guard.check_truncation(from_index).map_err(io::Error::other)?;
+        self.bounds().last = last.map(Position::from);
         // Later appends follow this record in the same sequence, so there is no need to wait.
         self.queue(vec![LogRecord::Truncate { from_index }], drop).await
     }
@@ -232,7 +243,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, up_to: LogId) -> Result<(), io::Error> {
         let last = Position::from(up_to);
         self.purged = Some(last);
-        self.last = self.last.max(self.purged);
+        let end = self.bounds().last.max(self.purged);
+        self.bounds().last = end;
         let payload = StoredPosition { last }.to_bytes();
         let (log, tasks) = (self.log().clone(), self.tasks.clone());
         let reclaim = move |result: Result<(), io::Error>| {

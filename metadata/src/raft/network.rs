@@ -1,4 +1,4 @@
-//! Implements openraft's network interface on [`Peers`].
+//! Implements openraft's network interface on [`Peers`](crate::Peers).
 //!
 //! Every RPC has a timeout. It is the one that openraft supplies, except for appends: openraft would abandon and resend
 //! those whenever a disk takes longer than one heartbeat interval. Every request names its target member, so a node
@@ -27,7 +27,8 @@ use super::snapshot::RunSetSnapshot;
 use super::snapshot_transfer::Transfers;
 use super::type_config::{Snapshot, TypeConfig, Vote, Voter};
 use crate::apply::state::Applied;
-use crate::peers::{PeerCall, PeerError, Peers};
+use crate::divergence::HistoryComparer;
+use crate::peers::{PeerCall, PeerError};
 use crate::wire::Message;
 
 /// Initial delay after a node is found unreachable. Doubles on each attempt.
@@ -56,7 +57,7 @@ const LOW_SPACE_OFFER_TIME: Duration = Duration::from_secs(60);
 pub(super) struct Network {
     pub(super) id: u64,
     pub(super) node: NodeId,
-    pub(super) peers: Arc<dyn Peers>,
+    pub(super) histories: Arc<HistoryComparer>,
     pub(super) transfers: Arc<Transfers>,
     pub(super) applied: Arc<Applied>,
 }
@@ -65,8 +66,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = MemberClient;
 
     async fn new_client(&mut self, target: u64, node: &Voter) -> MemberClient {
-        let Self { peers, transfers, applied, .. } = self.clone();
-        MemberClient { own: (self.id, self.node), target, node: *node, peers, transfers, applied }
+        let Self { histories, transfers, applied, .. } = self.clone();
+        MemberClient { own: (self.id, self.node), target, node: *node, histories, transfers, applied }
     }
 }
 
@@ -75,7 +76,7 @@ pub(super) struct MemberClient {
     own: (u64, NodeId),
     target: u64,
     node: Voter,
-    peers: Arc<dyn Peers>,
+    histories: Arc<HistoryComparer>,
     transfers: Arc<Transfers>,
     applied: Arc<Applied>,
 }
@@ -132,7 +133,7 @@ impl MemberClient {
         action: RPCTypes,
         timeout: Duration,
     ) -> Result<R, RPCError<TypeConfig>> {
-        let reply = self.peers.call(self.node.node, call, body, timeout);
+        let reply = self.histories.call(self.target, self.node.node, call, body, timeout);
         let reply = match tokio::time::timeout(timeout, reply).await {
             Ok(reply) => reply,
             Err(_) => return Err(Timeout { action, id: self.own.0, target: self.target, timeout }.into()),

@@ -107,6 +107,8 @@ pub(crate) async fn handle_offer(node: &Arc<Node>, body: &Bytes) -> Result<Bytes
     let offer = SnapshotOffer::from_body(body).map_err(rejected)?;
     node.raft.check_target(offer.to)?;
     let (checkpoint, set) = offer.decode().map_err(rejected)?;
+    let named = checkpoint.applied.term_starts.iter().flatten().copied().chain(checkpoint.applied.last);
+    node.raft.guard.check_leader(offer.vote.term, named).map_err(rejected)?;
     // A snapshot that is not ahead of the local rows needs no transfer. Raft responds to it.
     if set.index() <= node.applied.index() {
         return Ok(node.raft.install(&offer, &checkpoint).await?.to_body());

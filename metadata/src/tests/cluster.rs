@@ -51,6 +51,7 @@ struct State {
     random: StdRng,
     calls: BTreeMap<PeerCall, u64>,
     run_bytes: u64,
+    declined: Option<PeerCall>,
 }
 
 #[derive(Debug, Clone)]
@@ -73,6 +74,7 @@ impl Net {
             random,
             calls: BTreeMap::new(),
             run_bytes: 0,
+            declined: None,
         })))
     }
 
@@ -83,6 +85,11 @@ impl Net {
     /// Separates the named machines from all others. An empty list heals the partition.
     pub(super) fn partition(&self, isolated: &[usize]) {
         self.0.lock().unwrap().partitions = isolated.iter().map(|&machine| (node_id(machine), 1)).collect();
+    }
+
+    /// Makes all nodes decline a call, as a release does that does not know it.
+    pub(super) fn decline(&self, call: PeerCall) {
+        self.0.lock().unwrap().declined = Some(call);
     }
 
     pub(super) fn calls(&self) -> u64 {
@@ -135,6 +142,9 @@ impl Peers for Endpoint {
                 return Err(lost("a call"));
             }
             let node = net.node(to).ok_or_else(|| lost("the connection"))?;
+            if net.0.lock().unwrap().declined == Some(call) {
+                return Err(PeerError::Rejected("no such method".into()));
+            }
             let (reply, response) = oneshot::channel();
             let target = node.clone();
             // A delivered request is handled even if the caller has stopped waiting.

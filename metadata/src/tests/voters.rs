@@ -120,8 +120,9 @@ fn reads_queued_behind_lost_read_index_time_out() {
 }
 
 #[test]
-fn diverged_member_is_reported() {
+fn leader_reports_a_diverged_member_of_the_previous_release() {
     Cluster::run(12, async |cluster| {
+        cluster.net.decline(PeerCall::Compare);
         let client = cluster.bootstrap(3).await;
         let leader = cluster.leader().await;
         let follower = (leader + 1) % 3;

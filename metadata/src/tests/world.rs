@@ -14,10 +14,10 @@ use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_state_machine::{Operation, Row};
+use cairn_state_machine::{Operation, Row, RowSource};
 use tokio::time::Instant;
 
-use crate::{BlockingMode, Client, FlushPolicy, MetadataConfig, MetadataNode, RetentionPolicy, StartError, View};
+use crate::{BlockingMode, Client, FlushPolicy, MetadataConfig, MetadataNode, RetentionPolicy, StartError};
 
 pub(super) const NODE: NodeId = NodeId(0xA0);
 pub(super) const VOTER: u64 = 1;
@@ -159,7 +159,7 @@ pub(super) fn write(register: &str, value: u64) -> Operation {
     Operation::PutRootKey { id: register.to_owned(), encrypted_secret: value.to_be_bytes().to_vec().into() }
 }
 
-pub(super) fn value_of(view: &View, register: &str) -> Option<u64> {
+pub(super) fn value_of(view: &impl RowSource, register: &str) -> Option<u64> {
     let row = AccessKeyRow::get(view, &register.to_owned()).unwrap()?;
     Some(u64::from_be_bytes(row.encrypted_secret.as_slice().try_into().unwrap()))
 }

@@ -15,6 +15,7 @@ use cairn_state_machine::RowError;
 
 use super::error::{Result, conflict, unavailable};
 use super::node::NodeDirectory;
+use super::status::probe::Probes;
 use crate::control::voters;
 use crate::drives::names::Names;
 use crate::peers::view::ClusterView;
@@ -78,8 +79,11 @@ pub fn snapshot_transfer(progress: SnapshotProgress) -> SnapshotTransfer {
     SnapshotTransfer { bytes_done, bytes_total, runs_done, runs_total }
 }
 
-pub(super) async fn get(node: MetadataNode, _: Empty) -> Result<RaftStatus> {
-    Ok(status(&node))
+pub(super) async fn get(nodes: Arc<NodeDirectory>, _: Empty) -> Result<RaftStatus> {
+    let diverged = Probes::of_alive(nodes.cluster.as_ref()).await.diverged(&nodes.raft.status());
+    let mut status = status(&nodes.raft);
+    status.members.iter_mut().for_each(|member| member.diverged = diverged.contains_key(&member.node));
+    Ok(status)
 }
 
 pub(super) async fn change(nodes: Arc<NodeDirectory>, command: RaftCommand) -> Result<RaftStatus> {

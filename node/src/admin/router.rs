@@ -153,7 +153,7 @@ pub(super) fn build(
     routes.add(api::GET_METRICS_HISTORY, &(samples.clone(), status.clone()), metrics::get);
     routes.add(api::GET_AUDIT, &audits, audit::get);
     routes.add(api::START_AUDIT, &audits, audit::start);
-    routes.add(api::GET_RAFT, &deps.node, raft::get);
+    routes.add(api::GET_RAFT, &nodes, raft::get);
     routes.add(api::CHANGE_RAFT, &nodes, raft::change);
     routes.add(api::FINALIZE_UPGRADE, status, upgrade::finalize);
     routes.add_with_caller(api::LIST_IDENTITIES, &deps.directory, identity::list);

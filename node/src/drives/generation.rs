@@ -108,7 +108,7 @@ pub fn on_working_drives(
     }
 }
 
-/// Changes the member records while the node runs. It does not keep a closed drive locked.
+/// Changes the member records and the log markers while the node runs. It does not keep a closed drive locked.
 #[derive(Debug)]
 pub struct RecordWriter {
     dirs: Vec<Weak<DriveDir>>,
@@ -121,9 +121,16 @@ impl RecordWriter {
     }
 
     pub async fn update(&self, change: impl Fn(&mut MemberRecord) + Send + 'static) -> anyhow::Result<()> {
+        self.write(move |dir| dir.update_member_record(&change)).await
+    }
+
+    pub async fn write(
+        &self,
+        act: impl Fn(&Arc<DriveDir>) -> Result<(), DirError> + Send + 'static,
+    ) -> anyhow::Result<()> {
         let dirs: Vec<Arc<DriveDir>> = self.dirs.iter().filter_map(Weak::upgrade).collect();
         anyhow::ensure!(!dirs.is_empty(), "all drives with which the node started are closed");
-        let write = move || on_working_drives(&dirs, |dir| dir.update_member_record(&change));
+        let write = move || on_working_drives(&dirs, act);
         match self.writer_mode {
             WriterMode::Task => write(),
             WriterMode::Thread => tokio::time::timeout(WRITE_TIMEOUT, tokio::task::spawn_blocking(write)).await??,

@@ -3,6 +3,7 @@
 //! An id is written to every working drive before the node votes or acknowledges an entry under it. It is never used
 //! again after its log is lost.
 
+use cairn_core::WallTime;
 use cairn_storage_node::member_record::MemberStage;
 use cairn_storage_node::{MemberRecord, RaftMember};
 
@@ -25,9 +26,10 @@ pub struct RaftIdentity {
 
 impl RaftIdentity {
     /// Loads the newest record, puts all drives into its generation, and counts this start.
-    pub fn load(locked: &LockedDrives) -> anyhow::Result<Self> {
+    pub fn load(locked: &LockedDrives, now: WallTime) -> anyhow::Result<Self> {
         let mut identity = Self { record: generation::enter(locked)? };
-        identity.record.starts += 1;
+        // Drives that were restored from a snapshot have forgotten starts, and gossip ignores a count that it has seen.
+        identity.record.starts = (identity.record.starts + 1).max(now.as_millis());
         identity.save(locked)?;
         Ok(identity)
     }

@@ -11,7 +11,7 @@ use cairn_cluster::service::{Declined, Reply, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Liveness, Members, Pool, ServiceId, Target, TransportSecurity};
 use cairn_core::task::{TaskPanic, recent_panics};
 use cairn_core::{Clock, DriveId, Drives, NodeId, watch};
-use cairn_metadata::SnapshotProgress;
+use cairn_metadata::{MetadataStatus, SnapshotProgress};
 use minicbor::{Decode, Encode};
 
 use crate::drives::local::LocalDrives;
@@ -78,6 +78,16 @@ pub struct NodeInfoResponse {
     /// Set if it has outgrown its memory budget. A sentence without its subject.
     #[n(20)]
     pub memory_warning: Option<String>,
+    /// What it has seen, if it has stopped serving because its metadata has diverged.
+    #[n(21)]
+    pub diverged: Option<String>,
+    /// On the leader, the nodes whose metadata differs from its own.
+    #[n(22)]
+    #[cbor(default)]
+    pub diverged_nodes: BTreeSet<NodeId>,
+    /// The unresolved error of the last flush or scrub of its metadata.
+    #[n(23)]
+    pub metadata_error: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -97,6 +107,7 @@ pub struct NodeInfoService {
     nodes: OnceLock<(KnownNode, watch::Receiver<Arc<Members>>)>,
     ready: AtomicBool,
     has_log: AtomicBool,
+    diverged: OnceLock<String>,
     memory: OnceLock<Arc<MemoryMonitor>>,
     raft: Arc<RaftServer>,
     transport_security: TransportSecurity,
@@ -117,6 +128,7 @@ impl NodeInfoService {
             nodes,
             ready: AtomicBool::new(false),
             has_log: AtomicBool::new(false),
+            diverged: OnceLock::new(),
             memory: OnceLock::new(),
             raft,
             transport_security,
@@ -148,6 +160,10 @@ impl NodeInfoService {
         self.ready.load(Ordering::Acquire)
     }
 
+    pub fn set_diverged(&self, seen: String) {
+        assert!(self.diverged.set(seen).is_ok(), "the divergence is already set");
+    }
+
     pub fn set_has_log(&self, has_log: bool) {
         self.has_log.store(has_log, Ordering::Release);
     }
@@ -159,6 +175,7 @@ impl NodeInfoService {
             let address = member.info.as_ref()?.address.to_string();
             Some(KnownNode { node: member.node, address, alive: member.liveness == Liveness::Alive })
         });
+        let metadata = self.raft.node().ok().map(|node| node.status());
         let response = NodeInfoResponse {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             version_max: self.version_max,
@@ -180,6 +197,9 @@ impl NodeInfoService {
                 .get()
                 .and_then(|(.., local)| local.metadata().location())
                 .map(|location| serde_json::to_string(&location).expect("the location is serializable")),
+            diverged: self.diverged.get().cloned(),
+            diverged_nodes: metadata.as_ref().map(MetadataStatus::diverged_nodes).unwrap_or_default(),
+            metadata_error: metadata.and_then(|status| status.run_error),
             without_log: !self.has_log.load(Ordering::Acquire),
             snapshot: self.raft.incoming_snapshot(),
         };

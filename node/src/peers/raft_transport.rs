@@ -45,6 +45,8 @@ impl RaftClient {
 fn class(call: PeerCall) -> Class {
     match call {
         PeerCall::Append | PeerCall::Heartbeat | PeerCall::Vote | PeerCall::PreVote | PeerCall::Transfer => Class::Raft,
+        // A vote or a heartbeat may be waiting for it.
+        PeerCall::Compare => Class::Raft,
         PeerCall::Install | PeerCall::Run => Class::Bulk,
         _ => Class::Control,
     }

@@ -5,7 +5,6 @@ use std::path::Path;
 use anyhow::Context as _;
 use cairn_core::LogIndex;
 use cairn_metadata::restore::Restored;
-use cairn_state_machine::rows::backup::BACKUP_TEXT_BYTES_MAX;
 use cairn_storage_node::member_record::MemberStage;
 use cairn_storage_node::{MemberRecord, RaftMember};
 use futures::future::join_all;
@@ -16,8 +15,8 @@ use super::stopped_node::{LocalCopy, StoppedNode};
 use super::survey::{Survey, Surveyor};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::key_files;
-use crate::drives::generation;
 use crate::peers::recovery::request_consent;
+use crate::runtime::new_generation::NewGeneration;
 
 /// What a recovery knows about the cluster.
 #[derive(Debug)]
@@ -31,6 +30,10 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
+    fn new_generation<'a>(&self, node: &'a StoppedNode) -> NewGeneration<'a> {
+        NewGeneration { env: &node.env, locked: &node.locked, number: self.generation }
+    }
+
     pub fn require_no_quorum(&self, node: &StoppedNode, survey: &Survey) -> Result<(), Refusal> {
         survey.require_no_quorum(node.record.generation, self.local.log.copy().filter(|_| self.local.can_vote))
     }
@@ -84,14 +87,9 @@ impl Prepared {
 
         let membership = RaftMember { member: generation, stage: MemberStage::Member };
         let membership = node.record.is_cluster_node().then_some(membership);
-        let record = MemberRecord { starts: node.record.starts, generation, membership, ..MemberRecord::default() };
+        let record = MemberRecord { starts: node.record.starts, membership, ..MemberRecord::default() };
         // The files stay after an error, because a record may have been written.
-        generation::switch(&node.locked, record).context("cannot record the new generation; repeat the command")?;
-        for dir in node.locked.dirs() {
-            if let Err(error) = dir.forget_metadata_drives() {
-                tracing::warn!(%error, "cannot record on a drive that the new log is on the data drives");
-            }
-        }
+        attempt.new_generation(&node).commit(record)?;
         Ok(without_consent)
     }
 }
@@ -103,10 +101,5 @@ async fn write_log(node: &StoppedNode, attempt: &Attempt, restored: Restored, so
     attempt.require_no_quorum(node, &again)?;
     again.require_nothing_beyond(attempt.known, &attempt.survey)?;
 
-    let log = node.create_log(attempt.generation).await?;
-    let source = source[..source.floor_char_boundary(BACKUP_TEXT_BYTES_MAX)].to_owned();
-    let begun = restored.begin_generation(&log, source, node.env.clock.wall()).await;
-    let closed = log.close().await;
-    begun?;
-    Ok(closed?)
+    attempt.new_generation(node).write_log(restored, source).await
 }

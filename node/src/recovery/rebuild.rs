@@ -9,7 +9,7 @@ use cairn_cluster::RemoteDrive;
 use cairn_core::{Drives, LogIndex};
 use cairn_erasure::StripeReader;
 use cairn_metadata::export::MetadataSource;
-use cairn_metadata::restore::{RestoreTarget, Restored, next_generation};
+use cairn_metadata::restore::{RestoreTarget, Restored};
 use cairn_repair::FaultQueue;
 use cairn_storage_node::Drive;
 
@@ -25,10 +25,7 @@ use crate::drives::opening::open_all;
 use crate::environment::Environment;
 use crate::peers::recovery::{self as rpc, LogState, PAGE_BYTES, RemoteExport};
 use crate::runtime::metadata_store::MetadataStore;
-
-/// Two recoveries that know the same indexes, on machines whose clocks are wrong, must still choose different generations. This
-/// equals half a second of the clock, so that of two recoveries on machines with correct clocks, the later one wins.
-const GENERATION_SPREAD: u64 = 1 << 14;
+use crate::runtime::new_generation::NewGeneration;
 
 type Report<'a> = &'a (dyn Fn(Progress) + Sync);
 
@@ -111,15 +108,15 @@ async fn begin_replacing(
 async fn rebuild(
     node: &StoppedNode,
     mut attempt: Attempt,
-    source: (&dyn MetadataSource, RestoreTarget),
+    (source, target): (&dyn MetadataSource, RestoreTarget),
     highest: LogIndex,
     progress: Report<'_>,
 ) -> anyhow::Result<(Attempt, Restored)> {
     let local = attempt.local.log.copy().map(|copy| copy.index).unwrap_or_default();
     let known = highest.max(local).max(node.highest_generation()).max(attempt.survey.highest_index());
-    attempt.generation =
-        next_generation(known, node.env.clock.wall()).0 + node.env.entropy.next_u64() % GENERATION_SPREAD;
-    let restored = node.restore(source, attempt.generation, progress).await?;
+    let new = NewGeneration::after(&node.env, &node.locked, known);
+    attempt.generation = new.number;
+    let restored = new.restore(source, target, &|step| progress(Progress::Restoring(step))).await?;
     Ok((attempt, restored))
 }
 

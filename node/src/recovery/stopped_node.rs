@@ -5,25 +5,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_core::LogIndex;
-use cairn_journal::WriterMode;
-use cairn_journal::files::reserve::Reserves;
-use cairn_metadata::export::MetadataSource;
-use cairn_metadata::restore::{self, RestoreTarget, Restored};
-use cairn_metadata::{BlockingMode, MetadataConfig};
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, copies_wanted};
 use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, MemberRecord};
 
 use super::freed::Freed;
-use super::{Progress, RecoveryOptions, Refusal};
+use super::{RecoveryOptions, Refusal};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
 use crate::config::join_token::SharedSecret;
 use crate::drives::dev_layout::error_chain;
 use crate::drives::generation;
 use crate::drives::locked::{LockedDrives, majority_node};
+use crate::drives::log_markers::LogMarker;
 use crate::environment::Environment;
 use crate::peers::recovery::{self as rpc, LogState};
-use crate::runtime::metadata_store::{self, MIN_PARITY, MetadataStore};
+use crate::runtime::metadata_store::{self, MetadataStore};
 
 #[derive(Debug)]
 pub(super) struct StoppedNode {
@@ -135,9 +130,13 @@ impl StoppedNode {
             Err(error) => return (unusable(format!("{error:#}")), None),
         };
         let addresses = rpc::addresses(&store.node.local_rows());
-        let copy = match addresses.and_then(|addresses| Ok((addresses, Freed::read(&store.node)?))) {
-            Ok((addresses, freed)) => {
-                let can_vote = store.node.read_only().is_none() && self.record.superseded_by.is_none();
+        let is_barred = || {
+            let read = |marker: LogMarker| marker.read(&self.locked, store.identity.voter.0);
+            anyhow::Ok(read(LogMarker::Diverged)?.or(read(LogMarker::Shortened)?).is_some())
+        };
+        let copy = match is_barred().and_then(|is_barred| Ok((is_barred, addresses?, Freed::read(&store.node)?))) {
+            Ok((is_barred, addresses, freed)) => {
+                let can_vote = !is_barred && store.node.read_only().is_none() && self.record.superseded_by.is_none();
                 LocalCopy { log: LogState::of(&store.node).await, can_vote, addresses, freed }
             }
             Err(error) => unusable(error.to_string()),
@@ -150,52 +149,6 @@ impl StoppedNode {
         let (copy, store) = self.open_copy().await;
         close_copy(store).await;
         copy
-    }
-
-    /// Rebuilds the rows in the directories of a new generation. Call [`Self::delete_attempt`] unless it is committed.
-    pub async fn restore(
-        &self,
-        (source, target): (&dyn MetadataSource, RestoreTarget),
-        generation: u64,
-        progress: &(dyn Fn(Progress) + Sync),
-    ) -> anyhow::Result<Restored> {
-        let (reserves, mut directories) = (Arc::new(Reserves::default()), Vec::new());
-        generation::on_working_drives(self.locked.dirs(), |dir| {
-            let (dirs, operation) = (dir.generations(), "create the directory");
-            dirs.create(generation).map_err(|source| DirError::Io {
-                operation,
-                path: dirs.root(generation),
-                source,
-            })?;
-            reserves.insert(dir.reserve().clone());
-            directories.push(dirs.runs(generation));
-            Ok(())
-        })?;
-        let copies = usize::from(copies_wanted(MIN_PARITY, 0, directories.len())).min(directories.len());
-        let mut config = MetadataConfig::new(self.locked.node(), generation, directories, copies);
-        let options = metadata_store::lsm_options(&self.env, reserves);
-        config.flush.memtable_bytes = options.sizes.memtable_bytes;
-        if self.env.writer_mode == WriterMode::Task {
-            config.blocking = BlockingMode::Inline;
-        }
-        let progress = |step| progress(Progress::Restoring(step));
-        Ok(Box::pin(restore::restore(source, target, config, options, &progress)).await?)
-    }
-
-    /// Creates the log of a new generation on the data drives. The node moves it to its metadata drives once it runs.
-    pub async fn create_log(&self, generation: u64) -> anyhow::Result<OpLog> {
-        let (env, dirs) = (&self.env, self.locked.dirs());
-        let drive = |dir: &Arc<DriveDir>| LogDrive {
-            id: dir.identity().drive,
-            dir: dir.generations().root(generation),
-            files: dir.reserve().clone(),
-        };
-        let identity =
-            LogIdentity { cluster: self.locked.cluster(), node: self.locked.node(), voter: VoterId(generation) };
-        let options =
-            Options { copies_wanted: copies_wanted(MIN_PARITY, 0, dirs.len()), ..Options::new(env.clock.clone()) };
-        let drives = dirs.iter().map(drive).collect();
-        Ok(OpLog::open(drives, identity, options, env.entropy.clone(), env.writer_mode).await?.0)
     }
 
     pub fn delete_attempt(&self) {

@@ -5,7 +5,7 @@
 //!             -> log and Raft under that id -> catch up -> reconcile drives -> repair and gateway
 //! ```
 //!
-//! No step depends on the wall clock or decides anything about another node. A node that was removed from Raft while it
+//! No step needs a correct wall clock or decides anything about another node. A node that was removed from Raft while it
 //! was down learns that from any member, discards its log and rejoins under a new id. A node that meets a newer
 //! generation starts over, and `fencing` decides whether it may join.
 
@@ -22,7 +22,6 @@ use cairn_core::watch;
 use cairn_gateway::GatewayConfig;
 use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, NodeFailure, ProposeError, SessionPolicy, StartError, StartMode};
-use cairn_oplog::RecoveryDirectives;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_storage_node::member_record::MemberStage;
@@ -50,6 +49,7 @@ use crate::peers::seeds::Seeds;
 use crate::peers::view::ClusterView;
 use crate::peers::view::LocalNode;
 use crate::peers::{MembershipProtocol, PeerNetwork, PeerOptions, drive_summaries};
+use crate::runtime::diverged;
 use crate::runtime::fencing;
 use crate::runtime::metadata_store::{self, MIN_PARITY, MetadataStore, RaftMemberConfig};
 use crate::runtime::restart;
@@ -147,6 +147,7 @@ impl NodeRuntime {
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
+        let mut has_reopened = false;
         let (locked, identity, local_drives, peers, drives, store, joined) = loop {
             let (locked, mut identity) = lock_drives(&env, &options).await?;
             let (local_drives, mut peers) = open_drives_and_network(&env, &options, &locked, &identity).await?;
@@ -154,12 +155,18 @@ impl NodeRuntime {
             match start_raft(&env, &options, &locked, &mut identity, &mut peers, (&local_drives, &drives)).await {
                 Ok(store) => {
                     let joining = finish_joining(&env, &options, &locked, &mut identity, &peers, (&store, &drives));
-                    match peers.recovery.unless_superseded(Box::pin(joining)).await {
-                        Err(error) if error.is::<NewerGeneration>() => stop_raft(&options, &peers, store).await?,
+                    let joined = tokio::select! {
+                        biased;
+                        failure = store.node.failed() => Err(failure.into()),
+                        joined = peers.recovery.unless_superseded(Box::pin(joining)) => joined,
+                    };
+                    match joined {
+                        Err(error) if starts_over(&error) => stop_raft(&options, &peers, store).await?,
                         joined => break (locked, identity, local_drives, peers, drives, store, joined?),
                     }
                 }
-                Err(error) if error.is::<NewerGeneration>() => {}
+                Err(error) if starts_over(&error) => {}
+                Err(error) if error.is::<DriveReturned>() && !has_reopened => has_reopened = true,
                 Err(error) => return Err(error),
             }
             options.startup.enter(Phase::Opening);
@@ -232,6 +239,11 @@ impl NodeRuntime {
     }
 }
 
+/// Whether the drives now record something that the beginning of a start acts on.
+fn starts_over(error: &anyhow::Error) -> bool {
+    error.is::<NewerGeneration>() || metadata_store::is_divergence(error)
+}
+
 struct Joined {
     client: Client,
     credentials: Credentials,
@@ -288,7 +300,7 @@ pub(super) async fn lock_drives(
         }
     };
     let locked = restart::retry_while_locked(open).await?;
-    let mut identity = RaftIdentity::load(&locked)?;
+    let mut identity = RaftIdentity::load(&locked, env.clock.wall())?;
     Box::pin(fencing::adopt_or_refuse(env, &locked, &mut identity, options.roles.is_storage_only())).await?;
     Ok((locked, identity))
 }
@@ -384,6 +396,12 @@ async fn start_raft(
         options.startup.enter(Phase::Admission);
     }
     let recovery = peers.recovery.clone();
+    if let Some(known) = identity.membership()
+        && diverged::hold(locked, known.member, peers, &options.startup).await?
+    {
+        options.startup.enter(Phase::Admission);
+        identity.join(locked, recovery.unless_superseded(register(peers, &request)).await?)?;
+    }
     let mut membership =
         recovery.unless_superseded(resolve_member_id(identity, locked, peers, &request, options.form)).await?;
     loop {
@@ -402,10 +420,13 @@ async fn start_raft(
             sessions: options.sessions,
             state_machine_version: options.state_machine_version,
         };
-        let store = match MetadataStore::start(env, locked, member_config, RecoveryDirectives::default()).await {
+        let store = match MetadataStore::start_with_retries(env, locked, member_config).await {
             Ok(store) => store,
             // The other nodes have the data. The old log is discarded only after a quorum has assigned a new id.
             Err(error) if metadata_store::is_unusable(&error) => {
+                if let Some(path) = returned_drive(env, locked) {
+                    return Err(error.context(DriveReturned(path)));
+                }
                 let (member, reason) = (membership.member, format!("{error:#}"));
                 tracing::warn!(
                     member,
@@ -416,11 +437,8 @@ async fn start_raft(
                 let registered = recovery.unless_superseded(register(peers, &request));
                 match tokio::time::timeout(READMISSION_TIMEOUT, registered).await {
                     Ok(member) => membership = identity.join(locked, member?)?,
-                    Err(_) => match returned_drive(env, locked) {
-                        Some(path) => return Err(error.context(returned_drive_advice(&path))),
-                        // The node keeps serving its chunks, which a recovery may need, and tries its log again.
-                        None => terminal::notice(unusable_log_advice(&options.dirs)),
-                    },
+                    // The node keeps serving its chunks, which a recovery may need, and tries its log again.
+                    Err(_) => terminal::notice(unusable_log_advice(&options.dirs)),
                 }
                 continue;
             }
@@ -447,6 +465,10 @@ async fn start_raft(
                 Ok(()) => return Ok(store),
                 // The first node bootstraps the cluster next. For any other node this is an error.
                 Err(StartError::NotBootstrapped) if membership.stage == MemberStage::Founding => return Ok(store),
+                Err(StartError::Stopped(cause @ NodeFailure::Diverged { .. })) => {
+                    stop_raft(options, peers, store).await?;
+                    return Err(cause.into());
+                }
                 Err(error) => return Err(error.into()),
             },
             member = new_id => {
@@ -472,12 +494,9 @@ fn returned_drive(env: &Environment, locked: &LockedDrives) -> Option<PathBuf> {
 }
 
 /// The cause is printed after it.
-fn returned_drive_advice(path: &std::path::Path) -> String {
-    format!(
-        "this node cannot use its log without {}, which is available again: start this node again. Cause",
-        path.display()
-    )
-}
+#[derive(Debug, thiserror::Error)]
+#[error("this node cannot use its log without {}, which is available again: start this node again. Cause", .0.display())]
+struct DriveReturned(PathBuf);
 
 fn unusable_log_advice(dirs: &[PathBuf]) -> String {
     let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();

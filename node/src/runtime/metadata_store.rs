@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use cairn_core::{DriveId, Geometry};
 use cairn_journal::WriterMode;
 use cairn_journal::files::reserve::Reserves;
@@ -13,14 +14,16 @@ use cairn_metadata::{
     BlockingMode, MetadataConfig, MetadataNode, NoPeers, NodeFailure, Peers, SessionPolicy, StartError, StartMode,
 };
 use cairn_oplog::{
-    LogIdentity, OpLog, OpLogError, Options, RecoveryDirectives, RecoveryRejection, VoterId, copies_wanted,
+    GroupNumber, LogIdentity, OpLog, OpLogError, Options, RecoveryDirectives, RecoveryRejection, VoterId, copies_wanted,
 };
 use cairn_state_machine::STATE_MACHINE_VERSION;
 use cairn_storage_node::MemberRecord;
 
+use crate::drives::generation::RecordWriter;
 use crate::drives::layout::{self, LogLocation};
 use crate::drives::locked::LockedDrives;
 use crate::drives::log_drives::FOREIGN_LOG;
+use crate::drives::log_markers::LogMarker;
 use crate::drives::metadata_drives::MetadataDriveError;
 use crate::drives::raft_identity::first_voter;
 use crate::drives::topology::StartPolicy;
@@ -30,10 +33,17 @@ use crate::environment::Environment;
 /// written, the memtable grows and no garbage is collected.
 const RUN_IO_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The delays before a log that seems unusable is opened again. An I/O error may be transient, and giving up a log costs a copy of the
+/// metadata and a vote.
+const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(200), Duration::from_millis(800), Duration::from_secs(2)];
+
+/// A drive that hangs must not hold up a shutdown.
+const CLOSED_MARKER_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The minimum parity assumed when the log is laid out on a node's drives: that of STANDARD on six drives.
 pub const MIN_PARITY: u8 = 2;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct RaftMemberConfig {
     pub member: u64,
     /// Whether the member bootstraps the cluster, joins it or restarts.
@@ -76,6 +86,7 @@ pub struct MetadataStore {
     pub reserves: Arc<Reserves>,
     /// The Raft member and its state machine.
     pub node: MetadataNode,
+    markers: RecordWriter,
 }
 
 impl MetadataStore {
@@ -92,7 +103,17 @@ impl MetadataStore {
         let dirs = if member.bootstrapped { locked.log_dirs() } else { locked.dirs().to_vec() };
         let directives = RecoveryDirectives { keep_drive_set: locked.metadata().is_configured(), ..directives };
         let copies = copies_wanted(member.parity, 0, dirs.len());
+        let acknowledged_min = if directives.accept_loss {
+            // First, because opening makes the shortened log look complete.
+            LogMarker::Shortened.set(locked, member.member)?;
+            0
+        } else if LogMarker::Shortened.read(locked, member.member)?.is_some() {
+            u64::MAX
+        } else {
+            LogMarker::Closed.read(locked, member.member)?.filter(|_| member.bootstrapped).unwrap_or(0)
+        };
         let options = Options {
+            acknowledged_min: GroupNumber(acknowledged_min),
             initialized: member.bootstrapped,
             copies_wanted: copies,
             directives,
@@ -123,8 +144,39 @@ impl MetadataStore {
             config.blocking = BlockingMode::Inline;
         }
         let clock = env.clock.clone();
-        let node = MetadataNode::start(config, log.clone(), recovered, rows, clock, env.entropy.clone()).await?;
-        Ok(Self { identity, log, foreign, reserves, node })
+        let started = MetadataNode::start(config, log.clone(), recovered, rows, clock, env.entropy.clone()).await;
+        // The caller may open the log again.
+        if started.is_err()
+            && let Err(error) = log.close().await
+        {
+            tracing::info!(%error, "cannot close the log after a failed start");
+        }
+        Ok(Self {
+            identity,
+            log,
+            foreign,
+            reserves,
+            node: started?,
+            markers: RecordWriter::new(locked, env.writer_mode),
+        })
+    }
+
+    /// Starts a member of a cluster, which gives up its log if that [is unusable](is_unusable).
+    pub async fn start_with_retries(
+        env: &Environment,
+        locked: &LockedDrives,
+        member: RaftMemberConfig,
+    ) -> anyhow::Result<Self> {
+        let mut delays = RETRY_DELAYS.into_iter();
+        loop {
+            let error = match Self::start(env, locked, member.clone(), RecoveryDirectives::default()).await {
+                Err(error) if is_unusable(&error) => error,
+                started => return started,
+            };
+            let Some(delay) = delays.next() else { return Err(error) };
+            tracing::warn!(error = format!("{error:#}"), ?delay, "cannot open this node's metadata; retrying");
+            tokio::time::sleep(delay).await;
+        }
     }
 
     /// Starts the only voter of a standalone server.
@@ -164,13 +216,56 @@ impl MetadataStore {
             None if record.is_cluster_node() => return Ok(None),
             None => alone,
         };
-        Box::pin(Self::start(env, locked, member, RecoveryDirectives::default())).await.map(Some)
+        let start = |accept_loss| {
+            Box::pin(Self::start(
+                env,
+                locked,
+                member.clone(),
+                RecoveryDirectives { accept_loss, ..RecoveryDirectives::default() },
+            ))
+        };
+        match start(false).await {
+            // It may still be the best copy that the cluster has.
+            Err(error) if is_log_shortened(&error) && record.is_cluster_node() => start(true).await.map(Some),
+            started => started.map(Some),
+        }
+    }
+
+    /// Waits until the member fails. A divergence is recorded at once, because the shutdown that follows may not complete.
+    pub async fn failed(&self) -> NodeFailure {
+        let failure = self.node.failed().await;
+        if let NodeFailure::Diverged { index } = failure
+            && let Err(error) = self.mark(LogMarker::Diverged, index).await
+        {
+            tracing::warn!(error = format!("{error:#}"), "cannot record the divergence; the shutdown retries");
+        }
+        failure
+    }
+
+    async fn mark(&self, marker: LogMarker, value: u64) -> anyhow::Result<()> {
+        let member = self.identity.voter.0;
+        self.markers.write(move |dir| marker.raise(dir, member, value)).await
     }
 
     /// Stops the Raft member and closes the log. The directories stay locked, so the caller can start again or close
     /// the drives.
     pub async fn stop(self) -> anyhow::Result<()> {
-        Ok(self.node.close().await?)
+        match self.node.clone().close().await {
+            Err(cause @ NodeFailure::Diverged { index }) => {
+                return self.mark(LogMarker::Diverged, index).await.context(cause);
+            }
+            closed => closed?,
+        }
+        // The end of a read-only log may have too few copies to be found again.
+        if self.node.read_only().is_none() {
+            let marking = self.mark(LogMarker::Closed, self.log.stats().acknowledged.0);
+            if let Err(error) =
+                tokio::time::timeout(CLOSED_MARKER_TIMEOUT, marking).await.unwrap_or_else(|elapsed| Err(elapsed.into()))
+            {
+                tracing::warn!(error = format!("{error:#}"), "cannot record the clean shutdown; it counts as a crash");
+            }
+        }
+        Ok(())
     }
 }
 
@@ -182,6 +277,15 @@ pub fn is_unusable(error: &anyhow::Error) -> bool {
 /// Whether the error means that no drive that is present has any part of the log.
 pub fn is_log_absent(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::LogLost { .. }, .. }))
+}
+
+/// Whether the error means that the log is intact, but has lost acknowledged entries at its end.
+pub fn is_log_shortened(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Shortened { .. }, .. }))
+}
+
+pub fn is_divergence(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(NodeFailure::Diverged { .. }))
 }
 
 /// Whether the log is missing, has an unreadable entry, or is on too few drives to be written. The member can then no
@@ -206,7 +310,9 @@ fn is_log_unusable(error: &anyhow::Error) -> bool {
 /// return, but the other nodes have the entries now.
 fn is_log_lost(rejection: &RecoveryRejection) -> bool {
     match rejection {
-        RecoveryRejection::LogLost { .. } | RecoveryRejection::TooManyMissing { .. } => true,
+        RecoveryRejection::LogLost { .. }
+        | RecoveryRejection::TooManyMissing { .. }
+        | RecoveryRejection::Shortened { .. } => true,
         RecoveryRejection::Hole { missing, .. } | RecoveryRejection::Damaged { missing, .. } => missing.is_empty(),
         _ => false,
     }

@@ -55,6 +55,8 @@ impl RestartPolicy {
         let now = Instant::now();
         let recoverable = match cause {
             NodeFailure::Log(_) | NodeFailure::Rows { .. } => true,
+            // The next start opens no log, so it cannot fail in this way again.
+            NodeFailure::Diverged { .. } => return true,
             // An entry that this release cannot apply would fail again.
             NodeFailure::Entry { .. } | NodeFailure::Raft(_) => false,
         };

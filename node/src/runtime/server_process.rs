@@ -34,7 +34,7 @@ pub struct ServerOptions {
     pub accept_new_secret: bool,
     /// Drives to declare permanently lost.
     pub without: Vec<DriveId>,
-    /// Starts even if the lost drives held the only copy of some log entries.
+    /// Starts even if log entries are lost, in a new generation.
     pub accept_loss: bool,
     /// The highest supported state machine version. Only upgrade tests lower it.
     pub state_machine_version: u8,
@@ -182,6 +182,13 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery) -> anyhow::Error {
              discards the changes and objects that depend on them",
             id_list(missing)
         ));
+    }
+    if metadata_store::is_log_shortened(&error) {
+        advice.push(
+            "continuing would silently drop acknowledged changes. Reattach the current drives, or start with --accept-loss, \
+             which discards those changes"
+                .to_owned(),
+        );
     }
     if missing.is_none_or(|missing| missing.iter().any(is_attached)) && metadata_store::is_unusable(&error) {
         advice.push(

@@ -41,6 +41,8 @@ pub enum Phase {
     Quorum(Arc<StartingNode>),
     /// The changes of `--apply` and `--default-buckets`.
     Setup,
+    /// An operator, because its metadata has diverged.
+    Diverged,
 }
 
 /// A node whose log is open and that does not serve yet.
@@ -69,6 +71,10 @@ impl Phase {
                 "This node is starting without a usable log. Unless it is new, first check whether one of its drives is missing \
                  or unmounted. It waits for the cluster to admit it, which needs a quorum of the existing \
                  voters: if most of them have lost their drives, waiting does not help. See `cairn recover --help`."
+            }
+            Self::Diverged => {
+                "This node has diverged: its metadata differs from that of the other nodes, so it serves no requests. Run `cairn \
+                 status` on another node, and see `cairn recover rejoin --help`."
             }
             Self::Setup => "This node is starting: it is setting up buckets and users.",
             Self::Quorum(_) => "This node is starting: it has no quorum yet, or is catching up. Run `cairn status`.",

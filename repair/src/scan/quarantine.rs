@@ -94,7 +94,7 @@ impl Quarantine {
 }
 
 /// Quarantines the last writes of all sessions that are older than the client's.
-pub async fn suspect_rollback(client: &Client) -> Result<(), RepairError> {
+async fn suspect_rollback(client: &Client) -> Result<(), RepairError> {
     match client.propose(vec![Operation::SuspectRollback]).await?.pop() {
         Some(Outcome::Rejected(rejection)) => Err(RepairError::Rejected(rejection)),
         _ => Ok(()),

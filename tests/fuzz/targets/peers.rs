@@ -249,6 +249,7 @@ pub fn raft_call_samples() -> Vec<Vec<u8>> {
         ("install", json!([to, 7, peer, vote, bytes(base.checkpoint.as_ref().unwrap())]), b""),
         ("run", json!([to, base.runs[0].id.0, 0, 4096]), b""),
         ("probe", json!([to]), b""),
+        ("compare", json!([to, 1, true]), b""),
     ];
     calls.map(|(name, header, payload)| [name.as_bytes(), &cbor(&header), payload].join(SEPARATOR)).into()
 }

@@ -52,7 +52,7 @@ impl World {
     }
 
     /// A random machine that may lose data.
-    fn machine_to_damage(&self) -> &Rc<Machine> {
+    pub(super) fn machine_to_damage(&self) -> &Rc<Machine> {
         let machine = self.machine_to_risk();
         self.faults.borrow_mut().damaged.insert(machine.number);
         machine

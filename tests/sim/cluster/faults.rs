@@ -39,6 +39,8 @@ pub enum FaultKind {
     ClockJump,
     /// A machine restarts with an empty disk.
     LostDisk,
+    /// A machine restarts with an earlier state of its disk.
+    RolledBack,
     /// An operator drains a drive temporarily.
     Draining,
     /// A drive's directory is replaced by its copy while its node runs.
@@ -60,16 +62,19 @@ pub enum FaultKind {
 use FaultKind::*;
 
 #[rustfmt::skip]
-const KINDS: [FaultKind; 20] = [
+const KINDS: [FaultKind; 21] = [
     Network, Partition, PowerCut, Blackout, Restart, DiskErrors, FullDisk, ClockJump, LostDisk, Draining, SlowDisk, HungDisk,
     FillingDisk, MisdirectedReads, StaleReads, BitRot, RotDuringRepair, LostMachine,
-    ReplacedDirectory, SwappedDirectories,
+    ReplacedDirectory, SwappedDirectories, RolledBack,
 ];
 
 impl FaultKind {
     /// Whether the fault can destroy chunks or take a drive out of service.
     pub fn affects_redundancy(self) -> bool {
-        matches!(self, LostDisk | Draining | MisdirectedReads | StaleReads | BitRot | RotDuringRepair | LostMachine)
+        matches!(
+            self,
+            LostDisk | RolledBack | Draining | MisdirectedReads | StaleReads | BitRot | RotDuringRepair | LostMachine
+        )
     }
 }
 
@@ -239,6 +244,7 @@ impl World {
             SlowDisk => self.slow_disk(),
             HungDisk => return end.max(Some(self.hang_disk())),
             MisdirectedReads | StaleReads => self.false_reads(kind),
+            RolledBack => Box::pin(self.roll_back_a_machine()).await,
             BitRot => self.bit_rot(),
             RotDuringRepair => self.rot_during_repair().await,
             LostDisk => return if self.lose_a_disk().await { None } else { end },

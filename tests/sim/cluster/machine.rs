@@ -233,9 +233,14 @@ impl Machine {
 
     /// Replaces the first disk with an empty one. The machine must be off.
     pub fn replace_disk(&self) {
+        self.restore_disk(Snapshot::default());
+    }
+
+    /// Replaces the first disk with one that has this content. The machine must be off.
+    pub fn restore_disk(&self, snapshot: Snapshot) {
         assert!(!self.is_switched_on(), "the machine is off");
         self.disk().stop_faults();
-        self.disk.replace(FaultyFs::new(self.disk_seed(), FaultPlan::default()));
+        self.disk.replace(FaultyFs::from_snapshot(self.disk_seed(), FaultPlan::default(), snapshot));
     }
 
     fn disk_seed(&self) -> u64 {

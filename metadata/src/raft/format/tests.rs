@@ -19,6 +19,7 @@ fn checkpoint() -> CheckpointRecord {
             log_bytes: 4096,
             confirmed: None,
             last_change: None,
+            term_starts: None,
         },
         purge_points: vec![
             PurgePoint { last: at(5), time: WallTime(1), log_bytes: 10 },

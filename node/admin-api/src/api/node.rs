@@ -36,7 +36,17 @@ pub struct Node {
     /// Where it keeps its metadata. Only the cluster status reports this, and only for nodes that respond and have a log.
     #[serde(default)]
     pub metadata: Option<MetadataLocation>,
+    /// What was seen, if its metadata has diverged from the cluster's. Only the status reports this.
+    #[serde(default)]
+    pub diverged: Option<String>,
+    /// Why it cannot flush its metadata, or which part of it is damaged in every copy. Only the status reports this.
+    #[serde(default)]
+    pub metadata_error: Option<String>,
 }
+
+/// What to do about a node that has diverged.
+pub const DIVERGED_REMEDY: &str = "Stop the diverged node, run `cairn recover rejoin` with its settings, and start it. To keep its \
+    history instead of that of the others, stop all nodes and run `cairn recover` on it";
 
 /// Whether a node responds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]

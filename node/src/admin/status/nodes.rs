@@ -107,5 +107,7 @@ fn node(
         matched_index: member.and_then(|member| member.matched).map(|index| index.0),
         drives: 0,
         metadata: None,
+        diverged: None,
+        metadata_error: None,
     }
 }

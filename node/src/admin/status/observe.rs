@@ -83,6 +83,7 @@ impl StatusService {
         let (view, metadata) = (self.client.read_stale().into_rows_only(), self.node.status());
         let names = Names::read(&view)?;
         probes.apply(&mut status);
+        probes.record_divergence(&metadata, &mut status.nodes);
         let mut reports = BTreeMap::new();
         for node in &mut status.nodes {
             let report = match probes.get(node) {

@@ -11,6 +11,7 @@ use cairn_admin_api::api::status::ClusterStatus;
 use cairn_cluster::CallError;
 use cairn_cluster::handshake::HandshakeRejection;
 use cairn_core::{DriveId, NodeId};
+use cairn_metadata::MetadataStatus;
 use futures::future::join_all;
 
 use crate::admin::raft::snapshot_transfer;
@@ -30,6 +31,8 @@ pub enum ProbeError {
     /// The node responds, but cannot vote.
     #[error("it responds, but has no usable log")]
     NoLog,
+    #[error("it has diverged: {0}")]
+    Diverged(String),
     #[error("it runs as a storage-only node, which does not vote: start it with its previous roles")]
     StorageOnly,
 }
@@ -75,10 +78,30 @@ impl Probes {
         self.0.get(&node.id.parse().ok()?)
     }
 
+    /// What was seen of each node that has diverged, by its id: by the node itself, or else by the leader.
+    pub fn diverged(&self, local: &MetadataStatus) -> BTreeMap<String, String> {
+        let mut differing = local.diverged_nodes();
+        differing.extend(self.0.values().flatten().flat_map(|response| &response.diverged_nodes));
+        let differing = differing.into_iter().map(|node| (node, "its metadata differs from the leader's".to_owned()));
+        let stopped = self.0.iter().filter_map(|(node, probe)| Some((*node, probe.as_ref().ok()?.diverged.clone()?)));
+        differing.chain(stopped).map(|(node, seen)| (node.to_string(), seen)).collect()
+    }
+
+    /// Records which nodes have diverged, and which have an error in their metadata store.
+    pub fn record_divergence(&self, local: &MetadataStatus, nodes: &mut [Node]) {
+        let mut diverged = self.diverged(local);
+        for node in nodes {
+            node.diverged = diverged.remove(&node.id);
+            let remote = || self.get(node)?.as_ref().ok()?.metadata_error.clone();
+            node.metadata_error = if node.member == Some(local.voter) { local.run_error.clone() } else { remote() };
+        }
+    }
+
     /// Why a node cannot be part of a quorum; `None` if it can, or was not probed.
     pub fn down_reason(&self, node: &Node) -> Option<ProbeError> {
         match self.get(node)? {
             Ok(_) if node.storage_only => Some(ProbeError::StorageOnly),
+            Ok(NodeInfoResponse { diverged: Some(seen), .. }) => Some(ProbeError::Diverged(seen.clone())),
             Ok(response) => response.without_log.then_some(ProbeError::NoLog),
             Err(error) => Some(error.clone()),
         }

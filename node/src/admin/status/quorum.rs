@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_admin_api::api::node::{Liveness, Node};
+use cairn_admin_api::api::node::{DIVERGED_REMEDY, Liveness, Node};
 use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
 use cairn_admin_api::api::raft::{RaftRole, RaftStatus};
 use cairn_admin_api::api::status::ClusterStatus;
@@ -88,6 +88,7 @@ impl LocalState<'_> {
         let probes = Probes::of(self.cluster_view, &status.nodes).await;
         probes.apply(&mut status);
         let ClusterStatus { mut nodes, mut drives, metadata, .. } = status;
+        probes.record_divergence(&self.node.status(), &mut nodes);
         let local_id = self.cluster_view.local.node.to_string();
         for node in &mut nodes {
             node.is_leader = false;
@@ -119,6 +120,7 @@ impl LocalState<'_> {
         let list = if down.is_empty() { String::new() } else { format!("; down: {}", quorum.down.join(", ")) };
         let without_log = down.iter().filter(|(_, error)| *error == ProbeError::NoLog);
         let mut advice: Vec<String> = without_log.map(|(node, _)| check_drives(node)).collect();
+        advice.extend(nodes.iter().any(|node| node.diverged.is_some()).then(|| format!("{DIVERGED_REMEDY}.")));
         advice.extend(remedies(&quorum, down.iter().any(|(_, error)| is_wiped(error))));
         Ok(NoQuorumReport {
             code: ErrorCode::NoQuorum,

@@ -1,0 +1,77 @@
+//! Stops a member before a leader replaces an entry that it knows to be committed (ADR 0100).
+//!
+//! Every later leader has every committed entry, unless a majority of the voters was rolled back. openraft relies on that, and does
+//! not compare entries up to its commit index, so messages are checked before they reach it.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::format::Position;
+use crate::apply::state::Applied;
+use crate::error::NodeFailure;
+use crate::failure::FailureSignal;
+
+/// What the log store has saved.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct LogBounds {
+    /// The term of the vote. Whatever this member knows to be committed was committed in this term or before.
+    pub(super) term: u64,
+    pub(super) committed: Option<Position>,
+    pub(super) last: Option<Position>,
+}
+
+#[derive(Debug)]
+pub(super) struct CommitGuard {
+    bounds: Mutex<LogBounds>,
+    applied: Arc<Applied>,
+    failure: FailureSignal,
+}
+
+impl CommitGuard {
+    pub(super) fn new(applied: Arc<Applied>, failure: FailureSignal) -> Arc<Self> {
+        Arc::new(Self { bounds: Mutex::default(), applied, failure })
+    }
+
+    pub(super) fn bounds(&self) -> MutexGuard<'_, LogBounds> {
+        self.bounds.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A checkpoint or a snapshot can be ahead of the saved commit position.
+    fn committed(&self) -> Option<Position> {
+        let applied = self.applied.position();
+        self.bounds().committed.max(applied)
+    }
+
+    /// Checks positions from the log of the leader of `term`.
+    pub(super) fn check_leader(&self, term: u64, log: impl IntoIterator<Item = Position>) -> Result<(), NodeFailure> {
+        let Some(committed) = self.committed() else { return Ok(()) };
+        // A deposed leader may lack committed entries. Raft rejects its message.
+        if term >= self.bounds().term && log.into_iter().any(|position| !fit_in_one_log(position, committed)) {
+            return Err(self.stop(committed));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_truncation(&self, from_index: u64) -> Result<(), NodeFailure> {
+        match self.committed() {
+            Some(committed) if from_index <= committed.index => Err(self.stop(committed)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the log has an older entry in place of this one from the leader of `term`.
+    pub(super) fn has_older_entry(&self, term: u64, position: Position) -> bool {
+        let bounds = *self.bounds();
+        term >= bounds.term && bounds.last.is_some_and(|last| position.index <= last.index && position.term > last.term)
+    }
+
+    fn stop(&self, committed: Position) -> NodeFailure {
+        let cause = NodeFailure::Diverged { index: committed.index };
+        self.failure.fail(cause.clone());
+        cause
+    }
+}
+
+/// Terms never decrease along a log.
+fn fit_in_one_log(one: Position, other: Position) -> bool {
+    one.term == other.term || one.term.cmp(&other.term) == one.index.cmp(&other.index)
+}

@@ -1,0 +1,53 @@
+//! `cairn server --accept-loss`: copies what is left of a standalone server's log into a new generation, so that the indexes of the
+//! lost entries, and with them version ids, are not issued again (ADR 0100).
+
+use anyhow::Context as _;
+use cairn_core::LogIndex;
+use cairn_metadata::restore::RestoreTarget;
+use cairn_oplog::{OpLogError, RecoveryDirectives};
+use cairn_state_machine::rows::recovery::{DRILL_PREFIX, RecoveryRow};
+use cairn_storage_node::MemberRecord;
+
+use crate::drives::generation;
+use crate::drives::locked::LockedDrives;
+use crate::drives::topology::StartPolicy;
+use crate::environment::Environment;
+use crate::peers::recovery::PAGE_BYTES;
+use crate::runtime::metadata_store::{self, MetadataStore};
+use crate::runtime::new_generation::NewGeneration;
+use crate::terminal;
+
+/// Starts a standalone server's metadata. A log that is complete is continued, even if a loss would be accepted.
+pub(super) async fn start_store(
+    env: &Environment,
+    locked: &LockedDrives,
+    policy: &StartPolicy,
+) -> anyhow::Result<MetadataStore> {
+    let record = generation::enter(locked)?;
+    let directives = RecoveryDirectives { accept_loss: false, ..policy.directives.clone() };
+    let strict = StartPolicy { directives, ..policy.clone() };
+    match MetadataStore::start_standalone(env, locked, strict.clone()).await {
+        Err(error) if policy.directives.accept_loss && has_remainder(&error) => {}
+        started => return started,
+    }
+    let shortened = MetadataStore::start_standalone(env, locked, policy.clone()).await?;
+    let known = shortened.log.stats().next_index.unwrap_or(0).max(record.generation);
+    let new = NewGeneration::after(env, locked, LogIndex(known));
+    let restored = new.restore(&shortened.node.export(PAGE_BYTES), RestoreTarget::Latest, &|_| ()).await;
+    shortened.stop().await?;
+    let restored = restored.context("cannot copy the remaining metadata; start with --accept-loss again")?;
+    let index = restored.point().index;
+    let drill = if RecoveryRow::is_drill(&restored.rows())? { DRILL_PREFIX } else { "" };
+    new.write_log(restored, &format!("{drill}the log that --accept-loss kept")).await?;
+    new.commit(MemberRecord::default())?;
+    terminal::notice(format_args!(
+        "any change after log index {index} is lost, and the server continues in generation {}. See what is unreadable with `cairn \
+         recover status`, then run `cairn recover finish`: until then no space is freed",
+        new.number
+    ));
+    MetadataStore::start_standalone(env, locked, strict).await
+}
+
+fn has_remainder(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OpLogError::Rejected { .. })) && !metadata_store::is_log_absent(error)
+}
