@@ -181,10 +181,7 @@ impl NodeInfoService {
             version_max: self.version_max,
             wall_ms: self.clock.wall().as_millis(),
             nodes: std::iter::once(local_node.clone()).chain(others).take(NODES_MAX).collect(),
-            storage: self
-                .local
-                .get()
-                .map(|(.., local)| local.report(self.raft.node().ok().map(|node| node.status()).as_ref())),
+            storage: self.local.get().map(|(.., local)| local.report(metadata.as_ref())),
             ready: self.is_ready(),
             transport_security: self.transport_security,
             certificates: self.local.get().map(|(certificates, ..)| certificates.expiry()).unwrap_or_default(),
@@ -199,7 +196,7 @@ impl NodeInfoService {
                 .map(|location| serde_json::to_string(&location).expect("the location is serializable")),
             diverged: self.diverged.get().cloned(),
             diverged_nodes: metadata.as_ref().map(MetadataStatus::diverged_nodes).unwrap_or_default(),
-            metadata_error: metadata.and_then(|status| status.run_error),
+            metadata_error: metadata.as_ref().and_then(|status| status.run_error.clone()),
             without_log: !self.has_log.load(Ordering::Acquire),
             snapshot: self.raft.incoming_snapshot(),
         };

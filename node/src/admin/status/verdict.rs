@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_admin_api::api::drive::{Drive, DriveState};
+use cairn_admin_api::api::node::DIVERGED_REMEDY;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUnreadable, Safe, Unknown, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
@@ -156,6 +157,21 @@ fn check_excess(status: &ClusterStatus, mut margins: impl Iterator<Item = i32>, 
 fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
     for node in &seen.status.nodes {
         let name = node.name();
+        if let Some(seen) = &node.diverged {
+            let message = format!("node {name} has diverged: {seen}");
+            findings.add_with_remedy(
+                FindingKind::Diverged,
+                SafetyLevel::Diverged,
+                message,
+                format!("{DIVERGED_REMEDY}."),
+            );
+            continue;
+        }
+        if let Some(error) = &node.metadata_error {
+            let message = format!("node {name} cannot read or write a part of its metadata: {error}");
+            let remedy = "Check its drives and their free space. If a standalone server has no intact copy, see `cairn recover --help`.";
+            findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, remedy);
+        }
         let is_in_use = |drive: &Drive| drive.node == node.id && drive.state != DriveState::Lost;
         if !node.is_voter && !seen.status.drives.iter().any(is_in_use) {
             continue;

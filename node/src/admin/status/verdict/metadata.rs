@@ -13,7 +13,7 @@ use super::{Findings, Observations, saturate};
 
 /// How many more drive failures can destroy a voter's log, if the drives in `also_failed` fail too. 0 if it does not count.
 fn copies_left(seen: &Observations<'_>, node: &Node, also_failed: &BTreeSet<DriveId>) -> usize {
-    if !node.is_voter || !node.is_alive() || node.storage_only {
+    if !node.is_voter || !node.is_alive() || node.storage_only || node.diverged.is_some() {
         return 0;
     }
     // Release 0.1.0 does not report its copies.

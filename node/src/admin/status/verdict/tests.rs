@@ -89,6 +89,17 @@ fn metadata_margin_counts_the_log_of_each_voter() {
 }
 
 #[test]
+fn diverged_voter_counts_as_failed() {
+    let diverged = verdict(|status| status.nodes[0].diverged = Some("it differs".to_owned()), |_| {});
+    assert_eq!((diverged.level, diverged.metadata.nodes), (SafetyLevel::Diverged, Some(0)));
+}
+
+#[test]
+fn damaged_metadata_is_not_safe() {
+    assert_eq!(verdict(|status| status.nodes[0].metadata_error = Some("damaged".to_owned()), |_| {}).level, Degraded);
+}
+
+#[test]
 fn shared_disk_is_safe_only_if_data_and_metadata_survive_it() {
     let sharing = |drives, disks_survived| {
         let share = |seen: &mut Observations<'_>| {
