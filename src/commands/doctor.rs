@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use cairn_admin_api::api::certificate::check_expiry;
 use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
+use cairn_admin_api::api::upgrade::UpgradeStatus;
 use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::format::{advice, backup, capacity, consumer, durability};
 use cairn_admin_api::{Empty, endpoints};
@@ -25,6 +26,16 @@ use crate::output::{self, Text};
 
 /// Finding the master keys that are in use reads every version, which takes too long above this number.
 const KEY_SCAN_VERSIONS_MAX: u64 = 1_000_000;
+
+/// The protections that need a newer format, with the state machine version that enables each.
+const PROTECTIONS: [(u8, &str); 6] = [
+    (11, "dates that a wrong clock has assigned are corrected"),
+    (11, "the external backup has an owner token, and its segments are chained by hash"),
+    (11, "the external backup records which of its points still have their data"),
+    (11, "a change of tags or of an ACL does not outrank newer content at another site"),
+    (11, "moments during every migration of a bucket are refused, not only during the last one"),
+    (11, "a diverged member is recognized even if the leader has purged the entries that differ"),
+];
 
 #[derive(Debug, Default, Serialize)]
 struct Report {
@@ -129,12 +140,20 @@ fn check_status(status: &ClusterStatus) -> Report {
         Some(remedy) => format!("{}. {remedy}", finding.message),
         None => finding.message.clone(),
     }));
+    report.warnings.extend(inactive_protections(&status.upgrade));
     report.advice.extend(advice::metadata_advice(status));
     report.add((Vec::from_iter(undecryptable_keys_advice(status.undecryptable_access_keys)), Vec::new()));
     let findings = if status.capacity.is_full() { &mut report.problems } else { &mut report.warnings };
     findings.extend(capacity::findings(&status.capacity));
     report.remedies.extend(capacity::remedy(&status.capacity));
     report
+}
+
+fn inactive_protections(upgrade: &UpgradeStatus) -> impl Iterator<Item = String> {
+    PROTECTIONS
+        .iter()
+        .filter(|(version, _)| upgrade.version < *version && Some(*version) <= upgrade.target)
+        .map(|(_, protection)| format!("this protection is off until `cairn upgrade finalize`: {protection}"))
 }
 
 /// Warns if the key files in `dir` are on the same device as one of this machine's drives.

@@ -42,6 +42,7 @@ async fn standalone_server_can_be_rolled_back_until_the_upgrade_is_finalized() {
     server.s3().put("photos", "new", body("new")).await.ok();
     testbed.assert_fails("one", NEW_FEATURE, &["version 10", "cairn upgrade finalize"]);
     assert!(testbed.run("one", "cairn status").0.contains("the upgrade is not finalized"));
+    assert!(testbed.run("one", "cairn doctor").0.contains("protection is off until `cairn upgrade finalize`"));
     let (text, code) = testbed.run("one", "cairn upgrade finalize");
     assert!(code == 1 && text.contains("nothing was changed"), "{text}");
     let unknown = json!({ "version": STATE_MACHINE_VERSION + 1 }).to_string().into();
@@ -57,6 +58,7 @@ async fn standalone_server_can_be_rolled_back_until_the_upgrade_is_finalized() {
     let status: Value = serde_json::from_str(&testbed.run_ok("one", "cairn upgrade finalize --yes --json")).unwrap();
     assert_eq!((&status["version"], &status["target"]), (&json!(STATE_MACHINE_VERSION), &Value::Null));
     assert!(!testbed.run("one", "cairn status").0.contains("upgrade"));
+    assert!(!testbed.run("one", "cairn doctor").0.contains("protection is off"));
     testbed.run_ok("one", NEW_FEATURE);
     server.stop();
 
