@@ -23,6 +23,7 @@ use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{
     BACKUP_TEXT_BYTES_MAX, BackupDestination, BackupFailure, BackupProgress, BackupRow, BackupTarget,
 };
+use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
@@ -138,6 +139,9 @@ struct Shipper {
 
 /// What a round needs from the rows.
 struct Assignment {
+    clock: ClockRow,
+    /// The confirmed time that goes with `clock`.
+    confirmed: WallTime,
     row: BackupRow,
     timeline: Timeline,
     /// The operator may still want another point of the old timeline, so no file is deleted, and nothing external is written.
@@ -193,6 +197,8 @@ impl Shipper {
         let (row, recovery) = (BackupRow::of(rows, self.target)?, RecoveryRow::get(rows, &())?);
         let rollback = QuarantineRow::get(rows, &())?.unwrap_or_default().rollback_before;
         Ok(Some(Assignment {
+            confirmed: self.client().confirmed_time(),
+            clock: ClockRow::read(&self.client().read_stale())?,
             timeline: row.owner.as_ref().map_or(rollback, |owner| owner.timeline.max(rollback)),
             row,
             is_recovering: recovery.as_ref().is_some_and(|recovery| recovery.finished.is_none()),

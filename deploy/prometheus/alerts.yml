@@ -191,6 +191,14 @@ groups:
           summary: "A background task has panicked on {{ $labels.instance }}"
           runbook: docs/how-to/alerts.md#cairntaskrestarted
 
+      - alert: CairnLogTimeOff
+        expr: cairn_log_time_ahead_seconds + cairn_log_time_late_seconds + cairn_log_time_disputed > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The time in the log of {{ $labels.instance }} differs from the clocks"
+          runbook: docs/how-to/alerts.md#cairnlogtimeoff
+
       - alert: CairnCertificateExpiring
         expr: cairn_certificate_days_left < 14
         for: 15m

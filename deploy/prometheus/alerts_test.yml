@@ -123,6 +123,9 @@ tests:
       - { series: 'cairn_tasks_restarted{job="cairn"}', values: 1x70 }
       - { series: 'cairn_metadata_compaction_failing{job="cairn"}', values: 1x70 }
       - { series: 'cairn_certificate_days_left{job="cairn",certificate="s3"}', values: 13x70 }
+      - { series: 'cairn_log_time_ahead_seconds{job="cairn"}', values: 900x70 }
+      - { series: 'cairn_log_time_late_seconds{job="cairn"}', values: 0x70 }
+      - { series: 'cairn_log_time_disputed{job="cairn"}', values: 0x70 }
     promql_expr_test:
       - expr: *firing
         eval_time: 70m
@@ -140,3 +143,4 @@ tests:
           - { labels: '{alertname="CairnTaskRestarted"}', value: 1 }
           - { labels: '{alertname="CairnCompactionFailing"}', value: 1 }
           - { labels: '{alertname="CairnCertificateExpiring"}', value: 1 }
+          - { labels: '{alertname="CairnLogTimeOff"}', value: 1 }

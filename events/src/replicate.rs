@@ -232,7 +232,7 @@ fn steps_of(changes: Vec<(VersionId, ChangeRow)>, next: VersionId) -> Vec<Step> 
     let last: BTreeMap<_, _> = changes.iter().map(|(position, it)| ((&it.key, it.imported), position)).collect();
     let own = changes.iter().filter(|(position, it)| last[&(&it.key, it.imported)] == position && it.replica.is_none());
     let step = |&(position, ref change): &(VersionId, ChangeRow)| {
-        let stamp = Stamp::new(change.time, position);
+        let stamp = Stamp::new(change.time.displayed(), position);
         // The target may be the source of the migration, and have the object already.
         let cause =
             if change.imported.is_some() { Cause::Comparison(stamp, Repair::Objects) } else { Cause::Change(stamp) };

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use cairn_core::LogIndex;
 use cairn_lsm::LsmError;
+use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::topology::VoterRow;
 use cairn_state_machine::{Operation, Row};
 
@@ -185,7 +186,13 @@ impl Checkpointer {
         }
         let before = store.latest_checkpoint.get();
         let purge_points = before.as_ref().map_or(&[][..], |checkpoint| &checkpoint.purge_points);
-        let plan = retention::plan(purge_points, &state, self.retention());
+        let mut policy = self.retention();
+        let clock = ClockRow::read(&RowsAt(store.rows.view())).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the corrections of the time; the log is purged only by size");
+            policy.age = std::time::Duration::MAX;
+            ClockRow::default()
+        });
+        let plan = retention::plan(purge_points, &state, policy, &clock);
         let purge_up_to = plan.purge_up_to();
         store.write_checkpoint(&guard, &state, plan.purge_points).await?;
         drop(guard);

@@ -115,9 +115,9 @@ impl Client {
         View::open(&self.inner.node, &self.inner.current())
     }
 
-    /// The quorum-confirmed time. Use it for time-based deletion, so that a wrong clock cannot destroy data.
+    /// The confirmed time of the last entry, which can fall. Use it for time-based deletion, so that a wrong clock cannot destroy data.
     pub fn confirmed_time(&self) -> WallTime {
-        self.inner.node.applied.times().confirmed
+        self.inner.node.applied.confirmed_time()
     }
 
     /// The date of the last entry applied on this node. Session renewals advance it in an idle cluster.

@@ -74,6 +74,8 @@ pub use config::{
 };
 pub use device_reads::DeviceReadStats;
 pub use error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, ReadError, StartError, UpgradeError};
+pub use leader::clock::CLOCK_TOLERANCE_MS;
+pub use leader::clock::confirm::{ClockError, ClockOffsets, ClockPlan, Confirmation, Gap};
 pub use node::MetadataNode;
 pub use peers::{NoPeers, PeerCall, PeerError, Peers};
 pub use raft::{FormatError, MemberStatus};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::watch::{self, channel};
-use cairn_core::{Clock, Entropy, LogIndex, NodeId, SessionId, WallTime};
+use cairn_core::{Clock, Entropy, LogIndex, NodeId, SessionId};
 use cairn_lsm::{CacheStatus, LsmOptions, LsmStore, ReadClass, RunSet};
 use cairn_oplog::{OpLog, Recovered};
 use cairn_state_machine::rows::cluster::ClusterRow;
@@ -21,7 +21,7 @@ use crate::checkpoint::corruption_marker::CorruptionMarker;
 use crate::checkpoint::scrub::Scrubber;
 use crate::checkpoint::{Checkpointer, Compactor, MaintenanceReport, RunStore, relocation};
 use crate::client::Client;
-use crate::client::propose::{Batcher, Proposer, run_batcher};
+use crate::client::propose::{Proposer, run_batcher};
 use crate::client::view::RowsAt;
 use crate::config::{MetadataConfig, RunLocations, StartMode};
 use crate::device_reads::DeviceReads;
@@ -29,7 +29,7 @@ use crate::divergence::{self, HistoryComparer};
 use crate::error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, StartError};
 use crate::failure::FailureSignal;
 use crate::leader::LeaderClient;
-use crate::leader::clock::LeaderClock;
+use crate::leader::clock::reading::{self, Readings};
 use crate::leader::probe::{self, probe_members};
 use crate::leader::session_reaper::{reap_expired_sessions, sweep_until_done};
 use crate::peers::{PeerCall, PeerError};
@@ -61,7 +61,7 @@ pub(crate) struct Inner {
     pub(crate) failure: FailureSignal,
     pub(crate) tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) leader_clock: Arc<Mutex<LeaderClock>>,
+    pub(crate) clock_readings: Readings,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) log: OpLog,
     pub(crate) latest_checkpoint: LatestCheckpoint,
@@ -198,17 +198,6 @@ impl MetadataNode {
         };
         let (proposer, queue) = Proposer::new(leader.clone(), read_only.clone());
         let stopping = tasks.stopping();
-        let leader_clock = Arc::new(Mutex::new(LeaderClock::default()));
-        let batcher = Batcher {
-            leader: leader.clone(),
-            config: config.clone(),
-            applied: applied.clone(),
-            rows: rows.clone(),
-            clock: clock.clone(),
-            leader_clock: leader_clock.clone(),
-            tasks: tasks.clone(),
-        };
-        tasks.spawn(run_batcher(queue, batcher));
         let store = Arc::new(RunStore {
             locations: run_locations.subscribe(),
             config: config.clone(),
@@ -260,7 +249,7 @@ impl MetadataNode {
             failure,
             tasks: tasks.clone(),
             clock,
-            leader_clock,
+            clock_readings: Readings::default(),
             entropy,
             log,
             latest_checkpoint,
@@ -272,7 +261,9 @@ impl MetadataNode {
             swept,
             read_only,
         });
+        tasks.spawn(run_batcher(queue, inner.clone()));
         if inner.read_only.is_none() {
+            tasks.spawn(reading::refresh_while_leader(inner.clone()));
             tasks.spawn(sweep_until_done(inner.clone(), swept_sender));
             tasks.spawn(reap_expired_sessions(inner.clone()));
             tasks.spawn(probe_members(inner.clone()));
@@ -420,7 +411,7 @@ impl MetadataNode {
             leader_contact_age: inner.raft.leader_contact_age(),
             outgoing_snapshots: inner.transfers.outgoing().clone(),
             state_machine_version: inner.applied.version(),
-            confirmed_time_lag: Duration::from_millis(state.time.0.saturating_sub(state.confirmed_time().0)),
+            confirmed_time_lag: Duration::from_millis(state.time.0.saturating_sub(inner.applied.confirmed_time().0)),
             effects_hash: state.effects_hash,
             diverged,
             run_error: inner.maintenance_report.last_error(),
@@ -513,23 +504,6 @@ impl MetadataNode {
                 Err(MembershipError::Unavailable(format!("member {to} did not become the leader within {timeout:?}")))
             }
         }
-    }
-
-    /// Accepts this machine's clock as correct, at an operator's request, so that object locks expire by it. Allowed
-    /// only on a sole voter; with several voters a majority of their clocks confirms the time.
-    pub fn confirm_clock(&self) -> Result<WallTime, MembershipError> {
-        let inner = &self.inner;
-        if !inner.raft.is_leader() {
-            return Err(MembershipError::Rejected("this member is not the leader".into()));
-        }
-        if inner.raft.members().iter().filter(|member| member.is_voter).count() > 1 {
-            return Err(MembershipError::Rejected(
-                "the cluster has several voters, so a majority of their clocks confirms the time".into(),
-            ));
-        }
-        let wall = inner.clock.wall();
-        inner.leader_clock.lock().unwrap_or_else(PoisonError::into_inner).confirm(wall, inner.clock.elapsed());
-        Ok(wall)
     }
 
     /// Waits until the node fails. The process should then exit and be restarted.

@@ -8,6 +8,8 @@
 //! Everything is written to directories that the running cluster does not use, so a failure at any step changes nothing. The
 //! caller makes the result effective by recording the generation on the node's drives.
 
+mod time;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -16,6 +18,7 @@ use cairn_lsm::{CompactionPolicy, LsmError, LsmOptions, LsmStore, RunSet};
 use cairn_oplog::{OpLog, OpLogError};
 use cairn_state_machine::operation::RecoveryStart;
 use cairn_state_machine::rows::backup::LogPoint;
+use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::session::SessionRow;
 use cairn_state_machine::{Batch, Operation, Outcome, Proposal, Row, RowError, RowSource, Table};
 
@@ -71,6 +74,12 @@ pub enum RestoreError {
     Inconsistent(String),
     #[error("the rows after entry {0} differ from those that the cluster had; use the release that wrote the backup")]
     Diverged(LogIndex),
+    #[error(
+        "a clock was wrong around that time, so the restore could lack earlier changes or include later ones: use `--to {}` for the \
+         state before the uncertain changes, `--to {}` for that after them, or an index in between",
+        before.0, after.0
+    )]
+    UncertainTime { before: LogIndex, after: LogIndex },
     #[error("there is nothing to restore: the cluster did not exist yet at that point")]
     Empty,
     #[error("cannot write the restored metadata: {0}")]
@@ -169,9 +178,17 @@ impl Restored {
         target: RestoreTarget,
         progress: &(dyn Fn(RestoreProgress) + Sync),
     ) -> Result<(), RestoreError> {
+        let last = match target {
+            RestoreTarget::Latest => LogIndex(u64::MAX),
+            RestoreTarget::Index(last) => last,
+            RestoreTarget::Time(time) => {
+                let clock = ClockRow::read(&self.rows())?;
+                time::last_index_at(source, self.point(), clock, time).await?
+            }
+        };
         let mut next = source.base().next;
         loop {
-            if matches!(target, RestoreTarget::Index(last) if next > last) {
+            if next > last {
                 return Ok(());
             }
             let entries = source.entries(next).await.map_err(RestoreError::Source)?;
@@ -186,7 +203,7 @@ impl Restored {
                         position.index
                     )));
                 }
-                if is_beyond(target, next, &entry) {
+                if next > last {
                     return Ok(());
                 }
                 let content = match entry {
@@ -259,15 +276,6 @@ impl Restored {
         let run_set = self.rows.pin().set().encode().into();
         let checkpoint = CheckpointRecord { run_set, applied, purge_points: vec![start] };
         Ok(log.append(checkpoint.initial_records(generation))?.await?)
-    }
-}
-
-/// A batch that cannot be decoded is not beyond the target: applying it reports the error.
-fn is_beyond(target: RestoreTarget, index: LogIndex, entry: &StoredEntry<'_>) -> bool {
-    match (target, entry) {
-        (RestoreTarget::Index(last), _) => index > last,
-        (RestoreTarget::Time(last), StoredEntry::Batch(bytes)) => Batch::decode(bytes).is_ok_and(|it| it.time > last),
-        _ => false,
     }
 }
 

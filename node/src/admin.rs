@@ -7,6 +7,7 @@
 mod audit;
 mod backup;
 mod bucket;
+mod clock;
 mod console;
 mod consumer;
 mod drain;
@@ -67,7 +68,8 @@ use crate::memory_monitor::MemoryMonitor;
 use crate::metrics_history::History;
 use crate::peers::certificates::Certificates;
 use crate::peers::rpc::{
-    ADD_DRIVE, BACKUP_LABEL, DRIVE_OPERATION, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT, STATUS, TRACE, UNREADABLE,
+    ADD_DRIVE, BACKUP_LABEL, CONFIRM_CLOCK, DRIVE_OPERATION, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT, STATUS,
+    TRACE, UNREADABLE,
 };
 use crate::peers::view::ClusterView;
 
@@ -173,6 +175,9 @@ impl Service for Admin {
                 REPAIR_REPORT => rpc::reply(&self.status.local_report().await),
                 MASTER_KEYS => rpc::reply(&self.kms.execute(rpc::decode(&request.head)?).await),
                 UNREADABLE => rpc::reply(&self.unreadable.scan(rpc::decode(&request.head)?).await),
+                CONFIRM_CLOCK => {
+                    rpc::reply(&clock::confirm_locally(&self.status.node, rpc::decode(&request.head)?).await)
+                }
                 TRACE => rpc::reply(&self.tracer.read_local(&rpc::decode(&request.head)?)),
                 METRICS_HISTORY => rpc::reply(&metrics::read_local(&self.history, rpc::decode(&request.head)?).await),
                 BACKUP_LABEL => {

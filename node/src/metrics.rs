@@ -7,6 +7,7 @@
 mod backup;
 mod capacity;
 mod certificates;
+mod clock;
 mod degraded;
 mod engines;
 mod jobs;
@@ -104,7 +105,9 @@ impl MetricsSource for Metrics {
         lsm::register(cairn, &metadata);
         lsm::register_location(cairn, &self.source.local_drives.metadata().location().unwrap_or_default());
         memory::register(cairn, &self.source.memory);
-        members::register(cairn, &raft::status(&self.source.node).members);
+        let raft = raft::status(&self.source.node);
+        members::register(cairn, &raft.members);
+        clock::register(cairn, raft.clock);
         certificates::register(cairn, self.source.certificates.expiry(), self.source.clock.wall());
         if let Some(vault) = &self.gateway.master_keys().external {
             register::counter(

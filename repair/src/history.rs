@@ -18,6 +18,7 @@ use std::time::Duration;
 use cairn_core::{BucketId, WallTime};
 use cairn_metadata::{Client, View, query};
 use cairn_state_machine::operation::HistoryChange;
+use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::commit_token::{CommitTokenKey, CommitTokenRow};
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::job::{JobRow, JobState};
@@ -157,7 +158,7 @@ impl HistoryWorker {
                     Ok(())
                 };
                 due.full_pages = for_each_bucket(&view, visit).await?;
-                due.tasks.extend((!expired_tokens(&view, now, 1)?.is_empty()).then_some(Task::ExpireTokens));
+                due.tasks.extend((!expired_tokens(&view, confirmed, 1)?.is_empty()).then_some(Task::ExpireTokens));
             }
         }
         Ok(due)
@@ -179,7 +180,7 @@ impl HistoryWorker {
             Task::Expire(bucket) => on(bucket, vec![HistoryChange::Expire { low_on_space }; EXPIRIES_PER_STEP]),
             Task::Schedule(bucket) => on(bucket, schedule::next_step(&view, bucket, now)?),
             Task::ExpireTokens => {
-                let keys = expired_tokens(&view, now, TOKENS_PER_STEP)?;
+                let keys = expired_tokens(&view, self.client().confirmed_time(), TOKENS_PER_STEP)?;
                 (!keys.is_empty()).then_some(Operation::ExpireCommitTokens(keys)).into_iter().collect()
             }
         };
@@ -217,9 +218,10 @@ async fn for_each_bucket<R: Row<Key = BucketId>>(
 
 /// The tokens sort by age.
 fn expired_tokens(view: &View, now: WallTime, limit: usize) -> Result<Vec<CommitTokenKey>, RowError> {
+    let clock = ClockRow::read(view)?;
     let mut keys = Vec::new();
     CommitTokenRow::scan(view, &[Table::CommitToken as u8], |key, _| {
-        if keys.len() == limit || !CommitTokenRow::is_expired(&key, now) {
+        if keys.len() == limit || !CommitTokenRow::is_expired(&key, &clock, now) {
             return ControlFlow::Break(());
         }
         keys.push(key);

@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{BucketId, Clock, ObjectKey, VersionId, WallTime};
+use cairn_core::{BucketId, Clock, LogIndex, ObjectKey, VersionId, WallTime};
 use cairn_metadata::Client;
 use cairn_metadata::query::{
     self, UploadsEntry, UploadsRequest, UploadsStart, VersionEntry, VersionRequest, VersionStart,
@@ -24,6 +24,7 @@ use cairn_metadata::query::{
 use cairn_state_machine::operation::{Conditions, EtagCondition, VersionChoice};
 use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
+use cairn_state_machine::rows::clock::{ClockRow, StoredDate};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
 use cairn_state_machine::rows::lifecycle::{
     Day, FilterInput, LifecycleRule, LifecycleVersion, current_expiration, noncurrent_expiration, upload_expiration,
@@ -93,7 +94,7 @@ impl LifecycleWorker {
             if last_runs.get(&bucket) == Some(&wanted) {
                 continue;
             }
-            if !self.process_bucket(bucket, ExpiryPolicy { rules: &wanted.rules, day: self.day, now }).await? {
+            if !self.process_bucket(bucket, &wanted.rules, now).await? {
                 return Ok(());
             }
             last_runs.insert(bucket, wanted);
@@ -102,12 +103,20 @@ impl LifecycleWorker {
     }
 
     /// Processes one bucket. Returns whether it reached the end.
-    async fn process_bucket(&self, bucket: BucketId, policy: ExpiryPolicy<'_>) -> Result<bool, RepairError> {
+    async fn process_bucket(
+        &self,
+        bucket: BucketId,
+        rules: &[LifecycleRule],
+        now: WallTime,
+    ) -> Result<bool, RepairError> {
         let (mut cursor, mut gone) = (BucketCursor::new(bucket), 0);
         while !cursor.ended {
             let started = self.clock.elapsed();
             let view = self.client.read().await?;
-            let operations = cursor.page(&view, policy)?;
+            // The date may have been set back since the pass began.
+            let now = now.min(self.client.confirmed_time());
+            let clock = ClockRow::read(&view)?;
+            let operations = cursor.page(&view, ExpiryPolicy { rules, day: self.day, now, clock: &clock })?;
             drop(view);
             if !operations.is_empty() {
                 let outcomes = self.client.propose(operations).await?;
@@ -148,6 +157,7 @@ struct ExpiryPolicy<'r> {
     rules: &'r [LifecycleRule],
     day: Day,
     now: WallTime,
+    clock: &'r ClockRow,
 }
 
 impl ExpiryPolicy<'_> {
@@ -167,7 +177,8 @@ impl ExpiryPolicy<'_> {
 #[derive(Debug, Clone)]
 struct PreviousVersion {
     key: ObjectKey,
-    modified: WallTime,
+    modified: StoredDate,
+    index: LogIndex,
     /// Number of noncurrent versions of the key visited so far.
     older: u32,
 }
@@ -223,7 +234,8 @@ impl BucketCursor {
                 Some(previous) if !latest && previous.key == key => previous.older + 1,
                 _ => 0,
             };
-            self.previous = Some(PreviousVersion { key: key.clone(), modified: row.modified, older });
+            self.previous =
+                Some(PreviousVersion { key: key.clone(), modified: row.modified, index: row.version.index, older });
             if let Some((version, conditions)) = expiry {
                 operations.push(Operation::DeleteObject { bucket, key, version, conditions, bypass: None });
             }
@@ -242,7 +254,7 @@ impl BucketCursor {
         key: &ObjectKey,
         row: &ObjectRow,
     ) -> Result<Option<(VersionChoice, Conditions)>, RowError> {
-        if current_expiration(policy.rules, policy.day, key.as_str(), version_info(row, row.modified))
+        if current_expiration(policy.rules, policy.day, key.as_str(), version_info(row, row.period_start(policy.clock)))
             .is_none_or(|(time, _)| time > policy.now)
         {
             return Ok(None);
@@ -256,7 +268,7 @@ impl BucketCursor {
                 let conditions = Conditions {
                     if_match: Some(EtagCondition::OneOf(vec![attributes.etag])),
                     size: Some(attributes.size),
-                    modified: Some(row.modified),
+                    modified: Some(row.modified.displayed()),
                     ..Conditions::default()
                 };
                 Some((VersionChoice::Newest, conditions))
@@ -271,7 +283,7 @@ impl BucketCursor {
             policy.rules,
             policy.day,
             key.as_str(),
-            version_info(row, previous.modified),
+            version_info(row, policy.clock.period_start(previous.modified, previous.index)),
             previous.older,
         );
         expiry.is_some_and(|time| time <= policy.now)
@@ -284,7 +296,12 @@ impl BucketCursor {
         let mut operations = Vec::new();
         for entry in page.entries {
             let UploadsEntry::Upload { key, upload, row } = entry else { continue };
-            let expiry = upload_expiration(policy.rules, policy.day, key.as_str(), row.initiated);
+            let expiry = upload_expiration(
+                policy.rules,
+                policy.day,
+                key.as_str(),
+                policy.clock.period_start(row.initiated, upload.0.index),
+            );
             if expiry.is_some_and(|(time, _)| time <= policy.now) {
                 operations.push(Operation::AbortUpload { bucket, key, upload });
             }
@@ -335,7 +352,8 @@ mod tests {
             (vec![rule(true, Some("a")), rule(true, None)], ""),
             (vec![], ""),
         ] {
-            let policy = ExpiryPolicy { rules: &rules, day: Day::default(), now: WallTime(0) };
+            let policy =
+                ExpiryPolicy { rules: &rules, day: Day::default(), now: WallTime(0), clock: &ClockRow::default() };
             assert_eq!(policy.prefix(), prefix);
         }
     }

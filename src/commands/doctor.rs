@@ -96,6 +96,8 @@ async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), Clien
     report.add((status.repair.restarted_tasks.iter().map(ToString::to_string).collect(), Vec::new()));
     let probes = client.call(endpoints::CHECK_NODES, &Empty {}).await?;
     report.add(nodes::check(&probes));
+    report.add((Vec::from_iter(status.clock.problem()), Vec::new()));
+    report.warnings.extend(status.clock.warning());
     report.add(check_expiry(probes.iter().map(|node| (node.name(), node.certificates)), SystemClock::start().wall()));
     let is_new = |line: &&String| {
         [&report.problems, &report.remedies, &report.warnings, &report.advice].iter().all(|lines| !lines.contains(line))

@@ -1,5 +1,7 @@
 //! `cairn raft`: lists Raft members, changes the voters and transfers leadership. Requests go to the leader if it is reachable.
 
+mod clock;
+
 use std::process::ExitCode;
 
 use cairn_admin_api::api::node::DIVERGED_REMEDY;
@@ -11,9 +13,6 @@ use clap::{Args, Subcommand};
 use crate::connection::ConnectionArgs;
 use crate::output::cluster::print_no_quorum;
 use crate::output::{self, Table, Text, or_dash};
-
-/// A delay of lock expiry is reported above this.
-const LOCK_CLOCK_LAG_WARNING_MS: u64 = 60_000;
 
 #[derive(Debug, Subcommand)]
 pub enum RaftCommand {
@@ -42,13 +41,14 @@ pub enum RaftCommand {
     /// Transfer leadership to another voter and wait for it to take over
     #[command(after_help = "Example:\n  cairn raft transfer 10.0.0.2:7000")]
     Transfer(MemberArgs),
-    /// Confirm that the wall clock of a single-voter cluster is correct
+    /// Confirm that the clock is right, and correct the time in the log
     ///
-    /// Object locks must not expire early when a clock is set forward. A single voter cannot distinguish that from downtime or
-    /// suspend, so it delays lock expiry by the length of the jump. This command removes the delay. Clusters with several voters
-    /// use the clocks of a majority and do not need it.
-    #[command(after_help = "Example:\n  date && cairn raft confirm-clock")]
-    ConfirmClock(ConnectionArgs),
+    /// After a clock was ahead, this sets the log's date back. In a cluster, a majority of the clocks must agree.
+    ///
+    /// A single server cannot tell downtime from a clock that was set forward, so its object locks, lifecycle rules and history
+    /// end late by the gap. --was-off or --was-behind removes that delay.
+    #[command(after_help = "Examples:\n  cairn raft confirm-clock --dry-run\n  cairn raft confirm-clock --was-off")]
+    ConfirmClock(clock::ConfirmClockArgs),
 }
 
 #[derive(Debug, Args)]
@@ -61,7 +61,8 @@ pub struct MemberArgs {
 
 pub async fn run(command: RaftCommand) -> anyhow::Result<ExitCode> {
     let connection = match &command {
-        RaftCommand::Status(connection) | RaftCommand::ConfirmClock(connection) => connection,
+        RaftCommand::Status(connection) => connection,
+        RaftCommand::ConfirmClock(args) => return clock::run(args).await,
         RaftCommand::Add(args) | RaftCommand::Remove { args, .. } | RaftCommand::Transfer(args) => &args.connection,
     };
     let client = connection.client()?;
@@ -72,7 +73,7 @@ pub async fn run(command: RaftCommand) -> anyhow::Result<ExitCode> {
         (result, _) => result?,
     };
     let request = match &command {
-        RaftCommand::Status(_) => None,
+        RaftCommand::Status(_) | RaftCommand::ConfirmClock(_) => None,
         RaftCommand::Add(args) => Some(raft::RaftCommand::AddVoter { member: status.find(&args.member)? }),
         &RaftCommand::Remove { allow_fewer_voters, ref args } => {
             Some(raft::RaftCommand::RemoveVoter { member: status.find(&args.member)?, allow_fewer_voters })
@@ -86,13 +87,11 @@ pub async fn run(command: RaftCommand) -> anyhow::Result<ExitCode> {
             );
             Some(raft::RaftCommand::TransferLeadership { member })
         }
-        RaftCommand::ConfirmClock(_) => Some(raft::RaftCommand::ConfirmClock),
     };
     if let Some(request) = request {
         status = client.call_target(target, endpoints::CHANGE_RAFT, &request).await?;
     }
-    let confirmation = if matches!(command, RaftCommand::ConfirmClock(_)) { "Clock confirmed.\n" } else { "" };
-    output::print(connection.json, &status, format!("{confirmation}{}", render(&status)))?;
+    output::print(connection.json, &status, render(&status))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -127,11 +126,8 @@ fn render(status: &RaftStatus) -> String {
         status.checkpoint_index,
         status.state_machine_version
     ));
-    if status.lock_clock_lag_ms > LOCK_CLOCK_LAG_WARNING_MS {
-        let seconds = status.lock_clock_lag_ms / 1000;
-        text.line(format!(
-            "object locks expire {seconds} s late, because this machine was off or suspended, or its clock jumped; if the clock is correct, run `cairn raft confirm-clock`"
-        ));
+    for finding in status.clock.findings() {
+        text.line(finding);
     }
     let mut table = Table::new(&["NODE", "MEMBER", "ROLE", "MATCHED", "LAG", "LAST CONTACT"]);
     for member in &status.members {

@@ -4,6 +4,7 @@
 
 mod backup;
 mod change_feed;
+mod clocks;
 mod cluster;
 mod data_loss;
 mod dead_disk;

@@ -27,6 +27,7 @@ pub mod latency;
 mod machine;
 mod model;
 mod notifications;
+pub mod periods;
 pub mod power;
 pub mod recovery;
 pub mod rollback;

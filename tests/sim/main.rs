@@ -82,6 +82,11 @@ fn full_disk_accepts_writes_after_deletes() {
 }
 
 #[test]
+fn no_period_ends_early() {
+    Seeds { test: "no_period_ends", default_count: 2, long_count: 300 }.run(cluster::periods::simulate);
+}
+
+#[test]
 fn leader_clock_jump_does_not_delay_repair() {
     with_large_stack(cluster::scenarios::leader_clock_jump);
 }

@@ -200,7 +200,7 @@ impl<'a> Round<'a> {
     /// The timelines below this one may be the only copy of another history. Only a finished recovery gives them up.
     fn spared_timelines(&self) -> Timeline {
         let Assignment { timeline, generation, recovered, .. } = *self.assignment;
-        let expired = earlier(self.shipper.client().confirmed_time(), RECOVERY_RETENTION);
+        let expired = self.older_than(RECOVERY_RETENTION);
         let is_given_up = timeline == generation && recovered.is_some_and(|recovered| recovered <= expired);
         if self.is_external() && !is_given_up { timeline } else { LogIndex(0) }
     }
@@ -332,8 +332,14 @@ impl<'a> Round<'a> {
         let window = self.assignment.row.destination.as_ref().map_or(0, |destination| destination.window_seconds);
         match Duration::from_secs(window) {
             Duration::ZERO => (Duration::ZERO, WallTime(u64::MAX)),
-            window => (window, earlier(self.shipper.client().confirmed_time(), window)),
+            window => (window, self.older_than(window)),
         }
+    }
+
+    /// The date up to which files are at least this old.
+    fn older_than(&self, age: Duration) -> WallTime {
+        let now = self.assignment.confirmed.min(self.shipper.client().confirmed_time());
+        self.assignment.clock.stored_cutoff(earlier(now, age))
     }
 
     fn up_to_date(&self) -> BackupProgress {

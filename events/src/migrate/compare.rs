@@ -94,8 +94,8 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
 
 /// Read-through imports a version with the time from an HTTP header, which has no milliseconds.
 fn is_same(row: &ObjectRow, is_ranked: bool, version: &Listed) -> bool {
-    let is_same_time =
-        row.modified == version.modified || (is_ranked && row.modified.0 == version.modified.0 / 1000 * 1000);
+    let is_same_time = row.modified.displayed() == version.modified
+        || (is_ranked && row.modified.displayed().0 == version.modified.0 / 1000 * 1000);
     is_same_time
         && row.object().map_or(version.is_delete_marker, |(attributes, _)| {
             !version.is_delete_marker
@@ -149,7 +149,7 @@ mod tests {
         let marker = ObjectRow {
             version,
             null: false,
-            modified,
+            modified: modified.into(),
             kind,
             older_null: None,
             writer: None,

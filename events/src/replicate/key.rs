@@ -7,6 +7,8 @@ use cairn_core::ObjectKey;
 use cairn_metadata::query::{self, Pending, Rollback};
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::change::end_of;
+use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::consumer::{DifferenceKind, FailureRow};
 use cairn_state_machine::rows::migration::MigrationKeyRow;
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
@@ -65,6 +67,7 @@ struct Local {
     /// A migration runs and no client has changed the key, so its absence does not mean that it was deleted.
     may_await_import: bool,
     rollback: Option<Rollback>,
+    clock: ClockRow,
 }
 
 /// What the attempts for one key share.
@@ -151,7 +154,8 @@ impl Worker<'_> {
         let may_await_import = BucketRow::get(view, &self.id.0)?.is_none_or(|bucket| bucket.migration.is_some())
             && !MigrationKeyRow::get(view, &(self.id.0, key.clone()))?.is_some_and(|row| row.changed);
         let rollback = Rollback::last(view)?;
-        Ok(rule.map(|rule| Local { newest, rule, may_await_import, rollback }))
+        let clock = ClockRow::read(view)?;
+        Ok(rule.map(|rule| Local { newest, rule, may_await_import, rollback, clock }))
     }
 
     pub(super) async fn slots(&self, count: u32) -> SemaphorePermit<'_> {
@@ -176,7 +180,7 @@ impl Worker<'_> {
         };
         drop(slot);
         let local = self.local(&self.deps.client.read().await.map_err(WorkerError::from)?, key)?;
-        let Some(Local { newest, rule, may_await_import, rollback }) = local else { return Ok(true) };
+        let Some(Local { newest, rule, may_await_import, rollback, clock }) = local else { return Ok(true) };
         let sent = remote.as_ref().and_then(|remote| Source::of(self.deps.cluster, remote));
         let object = newest.as_ref().and_then(|row| {
             let (attributes, source) = (row.object()?.0, Source::new(self.deps.cluster, row));
@@ -207,7 +211,7 @@ impl Worker<'_> {
             return Ok(true);
         }
         task.difference = Some(difference);
-        stamp = newest.as_ref().map_or(stamp, ObjectRow::stamp);
+        stamp = newest.as_ref().map_or(clock.stamp(stamp), |row| row.corrected_stamp(&clock));
         // A rollback may have undone later changes of the key. Only an administrator can discard their replicas.
         let undone = rollback.filter(|it| it.is_after(stamp.last_position()) && repair != Some(Repair::All));
         let is_replica_later = sent.as_ref().map(|sent| sent.revision > stamp.last_position());
@@ -244,7 +248,8 @@ impl Worker<'_> {
         let recovery = undone.and_then(|it| it.recovery).filter(|_| remote.is_none() && object.is_some());
         if task.overrides && may_override {
             // Not this node's clock: if it is ahead of the log, a delete marker would supersede the key's next changes.
-            stamp.time = stamp.time.max(self.deps.client.applied_time());
+            let present = Stamp::new(self.deps.client.applied_time(), end_of(self.deps.client.applied_index()));
+            stamp.time = stamp.time.max(clock.stamp(present).time);
         } else if let Some((_, began)) = recovery.filter(|_| task.overrides) {
             stamp.time = stamp.time.max(began);
         }

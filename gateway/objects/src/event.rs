@@ -50,7 +50,7 @@ impl EventFormat {
             Some("") => "Anonymous",
             author => author.unwrap_or("cairn"),
         };
-        self.record(name, (change.time, author), rule, &object, position)
+        self.record(name, (change.time.displayed(), author), rule, &object, position)
     }
 
     /// Reports that events up to `position` were lost.

@@ -1,9 +1,10 @@
 //! Resolves a key and an optional version id to an object version.
 
-use cairn_core::{BucketId, DataKey, LogIndex, ObjectKey, VersionId, WallTime};
+use cairn_core::{BucketId, DataKey, LogIndex, ObjectKey, VersionId};
 use cairn_metadata::{View, query};
 use cairn_state_machine::operation::{NewContent, VersionChoice};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
+use cairn_state_machine::rows::clock::{ClockRow, StoredDate};
 use cairn_state_machine::rows::object::{Attributes, Content, ObjectRow, VersionKind};
 
 use crate::encryption::digests::DigestView;
@@ -23,7 +24,7 @@ pub struct ObjectVersion {
     pub is_replica: bool,
     /// The version id for the response. `None` if the bucket was never versioned and the request named no version.
     pub version_id: Option<String>,
-    pub modified: WallTime,
+    pub modified: StoredDate,
     pub attributes: Attributes,
     pub content: Content,
 }
@@ -76,9 +77,15 @@ pub fn find(
     let (revision, is_replica) = (row.revision(), row.is_replica());
     let ObjectRow { version, null, modified, kind, .. } = row;
     let version_id = || format_version_id(version, null);
-    let VersionKind::Object { attributes, content } = kind else {
-        return Err(ObjectError::DeleteMarker { version_id: version_id(), named: named.then_some(modified) });
+    let VersionKind::Object { mut attributes, content } = kind else {
+        return Err(ObjectError::DeleteMarker {
+            version_id: version_id(),
+            named: named.then_some(modified.displayed()),
+        });
     };
+    if let Some(lock) = &mut attributes.lock {
+        *lock = lock.corrected(modified, ClockRow::read(view)?.corrected(modified, version.index));
+    }
     // A bucket that was never versioned reports no version ids.
     let version_id = (is_versioned || named).then(version_id);
     let view = view.clone();

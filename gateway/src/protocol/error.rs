@@ -116,7 +116,7 @@ impl From<MomentError> for GatewayError {
         Self::Request(match error {
             MomentError::NoHistory => custom_error(StatusCode::NOT_FOUND, "NoSuchHistory", message),
             MomentError::NoSuchSnapshot(_) => custom_error(StatusCode::NOT_FOUND, "NoSuchSnapshot", message),
-            MomentError::Future { .. } | MomentError::Migrating { .. } => {
+            MomentError::Future { .. } | MomentError::Uncertain { .. } | MomentError::Migrating { .. } => {
                 custom_error(StatusCode::BAD_REQUEST, "InvalidMoment", message)
             }
             MomentError::Expired { index, .. } => history_expired(message, index),

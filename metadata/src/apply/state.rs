@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::LogIndex;
 use cairn_core::watch::{Receiver, Sender};
+use cairn_core::{LogIndex, WallTime};
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::{Outcome, Table};
 use tokio::sync::Notify;
@@ -55,6 +55,8 @@ pub(crate) struct Applied {
 #[derive(Debug)]
 struct Inner {
     state: AppliedState,
+    /// The confirmed time of the last batch that this process has applied.
+    confirmed: Option<WallTime>,
     pressure: FlushPressure,
     rejections: RejectionHistory,
     hash_history: HashHistory,
@@ -132,6 +134,7 @@ impl Applied {
         let (pressure, rejections) = (FlushPressure::default(), RejectionHistory::starting_after(index));
         let inner = Inner {
             state,
+            confirmed: None,
             pressure,
             rejections,
             hash_history: HashHistory::default(),
@@ -164,6 +167,13 @@ impl Applied {
         self.inner().state.clone()
     }
 
+    /// The time by which periods end. It falls when the clocks do. A client always finds that of a batch, its session's first.
+    pub(crate) fn confirmed_time(&self) -> WallTime {
+        let inner = self.inner();
+        inner.confirmed.unwrap_or(WallTime::LATEST).min(inner.state.confirmed_time())
+    }
+
+    /// The last date, and the highest confirmed time.
     pub(crate) fn times(&self) -> Timestamps {
         let inner = self.inner();
         Timestamps { date: inner.state.time, confirmed: inner.state.confirmed_time() }
@@ -246,6 +256,7 @@ impl Applied {
             inner.state.record_term(step.position);
         }
         inner.state.record(&step);
+        inner.confirmed = step.times.map(|times| times.confirmed).or(inner.confirmed);
         let effects_hash = inner.state.effects_hash;
         inner.hash_history.record(index, effects_hash);
         inner.rejections.record(index, step.outcomes);
@@ -385,10 +396,12 @@ impl AppliedState {
         if step.needs_backup {
             self.last_change = Some(step.position.index);
         }
-        let times = step.times.unwrap_or_default();
-        let confirmed = self.confirmed_time().max(times.confirmed);
-        self.time = self.time.max(times.date);
-        self.confirmed = (confirmed != self.time).then_some(confirmed);
+        if let Some(times) = step.times {
+            // Setting the date back also lowers the highest confirmed time.
+            let confirmed = self.confirmed_time().max(times.confirmed);
+            self.time = times.date;
+            self.confirmed = (confirmed < self.time).then_some(confirmed);
+        }
         self.log_bytes += step.entry_bytes as u64;
         if let Some(membership) = &step.membership {
             self.membership = Some((step.position, membership.clone()));

@@ -8,7 +8,8 @@
 //!          ^ the log starts here
 //! ```
 
-use cairn_core::WallTime;
+use cairn_core::{LogIndex, WallTime};
+use cairn_state_machine::rows::clock::ClockRow;
 
 use crate::config::RetentionPolicy;
 use crate::raft::{AppliedState, PURGE_POINTS_MAX, Position, PurgePoint};
@@ -32,7 +33,12 @@ impl RetentionPlan {
 const GENESIS: PurgePoint = PurgePoint { last: Position { term: 0, index: 0 }, time: WallTime(0), log_bytes: 0 };
 
 /// Adds a purge point for the new run and drops those beyond the limits on age, size and count.
-pub(crate) fn plan(before: &[PurgePoint], applied: &AppliedState, policy: RetentionPolicy) -> RetentionPlan {
+pub(crate) fn plan(
+    before: &[PurgePoint],
+    applied: &AppliedState,
+    policy: RetentionPolicy,
+    clock: &ClockRow,
+) -> RetentionPlan {
     let Some(last) = applied.last else { return RetentionPlan { purge_points: before.to_vec() } };
     // Use the quorum-confirmed time, so that a wrong clock cannot purge history.
     let newest = PurgePoint { last, time: applied.confirmed_time(), log_bytes: applied.log_bytes };
@@ -41,10 +47,11 @@ pub(crate) fn plan(before: &[PurgePoint], applied: &AppliedState, policy: Retent
     let mut purge_points = if before.is_empty() { vec![GENESIS] } else { before.to_vec() };
     purge_points.retain(|point| point.last.index < last.index);
     purge_points.push(newest);
+    let written = |point: &PurgePoint| clock.period_start(point.time.into(), LogIndex(point.last.index));
     // The entries between two purge points are as old as the later one. The log's size from a purge point on is the
     // bytes written since.
     let exceeds_limits =
-        |pair: &[PurgePoint]| pair[1].time < oldest_time || newest.log_bytes - pair[0].log_bytes > policy.bytes;
+        |pair: &[PurgePoint]| written(&pair[1]) < oldest_time || newest.log_bytes - pair[0].log_bytes > policy.bytes;
     let beyond = purge_points.windows(2).take_while(|pair| exceeds_limits(pair)).count();
     let excess = purge_points.len().saturating_sub(PURGE_POINTS_MAX);
     purge_points.drain(..beyond.max(excess));
@@ -70,7 +77,7 @@ mod tests {
 
     #[test]
     fn first_flush_retains_whole_log() {
-        let planned = plan(&[], &applied(40, 1_000_000, 900), POLICY);
+        let planned = plan(&[], &applied(40, 1_000_000, 900), POLICY, &ClockRow::default());
         assert_eq!(planned.purge_points, [GENESIS, purge_point(40, 1_000_000, 900)]);
         assert_eq!(planned.purge_up_to(), None);
     }
@@ -78,16 +85,16 @@ mod tests {
     #[test]
     fn history_beyond_age_or_size_limit_is_purged() {
         let before = [purge_point(10, 5, 100), purge_point(20, 50, 200), purge_point(30, 90, 900)];
-        let kept = plan(&before, &applied(40, 100, 1000), POLICY);
+        let kept = plan(&before, &applied(40, 100, 1000), POLICY, &ClockRow::default());
         assert_eq!(kept.purge_points.len(), 4);
         assert_eq!(kept.purge_up_to(), Some(before[0].last), "the log already starts there");
-        let old = plan(&before, &applied(40, 160, 1000), POLICY);
+        let old = plan(&before, &applied(40, 160, 1000), POLICY, &ClockRow::default());
         assert_eq!(
             old.purge_points,
             [before[1], before[2], purge_point(40, 160, 1000)],
             "some entries after 20 are within the age limit"
         );
-        let large = plan(&before, &applied(40, 100, 1300), POLICY);
+        let large = plan(&before, &applied(40, 100, 1300), POLICY, &ClockRow::default());
         assert_eq!(large.purge_points, [before[2], purge_point(40, 100, 1300)]);
         assert_eq!(large.purge_up_to(), Some(before[2].last));
     }
@@ -95,7 +102,7 @@ mod tests {
     #[test]
     fn zero_retention_purges_all_flushed_entries() {
         let none = RetentionPolicy { age: Duration::ZERO, bytes: 0 };
-        let planned = plan(&[purge_point(10, 5, 100)], &applied(20, 6, 101), none);
+        let planned = plan(&[purge_point(10, 5, 100)], &applied(20, 6, 101), none, &ClockRow::default());
         assert_eq!(planned.purge_points, [purge_point(20, 6, 101)]);
         assert_eq!(planned.purge_up_to(), Some(Position { term: 1, index: 20 }));
     }
@@ -103,7 +110,7 @@ mod tests {
     #[test]
     fn purge_points_are_bounded() {
         let before: Vec<_> = (1..=PURGE_POINTS_MAX as u64).map(|n| purge_point(n, 50, 50)).collect();
-        let planned = plan(&before, &applied(1000, 50, 50), POLICY);
+        let planned = plan(&before, &applied(1000, 50, 50), POLICY, &ClockRow::default());
         assert_eq!(planned.purge_points.len(), PURGE_POINTS_MAX);
         assert_eq!(planned.purge_up_to(), Some(before[1].last));
     }

@@ -14,34 +14,34 @@
 mod batch;
 mod encoded;
 mod forward;
+mod timestamps;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::{Clock, LogIndex};
+use cairn_core::LogIndex;
 use cairn_state_machine::{Operation, Outcome, Rejection, RequestId};
 use minicbor::{Decode, Encode};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::apply::state::Applied;
 use crate::client::session::Session;
 use crate::client::session::window::WindowFull;
-use crate::config::MetadataConfig;
 use crate::error::{NoWriteQuorum, ProposeError};
-use crate::leader::clock::LeaderClock;
+use crate::leader::clock::confirm::Confirmation;
 use crate::leader::{LeaderBackoff, LeaderClient, LeaderLocation};
+use crate::node::Inner as Node;
 use crate::peers::PeerError;
 use crate::raft::WriteError;
-use crate::tasks::Tasks;
 use batch::{BatchBuilder, Versions};
 use encoded::EncodedOperations;
+use timestamps::Timestamper;
 
 /// Maximum number of entries in flight. More would keep the device busy while the state machine runs, but would split
 /// the load into smaller entries, each with a fixed cost. Measured on a single voter, one entry commits 1.5 times as
-/// much as two with 64 clients, and the same with 512.
+/// much as two with 64 clients, and the same with 512. The timestamps also rely on the previous entry having been applied.
 const ENTRIES_IN_FLIGHT_MAX: u32 = 1;
 
 /// Maximum number of batches in flight to a remote leader. More than one, so that later proposals do not wait for an
@@ -78,13 +78,17 @@ enum Origin {
     /// Forwarded by a follower. It is never forwarded again: this node either proposes it or responds that it is not
     /// the leader.
     Peer(Option<RequestId>),
+    /// An operator's confirmation of the clocks. It has no operations, and is not forwarded.
+    Operator(Confirmation),
+    /// Added by the leader to its own entry. No caller waits for it.
+    Leader,
 }
 
 impl Origin {
     /// The request id, including the session's lowest outstanding request number.
     fn request(&self) -> Option<RequestId> {
         match self {
-            Self::NoSession => None,
+            Self::NoSession | Self::Operator(_) | Self::Leader => None,
             Self::Session(session, number) => Some(request_id(session, *number)),
             Self::Peer(request) => *request,
         }
@@ -123,6 +127,21 @@ impl Proposer {
     pub(crate) async fn without_session(&self, operations: &[Operation]) -> Result<ProposalResponse, ProposeError> {
         let operations = Arc::new(EncodedOperations::encode(operations)?);
         self.propose_with_timeout(None, operations).await
+    }
+
+    /// On the leader, commits an entry that is dated with this confirmation.
+    pub(crate) async fn confirm_clock(&self, confirmation: Confirmation) -> Result<(), ProposeError> {
+        if let Some(read_only) = &self.read_only {
+            return Err(ProposeError::ReadOnly((**read_only).clone()));
+        }
+        let operations = Arc::new(EncodedOperations::encode(&[])?);
+        let (reply, response) = oneshot::channel();
+        let waiting = QueuedProposal { origin: Origin::Operator(confirmation), operations, reply };
+        self.queue.try_send(waiting).map_err(|_| ProposeError::Overloaded)?;
+        match tokio::time::timeout(self.leader.timeout, response).await {
+            Ok(Ok(Ok(_))) => Ok(()),
+            _ => Err(ProposeError::Unavailable("the leader has changed or has no quorum; run `cairn status`".into())),
+        }
     }
 
     /// Proposes operations as a session request, which takes effect exactly once.
@@ -231,34 +250,22 @@ impl Proposer {
 #[derive(Debug)]
 pub(crate) struct Queue(mpsc::Receiver<QueuedProposal>);
 
-pub(crate) struct Batcher {
-    pub(crate) leader: LeaderClient,
-    pub(crate) config: Arc<MetadataConfig>,
-    pub(crate) applied: Arc<Applied>,
-    pub(crate) rows: cairn_lsm::LsmStore,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) leader_clock: Arc<Mutex<LeaderClock>>,
-    pub(crate) tasks: Tasks,
-}
-
-impl Batcher {
-    /// Waits until this leader has applied everything committed in earlier terms, and returns its term. Until then it
-    /// knows neither the last timestamp nor the state machine version.
-    async fn catch_up_as_leader(&self) -> Option<u64> {
-        let known = *self.leader.raft.leadership().borrow();
-        if known.leader != Some(self.leader.raft.id()) {
-            return None;
-        }
-        let index = self.leader.raft.read_index().await.ok()?;
-        self.applied.watch().wait_for(|applied| *applied >= index).await.ok()?;
-        Some(known.term)
+/// Waits until this leader has applied everything committed in earlier terms, and returns its term. Until then it
+/// knows neither the last timestamp nor the state machine version.
+async fn catch_up_as_leader(node: &Node) -> Option<u64> {
+    let known = *node.raft.leadership().borrow();
+    if known.leader != Some(node.raft.id()) {
+        return None;
     }
+    let index = node.raft.read_index().await.ok()?;
+    node.applied.watch().wait_for(|applied| *applied >= index).await.ok()?;
+    Some(known.term)
 }
 
 /// Batches proposals until shutdown, then closes the queue and waits for the entries in flight.
-pub(crate) async fn run_batcher(Queue(mut queue): Queue, batcher: Batcher) {
-    let leader = batcher.leader.clone();
-    let Batcher { config, applied, clock, tasks, .. } = &batcher;
+pub(crate) async fn run_batcher(Queue(mut queue): Queue, node: Arc<Node>) {
+    let Node { leader, config, applied, tasks, .. } = &*node;
+    let mut timestamper = Timestamper::new(node.clone());
     let stopping = tasks.stopping();
     let writing = Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX as usize));
     let forwarding = Arc::new(Semaphore::new(FORWARDS_IN_FLIGHT_MAX as usize));
@@ -278,7 +285,8 @@ pub(crate) async fn run_batcher(Queue(mut queue): Queue, batcher: Batcher) {
             },
         };
         let Some(first) = next else { break };
-        let in_flight = if leader.locate() == LeaderLocation::Local { &writing } else { &forwarding };
+        let was_leader = leader.locate() == LeaderLocation::Local;
+        let in_flight = if was_leader { &writing } else { &forwarding };
         // Leadership may change during this wait. The entry in flight then completes with an error.
         let Some(permit) = acquire_permit(in_flight, &stopping, leader.timeout).await else {
             tracing::warn!("shutting down with a log entry in flight; queued proposals are dropped");
@@ -289,26 +297,37 @@ pub(crate) async fn run_batcher(Queue(mut queue): Queue, batcher: Batcher) {
         left_over = batch.fill(&mut queue, last_batch_len).await;
         last_batch_len = batch.count();
         match leader.locate() {
+            // The permit does not exclude another entry in flight.
+            LeaderLocation::Local if !was_leader => batch.fail_not_leader(),
             LeaderLocation::Local => {
                 if caught_up_term != Some(leader.raft.leadership().borrow().term) {
                     caught_up_term = tokio::select! {
                         biased;
                         () = stopping.cancelled() => None,
-                        known = tokio::time::timeout(leader.timeout, batcher.catch_up_as_leader()) => known.ok().flatten(),
+                        known = tokio::time::timeout(leader.timeout, catch_up_as_leader(&node)) => known.ok().flatten(),
                     };
                     if caught_up_term.is_none() {
                         batch.fail_not_leader();
                         continue;
                     }
+                    timestamper.begin_term();
                 }
-                if batcher.rows.backlog().is_full() {
+                if node.rows.backlog().is_full() {
                     batch.refuse_client_writes();
                 }
-                let times = {
-                    let sole_voter = leader.raft.leadership().borrow().voters <= 1;
-                    let mut leader_clock = batcher.leader_clock.lock().unwrap_or_else(PoisonError::into_inner);
-                    leader_clock.assign((clock.wall(), clock.elapsed()), applied.times(), sole_voter)
+                let times = match timestamper.assign(&mut batch).await {
+                    Ok(times) => times,
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot read the corrections of the time; refusing writes. Check the drives");
+                        batch.fail_busy();
+                        continue;
+                    }
                 };
+                // Another leader may have written while the clocks were read.
+                if caught_up_term != Some(leader.raft.leadership().borrow().term) {
+                    batch.fail_not_leader();
+                    continue;
+                }
                 let versions = Versions { active: applied.version(), supported: config.version_max };
                 let Some((entry, replies)) = batch.finish(versions, times) else { continue };
                 let done = move |result| {

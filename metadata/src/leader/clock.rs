@@ -1,27 +1,36 @@
-//! Assigns the timestamps that a leader writes into the log. Pure: the caller supplies the wall and monotonic clock
-//! readings.
+//! Assigns the timestamps that a leader writes into the log, and decides which earlier ones need a correction (ADR 0098). Pure: the
+//! caller supplies the clock readings.
 //!
 //! ```text
-//! leader's wall clock ---> date ------------------------------------------> Last-Modified, audit log
-//!        | capped at: last trusted time + monotonic time since + slack
-//!        +---------------> confirmed time: never ahead of a quorum -------> object lock expiry, log retention
+//! the clocks             date (starts periods)           confirmed time (ends periods)
+//! a majority agrees      the majority's                  the majority's
+//! no majority agrees     carried forward; provisional    capped
+//! there is only one      that clock's                    capped
+//! behind the last date   held; provisional               as above, so it falls
 //! ```
-//! A new leader trusts the time in the log, and after that the time confirmed by a majority of the voters' clocks. A
-//! clock that jumps ahead therefore cannot expire an object lock, even briefly; a deletion that this allowed could not
-//! be undone. With several voters the date is capped too. Neither timestamp ever decreases, so a clock that is years
-//! ahead would otherwise freeze the log's time for years.
-//!
-//! A sole voter has no other clock to check, and cannot tell downtime from a clock jump. It takes the date from its own
-//! clock, because users see it, but locks expire later by the length of the downtime until an operator confirms the
-//! clock.
+//! The cap is the last trusted time plus the monotonic time since. A single clock that jumps ahead therefore ends no period. The
+//! confirmed time jumps only with a majority or at an operator's request, and the same entry then corrects the dates that were early.
 
-use std::time::Duration;
+pub(crate) mod confirm;
+pub(crate) mod reading;
 
-use cairn_core::{MonotonicTime, WallTime};
+use cairn_core::WallTime;
+use cairn_state_machine::rows::clock::{ClockRow, Provisional, Shift, TimeChange};
 
-/// How far the wall clock may run ahead of the monotonic clock. Allows for clock corrections and the age of the
-/// quorum's readings.
-const SLACK: Duration = Duration::from_secs(5);
+use self::confirm::{Confirmation, Gap};
+use self::reading::{Agreement, Now, Reading, RunningTime};
+
+/// Smaller steps of a clock are ordinary adjustments.
+const SLACK_MS: u64 = 5_000;
+
+/// Clocks that differ by more than this disagree, and a log time that is further off is reported.
+pub const CLOCK_TOLERANCE_MS: u64 = 60_000;
+
+/// After a pause, clocks lag until they are synchronized. A step therefore also corrects the dates of this long before it.
+const SYNCHRONIZATION_MS: u64 = 3_600_000;
+
+/// For this long after the first entry, the first majority overrules a founder whose clock is ahead.
+const FORMATION_MS: u64 = 3_600_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Timestamps {
@@ -31,153 +40,122 @@ pub(crate) struct Timestamps {
     pub(crate) confirmed: WallTime,
 }
 
-impl Timestamps {
-    fn max_each(self, other: Self) -> Self {
-        let date = self.date.max(other.date);
-        Self { date, confirmed: self.confirmed.max(other.confirmed).min(date) }
-    }
+/// The rows that corrections depend on. A log without them cannot record corrections yet.
+#[derive(Debug)]
+pub(crate) struct ClockRows {
+    pub(crate) clock: ClockRow,
+    pub(crate) bootstrapped: WallTime,
 }
 
-/// A leader's estimate of the current time.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct LeaderClock {
-    last: Timestamps,
-    /// A trusted wall-clock time and the monotonic reading at which it was valid.
-    trusted: Option<(WallTime, MonotonicTime)>,
+    /// The cap of the confirmed time, without the slack. `None` before the log's first entry, whose clock is trusted.
+    trusted: Option<RunningTime>,
+    /// The last date.
+    carried: RunningTime,
+    /// The time before any step that may not be in the log yet. It outlasts terms, so that a new leader can tell a step from downtime.
+    unstepped: RunningTime,
+    /// While the date is held: the first reading since the clocks last stepped.
+    held_at: Option<(WallTime, RunningTime)>,
 }
 
 impl LeaderClock {
-    /// Returns the timestamps for the next batch: `wall`, capped by the trusted time, and never earlier than any
-    /// already assigned or applied. The clock that writes the very first batch is trusted. `sole_voter` means that
-    /// there is no other clock to check.
+    pub(crate) fn new(now: Now) -> Self {
+        let own = RunningTime::new(now.wall, now);
+        Self { trusted: None, carried: own, unstepped: own, held_at: None }
+    }
+
+    /// `applied` has the log's last date and its highest confirmed time.
+    pub(crate) fn begin_term(&mut self, now: Now, applied: Timestamps) {
+        // The logged time already includes the slack. Adding it again in each term would let the time run away.
+        let trusted = RunningTime::new(earlier(applied.confirmed, SLACK_MS), now);
+        self.trusted = (applied != Timestamps::default()).then_some(trusted);
+        self.carried = RunningTime::new(applied.date, now);
+        self.held_at = None;
+    }
+
+    /// Returns the timestamps of the entry after the one dated `previous`, and the change with which it must begin.
     pub(crate) fn assign(
         &mut self,
-        (wall, elapsed): (WallTime, MonotonicTime),
-        applied: Timestamps,
-        sole_voter: bool,
-    ) -> Timestamps {
-        if applied != Timestamps::default() {
-            // The logged time already includes the slack. Adding it again for each entry would let the time run away.
-            self.confirm(earlier(applied.confirmed, SLACK), elapsed);
-        }
-        let trusted = self.trusted.get_or_insert((wall, elapsed));
-        let confirmed = wall.min(later(later(trusted.0, elapsed.since(trusted.1)), SLACK));
-        let date = if sole_voter { wall } else { confirmed };
-        self.last = self.last.max_each(applied).max_each(Timestamps { date: date.max(confirmed), confirmed });
-        self.last
-    }
+        now: Now,
+        reading: &Reading,
+        previous: WallTime,
+        rows: Option<&ClockRows>,
+        confirmation: Confirmation,
+    ) -> (Timestamps, Option<TimeChange>) {
+        let (low, high) = reading.bounds(now);
+        let is_majority = reading.agreement == Agreement::Majority;
+        let is_disputed = reading.is_disputed();
+        let confirmation = if is_disputed { Confirmation::default() } else { confirmation };
+        let carried = self.carried.at(now);
+        let estimate = match reading.agreement {
+            Agreement::Alone | Agreement::Majority => high,
+            Agreement::Disputed => carried.clamp(low, high),
+            Agreement::Unanswered => carried,
+        };
+        let is_behind = excess(previous, estimate) > SLACK_MS;
+        let first_majority = rows.filter(|rows| is_majority && !rows.clock.had_majority);
+        let overrules_founder = first_majority.is_some_and(|rows| excess(previous, rows.bootstrapped) < FORMATION_MS);
+        let sets_back = is_behind && rows.is_some() && (confirmation.set_back || overrules_founder);
+        let date = if sets_back { estimate } else { estimate.max(previous) };
 
-    /// Records a trusted lower bound on the current time.
-    pub(crate) fn confirm(&mut self, time: WallTime, elapsed: MonotonicTime) {
-        if self.trusted_now(elapsed).is_none_or(|now| now < time) {
-            self.trusted = Some((time, elapsed));
-        }
-    }
+        // A cap that ran on while the date is held would shorten the periods that begin meanwhile.
+        let capped = self.trusted.map_or(low, |trusted| trusted.at(now)).min(date);
+        let trusted = if is_majority || confirmation.gap.is_some() { capped.max(low) } else { capped };
+        let times = Timestamps { date, confirmed: low.min(date).min(WallTime(trusted.0.saturating_add(SLACK_MS))) };
+        self.trusted = Some(RunningTime::new(trusted, now));
+        self.carried = RunningTime::new(date, now);
 
-    fn trusted_now(&self, elapsed: MonotonicTime) -> Option<WallTime> {
-        self.trusted.map(|(time, at)| later(time, elapsed.since(at)))
+        let step = excess(date, self.unstepped.at(now)).min(excess(date, previous));
+        let has_stepped = step > CLOCK_TOLERANCE_MS && reading.agreement != Agreement::Alone;
+        if !has_stepped {
+            self.unstepped = self.carried;
+        }
+        let Some(ClockRows { clock, .. }) = rows else { return (times, None) };
+
+        let before = clock.provisional;
+        let is_held = date > estimate && (is_behind || before.is_some());
+        // Clocks that reach the date without a step may have been right since the hold began, and the dates ahead of them.
+        let held_at = self.held_at.filter(|(_, running)| running.at(now).0.abs_diff(estimate.0) <= SLACK_MS);
+        self.held_at = is_held.then(|| held_at.unwrap_or((estimate, RunningTime::new(estimate, now))));
+        let error = excess(date, carried);
+        let provisional = (is_held || is_disputed).then(|| Provisional {
+            since: before.map_or(previous, |before| before.since),
+            held_at: before.and_then(|before| before.held_at).or(is_behind.then_some(estimate)),
+            is_steady: !is_behind && before.is_none_or(|before| before.is_steady && error <= SLACK_MS),
+            is_disputed,
+        });
+
+        let mut shifts = Vec::new();
+        let since = before.map_or(previous, |before| before.since).min(date);
+        if sets_back || (before.is_some() && provisional.is_none()) {
+            if sets_back || !is_majority || before.is_some_and(|before| !before.is_steady) {
+                shifts.push(Shift { since: held_at.map_or(since, |(time, _)| time.min(since)), step: None });
+            } else if error > SLACK_MS {
+                shifts.push(Shift { since, step: Some(error) });
+            }
+        }
+        let lag = excess(trusted, capped);
+        match confirmation.gap {
+            Some(Gap::WasBehind { since }) if lag > SLACK_MS => shifts.push(Shift { since, step: Some(lag) }),
+            // Nothing shows whether the founder was off or its clock was behind, and only the second needs a correction.
+            _ if first_majority.is_some() && lag > CLOCK_TOLERANCE_MS => {
+                shifts.push(Shift { since: WallTime(0), step: Some(excess(date, capped)) });
+            }
+            _ if has_stepped => shifts.push(Shift { since: earlier(since, SYNCHRONIZATION_MS), step: Some(step) }),
+            _ => {}
+        }
+        let is_changed = !shifts.is_empty() || provisional != before || first_majority.is_some();
+        let had_majority = clock.had_majority || is_majority;
+        (times, is_changed.then_some(TimeChange { previous, shifts, provisional, had_majority }))
     }
 }
 
-fn earlier(time: WallTime, by: Duration) -> WallTime {
-    WallTime(time.0.saturating_sub(u64::try_from(by.as_millis()).unwrap_or(u64::MAX)))
+fn earlier(time: WallTime, by_ms: u64) -> WallTime {
+    WallTime(time.0.saturating_sub(by_ms))
 }
 
-fn later(time: WallTime, by: Duration) -> WallTime {
-    WallTime(time.0.saturating_add(u64::try_from(by.as_millis()).unwrap_or(u64::MAX)))
-}
-
-/// The latest time that a majority of `voters` clocks have reached.
-pub(crate) fn quorum_time(mut clocks: Vec<WallTime>, voters: usize) -> Option<WallTime> {
-    clocks.sort_unstable();
-    clocks.into_iter().rev().nth(voters / 2)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const YEARS: u64 = 10 * 365 * 24 * 3600;
-
-    fn wall(seconds: u64) -> WallTime {
-        WallTime(1_700_000_000_000 + seconds * 1000)
-    }
-
-    fn at(seconds: u64) -> MonotonicTime {
-        MonotonicTime(Duration::from_secs(seconds))
-    }
-
-    fn both(seconds: u64) -> Timestamps {
-        Timestamps { date: wall(seconds), confirmed: wall(seconds) }
-    }
-
-    #[test]
-    fn time_never_decreases() {
-        for sole_voter in [false, true] {
-            let mut clock = LeaderClock::default();
-            assert_eq!(clock.assign((wall(50), at(0)), Timestamps::default(), sole_voter), both(50));
-            assert_eq!(clock.assign((wall(40), at(1)), both(50), sole_voter), both(50));
-            assert_eq!(clock.assign((wall(55), at(2)), both(70), sole_voter), both(70), "another leader was ahead");
-            assert_eq!(clock.assign((wall(72), at(4)), both(70), sole_voter), both(72));
-        }
-    }
-
-    #[test]
-    fn clock_jump_ahead_is_not_trusted() {
-        let mut clock = LeaderClock::default();
-        assert_eq!(clock.assign((wall(0), at(100)), Timestamps::default(), false), both(0));
-        for second in 1..1000 {
-            assert_eq!(
-                clock.assign((wall(second + YEARS), at(100 + second)), Timestamps::default(), false),
-                both(second + 5)
-            );
-        }
-        assert_eq!(
-            clock.assign((wall(1001), at(1100)), Timestamps::default(), false),
-            both(1004),
-            "the time holds until the clock catches up"
-        );
-        assert_eq!(clock.assign((wall(1010), at(1110)), Timestamps::default(), false), both(1010));
-    }
-
-    #[test]
-    fn new_leader_continues_from_log_and_quorum_time() {
-        let mut clock = LeaderClock::default();
-        assert_eq!(clock.assign((wall(YEARS), at(7)), both(0), false), both(0));
-        clock.confirm(wall(3600), at(8));
-        assert_eq!(
-            clock.assign((wall(YEARS), at(9)), both(0), false),
-            both(3606),
-            "the whole cluster was down for an hour"
-        );
-        clock.confirm(wall(10), at(9));
-        assert_eq!(
-            clock.assign((wall(YEARS), at(10)), both(3606), false),
-            both(3607),
-            "an earlier quorum time does not move it back"
-        );
-    }
-
-    #[test]
-    fn sole_voter_advances_date_but_not_confirmed_time() {
-        let mut clock = LeaderClock::default();
-        let times = clock.assign((wall(3600), at(0)), both(0), true);
-        assert_eq!(times, Timestamps { date: wall(3600), confirmed: wall(0) });
-        let times = clock.assign((wall(3700), at(100)), times, true);
-        assert_eq!(times, Timestamps { date: wall(3700), confirmed: wall(100) });
-        // The operator confirms the clock.
-        clock.confirm(wall(3700), at(100));
-        assert_eq!(clock.assign((wall(3701), at(101)), times, true), both(3701));
-    }
-
-    #[test]
-    fn quorum_time_is_earliest_of_a_majority() {
-        let clocks = |seconds: &[u64]| seconds.iter().map(|&s| wall(s)).collect::<Vec<_>>();
-        assert_eq!(quorum_time(clocks(&[YEARS, 10, 12]), 3), Some(wall(12)));
-        assert_eq!(quorum_time(clocks(&[YEARS, 10]), 3), Some(wall(10)), "one voter did not respond");
-        assert_eq!(quorum_time(clocks(&[YEARS]), 3), None);
-        assert_eq!(quorum_time(clocks(&[YEARS, YEARS, 1, 2, 3]), 5), Some(wall(3)));
-        assert_eq!(quorum_time(clocks(&[YEARS, 1]), 2), Some(wall(1)));
-        assert_eq!(quorum_time(clocks(&[7]), 1), Some(wall(7)));
-    }
+/// The milliseconds by which `time` is later than `other`, or 0.
+fn excess(time: WallTime, other: WallTime) -> u64 {
+    time.0.saturating_sub(other.0)
 }

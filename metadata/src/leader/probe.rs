@@ -1,7 +1,7 @@
 //! Probes every member for its supported state machine version, its clock and its state hash.
 //!
 //! ```text
-//! the leader, periodically    a majority of clocks agree?   advance the confirmed time
+//! the leader, periodically    a majority of clocks agree?   it dates the entries (`clock`)
 //!                             a hash differs?               report the divergence
 //! any member, on request      all support a version?        the upgrade to it can be finalized
 //! ```
@@ -15,7 +15,6 @@ use futures::future::join_all;
 use minicbor::{Decode, Encode};
 
 use crate::apply::hash_history::HashSample;
-use crate::leader::clock;
 use crate::node::Inner as Node;
 use crate::peers::{PeerCall, PeerError};
 use crate::raft::MemberStatus;
@@ -98,14 +97,11 @@ async fn probe_all(node: &Node) {
     let members = node.raft.members();
     let responses = join_all(members.iter().map(|member| probe(node, member))).await;
     check_divergence(node, &members, &responses);
-    let voters = members.iter().filter(|member| member.is_voter).count();
-    let pairs = members.iter().zip(&responses);
-    let clocks =
-        pairs.filter(|(member, _)| member.is_voter).filter_map(|(_, response)| Some(response.as_ref()?.wall)).collect();
-    // A sole voter's clock would confirm itself.
-    if let Some(time) = clock::quorum_time(clocks, voters).filter(|_| voters > 1) {
-        node.leader_clock.lock().unwrap_or_else(PoisonError::into_inner).confirm(time, node.clock.elapsed());
-    }
+}
+
+/// A member's wall clock, if it responds.
+pub(crate) async fn wall_clock(node: &Node, member: &MemberStatus) -> Option<WallTime> {
+    Some(probe(node, member).await?.wall)
 }
 
 /// The nodes of the members that do not support this state machine version, or do not respond. Learners count, because they apply

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
 use cairn_state_machine::rows::change::{ChangeRow, end_of};
+use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::consumer::{ConsumerRow, FailureRow};
 use cairn_state_machine::rows::history::{HistoryRow, bucket_prefix};
 use cairn_state_machine::rows::object::ObjectRow;
@@ -111,10 +112,12 @@ pub fn lag<S: RowSource + ?Sized>(
     let start = HistoryRow::get(rows, &bucket)?.map_or(consumer.cursor, |history| history.feed_start());
     let mut lag = Lag { in_gap: consumer.cursor < start, ..Lag::default() };
     let mut cursor = ChangeCursor::after(rows, bucket, consumer.cursor.max(start));
+    let clock = ClockRow::read(rows)?;
     while lag.changes < limit
-        && let Some((_, change)) = cursor.advance()?
+        && let Some((position, change)) = cursor.advance()?
     {
-        (lag.changes, lag.oldest) = (lag.changes + 1, lag.oldest.or(Some(change.time)));
+        (lag.changes, lag.oldest) =
+            (lag.changes + 1, lag.oldest.or(Some(clock.corrected(change.time, position.index))));
     }
     Ok(lag)
 }

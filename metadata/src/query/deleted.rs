@@ -66,7 +66,7 @@ pub fn deleted_objects<S: RowSource + ?Sized>(
             if let Some((row, until)) = PastRows(rows, AsOf { index, ..present }).newest(&key)?
                 && let (Some((attributes, _)), Some(until)) = (row.object(), until)
             {
-                let deleted = ChangeRow::get(rows, &(bucket, until))?.map(|change| change.time);
+                let deleted = ChangeRow::get(rows, &(bucket, until))?.map(|change| change.time.displayed());
                 entries.push(DeletedEntry { key: key.clone(), size: attributes.size, index, deleted });
                 break;
             }

@@ -6,6 +6,7 @@ use core::str::FromStr;
 
 use cairn_core::{BucketId, LogIndex, VersionId, WallTime};
 use cairn_state_machine::rows::change::{ChangeRow, end_of};
+use cairn_state_machine::rows::clock::{ClockRow, StoredDate};
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::history::{
     HistoryRow, SnapshotNameRow, SnapshotRow, bucket_prefix, is_pin, validate_snapshot_name,
@@ -17,6 +18,7 @@ use time::macros::format_description;
 use time::{OffsetDateTime, PrimitiveDateTime};
 
 use super::changes::ChangeCursor;
+use crate::CLOCK_TOLERANCE_MS;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Moment {
@@ -80,6 +82,12 @@ pub enum MomentError {
     Expired { index: LogIndex, time: WallTime },
     #[error("the moment is in the future; it is now {} ({})", Moment::Time(*time), Moment::Index(*index))]
     Future { index: LogIndex, time: WallTime },
+    #[error(
+        "a clock was wrong around that time, so the moment could lack objects that existed then: use {} for the state before the \
+         uncertain changes, {} for that after them, or an index in between",
+        Moment::Index(*before), Moment::Index(*after)
+    )]
+    Uncertain { before: LogIndex, after: LogIndex },
     #[error("the moment was lost in a disaster recovery, which returned to {}", Moment::Index(*.0))]
     Lost(LogIndex),
     /// The rows at `index` are readable, but a key that they lack may have existed.
@@ -112,12 +120,16 @@ pub fn resolve_moment<S: RowSource + ?Sized>(
     now: WallTime,
 ) -> Result<LogIndex, MomentError> {
     let history = HistoryRow::get(rows, &bucket)?.filter(|it| it.settings.is_some()).ok_or(MomentError::NoHistory)?;
-    let mut index = readable_index((rows, present), bucket, &history, moment, now)?;
+    let clock = ClockRow::read(rows)?;
+    let mut index = readable_index((rows, present), bucket, &history, &clock, moment, now)?;
     for period in MigrationPeriod::all(&history, MigrationRow::get(rows, &bucket)?.as_ref()) {
         // The start and the end of a migration have no change rows.
         if let Moment::Time(time) = moment {
             let bounds = [(period.start, period.started)].into_iter().chain(period.end);
-            index = bounds.filter(|(_, date)| date <= time).map(|(bound, _)| bound).fold(index, Ord::max);
+            index = bounds
+                .filter(|&(bound, date)| clock.corrected(date.into(), bound) <= *time)
+                .map(|(bound, _)| bound)
+                .fold(index, Ord::max);
         }
         if period.contains(index) {
             return Err(MomentError::Migrating { index, end: period.end.map(|(end, _)| end) });
@@ -130,10 +142,11 @@ fn readable_index<S: RowSource + ?Sized>(
     (rows, present): (&S, LogIndex),
     bucket: BucketId,
     history: &HistoryRow,
+    clock: &ClockRow,
     moment: &Moment,
     now: WallTime,
 ) -> Result<LogIndex, MomentError> {
-    let (oldest, future) = (history.oldest_time(now), MomentError::Future { index: present, time: now });
+    let (oldest, future) = (history.oldest_time(clock, now), MomentError::Future { index: present, time: now });
     if let Moment::Index(index) = moment
         && let Some(recovered) = RecoveryRow::undone(rows, *index)?
     {
@@ -147,7 +160,7 @@ fn readable_index<S: RowSource + ?Sized>(
         Moment::Index(index) if *index > present => Err(future),
         Moment::Index(index) if *index >= history.horizon || is_pinned(rows, bucket, *index)? => Ok(*index),
         Moment::Time(time) if *time > now => Err(future),
-        Moment::Time(time) if *time >= oldest => Ok(index_at((rows, present), (bucket, history), *time)?),
+        Moment::Time(time) if *time >= oldest => index_at((rows, present), (bucket, history), clock, *time, now),
         _ => Err(MomentError::Expired { index: history.horizon, time: oldest }),
     }
 }
@@ -157,21 +170,45 @@ fn is_pinned<S: RowSource + ?Sized>(rows: &S, bucket: BucketId, index: LogIndex)
     Ok(Cursor::new(rows, Table::Snapshot, &prefix).advance()?.is_some())
 }
 
-/// A binary search over the change rows, whose times never decrease.
-fn index_at<S: RowSource + ?Sized>(
+/// The last index up to which the bucket's changes satisfy `holds`, by binary search.
+fn last_index_where<S: RowSource + ?Sized>(
     (rows, present): (&S, LogIndex),
     (bucket, history): (BucketId, &HistoryRow),
-    time: WallTime,
+    holds: impl Fn(StoredDate, LogIndex) -> bool,
 ) -> Result<LogIndex, RowError> {
     let (mut low, mut high) = (history.horizon.0, present.0);
     while low < high {
         let before = low + (high - low) / 2;
         match ChangeCursor::after(rows, bucket, end_of(LogIndex(before))).advance()? {
-            Some((position, change)) if change.time <= time => low = position.index.0,
+            Some((position, change)) if holds(change.time, position.index) => low = position.index.0,
             _ => high = before,
         }
     }
     Ok(LogIndex(low))
+}
+
+/// The index of the last change up to `time`, unless a wrong clock leaves open which that is.
+fn index_at<S: RowSource + ?Sized>(
+    (rows, present): (&S, LogIndex),
+    (bucket, history): (BucketId, &HistoryRow),
+    clock: &ClockRow,
+    time: WallTime,
+    now: WallTime,
+) -> Result<LogIndex, MomentError> {
+    // A date in the future is wrong, even if the log does not say so yet.
+    let was_written = |date, index| {
+        let is_past = clock.corrected(date, index).0 <= now.0.saturating_add(CLOCK_TOLERANCE_MS);
+        clock.was_written_by(date, index, time).filter(|_| is_past)
+    };
+    let before =
+        last_index_where((rows, present), (bucket, history), |date, index| was_written(date, index) == Some(true))?;
+    let next = ChangeCursor::after(rows, bucket, end_of(before)).advance()?;
+    if next.is_none_or(|(position, change)| was_written(change.time, position.index).is_some()) {
+        return Ok(before);
+    }
+    let after =
+        last_index_where((rows, present), (bucket, history), |date, index| was_written(date, index) != Some(false))?;
+    Err(MomentError::Uncertain { before, after })
 }
 
 /// The snapshots of a bucket, by ascending index.
@@ -197,10 +234,13 @@ pub fn history_has_work<S: RowSource + ?Sized>(
     let first = |after: VersionId| -> Result<Option<(VersionId, ChangeRow)>, RowError> {
         if history.change_bytes == 0 { Ok(None) } else { ChangeCursor::after(rows, bucket, after).advance() }
     };
+    let clock = ClockRow::read(rows)?;
     let is_full = ClusterRow::get(rows, &())?.is_some_and(|cluster| cluster.full.is_some());
     Ok(history.sweep.is_some()
         || history.has_expired_listener(now)
-        || first(history.expired)?.is_some_and(|(at, change)| history.may_expire((at, &change), now, low_on_space))
+        || first(history.expired)?
+            .is_some_and(|(at, change)| history.may_expire((at, &change), &clock, now, low_on_space))
         || (history.trimmed < history.expired
-            && first(history.trimmed)?.is_some_and(|(at, change)| history.may_trim((at, &change), now, is_full))))
+            && first(history.trimmed)?
+                .is_some_and(|(at, change)| history.may_trim((at, &change), &clock, now, is_full))))
 }

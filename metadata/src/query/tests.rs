@@ -43,7 +43,7 @@ pub(super) fn object(index: u64, marker: bool) -> ObjectRow {
     ObjectRow {
         version: at(index),
         null: false,
-        modified: WallTime(index),
+        modified: WallTime(index).into(),
         kind,
         older_null: None,
         writer: None,

@@ -272,13 +272,13 @@ pub(crate) struct AppliedState {
     /// runs of a simulation.
     #[cbor(n(2), with = "minicbor::bytes")]
     pub(crate) effects_hash: [u8; 32],
-    /// The time of the last batch. The leader never assigns an earlier one.
+    /// The time of the last batch. Only a correction sets it back.
     #[n(3)]
     pub(crate) time: WallTime,
     /// Total bytes of entries since the log was created.
     #[n(4)]
     pub(crate) log_bytes: u64,
-    /// The quorum-confirmed time of the last batch, if it differs from `time`.
+    /// The highest confirmed time of any batch, if it is before `time`.
     #[n(5)]
     pub(crate) confirmed: Option<WallTime>,
     /// The index of the last entry that a backup needs.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -177,11 +177,14 @@ pub(super) struct Machine {
     pub(super) running: Option<MetadataNode>,
     pub(super) machine_version: u8,
     /// The wall clock offset in milliseconds.
-    pub(super) clock_ahead: Arc<AtomicU64>,
+    pub(super) clock_ahead: Arc<AtomicI64>,
     starts: u64,
 }
 
 pub(super) struct Cluster {
+    /// The start and the first reading of synchronized clocks. Otherwise they differ, and jump at each restart.
+    pub(super) synchronized: Option<(Instant, u64)>,
+    pub(super) founder_clock_ahead: i64,
     pub(super) seed: u64,
     pub(super) net: Net,
     pub(super) machines: Vec<Machine>,
@@ -212,6 +215,8 @@ impl Cluster {
         let mut cluster = Self {
             seed,
             net: Net::new(seed),
+            synchronized: None,
+            founder_clock_ahead: 0,
             machines: Vec::new(),
             history_bytes: 1 << 30,
             machine_version: STATE_MACHINE_VERSION,
@@ -249,7 +254,8 @@ impl Cluster {
         machine.starts += 1;
         let files = machine.files.shared();
         let wall = 1_000_000 + machine.starts * 1_000_000 + number as u64 * 77_000;
-        let clock = Arc::new(PausedClock { start: Instant::now(), wall, ahead: machine.clock_ahead.clone() });
+        let (start, wall) = self.synchronized.unwrap_or((Instant::now(), wall));
+        let clock = Arc::new(PausedClock { start, wall, ahead: machine.clock_ahead.clone() });
         let drives = (0..DRIVES).map(|n| LogDrive { id: DriveId(n), dir: dir(n), files: files.clone() }).collect();
         let identity = LogIdentity { cluster: ClusterId(7), node, voter: VoterId(machine.member) };
         let mut options = Options::new(clock.clone());
@@ -300,6 +306,7 @@ impl Cluster {
     /// Bootstraps machine 0 and adds the others as voters.
     pub(super) async fn bootstrap(&mut self, voters: usize) -> Client {
         let first = self.add_machine();
+        self.machines[first].clock_ahead = Arc::new(self.founder_clock_ahead.into());
         self.machines[first].member = super::world::VOTER;
         let node = self.start(first).await.unwrap();
         assert!(matches!(node.ready().await, Err(StartError::NotBootstrapped)));

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use cairn_core::entropy::SeededEntropy;
@@ -29,13 +29,14 @@ pub(super) struct PausedClock {
     pub(super) start: Instant,
     pub(super) wall: u64,
     /// The wall clock offset in milliseconds.
-    pub(super) ahead: Arc<AtomicU64>,
+    pub(super) ahead: Arc<AtomicI64>,
 }
 
 impl Clock for PausedClock {
     fn wall(&self) -> WallTime {
         WallTime(
-            self.wall + self.ahead.load(Ordering::Relaxed) + u64::try_from(self.start.elapsed().as_millis()).unwrap(),
+            (self.wall + u64::try_from(self.start.elapsed().as_millis()).unwrap())
+                .saturating_add_signed(self.ahead.load(Ordering::Relaxed)),
         )
     }
 
@@ -48,7 +49,6 @@ pub(super) struct World {
     pub(super) files: FaultyFs,
     pub(super) config: MetadataConfig,
     pub(super) sizes: LsmSizes,
-    pub(super) clock_ahead: Arc<AtomicU64>,
     pub(super) drives: u64,
     entropy: Arc<SeededEntropy>,
     starts: u64,
@@ -70,12 +70,10 @@ impl World {
         config.flush =
             FlushPolicy { memtable_bytes: 8 << 10, log_bytes: 16 << 10, garbage_age: Duration::from_secs(600) };
         config.retention = RetentionPolicy { age: Duration::from_secs(3600), bytes: 24 << 10 };
-        let clock_ahead = Arc::default();
         Self {
             files,
             config,
             sizes: LsmSizes::default(),
-            clock_ahead,
             drives: DRIVES,
             entropy: SeededEntropy::new(seed),
             starts: 0,
@@ -85,7 +83,7 @@ impl World {
 
     pub(super) async fn start(&mut self) -> Result<MetadataNode, StartError> {
         let files = self.files.shared();
-        let (wall, ahead) = (1_000_000 + self.starts * 1_000_000_000, self.clock_ahead.clone());
+        let (wall, ahead) = (1_000_000 + self.starts * 1_000_000_000, Arc::default());
         let clock = Arc::new(PausedClock { start: Instant::now(), wall, ahead });
         let drives = (0..self.drives).map(|n| LogDrive { id: DriveId(n), dir: dir(n), files: files.clone() }).collect();
         let identity = LogIdentity { cluster: ClusterId(7), node: NODE, voter: VoterId(VOTER) };

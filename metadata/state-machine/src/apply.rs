@@ -12,6 +12,7 @@ mod atomic;
 mod backup;
 mod bucket;
 mod capacity;
+mod clock;
 mod cluster;
 mod condition;
 mod config;
@@ -165,6 +166,7 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::Bootstrap { .. } => unreachable!("handled above"),
         Operation::Guarded(..) => Err(malformed("guards cannot be nested")),
         Operation::UpgradeStateMachine { to } => cluster::upgrade(rows, context, *to),
+        Operation::CorrectTime(change) => clock::correct(rows, context, change),
         Operation::PutRootKey { id, encrypted_secret } => identity::put_root_key(rows, context, id, encrypted_secret),
         Operation::Identity(changes) => identity::apply(rows, context, changes),
         Operation::RegisterSession { id, kind, node } => session::register(rows, context, *id, *kind, *node),
@@ -226,7 +228,7 @@ fn dispatch<S: RowSource + ?Sized>(
             encryption,
         } => {
             let row = UploadRow {
-                initiated: context.time,
+                initiated: context.time.into(),
                 initiator: initiator.clone(),
                 profile: *profile,
                 headers: headers.clone(),
@@ -282,7 +284,7 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::History(bucket, change) => history::change(rows, context, *bucket, change),
         Operation::SetDefaultHistory(settings) => history::set_default(rows, *settings),
         Operation::Atomic(_) => Err(malformed("atomic groups cannot be nested")),
-        Operation::CheckObject(bucket, key, conditions) => object::check(rows, *bucket, key, conditions),
+        Operation::CheckObject(bucket, key, conditions) => object::check(rows, context, *bucket, key, conditions),
         Operation::ExpireCommitTokens(keys) => atomic::expire_tokens(rows, context, keys),
         Operation::Migration(bucket, change) => migration::change(rows, context, *bucket, change),
         Operation::Import(import, operation) => {

@@ -33,6 +33,7 @@ use minicbor::{Decode, Encode};
 
 use crate::rows::acl::Acl;
 use crate::rows::bucket::{Quota, Versioning};
+use crate::rows::clock::TimeChange;
 use crate::rows::commit_token::CommitTokenKey;
 use crate::rows::config::{BucketConfig, ConfigKind};
 use crate::rows::encryption::Encryption;
@@ -646,4 +647,7 @@ pub enum Operation {
     Migration(#[n(0)] BucketId, #[n(1)] MigrationChange),
     #[n(166)]
     Import(#[n(0)] Import, #[n(1)] Box<Operation>),
+    /// Corrects the dates of earlier entries. The leader adds it to an entry itself, and never repeats it.
+    #[n(170)]
+    CorrectTime(#[n(0)] TimeChange),
 }

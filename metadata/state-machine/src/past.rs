@@ -28,7 +28,7 @@ const BUCKET_END: usize = 1 + BucketId::BYTES;
 const PLACEHOLDER: VersionId = VersionId { index: LogIndex(0), ordinal: u16::MAX };
 
 static PLACEHOLDER_VALUE: LazyLock<Bytes> = LazyLock::new(|| {
-    let (kind, modified) = (VersionKind::DeleteMarker, WallTime(0));
+    let (kind, modified) = (VersionKind::DeleteMarker, WallTime(0).into());
     ObjectRow {
         version: PLACEHOLDER,
         null: false,

@@ -32,6 +32,8 @@ pub enum Table {
     /// Writes whose chunks became garbage while their session could still commit them.
     SpentWrite = 0x0A,
     RepairSettings = 0x0B,
+    /// The corrections of stored dates.
+    Clock = 0x0C,
     BucketName = 0x10,
     Bucket = 0x11,
     /// Usage counters.

@@ -5,6 +5,7 @@ pub mod acl;
 pub mod backup;
 pub mod bucket;
 pub mod change;
+pub mod clock;
 pub mod cluster;
 pub mod commit_token;
 pub mod config;

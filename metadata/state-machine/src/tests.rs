@@ -6,7 +6,8 @@
 
 mod administration;
 mod backup;
-pub(crate) mod consumers;
+pub(crate) mod clock;
+mod consumers;
 mod encryption;
 pub(crate) mod history;
 mod identity;
@@ -140,7 +141,7 @@ fn object() -> ObjectRow {
     ObjectRow {
         version: version(),
         null: false,
-        modified: WallTime(1_700_000_000_123),
+        modified: WallTime(1_700_000_000_123).into(),
         kind,
         older_null: None,
         writer: None,
@@ -155,7 +156,7 @@ fn upload() -> UploadId {
 
 fn upload_row() -> UploadRow {
     UploadRow {
-        initiated: WallTime(1_700_000_000_123),
+        initiated: WallTime(1_700_000_000_123).into(),
         initiator: "AKIA".into(),
         profile: ProfileId(1),
         headers: attributes().headers,
@@ -365,6 +366,7 @@ fn every_row(on: &mut impl Examples) {
     let (lock, acl) = (locked().lock, Some(acl()));
     on.row("upload_locked", &(BucketId(9 << 16), key(), upload()), UploadRow { lock, acl, ..upload_row() });
     repair::rows(on);
+    clock::rows(on);
     backup::rows(on);
     administration::rows(on);
     identity::rows(on);
@@ -562,7 +564,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
         ),
         ("upgrade_state_machine", Operation::UpgradeStateMachine { to: 5 }),
     ];
-    all.extend([repair::operations(), backup::operations(), profiles::operations()].concat());
+    all.extend([repair::operations(), clock::operations(), backup::operations(), profiles::operations()].concat());
     all.extend(administration::operations().into_iter().chain(identity::operations()));
     all.extend(encryption::operations());
     all.push(("move_drive", Operation::MoveDrive(DriveMove { drive: DriveId(4), from: NodeId(10), to: NodeId(11) })));

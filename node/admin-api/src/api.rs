@@ -16,6 +16,7 @@ pub mod audit;
 pub mod backup;
 pub mod bucket;
 pub mod certificate;
+pub mod clock;
 pub mod console;
 pub mod consumer;
 pub mod drain;

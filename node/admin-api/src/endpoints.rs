@@ -7,7 +7,7 @@ use http::{Method, StatusCode};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::api::{
-    Empty, audit, backup, bucket, console, consumer, drain, drive, history, identity, kms, limit, log, metrics,
+    Empty, audit, backup, bucket, clock, console, consumer, drain, drive, history, identity, kms, limit, log, metrics,
     migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, target,
     trace, unreadable, upgrade,
 };
@@ -312,6 +312,8 @@ endpoints! {
     GET_RAFT: GET "raft", Empty => OK raft::RaftStatus, SHORT, "cairn:GetRaft";
     /// Changes the voters or the leader.
     CHANGE_RAFT: POST "raft", raft::RaftCommand => OK raft::RaftStatus, LONG, "cairn:ChangeRaft";
+    /// Confirms that the clocks are right, and corrects the time in the log.
+    CONFIRM_CLOCK: POST "clock", clock::ConfirmClockRequest => OK clock::ClockPlan, LONG, "cairn:ChangeRaft";
     /// Raises the state machine version, which enables the features of a new release and rules out a rollback.
     FINALIZE_UPGRADE: POST "upgrade", upgrade::FinalizeUpgradeRequest => OK upgrade::UpgradeStatus, LONG, "cairn:FinalizeUpgrade";
 

@@ -17,6 +17,7 @@ use cairn_iam::history as action;
 use cairn_identity::Caller;
 use cairn_metadata::query::{self, Moment};
 use cairn_state_machine::operation::HistoryChange;
+use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::history::{
     self as stored, HISTORY_SECONDS_MAX, HistoryRow, SCHEDULED_PREFIX, SnapshotNameRow, SnapshotRow,
@@ -119,7 +120,10 @@ fn describe(scope: &Scope, id: BucketId, name: &BucketName) -> Result<BucketHist
     let job = job::describe(scope, id)?;
     let base = BucketHistory { bucket: name.to_string(), id: id.to_string(), now, job, ..BucketHistory::default() };
     let Some(history) = HistoryRow::get(&scope.view, &id)? else { return Ok(base) };
-    let oldest = ResolvedMoment { index: history.horizon.0, time_ms: history.oldest_time(scope.now).as_millis() };
+    let oldest = ResolvedMoment {
+        index: history.horizon.0,
+        time_ms: history.oldest_time(&ClockRow::read(&scope.view)?, scope.now).as_millis(),
+    };
     Ok(BucketHistory {
         settings: history.settings.map(describe_settings),
         feed_seconds: history.feed,
@@ -151,7 +155,7 @@ pub(super) async fn resolve(deps: Deps, caller: Caller, request: MomentRequest) 
 fn describe_snapshot(bucket: (BucketId, &BucketName), snapshot: (LogIndex, String, SnapshotRow)) -> BucketSnapshot {
     let (index, name, row) = snapshot;
     BucketSnapshot {
-        at: ResolvedMoment { index: index.0, time_ms: row.created.as_millis() },
+        at: ResolvedMoment { index: index.0, time_ms: row.created.displayed().as_millis() },
         alias: alias(bucket, Moment::Snapshot(name.clone()), index),
         protected: row.protected,
         scheduled: name.starts_with(SCHEDULED_PREFIX),

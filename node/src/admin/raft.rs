@@ -10,7 +10,7 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::raft::{RaftCommand, RaftMember, RaftRole, RaftStatus, SnapshotTransfer};
 use cairn_cluster::Liveness;
 use cairn_core::NodeId;
-use cairn_metadata::{MemberStatus, MembershipError, MetadataNode, ProposeError, SnapshotProgress};
+use cairn_metadata::{Confirmation, Gap, MemberStatus, MembershipError, MetadataNode, ProposeError, SnapshotProgress};
 use cairn_state_machine::RowError;
 
 use super::error::{Result, conflict, unavailable};
@@ -69,6 +69,7 @@ pub fn status(node: &MetadataNode) -> RaftStatus {
         purged_index: status.purged_index.0,
         state_machine_version: status.state_machine_version,
         lock_clock_lag_ms: u64::try_from(status.confirmed_time_lag.as_millis()).unwrap_or(u64::MAX),
+        clock: super::clock::status(node),
         state_hash: hex::encode(status.effects_hash),
         members: status.members.iter().map(describe).collect(),
     }
@@ -93,7 +94,9 @@ pub(super) async fn change(nodes: Arc<NodeDirectory>, command: RaftCommand) -> R
         RaftCommand::RemoveVoter { member, allow_fewer_voters } => {
             remove_voter(&nodes, member, allow_fewer_voters).await?
         }
-        RaftCommand::ConfirmClock => drop(nodes.raft.confirm_clock()?),
+        RaftCommand::ConfirmClock => {
+            nodes.raft.confirm_clock(Confirmation { set_back: false, gap: Some(Gap::WasOff) }).await?;
+        }
     }
     Ok(status(&nodes.raft))
 }

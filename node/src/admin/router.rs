@@ -155,6 +155,7 @@ pub(super) fn build(
     routes.add(api::START_AUDIT, &audits, audit::start);
     routes.add(api::GET_RAFT, &nodes, raft::get);
     routes.add(api::CHANGE_RAFT, &nodes, raft::change);
+    routes.add(api::CONFIRM_CLOCK, status, super::clock::confirm);
     routes.add(api::FINALIZE_UPGRADE, status, upgrade::finalize);
     routes.add_with_caller(api::LIST_IDENTITIES, &deps.directory, identity::list);
     routes.add_with_caller(api::GET_IDENTITY, &deps.directory, identity::get);

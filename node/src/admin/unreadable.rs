@@ -137,7 +137,7 @@ fn describe(entry: &VisitedVersion<'_>, bucket: String) -> UnreadableVersion {
         latest: entry.stored_as == StoredAs::Newest,
         in_history: matches!(entry.stored_as, StoredAs::Removed(_)),
         bytes: entry.bytes,
-        modified: timestamp(entry.version.modified),
+        modified: timestamp(entry.version.modified.displayed()),
         reason: if entry.health == Health::Lost { "lost" } else { "unreachable" }.to_owned(),
     }
 }

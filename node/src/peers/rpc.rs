@@ -53,6 +53,9 @@ pub const TRACE: Method = Method(21);
 /// Returns a range of a node's metrics history.
 pub const METRICS_HISTORY: Method = Method(22);
 
+/// Confirms the clocks, on the Raft leader.
+pub const CONFIRM_CLOCK: Method = Method(23);
+
 /// Reports a gateway's demand for rate limits.
 pub const RATE_DEMAND: Method = Method(31);
 
@@ -133,7 +136,7 @@ impl Service for ControlService {
                 STATUS | MASTER_KEYS | DRIVE_OPERATION | ADD_DRIVE | UNREADABLE | TRACE | METRICS_HISTORY => {
                     self.admin.get()?.handle(request).await
                 }
-                BACKUP_LABEL | REPAIR_REPORT => self.admin.get()?.handle(request).await,
+                BACKUP_LABEL | REPAIR_REPORT | CONFIRM_CLOCK => self.admin.get()?.handle(request).await,
                 FORMATION => Ok(Reply::head(self.membership.clone())),
                 NODE_INFO => self.node_info.handle(),
                 CLIENT_LATENCY | REPORT_DAMAGE | RELAY_DAMAGE => self.repair.get()?.handle(request).await,

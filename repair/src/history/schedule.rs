@@ -7,6 +7,7 @@ use cairn_core::{BucketId, WallTime};
 use cairn_metadata::View;
 use cairn_metadata::query::{self, Moment};
 use cairn_state_machine::operation::HistoryChange;
+use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::history::{HistoryRow, SCHEDULED_PREFIX, SnapshotSchedule};
 use cairn_state_machine::rows::migration::MigrationRow;
 use cairn_state_machine::{Row, RowError};
@@ -50,7 +51,10 @@ pub(super) fn next_step(view: &View, bucket: BucketId, now: WallTime) -> Result<
     let Some(schedule) = HistoryRow::get(view, &bucket)?.as_ref().and_then(schedule_of) else { return Ok(Vec::new()) };
     let mut snapshots = query::snapshots(view, bucket)?;
     snapshots.retain(|(_, name, _)| name.starts_with(SCHEDULED_PREFIX));
-    let is_due = snapshots.last().is_none_or(|(.., newest)| period(schedule, newest.created) < period(schedule, now));
+    let clock = ClockRow::read(view)?;
+    let is_due = snapshots.last().is_none_or(|(index, _, newest)| {
+        period(schedule, clock.corrected(newest.created, *index)) < period(schedule, now)
+    });
     snapshots.truncate(snapshots.len().saturating_sub(schedule.keep as usize));
     // Those of an earlier, protected schedule are left to an administrator.
     snapshots.retain(|(.., row)| schedule.protected || !row.protected);

@@ -15,6 +15,7 @@ use cairn_core::{BucketId, MonotonicTime, ObjectKey, VersionId, WallTime};
 use cairn_metadata::query::{self, VersionEntry, VersionRequest, VersionStart};
 use cairn_state_machine::operation::{ProfileChange, VersionChoice};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
+use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::lifecycle::{LifecycleRule, current_expiration, due_transition, noncurrent_expiration};
 use cairn_state_machine::rows::profile::ProfileId;
@@ -140,8 +141,10 @@ impl TransitionWorker {
         let client = &self.0.stripes.client;
         for _ in 0..PAGES_PER_TURN {
             let Some(cursor) = walk.cursor.clone() else { break };
+            // The time may step either way while the view is opened.
+            let before = client.confirmed_time();
             let (view, started) = (client.read().await.map_err(RepairError::from)?, self.0.clock.elapsed());
-            let page = self.read_page(&view, bucket, cursor, client.confirmed_time())?;
+            let page = self.read_page(&view, bucket, cursor, client.confirmed_time().min(before))?;
             drop(view);
             self.pause(started).await?;
             let mut done = Amount::default();
@@ -177,7 +180,9 @@ impl TransitionWorker {
         let by_id = |wanted: ProfileId| profiles.iter().find(|(id, _)| *id == wanted).map(|(_, profile)| profile);
         // Object Lock may have been enabled, or a geometry changed, since the rules were accepted.
         let tolerance_min = row.lock.and(by_id(ProfileId::STANDARD)).map_or(0, |it| it.geometry.tolerance());
-        let (policy, Cursor { after: start_after, mut previous }) = (ExpiryPolicy { rules: &rules, day, now }, cursor);
+        let clock = &ClockRow::read(rows)?;
+        let (policy, Cursor { after: start_after, mut previous }) =
+            (ExpiryPolicy { rules: &rules, day, now, clock }, cursor);
         let request = VersionRequest { bucket, prefix: policy.prefix(), delimiter: None, start_after, limit: PAGE };
         let (listed, mut page) = (query::list_versions(rows, &request)?, Page::default());
         for entry in listed.entries {
@@ -186,9 +191,13 @@ impl TransitionWorker {
             let successor = previous.take().filter(|previous| !latest && previous.key == key);
             let newer = successor.as_ref().map(|successor| successor.older);
             let older = newer.map_or(0, |newer| newer + 1);
-            previous = Some(PreviousVersion { key: key.clone(), modified: row.modified, older });
+            previous =
+                Some(PreviousVersion { key: key.clone(), modified: row.modified, index: row.version.index, older });
             let Some((attributes, _)) = row.object().filter(|_| latest || newer.is_some()) else { continue };
-            let version = version_info(&row, successor.map_or(row.modified, |successor| successor.modified));
+            let version = version_info(
+                &row,
+                successor.map_or(row.period_start(clock), |it| clock.period_start(it.modified, it.index)),
+            );
             let expiry = match newer {
                 None => current_expiration(&rules, day, key.as_str(), version).map(|(time, _)| time),
                 Some(newer) => noncurrent_expiration(&rules, day, key.as_str(), version, newer),

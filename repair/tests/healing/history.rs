@@ -382,7 +382,7 @@ fn commit_token_is_removed_after_more_than_an_hour() {
         let group = Operation::Atomic(Atomic { bucket: cluster.bucket, members: 1, token: Some(token) });
         propose(cluster, vec![group, put_empty(cluster, "key", None)]).await;
         let (committed, daemon) = (cluster.clock.wall(), cluster.daemon().await);
-        let find = || CommitTokenRow::find(&cluster.client.read_stale(), token.id, committed).unwrap();
+        let find = || CommitTokenRow::find(&cluster.client.read_stale(), token.id, committed, committed).unwrap();
         until(cluster, "the token is removed", || find().is_none()).await;
         assert!(cluster.clock.wall().0 > committed.0 + 3_600_000);
         daemon.daemon.stop().await;

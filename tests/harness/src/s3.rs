@@ -53,6 +53,7 @@ pub struct S3 {
     endpoint: String,
     credentials: Credentials,
     session_token: Option<String>,
+    clock_offset_seconds: i64,
     http: Client<HttpConnector, Full<Bytes>>,
 }
 
@@ -60,11 +61,22 @@ impl S3 {
     /// `endpoint` is a URL such as `http://127.0.0.1:9000`.
     pub fn new(endpoint: &str, credentials: Credentials) -> Self {
         let http = Client::builder(TokioExecutor::new()).build_http();
-        Self { endpoint: endpoint.trim_end_matches('/').to_owned(), credentials, session_token: None, http }
+        Self {
+            endpoint: endpoint.trim_end_matches('/').to_owned(),
+            credentials,
+            session_token: None,
+            clock_offset_seconds: 0,
+            http,
+        }
     }
 
     pub fn with_session_token(self, token: &str) -> Self {
         Self { session_token: Some(token.to_owned()), ..self }
+    }
+
+    /// Signs by a clock that is this many seconds ahead.
+    pub fn with_clock_offset(self, clock_offset_seconds: i64) -> Self {
+        Self { clock_offset_seconds, ..self }
     }
 
     /// Sends a JSON body to the admin API, and returns the response. Panics unless it succeeds.
@@ -105,6 +117,7 @@ impl S3 {
         let to_sign = Request { method, host, path: &path, query, body: body.is_empty().then_some(&[]) };
         let key = &self.credentials;
         let (token, now) = (self.session_token.as_deref(), SystemClock::start().wall());
+        let now = cairn_core::WallTime(now.0.saturating_add_signed(self.clock_offset_seconds * 1000));
         let (extra, unsigned): (Vec<_>, Vec<_>) = headers
             .iter()
             .map(|(name, value)| (*name, (*value).to_owned()))

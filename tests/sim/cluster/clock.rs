@@ -28,6 +28,14 @@ impl MachineClock {
         self.wall_offset_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
+    pub fn set_offset(&self, ms: i64) {
+        self.wall_offset_ms.store(ms, Ordering::Relaxed);
+    }
+
+    pub fn without_offset_ms(&self) -> i64 {
+        START_MS + self.nanos() / 1_000_000
+    }
+
     fn nanos(&self) -> i64 {
         let nanos = i64::try_from(self.start.elapsed().as_nanos()).unwrap();
         nanos + nanos / 1_000_000 * self.drift
@@ -36,7 +44,7 @@ impl MachineClock {
 
 impl Clock for MachineClock {
     fn wall(&self) -> WallTime {
-        let ms = START_MS + self.nanos() / 1_000_000 + self.wall_offset_ms.load(Ordering::Relaxed);
+        let ms = self.without_offset_ms() + self.wall_offset_ms.load(Ordering::Relaxed);
         WallTime(u64::try_from(ms).unwrap())
     }
 

@@ -36,6 +36,7 @@ pub enum FaultKind {
     /// Reads, writes and syncs fail at random.
     DiskErrors,
     FullDisk,
+    /// One wall clock steps, or in every third run all of them.
     ClockJump,
     /// A machine restarts with an empty disk.
     LostDisk,
@@ -225,8 +226,11 @@ impl World {
                     [-86_400_000, -3_600_000, -5_000, 5_000, 3_600_000, 86_400_000_i64].choose(rng).unwrap()
                 });
                 let machine = self.random_machine();
-                self.note(&format!("the wall clock of machine {} jumps by {by} ms", machine.number));
-                machine.clock.jump(by);
+                let all_jump = self.env.seed.is_multiple_of(3);
+                for machine in self.machines.iter().filter(|other| all_jump || other.number == machine.number) {
+                    self.note(&format!("the wall clock of machine {} jumps by {by} ms", machine.number));
+                    machine.clock.jump(by);
+                }
             }
             Draining => self.drain().await,
             ReplacedDirectory => {

@@ -136,7 +136,8 @@ impl<'a> Group<'a> {
     /// Tokens are filed by the time in the log, which this node's wall clock may not match.
     pub fn recorded(&self) -> Result<Option<Committed>, GatewayError> {
         let Some(token) = self.token else { return Ok(None) };
-        match CommitTokenRow::find(self.decision.view(), token.id, self.context.client.applied_time())? {
+        let client = &self.context.client;
+        match CommitTokenRow::find(self.decision.view(), token.id, client.applied_time(), client.confirmed_time())? {
             Some(row) if row.request != token.request => Err(Rejection::TokenReused.into()),
             row => Ok(row.map(|row| Committed { index: row.index, outcomes: row.outcomes })),
         }

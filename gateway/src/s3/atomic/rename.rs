@@ -117,7 +117,7 @@ impl Rename {
             return Err(s3_error!(InvalidRequest, "The source is ambiguous. {advice}.").into());
         }
         let source = copy.source()?;
-        evaluate(context, &self.source_conditions, &source.attributes, source.modified).await?;
+        evaluate(context, &self.source_conditions, &source.attributes, source.modified.displayed()).await?;
         group.require_unchanged(&self.source)?;
         let ReadConditions { if_match, if_none_match, if_modified_since, if_unmodified_since } =
             self.conditions.clone();
@@ -125,7 +125,7 @@ impl Rename {
         // The state machine does not compare dates.
         if if_modified_since.or(if_unmodified_since).is_some() {
             let row = newest(&self.destination)?;
-            match row.as_ref().and_then(|row| Some((row.object()?.0, row.modified))) {
+            match row.as_ref().and_then(|row| Some((row.object()?.0, row.modified.displayed()))) {
                 Some((attributes, modified)) => evaluate(context, &self.conditions, attributes, modified).await?,
                 None if if_modified_since.is_some() || conditions.if_match.is_some() => {
                     return Err(ObjectError::PreconditionFailed.into());

@@ -233,7 +233,7 @@ fn change_to_json(bucket: BucketId, position: VersionId, change: &ChangeRow) -> 
     Ok(json!({
         "cursor": cursor(bucket, position),
         "index": position.index.0,
-        "time": format_timestamp(&names::timestamp(change.time), TimestampFormat::DateTime)?,
+        "time": format_timestamp(&names::timestamp(change.time.displayed()), TimestampFormat::DateTime)?,
         "event": event,
         "key": change.key.as_str(),
         "version": version(&change.subject),

@@ -9,6 +9,7 @@ use cairn_core::{BucketId, ObjectKey, VersionId, WallTime};
 use cairn_metadata::query;
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::clock::{ClockRow, StoredDate};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, CONFIG_BYTES_MAX, ConfigKind};
 use cairn_state_machine::rows::lifecycle::{
     Expiration, FilterForm, FilterInput, LIFECYCLE_RULES_MAX, LifecycleFilter, LifecycleRule, LifecycleVersion,
@@ -96,9 +97,15 @@ impl Context {
         rows: &impl RowSource,
         bucket: BucketId,
         key: &ObjectKey,
-        (attributes, since): (&Attributes, WallTime),
+        attributes: &Attributes,
+        modified: StoredDate,
+        version: VersionId,
     ) -> Result<Option<String>, RowError> {
         let rules = rules(rows, bucket)?;
+        if rules.is_empty() {
+            return Ok(None);
+        }
+        let since = ClockRow::read(rows)?.corrected(modified, version.index);
         let newest = LifecycleVersion { object: Some(FilterInput::from(attributes)), since };
         let due = current_expiration(&rules, self.lifecycle_day, key.as_str(), newest);
         Ok(due.map(|(time, rule)| {
@@ -135,7 +142,7 @@ impl Context {
         }
         let Some(row) = row else { return Ok(None) };
         let Some((attributes, _)) = row.object() else { return Ok(None) };
-        Ok(self.expiration(&view, bucket, key, (attributes, row.modified))?)
+        Ok(self.expiration(&view, bucket, key, attributes, row.modified, version)?)
     }
 
     /// When an upload will be aborted, and the id of the rule.

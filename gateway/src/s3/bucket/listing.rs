@@ -105,7 +105,7 @@ impl Page {
             let owner = self.owner.as_ref().map(|bucket_owner| owner_for(attributes.acl.as_ref(), bucket_owner));
             document.object(&ListedObject {
                 key: key.as_str(),
-                modified: row.modified,
+                modified: row.modified.displayed(),
                 attributes,
                 class,
                 owner: owner.as_ref(),

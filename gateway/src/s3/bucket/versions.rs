@@ -136,7 +136,7 @@ fn to_s3(
         };
         let key = Some(encoded(key.as_str(), url));
         let version_id = Some(cairn_objects::format_version_id(row.version, row.null));
-        let last_modified = Some(names::timestamp(row.modified));
+        let last_modified = Some(names::timestamp(row.modified.displayed()));
         let is_latest = Some(latest);
         match row.object() {
             None => {

@@ -2,6 +2,7 @@
 
 use cairn_metadata::query;
 use cairn_objects::encryption::digests::DigestView;
+use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::object::Etag;
 use cairn_state_machine::rows::upload::PartRow;
 use http::HeaderMap;
@@ -59,7 +60,8 @@ pub async fn list(
     let next = parts.last().map_or(0, |(number, _)| i32::from(*number));
     let owner = grants::owner_to_s3(&decision.target().row.owner);
     let (checksum_algorithm, checksum_type) = checksum::to_s3(row.checksum);
-    let (abort_date, abort_rule_id) = context.abort_rule(view, named.bucket, &named.key, row.initiated)?.unzip();
+    let initiated = ClockRow::read(view)?.corrected(row.initiated, named.upload.0.index);
+    let (abort_date, abort_rule_id) = context.abort_rule(view, named.bucket, &named.key, initiated)?.unzip();
     Ok(ListPartsOutput {
         abort_date,
         abort_rule_id,

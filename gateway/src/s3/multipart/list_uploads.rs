@@ -80,7 +80,7 @@ fn to_s3(
                 uploads.push(MultipartUpload {
                     key: Some(encoded(key.as_str(), url)),
                     upload_id: Some(upload.to_string()),
-                    initiated: Some(names::timestamp(row.initiated)),
+                    initiated: Some(names::timestamp(row.initiated.displayed())),
                     initiator: Some(initiator(&row)),
                     owner: Some(listing::owner_for(row.acl.as_ref(), bucket_owner)),
                     storage_class: Some(storage_class::display_name(view, row.profile, &row.headers)?.into()),

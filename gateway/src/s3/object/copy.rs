@@ -81,11 +81,13 @@ impl Source {
             error => error,
         })?;
         let etag = context.objects.keys().visible_etag(&found.attributes).await?;
-        self.conditions.evaluate(&etag, found.modified, context.clock.wall()).map_err(|error| match error {
-            // A failed condition on a copy is always 412, never 304.
-            GatewayError::NotModified { .. } => GatewayError::Object(ObjectError::PreconditionFailed),
-            error => error,
-        })?;
+        self.conditions.evaluate(&etag, found.modified.displayed(), context.clock.wall()).map_err(
+            |error| match error {
+                // A failed condition on a copy is always 412, never 304.
+                GatewayError::NotModified { .. } => GatewayError::Object(ObjectError::PreconditionFailed),
+                error => error,
+            },
+        )?;
         Ok(found)
     }
 }

@@ -84,11 +84,11 @@ fn plan_response(
     number: Option<u16>,
     request: ReadRequest<'_>,
 ) -> Result<(Range<u64>, ResponseHeaders), GatewayError> {
-    let ObjectVersion { attributes, modified, .. } = found;
+    let (attributes, modified) = (&found.attributes, found.modified.displayed());
     let (size, etag) = (attributes.size, attributes.etag);
     ReadConditions::from_headers(request.headers, &preconditions::READ_HEADERS).evaluate(
         &etag,
-        *modified,
+        modified,
         context.clock.wall(),
     )?;
     let sent = range::from_headers(request.headers);
@@ -96,7 +96,7 @@ fn plan_response(
         return Err(part::range_conflict());
     }
     let part = number.map(|number| part::find(found, digests, number)).transpose()?;
-    let sent = sent.filter(|_| preconditions::range_applies(request.headers, &etag, *modified));
+    let sent = sent.filter(|_| preconditions::range_applies(request.headers, &etag, modified));
     let range = match &part {
         Some(part) => part.range.clone(),
         None => range::resolve(sent.as_ref(), size)?,
@@ -120,7 +120,8 @@ fn plan_response(
     }
     // As on AWS, a request with a version id gets no expiration header, even for the current version. Nor does an alias.
     if newest && found.at().is_none() {
-        let expiration = context.expiration(&found.view, found.bucket, &found.key, (attributes, *modified))?;
+        let expiration =
+            context.expiration(&found.view, found.bucket, &found.key, attributes, found.modified, found.version)?;
         response_headers.text(header::X_AMZ_EXPIRATION, expiration.as_deref())?;
     }
     response_headers.text(REVISION, newest.then(|| found.revision.to_string()).as_deref())?;

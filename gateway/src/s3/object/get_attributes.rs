@@ -69,7 +69,7 @@ pub async fn attributes(
     let ObjectVersion { attributes, modified, version_id, .. } = &found;
     context.objects.keys().check_access(attributes.encryption.as_ref(), customer.as_ref())?;
     let mut output = GetObjectAttributesOutput {
-        last_modified: Some(names::timestamp(*modified)),
+        last_modified: Some(names::timestamp(modified.displayed())),
         version_id: version_id.clone(),
         ..GetObjectAttributesOutput::default()
     };

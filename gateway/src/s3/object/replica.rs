@@ -4,6 +4,7 @@ use cairn_metadata::query::{self, ReplicationStatus};
 use cairn_objects::ObjectVersion;
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::rows::clock::STAMP_AHEAD_MS_MAX;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::replication::{Amendment, Stamp};
@@ -15,14 +16,11 @@ use crate::context::Context;
 use crate::http::headers::text;
 use crate::protocol::error::GatewayError;
 
-/// A stamp in the future would supersede every replica until then. Signatures allow a skew of 15 minutes.
-const AHEAD_MILLIS_MAX: u64 = 3600 * 1000;
-
 /// The stamp of a replica write or delete; `None` for an ordinary one. Authentication has checked that it is signed.
 pub fn stamp(headers: &HeaderMap, context: &Context) -> Result<Option<Stamp>, GatewayError> {
     let Some(sent) = text(headers, Stamp::HEADER) else { return Ok(None) };
     let invalid = |name| s3_error!(InvalidArgument, "The header {name} is malformed, or its time is in the future.");
-    let latest = context.clock.wall().0.saturating_add(AHEAD_MILLIS_MAX);
+    let latest = context.clock.wall().0.saturating_add(STAMP_AHEAD_MS_MAX);
     let mut stamp = Stamp::parse(sent).filter(|stamp| stamp.time.0 <= latest).ok_or_else(|| invalid(Stamp::HEADER))?;
     if let Some(sent) = text(headers, Amendment::HEADER)
         && ClusterRow::get(&context.client.read_stale(), &())?

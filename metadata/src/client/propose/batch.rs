@@ -1,14 +1,17 @@
 //! Builds one batch of proposals and delivers the results to their callers.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_state_machine::Outcome;
 use cairn_state_machine::batch::PROPOSAL_OPERATIONS_MAX;
+use cairn_state_machine::{Operation, Outcome};
 use tokio::sync::{mpsc, oneshot};
 
 use super::encoded::{EncodedOperations, PROPOSAL_BYTES_MAX, batch_entry};
 use super::{Origin, ProposalResponse, ProposalResult, QueuedProposal, forward};
 use crate::leader::clock::Timestamps;
+use crate::leader::clock::confirm::Confirmation;
 use crate::raft::WriteError;
 
 /// After a batch of at least this size, yield to let its callers submit again. On a busy thread a yield costs about 60
@@ -69,7 +72,9 @@ impl BatchBuilder {
     }
 
     fn fits(&self, waiting: &QueuedProposal) -> bool {
-        self.operations + waiting.operations.count() <= PROPOSAL_OPERATIONS_MAX
+        // A confirmation begins a batch, so that there is at most one.
+        !matches!(waiting.origin, Origin::Operator(_))
+            && self.operations + waiting.operations.count() <= PROPOSAL_OPERATIONS_MAX
             && self.bytes + waiting.operations.bytes() <= PROPOSAL_BYTES_MAX
     }
 
@@ -78,6 +83,20 @@ impl BatchBuilder {
         self.operations += waiting.operations.count();
         self.bytes += waiting.operations.bytes();
         self.proposals.push(waiting);
+    }
+
+    pub(super) fn confirmation(&self) -> Confirmation {
+        match self.proposals.first() {
+            Some(QueuedProposal { origin: Origin::Operator(confirmation), .. }) => *confirmation,
+            _ => Confirmation::default(),
+        }
+    }
+
+    /// Puts a small operation of the leader before all proposals.
+    pub(super) fn begin_with(&mut self, operation: Operation) {
+        let operations = Arc::new(EncodedOperations::encode(&[operation]).expect("the operation is small"));
+        self.add(QueuedProposal { origin: Origin::Leader, operations, reply: oneshot::channel().0 });
+        self.proposals.rotate_right(1);
     }
 
     /// Returns the encoded entry and its reply channels, or `None` if no proposal remains. The entry uses the version
@@ -104,8 +123,10 @@ impl BatchBuilder {
     /// forwarded to this node are not forwarded again.
     pub(super) fn finish_for_forwarding(mut self, leader: u64) -> Option<(Bytes, Replies)> {
         self.drop_cancelled();
-        let (forwarded, own): (Vec<_>, Vec<_>) =
-            self.proposals.drain(..).partition(|waiting| matches!(waiting.origin, Origin::Peer(_)));
+        let (forwarded, own): (Vec<_>, Vec<_>) = self
+            .proposals
+            .drain(..)
+            .partition(|waiting| matches!(waiting.origin, Origin::Peer(_) | Origin::Operator(_)));
         Replies(forwarded.into_iter().map(|waiting| waiting.reply).collect()).fail(&WriteError::NotLeader);
         self.proposals = own;
         if self.proposals.is_empty() {
@@ -124,13 +145,17 @@ impl BatchBuilder {
         Replies(requests.map(|waiting| waiting.reply).collect()).fail(&WriteError::Busy);
     }
 
+    pub(super) fn fail_busy(self) {
+        self.into_replies().fail(&WriteError::Busy);
+    }
+
     pub(super) fn fail_not_leader(self) {
         self.into_replies().fail(&WriteError::NotLeader);
     }
 
     /// Drops proposals whose callers were cancelled. They have had no effect yet.
     fn drop_cancelled(&mut self) {
-        self.proposals.retain(|waiting| !waiting.reply.is_closed());
+        self.proposals.retain(|waiting| !waiting.reply.is_closed() || matches!(waiting.origin, Origin::Leader));
     }
 
     fn into_replies(self) -> Replies {

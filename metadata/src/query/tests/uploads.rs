@@ -8,7 +8,7 @@ use super::*;
 
 pub(super) fn row(initiated: u64) -> UploadRow {
     UploadRow {
-        initiated: WallTime(initiated),
+        initiated: WallTime(initiated).into(),
         initiator: "me".into(),
         profile: ProfileId::STANDARD,
         headers: ContentHeaders::default(),
@@ -66,7 +66,7 @@ fn model<'a>(
 fn listed(page: &UploadsPage) -> Vec<String> {
     let show = |entry: &UploadsEntry| match entry {
         UploadsEntry::Upload { key, upload, row } => {
-            assert_eq!(row.initiated.0, upload.0.index.0);
+            assert_eq!(row.initiated.displayed().0, upload.0.index.0);
             format!("K{} {}", key.as_str(), upload.0.index.0)
         }
         UploadsEntry::CommonPrefix(prefix) => format!("P{prefix}"),

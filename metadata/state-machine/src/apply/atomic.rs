@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{apply_operation, capacity, dispatch, guard, limit, look_ahead, quota};
+use crate::apply::{apply_operation, capacity, clock, dispatch, guard, limit, look_ahead, quota};
 use crate::operation::{Atomic, GROUP_MEMBERS_MAX, Operation};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::{BucketRow, Usage};
@@ -89,7 +89,8 @@ fn run<S: RowSource + ?Sized>(
     let row = rows.get::<BucketRow>(&bucket)?.ok_or(Rejection::NoSuchBucket)?;
     let (start, hour) = (context.position, CommitTokenRow::hour(context.time));
     if let Some(CommitToken { id, request }) = token {
-        for hour in [hour, hour.saturating_sub(1)] {
+        let clock = clock::read(rows, context)?;
+        for hour in CommitTokenRow::recent_hours(&clock, context.time, context.expiry_time()) {
             let Some(first) = rows.get::<CommitTokenRow>(&(hour, id))? else { continue };
             if first.request != request || first.outcomes.len() != members.len() {
                 return Err(Rejection::TokenReused.into());
@@ -134,7 +135,8 @@ pub(crate) fn expire_tokens<S: RowSource + ?Sized>(
     context: &Context<'_>,
     keys: &[CommitTokenKey],
 ) -> Result<Outcome, Stop> {
-    for key in keys.iter().filter(|key| CommitTokenRow::is_expired(key, context.time)) {
+    let clock = clock::read(rows, context)?;
+    for key in keys.iter().filter(|key| CommitTokenRow::is_expired(key, &clock, context.expiry_time())) {
         rows.remove::<CommitTokenRow>(key)?;
     }
     Ok(Outcome::Done)

@@ -1,16 +1,27 @@
 //! Evaluates the preconditions of conditional requests. Doing so in log order makes them atomic with the write.
 
+use crate::apply::clock;
+use crate::apply::context::Context;
+use crate::apply::transaction::{Stop, Transaction};
 use crate::operation::{Conditions, EtagCondition};
 use crate::outcome::Rejection;
 use crate::rows::object::{Etag, ObjectRow};
+use crate::source::RowSource;
 
 /// Checks `conditions` against the selected version. A delete marker counts as absent.
-pub(crate) fn check_conditions(conditions: &Conditions, row: Option<&ObjectRow>) -> Result<(), Rejection> {
+pub(crate) fn check_conditions<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    conditions: &Conditions,
+    row: Option<&ObjectRow>,
+) -> Result<(), Stop> {
     if conditions.is_empty() {
         return Ok(());
     }
-    if conditions.replica.zip(row).is_some_and(|(stamp, row)| stamp < row.stamp()) {
-        return Err(Rejection::Superseded);
+    if let Some((stamp, row)) = conditions.replica.zip(row)
+        && stamp < row.corrected_stamp(&*clock::read(rows, context)?)
+    {
+        return Err(Rejection::Superseded.into());
     }
     let existing = row.and_then(|row| Some((row, row.object()?.0)));
     let Some((row, attributes)) = existing else {
@@ -18,14 +29,16 @@ pub(crate) fn check_conditions(conditions: &Conditions, row: Option<&ObjectRow>)
             || conditions.size.is_some()
             || conditions.modified.is_some()
             || conditions.revision.is_some();
-        return if requires_object { Err(Rejection::NoSuchKey) } else { Ok(()) };
+        return if requires_object { Err(Rejection::NoSuchKey.into()) } else { Ok(()) };
     };
     let holds = conditions.if_match.as_ref().is_none_or(|wanted| etag_matches(wanted, &attributes.etag))
         && conditions.if_none_match.as_ref().is_none_or(|unwanted| !etag_matches(unwanted, &attributes.etag))
         && conditions.revision.is_none_or(|revision| revision == row.revision())
         && conditions.size.is_none_or(|size| size == attributes.size)
-        && conditions.modified.is_none_or(|time| time.as_millis() / 1000 == row.modified.as_millis() / 1000);
-    if holds { Ok(()) } else { Err(Rejection::PreconditionFailed) }
+        && conditions
+            .modified
+            .is_none_or(|time| time.as_millis() / 1000 == row.modified.displayed().as_millis() / 1000);
+    if holds { Ok(()) } else { Err(Rejection::PreconditionFailed.into()) }
 }
 
 fn etag_matches(condition: &EtagCondition, etag: &Etag) -> bool {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::{BucketId, LogIndex, SessionId, StripeId, StripeShape, VersionId, WallTime};
 
 use crate::apply::transaction::{Stop, malformed};
-use crate::batch::{Batch, HISTORY_VERSION, Proposal};
+use crate::batch::{Batch, HISTORY_VERSION, Proposal, RELEASE_0_2_VERSION};
 use crate::operation::{Import, Operation};
 use crate::outcome::Rejection;
 use crate::rows::bucket::bucket_id_at;
@@ -82,6 +82,11 @@ impl<'a> Context<'a> {
     /// The `since` of a row that this operation changes. Members that predate history do not write it.
     pub(crate) fn since(&self) -> Option<VersionId> {
         (self.machine_version >= HISTORY_VERSION).then(|| self.version())
+    }
+
+    /// The time by which idempotency tokens and revoked logins expire.
+    pub(crate) fn expiry_time(&self) -> WallTime {
+        if self.machine_version >= RELEASE_0_2_VERSION { self.lock_time } else { self.time }
     }
 
     pub(crate) fn bucket(&self) -> BucketId {

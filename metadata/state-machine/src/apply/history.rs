@@ -52,7 +52,7 @@ pub(crate) fn change<S: RowSource + ?Sized>(
             bucket::usable(rows, bucket)?;
             let index = readable_or_now(rows, context, bucket, *index)?;
             migration::check_outside(rows, context, bucket, index)?;
-            let row = SnapshotRow { created: context.time, protected: *protected };
+            let row = SnapshotRow { created: context.time.into(), protected: *protected };
             add_snapshot(rows, (bucket, index, name), row, *administrator || *scheduled)?;
             Ok(Outcome::SnapshotCreated(index))
         }
@@ -161,7 +161,7 @@ pub(crate) fn update<S: RowSource + ?Sized>(
     let mut history = before.clone();
     change(&mut history);
     if before.settings.is_none() && history.settings.is_some() {
-        (history.horizon, history.horizon_time) = (context.index, context.time);
+        (history.horizon, history.horizon_time) = (context.index, context.time.into());
     }
     if !before.records_changes() {
         history.recorded_since = context.version();

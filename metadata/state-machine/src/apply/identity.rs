@@ -73,7 +73,7 @@ fn revoke_login<S: RowSource + ?Sized>(
     context: &Context<'_>,
     id: LoginId,
 ) -> Result<(), Stop> {
-    let is_obsolete = |id: LoginId| id.expires.0.saturating_add(REVOKED_LOGIN_RETENTION_MS) < context.time.0;
+    let is_obsolete = |id: LoginId| id.expires.0.saturating_add(REVOKED_LOGIN_RETENTION_MS) < context.expiry_time().0;
     if is_obsolete(id) || rows.get::<RevokedLoginRow>(&id)?.is_some() {
         return Err(Rejection::Conflict.into());
     }

@@ -32,7 +32,7 @@ use crate::apply::limit::Charges;
 use crate::apply::quota;
 use crate::apply::session::check_alive;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{bucket, capacity, content};
+use crate::apply::{bucket, capacity, clock, content};
 use crate::operation::{Conditions, ImportPlace, NewContent, VersionChoice};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -66,7 +66,7 @@ pub(crate) fn put<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     validate_attributes(attributes)?;
     let mut object = ObjectUpdate::open(rows, bucket, key)?;
-    check_conditions(conditions, object.newest.as_deref())?;
+    check_conditions(rows, context, conditions, object.newest.as_deref())?;
     check_alive(rows, session)?;
     object.recorder.admit()?;
     object.recorder.replica = conditions.replica;
@@ -97,11 +97,13 @@ pub(crate) fn put<S: RowSource + ?Sized>(
 
 pub(crate) fn check<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
     bucket: BucketId,
     key: &ObjectKey,
     conditions: &Conditions,
 ) -> Result<Outcome, Stop> {
-    check_conditions(conditions, select(rows, bucket, key, VersionChoice::Newest)?.as_deref())?;
+    let newest = select(rows, bucket, key, VersionChoice::Newest)?;
+    check_conditions(rows, context, conditions, newest.as_deref())?;
     Ok(Outcome::Done)
 }
 
@@ -223,7 +225,7 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
     object.recorder.replica = conditions.replica;
     let (event, subject) = match (choice, object.versioning) {
         (VersionChoice::Newest, Versioning::Enabled | Versioning::Suspended) => {
-            check_conditions(conditions, object.newest.as_deref())?;
+            check_conditions(rows, context, conditions, object.newest.as_deref())?;
             capacity::admit_row(rows)?;
             object.recorder.admit()?;
             let marker = object.add(rows, context, VersionKind::DeleteMarker, context.writer)?;
@@ -237,7 +239,7 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
         }
         (choice, _) => {
             let row = object.choose(choice).map_or(Ok(None), |version| object.version(rows, version))?;
-            check_conditions(conditions, row.as_deref())?;
+            check_conditions(rows, context, conditions, row.as_deref())?;
             let Some(row) = row else {
                 // The source of a migration may have the null version that the client means.
                 if let Some(changes) = object.key_changes.filter(|_| !matches!(choice, VersionChoice::Exactly(_))) {
@@ -274,7 +276,7 @@ fn update_attributes<S: RowSource + ?Sized>(
     context: &Context<'_>,
     (bucket, key, choice): VersionRef<'_>,
     event: Event,
-    change: impl FnOnce(&mut Attributes, Option<BucketLock>) -> Result<(), Stop>,
+    change: impl FnOnce(&mut Attributes, Option<BucketLock>, &ObjectRow) -> Result<(), Stop>,
 ) -> Result<Outcome, Stop> {
     let mut object = ObjectUpdate::open(rows, bucket, key)?;
     let absent = || match choice {
@@ -292,7 +294,7 @@ fn update_attributes<S: RowSource + ?Sized>(
         .into());
     };
     let old_lock = attributes.lock;
-    change(attributes, object.lock)?;
+    change(attributes, object.lock, &before)?;
     validate_attributes(attributes)?;
     let protects = attributes.lock.is_some_and(|lock| lock.is_much_stronger_than(old_lock, context.lock_time));
     if row != *before {
@@ -317,7 +319,7 @@ pub(crate) fn set_tags<S: RowSource + ?Sized>(
     tags: Option<&Vec<(String, String)>>,
 ) -> Result<Outcome, Stop> {
     let event = if tags.is_some() { Event::Tags } else { Event::TagsRemoved };
-    update_attributes(rows, context, version_ref, event, |attributes, _| {
+    update_attributes(rows, context, version_ref, event, |attributes, _, _| {
         attributes.tags = tags.cloned();
         Ok(())
     })
@@ -329,7 +331,7 @@ pub(crate) fn set_acl<S: RowSource + ?Sized>(
     version_ref: VersionRef<'_>,
     acl: Option<&Acl>,
 ) -> Result<Outcome, Stop> {
-    update_attributes(rows, context, version_ref, Event::Acl, |attributes, _| {
+    update_attributes(rows, context, version_ref, Event::Acl, |attributes, _, _| {
         attributes.acl = acl.cloned();
         Ok(())
     })
@@ -342,10 +344,15 @@ pub(crate) fn set_retention<S: RowSource + ?Sized>(
     retention: Option<Retention>,
     bypass: Option<Bypass>,
 ) -> Result<Outcome, Stop> {
-    update_attributes(rows, context, version_ref, Event::Retention, |attributes, bucket_lock| {
+    let clock = clock::read(rows, context)?;
+    update_attributes(rows, context, version_ref, Event::Retention, |attributes, bucket_lock, row| {
         bucket_lock.ok_or(Rejection::ObjectLockNotEnabled)?;
         let lock = attributes.lock.unwrap_or_default();
-        if !lock.allows_change(retention, context.lock_time, bypass) {
+        // A retention that began at a provisional date has not ended, but can be extended.
+        let has_ended =
+            lock.corrected(row.modified, row.period_start(&clock)).allows_change(None, context.lock_time, None);
+        let held = lock.corrected(row.modified, clock.corrected(row.modified, row.version.index));
+        if !has_ended && !held.allows_change(retention, WallTime(0), bypass) {
             return Err(Rejection::Locked.into());
         }
         attributes.lock = Some(VersionLock { retention, ..lock });
@@ -359,7 +366,7 @@ pub(crate) fn set_legal_hold<S: RowSource + ?Sized>(
     version_ref: VersionRef<'_>,
     held: bool,
 ) -> Result<Outcome, Stop> {
-    update_attributes(rows, context, version_ref, Event::LegalHold, |attributes, bucket_lock| {
+    update_attributes(rows, context, version_ref, Event::LegalHold, |attributes, bucket_lock, _| {
         bucket_lock.ok_or(Rejection::ObjectLockNotEnabled)?;
         attributes.lock = Some(VersionLock { legal_hold: Some(held), ..attributes.lock.unwrap_or_default() });
         Ok(())
@@ -480,9 +487,9 @@ impl<'k> ObjectUpdate<'k> {
         writer: Option<EntityId>,
     ) -> Result<VersionSummary, Stop> {
         let (version, mut null, mut modified) =
-            (context.version(), self.versioning != Versioning::Enabled, context.time);
+            (context.version(), self.versioning != Versioning::Enabled, context.time.into());
         if let Some(import) = context.import {
-            (null, modified) = (import.null || self.versioning == Versioning::Off, import.modified);
+            (null, modified) = (import.null || self.versioning == Versioning::Off, import.modified.into());
             if let ImportPlace::Rank(rank) = import.place {
                 let version = ranked_version(import.migration, rank);
                 let row =
@@ -513,22 +520,12 @@ impl<'k> ObjectUpdate<'k> {
             }
         }
         let is_ahead = |origin: &Origin| *origin != Origin::Changed(context.time);
-        let origin = self.recorder.replica.map(Origin::Replica).or_else(|| self.changed_now(context).filter(is_ahead));
+        let origin = self.recorder.replica.map(Origin::Replica).or(self.changed_now(rows, context)?.filter(is_ahead));
         let row = ObjectRow { version, null, modified, kind, older_null, writer, since: None, origin };
         self.ledger.objects += u64::from(row.object().is_some());
         self.count(&row);
         let summary = VersionSummary::of(&row);
         rows.put_at(&self.newest_key, row).map(|()| summary)
-    }
-
-    /// The origin of a row that a client changes. Its stamp exceeds that of the key, even if another site's clock is ahead.
-    fn changed_now(&self, context: &Context<'_>) -> Option<Origin> {
-        let earliest = match self.newest.as_ref().and_then(|newest| newest.origin) {
-            Some(Origin::Replica(stamp) | Origin::Local(stamp)) => WallTime(stamp.time.0.saturating_add(1)),
-            Some(Origin::Changed(time)) => time,
-            None => context.time,
-        };
-        context.since().map(|_| Origin::Changed(context.time.max(earliest)))
     }
 
     fn count(&mut self, row: &ObjectRow) {
@@ -583,9 +580,11 @@ impl<'k> ObjectUpdate<'k> {
         row: &ObjectRow,
         bypass: Option<Bypass>,
     ) -> Result<(), Stop> {
-        let lock = row.object().and_then(|(attributes, _)| attributes.lock);
-        if lock.is_some_and(|lock| lock.prevents_delete(context.lock_time, bypass)) {
-            return Err(Rejection::Locked.into());
+        if let Some(lock) = row.object().and_then(|(attributes, _)| attributes.lock) {
+            let start = row.period_start(&*clock::read(rows, context)?);
+            if lock.corrected(row.modified, start).prevents_delete(context.lock_time, bypass) {
+                return Err(Rejection::Locked.into());
+            }
         }
         self.key_changes.iter_mut().for_each(|changes| changes.remove(row.version));
         self.charges.remove([self.account, row.writer], row.usage());
@@ -652,7 +651,7 @@ impl<'k> ObjectUpdate<'k> {
             self.ledger.objects += 1;
         }
         let older_null = newest.older_null.filter(|&null| null != next.version);
-        let origin = self.changed_now(context);
+        let origin = self.changed_now(rows, context)?;
         rows.put_at(&self.newest_key, ObjectRow { older_null, since: context.since(), origin, ..next.clone() })
             .map(|()| removed)
     }

@@ -23,6 +23,7 @@ use crate::rows::access_key::AccessKeyRow;
 use crate::rows::backup::{BackupFileRow, BackupRow};
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
 use crate::rows::change::ChangeRow;
+use crate::rows::clock::ClockRow;
 use crate::rows::cluster::ClusterRow;
 use crate::rows::commit_token::CommitTokenRow;
 use crate::rows::config::BucketConfigRow;
@@ -138,6 +139,7 @@ tables! {
     voters: VoterRow,
     spent_writes: SpentWriteRow,
     repair_settings: RepairSettingsRow,
+    clock: ClockRow,
     bucket_names: BucketNameRow,
     buckets: BucketRow,
     bucket_ledgers: BucketLedgerRow,

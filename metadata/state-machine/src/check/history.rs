@@ -108,14 +108,14 @@ pub(super) fn past_rows_will_expire(rows: &Loaded, violations: &mut Vec<String>)
     }
 }
 
-/// Change rows are removed from the oldest on, only after they have expired, and their times never decrease.
+/// Change rows are removed from the oldest on, only after they have expired, and their corrected dates never decrease.
 pub(super) fn changes_are_ordered(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, history) in &rows.histories {
         let changes: Vec<_> = rows.changes.iter().filter(|((bucket, _), _)| bucket == id).collect();
         let is_valid = history.trimmed <= history.expired
             && history.expired.index <= history.horizon
             && changes.first().is_none_or(|((_, position), _)| *position > history.trimmed)
-            && changes.is_sorted_by_key(|(_, change)| change.time);
+            && changes.is_sorted_by_key(|((_, position), change)| rows.clock.corrected(change.time, position.index));
         if !is_valid {
             violations.push(format!("the changes of {id:?} are out of order, or disagree with {history:?}"));
         }

@@ -13,6 +13,7 @@ use crate::rows::access_key::AccessKeyRow;
 use crate::rows::backup::BackupFileRow;
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
 use crate::rows::change::ChangeRow;
+use crate::rows::clock::ClockRow;
 use crate::rows::config::{BucketConfigRow, ConfigKind};
 use crate::rows::consumer::{ConsumerRow, FailureRow};
 use crate::rows::extent::ExtentRow;
@@ -39,6 +40,7 @@ use crate::source::{RowError, RowSource};
 /// All rows, decoded and grouped by table.
 #[derive(Debug)]
 pub struct Loaded {
+    pub(super) clock: ClockRow,
     pub(super) names: BTreeMap<BucketName, BucketNameRow>,
     pub(super) buckets: BTreeMap<BucketId, BucketRow>,
     pub(super) bucket_ledgers: BTreeMap<BucketId, BucketLedgerRow>,
@@ -110,6 +112,7 @@ impl Loaded {
             ControlFlow::Continue(())
         })?;
         Ok(Self {
+            clock: ClockRow::read(rows)?,
             names: table(rows)?,
             buckets: table(rows)?,
             bucket_ledgers: table(rows)?,

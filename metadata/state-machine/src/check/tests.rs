@@ -54,7 +54,7 @@ pub(crate) fn object(index: u64, size: u64, content: Content) -> ObjectRow {
     ObjectRow {
         version: version(index),
         null: true,
-        modified: WallTime(0),
+        modified: WallTime(0).into(),
         kind,
         older_null: None,
         writer: None,
@@ -317,7 +317,7 @@ fn every_checker_can_fail() {
         (
             "jobs_hold_their_pins",
             Box::new(|rows| {
-                let pin = SnapshotRow { created: WallTime(0), protected: false };
+                let pin = SnapshotRow { created: WallTime(0).into(), protected: false };
                 put(rows, &(BUCKET, LogIndex(3), "job--1".into()), pin);
             }),
         ),

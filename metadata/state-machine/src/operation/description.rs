@@ -256,6 +256,10 @@ impl Operation {
                 let (name, detail) = change.describe(target);
                 for_bucket(name, bucket, detail)
             }
+            Self::CorrectTime(change) => plain(
+                "CorrectTime",
+                format!("corrections={} provisional={}", change.shifts.len(), change.provisional.is_some()),
+            ),
             Self::SuspectRollback => plain("SuspectRollback", String::new()),
             Self::PurgeQuarantine(last) => plain("PurgeQuarantine", format!("last_write={last}")),
             Self::GarbageCollected { garbage } => plain("GarbageCollected", format!("chunks={}", garbage.len())),

@@ -15,6 +15,7 @@ impl Operation {
             Self::UpgradeStateMachine { to } => *to,
             Self::SetZone(..) => ZONES_VERSION,
             Self::Backup(change) => change.min_version(),
+            Self::CorrectTime(_) => RELEASE_0_2_VERSION,
             // Every stripe takes its geometry from a profile.
             Self::Profile(ProfileChange::Put { geometry, .. }) if geometry.local_groups() > 0 => LOCAL_GROUPS_VERSION,
             Self::Profile(
@@ -120,6 +121,7 @@ impl Operation {
             self,
             Self::Bootstrap { .. }
                 | Self::BeginRecovery(_)
+                | Self::CorrectTime(_)
                 | Self::PutRootKey { .. }
                 | Self::RegisterSession { .. }
                 | Self::EndSession { last_renewal: Some(_), .. }

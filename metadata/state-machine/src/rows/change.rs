@@ -2,10 +2,11 @@
 //!
 //! The rows are also history's index by time and its expiry queue. They hold no reference to content.
 
-use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
+use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
+use crate::rows::clock::StoredDate;
 use crate::rows::history::PastId;
 use crate::rows::object::{Etag, ObjectRow};
 use crate::rows::replication::Stamp;
@@ -74,7 +75,7 @@ pub enum Current {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ChangeRow {
     #[n(0)]
-    pub time: WallTime,
+    pub time: StoredDate,
     #[n(1)]
     pub event: Event,
     #[n(2)]

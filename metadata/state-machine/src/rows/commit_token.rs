@@ -3,13 +3,18 @@
 //!
 //! The rows are grouped by the hour of their commit, and are kept until the end of the following hour.
 
+use std::collections::BTreeSet;
+
 use cairn_core::{LogIndex, WallTime};
 use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 
 use crate::outcome::Outcome;
 use crate::row::{Row, Table, cbor_row};
+use crate::rows::clock::ClockRow;
 use crate::source::{RowError, RowSource};
+
+const HOUR_MS: u64 = 3_600_000;
 
 /// The hour of the commit, and [`CommitToken::id`].
 pub type CommitTokenKey = (u64, ByteArray<32>);
@@ -37,17 +42,31 @@ pub struct CommitTokenRow {
 
 impl CommitTokenRow {
     pub fn hour(time: WallTime) -> u64 {
-        time.as_millis() / 3_600_000
+        time.as_millis() / HOUR_MS
     }
 
-    pub fn is_expired((hour, _): &CommitTokenKey, now: WallTime) -> bool {
-        hour.saturating_add(2) <= Self::hour(now)
+    /// `confirmed` is the confirmed time.
+    pub fn is_expired((hour, _): &CommitTokenKey, clock: &ClockRow, confirmed: WallTime) -> bool {
+        *hour < Self::hour(clock.stored_cutoff(WallTime(confirmed.0.saturating_sub(HOUR_MS))))
     }
 
-    /// Looks up a token by a clock that may be behind the leader's.
-    pub fn find(rows: &(impl RowSource + ?Sized), id: ByteArray<32>, now: WallTime) -> Result<Option<Self>, RowError> {
-        let hour = Self::hour(now);
-        (hour.saturating_sub(1)..=hour + 1).find_map(|hour| Self::get(rows, &(hour, id)).transpose()).transpose()
+    /// The hours under which a recent token can be filed, newest first. The date may have stepped since: away from the confirmed
+    /// time, or with a correction.
+    pub fn recent_hours(clock: &ClockRow, date: WallTime, confirmed: WallTime) -> impl Iterator<Item = u64> + use<> {
+        let recent = clock.corrections.iter().filter(|it| Self::hour(it.date) + 1 >= Self::hour(date));
+        let hours = recent.map(|it| it.previous).chain([date, confirmed]).map(Self::hour);
+        hours.flat_map(|hour| [hour, hour.saturating_sub(1)]).collect::<BTreeSet<_>>().into_iter().rev()
+    }
+
+    /// Looks up a token by times that may be behind the leader's.
+    pub fn find(
+        rows: &(impl RowSource + ?Sized),
+        id: ByteArray<32>,
+        date: WallTime,
+        confirmed: WallTime,
+    ) -> Result<Option<Self>, RowError> {
+        let mut hours = Self::recent_hours(&ClockRow::read(rows)?, date, confirmed).chain([Self::hour(date) + 1]);
+        hours.find_map(|hour| Self::get(rows, &(hour, id)).transpose()).transpose()
     }
 }
 

@@ -15,6 +15,7 @@ use minicbor::{Decode, Encode};
 use crate::row::{Row, Table, cbor_row, read_cbor, read_terminated, write_cbor, write_terminated};
 use crate::rows::bucket::BucketRow;
 use crate::rows::change::ChangeRow;
+use crate::rows::clock::{ClockRow, StoredDate};
 use crate::rows::config::BucketConfig;
 use crate::rows::migration::MigrationPeriod;
 use crate::rows::object::{ObjectRow, read_descending, write_descending};
@@ -109,7 +110,7 @@ pub struct HistoryRow {
     #[n(2)]
     pub horizon: LogIndex,
     #[n(3)]
-    pub horizon_time: WallTime,
+    pub horizon_time: StoredDate,
     /// Every change after this position was recorded.
     #[n(4)]
     pub recorded_since: VersionId,
@@ -168,7 +169,7 @@ impl HistoryRow {
             settings: None,
             feed: None,
             horizon: position.index,
-            horizon_time: time,
+            horizon_time: time.into(),
             recorded_since: position,
             expired: position,
             trimmed: position,
@@ -198,9 +199,11 @@ impl HistoryRow {
     }
 
     /// The oldest readable time.
-    pub fn oldest_time(&self, now: WallTime) -> WallTime {
+    pub fn oldest_time(&self, clock: &ClockRow, now: WallTime) -> WallTime {
         let window = self.settings.map_or(0, |settings| settings.window);
-        self.horizon_time.max(WallTime(now.0.saturating_sub(window.saturating_mul(1000))))
+        clock
+            .corrected(self.horizon_time, self.horizon)
+            .max(WallTime(now.0.saturating_sub(window.saturating_mul(1000))))
     }
 
     /// The space that history holds: its rows, and the size of each removed version.
@@ -218,20 +221,34 @@ impl HistoryRow {
     }
 
     /// Whether the horizon may pass a change (invariant 23). `now` is the confirmed time.
-    pub fn may_expire(&self, (position, change): (VersionId, &ChangeRow), now: WallTime, low_on_space: bool) -> bool {
+    pub fn may_expire(
+        &self,
+        (position, change): (VersionId, &ChangeRow),
+        clock: &ClockRow,
+        now: WallTime,
+        low_on_space: bool,
+    ) -> bool {
         let Some(settings) = self.settings.filter(|_| position.index > self.horizon) else { return true };
         let age = if low_on_space || self.is_near_limit() { settings.guaranteed } else { settings.window };
-        is_older(change.time, age, now)
+        // Without a minimum age, a provisional date must not keep the space from being freed.
+        (age == 0 && clock.provisional.is_some()) || is_older(clock.period_start(change.time, position.index), age, now)
     }
 
     /// Whether a change row may be removed. While the metadata drives are full, none waits for a consumer or a listener.
-    pub fn may_trim(&self, (position, change): (VersionId, &ChangeRow), now: WallTime, is_full: bool) -> bool {
+    pub fn may_trim(
+        &self,
+        (position, change): (VersionId, &ChangeRow),
+        clock: &ClockRow,
+        now: WallTime,
+        is_full: bool,
+    ) -> bool {
         let for_consumer = self.consumed.filter(|cursor| position > *cursor && !is_full).map(|_| UNCONSUMED_SECONDS);
         let for_listener = self.listened.filter(|_| !is_full).map(|_| LISTEN_SECONDS);
         let retention = self.feed.max(for_consumer).max(for_listener);
         position <= self.expired
             && (position <= self.recorded_since
-                || retention.is_none_or(|retention| is_older(change.time, retention, now))
+                || retention
+                    .is_none_or(|retention| is_older(clock.period_start(change.time, position.index), retention, now))
                 || self.change_bytes > FEED_BYTES_MAX
                 || self.is_near_limit())
     }
@@ -368,7 +385,7 @@ impl Row for PastRow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct SnapshotRow {
     #[n(0)]
-    pub created: WallTime,
+    pub created: StoredDate,
     /// Only an administrator can delete a protected snapshot.
     #[n(1)]
     pub protected: bool,

@@ -10,6 +10,8 @@
 use cairn_core::WallTime;
 use minicbor::{Decode, Encode};
 
+use crate::rows::clock::StoredDate;
+
 const DAY_MILLIS: u64 = 24 * 60 * 60 * 1000;
 
 /// The longest default retention: 100 years.
@@ -46,6 +48,19 @@ pub struct VersionLock {
 }
 
 impl VersionLock {
+    /// The lock of a version whose date counts as `corrected`. A default retention, which ends whole days after that date, grows
+    /// as much as the date did. No retention shrinks.
+    #[must_use]
+    pub fn corrected(mut self, modified: StoredDate, corrected: WallTime) -> Self {
+        if let Some(Retention { until, .. }) = &mut self.retention
+            && let Some(length) = until.0.checked_sub(modified.displayed().0)
+            && length.is_multiple_of(DAY_MILLIS)
+        {
+            until.0 = until.0.max(corrected.0.saturating_add(length));
+        }
+        self
+    }
+
     pub fn prevents_delete(&self, now: WallTime, bypass: Option<Bypass>) -> bool {
         let retained = self.retention.filter(|retention| retention.until > now);
         let retained = match (retained.map(|retention| retention.mode), bypass) {

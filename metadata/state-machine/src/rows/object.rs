@@ -9,6 +9,7 @@ use minicbor::{Decode, Encode};
 use crate::row::{Row, Table, cbor_row, read_terminated, write_terminated};
 use crate::rows::acl::Acl;
 use crate::rows::bucket::Usage;
+use crate::rows::clock::{ClockRow, StoredDate};
 use crate::rows::encryption::Encryption;
 use crate::rows::identity::EntityId;
 use crate::rows::lock::VersionLock;
@@ -244,9 +245,9 @@ pub struct ObjectRow {
     /// Whether this is the S3 null version, written while versioning was not enabled.
     #[n(1)]
     pub null: bool,
-    /// `Last-Modified`, from the leader's wall clock.
+    /// `Last-Modified`: the date of the entry that created it.
     #[n(2)]
-    pub modified: WallTime,
+    pub modified: StoredDate,
     #[n(3)]
     pub kind: VersionKind,
     /// In the newest version only: which older version is the null version, if any. This avoids scanning all versions
@@ -273,8 +274,20 @@ impl ObjectRow {
         match self.origin {
             Some(Origin::Replica(stamp) | Origin::Local(stamp)) => stamp,
             Some(Origin::Changed(time)) => Stamp::new(time, self.revision()),
-            None => Stamp::new(self.modified, self.revision()),
+            None => Stamp::new(self.modified.displayed(), self.revision()),
         }
+    }
+
+    /// The stamp as it counts after the date has been set back. Those of other sites have positions in other logs, and stay.
+    pub fn corrected_stamp(&self, clock: &ClockRow) -> Stamp {
+        let stamp = self.stamp();
+        let is_own = !self.is_replica() && (self.version..=self.revision()).contains(&stamp.position);
+        if is_own { clock.stamp(stamp) } else { stamp }
+    }
+
+    /// The start of its age.
+    pub fn period_start(&self, clock: &ClockRow) -> WallTime {
+        clock.period_start(self.modified, self.version.index)
     }
 
     /// The position of the row's last write. Unlike an ETag, it changes with every change, and never repeats.

@@ -18,6 +18,7 @@ use minicbor::{Decode, Encode};
 use crate::row::{Row, Table, cbor_row, read_terminated, write_terminated};
 use crate::rows::acl::Acl;
 use crate::rows::bucket::Usage;
+use crate::rows::clock::StoredDate;
 use crate::rows::encryption::Encryption;
 use crate::rows::identity::EntityId;
 use crate::rows::lock::VersionLock;
@@ -67,7 +68,7 @@ pub struct UploadChecksum {
 #[cbor(map)]
 pub struct UploadRow {
     #[n(0)]
-    pub initiated: WallTime,
+    pub initiated: StoredDate,
     /// The initiator's user id. In old rows, an access key.
     #[n(1)]
     pub initiator: String,

@@ -32,7 +32,7 @@ pub(crate) fn change() -> ChangeRow {
     let (subject, past) = (VersionSummary::of(&object()), vec![PastId { older: Some(version()), since: LATER }]);
     let (current, author) = (Current::Other(VersionSummary { version: LATER, ..subject }), Some("AKIA".into()));
     ChangeRow {
-        time: TIME,
+        time: TIME.into(),
         event: Event::Delete,
         key: key(),
         subject,
@@ -87,7 +87,7 @@ pub(super) fn rows(on: &mut impl Examples) {
         PastRow { until: LATER, removed: true, row },
     );
     on.row("change", &(BUCKET, LATER), change());
-    on.row("snapshot", &(BUCKET, INDEX, "daily".into()), SnapshotRow { created: TIME, protected: true });
+    on.row("snapshot", &(BUCKET, INDEX, "daily".into()), SnapshotRow { created: TIME.into(), protected: true });
     on.row("snapshot_name", &(BUCKET, "daily".into()), SnapshotNameRow { index: INDEX });
     let row = BucketRow {
         name: BucketName::new("photos").unwrap(),

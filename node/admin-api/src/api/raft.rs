@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::clock::ClockStatus;
 use crate::format::{bytes, counted};
 
 /// One member's view of the Raft group.
@@ -26,6 +27,9 @@ pub struct RaftStatus {
     pub state_machine_version: u8,
     /// How far the quorum-confirmed time, by which object locks expire, is behind the wall clock.
     pub lock_clock_lag_ms: u64,
+    /// How the time in the log differs from the clocks.
+    #[serde(default)]
+    pub clock: ClockStatus,
     /// A hash of all applied changes. Members with the same applied index must have the same hash.
     pub state_hash: String,
     /// All known members.
@@ -115,7 +119,7 @@ pub enum RaftCommand {
         #[serde(default)]
         allow_fewer_voters: bool,
     },
-    /// Confirms that the wall clock of the only voter is correct, so that object locks expire by it.
+    /// Confirms that the wall clock of the only voter is correct, like `was_off` in `POST clock`. It never sets the date back.
     ConfirmClock,
 }
 

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::backup::BackupStatus;
+use super::clock::ClockStatus;
 use super::consumer::Transfers;
 use super::durability::Durability;
 use super::profile::ClassUsage;
@@ -70,6 +71,9 @@ pub struct ClusterStatus {
     /// The releases of the nodes, and whether an upgrade remains to be finalized.
     #[serde(default)]
     pub upgrade: UpgradeStatus,
+    /// How the time in the log differs from the clocks.
+    #[serde(default)]
+    pub clock: ClockStatus,
 }
 
 /// The redundancy of the stripes. The margins repeat the verdict, and the counts are from the last reconciliation scan.

@@ -176,7 +176,7 @@ impl Scope {
             MomentError::Expired { .. } | MomentError::Lost(_) => {
                 AdminError(ApiError::new(ErrorCode::HistoryExpired, error))
             }
-            MomentError::Future { .. } => invalid(error),
+            MomentError::Future { .. } | MomentError::Uncertain { .. } => invalid(error),
             MomentError::Migrating { .. } => conflict(error),
             MomentError::NoSuchSnapshot(_) => not_found(format_args!("{error}; see `cairn snapshot ls {}`", row.name)),
             MomentError::Rows(error) => error.into(),
@@ -188,11 +188,11 @@ impl Scope {
         let mut time = self.now;
         let pinned = SnapshotRow::lookup_key(&(id, index, String::new()));
         if let Some((key, value)) = Cursor::new(&self.view, Table::Snapshot, &pinned).advance()? {
-            time = SnapshotRow::decode(&key, &value)?.created;
+            time = SnapshotRow::decode(&key, &value)?.created.displayed();
         }
         let (from, end) = (ChangeRow::key_after(id, end_of(index)), prefix_end(&bucket_prefix(Table::Change, id)));
         if let Some((key, value)) = Cursor::over(&self.view, &from, end).advance()? {
-            time = time.min(WallTime(ChangeRow::decode(&key, &value)?.time.0.saturating_sub(1)));
+            time = time.min(WallTime(ChangeRow::decode(&key, &value)?.time.displayed().0.saturating_sub(1)));
         }
         Ok(ResolvedMoment { index: index.0, time_ms: time.as_millis() })
     }

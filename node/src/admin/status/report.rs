@@ -70,6 +70,7 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         quarantine: quarantine::summarize(&redundancy),
         recovery: None,
         upgrade: Default::default(),
+        clock: Default::default(),
         durability: None,
         backups: Vec::new(),
         transfers: super::transfers::summarize(rows, sources.wall)?,

@@ -51,7 +51,7 @@ fn object(rows: &mut MapRows, key: &str, counter: u64, stripe: Option<StripeId>,
     let row = ObjectRow {
         version,
         null: true,
-        modified: WallTime(0),
+        modified: WallTime(0).into(),
         kind,
         older_null: None,
         writer: None,
@@ -106,7 +106,7 @@ fn batches_are_bounded_and_large_extents_are_alone() {
 fn upload(rows: &mut MapRows, index: u64, profile: u16) -> UploadId {
     let id = UploadId(VersionId { index: LogIndex(index), ordinal: 0 });
     let row = UploadRow {
-        initiated: WallTime(0),
+        initiated: WallTime(0).into(),
         initiator: "somebody".into(),
         profile: ProfileId(profile),
         headers: ContentHeaders::default(),

@@ -84,7 +84,8 @@ impl Merge<'_> {
         };
         let kind = VersionKind::Object { attributes, content: Content::Ranges(Vec::new()) };
         let (version, older_null, writer, since, origin) = (self.migration.id, None, None, None, None);
-        let row = ObjectRow { version, null: false, modified, kind, older_null, writer, since, origin };
+        let row =
+            ObjectRow { version, null: false, modified: modified.into(), kind, older_null, writer, since, origin };
         Ok(self.pending(name)?.map(|key| ListEntry::Object { key, row }))
     }
 

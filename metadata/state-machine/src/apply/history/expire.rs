@@ -15,7 +15,7 @@ use cairn_core::{BucketId, ObjectKey, VersionId};
 use super::{has_snapshot, store};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
-use crate::apply::{content, extent};
+use crate::apply::{clock, content, extent};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::change::ChangeRow;
@@ -90,13 +90,14 @@ impl<S: RowSource + ?Sized> Expiry<'_, '_, '_, S> {
 
     /// This and the following methods return whether they have finished.
     fn expire(&mut self, low_on_space: bool) -> Result<bool, Stop> {
+        let clock = clock::read(self.rows, self.context)?;
         for _ in 0..CHANGES_MAX / CHANGES_PER_PAGE {
             if !self.can_release() {
                 break;
             }
             let page = self.changes_after(self.history.expired)?;
             for (position, change) in &page {
-                if !self.history.may_expire((*position, change), self.context.lock_time, low_on_space) {
+                if !self.history.may_expire((*position, change), &clock, self.context.lock_time, low_on_space) {
                     return Ok(true);
                 }
                 if position.index > self.history.horizon {
@@ -123,6 +124,7 @@ impl<S: RowSource + ?Sized> Expiry<'_, '_, '_, S> {
     /// Never stops within an atomic group, so that a reader of the oldest changes sees all of it or none. Unless expiry has
     /// finished, it may have stopped within one, so the changes of that entry are left.
     fn trim(&mut self, expiry_finished: bool) -> Result<bool, Stop> {
+        let clock = clock::read(self.rows, self.context)?;
         let (mut group, mut count) = (None, 0);
         let is_full = self.rows.require::<ClusterRow>(&())?.full.is_some();
         while self.history.trimmed < self.history.expired {
@@ -133,7 +135,7 @@ impl<S: RowSource + ?Sized> Expiry<'_, '_, '_, S> {
             for (position, change) in &page {
                 if group.is_none() || change.group_at(*position) != group {
                     let is_left = !expiry_finished && position.index == self.history.expired.index;
-                    if is_left || !self.history.may_trim((*position, change), self.context.lock_time, is_full) {
+                    if is_left || !self.history.may_trim((*position, change), &clock, self.context.lock_time, is_full) {
                         return Ok(true);
                     }
                     if count >= CHANGES_MAX || !self.can_release() {

@@ -84,7 +84,7 @@ fn start<S: RowSource + ?Sized>(
     };
     migration::check_outside(rows, context, job.source(bucket), index)?;
     admit(rows, &job)?;
-    let snapshot = SnapshotRow { created: context.time, protected: administrator };
+    let snapshot = SnapshotRow { created: context.time.into(), protected: administrator };
     for index in job.pins() {
         add_snapshot(rows, (job.source(bucket), index, &pin_name(bucket)), snapshot, true)?;
     }

@@ -101,7 +101,7 @@ impl<'k> Recorder<'k> {
             Some(other) => Current::Other(other),
         };
         let change = ChangeRow {
-            time: context.time,
+            time: context.time.into(),
             event,
             key: self.key.clone(),
             subject,

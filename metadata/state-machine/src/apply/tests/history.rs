@@ -310,7 +310,7 @@ fn lock_can_be_strengthened_but_not_toggled_without_room_for_history() {
         } else {
             harness.configure(bucket, Some(HistorySettings { limit: Some(1), ..settings(100, 100) }), false);
         }
-        let (version, start) = (VersionChoice::Newest, harness.newest(bucket, "a").unwrap().modified);
+        let (version, start) = (VersionChoice::Newest, harness.newest(bucket, "a").unwrap().modified.displayed());
         let hold = |held| Operation::SetLegalHold { bucket, key: key("a"), version, held };
         let retain = |days: u64| {
             let until = WallTime(start.0 + days * 86_400_000);

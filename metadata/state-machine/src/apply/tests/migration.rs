@@ -84,7 +84,7 @@ fn run(versioning: Versioning, markers: &[bool], null: usize, steps: &[Step]) {
             }
             Step::Remove(at) => {
                 let Some(row) = versions(&harness, bucket).into_iter().nth(at) else { continue };
-                model.retain(|version| version.0 != row.modified);
+                model.retain(|version| version.0 != row.modified.displayed());
                 delete_version(bucket, "a", VersionChoice::Exactly(row.version))
             }
         };
@@ -92,7 +92,8 @@ fn run(versioning: Versioning, markers: &[bool], null: usize, steps: &[Step]) {
         assert!(rejection(&outcome).is_none_or(|it| *it == Rejection::Conflict && matches!(step, Step::Import(_))));
         past.push((harness.index, harness.get::<ObjectRow>(&(bucket, key("a")))));
     }
-    let stored = versions(&harness, bucket).into_iter().map(|row| (row.modified, row.null, row.object().is_none()));
+    let stored =
+        versions(&harness, bucket).into_iter().map(|row| (row.modified.displayed(), row.null, row.object().is_none()));
     assert_eq!(stored.collect::<Vec<_>>(), model);
     for (index, newest) in past {
         let rows = PastRows(&harness.rows, AsOf { bucket, index, administrator: false });
@@ -128,7 +129,7 @@ fn later_source_version_is_imported_only_over_an_unchanged_key() {
     let outcomes = harness.propose(GATEWAY, ["a", "a", "b"].map(|name| after.of(put_empty(bucket, name))).into());
     let conflict = Some(&Rejection::Conflict);
     assert_eq!(outcomes.iter().map(rejection).collect::<Vec<_>>(), [None, conflict, conflict]);
-    assert_eq!(versions(&harness, bucket)[0].modified, WallTime(6));
+    assert_eq!(versions(&harness, bucket)[0].modified.displayed(), WallTime(6));
 }
 
 #[test]

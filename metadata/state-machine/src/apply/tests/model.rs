@@ -14,6 +14,7 @@ use super::*;
 use crate::operation::{EtagCondition, Guard, ObjectGuard, ProfileChange};
 use crate::outcome::QuotaUnit;
 use crate::rows::bucket::{BucketLedgerRow, Quota, Versioning};
+use crate::rows::clock::{Shift, TimeChange};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
@@ -92,6 +93,7 @@ enum Background {
     Limits,
     /// Backs up and recovers a copy of the rows.
     Backup,
+    CorrectTime(Option<u64>),
     /// An orphan of a new session, which either crashes or is unknown to the metadata.
     Orphan {
         rolled_back: bool,
@@ -144,6 +146,7 @@ fn background() -> impl Strategy<Value = Background> {
         1 => (0..KEYS.len()).prop_map(Background::Full),
         1 => prop::bool::ANY.prop_map(|rolled_back| Background::Orphan { rolled_back }),
         2 => Just(Background::Limits),
+        1 => prop::option::of(0..100_000u64).prop_map(Background::CorrectTime),
         1 => Just(Background::Backup),
         1 => Just(Background::Repeat),
     ]
@@ -498,6 +501,12 @@ impl Model {
                 let abandon = Operation::AbandonManifest { manifest, session: GATEWAY };
                 assert_eq!(self.harness.one(GATEWAY, abandon), Outcome::Done);
             }
+            Background::CorrectTime(step) => {
+                let previous = self.harness.time();
+                let shifts = vec![Shift { since: WallTime(previous.0 - 20_000), step: *step }];
+                let change = TimeChange { previous, shifts, provisional: None, had_majority: true };
+                assert_eq!(self.harness.one(REPAIR, Operation::CorrectTime(change)), Outcome::Done);
+            }
             Background::Orphan { rolled_back } => {
                 let (session, harness) = (SessionId(1000 + self.harness.index.0), &mut self.harness);
                 if *rolled_back {
@@ -628,6 +637,7 @@ impl Model {
         assert_eq!(self.harness.one(GATEWAY, Operation::DeleteBucket { id: self.bucket }), Outcome::Done);
         let left: Vec<u8> = self.harness.rows.0.keys().map(|key| key[0]).filter(|&table| table >= 0x0A).collect();
         let permanent = [
+            Table::Clock,
             Table::DriveLedger,
             Table::NodeDrive,
             Table::EndedSession,

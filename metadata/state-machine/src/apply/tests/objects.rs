@@ -24,7 +24,7 @@ fn conditions_are_evaluated_at_apply_time() {
     let present = || Conditions { if_match: Some(EtagCondition::Any), ..Default::default() };
     assert_eq!(rejection(&put_if(&mut harness, bucket, "a", present())), Some(&Rejection::NoSuchKey));
     assert!(matches!(put_if(&mut harness, bucket, "a", absent()), Outcome::Put { .. }));
-    let modified = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap().modified;
+    let modified = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap().modified.displayed();
     assert_eq!(rejection(&put_if(&mut harness, bucket, "a", absent())), Some(&Rejection::PreconditionFailed));
     let cases = [
         (Conditions { if_match: one_of(b'a'), ..Default::default() }, true),

@@ -84,7 +84,7 @@ fn completed_object_has_upload_attributes() {
     );
     let outcome = harness.one(GATEWAY, complete(bucket, "a", upload, manifest, Conditions::default()));
     let row = newest(&harness, bucket, "a");
-    assert_eq!(outcome, Outcome::Put { version: row.version, null: true, modified: row.modified });
+    assert_eq!(outcome, Outcome::Put { version: row.version, null: true, modified: row.modified.displayed() });
     let (attributes, _) = row.object().unwrap();
     assert_eq!((attributes.size, attributes.upload, &attributes.tags), (300, Some(upload), &upload_tags()));
     assert_eq!(attributes.headers.content_type.as_deref(), Some("text/plain"));

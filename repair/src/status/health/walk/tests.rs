@@ -38,7 +38,7 @@ fn version(index: u64, content: Option<(u64, Content)>) -> ObjectRow {
     ObjectRow {
         version,
         null: true,
-        modified: WallTime(0),
+        modified: WallTime(0).into(),
         kind,
         older_null: None,
         writer: None,

@@ -1,0 +1,194 @@
+//! Reads the members' clocks, and finds the times between which a majority of them places the present.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use cairn_core::{Clock, WallTime};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
+use super::{CLOCK_TOLERANCE_MS, SLACK_MS};
+use crate::leader::probe;
+use crate::node::Inner as Node;
+use crate::raft::{Leadership, MemberStatus};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// The interval while some clocks differ, or a sole voter has not reached its learners. The others may be about to follow.
+const UNSETTLED_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a majority that disagrees waits for each further member. Proposals may be held meanwhile.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Both clocks of this machine at one instant.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Now {
+    pub(crate) wall: WallTime,
+    elapsed_ms: i128,
+}
+
+impl Now {
+    pub(crate) fn read(clock: &dyn Clock) -> Self {
+        Self { wall: clock.wall(), elapsed_ms: clock.elapsed().0.as_millis().cast_signed() }
+    }
+}
+
+/// A time that advances with the monotonic clock.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RunningTime(i128);
+
+impl RunningTime {
+    pub(super) fn new(time: WallTime, now: Now) -> Self {
+        Self(i128::from(time.0) - now.elapsed_ms)
+    }
+
+    pub(super) fn at(self, now: Now) -> WallTime {
+        wall_time(self.0 + now.elapsed_ms)
+    }
+}
+
+fn wall_time(ms: i128) -> WallTime {
+    WallTime(u64::try_from(ms.max(0)).unwrap_or(u64::MAX))
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Agreement {
+    /// A sole voter has no other clock to compare with.
+    Alone,
+    Majority,
+    /// A majority has responded, but the missing clocks would decide between them.
+    Disputed,
+    /// No majority has responded.
+    Unanswered,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reading {
+    pub(super) agreement: Agreement,
+    /// The offset from this machine's wall clock that a majority has reached.
+    low_ms: i128,
+    /// The offset that a majority has not passed.
+    high_ms: i128,
+    /// This machine's wall clock when the offsets were measured.
+    own: RunningTime,
+    leadership: Leadership,
+}
+
+impl Reading {
+    pub(super) fn bounds(&self, now: Now) -> (WallTime, WallTime) {
+        let wall = i128::from(now.wall.0);
+        (wall_time(wall + self.low_ms), wall_time(wall + self.high_ms))
+    }
+
+    pub(super) fn is_disputed(&self) -> bool {
+        matches!(self.agreement, Agreement::Disputed | Agreement::Unanswered)
+    }
+
+    /// An election, another set of voters or a step of this machine's clock calls for a new reading.
+    fn is_valid(&self, now: Now, leadership: Leadership) -> bool {
+        (self.leadership.term, self.leadership.voters) == (leadership.term, leadership.voters)
+            && self.own.at(now).0.abs_diff(now.wall.0) <= SLACK_MS
+    }
+}
+
+/// The highest offset that a majority of `clocks` has reached, and the lowest that a majority has not passed.
+fn majority_bounds(offsets: &mut [i128], clocks: usize) -> Option<(i128, i128)> {
+    offsets.sort_unstable();
+    let high = *offsets.get(clocks / 2)?;
+    Some((offsets[offsets.len() - 1 - clocks / 2], high))
+}
+
+/// The latest reading.
+#[derive(Debug, Default)]
+pub(crate) struct Readings(Mutex<Option<Reading>>);
+
+impl Readings {
+    fn valid(&self, node: &Node, now: Now) -> Option<Reading> {
+        let leadership = *node.raft.leadership().borrow();
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).filter(|reading| reading.is_valid(now, leadership))
+    }
+}
+
+/// Returns the present and a reading that is valid for it. It probes the members only if there is none.
+pub(crate) async fn current(node: &Node) -> (Now, Reading) {
+    loop {
+        let now = Now::read(&*node.clock);
+        match node.clock_readings.valid(node, now) {
+            Some(reading) => return (now, reading),
+            None => _ = Box::pin(refresh(node)).await,
+        }
+    }
+}
+
+/// Takes a new reading, and returns the time until the next is due.
+pub(crate) async fn refresh(node: &Node) -> Duration {
+    let leadership = *node.raft.leadership().borrow();
+    let sent = Now::read(&*node.clock);
+    let own = RunningTime::new(sent.wall, sent);
+    let mut members = node.raft.members();
+    // The learners serve clients while a cluster forms, so they must be able to outvote the founder.
+    let is_sole_voter = members.iter().filter(|member| member.is_voter).count() <= 1;
+    members.retain(|member| member.is_voter || is_sole_voter);
+    let mut pending: FuturesUnordered<_> = members.iter().map(|member| offset(node, member, sent)).collect();
+    let mut offsets = Vec::new();
+    let bounds = loop {
+        let bounds = majority_bounds(&mut offsets, members.len());
+        let next = match bounds {
+            Some((low, high)) if low == high => None,
+            Some(_) => tokio::time::timeout(STRAGGLER_TIMEOUT, pending.next()).await.unwrap_or_default(),
+            None => pending.next().await,
+        };
+        let Some(offset) = next else { break bounds.filter(|_| members.len() > 1) };
+        offsets.extend(offset);
+    };
+    let (agreement, low_ms, high_ms) = match bounds {
+        Some((low, high)) if high - low <= CLOCK_TOLERANCE_MS.into() => (Agreement::Majority, low, high),
+        Some((low, high)) => (Agreement::Disputed, low, high),
+        None if is_sole_voter => (Agreement::Alone, 0, 0),
+        None => (Agreement::Unanswered, offsets.first().copied().unwrap_or(0), 0),
+    };
+    // Lost probes are no reason to forget what the other clocks showed.
+    let known = node.clock_readings.valid(node, Now::read(&*node.clock));
+    if bounds.is_some() || members.len() == 1 || known.is_none() {
+        let reading = Reading { agreement, low_ms, high_ms, own, leadership };
+        *node.clock_readings.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(reading);
+    }
+    let is_settled = bounds.is_some() && offsets.iter().all(|offset| offset.abs() <= CLOCK_TOLERANCE_MS.into());
+    if is_settled || members.len() == 1 { INTERVAL } else { UNSETTLED_INTERVAL }
+}
+
+/// How far a member's clock is ahead of this machine's, beyond what the round trip explains.
+async fn offset(node: &Node, member: &MemberStatus, sent: Now) -> Option<i128> {
+    let wall = probe::wall_clock(node, member).await?;
+    // Both clocks are rounded down to milliseconds.
+    let received = RunningTime::new(sent.wall, sent).at(Now::read(&*node.clock)).0.saturating_add(1);
+    Some(i128::from(wall.0) - i128::from(wall.0.clamp(sent.wall.0, received)))
+}
+
+/// Keeps the reading fresh while this member leads.
+pub(crate) async fn refresh_while_leader(node: std::sync::Arc<Node>) {
+    let mut leadership = node.raft.leadership();
+    let refreshing = async {
+        while leadership.wait_for(|known| known.leader == Some(node.config.voter)).await.is_ok() {
+            if let Ok(Err(_stopped)) = tokio::time::timeout(refresh(&node).await, leadership.changed()).await {
+                return;
+            }
+        }
+    };
+    node.tasks.stopping().run_until_cancelled(refreshing).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_minority_of_wrong_clocks_leaves_the_true_time_within_the_bounds() {
+        assert_eq!(majority_bounds(&mut [900, 0, 0], 3), Some((0, 0)));
+        assert_eq!(majority_bounds(&mut [900, 0], 3), Some((0, 900)), "one voter did not respond");
+        assert_eq!(majority_bounds(&mut [0, -900], 3), Some((-900, 0)));
+        assert_eq!(majority_bounds(&mut [900], 3), None);
+        assert_eq!(majority_bounds(&mut [900, 900, 0, 0], 5), Some((0, 900)));
+        assert_eq!(majority_bounds(&mut [900, -900, 0, 0], 5), Some((0, 0)));
+    }
+}

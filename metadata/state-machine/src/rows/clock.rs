@@ -1,0 +1,263 @@
+//! The dates that rows store, and the corrections that apply to them after a clock was wrong (ADR 0098).
+//!
+//! A correction rewrites no row. It changes what the dates of earlier entries count as, and preserves their order.
+
+use cairn_core::{LogIndex, WallTime};
+use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row};
+use crate::rows::replication::Stamp;
+use crate::source::{RowError, RowSource};
+
+/// Beyond this, the two oldest corrections are merged.
+pub const CORRECTIONS_MAX: usize = 64;
+
+/// The most shifts in one [`TimeChange`].
+pub const SHIFTS_MAX: usize = 4;
+
+/// How far ahead of its own clock a replica accepts a stamp. A stamp in the future supersedes every replica until then.
+pub const STAMP_AHEAD_MS_MAX: u64 = 3_600_000;
+
+/// The date of a log entry, as stored in a row at which a period starts. It has no order and no arithmetic, because it may be
+/// wrong: [`ClockRow`] turns it into a time.
+///
+/// ```compile_fail
+/// # use cairn_state_machine::rows::clock::StoredDate;
+/// fn is_due(date: StoredDate, now: cairn_core::WallTime) -> bool { date <= now.into() }
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub struct StoredDate(#[n(0)] WallTime);
+
+impl StoredDate {
+    /// The date that clients see and send back in conditions. It never changes, and must not decide when a period ends.
+    pub const fn displayed(self) -> WallTime {
+        self.0
+    }
+}
+
+impl From<WallTime> for StoredDate {
+    fn from(date: WallTime) -> Self {
+        Self(date)
+    }
+}
+
+/// Which dates were wrong, and by how much.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Shift {
+    /// The earliest date that it applies to.
+    #[n(0)]
+    pub since: WallTime,
+    /// The dates were early by at most this many milliseconds. `None` if they say nothing about the true time.
+    #[n(1)]
+    pub step: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Correction {
+    /// It applies to the entries before this one.
+    #[n(0)]
+    pub index: LogIndex,
+    /// The date of that entry. No earlier entry counts as later.
+    #[n(1)]
+    pub date: WallTime,
+    /// The date of the preceding entry. It exceeds `date` if the date was set back.
+    #[n(2)]
+    pub previous: WallTime,
+    #[n(3)]
+    pub shift: Shift,
+}
+
+impl Correction {
+    fn is_set_back(&self) -> bool {
+        self.previous > self.date
+    }
+
+    /// A date beyond any in the log was imported from another system.
+    fn covers(&self, date: WallTime) -> bool {
+        (self.shift.since..=self.date.max(self.previous)).contains(&date)
+    }
+
+    /// A correction by which no date counts as earlier than by this one and then `next`.
+    fn merge(self, next: Self) -> Self {
+        let since = self.shift.since.min(next.shift.since);
+        let step = self.shift.step.zip(next.shift.step).map(|(first, second)| first.saturating_add(second));
+        Self { previous: self.previous.max(next.previous), shift: Shift { since, step }, ..next }
+    }
+}
+
+/// The newest dates may be too early, by an amount that is not known yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Provisional {
+    /// The earliest such date.
+    #[n(0)]
+    pub since: WallTime,
+    /// What the clocks showed when the date stopped advancing, if it did. The dates from there on may also be too late.
+    #[n(1)]
+    pub held_at: Option<WallTime>,
+    /// Whether the dates have advanced with the monotonic clock, so that their present error bounds all earlier ones.
+    #[n(2)]
+    pub is_steady: bool,
+    /// Whether no majority of the clocks agrees.
+    #[n(3)]
+    pub is_disputed: bool,
+}
+
+/// What a leader has found out about the log's dates. It comes first in the entry whose date it explains.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct TimeChange {
+    /// The date of the preceding entry.
+    #[n(0)]
+    pub previous: WallTime,
+    #[n(1)]
+    pub shifts: Vec<Shift>,
+    #[n(2)]
+    pub provisional: Option<Provisional>,
+    #[n(3)]
+    pub had_majority: bool,
+}
+
+/// The single row of corrections. It is absent until it differs from the default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct ClockRow {
+    /// Oldest first.
+    #[n(0)]
+    pub corrections: Vec<Correction>,
+    #[n(1)]
+    pub provisional: Option<Provisional>,
+    /// Whether the log's time has ever been compared with a majority of several clocks.
+    #[n(2)]
+    pub had_majority: bool,
+}
+
+impl ClockRow {
+    pub fn read(rows: &(impl RowSource + ?Sized)) -> Result<Self, RowError> {
+        Ok(Self::get(rows, &())?.unwrap_or_default())
+    }
+
+    /// Applies the change in the entry with this index and date.
+    pub fn record(&mut self, index: LogIndex, date: WallTime, change: &TimeChange) {
+        let previous = change.previous;
+        self.corrections.extend(change.shifts.iter().map(|&shift| Correction { index, date, previous, shift }));
+        while self.corrections.len() > CORRECTIONS_MAX {
+            let oldest = self.corrections.remove(0);
+            self.corrections[0] = oldest.merge(self.corrections[0]);
+        }
+        self.provisional = change.provisional;
+        self.had_majority = change.had_majority;
+    }
+
+    /// The earliest and the latest time at which the entry `index` was written, by the corrections so far.
+    fn bounds(&self, StoredDate(date): StoredDate, index: LogIndex) -> (WallTime, WallTime) {
+        let (mut earliest, mut latest) = (date, date);
+        for correction in self.corrections.iter().filter(|correction| index < correction.index) {
+            match correction.shift.step {
+                _ if !correction.covers(latest) => {}
+                Some(step) => latest = WallTime(latest.0.saturating_add(step)).min(correction.date),
+                None => (earliest, latest) = (WallTime(0), correction.date),
+            }
+        }
+        (earliest, latest)
+    }
+
+    /// What the date of the entry `index` counts as so far.
+    pub fn corrected(&self, date: StoredDate, index: LogIndex) -> WallTime {
+        self.bounds(date, index).1
+    }
+
+    /// The start of a period that the entry `index` began: an upper bound of the true time. A provisional date has none, so its
+    /// periods do not end until it has been corrected.
+    pub fn period_start(&self, date: StoredDate, index: LogIndex) -> WallTime {
+        let corrected = self.corrected(date, index);
+        if self.provisional.is_some_and(|it| corrected >= it.since) { WallTime::LATEST } else { corrected }
+    }
+
+    /// Whether the entry `index` was written by `time`. `None` if a wrong clock leaves that open.
+    pub fn was_written_by(&self, date: StoredDate, index: LogIndex, time: WallTime) -> Option<bool> {
+        let (earliest, latest) = self.bounds(date, index);
+        match self.provisional {
+            Some(it) if latest >= it.since => (it.is_steady && time < earliest).then_some(false),
+            _ if latest <= time => Some(true),
+            Some(it) if it.held_at.is_some_and(|held_at| latest >= held_at) => None,
+            _ => (time < earliest).then_some(false),
+        }
+    }
+
+    /// A stored date up to which every entry was written by `time`. It is for dates outside the rows, such as those of backups.
+    pub fn stored_cutoff(&self, time: WallTime) -> WallTime {
+        let before = |since: WallTime| since.0.saturating_sub(1);
+        let mut cutoff = self.provisional.map_or(time.0, |it| time.0.min(before(it.since)));
+        for Correction { date, shift, .. } in self.corrections.iter().rev() {
+            if (shift.since.0..date.0).contains(&cutoff) {
+                cutoff = before(shift.since).max(shift.step.map_or(0, |step| cutoff.saturating_sub(step)));
+            }
+        }
+        WallTime(cutoff)
+    }
+
+    /// What a stamp of this site counts as. At a set-back, no replica has accepted a stamp beyond a limit. Earlier stamps are lowered
+    /// to it, so that they are accepted, and later ones raised to it, so that they still win.
+    pub fn stamp(&self, mut stamp: Stamp) -> Stamp {
+        for correction in self.corrections.iter().filter(|correction| correction.is_set_back()) {
+            let limit = correction.previous.min(WallTime(correction.date.0.saturating_add(STAMP_AHEAD_MS_MAX)));
+            let is_earlier = stamp.position.index < correction.index;
+            stamp.time = if is_earlier { stamp.time.min(limit) } else { stamp.time.max(limit) };
+        }
+        stamp
+    }
+}
+
+impl Row for ClockRow {
+    const TABLE: Table = Table::Clock;
+    type Key = ();
+
+    fn write_key((): &(), _out: &mut Vec<u8>) {}
+
+    fn read_key(bytes: &[u8]) -> Option<()> {
+        bytes.is_empty().then_some(())
+    }
+
+    fn weight(&self) -> usize {
+        64 + 48 * self.corrections.len()
+    }
+
+    cbor_row!();
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::VersionId;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// Each entry moves the date and makes a correction, so that long logs also merge corrections.
+        #[test]
+        fn corrections_keep_the_order_and_merging_makes_no_date_earlier(
+            entries in prop::collection::vec((-20i64..200, 0u64..400, prop::option::weighted(0.9, 0u64..300)), 1..100),
+            time in 10_000u64..20_000,
+        ) {
+            let (mut row, mut unmerged, mut dates) = (ClockRow::default(), ClockRow::default(), vec![WallTime(10_000)]);
+            for (advance, back, step) in entries {
+                let (index, previous) = (LogIndex(dates.len() as u64), dates[dates.len() - 1]);
+                let date = WallTime(previous.0.saturating_add_signed(advance));
+                let shift = Shift { since: WallTime(date.0 - back), step: step.filter(|_| advance >= 0) };
+                row.record(index, date, &TimeChange { previous, shifts: vec![shift], provisional: None, had_majority: false });
+                unmerged.corrections.push(Correction { index, date, previous, shift });
+                dates.push(date);
+            }
+            let entries = || (0..).map(LogIndex).zip(dates.iter().copied());
+            prop_assert!(row.corrections.len() <= CORRECTIONS_MAX && row.encode().len() <= row.weight());
+            prop_assert!(entries().is_sorted_by_key(|(index, date)| row.corrected(date.into(), index)));
+            let stamp = |(index, time)| unmerged.stamp(Stamp::new(time, VersionId { index, ordinal: 0 }));
+            prop_assert!(entries().is_sorted_by_key(stamp));
+            for (index, date) in entries() {
+                let corrected = row.corrected(date.into(), index);
+                prop_assert!(corrected >= unmerged.corrected(date.into(), index));
+                prop_assert!(date > row.stored_cutoff(WallTime(time)) || corrected.0 <= time);
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The time in the log, by which object locks, lifecycle rules and history periods end.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::format::duration::elapsed;
+
+/// How the time in the log differs from the clocks. Differences of up to a minute count as 0.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClockStatus {
+    /// How far the date of new objects is ahead of the clocks.
+    pub ahead_seconds: u64,
+    /// How far the time by which periods end is behind the clock of a sole voter.
+    pub late_seconds: u64,
+    /// Whether no majority of the clocks agrees.
+    pub disputed: bool,
+}
+
+impl ClockStatus {
+    /// What keeps new objects from getting the right date, and the remedy.
+    pub fn problem(&self) -> Option<String> {
+        if self.disputed {
+            let text = "no majority of the nodes' clocks agrees, so nothing that is written now expires: start all nodes, and \
+                        synchronize the clocks that `cairn doctor` names";
+            return Some(text.to_owned());
+        }
+        (self.ahead_seconds > 0).then(|| {
+            format!(
+                "the log's date is {} ahead of the clock, so new objects get that date and do not expire: set the clock if it is \
+                 wrong, and otherwise run `cairn raft confirm-clock`",
+                elapsed(self.ahead_seconds)
+            )
+        })
+    }
+
+    /// Why periods end late, and the remedy.
+    pub fn warning(&self) -> Option<String> {
+        (self.late_seconds > 0).then(|| {
+            format!(
+                "object locks, lifecycle rules and history end {} late, because the clock has jumped ahead. If it is right now, run \
+                 `cairn raft confirm-clock --was-off` if the server was off or paused, or `cairn raft confirm-clock --was-behind` if \
+                 the clock was wrong",
+                elapsed(self.late_seconds)
+            )
+        })
+    }
+
+    /// The problem and the warning.
+    pub fn findings(&self) -> impl Iterator<Item = String> + use<> {
+        self.problem().into_iter().chain(self.warning())
+    }
+}
+
+/// Confirms that the clocks are right. A date that is ahead of them is set back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ConfirmClockRequest {
+    /// The sole voter was off or paused: the gap counts toward all periods.
+    pub was_off: bool,
+    /// Its clock was behind since it showed this time, or 0: the dates from there on are moved forward by the gap.
+    pub was_behind_since_ms: Option<u64>,
+    /// Only returns the plan.
+    pub dry_run: bool,
+}
+
+/// What a confirmation of the clocks changes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClockPlan {
+    /// What a majority of the clocks shows, or the only one.
+    pub time_ms: u64,
+    /// How far the date is set back.
+    pub set_back_ms: u64,
+    /// How far the time by which periods end is advanced.
+    pub advance_ms: u64,
+}

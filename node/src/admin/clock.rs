@@ -1,0 +1,69 @@
+//! Reports a log time that is off, and confirms the clocks on the leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_admin_api::api::clock::{ClockPlan, ClockStatus, ConfirmClockRequest};
+use cairn_admin_api::format::duration::elapsed;
+use cairn_core::WallTime;
+use cairn_metadata::{CLOCK_TOLERANCE_MS, ClockError, ClockOffsets, Confirmation, Gap, MetadataNode};
+
+use super::error::{AdminError, Result, conflict, invalid, unavailable};
+use super::rpc::{self, RpcError};
+use super::status::StatusService;
+use crate::peers::rpc::CONFIRM_CLOCK;
+
+/// Enough for several probes and commits.
+const RPC_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl From<ClockError> for AdminError {
+    fn from(error: ClockError) -> Self {
+        match error {
+            ClockError::Disputed | ClockError::NotFinalized => conflict(error),
+            ClockError::NotLeader | ClockError::Propose(_) => unavailable(error),
+        }
+    }
+}
+
+pub fn status(node: &MetadataNode) -> ClockStatus {
+    let ClockOffsets { ahead_ms, late_ms, is_disputed } = node.clock_offsets();
+    ClockStatus { ahead_seconds: ahead_ms / 1000, late_seconds: late_ms / 1000, disputed: is_disputed }
+}
+
+pub(super) async fn confirm(service: Arc<StatusService>, request: ConfirmClockRequest) -> Result<ClockPlan> {
+    let raft = service.node.status();
+    let remote_leader = raft.members.iter().find(|it| Some(it.member) == raft.leader && it.member != raft.voter);
+    let Some((leader, cluster)) = remote_leader.zip(service.cluster_view.as_ref()) else {
+        return confirm_locally(&service.node, request).await;
+    };
+    rpc::call(&cluster.pool, leader.node, CONFIRM_CLOCK, &request, RPC_TIMEOUT).await.map_err(|error| match error {
+        RpcError::Remote(error) => error,
+        error => unavailable(format_args!("the leader did not take the request: {error}; see `cairn status`")),
+    })
+}
+
+pub(super) async fn confirm_locally(node: &MetadataNode, request: ConfirmClockRequest) -> Result<ClockPlan> {
+    let gap = match (request.was_off, request.was_behind_since_ms) {
+        (true, Some(_)) => return Err(invalid("`was_off` and `was_behind_since_ms` exclude each other")),
+        (true, None) => Some(Gap::WasOff),
+        (false, since) => since.map(|since| Gap::WasBehind { since: WallTime(since) }),
+    };
+    let plan = node.plan_clock(Confirmation { set_back: true, gap }).await?;
+    // Setting the date back does not depend on the cause of a gap, which the status then goes on to report.
+    if gap.is_none() && plan.gap_ms > CLOCK_TOLERANCE_MS && plan.ahead_ms == 0 {
+        return Err(conflict(format_args!(
+            "the clock has jumped ahead by {}, and object locks would end early if that time has not really passed. Run `cairn raft \
+             confirm-clock --was-off` if the server was off or paused, or `cairn raft confirm-clock --was-behind` if the clock was \
+             wrong or you are not sure",
+            elapsed(plan.gap_ms / 1000)
+        )));
+    }
+    if !request.dry_run {
+        node.confirm_clock(Confirmation { set_back: plan.ahead_ms > 0, gap }).await?;
+    }
+    Ok(ClockPlan {
+        time_ms: plan.time.as_millis(),
+        set_back_ms: plan.ahead_ms,
+        advance_ms: gap.map_or(0, |_| plan.gap_ms),
+    })
+}

@@ -1,0 +1,197 @@
+//! Real processes whose wall clocks are wrong, and the commands that repair the log's time.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::process::Command;
+
+use bytes::Bytes;
+use cairn_admin_api::format::timestamp;
+use cairn_core::clock::SystemClock;
+use cairn_core::{Clock as _, WallTime};
+use cairn_harness::server::{Launch, Server};
+use cairn_harness::{Cluster, S3, Testbed};
+use tempfile::TempDir;
+
+use crate::CAIRN;
+use crate::recover::FAST_BACKUPS;
+
+const DAY: i64 = 86_400;
+const YEAR: i64 = 365 * DAY;
+
+const WEEK_OF_COMPLIANCE: &str = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
+                                  <Mode>COMPLIANCE</Mode><Days>7</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+
+/// A machine on which the servers' wall clock can be set. Commands and clients keep the true time.
+struct Machine {
+    testbed: Testbed,
+    offset: File,
+    home: TempDir,
+}
+
+impl Machine {
+    fn new(offset_seconds: i64) -> Self {
+        let home = tempfile::tempdir().unwrap();
+        fs::write(home.path().join("clock.c"), include_str!("network/clock.c")).unwrap();
+        let compiled =
+            Command::new("cc").args(["-shared", "-fPIC", "-o", "clock.so", "clock.c"]).current_dir(&home).status();
+        assert!(compiled.unwrap().success());
+        let offset = File::create(home.path().join("offset")).unwrap();
+        let machine = Self { testbed: Testbed::new(CAIRN, home.path()), offset, home };
+        machine.set_clock(offset_seconds);
+        machine
+    }
+
+    fn set_clock(&self, offset_seconds: i64) {
+        self.offset.write_all_at(&offset_seconds.to_ne_bytes(), 0).unwrap();
+    }
+
+    fn with_clock(&self, launch: Launch) -> Launch {
+        let path = |name| self.home.path().join(name).display().to_string();
+        launch.env("LD_PRELOAD", &path("clock.so")).env("CLOCK_OFFSET_FILE", &path("offset"))
+    }
+
+    fn start(&self) -> Server {
+        let drives = [1, 2, 3].map(|number| self.testbed.path("one", &format!("/srv/disk-{number}")));
+        self.with_clock(Launch::server(CAIRN, &self.testbed.path("one", "/etc/cairn"), &drives))
+            .args(FAST_BACKUPS)
+            .start()
+    }
+
+    /// Checks that the status and the doctor name the command, runs it, and checks that they are content.
+    fn follow_advice(&mut self, command: &str) {
+        let reports = ["cairn status", "cairn doctor", "cairn raft status"];
+        self.testbed.run_ok("one", &format!("{command} --dry-run"));
+        for report in reports {
+            let (text, _) = self.testbed.run("one", report);
+            assert!(text.contains(&format!("`{command}`")), "{report}: {text}");
+        }
+        self.testbed.run_ok("one", &format!("{command} --yes"));
+        for report in reports {
+            let (text, _) = self.testbed.run("one", report);
+            assert!(!text.contains("confirm-clock"), "{report}: {text}");
+        }
+    }
+
+    /// Runs a command that must refuse a time, and returns the index that it offers for the state after the uncertain changes.
+    fn later_index(&mut self, command: &str) -> String {
+        let (text, code) = self.testbed.run("one", command);
+        assert!(code != 0 && text.contains("a clock was wrong"), "{text}");
+        text.split(" for that after").next().unwrap().rsplit(' ').next().unwrap().trim_end_matches('`').to_owned()
+    }
+}
+
+fn in_seconds(seconds: i64) -> String {
+    timestamp(WallTime(SystemClock::start().wall().0.saturating_add_signed(seconds * 1000)))
+}
+
+async fn make_locked_bucket(s3: &S3) {
+    s3.request("PUT", "/locked", "", &[("x-amz-bucket-object-lock-enabled", "true")], Bytes::new()).await.ok();
+    s3.request("PUT", "/locked", "object-lock=", &[], WEEK_OF_COMPLIANCE.into()).await.ok();
+}
+
+/// Returns the query that names the new version.
+async fn put_locked(s3: &S3, headers: &[(&str, &str)]) -> String {
+    let response = s3.exchange("PUT", "/locked/key", "", headers, Bytes::new()).await.unwrap();
+    assert!(response.status().is_success(), "{response:?}");
+    format!("versionId={}", response.headers()["x-amz-version-id"].to_str().unwrap())
+}
+
+async fn delete(s3: &S3, version: &str) -> Option<u16> {
+    s3.request("DELETE", "/locked/key", version, &[], Bytes::new()).await.status()
+}
+
+async fn assert_retained_until(s3: &S3, version: &str, seconds: i64) {
+    let response = s3.exchange("HEAD", "/locked/key", version, &[], Bytes::new()).await.unwrap();
+    let until = response.headers()["x-amz-object-lock-retain-until-date"].to_str().unwrap().to_owned();
+    let expected = in_seconds(seconds - 600)..in_seconds(seconds + 600);
+    assert!(expected.contains(&until), "retained until {until} instead of {expected:?}");
+}
+
+#[tokio::test]
+async fn lock_holds_after_a_first_start_a_year_ahead() {
+    let mut machine = Machine::new(YEAR);
+    let server = machine.start();
+    machine.set_clock(0);
+    let (s3, until) = (server.s3(), in_seconds(90 * DAY));
+    make_locked_bucket(&s3).await;
+    let version =
+        put_locked(&s3, &[("x-amz-object-lock-mode", "COMPLIANCE"), ("x-amz-object-lock-retain-until-date", &until)])
+            .await;
+    assert_eq!(delete(&s3, &version).await, Some(403));
+    machine.follow_advice("cairn raft confirm-clock");
+    assert_eq!(delete(&s3, &version).await, Some(403));
+    assert_retained_until(&s3, &put_locked(&s3, &[]).await, 7 * DAY).await;
+}
+
+#[tokio::test]
+async fn gap_after_a_first_start_a_year_behind_needs_its_cause() {
+    for (cause, status) in [("--was-behind", 403), ("--was-off", 204)] {
+        let mut machine = Machine::new(-YEAR);
+        let server = machine.start();
+        let early = server.s3().with_clock_offset(-YEAR);
+        make_locked_bucket(&early).await;
+        let version = put_locked(&early, &[]).await;
+        machine.set_clock(0);
+        machine.testbed.assert_fails("one", "cairn raft confirm-clock", &["jumped ahead", cause]);
+        machine.follow_advice(&format!("cairn raft confirm-clock {cause}"));
+        assert_eq!(delete(&server.s3(), &version).await, Some(status));
+        if status == 403 {
+            assert_retained_until(&server.s3(), &version, 7 * DAY).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn write_after_a_step_of_all_clocks_is_not_backdated() {
+    let machine = Machine::new(0);
+    let cluster = Cluster::from_launch(machine.with_clock(Launch::dev(CAIRN, &machine.home.path().join("dev"))), 3);
+    crate::recover::wait_for("there are three voters", || cluster.status()["metadata"]["voters"] == 3);
+    let leader = cluster.leader();
+    let follower = cluster.nodes().into_iter().find(|node| *node != leader).unwrap();
+    let s3 = cluster.s3(&follower);
+    make_locked_bucket(&s3).await;
+    machine.set_clock(30 * DAY);
+    let resumed = s3.clone().with_clock_offset(30 * DAY);
+    assert_retained_until(&resumed, &put_locked(&resumed, &[]).await, 37 * DAY).await;
+
+    machine.set_clock(0);
+    let (text, code) = cluster.cli_on(&follower, &["raft", "confirm-clock", "--yes"]);
+    assert!(code == 0 && text.contains("set back by"), "{text}");
+    assert_retained_until(&s3, &put_locked(&s3, &[]).await, 7 * DAY).await;
+}
+
+#[tokio::test]
+async fn rewind_and_restore_refuse_a_time_that_a_wrong_clock_has_obscured() {
+    let mut machine = Machine::new(0);
+    let server = machine.start();
+    server.s3().make_bucket("films").await.ok();
+    machine
+        .testbed
+        .run_ok("one", "cairn bucket history films --window 7d && cairn backup enable /srv/backup --key-file /srv/key");
+    machine.set_clock(YEAR);
+    server.s3().with_clock_offset(YEAR).put("films", "ahead", Bytes::new()).await.ok();
+    machine.set_clock(0);
+    let server = server.kill().start();
+    server.s3().put("films", "held", Bytes::new()).await.ok();
+    let obscured = in_seconds(0);
+    let index = machine.later_index(&format!("cairn bucket rewind films --to {obscured} --yes --wait"));
+    machine.testbed.run_ok("one", &format!("cairn bucket rewind films --to {index} --yes --wait"));
+    server.s3().get("films", "held").await.ok();
+
+    machine.follow_advice("cairn raft confirm-clock");
+    server.s3().put("films", "repaired", Bytes::new()).await.ok();
+    let clear = in_seconds(0);
+    machine.testbed.run_until_ok("one", "cairn backup status --wait");
+    server.s3().put("films", "later", Bytes::new()).await.ok();
+    machine.testbed.run_until_ok("one", "cairn backup status --wait");
+    let launch = server.kill();
+    let restore =
+        "cairn restore '/srv/disk-{1..3}' --state /etc/cairn --from /srv/backup --key-file /srv/key --yes --to";
+    let index = machine.later_index(&format!("{restore} {obscured}"));
+    machine.testbed.run_ok("one", &format!("{restore} {index}"));
+    machine.testbed.run_ok("one", &format!("{restore} {clear}"));
+    let server = launch.start();
+    for (key, status) in [("held", 200), ("repaired", 200), ("later", 404)] {
+        assert_eq!(server.s3().get("films", key).await.status(), Some(status), "{key}");
+    }
+}
