@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use cairn_core::chunk_store::REPLACED_MARKER;
 use cairn_core::{ClusterId, DriveId, NodeId};
 use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
@@ -38,9 +39,6 @@ const CHUNKS: &str = "chunks";
 pub(crate) const INDEX: &str = "index";
 const SCRUB: &str = "scrub.position";
 pub(crate) const CACHE: &str = "cache";
-
-/// An empty file in a copy that took the place of a drive while that was in use.
-pub(crate) const REPLACED: &str = "replaced-while-in-use";
 
 /// An empty file that a data drive has while metadata drives hold its node's log or durable runs.
 pub const METADATA_ELSEWHERE: &str = "metadata.elsewhere";
@@ -181,12 +179,12 @@ impl DriveDir {
         let names = entries.iter().map(|e| e.name.clone()).filter(|name| !KNOWN.contains(&name.as_str()));
         let (generations, unknown): (Vec<String>, Vec<String>) =
             names.partition(|name| generation_dirs::parse_name(name).is_some());
-        if entries.iter().any(|entry| entry.name == REPLACED) {
+        if entries.iter().any(|entry| entry.name == REPLACED_MARKER) {
             return Ok(DirState::Corrupt(format!(
                 "its files were replaced by a copy while the server was running, so it may lack acknowledged writes. With \
                  the server stopped, put the original back or copy it again. After that, or if the original is gone, run \
-                 `rm -f {}`",
-                path.join(REPLACED).display()
+                 `rm -f '{}'`",
+                path.join(REPLACED_MARKER).to_string_lossy().replace('\'', r"'\''")
             )));
         }
         if entries.iter().any(|entry| entry.name == IDENTITY) {
@@ -254,12 +252,10 @@ impl DriveDir {
         unknown: Vec<String>,
         lock: Arc<dyn File>,
     ) -> Result<Self, DirError> {
-        let drive_files = DriveFiles::new(by_path, root, path, identity.drive)
+        let drive_files = DriveFiles::new(by_path, root, path, identity.drive, &*lock)
             .map_err(|error| io("list the directory", path, error))?;
         let files: Arc<dyn FileSystem> = drive_files.clone();
         create_subdirs(&*files, path, identity.class)?;
-        // The first check records the identities of the files.
-        drive_files.check();
         Ok(Self {
             reserve: load_reserve(&files, path)?,
             drive_files,

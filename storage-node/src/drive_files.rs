@@ -18,12 +18,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use cairn_core::DriveId;
-use cairn_core::chunk_store::DETACHED;
+use cairn_core::chunk_store::{DETACHED, REPLACED_MARKER};
 use cairn_journal::files::reserve::RESERVE_FILE;
 use cairn_journal::files::{Detached, DirEntry, File, FileIdentity, FileSystem, SimulatedDelay, Space};
 
 use self::file::DriveFile;
-use crate::drive_dir::{CACHE, DirState, DriveDir, IDENTITY, INDEX, LOCK, MEMBER, REPLACED};
+use crate::drive_dir::{CACHE, DirState, DriveDir, IDENTITY, INDEX, LOCK, MEMBER};
 use crate::generation_dirs::RUNS;
 
 /// Files per directory and check. They take about half a millisecond, during which a journal writes nothing.
@@ -38,6 +38,8 @@ pub(crate) struct DriveFiles {
     /// Never held during I/O.
     subdirs: Mutex<BTreeMap<PathBuf, Arc<Directory>>>,
     drive: DriveId,
+    /// The lock file, which is open as long as the drive is.
+    lock_file: Arc<FileIdentity>,
     detached: OnceLock<Detachment>,
 }
 
@@ -46,14 +48,16 @@ struct Directory {
     path: PathBuf,
     files: Arc<dyn FileSystem>,
     identity: FileIdentity,
-    /// The files that should be here, with their identities once known. It is held while a name is changed, so that a check
+    /// The files that should be here, with their identities. It is held while a name is changed, so that a check
     /// cannot mistake that for the work of another program.
     names: Mutex<Names>,
     /// The file after which the next check continues.
     checked: Mutex<PathBuf>,
 }
 
-type Names = BTreeMap<PathBuf, Option<FileIdentity>>;
+/// An identity is kept only while the file is open. That of a closed file can change by itself: on overlayfs when it is copied
+/// up, and on FUSE or CIFS when it leaves the kernel's cache.
+type Names = BTreeMap<PathBuf, Weak<FileIdentity>>;
 
 #[derive(Debug)]
 struct Detachment {
@@ -66,10 +70,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// An open file's inode number is not used again, so the creation time need not be trusted here.
+fn is_same(found: Option<FileIdentity>, open: FileIdentity) -> bool {
+    found.is_some_and(|found| (found.device, found.inode) == (open.device, open.inode))
+}
+
 impl Directory {
     fn read(files: Arc<dyn FileSystem>, path: &Path) -> io::Result<Arc<Self>> {
         let listed = files.list(path)?.into_iter().filter(|entry| !entry.is_dir);
-        let names = Mutex::new(listed.map(|entry| (path.join(entry.name), None)).collect());
+        let names = Mutex::new(listed.map(|entry| (path.join(entry.name), Weak::new())).collect());
         let identity = files.identity(path)?;
         Ok(Arc::new(Self { path: path.to_owned(), files, identity, names, checked: Mutex::default() }))
     }
@@ -82,14 +91,18 @@ impl DriveFiles {
         root: Arc<dyn FileSystem>,
         path: &Path,
         drive: DriveId,
+        lock_file: &dyn File,
     ) -> io::Result<Arc<Self>> {
         let root = Directory::read(root, path)?;
+        let lock_file = Arc::new(lock_file.identity()?);
+        lock(&root.names).insert(path.join(LOCK), Arc::downgrade(&lock_file));
         Ok(Arc::new_cyclic(|this| Self {
             this: this.clone(),
             by_path,
             root,
             subdirs: Mutex::default(),
             drive,
+            lock_file,
             detached: OnceLock::new(),
         }))
     }
@@ -137,11 +150,10 @@ impl DriveFiles {
     fn mark_copy(&self) -> io::Result<()> {
         let Some(Detachment { path, expected, .. }) = self.detached.get() else { return Ok(()) };
         let root = &self.root.path;
-        // The roots of two filesystems often have the same inode number, so the identity file is compared too.
-        let identity_file = root.join(IDENTITY);
-        let original = lock(&self.root.names).get(&identity_file).copied().flatten();
+        // The roots of two filesystems often have the same inode number, so the lock file is compared too.
+        let lock_path = root.join(LOCK);
         let mut is_copy = false;
-        for (path, expected) in [(path, *expected), (&identity_file, original)] {
+        for (path, expected) in [(path, *expected), (&lock_path, Some(*self.lock_file))] {
             // A disk that is attached again may have another device number.
             let differs = |(found, expected): (FileIdentity, FileIdentity)| {
                 FileIdentity { device: expected.device, ..found } != expected
@@ -154,7 +166,7 @@ impl DriveFiles {
         let copy = self.by_path.open_dir(root)?;
         match DriveDir::inspect(&*copy, root).map_err(io::Error::other)? {
             DirState::Drive { identity, .. } if identity.drive == self.drive => {
-                match copy.create(&root.join(REPLACED)) {
+                match copy.create(&root.join(REPLACED_MARKER)) {
                     Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
                     _ => copy.sync_dir(root),
                 }
@@ -175,26 +187,20 @@ impl DriveFiles {
         for dir in [&*self.root, dir] {
             let found = self.look_up(&dir.path)?;
             let is_in_use = || dir.path == self.root.path || lock(&self.subdirs).contains_key(&dir.path);
-            if found != Some(dir.identity) && is_in_use() {
+            if !is_same(found, dir.identity) && is_in_use() {
                 self.detach(&dir.path, Some(dir.identity), found);
             }
         }
         Ok(())
     }
 
-    /// Records what was found at a path, and detaches the drive if it depends on the file that should be there. Returns
-    /// whether that file was found.
+    /// Returns whether the file that should be at a path was found. If not, it is forgotten, and the drive is detached if it
+    /// depends on that file.
     fn observe(&self, names: &mut Names, path: &Path, found: Option<FileIdentity>) -> bool {
-        let known = names.get(path).copied();
-        let matches = found.is_some() && known.flatten().is_none_or(|expected| found == Some(expected));
-        match known {
-            Some(expected) if !matches && is_essential(path, found.is_some()) => self.detach(path, expected, found),
-            _ if found.is_some() => {
-                names.insert(path.to_owned(), found);
-            }
-            _ => {
-                names.remove(path);
-            }
+        let expected = names.get(path).and_then(Weak::upgrade).map(|open| *open);
+        let matches = expected.map_or(found.is_some(), |open| is_same(found, open));
+        if !matches && names.remove(path).is_some() && is_essential(path, found.is_some()) {
+            self.detach(path, expected, found);
         }
         matches
     }
@@ -219,13 +225,14 @@ impl DriveFiles {
 
     /// Called after a sync. Fails unless the next start would find the file. It normally costs one lookup and takes no lock.
     fn verify_file(&self, dir: &Directory, path: &Path, identity: FileIdentity) -> io::Result<()> {
-        if self.look_up(path)? == Some(identity) {
+        if is_same(self.look_up(path)?, identity) {
             return self.ensure_attached(io::ErrorKind::Other);
         }
         self.verify_directory(dir)?;
         // This process may have renamed it.
         let mut names = lock(&dir.names);
-        let current = names.iter().find(|(_, known)| **known == Some(identity)).map(|(path, _)| path.clone());
+        let current =
+            names.iter().find(|(_, known)| known.upgrade().as_deref() == Some(&identity)).map(|(path, _)| path.clone());
         let is_found = match current {
             Some(path) => self.observe(&mut names, &path, self.look_up(&path)?),
             None => false,
@@ -257,7 +264,13 @@ impl DriveFiles {
         self.directory(path.parent().ok_or(io::ErrorKind::InvalidInput)?)
     }
 
-    fn wrap(&self, file: Arc<dyn File>, dir: &Arc<Directory>, path: &Path, identity: FileIdentity) -> Arc<dyn File> {
+    fn wrap(
+        &self,
+        file: Arc<dyn File>,
+        dir: &Arc<Directory>,
+        path: &Path,
+        identity: Arc<FileIdentity>,
+    ) -> Arc<dyn File> {
         let drive = self.this.upgrade().expect("the caller holds a reference");
         Arc::new(DriveFile { file, drive, dir: dir.clone(), path: path.to_owned(), identity })
     }
@@ -280,8 +293,8 @@ impl FileSystem for DriveFiles {
         let dir = self.parent(path)?;
         let mut names = lock(&dir.names);
         let file = dir.files.create(path)?;
-        let identity = file.identity()?;
-        names.insert(path.to_owned(), Some(identity));
+        let identity = Arc::new(file.identity()?);
+        names.insert(path.to_owned(), Arc::downgrade(&identity));
         Ok(self.wrap(file, &dir, path, identity))
     }
 
@@ -299,6 +312,8 @@ impl FileSystem for DriveFiles {
         })?;
         let identity = file.identity()?;
         self.observe(&mut names, path, Some(identity));
+        let identity = names.get(path).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(identity));
+        names.insert(path.to_owned(), Arc::downgrade(&identity));
         Ok(self.wrap(file, &dir, path, identity))
     }
 

@@ -11,8 +11,9 @@ use cairn_harness::{Seed, seed};
 use rand::rngs::StdRng;
 use serde_json::Value;
 
-use crate::CAIRN;
+use crate::metadata_drives::write_until_flushed;
 use crate::workload::BUCKET;
+use crate::{CAIRN, long};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -28,7 +29,7 @@ impl Machine {
     async fn start(drives: usize) -> (Self, Server) {
         let home = tempfile::tempdir().unwrap();
         let drives: Vec<PathBuf> = (1..=drives).map(|number| home.path().join(format!("d{number}"))).collect();
-        let launch = Launch::server(CAIRN, &home.path().join("state"), &drives);
+        let launch = Launch::server(CAIRN, &home.path().join("state"), &drives).env("CAIRN_MEMORY", "512MiB");
         let server = launch.start();
         server.s3().make_bucket(BUCKET).await.ok();
         let generator = Seed::take("detached drives").generator();
@@ -145,6 +146,22 @@ async fn three_deleted_directories_of_six_count_as_missing_and_are_copied_out() 
     assert_eq!((unreadable.lines().count(), code), (6, 3), "{unreadable}");
 
     assert_eq!(server.cli(&["repair", "resume"]).1, 0);
+    server.wait_until_redundant(TIMEOUT);
+    machine.verify(&server.kill().start()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn runs_are_copied_out_when_all_their_drives_are_deleted() {
+    if !long() {
+        return;
+    }
+    let (machine, server) = Machine::start(6).await;
+    server.s3().make_bucket("inline").await.ok();
+    write_until_flushed(&server).await;
+    machine.while_paused(&server, "rm -r $(ls d?/runs/*.run | cut -d/ -f1 | uniq)");
+    until(&server, "the log has left them", |status| {
+        status["metadata"]["log_drives"].as_array().is_some_and(|drives| drives.len() == 3)
+    });
     server.wait_until_redundant(TIMEOUT);
     machine.verify(&server.kill().start()).await;
 }

@@ -72,7 +72,7 @@ fn is_settled(location: &Value, layout: &str) -> bool {
 }
 
 /// Writes inline objects until some of the rows are in a run.
-async fn write_until_flushed(server: &Server) {
+pub async fn write_until_flushed(server: &Server) {
     let s3 = server.s3();
     for number in 0..3000 {
         if number % 25 == 0 && status(server)["metadata"]["checkpoint_index"].as_u64() > Some(0) {

@@ -134,6 +134,9 @@ pub struct DriveHealth {
 /// that text, so this is part of the wire format.
 pub const DETACHED: &str = "detached: ";
 
+/// An empty file in a copy that took the place of a drive while that was in use. The reason why the copy is not opened names it.
+pub const REPLACED_MARKER: &str = "replaced-while-in-use";
+
 /// The maximum number of candidates passed to [`ChunkStore::delete_with_neighbors`].
 pub const DELETE_CANDIDATES_MAX: usize = 128;
 

@@ -45,7 +45,7 @@ fn relative_to<'a>(dir: &Path, path: &'a Path) -> io::Result<&'a Path> {
 pub struct FileIdentity {
     pub device: u64,
     pub inode: u64,
-    /// Seconds and nanoseconds, if known. The inode number of a deleted file that is not open is soon used again.
+    /// Seconds and nanoseconds, if known. It tells a copy on another device from the same disk under a new device number.
     pub created: Option<(i64, u32)>,
 }
 

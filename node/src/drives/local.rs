@@ -150,7 +150,15 @@ impl LocalDrives {
         let mut problems: BTreeMap<_, _> = self.failed.iter().filter_map(|drive| problem(&**drive)).collect();
         problems.extend(self.entries().iter().filter_map(|entry| problem(&*entry.published)));
         let disks = self.disks.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        StorageReport { disks, log: metadata.map(|status| LogReport::new(status, &problems)), problems }
+        let mut log = metadata.map(|status| LogReport::new(status, &problems));
+        // The log leaves a detached drive before the runs do, and a restart would lose those that have not moved.
+        if let Some((log, location)) = log.as_mut().zip(self.metadata.location())
+            && location.moving
+            && self.opened().iter().any(|drive| drive.is_detached())
+        {
+            log.runs_with_deleted_files = log.runs_with_deleted_files.max(location.runs).max(1);
+        }
+        StorageReport { disks, log, problems }
     }
 
     pub fn metadata(&self) -> &MetadataDrives {

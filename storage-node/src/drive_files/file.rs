@@ -11,17 +11,18 @@ use super::{Directory, DriveFiles};
 
 #[derive(Debug)]
 pub(super) struct DriveFile {
+    /// Shared by all handles of the file, and dropped before it is closed.
+    pub identity: Arc<FileIdentity>,
     pub file: Arc<dyn File>,
     pub drive: Arc<DriveFiles>,
     pub dir: Arc<Directory>,
     pub path: PathBuf,
-    pub identity: FileIdentity,
 }
 
 impl File for DriveFile {
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()?;
-        self.drive.verify_file(&self.dir, &self.path, self.identity)
+        self.drive.verify_file(&self.dir, &self.path, *self.identity)
     }
 
     fn write_all_vectored_at(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {

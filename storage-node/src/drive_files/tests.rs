@@ -54,7 +54,7 @@ impl Fixture {
     }
 
     fn is_marked(&self) -> bool {
-        self.dir.path().join(REPLACED).exists()
+        self.dir.path().join(REPLACED_MARKER).exists()
     }
 }
 
@@ -84,8 +84,8 @@ fn first_sync_after_a_change_of_the_path_fails_and_reads_continue() {
 fn check_detaches_an_idle_drive() {
     for script in [
         "replace disk/log",
-        "replace disk/$CLOSED",
-        "replace disk/runs/1.run",
+        "replace disk/$OPEN",
+        "replace disk/lock",
         "rm disk/$CLOSED",
         "rm disk/drive.json",
         "rm disk/lock",
@@ -103,6 +103,10 @@ fn harmless_changes_do_not_detach() {
     let fixture = Fixture::new();
     fixture.shell("rm -r disk/index disk/runs/1.run; touch disk/notes disk/$OPEN; mv disk new; ln -sfn new link");
     let (files, path) = (fixture.dir.files(), fixture.dir.path());
+    // The identity of a closed file changes, as when overlayfs copies it up.
+    fixture.dir.check();
+    fixture.shell("replace new/$CLOSED");
+    files.open(&path.join(segment(0))).unwrap().sync_data().unwrap();
     files.rename(&path.join(segment(1)), &path.join(segment(0))).unwrap();
     fixture.dir.use_generation(1).unwrap();
     fixture.dir.generations().delete(|generation| generation == 1).unwrap();

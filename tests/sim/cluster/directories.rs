@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cairn_core::chunk_store::REPLACED_MARKER;
 use cairn_journal::FileSystem as _;
 use rand::RngExt;
 use tokio::time::sleep;
@@ -31,7 +32,7 @@ impl World {
             machine.disk().copy_tree(Path::new(ASIDE), &path);
             machine.disk().delete_tree(Path::new(ASIDE));
         }
-        let marker = Path::new(DRIVE).join("replaced-while-in-use");
+        let marker = Path::new(DRIVE).join(REPLACED_MARKER);
         self.respond(machines, |machine| machine.disk().delete_tree(&marker)).await;
     }
 

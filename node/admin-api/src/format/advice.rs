@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::chunk_store::DETACHED;
+use cairn_core::chunk_store::{DETACHED, REPLACED_MARKER};
 
 use crate::api::drive::{Drive, DriveState};
 use crate::api::metadata::{MetadataLayout, MetadataLocation};
@@ -113,9 +113,9 @@ fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>, owner: Option<&Nod
         _ if drive.problem.as_ref().is_some_and(|problem| problem.contains(DETACHED)) => format!(
             "{name} is detached from its path. If the original directory still exists, or its disk is only unmounted, stop its server, put it back and start again. Otherwise {replace}. Repair is copying from its open files, so if more drives have failed than the data tolerates, do not restart until `cairn status` shows that it has finished."
         ),
-        None if drive.problem.as_ref().is_some_and(|problem| problem.contains("replaced by a copy")) => format!(
-            "{name} is a copy that may be outdated. Stop its server, put the original back if it still exists, run `rm -f {}/replaced-while-in-use`, and start again.",
-            drive.path
+        // The problem contains the command.
+        None if drive.problem.as_ref().is_some_and(|problem| problem.contains(REPLACED_MARKER)) => format!(
+            "{name} is a copy that may be outdated. Stop its server, put the original back if it still exists, remove the file {REPLACED_MARKER} from it, and start again."
         ),
         None if drive.problem.as_ref().is_some_and(|problem| problem.contains("is damaged: ")) => format!(
             "{name} is damaged. Replace the drive: {replace}. To reuse the disk, check that `cairn unreadable` lists no objects, then empty the directory and pass it as DIR."
