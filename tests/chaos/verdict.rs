@@ -140,4 +140,5 @@ async fn margin_is_known_while_the_dead_repair_leader_holds_the_lease() {
         }
         status["data"].is_object()
     });
+    cluster.stop();
 }

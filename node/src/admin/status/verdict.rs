@@ -74,7 +74,8 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     let level = findings.level();
     let Findings(mut findings) = findings;
     findings.sort_by_key(|finding| Reverse(finding.level));
-    for finding in &mut findings {
+    // The reason for being read-only lists drives by id, as `--without` takes them.
+    for finding in findings.iter_mut().filter(|finding| seen.read_only.as_ref() != Some(&finding.message)) {
         finding.message = seen.names.replace_ids(&finding.message);
     }
     Verdict {

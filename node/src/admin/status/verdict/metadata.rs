@@ -60,7 +60,14 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
         let unexplained = log.failed.iter().filter(|drive| !log.excluded.contains_key(drive));
         problems.extend(unexplained.map(|drive| format!("the operation log{owner} has lost its copies on {drive}")));
         for (drive, reason) in &log.excluded {
-            problems.push(format!("the operation log{owner} does not use {drive}: {reason}"));
+            let message = format!("the operation log{owner} does not use {drive}: {reason}");
+            if seen.status.metadata.excluded_drives.contains_key(&drive.to_string()) {
+                problems.push(message);
+            } else {
+                // The status lists only the repair leader's excluded drives, so no remedy can be derived from it.
+                let remedy = format!("Check the disks{owner} and their free space, and then restart that node.");
+                findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, remedy);
+            }
         }
         if log.under_replicated_parts > 0 {
             problems
@@ -72,8 +79,9 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
         }
     }
     let voters = || nodes.iter().filter(|node| node.is_voter);
-    let has_failure = !problems.is_empty() || voters().any(|node| copies_left(seen, node, &BTreeSet::new()) == 0);
     problems.into_iter().for_each(|problem| findings.add(FindingKind::MetadataDegraded, Degraded, problem));
+    let has_failure = findings.0.iter().any(|finding| finding.kind == FindingKind::MetadataDegraded)
+        || voters().any(|node| copies_left(seen, node, &BTreeSet::new()) == 0);
 
     let survived = drives_survived(seen, &BTreeSet::new());
     let wanted = seen.profiles_in_use().into_iter().map(|profile| seen.tolerance(profile)).max().unwrap_or(0);
