@@ -206,6 +206,11 @@ pub enum Refusal {
          loss with --force; `cairn unreadable` then lists the objects"
     )]
     DataFreed(String),
+    #[error(
+        "these drives belong to a cluster of several nodes. A drill would have its secret and addresses, and would stop every \
+         node of production that it reaches. Use --dry-run in place of --drill: it rebuilds and checks the metadata, and starts nothing"
+    )]
+    DrillInCluster,
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub struct RecoverArgs {
     /// With --scan: the history to recover, if the drives hold several [default: list them and ask]
     #[arg(long, value_name = "NUMBER", requires = "scan")]
     timeline: Option<u64>,
-    /// Rehearse on copies of the drives: the result never writes the external backup, contacts a target or is finished
+    /// Rehearse on a copy of a standalone server. The result cannot be finished, and uses no external backup or target
     #[arg(long)]
     drill: bool,
     #[command(flatten)]
@@ -73,7 +73,7 @@ pub struct RestoreArgs {
     /// Restore a point whose deleted and overwritten data is no longer kept
     #[arg(long)]
     force: bool,
-    /// Rehearse on copies of the drives: the result never writes the external backup, contacts a target or is finished
+    /// Rehearse on a copy of a standalone server. The result cannot be finished, and uses no external backup or target
     #[arg(long)]
     drill: bool,
     #[command(flatten)]
@@ -206,8 +206,9 @@ async fn rebuild<'a>(
             Err(error) => point.timeline = Some(args.ask_timeline(error)?),
         }
     };
-    if is_drill {
-        prepared.plan.make_drill();
+    if is_drill && let Err(refusal) = prepared.plan.make_drill() {
+        prepared.abandon();
+        return Err(refusal.into());
     }
     let (plan, cluster_path) = (prepared.plan.clone(), config.cluster_file_path());
     let decided = args.decide(&plan, render_plan(&plan), "Replace the cluster's metadata with this copy?");

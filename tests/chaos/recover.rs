@@ -76,6 +76,7 @@ async fn lost_majority_is_recovered_from_the_best_survivor_and_an_old_voter_is_f
     assert_eq!(s3(&testbed, "two").get("films", "late").await.ok(), body(2));
     ["one", "three", "four"].into_iter().for_each(|machine| testbed.kill(machine));
     ["one", "four"].into_iter().for_each(|machine| destroy_metadata(&testbed.path(machine, "/srv/disk")));
+    testbed.assert_fails("five", &format!("{recover} --drill --yes --json"), &["Use --dry-run"]);
     let plan = json(&mut testbed, "five", &format!("{recover} --dry-run"));
     assert_eq!(plan["source"], "the log of 10.0.0.2:7000", "{plan:#}");
     assert_eq!((plan["silent_voters"].as_array().unwrap().len(), &plan["committed"]), (3, &Value::Bool(false)));

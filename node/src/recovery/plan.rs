@@ -13,6 +13,7 @@ use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::recovery::{DRILL_PREFIX, RecoveryRow};
 use serde::Serialize;
 
+use super::Refusal;
 use super::commit::Attempt;
 use super::stopped_node::StoppedNode;
 use crate::drives::names::registered_nodes;
@@ -202,17 +203,18 @@ impl Findings {
 
 impl Plan {
     /// Makes the recovery a drill. Call it before the commit, which records the source.
-    pub fn make_drill(&mut self) {
+    pub fn make_drill(&mut self) -> Result<(), Refusal> {
+        // Only a standalone server connects to no peer. The commit would also ask every node that answered for its consent.
+        if !self.standalone || self.nodes.len() > 1 {
+            return Err(Refusal::DrillInCluster);
+        }
         self.drill = true;
         self.source.insert_str(0, DRILL_PREFIX);
         self.warnings
             .push("A drill replaces the metadata like any recovery, so these drives must be copies.".to_owned());
-        if !self.standalone {
-            self.warnings
-                .push("Give the drill its own network: it stops every node of production that it reaches.".to_owned());
-        }
         self.next_steps.retain(|step| step != FINISH_STEP);
         self.next_steps.push("Stop the drill and delete its drives. It cannot be finished.".to_owned());
+        Ok(())
     }
 }
 

@@ -178,6 +178,10 @@ async fn production_reports_a_clone_and_takes_the_location_back() {
     assert_has_only(&site.launch("real").start(), "later", "cloned").await;
     expect(site.restore("copy", "--yes --timeline 0"), 0, "Recovered");
     assert_has_only(&site.launch("copy").start(), "cloned", "later").await;
+
+    // The guide removes a timeline in this way.
+    site.testbed.run_ok("real", "for kind in base log owner; do rm ../backup/$kind-000000000000000-*; done");
+    expect(site.restore("real", "--dry-run"), 0, "up to index");
 }
 
 #[tokio::test]
