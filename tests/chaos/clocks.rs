@@ -168,6 +168,7 @@ async fn rewind_and_restore_refuse_a_time_that_a_wrong_clock_has_obscured() {
     machine
         .testbed
         .run_ok("one", "cairn bucket history films --window 7d && cairn backup enable /srv/backup --key-file /srv/key");
+    machine.testbed.run_until_ok("one", "cairn backup status --wait");
     machine.set_clock(YEAR);
     server.s3().with_clock_offset(YEAR).put("films", "ahead", Bytes::new()).await.ok();
     machine.set_clock(0);

@@ -106,7 +106,11 @@ impl LeaderClock {
         self.trusted = Some(RunningTime::new(trusted, now));
         self.carried = RunningTime::new(date, now);
 
-        let step = excess(date, self.unstepped.at(now)).min(excess(date, previous));
+        // To a leader that has just started, a step looks like downtime, unless another member or the log has seen it.
+        let error = excess(date, carried);
+        let was_provisional = rows.is_some_and(|rows| rows.clock.provisional.is_some());
+        let seen = if was_provisional { error } else { reading.stepped_ms.max(excess(date, self.unstepped.at(now))) };
+        let step = error.min(seen);
         let has_stepped = step > CLOCK_TOLERANCE_MS && reading.agreement != Agreement::Alone;
         if !has_stepped {
             self.unstepped = self.carried;
@@ -118,7 +122,6 @@ impl LeaderClock {
         // Clocks that reach the date without a step may have been right since the hold began, and the dates ahead of them.
         let held_at = self.held_at.filter(|(_, running)| running.at(now).0.abs_diff(estimate.0) <= SLACK_MS);
         self.held_at = is_held.then(|| held_at.unwrap_or((estimate, RunningTime::new(estimate, now))));
-        let error = excess(date, carried);
         let provisional = (is_held || is_disputed).then(|| Provisional {
             since: before.map_or(previous, |before| before.since),
             held_at: before.and_then(|before| before.held_at).or(is_behind.then_some(estimate)),

@@ -45,6 +45,9 @@ struct ProbeResponse {
     /// Its latest state hash sample. `None` if it has not reached a sample point since startup.
     #[n(2)]
     hash_sample: Option<HashSample>,
+    /// How far its wall clock has stepped forward since it started. Release 0.1.0 does not send it.
+    #[n(3)]
+    stepped_ms: Option<u64>,
 }
 
 impl Message for ProbeResponse {
@@ -56,6 +59,7 @@ impl ProbeResponse {
         Self {
             version_max: node.config.version_max,
             wall: node.clock.wall(),
+            stepped_ms: Some(node.clock_readings.stepped_ms(&*node.clock)),
             hash_sample: node.applied.latest_hash_sample(),
         }
     }
@@ -99,9 +103,9 @@ async fn probe_all(node: &Node) {
     check_divergence(node, &members, &responses);
 }
 
-/// A member's wall clock, if it responds.
-pub(crate) async fn wall_clock(node: &Node, member: &MemberStatus) -> Option<WallTime> {
-    Some(probe(node, member).await?.wall)
+/// A member's wall clock and how far that has stepped, if it responds.
+pub(crate) async fn wall_clock(node: &Node, member: &MemberStatus) -> Option<(WallTime, u64)> {
+    probe(node, member).await.map(|response| (response.wall, response.stepped_ms.unwrap_or(0)))
 }
 
 /// The nodes of the members that do not support this state machine version, or do not respond. Learners count, because they apply
@@ -160,7 +164,8 @@ mod tests {
         let mut history = HashHistory::default();
         history.record(LogIndex(0), [7; 32]);
         for hash_sample in [None, history.newest()] {
-            let response = ProbeResponse { version_max: 5, wall: WallTime(1_700_000_000_000), hash_sample };
+            let response =
+                ProbeResponse { version_max: 5, wall: WallTime(1_700_000_000_000), hash_sample, stepped_ms: Some(9) };
             assert_eq!(ProbeResponse::from_body(&response.to_body()).unwrap(), response);
         }
         assert!(ProbeResponse::from_body(&request.to_body()).is_err());

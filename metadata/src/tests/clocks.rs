@@ -491,3 +491,19 @@ fn stamps_after_a_set_back_are_acceptable_and_keep_growing() {
         assert!(stamp(site).await > before);
     });
 }
+
+#[test]
+fn leader_that_started_after_a_step_learns_of_it_from_another_member() {
+    run(3, 0, async |site| {
+        // Only machine 0 will have the write, so it must be elected again.
+        site.cluster.net.partition(&[2]);
+        site.paused += 30 * DAY;
+        let written = site.put().await;
+        site.cluster.kill(0).await;
+        site.cluster.kill(1).await;
+        site.set_all(0);
+        site.cluster.net.partition(&[]);
+        site.restart().await;
+        site.assert_lasts_a_week(written).await;
+    });
+}

@@ -69,6 +69,8 @@ pub(crate) struct Reading {
     low_ms: i128,
     /// The offset that a majority has not passed.
     high_ms: i128,
+    /// The furthest that one of the clocks has stepped forward while its node was running.
+    pub(super) stepped_ms: u64,
     /// This machine's wall clock when the offsets were measured.
     own: RunningTime,
     leadership: Leadership,
@@ -98,14 +100,27 @@ fn majority_bounds(offsets: &mut [i128], clocks: usize) -> Option<(i128, i128)> 
     Some((offsets[offsets.len() - 1 - clocks / 2], high))
 }
 
-/// The latest reading.
-#[derive(Debug, Default)]
-pub(crate) struct Readings(Mutex<Option<Reading>>);
+#[derive(Debug)]
+pub(crate) struct Readings {
+    /// This machine's wall clock when the node started.
+    initial: RunningTime,
+    latest: Mutex<Option<Reading>>,
+}
 
 impl Readings {
+    pub(crate) fn new(clock: &dyn Clock) -> Self {
+        let now = Now::read(clock);
+        Self { initial: RunningTime::new(now.wall, now), latest: Mutex::default() }
+    }
+
+    pub(crate) fn stepped_ms(&self, clock: &dyn Clock) -> u64 {
+        let now = Now::read(clock);
+        now.wall.0.saturating_sub(self.initial.at(now).0)
+    }
+
     fn valid(&self, node: &Node, now: Now) -> Option<Reading> {
         let leadership = *node.raft.leadership().borrow();
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).filter(|reading| reading.is_valid(now, leadership))
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner).filter(|reading| reading.is_valid(now, leadership))
     }
 }
 
@@ -131,6 +146,7 @@ pub(crate) async fn refresh(node: &Node) -> Duration {
     members.retain(|member| member.is_voter || is_sole_voter);
     let mut pending: FuturesUnordered<_> = members.iter().map(|member| offset(node, member, sent)).collect();
     let mut offsets = Vec::new();
+    let mut stepped_ms = 0;
     let bounds = loop {
         let bounds = majority_bounds(&mut offsets, members.len());
         let next = match bounds {
@@ -138,8 +154,11 @@ pub(crate) async fn refresh(node: &Node) -> Duration {
             Some(_) => tokio::time::timeout(STRAGGLER_TIMEOUT, pending.next()).await.unwrap_or_default(),
             None => pending.next().await,
         };
-        let Some(offset) = next else { break bounds.filter(|_| members.len() > 1) };
-        offsets.extend(offset);
+        let Some(response) = next else { break bounds.filter(|_| members.len() > 1) };
+        if let Some((offset, stepped)) = response {
+            offsets.push(offset);
+            stepped_ms = u64::max(stepped_ms, stepped);
+        }
     };
     let (agreement, low_ms, high_ms) = match bounds {
         Some((low, high)) if high - low <= CLOCK_TOLERANCE_MS.into() => (Agreement::Majority, low, high),
@@ -150,19 +169,19 @@ pub(crate) async fn refresh(node: &Node) -> Duration {
     // Lost probes are no reason to forget what the other clocks showed.
     let known = node.clock_readings.valid(node, Now::read(&*node.clock));
     if bounds.is_some() || members.len() == 1 || known.is_none() {
-        let reading = Reading { agreement, low_ms, high_ms, own, leadership };
-        *node.clock_readings.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(reading);
+        let reading = Reading { agreement, low_ms, high_ms, stepped_ms, own, leadership };
+        *node.clock_readings.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(reading);
     }
     let is_settled = bounds.is_some() && offsets.iter().all(|offset| offset.abs() <= CLOCK_TOLERANCE_MS.into());
     if is_settled || members.len() == 1 { INTERVAL } else { UNSETTLED_INTERVAL }
 }
 
-/// How far a member's clock is ahead of this machine's, beyond what the round trip explains.
-async fn offset(node: &Node, member: &MemberStatus, sent: Now) -> Option<i128> {
-    let wall = probe::wall_clock(node, member).await?;
+/// How far a member's clock is ahead of this machine's, beyond what the round trip explains, and how far it has stepped.
+async fn offset(node: &Node, member: &MemberStatus, sent: Now) -> Option<(i128, u64)> {
+    let (wall, stepped_ms) = probe::wall_clock(node, member).await?;
     // Both clocks are rounded down to milliseconds.
     let received = RunningTime::new(sent.wall, sent).at(Now::read(&*node.clock)).0.saturating_add(1);
-    Some(i128::from(wall.0) - i128::from(wall.0.clamp(sent.wall.0, received)))
+    Some((i128::from(wall.0) - i128::from(wall.0.clamp(sent.wall.0, received)), stepped_ms))
 }
 
 /// Keeps the reading fresh while this member leads.
