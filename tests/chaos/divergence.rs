@@ -9,6 +9,7 @@ use cairn_harness::s3::{Response, unsigned};
 use cairn_harness::server::{Launch, Server};
 use cairn_harness::{S3, Testbed};
 use cairn_node::config::state_dir::read_nodes;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::recover::{s3, wait_for};
@@ -49,6 +50,17 @@ async fn assert_refuses(s3: &S3) {
 
 #[tokio::test]
 async fn node_that_is_ahead_of_a_restored_majority_serves_nothing_until_it_rejoins() {
+    roll_back_two_nodes(false).await;
+}
+
+#[tokio::test]
+async fn node_that_was_paused_while_a_majority_was_restored_stops_serving() {
+    if crate::long() {
+        roll_back_two_nodes(true).await;
+    }
+}
+
+async fn roll_back_two_nodes(is_paused: bool) {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
     testbed.form(&MACHINES, "/srv/disk", &[]);
@@ -64,19 +76,29 @@ async fn node_that_is_ahead_of_a_restored_majority_serves_nothing_until_it_rejoi
     for _ in 0..20 {
         first.put("films", "key", "lost".into()).await.ok();
     }
-    ["one", "two"].into_iter().for_each(|machine| testbed.kill(machine));
+    if is_paused {
+        testbed.signal("one", Signal::STOP);
+    } else {
+        testbed.kill("one");
+    }
+    testbed.kill("two");
     restore(&saved, &disk);
     testbed.start_without_waiting("three");
     testbed.start("two");
     s3(&testbed, "two").put("films", "key", "new".into()).await.ok();
 
-    for _ in 0..2 {
-        testbed.start_without_waiting("one");
+    for resumes in [is_paused, false] {
+        if resumes {
+            testbed.signal("one", Signal::CONT);
+        } else {
+            testbed.start_without_waiting("one");
+        }
         assert_refuses(&first).await;
         assert_eq!(unsigned("GET", &format!("{endpoint}/health/ready"), Bytes::new()).await.status(), Some(503));
         for machine in ["two", "three"] {
             wait_for("the node is named", || diverged_nodes(&mut testbed, machine) == ["10.0.0.1:7000"]);
-            for command in ["status", "doctor", "raft status"] {
+            testbed.run_until_ok(machine, "(cairn status; true) | grep '10.0.0.1:7000 has diverged'");
+            for command in ["doctor", "raft status"] {
                 testbed.run_until_ok(machine, &format!("(cairn {command}; true) | grep 'cairn recover rejoin'"));
             }
         }
