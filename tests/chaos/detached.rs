@@ -158,7 +158,7 @@ async fn runs_are_copied_out_when_all_their_drives_are_deleted() {
     let (machine, server) = Machine::start(6).await;
     server.s3().make_bucket("inline").await.ok();
     write_until_flushed(&server).await;
-    machine.while_paused(&server, "rm -r $(ls d?/runs/*.run | cut -d/ -f1 | uniq)");
+    machine.while_paused(&server, "rm -r $(ls d?/runs/run-* | cut -d/ -f1 | uniq)");
     until(&server, "the log has left them", |status| {
         status["metadata"]["log_drives"].as_array().is_some_and(|drives| drives.len() == 3)
     });
