@@ -255,7 +255,11 @@ impl RepairStream {
     fn record(&self, state: &mut State, moved: Result<Moved, JoinError>) {
         let (stripe, job, results) = match moved.map_err(JoinError::try_into_panic) {
             Ok(moved) => moved,
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            Err(Ok(panic)) => {
+                // The next run requests no scan for what this one has moved.
+                self.request_scan.notify_one();
+                std::panic::resume_unwind(panic)
+            }
             // The runtime is shutting down.
             Err(Err(_)) => return,
         };
