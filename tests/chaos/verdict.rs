@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_harness::S3;
 use cairn_harness::cluster::Cluster;
+use cairn_harness::disks::{in_mount_namespace, mount};
 use cairn_harness::server::{Launch, Server};
 use serde_json::Value;
 
@@ -87,17 +88,21 @@ async fn data_with_less_parity_than_its_profile_is_at_risk_until_it_is_re_encode
     assert_eq!(server.s3().get(BUCKET, "object").await.ok(), body());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mirror_is_safe_only_on_two_disks() {
-    let (home, other_disk) =
-        (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
-    let server = Launch::server(CAIRN, &home.path().join("state"), &disks(home.path(), 2)).start();
-    store_object(&server.s3()).await;
+#[test]
+fn mirror_is_safe_only_on_two_disks() {
+    in_mount_namespace("verdict::mirror_is_safe_only_on_two_disks", move_mirror_to_two_disks);
+}
+
+fn move_mirror_to_two_disks(home: &Path) {
+    let other_disk = home.join("other");
+    mount(&other_disk, 1 << 30);
+    let server = Launch::server(CAIRN, &home.join("state"), &disks(home, 2)).start();
+    tokio::runtime::Runtime::new().unwrap().block_on(async { store_object(&server.s3()).await });
     server.wait_until_redundant(TIMEOUT);
     expect(&server, "status", 0, "HEALTHY, but not protected against a disk failure\n  - all 2 drives share one disk");
     expect(&server, "doctor", 0, "`cairn drive add DIR`, then `cairn drive drain DRIVE`");
 
-    add_drive(&server, &other_disk.path().join("disk-3"));
+    add_drive(&server, &other_disk.join("disk-3"));
     assert_ne!(status_when(&server, |_| true)["verdict"]["level"], "safe", "the object has not moved");
     expect(&server, "drive drain disk-2 --yes --wait", 0, "");
     status_when(&server, |status| status["verdict"]["level"] == "safe");

@@ -237,7 +237,7 @@ pub fn raft_call_samples() -> Vec<Vec<u8>> {
     let (to, peer, vote, entry) = (FIXTURE.voter, bytes(&PEER.to_bytes()), json!([1, 7, true]), &FIXTURE.entries[2]);
     let operations = cbor(&json!([[34, [peer, "zone", []]]]));
     let (base, _) = &FIXTURE.checkpoint;
-    let calls: [(&str, Value, &[u8]); 11] = [
+    let calls: [(&str, Value, &[u8]); 12] = [
         ("append", json!([to, vote, [1, 1], [1, 1], [entry.len()]]), entry),
         ("heartbeat", json!([to, vote, null, null, []]), b""),
         ("vote", json!([to, vote, [1, 1], true]), b""),
