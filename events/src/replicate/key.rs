@@ -229,7 +229,9 @@ impl Worker<'_> {
         if !may_write {
             return Ok(false);
         }
-        if undone.is_some() && is_replica_later == Some(true) {
+        let row = object.as_ref().map(|(row, ..)| *row);
+        let is_only_copy = sent.as_ref().zip(rollback).is_some_and(|(sent, rollback)| sent.is_only_copy(rollback, row));
+        if (is_only_copy && repair != Some(Repair::All)) || (undone.is_some() && is_replica_later == Some(true)) {
             return Err(AttemptError::Permanent(NEWER_THAN_ROLLBACK.to_owned()));
         }
         if newest.is_none() && remote.as_ref().is_some_and(state::is_in_transit) {

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use cairn_core::{ClusterId, VersionId, WallTime};
+use cairn_metadata::query::Rollback;
 use cairn_state_machine::rows::object::{Attributes, ContentHeaders, ObjectRow};
 use cairn_state_machine::rows::replication::ReplicationRule;
 
@@ -39,6 +40,15 @@ impl Source {
 
     pub(super) fn has_content_of(&self, row: &ObjectRow) -> bool {
         self.version == row.version
+    }
+
+    /// Whether the replica has content that a rollback has lost, and that no later write has replaced. A delete or a change of
+    /// attributes does not count as one, because it was meant for the older `object` that the rollback brought back.
+    pub(super) fn is_only_copy(&self, rollback: Rollback, object: Option<&ObjectRow>) -> bool {
+        let is_amended_predecessor = |row: &ObjectRow| row.stamp().amended.is_some() && row.version < self.version;
+        let is_lost = rollback.has_undone(self.version)
+            || (rollback.may_have_undone(self.version) && object.is_some_and(is_amended_predecessor));
+        is_lost && object.is_none_or(|row| rollback.is_after(row.version))
     }
 }
 

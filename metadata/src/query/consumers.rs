@@ -129,6 +129,8 @@ pub struct Rollback {
     before: LogIndex,
     /// The generation that the last recovery began, and when.
     pub recovery: Option<(LogIndex, WallTime)>,
+    /// The index to which that recovery returned.
+    recovered: Option<LogIndex>,
 }
 
 impl Rollback {
@@ -137,7 +139,15 @@ impl Rollback {
         if before == LogIndex(0) {
             return Ok(None);
         }
-        Ok(Some(Self { before, recovery: RecoveryRow::get(rows, &())?.map(|it| (it.generation, it.began)) }))
+        let row = RecoveryRow::get(rows, &())?;
+        let recovered = row.as_ref().map(|it| it.recovered.index);
+        Ok(Some(Self { before, recovery: row.map(|it| (it.generation, it.began)), recovered }))
+    }
+
+    /// Whether the last recovery is known to have lost the change at this position.
+    pub fn has_undone(&self, position: VersionId) -> bool {
+        let bounds = self.recovered.zip(self.recovery);
+        bounds.is_some_and(|(recovered, (generation, _))| recovered < position.index && position.index < generation)
     }
 
     /// Whether a change at this position may have had successors that were lost.

@@ -144,6 +144,14 @@ async fn restore_the_source(is_upgraded: bool, is_replica_versioned: bool) {
     assert!(code == 3 && report.contains("left 4 differences"), "{report}");
     assert_eq!([site.bucket.status("deleted").await, site.bucket.status("overwritten").await], ["COMPLETED", "FAILED"]);
 
+    // These changes are meant for the restored objects, as those of a lifecycle rule would be.
+    site.bucket.set_tag("overwritten", "changed").await;
+    site.bucket.delete("discarded").await;
+    site.server.cli_async(&["replication", "status", "--wait"]).await;
+    for key in lost {
+        assert_eq!(replica.text(key).await.as_deref(), Some("only copy"), "{key}");
+    }
+
     // The advice: copy back what is needed, and discard the rest.
     site.bucket.put("overwritten", "only copy", &[]).await;
     site.verify(" --repair", 0).await;
