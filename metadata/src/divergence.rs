@@ -19,7 +19,7 @@ use cairn_oplog::OpLog;
 use futures::future::join_all;
 use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::apply::hash_history::sample_index;
 use crate::apply::state::Applied;
@@ -30,6 +30,9 @@ use crate::peers::{PeerCall, PeerError, Peers};
 use crate::wire::Message;
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A process that was paused for longer must compare again: the others may have been restored meanwhile.
+const COMPARISON_AGE_MAX: Duration = Duration::from_secs(5);
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -107,7 +110,8 @@ pub(crate) struct HistoryComparer {
     log: OpLog,
     peers: Arc<dyn Peers>,
     failure: FailureSignal,
-    relations: Mutex<BTreeMap<u64, Relation>>,
+    /// The result and the time of the last comparison with each member.
+    relations: Mutex<BTreeMap<u64, (Relation, Instant)>>,
 }
 
 impl HistoryComparer {
@@ -115,14 +119,14 @@ impl HistoryComparer {
         Arc::new(Self { applied, log, peers, failure, relations: Mutex::default() })
     }
 
-    fn relations(&self) -> MutexGuard<'_, BTreeMap<u64, Relation>> {
+    fn relations(&self) -> MutexGuard<'_, BTreeMap<u64, (Relation, Instant)>> {
         self.relations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The members that differed at their last comparison.
     pub(crate) fn differing(&self) -> BTreeSet<u64> {
         let relations = self.relations();
-        relations.iter().filter_map(|(member, relation)| relation.difference().map(|_| *member)).collect()
+        relations.iter().filter_map(|(member, (relation, _))| relation.difference().map(|_| *member)).collect()
     }
 
     /// Sends a Raft message, unless it could mix two histories or replace one.
@@ -140,18 +144,20 @@ impl HistoryComparer {
         }
         let known = self.relations().get(&member).copied();
         let compared = match known {
-            Some(relation) => Ok(relation),
-            None => self.compare(member, node).await,
+            Some((relation, at)) if relation != Relation::Compatible || at.elapsed() < COMPARISON_AGE_MAX => {
+                Ok(relation)
+            }
+            _ => self.compare(member, node).await,
         };
         match (compared, call) {
             (Ok(Relation::OtherLog(index)), _) | (Ok(Relation::OtherState(index)), PeerCall::Install) => {
                 Err(PeerError::Rejected(format!("its history differs at log index {index}")))
             }
-            (Ok(_), _) => self.peers.call(node, call, body, deadline).await,
+            (Ok(_), _) => self.peers.call(node, call, body, deadline).await.inspect_err(|_| self.forget(member)),
             // A member that rejects only the comparison runs release 0.1.0.
             (Err(PeerError::Rejected(_)), _) => {
                 let response = self.peers.call(node, call, body, deadline).await?;
-                self.relations().entry(member).or_insert(Relation::Compatible);
+                self.relations().entry(member).or_insert((Relation::Compatible, Instant::now()));
                 Ok(response)
             }
             (Err(error), _) => Err(error),
@@ -170,21 +176,16 @@ impl HistoryComparer {
             }
         };
         let compared: Result<Option<Relation>, PeerError> = compared.await;
+        let found = compared.inspect_err(|_| self.forget(member))?;
         let mut relations = self.relations();
-        match compared {
-            Ok(Some(relation)) => {
-                relations.insert(member, relation);
-                Ok(relation)
-            }
-            Ok(None) => Ok(*relations.entry(member).or_insert(Relation::Compatible)),
-            Err(error) => {
-                // It may return with other disks.
-                if relations.get(&member) == Some(&Relation::Compatible) {
-                    relations.remove(&member);
-                }
-                Err(error)
-            }
-        }
+        let relation = found.or(relations.get(&member).map(|(known, _)| *known)).unwrap_or(Relation::Compatible);
+        relations.insert(member, (relation, Instant::now()));
+        Ok(relation)
+    }
+
+    /// A member that does not respond may return with other disks. A difference stays known.
+    fn forget(&self, member: u64) {
+        self.relations().retain(|known, (relation, _)| *known != member || *relation != Relation::Compatible);
     }
 
     /// Also returns the index that was compared.
@@ -233,7 +234,7 @@ pub(crate) async fn handle_compare(node: &Node, body: &Bytes) -> Result<Bytes, P
 /// The index at which this member differs from the leader. Its rows must not be served then, whichever of the two is wrong.
 pub(crate) fn difference_from_leader(node: &Node) -> Option<LogIndex> {
     let leader = node.raft.leadership().borrow().leader?;
-    node.histories.relations().get(&leader)?.difference()
+    node.histories.relations().get(&leader)?.0.difference()
 }
 
 /// Delays a start while this member differs from the leader.
