@@ -6,8 +6,8 @@
 
 mod administration;
 mod backup;
-pub(crate) mod clock;
-mod consumers;
+mod clock;
+pub(crate) mod consumers;
 mod encryption;
 pub(crate) mod history;
 mod identity;

@@ -249,7 +249,7 @@ mod tests {
                 dates.push(date);
             }
             let entries = || (0..).map(LogIndex).zip(dates.iter().copied());
-            prop_assert!(row.corrections.len() <= CORRECTIONS_MAX && row.encode().len() <= row.weight());
+            prop_assert!(row.corrections.len() <= CORRECTIONS_MAX && Row::encode(&row).len() <= row.weight());
             prop_assert!(entries().is_sorted_by_key(|(index, date)| row.corrected(date.into(), index)));
             let stamp = |(index, time)| unmerged.stamp(Stamp::new(time, VersionId { index, ordinal: 0 }));
             prop_assert!(entries().is_sorted_by_key(stamp));

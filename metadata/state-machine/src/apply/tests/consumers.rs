@@ -52,7 +52,7 @@ fn with_targets() -> (Harness, BucketId) {
 
 impl Harness {
     #[track_caller]
-    fn succeed(&mut self, operations: Vec<Operation>) {
+    pub(super) fn succeed(&mut self, operations: Vec<Operation>) {
         assert_eq!(self.propose(GATEWAY, operations).iter().find_map(rejection), None);
     }
 
