@@ -128,7 +128,7 @@ impl Catalog {
                 format!("; another copy of the cluster was refused here, and its own backup ends at index {}", index.0)
             });
             let (until, rival) = (date(last.time), rival.unwrap_or_default());
-            format!("  timeline {}: index {} to {} (until {until}){rival}", timeline.0, first.index.0, last.index.0)
+            format!("timeline {}: index {} to {} (until {until}){rival}.", timeline.0, first.index.0, last.index.0)
         };
         Err(BackupError::SeveralTimelines(ranges.into_iter().map(line).collect::<Vec<_>>().join("\n")))
     }

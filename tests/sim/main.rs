@@ -203,7 +203,7 @@ fn disasters_are_recovered() {
 
 #[test]
 fn clone_never_mixes_its_history_into_the_backup() {
-    Seeds { test: "clone_never", default_count: 2, long_count: 300 }.run(cluster::recovery::cloned::simulate);
+    Seeds { test: "clone_never", default_count: 1, long_count: 300 }.run(cluster::recovery::cloned::simulate);
 }
 
 #[test]

@@ -193,8 +193,10 @@ async fn from_backup(
     }
     let attempt = begin_replacing(node, options, progress).await?;
     let (attempt, restored) = rebuild(node, attempt, (&point, choice.target), highest, progress).await?;
+    // The newest point has no better alternative, so the plan only warns.
+    let is_newest = choice.target == RestoreTarget::Latest && !findings.has_later_timeline;
     match attempt.local.freed.reason(&point, restored.point().index).await? {
-        Some(reason) if !choice.force => return Err(Refusal::DataFreed(reason).into()),
+        Some(reason) if !choice.force && !is_newest => return Err(Refusal::DataFreed(reason).into()),
         reason => findings.freed = reason,
     }
     Ok((attempt, restored))
