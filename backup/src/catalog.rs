@@ -125,7 +125,7 @@ impl Catalog {
         }
         let line = |RestorableRange { timeline, first, last }| {
             let rival = ownership.rival(timeline).map(|index| {
-                format!("; another copy of the cluster was refused here, and its own backup ends at index {}", index.0)
+                format!("; another copy of the cluster was refused here, and may be production: `--to {}` restores its last point", index.0)
             });
             let (until, rival) = (date(last.time), rival.unwrap_or_default());
             format!("timeline {}: index {} to {} (until {until}){rival}.", timeline.0, first.index.0, last.index.0)

@@ -127,16 +127,20 @@ async fn check_master_keys(client: &Client, status: &ClusterStatus, report: &mut
 
 fn check_status(status: &ClusterStatus) -> Report {
     let verdict = status.verdict();
+    // Unlike other failures of a backup, the loss of its location never ends by itself.
+    let backups =
+        |displaced: bool| status.backups.iter().filter(move |it| it.displaced == displaced).filter_map(backup::advice);
     let mut report = Report {
         healthy: !verdict.needs_attention,
         problems: verdict.problems(),
         remedies: advice::remedies(status),
-        warnings: advice::damage_warnings(status).chain(status.backups.iter().filter_map(backup::advice)).collect(),
+        warnings: advice::damage_warnings(status).chain(backups(false)).collect(),
         advice: advice::drive_advice(status),
         metadata: advice::metadata_locations(status),
         healing: status.durability.as_ref().map(|estimate| durability::healing(status, estimate)),
         quorum: None,
     };
+    report.add((backups(true).collect(), Vec::new()));
     report.warnings.extend(consumer::warnings(&status.transfers).iter().map(|warning| output::escape(warning)));
     report.warnings.extend(verdict.caveats().map(|finding| match &finding.remedy {
         Some(remedy) => format!("{}. {remedy}", finding.message),

@@ -156,13 +156,15 @@ impl OfflineArgs {
         Ok((config, env))
     }
 
-    /// Asks for a timeline if `error` says that one must be chosen. Without a reply, it returns the error, which names the flag.
+    /// Asks for a timeline if `error` says that one must be chosen. Without a reply, the error names the flag.
     fn ask_timeline(&self, error: anyhow::Error) -> anyhow::Result<LogIndex> {
-        let Some(BackupError::SeveralTimelines(list)) = error.downcast_ref().filter(|_| !self.yes) else {
-            return Err(error);
-        };
-        let reply = output::read_reply(&format!("The backup holds more than one history:\n{list}\nWhich timeline?"));
-        reply.ok().and_then(|reply| reply.trim().parse().ok()).map(LogIndex).ok_or(error)
+        let Some(BackupError::SeveralTimelines(list)) = error.downcast_ref::<BackupError>() else { return Err(error) };
+        list.lines().for_each(output::notice);
+        let reply = if self.yes { None } else { output::read_reply("Which timeline?").ok() };
+        reply.and_then(|reply| reply.trim().parse().ok()).map(LogIndex).context(
+            "the newest history in the backup may be that of a clone, a drill or an abandoned recovery. Choose from the list \
+             above with `--timeline NUMBER`; `--dry-run` shows the plan",
+        )
     }
 
     /// Shows the plan, and returns whether to proceed. With --json, the plan goes to standard error if there will be a prompt.

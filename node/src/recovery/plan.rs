@@ -212,6 +212,13 @@ impl Plan {
         self.source.insert_str(0, DRILL_PREFIX);
         self.warnings
             .push("A drill replaces the metadata like any recovery, so these drives must be copies.".to_owned());
+        let copied = self.nodes.iter().find_map(|node| node.position.as_ref());
+        if let Some(Position { time, .. }) = copied.filter(|copied| copied.time < self.time) {
+            self.warnings.push(format!(
+                "These copies end at {time}, so objects that were written later will be reported as lost. To avoid that, add \
+                 `--to {time}`."
+            ));
+        }
         self.next_steps.retain(|step| step != FINISH_STEP);
         self.next_steps.push("Stop the drill and delete its drives. It cannot be finished.".to_owned());
         Ok(())

@@ -1,7 +1,7 @@
 //! `cairn backup enable`, `take-over` and `disable`.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use cairn_admin_api::api::backup::{BackupRequest, BackupTarget, EnableExternalRequest};
@@ -18,6 +18,9 @@ use clap::Args;
 use super::location::LocationArgs;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Text};
+
+/// Three rounds at the default interval.
+const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 const EXTERNAL_ENDS: &str = "Its files stay, but deleted data is no longer kept for it: after a restore from it, objects that \
     have since been deleted or overwritten are unreadable.";
@@ -108,12 +111,22 @@ pub async fn take_over(yes: bool, connection: &ConnectionArgs) -> anyhow::Result
     output::notice("no other copy of this cluster will be backed up to the location, so do this only on production");
     output::confirm(yes, "Make this cluster the owner of the external backup?")?;
     let taken = client.call(endpoints::TAKE_OVER_BACKUP, &Empty {}).await?;
+    // The warning about a rival ends with the next round, unless the rival still runs.
+    let started = Instant::now();
+    while taken.timeline.is_none() && started.elapsed() < DISMISSAL_TIMEOUT {
+        let status = client.call(endpoints::GET_BACKUPS, &Empty {}).await?;
+        if status.backups.iter().all(|it| it.rival_index.is_none()) {
+            break;
+        }
+        tokio::time::sleep(super::POLL_INTERVAL).await;
+    }
     let text = match taken.timeline {
         Some(timeline) => format!(
             "the external backup continues in timeline {timeline}. The earlier ones are kept, so a restore needs `--timeline \
              {timeline}`\n`cairn backup status --wait` waits for its first backup\n"
         ),
-        None => "this cluster owns the location; any warning about another copy ends with the next round\n".to_owned(),
+        None => "this cluster owns the location; if `cairn backup status` keeps warning, the other copy still runs\n"
+            .to_owned(),
     };
     Ok(output::print(connection.json, &taken, text)?)
 }

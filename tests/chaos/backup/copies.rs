@@ -157,8 +157,8 @@ async fn lose_the_location_to_a_clone(args: &[&str]) -> (Site, Server, Server) {
 async fn production_reports_a_clone_and_takes_the_location_back() {
     let (mut site, real, copy) = lose_the_location_to_a_clone(&[]).await;
     for command in [&["status"][..], &["doctor"], &["backup", "verify"]] {
-        let (text, _) = real.cli(command);
-        assert!(text.contains("NOT BACKED UP"), "{text}");
+        let (text, code) = real.cli(command);
+        assert!(text.contains("NOT BACKED UP") && (code == 3 || command[0] == "status"), "{text}");
     }
     let metrics = cairn_harness::s3::unsigned("GET", &real.metrics(), "".into()).await.ok();
     assert!(String::from_utf8_lossy(&metrics).contains("cairn_backup_displaced{target=\"external\"} 1"), "{metrics:?}");
@@ -169,7 +169,7 @@ async fn production_reports_a_clone_and_takes_the_location_back() {
     expect(run(&copy, "disable --yes"), 0, "is disabled");
     copy.kill();
     expect(run(&real, "take-over --yes"), 0, "owns the location");
-    catch_up(&real);
+    expect(run(&real, "status --wait"), 0, "contains everything");
     expect(run(&real, "verify"), 0, "INTACT: external backup");
     real.kill();
 

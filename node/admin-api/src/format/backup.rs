@@ -44,7 +44,8 @@ pub fn advice(backup: &BackupStatus) -> Option<String> {
             format!("Deleted data is no longer kept for the {name}, so a restore from it may have unreadable objects")
         }),
     };
-    let paused = backup.paused.then(|| format!("Nothing is written to the {name} before `cairn recover finish`"));
+    let paused =
+        backup.paused.then(|| format!("Nothing is written to the {name} in a drill, or before `cairn recover finish`"));
     let rival = backup.rival_index.filter(|_| !backup.displaced).map(|index| {
         format!(
             "Another copy of this cluster was refused at the location of the {name}, and has no backup after index {index}. No \
