@@ -129,7 +129,7 @@ impl HistoryComparer {
         relations.iter().filter_map(|(member, (relation, _))| relation.difference().map(|_| *member)).collect()
     }
 
-    /// Sends a Raft message, unless it could mix two histories or replace one.
+    /// Sends a Raft message or a request to the leader, unless it could mix two histories or replace one.
     pub(crate) async fn call(
         &self,
         member: u64,

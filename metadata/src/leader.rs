@@ -16,7 +16,8 @@ use cairn_core::watch::Receiver;
 use cairn_core::{Entropy, LogIndex, NodeId};
 use minicbor::{Decode, Encode};
 
-use crate::peers::{PeerCall, PeerError, Peers};
+use crate::divergence::HistoryComparer;
+use crate::peers::{PeerCall, PeerError};
 use crate::raft::{ChangeFailure, Leadership, MemberChange, Raft, ReadIndexError};
 use crate::wire::Message;
 
@@ -29,7 +30,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(400);
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderClient {
     pub(crate) raft: Raft,
-    pub(crate) peers: Arc<dyn Peers>,
+    pub(crate) histories: Arc<HistoryComparer>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) timeout: Duration,
 }
@@ -110,7 +111,7 @@ impl LeaderClient {
         body: Bytes,
     ) -> Result<Bytes, PeerError> {
         let mut leadership = self.raft.leadership();
-        let reply = self.peers.call(node, call, body, self.timeout);
+        let reply = self.histories.call(member, node, call, body, self.timeout);
         tokio::select! {
             biased;
             reply = tokio::time::timeout(self.timeout, reply) => {

@@ -192,7 +192,7 @@ impl MetadataNode {
         let raft = Raft::start(parts).await.map_err(|error| start_error(error, &failure))?;
         let leader = LeaderClient {
             raft: raft.clone(),
-            peers: config.peers.clone(),
+            histories: histories.clone(),
             entropy: entropy.clone(),
             timeout: config.request_timeout,
         };
