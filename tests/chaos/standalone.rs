@@ -275,7 +275,8 @@ async fn starting_without_log_quorum_requires_accept_loss() {
         assert_start_fails(&Launch::server(CAIRN, &state, &drives[..3]), &["missing", "--accept-loss", "lost"]);
     let names = cli_output.split("--without ").nth(1).unwrap().split(' ').next().unwrap().to_owned();
     assert_eq!(names.split(',').count(), 3, "{cli_output}");
-    // The failed start changed nothing.
+    assert_start_fails(&Launch::server(CAIRN, &state, &drives[..3]).args(&["--accept-loss"]), &["--without"]);
+    // The failed starts changed nothing.
     let server = Launch::server(CAIRN, &state, &drives).start();
     model.verify(&server.s3()).await;
     server.stop();

@@ -53,6 +53,15 @@ impl LogMarker {
         on_working_drives(locked.dirs(), |dir| self.raise(dir, member, 0))
     }
 
+    /// Undoes [`Self::set`].
+    pub fn clear(self, locked: &LockedDrives, member: u64) -> anyhow::Result<()> {
+        on_working_drives(locked.dirs(), |dir| {
+            let path = dir.runs().join(format!("{}0", self.prefix(member)));
+            let removed = dir.reserve().remove(&path).and_then(|()| dir.reserve().sync_dir(&dir.runs()));
+            removed.map_err(|source| DirError::Io { operation: "remove a file", path, source })
+        })
+    }
+
     /// Durably writes the marker to one drive, unless that has a higher value.
     pub fn raise(self, dir: &DriveDir, member: u64, value: u64) -> Result<(), DirError> {
         let files = dir.reserve();

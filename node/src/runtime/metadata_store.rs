@@ -103,11 +103,13 @@ impl MetadataStore {
         let dirs = if member.bootstrapped { locked.log_dirs() } else { locked.dirs().to_vec() };
         let directives = RecoveryDirectives { keep_drive_set: locked.metadata().is_configured(), ..directives };
         let copies = copies_wanted(member.parity, 0, dirs.len());
-        let acknowledged_min = if directives.accept_loss {
+        let was_shortened = LogMarker::Shortened.read(locked, member.member)?.is_some();
+        let accepts_loss = directives.accept_loss;
+        let acknowledged_min = if accepts_loss {
             // First, because opening makes the shortened log look complete.
             LogMarker::Shortened.set(locked, member.member)?;
             0
-        } else if LogMarker::Shortened.read(locked, member.member)?.is_some() {
+        } else if was_shortened {
             u64::MAX
         } else {
             LogMarker::Closed.read(locked, member.member)?.filter(|_| member.bootstrapped).unwrap_or(0)
@@ -122,8 +124,12 @@ impl MetadataStore {
             ..Options::new(env.clock.clone())
         };
         let drives = dirs.iter().map(|dir| LogLocation::of(dir).log_drive());
-        let (log, recovered) =
-            OpLog::open(drives.collect(), identity, options, env.entropy.clone(), env.writer_mode).await?;
+        let opened = OpLog::open(drives.collect(), identity, options, env.entropy.clone(), env.writer_mode).await;
+        // A rejection has changed nothing, so the log is complete again if its drives return.
+        if accepts_loss && !was_shortened && matches!(opened, Err(OpLogError::Rejected { .. })) {
+            LogMarker::Shortened.clear(locked, member.member)?;
+        }
+        let (log, recovered) = opened?;
         let foreign: BTreeSet<DriveId> = recovered.report.foreign.iter().copied().collect();
         foreign.iter().for_each(|drive| locked.metadata().fail(*drive, FOREIGN_LOG));
         let mut drives: Vec<LogLocation> = locked.log_dirs().iter().map(|dir| LogLocation::of(dir)).collect();

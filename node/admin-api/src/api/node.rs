@@ -46,7 +46,8 @@ pub struct Node {
 
 /// What to do about a node that has diverged.
 pub const DIVERGED_REMEDY: &str = "Stop the diverged node, run `cairn recover rejoin` with its settings, and start it. To keep its \
-    history instead of that of the others, stop all nodes and run `cairn recover` on it";
+    history instead of that of the others, stop all nodes and run `cairn recover` on it. Either way, the writes that only \
+    the discarded history has are lost";
 
 /// Whether a node responds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
