@@ -29,6 +29,7 @@ async fn start(dir: &Path) -> NodeRuntime {
     let files = Arc::new(RealFs);
     let plan = dev_layout::plan(&*files, dir, None).expect("an empty directory");
     let env = Environment {
+        state_dir: None,
         files,
         memtables: Arc::new(SledMemtableFactory::discard_and_open(dir.join("memtables")).expect("sled opens")),
         index_cache_mib: None,

@@ -61,7 +61,7 @@ async fn run_single_process(args: DevArgs, config: NodeConfig) -> anyhow::Result
         failpoint.arm();
     }
     let mut signals = ShutdownSignal::install()?;
-    let env = Environment::real(&config)?;
+    let env = Environment { state_dir: Some(args.dir.clone()), ..Environment::real(&config)? };
     let env_root_key = config.root_key()?;
     let mut setup = startup_setup::load(&config)?;
     let traces = config.otlp.start()?;

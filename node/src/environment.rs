@@ -1,6 +1,7 @@
 //! The interfaces through which a process reaches the outside world, so that the simulator can replace them.
 
 use std::num::NonZeroU16;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use cairn_backup::BackupConfig;
@@ -25,6 +26,8 @@ const MACHINE_BYTES_DEFAULT: u64 = 2 * GIB;
 #[derive(Debug, Clone)]
 pub struct Environment {
     pub files: Arc<dyn FileSystem>,
+    /// `None` if the process has no state directory.
+    pub state_dir: Option<PathBuf>,
     pub memtables: Arc<dyn MemtableFactory>,
     /// If set, each drive keeps its chunk index in sled, with a cache of this size. Otherwise the index is in memory.
     pub index_cache_mib: Option<NonZeroU16>,
@@ -55,6 +58,7 @@ impl Environment {
         Ok(Self {
             memory,
             files: RealFs::shared(),
+            state_dir: Some(config.state.clone()),
             memtables,
             index_cache_mib: config.index_cache_mib,
             clock: SystemClock::start(),

@@ -18,6 +18,7 @@ mod diverged;
 pub mod fencing;
 pub mod file_limit;
 mod find_cluster;
+mod log_end;
 pub mod member;
 pub(crate) mod metadata_store;
 pub(crate) mod new_generation;

@@ -136,7 +136,10 @@ async fn idle_drive_with_a_replaced_subdirectory_is_copied_out_and_returns_as_ad
 async fn three_deleted_directories_of_six_count_as_missing_and_are_copied_out() {
     let (mut machine, server) = Machine::start(6).await;
     assert_eq!(server.cli(&["repair", "pause"]).1, 0);
-    machine.while_paused(&server, "rm -r d1 d3 d5");
+    machine.while_paused(&server, "rm -r d1");
+    // This stripe is 3+2. It stays readable without the deleted files, but must leave their drives too.
+    assert!(machine.put(&server, 300_000).await);
+    machine.while_paused(&server, "rm -r d3 d5");
     machine.put(&server, 300_000).await;
     until(&server, "three drives have failed", |status| failed_drives(status).len() == 3);
     let (audit, code) = server.cli(&["audit", "--physical"]);
@@ -164,4 +167,20 @@ async fn runs_are_copied_out_when_all_their_drives_are_deleted() {
     });
     server.wait_until_redundant(TIMEOUT);
     machine.verify(&server.kill().start()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outdated_copies_that_arrive_after_the_server_has_exited_are_refused() {
+    let (mut machine, server) = Machine::start(3).await;
+    machine.while_paused(&server, "mkdir copy old; cp -a d? copy");
+    assert!(machine.put(&server, 100).await);
+    machine.while_paused(&server, "mv d? old");
+    machine.put(&server, 100).await;
+    server.wait_for_exit(TIMEOUT);
+    machine.shell("mv copy/d? .");
+    let (_, message) = machine.launch.start_expecting_failure();
+    assert!(message.contains("has lost its end"), "{message}");
+
+    machine.shell("rm -r d?; mv old/d? .");
+    machine.verify(&machine.launch.start()).await;
 }

@@ -120,6 +120,7 @@ impl World {
 
     fn environment(&self, clock: Arc<dyn Clock>) -> Environment {
         Environment {
+            state_dir: None,
             files: self.files.shared(),
             memtables: Arc::new(BTreeMemtableFactory),
             index_cache_mib: None,

@@ -28,6 +28,7 @@ use crate::drives::metadata_drives::MetadataDriveError;
 use crate::drives::raft_identity::first_voter;
 use crate::drives::topology::StartPolicy;
 use crate::environment::Environment;
+use crate::runtime::log_end::LogEnd;
 
 /// Timeout for one I/O step of a run, which is at most 8 MiB. After it the run goes to another drive: until the run is
 /// written, the memtable grows and no garbage is collected.
@@ -87,6 +88,7 @@ pub struct MetadataStore {
     /// The Raft member and its state machine.
     pub node: MetadataNode,
     markers: RecordWriter,
+    log_end: LogEnd,
 }
 
 impl MetadataStore {
@@ -105,6 +107,9 @@ impl MetadataStore {
         let copies = copies_wanted(member.parity, 0, dirs.len());
         let was_shortened = LogMarker::Shortened.read(locked, member.member)?.is_some();
         let accepts_loss = directives.accept_loss;
+        let log_end = LogEnd::new(env, locked, member.member);
+        let recorded_end =
+            if member.bootstrapped { log_end.read().context("cannot list the state directory")? } else { 0 };
         let acknowledged_min = if accepts_loss {
             // First, because opening makes the shortened log look complete.
             LogMarker::Shortened.set(locked, member.member)?;
@@ -112,7 +117,11 @@ impl MetadataStore {
         } else if was_shortened {
             u64::MAX
         } else {
-            LogMarker::Closed.read(locked, member.member)?.filter(|_| member.bootstrapped).unwrap_or(0)
+            LogMarker::Closed
+                .read(locked, member.member)?
+                .filter(|_| member.bootstrapped)
+                .unwrap_or(0)
+                .max(recorded_end)
         };
         let options = Options {
             acknowledged_min: GroupNumber(acknowledged_min),
@@ -130,6 +139,9 @@ impl MetadataStore {
             LogMarker::Shortened.clear(locked, member.member)?;
         }
         let (log, recovered) = opened?;
+        if let Err(error) = log_end.remove(recorded_end) {
+            tracing::warn!(%error, "cannot remove the record of the log's end from the state directory");
+        }
         let foreign: BTreeSet<DriveId> = recovered.report.foreign.iter().copied().collect();
         foreign.iter().for_each(|drive| locked.metadata().fail(*drive, FOREIGN_LOG));
         let mut drives: Vec<LogLocation> = locked.log_dirs().iter().map(|dir| LogLocation::of(dir)).collect();
@@ -162,6 +174,7 @@ impl MetadataStore {
             log,
             foreign,
             reserves,
+            log_end,
             node: started?,
             markers: RecordWriter::new(locked, env.writer_mode),
         })
@@ -256,7 +269,13 @@ impl MetadataStore {
     /// Stops the Raft member and closes the log. The directories stay locked, so the caller can start again or close
     /// the drives.
     pub async fn stop(self) -> anyhow::Result<()> {
-        match self.node.clone().close().await {
+        let closed = self.node.clone().close().await;
+        if self.node.read_only().is_none()
+            && let Err(error) = self.log_end.record_if_detached(self.log.stats().acknowledged.0)
+        {
+            tracing::warn!(%error, "cannot record the log's end in the state directory; do not start on an older copy of the drives");
+        }
+        match closed {
             Err(cause @ NodeFailure::Diverged { index }) => {
                 return self.mark(LogMarker::Diverged, index).await.context(cause);
             }

@@ -191,9 +191,11 @@ impl GeometryPolicy {
             return StripeAction::Rebuild;
         }
         let delay = if margin == 0 { self.critical_delay } else { self.normal_delay };
+        // The operation log can leave that many detached drives only once they are empty, and a restart fails until it has.
+        let is_urgent = margin < 0 || (self.detached.len() > self.standard.tolerance() && self.has_detached(row));
         // A degraded stripe may use the drives of any class.
         match self.profile_geometry(row).fit(self.usable.len()).filter(is_as_strong) {
-            Some(to) if to.positions() < geometry.positions() && margin < 0 => StripeAction::Reshape(to),
+            Some(to) if to.positions() < geometry.positions() && is_urgent => StripeAction::Reshape(to),
             Some(to) if to.positions() < geometry.positions() => {
                 self.reshape_after(self.short_since(geometry.positions()), delay, to, free > 0)
             }

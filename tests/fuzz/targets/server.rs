@@ -126,6 +126,7 @@ impl Server {
         let (network, entropy) = (SimulatedNetwork::new(0), SeededEntropy::new(form.into()));
         let clock: Arc<dyn Clock> = Arc::new(SimulatedClock(Instant::now(), SystemClock::start().wall()));
         let env = Environment {
+            state_dir: None,
             files: disk.shared(),
             memtables: Arc::new(cairn_lsm::BTreeMemtableFactory),
             index_cache_mib: None,

@@ -111,7 +111,7 @@ fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>, owner: Option<&Nod
     };
     match drive.available_bytes {
         _ if drive.problem.as_ref().is_some_and(|problem| problem.contains(DETACHED)) => format!(
-            "{name} is detached from its path. If the original directory still exists, or its disk is only unmounted, stop its server, put it back and start again. Otherwise {replace}. Repair is copying from its open files, so if more drives have failed than the data tolerates, do not restart until `cairn status` shows that it has finished."
+            "{name} is detached from its path. If the original directory still exists, or its disk is only unmounted, stop its server, put it back and start again. Otherwise {replace}. A restart closes deleted files for good, so if more drives have failed than the data tolerates, let repair copy from them first: do not restart until `cairn status` exits with 0."
         ),
         // The problem contains the command.
         None if drive.problem.as_ref().is_some_and(|problem| problem.contains(REPLACED_MARKER)) => format!(
