@@ -294,7 +294,7 @@ impl Shipper {
     /// The progress of a backup that cannot keep up.
     fn behind(&self, before: &BackupProgress, mut reason: String) -> BackupProgress {
         let now = self.client().confirmed_time();
-        let since = before.failure.as_ref().map_or(now, |failure| failure.since);
+        let since = before.failure.as_ref().map_or(self.client().applied_time(), |failure| failure.since);
         let releases = self.client().is_reclaim_urgent() || since <= earlier(now, hold_limit(self.target));
         if releases && before.hold.is_some() {
             tracing::warn!(

@@ -131,8 +131,10 @@ async fn gap_after_a_first_start_a_year_behind_needs_its_cause() {
         let early = server.s3().with_clock_offset(-YEAR);
         make_locked_bucket(&early).await;
         let version = put_locked(&early, &[]).await;
+        let launch = server.kill();
         machine.set_clock(0);
-        machine.testbed.assert_fails("one", "cairn raft confirm-clock", &["jumped ahead", cause]);
+        let server = launch.start();
+        machine.testbed.assert_fails("one", "cairn raft confirm-clock", &["would end early", cause]);
         machine.follow_advice(&format!("cairn raft confirm-clock {cause}"));
         assert_eq!(delete(&server.s3(), &version).await, Some(status));
         if status == 403 {

@@ -55,8 +55,6 @@ pub(crate) struct Applied {
 #[derive(Debug)]
 struct Inner {
     state: AppliedState,
-    /// The confirmed time of the last batch that this process has applied.
-    confirmed: Option<WallTime>,
     pressure: FlushPressure,
     rejections: RejectionHistory,
     hash_history: HashHistory,
@@ -134,7 +132,6 @@ impl Applied {
         let (pressure, rejections) = (FlushPressure::default(), RejectionHistory::starting_after(index));
         let inner = Inner {
             state,
-            confirmed: None,
             pressure,
             rejections,
             hash_history: HashHistory::default(),
@@ -167,13 +164,11 @@ impl Applied {
         self.inner().state.clone()
     }
 
-    /// The time by which periods end. It falls when the clocks do. A client always finds that of a batch, its session's first.
+    /// The time by which periods end. It falls when the clocks do.
     pub(crate) fn confirmed_time(&self) -> WallTime {
-        let inner = self.inner();
-        inner.confirmed.unwrap_or(WallTime::LATEST).min(inner.state.confirmed_time())
+        self.inner().state.confirmed_time()
     }
 
-    /// The last date, and the highest confirmed time.
     pub(crate) fn times(&self) -> Timestamps {
         let inner = self.inner();
         Timestamps { date: inner.state.time, confirmed: inner.state.confirmed_time() }
@@ -256,7 +251,6 @@ impl Applied {
             inner.state.record_term(step.position);
         }
         inner.state.record(&step);
-        inner.confirmed = step.times.map(|times| times.confirmed).or(inner.confirmed);
         let effects_hash = inner.state.effects_hash;
         inner.hash_history.record(index, effects_hash);
         inner.rejections.record(index, step.outcomes);
@@ -397,10 +391,8 @@ impl AppliedState {
             self.last_change = Some(step.position.index);
         }
         if let Some(times) = step.times {
-            // Setting the date back also lowers the highest confirmed time.
-            let confirmed = self.confirmed_time().max(times.confirmed);
             self.time = times.date;
-            self.confirmed = (confirmed < self.time).then_some(confirmed);
+            self.confirmed = (times.confirmed < times.date).then_some(times.confirmed);
         }
         self.log_bytes += step.entry_bytes as u64;
         if let Some(membership) = &step.membership {

@@ -40,10 +40,10 @@ pub(crate) fn plan(
     clock: &ClockRow,
 ) -> RetentionPlan {
     let Some(last) = applied.last else { return RetentionPlan { purge_points: before.to_vec() } };
-    // Use the quorum-confirmed time, so that a wrong clock cannot purge history.
-    let newest = PurgePoint { last, time: applied.confirmed_time(), log_bytes: applied.log_bytes };
+    let newest = PurgePoint { last, time: applied.time, log_bytes: applied.log_bytes };
     let age_ms = u64::try_from(policy.age.as_millis()).unwrap_or(u64::MAX);
-    let oldest_time = WallTime(newest.time.0.saturating_sub(age_ms));
+    // Use the quorum-confirmed time, so that a wrong clock cannot purge history.
+    let oldest_time = WallTime(applied.confirmed_time().0.saturating_sub(age_ms));
     let mut purge_points = if before.is_empty() { vec![GENESIS] } else { before.to_vec() };
     purge_points.retain(|point| point.last.index < last.index);
     purge_points.push(newest);

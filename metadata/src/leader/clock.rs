@@ -26,7 +26,7 @@ const SLACK_MS: u64 = 5_000;
 /// Clocks that differ by more than this disagree, and a log time that is further off is reported.
 pub const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
-/// After a pause, clocks lag until they are synchronized. A step therefore also corrects the dates of this long before it.
+/// After a pause, clocks lag until they are synchronized. Confirming a pause therefore corrects the dates of this long before its step.
 const SYNCHRONIZATION_MS: u64 = 3_600_000;
 
 /// For this long after the first entry, the first majority overrules a founder whose clock is ahead.
@@ -57,15 +57,17 @@ pub(crate) struct LeaderClock {
     unstepped: RunningTime,
     /// While the date is held: the first reading since the clocks last stepped.
     held_at: Option<(WallTime, RunningTime)>,
+    /// The date before the first unconfirmed step of a sole clock that this process has seen.
+    sole_step: Option<WallTime>,
 }
 
 impl LeaderClock {
     pub(crate) fn new(now: Now) -> Self {
         let own = RunningTime::new(now.wall, now);
-        Self { trusted: None, carried: own, unstepped: own, held_at: None }
+        Self { trusted: None, carried: own, unstepped: own, held_at: None, sole_step: None }
     }
 
-    /// `applied` has the log's last date and its highest confirmed time.
+    /// `applied` has the timestamps of the log's last entry.
     pub(crate) fn begin_term(&mut self, now: Now, applied: Timestamps) {
         // The logged time already includes the slack. Adding it again in each term would let the time run away.
         let trusted = RunningTime::new(earlier(applied.confirmed, SLACK_MS), now);
@@ -99,8 +101,8 @@ impl LeaderClock {
         let sets_back = is_behind && rows.is_some() && (confirmation.set_back || overrules_founder);
         let date = if sets_back { estimate } else { estimate.max(previous) };
 
-        // A cap that ran on while the date is held would shorten the periods that begin meanwhile.
-        let capped = self.trusted.map_or(low, |trusted| trusted.at(now)).min(date);
+        // The cap follows the clocks down. Otherwise their next step forward would end the periods that begin meanwhile.
+        let capped = self.trusted.map_or(low, |trusted| trusted.at(now)).min(estimate);
         let trusted = if is_majority || confirmation.gap.is_some() { capped.max(low) } else { capped };
         let times = Timestamps { date, confirmed: low.min(date).min(WallTime(trusted.0.saturating_add(SLACK_MS))) };
         self.trusted = Some(RunningTime::new(trusted, now));
@@ -112,6 +114,10 @@ impl LeaderClock {
         let seen = if was_provisional { error } else { reading.stepped_ms.max(excess(date, self.unstepped.at(now))) };
         let step = error.min(seen);
         let has_stepped = step > CLOCK_TOLERANCE_MS && reading.agreement != Agreement::Alone;
+        if step > CLOCK_TOLERANCE_MS && !has_stepped {
+            self.sole_step.get_or_insert(previous);
+        }
+        let sole_step = self.sole_step.take_if(|_| sets_back || confirmation.gap.is_some());
         if !has_stepped {
             self.unstepped = self.carried;
         }
@@ -139,13 +145,17 @@ impl LeaderClock {
             }
         }
         let lag = excess(trusted, capped);
-        match confirmation.gap {
-            Some(Gap::WasBehind { since }) if lag > SLACK_MS => shifts.push(Shift { since, step: Some(lag) }),
+        match (confirmation.gap, sole_step) {
+            (Some(Gap::WasBehind { since }), _) if lag > SLACK_MS => shifts.push(Shift { since, step: Some(lag) }),
+            (Some(Gap::WasOff), Some(date)) if lag > SLACK_MS => {
+                shifts.push(Shift { since: earlier(date, SYNCHRONIZATION_MS), step: Some(lag) });
+            }
             // Nothing shows whether the founder was off or its clock was behind, and only the second needs a correction.
             _ if first_majority.is_some() && lag > CLOCK_TOLERANCE_MS => {
                 shifts.push(Shift { since: WallTime(0), step: Some(excess(date, capped)) });
             }
-            _ if has_stepped => shifts.push(Shift { since: earlier(since, SYNCHRONIZATION_MS), step: Some(step) }),
+            // Nor whether the cluster was paused, or its clocks have been behind since it was formed.
+            _ if has_stepped => shifts.push(Shift { since: WallTime(0), step: Some(step) }),
             _ => {}
         }
         let is_changed = !shifts.is_empty() || provisional != before || first_majority.is_some();

@@ -252,7 +252,7 @@ pub(crate) struct PurgePoint {
     /// The last entry included in that flush.
     #[n(0)]
     pub(crate) last: Position,
-    /// The quorum-confirmed time at that entry.
+    /// The date of that entry.
     #[n(1)]
     pub(crate) time: WallTime,
     /// Total bytes of entries since the log was created.
@@ -278,7 +278,7 @@ pub(crate) struct AppliedState {
     /// Total bytes of entries since the log was created.
     #[n(4)]
     pub(crate) log_bytes: u64,
-    /// The highest confirmed time of any batch, if it is before `time`.
+    /// The confirmed time of the last batch, if it is before `time`.
     #[n(5)]
     pub(crate) confirmed: Option<WallTime>,
     /// The index of the last entry that a backup needs.

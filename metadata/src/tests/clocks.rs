@@ -101,9 +101,17 @@ impl Site<'_> {
         self.set_all(0);
     }
 
-    /// A pause that counts toward all periods.
+    /// Downtime, which counts toward all periods.
     async fn pass(&mut self, ms: i64) {
+        let machines = 0..self.cluster.machines.len();
+        for machine in machines.clone() {
+            self.cluster.kill(machine).await;
+        }
         self.pause(ms);
+        for machine in machines.skip(1) {
+            self.cluster.start(machine).await.unwrap();
+        }
+        self.restart().await;
         self.confirm(Some(Gap::WasOff)).await.unwrap();
     }
 
@@ -194,12 +202,6 @@ impl Site<'_> {
 
     /// Checks that the periods of a recent write last their week, and then end.
     async fn assert_lasts_a_week(&mut self, written: Written) {
-        if self.cluster.machines.len() > 1 {
-            // A majority's step would extend the periods of the preceding hour. Small steps pass that hour cheaply.
-            for _ in 0..75 {
-                self.pass(50 * SECOND).await;
-            }
-        }
         self.pass(WEEK - DAY / 12).await;
         assert!(self.is_kept(written).await, "ended early");
         self.pass(DAY / 6).await;
@@ -326,15 +328,17 @@ fn locks_hold_after_a_first_start_a_year_ahead() {
             site.restart().await;
             assert!(site.is_kept(written).await);
             assert!(site.offsets().await.ahead_ms > (YEAR - MINUTE).unsigned_abs());
+            site.set_all(YEAR);
+            site.restart().await;
+            assert!(site.is_kept(written).await, "the clock is wrong at the next start too");
+            site.set_all(0);
             if version == 10 {
                 return assert_eq!(site.confirm(None).await, Err(ClockError::NotFinalized));
             }
             site.confirm(None).await.unwrap();
             site.put_on_time().await;
             assert_eq!(site.offsets().await, ClockOffsets::default());
-            site.set_all(DAY + WEEK);
-            site.restart().await;
-            assert!(site.is_kept(written).await, "the cap was lowered too");
+            site.assert_lasts_a_week(written).await;
         });
     }
 }
@@ -371,6 +375,8 @@ fn clock_that_is_a_year_ahead_for_two_seconds_is_repaired_by_one_command() {
 fn held_dates_are_corrected_when_the_clock_reaches_them() {
     for error in [-YEAR, 3 * MINUTE] {
         run(1, 0, async |site| {
+            // The last entry before a hold shares the held date. It must not be the one that began the history.
+            site.put().await;
             site.set_all(error);
             site.put().await;
             if error < 0 {
@@ -505,5 +511,29 @@ fn leader_that_started_after_a_step_learns_of_it_from_another_member() {
         site.cluster.net.partition(&[]);
         site.restart().await;
         site.assert_lasts_a_week(written).await;
+    });
+}
+
+#[test]
+fn step_of_a_majority_corrects_dates_of_any_age() {
+    run(3, 0, async |site| {
+        let written = site.put().await;
+        site.pass(DAY).await;
+        site.pause(30 * DAY);
+        assert!(site.is_kept(written).await, "the clocks may have been behind all along");
+    });
+}
+
+#[test]
+fn was_off_spares_the_writes_between_a_pause_and_its_step() {
+    run(1, 0, async |site| {
+        let old = site.put().await;
+        site.pass(DAY).await;
+        site.paused += 30 * DAY;
+        let recent = site.put().await;
+        site.set_all(0);
+        site.confirm(Some(Gap::WasOff)).await.unwrap();
+        assert!(!site.is_kept(old).await);
+        site.assert_lasts_a_week(recent).await;
     });
 }

@@ -52,8 +52,8 @@ pub(super) async fn confirm_locally(node: &MetadataNode, request: ConfirmClockRe
     // Setting the date back does not depend on the cause of a gap, which the status then goes on to report.
     if gap.is_none() && plan.gap_ms > CLOCK_TOLERANCE_MS && plan.ahead_ms == 0 {
         return Err(conflict(format_args!(
-            "the clock has jumped ahead by {}, and object locks would end early if that time has not really passed. Run `cairn raft \
-             confirm-clock --was-off` if the server was off or paused, or `cairn raft confirm-clock --was-behind` if the clock was \
+            "the server was off for {}, or its clock jumped. Object locks would end early if that time has not really passed. Run `cairn raft \
+             confirm-clock --was-off` if the server was off, or `cairn raft confirm-clock --was-behind` if it was paused, the clock was \
              wrong or you are not sure",
             elapsed(plan.gap_ms / 1000)
         )));

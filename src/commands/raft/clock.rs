@@ -16,10 +16,10 @@ use crate::output::{self, Text};
 
 #[derive(Debug, Args)]
 pub struct ConfirmClockArgs {
-    /// The server was off or paused: count the gap toward all periods
+    /// The server was off: count the gap toward all periods
     #[arg(long, conflicts_with = "was_behind")]
     was_off: bool,
-    /// The clock was behind: move the dates forward by the gap, all of them or those from SINCE on
+    /// The clock was behind, as after a pause: move the dates forward by the gap, all of them or those from SINCE on
     #[arg(long, value_name = "SINCE", num_args = 0..=1, default_missing_value = "1970-01-01T00:00:00Z", value_parser = parse_since)]
     was_behind: Option<WallTime>,
     /// Show the plan and change nothing
@@ -78,6 +78,7 @@ fn render(plan: &ClockPlan, was_behind: Option<WallTime>) -> String {
     if plan.advance_ms > 0 {
         text.line(match was_behind {
             None => format!("The gap of {gap} counts toward all object locks, lifecycle rules and history periods."),
+            Some(WallTime(0)) => format!("All dates count as up to {gap} later. Default retentions grow as much."),
             Some(since) => format!(
                 "Dates from {} on count as up to {gap} later. Default retentions that began then grow as much.",
                 timestamp(since)

@@ -252,7 +252,7 @@ impl Checker<'_> {
         self.set_all(0);
         self.world.wait_until_serving().await;
         self.confirm_clock().await;
-        // A step of running clocks would extend the recent periods. Downtime does not.
+        // A step of running clocks would extend the periods. Downtime does not.
         self.world.machines.iter().for_each(|machine| machine.cut_power());
         sleep(Duration::from_secs(1)).await;
         self.paused_ms += 3 * 365 * DAY_MS;

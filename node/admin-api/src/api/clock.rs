@@ -37,9 +37,9 @@ impl ClockStatus {
     pub fn warning(&self) -> Option<String> {
         (self.late_seconds > 0).then(|| {
             format!(
-                "object locks, lifecycle rules and history end {} late, because the clock has jumped ahead. If it is right now, run \
-                 `cairn raft confirm-clock --was-off` if the server was off or paused, or `cairn raft confirm-clock --was-behind` if \
-                 the clock was wrong",
+                "object locks, lifecycle rules and history end {} late, because the server was off or its clock jumped. If the clock is right, run \
+                 `cairn raft confirm-clock --was-off` if the server was off, or `cairn raft confirm-clock --was-behind` if \
+                 it was paused or the clock was wrong",
                 elapsed(self.late_seconds)
             )
         })
@@ -55,7 +55,7 @@ impl ClockStatus {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConfirmClockRequest {
-    /// The sole voter was off or paused: the gap counts toward all periods.
+    /// The sole voter was off: the gap counts toward all periods.
     pub was_off: bool,
     /// Its clock was behind since it showed this time, or 0: the dates from there on are moved forward by the gap.
     pub was_behind_since_ms: Option<u64>,
