@@ -24,6 +24,7 @@ pub mod secret_manager;
 pub mod seeds;
 pub(crate) mod view;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +39,7 @@ use cairn_cluster::{
 };
 use cairn_core::task::essential;
 use cairn_core::{Clock, ClusterId, Drives, Entropy, NodeId, watch};
-use cairn_repair::{LivenessMap, NodeLiveness};
+use cairn_repair::{LivenessMap, NodeLiveness, StatusTracker};
 use cairn_storage_node::MemberRecord;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -257,14 +258,22 @@ impl PeerNetwork {
         leave::announce_shutdown(&self.pool, self.starts, &members).await;
     }
 
-    /// Watches the liveness of all nodes, in the form that repair uses.
-    pub fn liveness(&self) -> watch::Receiver<LivenessMap> {
+    /// Watches the liveness of all nodes, in the form that repair uses. Requests a scan whenever a node has started: it may
+    /// have been restored from a snapshot, too quickly for its liveness to change.
+    pub fn liveness(&self, repair: StatusTracker) -> watch::Receiver<LivenessMap> {
         let mut members = self.members();
         let (sender, liveness) = watch::channel(liveness_of(&members.borrow_and_update(), self.pool.node()));
         let (local, stop) = (self.pool.node(), self.stop.clone());
+        let mut known_starts = starts_of(&members.borrow());
         self.tasks.spawn(essential("liveness", async move {
             while let Some(Ok(())) = stop.run_until_cancelled(members.changed()).await {
-                sender.replace(liveness_of(&members.borrow_and_update(), local));
+                let current = members.borrow_and_update().clone();
+                sender.replace(liveness_of(&current, local));
+                let starts = starts_of(&current);
+                if !starts.is_subset(&known_starts) {
+                    repair.request_scan();
+                }
+                known_starts = starts;
             }
         }));
         liveness
@@ -330,6 +339,11 @@ async fn contact_seeds(
         let first = (round * PER_ROUND).checked_rem(unknown.len()).unwrap_or(0);
         contacts.replace(unknown.iter().cycle().skip(first).take(PER_ROUND.min(unknown.len())).copied().collect());
     }
+}
+
+/// The nodes that have opened their drives, each with the number of its start.
+fn starts_of(members: &Members) -> BTreeSet<(NodeId, u64)> {
+    members.0.values().filter(|member| !member.is_loading()).map(|member| (member.node, member.generation)).collect()
 }
 
 fn liveness_of(members: &Members, local: NodeId) -> LivenessMap {

@@ -272,7 +272,7 @@ impl NodeRuntime {
             (Arc::new(FaultQueue::default()), Arc::new(DamageSet::default()), StatusTracker::default());
         let repair_limiter = RateLimiter::new(env.clock.clone());
         local_drives.start_scrubs(env, &damage);
-        let liveness = peers.as_ref().map(PeerNetwork::liveness);
+        let liveness = peers.as_ref().map(|peers| peers.liveness(repair_status.clone()));
         // Repair cannot run while the metadata is read-only.
         let writable = store.node.read_only().is_none();
         let repair_client =

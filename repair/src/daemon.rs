@@ -92,7 +92,7 @@ impl RepairDaemon {
     pub fn start(deps: RepairDeps, config: RepairConfig) -> Self {
         let mut tasks = Tasks::default();
         let stop = tasks.stop.clone();
-        let wake = Arc::new(Notify::new());
+        let wake = deps.status.scan_requests.clone();
         let RepairDeps { client, drives, pool, faults, clock, .. } = &deps;
         let reader = StripeReader::new(drives.clone(), pool.clone(), faults.clone()).uncached();
         let stripes = StripePlacer::new(client.clone(), drives.clone(), pool.clone(), reader, clock.clone());

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_core::{Geometry, LogIndex, WallTime, watch};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 use crate::error::RepairError;
 use crate::lease::Leadership;
@@ -137,6 +138,7 @@ pub struct StatusTracker {
     inner: Arc<RwLock<State>>,
     jobs: Jobs,
     unavailable: watch::Sender<Arc<Unavailable>>,
+    pub(crate) scan_requests: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -160,6 +162,11 @@ impl StatusTracker {
     /// The findings of the last scan. Empty unless this daemon is the leader.
     pub fn redundancy(&self) -> Redundancy {
         self.read().redundancy.clone()
+    }
+
+    /// Makes the daemon scan again, because the findings of the last scan may be out of date.
+    pub fn request_scan(&self) {
+        self.scan_requests.notify_one();
     }
 
     /// What the last scan found unavailable. Empty unless this daemon is the leader.

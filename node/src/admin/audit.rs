@@ -12,6 +12,7 @@ use cairn_core::{Clock, Drives};
 use cairn_metadata::Client;
 use cairn_repair::scan::audit::{self, Comparison, inventory};
 use cairn_repair::scan::drive_states;
+use cairn_state_machine::operation::{Operation, RepairCommand};
 use tokio::sync::watch;
 
 use super::AdminDeps;
@@ -96,6 +97,12 @@ impl Audits {
         if physical {
             let report = |stripes| drop(progress.send_replace(AuditProgress::Comparing { stripes }));
             comparison = audit::compare(&self.client, &view, &self.drives, clock, &report).await?;
+        }
+        // Repair and the verdict learn of missing chunks from a scan.
+        if !comparison.missing.is_empty()
+            && let Err(error) = self.client.propose(vec![Operation::ControlRepair(RepairCommand::Run)]).await
+        {
+            tracing::warn!(%error, "the audit found missing chunks, but cannot request a scan; run `cairn repair run`");
         }
         let buckets = balance.buckets.into_iter().map(|(id, (name, ledger))| AuditedBucket {
             name: name.map_or_else(|| id.to_string(), |name| name.to_string()),
