@@ -148,6 +148,7 @@ async fn three_deleted_directories_of_six_count_as_missing_and_are_copied_out() 
     let (unreadable, code) = server.cli(&["unreadable", "--json"]);
     assert_eq!((unreadable.lines().count(), code), (6, 3), "{unreadable}");
 
+    until(&server, "the log has all its copies", |status| status["metadata"]["under_replicated_parts"] == 0);
     assert_eq!(server.cli(&["repair", "resume"]).1, 0);
     server.wait_until_redundant(TIMEOUT);
     machine.verify(&server.kill().start()).await;

@@ -23,13 +23,18 @@ const DRIVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Copies under-replicated groups until each is on r healthy drives, then waits for a notification.
 pub(crate) async fn rereplicate(log: Weak<Shared>, under_replicated: Arc<Notify>) {
     let mut after = GroupNumber::ZERO;
+    let mut copied_before = 0;
     loop {
         let Some(shared) = log.upgrade() else { return };
         let batch = shared.pipeline().next_under_replicated(after, BATCH_GROUPS, shared.clock().elapsed());
         if batch.is_empty() {
+            let copied = shared.pipeline().counters.copied;
             drop(shared);
             after = GroupNumber::ZERO;
-            under_replicated.notified().await;
+            // A pass adds one copy to each group, which is not enough if several drives failed at once.
+            if copied == std::mem::replace(&mut copied_before, copied) {
+                under_replicated.notified().await;
+            }
         } else {
             // A group that cannot be copied is skipped until a drive fails or returns.
             after = copy(&shared, batch).await;
