@@ -91,7 +91,7 @@ impl Applier {
                 };
             }
         }
-        let Evaluation { effects, outcomes, times, hash_link, needs_backup } = evaluation;
+        let Evaluation { effects, outcomes, times, hash_link, needs_backup, sets_retain_until } = evaluation;
         applied.advance(|| {
             // Index 0 holds the initial membership, and an empty store is already at that index.
             if index > LogIndex(0) {
@@ -107,6 +107,7 @@ impl Applier {
                 outcomes: &outcomes,
                 hash_link,
                 needs_backup,
+                sets_retain_until,
             })
         })?;
         if effects.iter().any(|(key, _)| key.first() == Some(&(Table::Cluster as u8))) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_lsm::{LsmStore, View};
-use cairn_state_machine::{ApplyError, Batch, Outcome, RowError, apply};
+use cairn_state_machine::{ApplyError, Batch, Operation, Outcome, RowError, apply};
 
 use crate::apply::prefetch::EntryRows;
 use crate::apply::state::{Applied, Effect, HashLink};
@@ -33,6 +33,7 @@ pub(crate) struct Evaluation {
     /// The state hash after this entry.
     pub(crate) hash_link: Option<HashLink>,
     pub(crate) needs_backup: bool,
+    pub(crate) sets_retain_until: bool,
 }
 
 /// Evaluates entries. Cheap to clone.
@@ -132,6 +133,18 @@ impl Evaluator {
             times: Some(times),
             hash_link: Some(hash_link),
             needs_backup: batch.needs_backup(),
+            sets_retain_until: batch.proposals.iter().flat_map(|it| &it.operations).any(sets_retain_until),
         }))
+    }
+}
+
+/// Whether the operation carries the end of a lock. A default retention is counted from the entry's date instead.
+fn sets_retain_until(operation: &Operation) -> bool {
+    match operation.unguarded() {
+        Operation::PutObject { attributes, .. } => attributes.lock.is_some_and(|lock| lock.retention.is_some()),
+        Operation::CreateUpload { lock, .. } => lock.is_some_and(|lock| lock.retention.is_some()),
+        Operation::SetRetention { retention, .. } => retention.is_some(),
+        Operation::Import(_, imported) => sets_retain_until(imported),
+        _ => false,
     }
 }

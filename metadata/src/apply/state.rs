@@ -55,6 +55,8 @@ pub(crate) struct Applied {
 #[derive(Debug)]
 struct Inner {
     state: AppliedState,
+    /// The confirmed time of the last batch that this process has applied.
+    confirmed: Option<WallTime>,
     pressure: FlushPressure,
     rejections: RejectionHistory,
     hash_history: HashHistory,
@@ -123,6 +125,7 @@ pub(crate) struct AppliedEntry<'a> {
     /// The state hash after this entry, if it has already been computed.
     pub(crate) hash_link: Option<HashLink>,
     pub(crate) needs_backup: bool,
+    pub(crate) sets_retain_until: bool,
 }
 
 impl Applied {
@@ -132,6 +135,7 @@ impl Applied {
         let (pressure, rejections) = (FlushPressure::default(), RejectionHistory::starting_after(index));
         let inner = Inner {
             state,
+            confirmed: None,
             pressure,
             rejections,
             hash_history: HashHistory::default(),
@@ -164,11 +168,13 @@ impl Applied {
         self.inner().state.clone()
     }
 
-    /// The time by which periods end. It falls when the clocks do.
+    /// The time by which periods end. It falls when the clocks do. A client always finds that of a batch, its session's first.
     pub(crate) fn confirmed_time(&self) -> WallTime {
-        self.inner().state.confirmed_time()
+        let inner = self.inner();
+        inner.confirmed.unwrap_or(WallTime::LATEST).min(inner.state.confirmed_time())
     }
 
+    /// The last date, and the base of the confirmed time's cap.
     pub(crate) fn times(&self) -> Timestamps {
         let inner = self.inner();
         Timestamps { date: inner.state.time, confirmed: inner.state.confirmed_time() }
@@ -251,6 +257,7 @@ impl Applied {
             inner.state.record_term(step.position);
         }
         inner.state.record(&step);
+        inner.confirmed = step.times.map(|times| times.confirmed).or(inner.confirmed);
         let effects_hash = inner.state.effects_hash;
         inner.hash_history.record(index, effects_hash);
         inner.rejections.record(index, step.outcomes);
@@ -391,8 +398,11 @@ impl AppliedState {
             self.last_change = Some(step.position.index);
         }
         if let Some(times) = step.times {
+            // A client's retain-until date was checked against the present clock, so no higher time from before may end that lock.
+            let confirmed =
+                if step.sets_retain_until { times.confirmed } else { self.confirmed_time().max(times.confirmed) };
             self.time = times.date;
-            self.confirmed = (times.confirmed < times.date).then_some(times.confirmed);
+            self.confirmed = (confirmed < self.time).then_some(confirmed);
         }
         self.log_bytes += step.entry_bytes as u64;
         if let Some(membership) = &step.membership {

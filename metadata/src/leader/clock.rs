@@ -51,6 +51,8 @@ pub(crate) struct ClockRows {
 pub(crate) struct LeaderClock {
     /// The cap of the confirmed time, without the slack. `None` before the log's first entry, whose clock is trusted.
     trusted: Option<RunningTime>,
+    /// The log's base of the cap before the last entry. When it falls, the cap follows.
+    base: WallTime,
     /// The last date.
     carried: RunningTime,
     /// The time before any step that may not be in the log yet. It outlasts terms, so that a new leader can tell a step from downtime.
@@ -64,27 +66,32 @@ pub(crate) struct LeaderClock {
 impl LeaderClock {
     pub(crate) fn new(now: Now) -> Self {
         let own = RunningTime::new(now.wall, now);
-        Self { trusted: None, carried: own, unstepped: own, held_at: None, sole_step: None }
+        Self { trusted: None, base: WallTime(0), carried: own, unstepped: own, held_at: None, sole_step: None }
     }
 
-    /// `applied` has the timestamps of the log's last entry.
+    /// `applied` has the log's last date and the base of the cap.
     pub(crate) fn begin_term(&mut self, now: Now, applied: Timestamps) {
         // The logged time already includes the slack. Adding it again in each term would let the time run away.
         let trusted = RunningTime::new(earlier(applied.confirmed, SLACK_MS), now);
         self.trusted = (applied != Timestamps::default()).then_some(trusted);
+        self.base = applied.confirmed;
         self.carried = RunningTime::new(applied.date, now);
         self.held_at = None;
     }
 
-    /// Returns the timestamps of the entry after the one dated `previous`, and the change with which it must begin.
+    /// Returns the timestamps of the next entry, and the change with which it must begin.
     pub(crate) fn assign(
         &mut self,
         now: Now,
         reading: &Reading,
-        previous: WallTime,
+        applied: Timestamps,
         rows: Option<&ClockRows>,
         confirmation: Confirmation,
     ) -> (Timestamps, Option<TimeChange>) {
+        let previous = applied.date;
+        if applied.confirmed < std::mem::replace(&mut self.base, applied.confirmed) {
+            self.trusted = self.trusted.map(|trusted| RunningTime::new(trusted.at(now).min(applied.confirmed), now));
+        }
         let (low, high) = reading.bounds(now);
         let is_majority = reading.agreement == Agreement::Majority;
         let is_disputed = reading.is_disputed();
@@ -101,8 +108,8 @@ impl LeaderClock {
         let sets_back = is_behind && rows.is_some() && (confirmation.set_back || overrules_founder);
         let date = if sets_back { estimate } else { estimate.max(previous) };
 
-        // The cap follows the clocks down. Otherwise their next step forward would end the periods that begin meanwhile.
-        let capped = self.trusted.map_or(low, |trusted| trusted.at(now)).min(estimate);
+        // A cap that ran on while the date is held would shorten the periods that begin meanwhile.
+        let capped = self.trusted.map_or(low, |trusted| trusted.at(now)).min(date);
         let trusted = if is_majority || confirmation.gap.is_some() { capped.max(low) } else { capped };
         let times = Timestamps { date, confirmed: low.min(date).min(WallTime(trusted.0.saturating_add(SLACK_MS))) };
         self.trusted = Some(RunningTime::new(trusted, now));

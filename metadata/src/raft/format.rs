@@ -278,7 +278,7 @@ pub(crate) struct AppliedState {
     /// Total bytes of entries since the log was created.
     #[n(4)]
     pub(crate) log_bytes: u64,
-    /// The confirmed time of the last batch, if it is before `time`.
+    /// The highest confirmed time since a retain-until date was last set, if it is before `time`.
     #[n(5)]
     pub(crate) confirmed: Option<WallTime>,
     /// The index of the last entry that a backup needs.

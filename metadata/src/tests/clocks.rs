@@ -324,6 +324,9 @@ fn locks_hold_after_a_first_start_a_year_ahead() {
         run_at(version, 1, YEAR, async |site| {
             site.set_all(0);
             let written = site.put_with(site.retention(WEEK)).await;
+            site.set_all(YEAR);
+            assert!(site.is_kept(written).await, "the cap has fallen");
+            site.set_all(0);
             assert!(site.is_kept(written).await);
             site.restart().await;
             assert!(site.is_kept(written).await);
@@ -535,5 +538,18 @@ fn was_off_spares_the_writes_between_a_pause_and_its_step() {
         site.confirm(Some(Gap::WasOff)).await.unwrap();
         assert!(!site.is_kept(old).await);
         site.assert_lasts_a_week(recent).await;
+    });
+}
+
+#[test]
+fn boot_with_a_clock_far_behind_needs_no_command() {
+    run(1, 0, async |site| {
+        site.set_all(-50 * YEAR);
+        site.restart().await;
+        site.put().await;
+        site.restart().await;
+        site.set_all(0);
+        site.put_on_time().await;
+        assert_eq!(site.offsets().await, ClockOffsets::default());
     });
 }

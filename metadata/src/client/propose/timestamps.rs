@@ -40,15 +40,15 @@ impl Timestamper {
                 ClusterRow::get(&view, &())?.map(|cluster| ClockRows { clock, bootstrapped: cluster.bootstrapped });
         }
         let (now, reading) = reading::current(node).await;
-        let previous = node.applied.times().date;
-        let (times, change) = self.clock.assign(now, &reading, previous, self.rows.as_ref(), batch.confirmation());
+        let applied = node.applied.times();
+        let (times, change) = self.clock.assign(now, &reading, applied, self.rows.as_ref(), batch.confirmation());
         if let Some(change) = change {
             if change.provisional.is_some() {
                 tracing::warn!(
                     "the clocks disagree with each other or with the log, so new dates are provisional; run `cairn doctor`"
                 );
             } else if !change.shifts.is_empty() {
-                tracing::info!(?previous, date = ?times.date, "correcting the dates that were assigned by a wrong clock");
+                tracing::info!(previous = ?applied.date, date = ?times.date, "correcting the dates that were assigned by a wrong clock");
             }
             self.rows = None;
             batch.begin_with(Operation::CorrectTime(change));
