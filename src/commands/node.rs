@@ -167,7 +167,7 @@ fn render_details(NodeDetails { node, drives }: &NodeDetails) -> String {
     text.field("Address", or_dash(node.address.as_ref()));
     text.field("S3", or_dash(node.s3.as_ref()));
     text.field("Id", &node.id);
-    text.field("State", node.liveness.to_string());
+    text.field("State", node.state());
     text.field("Zone", if node.zone.is_empty() { "-" } else { &node.zone });
     let role = raft_role(node).zip(node.member).map(|(role, member)| format!("{role} (member {member})"));
     text.field("Raft", role.as_deref().unwrap_or(if node.storage_only { "storage-only" } else { "not a member" }));

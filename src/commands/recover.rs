@@ -250,7 +250,7 @@ async fn rejoin(args: &OfflineArgs, config: &NodeConfig, env: &Environment) -> a
     text.line("");
     let prompt = if plan.diverged_member.is_some() {
         text.line("This node has diverged. Its metadata is deleted at its next start, and changes that only this node has are lost.");
-        text.line("Its chunks are kept. To keep its history instead of that of the others, stop all nodes and run `cairn recover` here.");
+        text.line("Its chunks are kept. To keep its history instead of that of the others, see docs/how-to/troubleshooting.md.");
         "Delete this node's metadata?"
     } else {
         text.line("This node's metadata is set aside, and is deleted once the recovery is finished. Changes that only this node has");

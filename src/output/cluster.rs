@@ -43,7 +43,7 @@ pub fn node_table(nodes: &[Node]) -> String {
     for node in nodes {
         table.row(&[
             &or_dash(node.address.as_ref()),
-            &node.liveness.to_string(),
+            &node.state(),
             &or_dash(node.s3.as_ref()),
             &node.zone,
             &or_dash(raft_role(node).or(node.storage_only.then_some("storage-only"))),

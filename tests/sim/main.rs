@@ -127,6 +127,11 @@ fn minority_stops_after_the_rollback_of_a_majority() {
 }
 
 #[test]
+fn gossip_accepts_a_restored_node() {
+    with_large_stack(cluster::rollback::start_counter_is_rolled_back);
+}
+
+#[test]
 fn node_keeps_its_log_after_a_transient_read_error() {
     with_large_stack(cluster::rollback::log_read_fails_once);
 }

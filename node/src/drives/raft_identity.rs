@@ -3,12 +3,15 @@
 //! An id is written to every working drive before the node votes or acknowledges an entry under it. It is never used
 //! again after its log is lost.
 
-use cairn_core::WallTime;
 use cairn_storage_node::member_record::MemberStage;
 use cairn_storage_node::{MemberRecord, RaftMember};
 
 use crate::drives::generation::{self, on_working_drives};
 use crate::drives::locked::LockedDrives;
+use crate::environment::Environment;
+
+/// The start counter rises by a random step, so that a restored node does not repeat a value, and can tell that it is behind.
+const START_STEP_MAX: u64 = 1024;
 
 /// The member id of the first voter. An id is the log index at which the member joined, and the first voter exists
 /// before the first entry.
@@ -26,12 +29,19 @@ pub struct RaftIdentity {
 
 impl RaftIdentity {
     /// Loads the newest record, puts all drives into its generation, and counts this start.
-    pub fn load(locked: &LockedDrives, now: WallTime) -> anyhow::Result<Self> {
+    pub fn load(env: &Environment, locked: &LockedDrives) -> anyhow::Result<Self> {
         let mut identity = Self { record: generation::enter(locked)? };
         // Drives that were restored from a snapshot have forgotten starts, and gossip ignores a count that it has seen.
-        identity.record.starts = (identity.record.starts + 1).max(now.as_millis());
+        let step = 1 + env.entropy.next_u64() % START_STEP_MAX;
+        identity.record.starts = (identity.record.starts + step).max(env.clock.wall().as_millis());
         identity.save(locked)?;
         Ok(identity)
+    }
+
+    /// Makes the next start count higher than `starts`.
+    pub fn raise_starts(&mut self, locked: &LockedDrives, starts: u64) -> anyhow::Result<()> {
+        self.record.starts = self.record.starts.max(starts);
+        self.save(locked)
     }
 
     /// Enters a newer generation, without a member id. The old log stays where it is.

@@ -98,6 +98,9 @@ pub struct KnownNode {
     pub address: String,
     #[n(2)]
     pub alive: bool,
+    /// The highest start counter that gossip has shown for a peer.
+    #[n(3)]
+    pub starts: Option<u64>,
 }
 
 /// The server side. It is created before the listener and receives its data as the node starts.
@@ -139,7 +142,7 @@ impl NodeInfoService {
 
     /// Starts responding, with these members.
     pub fn serve(&self, node: NodeId, address: SocketAddr, members: watch::Receiver<Arc<Members>>) {
-        let local_node = KnownNode { node, address: address.to_string(), alive: true };
+        let local_node = KnownNode { node, address: address.to_string(), alive: true, starts: None };
         assert!(self.nodes.set((local_node, members)).is_ok(), "the members are already set");
     }
 
@@ -173,7 +176,12 @@ impl NodeInfoService {
         let members = members.borrow().clone();
         let others = members.0.values().filter_map(|member| {
             let address = member.info.as_ref()?.address.to_string();
-            Some(KnownNode { node: member.node, address, alive: member.liveness == Liveness::Alive })
+            Some(KnownNode {
+                node: member.node,
+                address,
+                alive: member.liveness == Liveness::Alive,
+                starts: Some(member.generation),
+            })
         });
         let metadata = self.raft.node().ok().map(|node| node.status());
         let response = NodeInfoResponse {

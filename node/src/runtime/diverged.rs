@@ -1,14 +1,44 @@
-//! Holds a node whose metadata has diverged at the beginning of its start (ADR 0100).
+//! The steps of a start that deal with restored snapshots (ADR 0100).
 //!
-//! The node opens no log and serves no client. It stays in gossip, so that its chunks remain readable and every node can name it.
+//! A node that has diverged opens no log and serves no client. It stays in gossip, so that its chunks remain readable and every node can name it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
 
 use cairn_admin_api::api::node::DIVERGED_REMEDY;
+use futures::future::join_all;
 
 use crate::drives::locked::LockedDrives;
 use crate::drives::log_markers::LogMarker;
-use crate::peers::PeerNetwork;
+use crate::drives::raft_identity::RaftIdentity;
+use crate::peers::{PeerNetwork, node_info};
 use crate::runtime::startup::{Phase, Startup};
 use crate::terminal;
+
+/// Short, because every start waits this long if a peer hangs.
+const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+
+#[derive(Debug, thiserror::Error)]
+#[error("the other nodes know a later start of this node than its drives do, so these were restored from a snapshot")]
+pub(super) struct ForgottenStarts;
+
+/// Gossip ignores a node whose start counter has fallen. Raises it and fails with [`ForgottenStarts`]; the caller must start over.
+pub(super) async fn check_start_counter(
+    locked: &LockedDrives,
+    identity: &mut RaftIdentity,
+    peers: &PeerNetwork,
+) -> anyhow::Result<()> {
+    let ask = |address: SocketAddr| node_info::request_with_timeout(&peers.pool, address.into(), PEER_TIMEOUT);
+    let responses = join_all(peers.addresses().into_iter().map(ask)).await;
+    let known = responses.iter().flatten().flat_map(|response| &response.nodes);
+    let highest = known.filter(|known| known.node == locked.node()).filter_map(|known| known.starts).max().unwrap_or(0);
+    if highest <= identity.record().starts {
+        return Ok(());
+    }
+    identity.raise_starts(locked, highest)?;
+    terminal::notice(format_args!("{ForgottenStarts}; restarting"));
+    Err(ForgottenStarts.into())
+}
 
 /// Returns whether an operator has allowed the node to delete the log of this member. If the member has diverged and none has, waits
 /// until the cluster is recovered, and then fails with `NewerGeneration`.

@@ -106,7 +106,7 @@ pub async fn run(
             let cluster = interrupted.unwrap_or_else(|| ClusterId(env.entropy.next_u128()));
             // Durable before any peer learns the id, so that a crash cannot leave the others waiting for this node.
             let locked = LockedDrives::open_node(env, &config.drives, cluster, &secret)?;
-            RaftIdentity::load(&locked, env.clock.wall())?.bootstrap(&locked)?;
+            RaftIdentity::load(env, &locked)?.bootstrap(&locked)?;
             terminal::notice(format_args!("all peers are present and empty: creating cluster {cluster}"));
             cluster
         }

@@ -241,7 +241,7 @@ impl NodeRuntime {
 
 /// Whether the drives now record something that the beginning of a start acts on.
 fn starts_over(error: &anyhow::Error) -> bool {
-    error.is::<NewerGeneration>() || metadata_store::is_divergence(error)
+    error.is::<NewerGeneration>() || error.is::<diverged::ForgottenStarts>() || metadata_store::is_divergence(error)
 }
 
 struct Joined {
@@ -260,6 +260,7 @@ async fn finish_joining(
     peers: &PeerNetwork,
     (store, drives): (&MetadataStore, &Arc<cairn_core::Drives>),
 ) -> anyhow::Result<Joined> {
+    diverged::check_start_counter(locked, identity, peers).await?;
     peers.recovery.withdraw_consent().await;
     let is_joining = identity.membership().is_some_and(|it| it.stage == MemberStage::Joining);
     let sources = RootKeySources { is_joining, ..options.root_key.clone() };
@@ -300,7 +301,7 @@ pub(super) async fn lock_drives(
         }
     };
     let locked = restart::retry_while_locked(open).await?;
-    let mut identity = RaftIdentity::load(&locked, env.clock.wall())?;
+    let mut identity = RaftIdentity::load(env, &locked)?;
     Box::pin(fencing::adopt_or_refuse(env, &locked, &mut identity, options.roles.is_storage_only())).await?;
     Ok((locked, identity))
 }

@@ -47,7 +47,7 @@ impl World {
     }
 }
 
-/// Otherwise gossip would ignore the restored node until its peers restart, as docs/reliability.md says.
+/// Otherwise the node must learn its start counter from a peer, which other faults can prevent.
 fn is_clock_after_last_start(machine: &Machine) -> bool {
     let copy = FaultyFs::from_snapshot(0, FaultPlan::default(), machine.disk().snapshot());
     let record = DriveDir::open(copy.shared(), Path::new(DRIVE)).and_then(|dir| dir.member_record());
@@ -115,6 +115,27 @@ pub fn majority_is_rolled_back(elections: u64, choice: Choice) {
         }
     };
     run_on(elections, (5, true), Some(bootstrapped(5)), scenario);
+}
+
+/// The start counter is ahead of the clock, so only the peers can show that it was rolled back.
+pub fn start_counter_is_rolled_back() {
+    let scenario = async |world: &World| {
+        let machine = &world.machines[1];
+        world.form().await;
+        let snapshot = machine.disk().snapshot();
+        switch_off([machine]).await;
+        machine.clock.jump(86_400_000);
+        start(world, &world.machines).await;
+        switch_off([machine]).await;
+        machine.clock.jump(-86_400_000);
+        machine.restore_disk(snapshot);
+        start(world, &world.machines).await;
+        sleep(Duration::from_secs(20)).await;
+        let status = world.status(&world.machines[0].wait_until_running().await).await.unwrap();
+        let nodes = status["nodes"].as_array().unwrap();
+        assert!(nodes.iter().all(|node| node["liveness"] == "alive"), "{nodes:#?}");
+    };
+    run(5, 5, Some(bootstrapped(5)), scenario);
 }
 
 /// A read of the log fails once at a start. The node must keep its log, and with it its member id.

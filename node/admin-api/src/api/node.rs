@@ -45,9 +45,9 @@ pub struct Node {
 }
 
 /// What to do about a node that has diverged.
-pub const DIVERGED_REMEDY: &str = "Stop the diverged node, run `cairn recover rejoin` with its settings, and start it. To keep its \
-    history instead of that of the others, stop all nodes and run `cairn recover` on it. Either way, the writes that only \
-    the discarded history has are lost";
+pub const DIVERGED_REMEDY: &str = "Stop the diverged node, run `cairn recover rejoin` with its settings, and start it. That \
+    discards the writes that only this node has; if they matter, first read \"A node has diverged\" in \
+    docs/how-to/troubleshooting.md";
 
 /// Whether a node responds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -159,6 +159,11 @@ pub struct SetZoneRequest {
 }
 
 impl Node {
+    /// Its liveness, or `diverged`.
+    pub fn state(&self) -> String {
+        if self.diverged.is_some() { "diverged".to_owned() } else { self.liveness.to_string() }
+    }
+
     /// Whether its liveness is `alive`.
     pub fn is_alive(&self) -> bool {
         self.liveness == Liveness::Alive
