@@ -2,8 +2,8 @@
 
 use cairn_core::ClusterId;
 use cairn_metadata::export::SourceError;
+use cairn_state_machine::rows::backup::DISPLACED;
 
-use crate::owner::DISPLACED;
 use crate::store::StoreError;
 
 #[derive(Debug, thiserror::Error)]
@@ -36,8 +36,8 @@ pub enum BackupError {
     /// The text is the evidence.
     #[error(
         "{DISPLACED} ({0}): a clone, a recovered copy, or this cluster before its disks were reverted. THIS CLUSTER IS NOT \
-         BACKED UP THERE, because that would mix two histories. If this is production, stop the other copy and run `cairn backup \
-         take-over`; otherwise run `cairn backup disable`"
+         BACKED UP THERE, because that would mix two histories. Replication is paused too. If this is production, stop the other copy and run `cairn backup \
+         take-over`; otherwise remove its replication rules, and then run `cairn backup disable`"
     )]
     Displaced(String),
     #[error("the backup location has no file `{}`; check that it is mounted on this node", crate::LABEL_NAME)]

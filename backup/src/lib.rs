@@ -35,6 +35,6 @@ pub use catalog::{Catalog, RestorableRange};
 pub use envelope::BackupKey;
 pub use error::BackupError;
 pub use name::LABEL_NAME;
-pub use owner::{Ownership, is_displaced, supports_claims};
+pub use owner::{Ownership, supports_claims};
 pub use repository::{Repository, RestorePoint, Verification};
 pub use shipper::{BackupConfig, BackupDaemon, BackupDeps, OpenExternal, hold_limit};

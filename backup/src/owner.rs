@@ -13,19 +13,11 @@ use std::collections::BTreeSet;
 
 use cairn_core::LogIndex;
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
-use cairn_state_machine::rows::backup::{BackupProgress, BackupRow};
+use cairn_state_machine::rows::backup::BackupRow;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 
 use crate::name::{ClaimName, FileName, RivalName, Timeline};
-
-/// The reason of a failure begins with this if the location was lost. It is part of the format: version 10 has no field for it.
-pub(crate) const DISPLACED: &str = "another copy of this cluster has written to the backup location";
-
-/// Whether the cluster has lost the location. That lasts until a takeover, because the evidence may be purged from the log.
-pub fn is_displaced(progress: &BackupProgress) -> bool {
-    progress.failure.as_ref().is_some_and(|failure| failure.reason.starts_with(DISPLACED))
-}
 
 /// Whether the state machine version allows claims, and links between segments.
 pub fn supports_claims(rows: &impl RowSource) -> Result<bool, RowError> {

@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::BackupError;
 use crate::name::{FileName, RivalName, Timeline};
-use crate::owner::{is_displaced, supports_claims};
+use crate::owner::supports_claims;
 use crate::repository::Repository;
 use crate::store::DriveStore;
 use round::{Listing, Round};
@@ -229,7 +229,7 @@ impl Shipper {
             return if assignment.is_recovering { Ok(()) } else { round::delete_all(&repository?).await };
         }
         if let Some(failure) =
-            assignment.row.progress.failure.as_ref().filter(|_| is_displaced(&assignment.row.progress))
+            assignment.row.progress.failure.as_ref().filter(|_| assignment.row.progress.is_displaced())
         {
             let progress = self.behind(&assignment.row.progress, failure.reason.clone());
             self.report(&mut assignment.row, progress).await?;
@@ -256,7 +256,7 @@ impl Shipper {
                 }
                 let progress = self.behind(&assignment.row.progress, error.to_string());
                 self.report(&mut assignment.row, progress).await?;
-                if is_displaced(&assignment.row.progress) {
+                if assignment.row.progress.is_displaced() {
                     // The other copy may need this file now.
                     self.unverified = None;
                     // If the disks were reverted, this keeps the chunks of the lost history in the quarantine.

@@ -12,6 +12,7 @@ use cairn_core::task::restarting;
 use cairn_core::{BucketId, LogIndex};
 use cairn_metadata::Client;
 use cairn_state_machine::operation::{ConsumerChange, Progress};
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::consumer::ConsumerRow;
 use cairn_state_machine::rows::migration::{MigrationRow, MigrationState};
 use cairn_state_machine::rows::recovery::RecoveryRow;
@@ -91,9 +92,13 @@ fn jobs(rows: &impl RowSource) -> Result<Jobs, RowError> {
     if RecoveryRow::get(rows, &())?.is_some_and(|recovery| recovery.finished.is_none()) {
         return Ok(jobs);
     }
+    // This may be a clone, which would overwrite the replicas of production.
+    let is_displaced = BackupRow::of(rows, BackupTarget::External)?.progress.is_displaced();
     ConsumerRow::scan(rows, &[Table::Consumer as u8], |(bucket, target), row| {
         let job = if row.is_replication() { Job::Replicate } else { Job::Notify };
-        jobs.entry(target).or_default().push((job, bucket));
+        if !(is_displaced && row.is_replication()) {
+            jobs.entry(target).or_default().push((job, bucket));
+        }
         ControlFlow::Continue(())
     })?;
     MigrationRow::scan(rows, &[Table::Migration as u8], |bucket, row| {

@@ -19,6 +19,8 @@ pub(super) struct Freed {
     /// The newest point of the external backup, unless its hold was released.
     held: Option<LogIndex>,
     finished_recovery: Option<RecoveryRow>,
+    /// If another copy of the cluster has taken the location, the last point of this one there.
+    pub displaced_at: Option<LogIndex>,
 }
 
 impl Freed {
@@ -29,6 +31,7 @@ impl Freed {
             through: LogIndex(due_until(&rows)?.0.saturating_sub(1)).min(applied.last.index),
             last_change: applied.last_change,
             held: progress.hold.and(progress.last).map(|last| last.index),
+            displaced_at: progress.last.filter(|_| progress.is_displaced()).map(|last| last.index),
             finished_recovery: RecoveryRow::get(&rows, &())?.filter(|recovery| recovery.finished.is_some()),
         })
     }

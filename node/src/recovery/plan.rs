@@ -239,8 +239,9 @@ fn losses(plan: &Plan, has_target: bool, recovery: Option<&RecoveryRow>) -> Vec<
             recovery.filter(|it| node.generation < it.generation.0).map_or(plan.index, |it| it.recovered.index.0);
         if *index > left_at || (plan.timeline.is_some() && *time > plan.time) {
             let name = node.name();
+            let history = if *index > plan.index { "" } else { " in another history" };
             warnings.push(format!(
-                "The log of {name} goes further, to index {index} ({time}). The difference is discarded."
+                "The log of {name} goes further{history}, to index {index} ({time}). The difference is discarded."
             ));
         }
     }

@@ -193,6 +193,17 @@ async fn from_backup(
     }
     let attempt = begin_replacing(node, options, progress).await?;
     let (attempt, restored) = rebuild(node, attempt, (&point, choice.target), highest, progress).await?;
+    // Before version 11, a copy that was refused leaves no mark in the location.
+    if let Some(last) = attempt.local.freed.displaced_at
+        && choice.timeline.is_none()
+        && last < restored.point().index
+    {
+        let (timeline, last) = (point.timeline().0, last.0);
+        let list = format!(
+            "timeline {timeline}: another copy of the cluster has continued it; `--to {last}` restores the last point of this one."
+        );
+        return Err(BackupError::SeveralTimelines(list).into());
+    }
     // The newest point has no better alternative, so the plan only warns.
     let is_newest = choice.target == RestoreTarget::Latest && !findings.has_later_timeline;
     match attempt.local.freed.reason(&point, restored.point().index).await? {

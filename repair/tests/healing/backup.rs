@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_backup::store::{BackupStore, DirectoryStore, DriveStore, ScannedDrives, StoreContext};
-use cairn_backup::{BackupConfig, BackupDaemon, BackupDeps, BackupKey, Repository, hold_limit, is_displaced};
+use cairn_backup::{BackupConfig, BackupDaemon, BackupDeps, BackupKey, Repository, hold_limit};
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::KIB;
@@ -482,7 +482,7 @@ fn reverted_cluster_stops_until_a_takeover_and_keeps_the_old_timeline() {
             let daemons = Daemons::start(cluster, &external, CONFIG).await;
             sleep(COLLECTION_TIME).await;
             let row = BackupRow::of(&cluster.client.read_stale(), BackupTarget::External).unwrap();
-            assert!(is_displaced(&row.progress) && external.names("log-").await == old_log, "{row:?}");
+            assert!(row.progress.is_displaced() && external.names("log-").await == old_log, "{row:?}");
             change(cluster, BackupChange::TakeOver { configured: row.configured, timeline }).await;
             write_for(cluster, 20).await;
             daemons.stop().await;

@@ -128,7 +128,8 @@ pub async fn take_over(yes: bool, connection: &ConnectionArgs) -> anyhow::Result
         None => "this cluster owns the location; if `cairn backup status` keeps warning, the other copy still runs\n"
             .to_owned(),
     };
-    Ok(output::print(connection.json, &taken, text)?)
+    let replicas = "if buckets are replicated, the other copy may have changed their replicas: see `cairn replication verify --help`\n";
+    Ok(output::print(connection.json, &taken, text + replicas)?)
 }
 
 pub async fn disable(DisableArgs { drives, yes, connection }: DisableArgs) -> anyhow::Result<()> {

@@ -189,6 +189,9 @@ async fn clone_is_noticed_before_the_upgrade_is_finalized() {
     let (mut site, real, copy) = lose_the_location_to_a_clone(&["--state-machine-version", "10"]).await;
     copy.kill();
     site.testbed.run_ok("real", "! ls ../backup | grep owner-");
+    let launch = real.stop().0;
+    expect(site.restore("real", "--yes"), 1, "another copy of the cluster has continued it");
+    let real = launch.start();
     expect(run(&real, "take-over --yes"), 1, "run `cairn upgrade finalize` first");
     site.testbed.run_ok("real", "cairn upgrade finalize --yes");
     expect(run(&real, "take-over --yes"), 0, "continues in timeline");

@@ -17,6 +17,9 @@ pub const BACKUP_TEXT_BYTES_MAX: usize = 2048;
 /// The maximum length of the encrypted secrets, which may include CA certificates.
 pub const BACKUP_SECRETS_BYTES_MAX: usize = 20 * 1024;
 
+/// The reason of a failure begins with this if the location was lost. It is part of the format: version 10 has no field for it.
+pub const DISPLACED: &str = "another copy of this cluster has written to the backup location";
+
 /// How many tokens a [`BackupOwner`] has at most.
 pub const OWNER_TOKENS_MAX: usize = 16;
 
@@ -95,6 +98,13 @@ pub struct BackupProgress {
     /// The hold has moved to this point early, so the older part of the restore window lacks its data.
     #[n(5)]
     pub shortened_to: Option<LogIndex>,
+}
+
+impl BackupProgress {
+    /// Whether the cluster has lost the location. That lasts until a takeover, because the evidence may be purged from the log.
+    pub fn is_displaced(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| failure.reason.starts_with(DISPLACED))
+    }
 }
 
 /// What distinguishes this history of the cluster from its copies at the external location.

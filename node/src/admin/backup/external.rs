@@ -11,7 +11,7 @@ use std::time::Duration;
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::backup::{BackupTarget, EnableExternalRequest, EnabledExternal, TakenOver};
 use cairn_backup::store::{BackupStore as _, DirectoryStore, Location, S3Location, S3Store, StoreError};
-use cairn_backup::{BackupError, LABEL_NAME, is_displaced, supports_claims};
+use cairn_backup::{BackupError, LABEL_NAME, supports_claims};
 use cairn_core::LogIndex;
 use cairn_state_machine::Row;
 use cairn_state_machine::operation::BackupChange;
@@ -87,7 +87,7 @@ pub async fn take_over(service: Arc<BackupService>, _: Empty) -> Result<TakenOve
     let generation = RecoveryRow::get(&view, &())?.map_or(LogIndex(0), |recovery| recovery.generation);
     let rollback = QuarantineRow::get(&view, &())?.unwrap_or_default().rollback_before;
     drop(view);
-    if !is_displaced(&row.progress) && ownership.admits(&row, generation) {
+    if !row.progress.is_displaced() && ownership.admits(&row, generation) {
         repository.dismiss_rivals(&ownership).await.map_err(conflict)?;
         return Ok(TakenOver { timeline: None });
     }

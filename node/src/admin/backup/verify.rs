@@ -8,7 +8,7 @@ use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::backup::{
     BackupProgress, BackupRequest, BackupTarget, BackupVerification, VerificationRequest,
 };
-use cairn_backup::{Repository, Verification, is_displaced};
+use cairn_backup::{Repository, Verification};
 use cairn_core::LogIndex;
 use cairn_state_machine::rows::backup::BackupRow;
 use tokio::sync::watch;
@@ -42,7 +42,7 @@ fn poll(state: &watch::Receiver<BackupVerification>) -> BackupVerification {
 pub async fn start(service: Arc<BackupService>, BackupRequest { target }: BackupRequest) -> Result<BackupVerification> {
     let (repository, BackupRow { configured, progress, .. }) = service.open(target).await?;
     // The files may be intact, but they are not this cluster's backup.
-    let displaced = progress.failure.as_ref().filter(|_| is_displaced(&progress)).map(|failure| failure.reason.clone());
+    let displaced = progress.failure.as_ref().filter(|_| progress.is_displaced()).map(|failure| failure.reason.clone());
     let mut jobs = service.verifications.lock().unwrap_or_else(PoisonError::into_inner);
     let latest = jobs.get(&target).filter(|job| job.configured == configured).map(|job| poll(&job.state));
     if let Some(running) = latest.filter(|latest| !latest.finished) {

@@ -1,7 +1,7 @@
 //! The state of the metadata backups, from their rows.
 
 use cairn_admin_api::api::backup::{self as api, BackupFailure, BackupPoint, BackupProgress, BackupStatus, Backups};
-use cairn_backup::{hold_limit, is_displaced};
+use cairn_backup::hold_limit;
 use cairn_core::WallTime;
 use cairn_metadata::MetadataNode;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, LogPoint};
@@ -14,7 +14,7 @@ pub fn read(rows: &impl RowSource, node: &MetadataNode, now: WallTime) -> Result
     for target in BackupTarget::ALL {
         let BackupRow { enabled, destination, progress, .. } = BackupRow::of(rows, target)?;
         let (last, hold) = (progress.last, progress.hold);
-        let displaced = is_displaced(&progress);
+        let displaced = progress.is_displaced();
         let failure = progress.failure.map(|failure| BackupFailure {
             since_ms: failure.since.0,
             reason: failure.reason,
