@@ -362,6 +362,8 @@ async fn two_drive_server_is_read_only_until_missing_drive_is_excluded() {
     );
     let missing = status_text.split("Missing drives: ").nth(1).unwrap();
     let names: String = missing.chars().take_while(char::is_ascii_hexdigit).collect();
+    assert!(status_text.starts_with("AT RISK"), "{status_text}");
+    assert!(server.cli(&["doctor"]).0.contains(&format!("`--without {names}`")));
     server.stop();
     let server = Launch::server(CAIRN, &state, &drives[..1]).args(&["--without", &names]).start();
     let s3 = server.s3();

@@ -16,7 +16,7 @@ use cairn_admin_api::api::metadata::MetadataDrive;
 use cairn_core::task::essential;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex};
 use cairn_journal::WriterMode;
-use cairn_metadata::MetadataStatus;
+use cairn_metadata::MetadataNode;
 use cairn_repair::scan::damage::{DamageRecord, DamageSet};
 use cairn_storage_node::{
     DamageSink, Drive, DriveDir, DriveOptions, FailedDrive, IndexKind, OpenError, Scrub, ScrubConfig,
@@ -144,13 +144,13 @@ impl LocalDrives {
         }
     }
 
-    /// Needs no I/O. `metadata` is the status of this node's member, if it has one.
-    pub fn report(&self, metadata: Option<&MetadataStatus>) -> StorageReport {
+    /// Needs no I/O. `metadata` is this node's member, if it has one.
+    pub fn report(&self, metadata: Option<&MetadataNode>) -> StorageReport {
         let problem = |store: &dyn ChunkStore| Some((store.drive(), store.writable().err()?.to_string()));
         let mut problems: BTreeMap<_, _> = self.failed.iter().filter_map(|drive| problem(&**drive)).collect();
         problems.extend(self.entries().iter().filter_map(|entry| problem(&*entry.published)));
         let disks = self.disks.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut log = metadata.map(|status| LogReport::new(status, &problems));
+        let mut log = metadata.map(|node| LogReport::new(node, &problems));
         // The log leaves a detached drive before the runs do, and a restart would lose those that have not moved.
         if let Some((log, location)) = log.as_mut().zip(self.metadata.location())
             && location.moving

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 
 use cairn_core::DriveId;
-use cairn_metadata::MetadataStatus;
+use cairn_metadata::MetadataNode;
 use cairn_storage_node::{DriveDir, device};
 use minicbor::{Decode, Encode};
 
@@ -42,11 +42,14 @@ pub struct LogReport {
 
 impl LogReport {
     /// `problems` are those of the chunk stores, which may notice a failure before the log does.
-    pub(super) fn new(status: &MetadataStatus, problems: &BTreeMap<DriveId, String>) -> Self {
+    pub(super) fn new(node: &MetadataNode, problems: &BTreeMap<DriveId, String>) -> Self {
+        let status = node.status();
         let (log, quorum) = (&status.log, &status.log.epoch.quorum);
         let has_failed = |drive: &DriveId| {
             let is_full = log.failures.iter().any(|failure| failure.drive == *drive && failure.is_full());
-            !(log.healthy.contains(drive) || is_full)
+            // A read-only log writes to no drive, so it calls none healthy.
+            let is_only_read = node.read_only().is_some_and(|log| !log.missing.contains(drive));
+            !(log.healthy.contains(drive) || is_full || is_only_read)
                 || problems.get(drive).is_some_and(|problem| !cairn_repair::is_out_of_space(problem))
         };
         Self {

@@ -189,7 +189,7 @@ impl NodeInfoService {
             version_max: self.version_max,
             wall_ms: self.clock.wall().as_millis(),
             nodes: std::iter::once(local_node.clone()).chain(others).take(NODES_MAX).collect(),
-            storage: self.local.get().map(|(.., local)| local.report(metadata.as_ref())),
+            storage: self.local.get().map(|(.., local)| local.report(self.raft.node().ok().as_ref())),
             ready: self.is_ready(),
             transport_security: self.transport_security,
             certificates: self.local.get().map(|(certificates, ..)| certificates.expiry()).unwrap_or_default(),

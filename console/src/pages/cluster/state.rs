@@ -26,6 +26,8 @@ const fn state(label: &'static str, tone: Tone, symbol: &'static str, meaning: &
 impl State {
     pub const ALIVE: Self = state("Alive", Tone::Good, "circle-check", "The node is running.");
     const NOT_READY: Self = state("Not ready", Tone::Warning, "clock", "The node is starting or stopping.");
+    const DIVERGED: Self =
+        state("Diverged", Tone::Danger, "triangle-alert", "The node has other metadata than the rest.");
     const UNREACHABLE: Self = state("Unreachable", Tone::Warning, "unplug", "The node did not respond to a probe.");
     const SUSPECT: Self = state("Suspect", Tone::Warning, "circle-help", "The node's heartbeats have stopped.");
     const DEAD: Self = state("Dead", Tone::Danger, "power-off", "The node is down. Its drives are not lost yet.");
@@ -56,6 +58,7 @@ impl State {
     pub fn of_node(node: &Node, drives: &[&Drive]) -> Self {
         let is_lost = !drives.is_empty() && drives.iter().all(|drive| drive.state == DriveState::Lost);
         match node.liveness {
+            _ if node.diverged.is_some() => Self::DIVERGED,
             Liveness::Alive => Self::ALIVE,
             Liveness::NotReady => Self::NOT_READY,
             _ if is_lost && drives.iter().all(|drive| drive.chunks == 0) => Self::REBUILT,

@@ -17,8 +17,8 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
         status.nodes.iter().filter(|node| !node.is_alive() && node.diverged.is_none()).map(for_node).collect();
     let verdict = status.verdict();
     remedies.extend(verdict.findings.iter().filter(|it| !it.level.is_healthy()).filter_map(|it| it.remedy.clone()));
-    remedies.dedup();
     remedies.extend(for_lost_metadata_drives(status));
+    remedies.dedup();
     // Drives of a node that is down need no remedy of their own.
     let is_on_live_node = |drive: &&Drive| status.nodes.iter().all(|node| node.id != drive.node || node.is_alive());
     let has_failed = |drive: &&Drive| {

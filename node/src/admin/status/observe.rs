@@ -88,7 +88,7 @@ impl StatusService {
         for node in &mut status.nodes {
             let report = match probes.get(node) {
                 _ if cluster.is_none_or(|cluster| cluster.local.node.to_string() == node.id) => {
-                    Some(self.local_drives.report(Some(&metadata)))
+                    Some(self.local_drives.report(Some(&self.node)))
                 }
                 Some(Ok(response)) => response.storage.clone(),
                 // The repair leader has its heartbeats, but this node has not.
@@ -118,7 +118,7 @@ impl StatusService {
             disks: conditions.disks,
             faults_waiting,
             leader_problem,
-            read_only: self.client.read_only().map(ToString::to_string),
+            read_only: self.client.read_only().cloned(),
             names,
         });
         status.set_verdict(verdict);

@@ -15,6 +15,7 @@ use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, Saf
 use cairn_admin_api::format::{counted, counted_phrase};
 use cairn_core::chunk_store::DETACHED;
 use cairn_core::{DriveId, Geometry};
+use cairn_metadata::NoWriteQuorum;
 use cairn_repair::margins::{Margin, Margins};
 use cairn_state_machine::rows::profile::ProfileId;
 
@@ -39,7 +40,7 @@ pub(super) struct Observations<'a> {
     /// Why there is no report from the repair leader.
     pub leader_problem: Option<String>,
     /// Why the metadata is read-only.
-    pub read_only: Option<String>,
+    pub read_only: Option<NoWriteQuorum>,
     pub names: Names,
 }
 
@@ -75,7 +76,8 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     let Findings(mut findings) = findings;
     findings.sort_by_key(|finding| Reverse(finding.level));
     // The reason for being read-only lists drives by id, as `--without` takes them.
-    for finding in findings.iter_mut().filter(|finding| seen.read_only.as_ref() != Some(&finding.message)) {
+    let read_only = seen.read_only.as_ref().map(ToString::to_string);
+    for finding in findings.iter_mut().filter(|finding| read_only.as_ref() != Some(&finding.message)) {
         finding.message = seen.names.replace_ids(&finding.message);
     }
     Verdict {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyMargin};
-use cairn_admin_api::format::counted;
+use cairn_admin_api::format::{advice, counted};
 use cairn_core::DriveId;
 use cairn_state_machine::rows::profile::ProfileId;
 
@@ -54,7 +54,17 @@ pub(super) fn margin(seen: &Observations<'_>) -> SafetyMargin {
 
 pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
     let nodes = &seen.status.nodes;
-    let mut problems = Vec::from_iter(seen.read_only.clone());
+    let mut problems = Vec::new();
+    if let Some(read_only) = &seen.read_only {
+        let missing: Vec<String> = read_only.missing.iter().map(ToString::to_string).collect();
+        // A drive that is only full must not be declared lost.
+        if missing.is_empty() || seen.status.metadata.excluded_drives.values().any(|drive| drive.out_of_space) {
+            problems.push(read_only.to_string());
+        } else {
+            let remedy = advice::for_read_only_log(&missing);
+            findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, read_only.to_string(), remedy);
+        }
+    }
     for (node, log) in nodes.iter().filter_map(|node| Some((node, seen.reports.get(&node.id)?.log.as_ref()?))) {
         let owner = if nodes.len() > 1 { format!(" of node {}", node.name()) } else { String::new() };
         let unexplained = log.failed.iter().filter(|drive| !log.excluded.contains_key(drive));
