@@ -85,7 +85,13 @@ impl Repository {
 
     /// Lists the files, and reads the label and the bases.
     pub async fn catalog(&self) -> Result<Catalog, BackupError> {
+        self.catalog_without(&BTreeSet::new()).await
+    }
+
+    /// The catalog as it would be if these files did not exist.
+    pub(crate) async fn catalog_without(&self, absent: &BTreeSet<FileName>) -> Result<Catalog, BackupError> {
         let mut catalog = Catalog { files: self.files("").await?, ..Catalog::default() };
+        catalog.files.retain(|name, _| !absent.contains(name));
         let is_read = |name: &FileName| matches!(name, FileName::Label | FileName::Base(_));
         for name in catalog.files.keys().copied().take_while(is_read).collect::<Vec<_>>() {
             let checked = match name {

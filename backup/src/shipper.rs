@@ -11,6 +11,7 @@
 
 mod round;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ use crate::error::BackupError;
 use crate::name::{FileName, RivalName, Timeline};
 use crate::owner::supports_claims;
 use crate::repository::Repository;
-use crate::store::DriveStore;
+use crate::store::{DriveStore, RedundancyScan};
 use round::{Listing, Round};
 
 /// How often the settings are checked, so that a backup starts promptly once it is enabled.
@@ -102,13 +103,28 @@ pub struct BackupDaemon {
 
 impl BackupDaemon {
     pub fn start(deps: &BackupDeps, config: BackupConfig) -> Self {
+        Self::start_with_scan(deps, config, None)
+    }
+
+    /// Also replaces the files on the drives that `scan` finds lost.
+    pub fn start_with_scan(deps: &BackupDeps, config: BackupConfig, scan: Option<&Arc<dyn RedundancyScan>>) -> Self {
         let stop = CancellationToken::new();
-        let spawn = |target| {
+        let spawn = |target: BackupTarget| {
+            let scan = scan.filter(|_| target == BackupTarget::Drives).cloned();
             let deps = deps.clone();
             let stop = stop.clone();
             tokio::spawn(restarting("metadata backup", stop.clone().cancelled_owned(), move || {
-                Shipper { deps: deps.clone(), config, target, listing: None, unverified: None, narrowed_to: None }
-                    .run(stop.clone())
+                Shipper {
+                    deps: deps.clone(),
+                    config,
+                    target,
+                    scan: scan.clone(),
+                    lost: BTreeSet::new(),
+                    listing: None,
+                    unverified: None,
+                    narrowed_to: None,
+                }
+                .run(stop.clone())
             }))
         };
         Self { tasks: BackupTarget::ALL.map(spawn), stop }
@@ -129,6 +145,10 @@ struct Shipper {
     deps: BackupDeps,
     config: BackupConfig,
     target: BackupTarget,
+    /// Only for the backup on the drives.
+    scan: Option<Arc<dyn RedundancyScan>>,
+    /// Files in lost stripes. They count as absent, and are deleted once the backup is complete without them.
+    lost: BTreeSet<FileName>,
     /// Kept between successful rounds.
     listing: Option<Listing>,
     /// A file that was written but not read back. It counts as absent, so that it is written again.
@@ -235,6 +255,9 @@ impl Shipper {
             self.report(&mut assignment.row, progress).await?;
             return self.mark_rival(&assignment).await;
         }
+        self.lost = if assignment.is_recovering { BTreeSet::new() } else { self.lost_files().await? };
+        let has_losses = !self.lost.is_empty();
+        let listing = listing.filter(|_| !has_losses);
         let client = self.client().clone();
         let shipped = tokio::select! {
             biased;
@@ -244,6 +267,10 @@ impl Shipper {
         match shipped {
             Ok(listing) => {
                 self.listing = Some(listing);
+                if has_losses && let Some(scan) = &self.scan {
+                    tracing::warn!("files of the metadata backup on the drives were lost, and have been replaced");
+                    scan.request();
+                }
                 if self.target == BackupTarget::Drives && !assignment.is_recovering {
                     self.follow_standard_geometry().await?;
                 }
@@ -266,6 +293,12 @@ impl Shipper {
             }
         }
         Ok(())
+    }
+
+    async fn lost_files(&self) -> Result<BTreeSet<FileName>, BackupError> {
+        let Some(scan) = self.scan.clone() else { return Ok(BTreeSet::new()) };
+        let names = DriveStore(self.deps.stripes.clone()).lost_files(&*scan).await?;
+        Ok(names.iter().filter_map(|name| FileName::parse(name)).collect())
     }
 
     /// Records in the location that this cluster was refused, so that the owner keeps their common history and a restore asks.

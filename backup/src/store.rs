@@ -13,7 +13,7 @@ use cairn_core::units::EXTENT_BYTES_MAX;
 use futures::future::BoxFuture;
 
 pub use directory::{DirectoryStore, StoreContext};
-pub use drives::DriveStore;
+pub use drives::{DriveStore, RedundancyScan};
 pub use location::{Location, LocationError, S3Access, S3Location};
 pub use s3::S3Store;
 pub use scan::ScannedDrives;

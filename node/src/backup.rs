@@ -4,13 +4,15 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cairn_backup::store::{DriveStore, Location, LocationError, S3Access, StoreContext, StoreError};
+use cairn_backup::store::{DriveStore, Location, LocationError, RedundancyScan, S3Access, StoreContext, StoreError};
 use cairn_backup::{BackupDaemon, BackupDeps, BackupError, BackupKey, Repository};
-use cairn_core::{ClusterId, Entropy};
+use cairn_core::{ClusterId, Entropy, StripeId};
 use cairn_iam::secrets;
 use cairn_metadata::MetadataNode;
 use cairn_placement::StripePlacer;
+use cairn_repair::{Health, StatusTracker};
 use cairn_state_machine::rows::backup::BackupDestination;
+use cairn_state_machine::rows::stripe::StripeRow;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -32,6 +34,22 @@ pub enum InvalidSettings {
     Location(#[from] LocationError),
     #[error("a backup key has 64 hexadecimal digits")]
     Key,
+}
+
+struct RepairScan(StatusTracker);
+
+impl RedundancyScan for RepairScan {
+    fn has_lost_stripes(&self) -> bool {
+        self.0.redundancy().stripes_lost > 0
+    }
+
+    fn is_lost(&self, stripe: StripeId, row: &StripeRow) -> bool {
+        self.0.unavailable().health(stripe, row) == Health::Lost
+    }
+
+    fn request(&self) {
+        self.0.request_scan();
+    }
 }
 
 pub struct BackupAccess {
@@ -70,6 +88,7 @@ impl BackupAccess {
         locked: &LockedDrives,
         node: MetadataNode,
         stripes: Arc<StripePlacer>,
+        repair_status: StatusTracker,
     ) -> BackupDaemon {
         let deps = BackupDeps {
             node,
@@ -79,7 +98,8 @@ impl BackupAccess {
             cluster_secret: *locked.secret().expose(),
             open_external: Arc::new(move |destination| self.external(destination)),
         };
-        BackupDaemon::start(&deps, env.backup)
+        let scan: Arc<dyn RedundancyScan> = Arc::new(RepairScan(repair_status));
+        BackupDaemon::start_with_scan(&deps, env.backup, Some(&scan))
     }
 
     /// Does not access the location.

@@ -417,7 +417,8 @@ impl NodeRuntime {
         repair_limiter.set_latency_source(gateway.metrics().client_latency().clone());
         let standard_geometry = topology::standard_geometry(&client).await?;
         let log_drive_task = writable.then(|| LogDriveTask::start(log_drives, local_drives.clone()));
-        let backup = backup_placer.map(|placer| backups.start_daemon(env, locked, store.node.clone(), placer));
+        let backup = backup_placer
+            .map(|placer| backups.start_daemon(env, locked, store.node.clone(), placer, repair_status.clone()));
         gateway.set_migration_source(Arc::new(ReadThrough::new(events.clone())));
         let events = writable.then(|| EventsDaemon::start(events));
         Ok(Self {

@@ -247,3 +247,26 @@ fn cluster_accepts_only_a_directory_that_its_nodes_share() {
     }
     assert!(cluster.stop().success());
 }
+
+#[tokio::test]
+async fn lost_files_on_the_drives_are_replaced() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("server");
+    let server = launch(&dir).args(&["--drives", "6"]).start();
+    for bucket in ["first", "second"] {
+        server.s3().make_bucket(bucket).await.ok();
+        catch_up(&server);
+    }
+    let (stopped, _) = server.stop();
+    for number in 1..=6 {
+        for file in fs::read_dir(dir.join(format!("drive-{number}/chunks"))).unwrap() {
+            fs::remove_file(file.unwrap().path()).unwrap();
+        }
+    }
+    let server = stopped.start();
+    wait_for("the backup is intact", || run(&server, "verify").1 == 0);
+    wait_for("no stripe is lost", || {
+        let found: serde_json::Value = serde_json::from_str(&server.cli(&["status", "--json"]).0).unwrap();
+        found["degraded"]["counted_at_index"].is_u64() && found["data"]["stripes_lost"] == 0
+    });
+}

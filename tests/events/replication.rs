@@ -378,3 +378,20 @@ async fn replicas_of_a_cluster_converge_while_nodes_and_targets_are_killed_at_ra
     assert_eq!(code, 0, "{output}");
     replicas.assert_equal_to(&open(&cluster)).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_takeover_reports_a_changed_replica_and_deletes_nothing() {
+    let (site, other) = (Site::standalone(false, true).await, Site::start(false).await);
+    let outside = tempfile::tempdir().unwrap();
+    site.cli(&format!("backup enable {0}/backup --key-file {0}/key", outside.path().display()), 0).await;
+    site.bucket.put("deleted", "text", &[]).await;
+    let url = format!("{}/data", other.server.endpoint().trim_end_matches('/'));
+    site.replicate_to("copy", &url, &other.bucket, "").await;
+    site.catch_up(0).await;
+    other.bucket.delete("deleted").await;
+    other.bucket.put("added", "text", &[]).await;
+
+    site.cli("backup take-over --yes", 0).await;
+    assert_eq!(site.catch_up(3).await["comparison"]["differences"].as_array().unwrap().len(), 2);
+    assert!(other.bucket.contents().await.contains_key("added"));
+}

@@ -127,7 +127,7 @@ impl<'a> Round<'a> {
     }
 
     async fn list(&mut self) -> Result<(), BackupError> {
-        let mut catalog = self.repository.catalog().await?;
+        let mut catalog = self.repository.catalog_without(&self.shipper.lost).await?;
         self.shipper.unverified.iter().for_each(|name| catalog.remove(name));
         if self.is_external() && !catalog.files.contains_key(&FileName::Label) {
             return Err(BackupError::NoLabel);
@@ -192,6 +192,8 @@ impl<'a> Round<'a> {
         if shipped.is_err() {
             let known: BTreeSet<&RunName> = self.catalog.bases.values().flatten().collect();
             obsolete.retain(|name| !matches!(name, FileName::Piece(piece) if !known.contains(&piece.run)));
+        } else {
+            obsolete.extend(self.shipper.lost.iter().copied());
         }
         shipped.and(self.prune(&obsolete).await)?;
         Ok(Listing { catalog: self.catalog, listed: self.listed, configured: self.assignment.row.configured })
@@ -323,6 +325,7 @@ impl<'a> Round<'a> {
         self.shipper.unverified = Some(name);
         self.repository.write(name, contents, &*self.shipper.deps.entropy).await?;
         self.shipper.unverified = None;
+        self.shipper.lost.remove(&name);
         self.catalog.files.insert(name, contents.len() as u64);
         Ok(())
     }

@@ -5,8 +5,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::{Geometry, ObjectKey};
-use cairn_erasure::StripePlacement;
+use cairn_core::{Geometry, ObjectKey, StripeId};
 use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{BACKUP_BUCKET, BackupFileRow};
@@ -26,6 +25,16 @@ const LARGE_FILE_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub struct DriveStore(pub Arc<StripePlacer>);
 
+/// The findings of the repair leader's last scan. A stripe that is only unreachable is not lost.
+pub trait RedundancyScan: Send + Sync {
+    fn has_lost_stripes(&self) -> bool;
+
+    fn is_lost(&self, stripe: StripeId, row: &StripeRow) -> bool;
+
+    /// Asks for another scan.
+    fn request(&self);
+}
+
 fn unavailable(error: impl std::fmt::Display) -> StoreError {
     StoreError::Unavailable(error.to_string())
 }
@@ -38,21 +47,37 @@ fn require_done(outcomes: Vec<Outcome>) -> Result<(), StoreError> {
 }
 
 /// The stripe of a file, and the file's range in it.
-fn locate(rows: &impl RowSource, name: &str) -> Result<(StripePlacement, Range<u64>), StoreError> {
+fn locate(rows: &impl RowSource, name: &str) -> Result<(StripeId, StripeRow, Range<u64>), StoreError> {
     let missing = || StoreError::NotFound(name.to_owned());
     let file = BackupFileRow::get(rows, &name.to_owned()).map_err(unavailable)?.ok_or_else(missing)?;
     let extent = ExtentRow::get(rows, &file.extent).map_err(unavailable)?.ok_or_else(missing)?;
     let ExtentPlace::Stripe { stripe, offset } = extent.place else { return Err(missing()) };
     let row = StripeRow::get(rows, &stripe).map_err(unavailable)?.ok_or_else(missing)?;
-    Ok((placement_of(stripe, &row), offset..offset + u64::from(file.length)))
+    Ok((stripe, row, offset..offset + u64::from(file.length)))
 }
 
 impl DriveStore {
+    /// The files in lost stripes, including those that happen to be readable from a remaining chunk.
+    pub(crate) async fn lost_files(&self, scan: &dyn RedundancyScan) -> Result<Vec<String>, StoreError> {
+        let mut lost = Vec::new();
+        if !scan.has_lost_stripes() {
+            return Ok(lost);
+        }
+        for (name, _) in self.list().await? {
+            let (stripe, row, _) = locate(&self.0.client.read_stale(), &name)?;
+            if scan.is_lost(stripe, &row) {
+                lost.push(name);
+            }
+            tokio::task::consume_budget().await;
+        }
+        Ok(lost)
+    }
+
     /// Rewrites the files whose stripes are wider than `standard`, which would keep an operator from draining drives. Repair
     /// does not, because that can lower their parity. Returns false if it ran out of time.
     pub(crate) async fn narrow_to(&self, standard: Geometry, deadline: Instant) -> Result<bool, StoreError> {
         for (name, _) in self.list().await? {
-            if locate(&self.0.client.read_stale(), &name)?.0.positions.len() > standard.positions() {
+            if locate(&self.0.client.read_stale(), &name)?.1.positions.len() > standard.positions() {
                 self.put(&name, self.get(&name).await?).await?;
                 if Instant::now() >= deadline {
                     return Ok(false);
@@ -89,7 +114,8 @@ impl BackupStore for DriveStore {
     fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Bytes, StoreError>> {
         Box::pin(async move {
             let view = self.0.client.read().await.map_err(unavailable)?;
-            let (stripe, range) = locate(&view, name)?;
+            let (id, row, range) = locate(&view, name)?;
+            let stripe = placement_of(id, &row);
             match self.0.reader.read(&stripe, range).await {
                 Ok(parts) => Ok(parts.concat().into()),
                 Err(error) => Err(StoreError::Unreadable(format!("backup file {name}: {error}"))),

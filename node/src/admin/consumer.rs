@@ -11,11 +11,14 @@ use cairn_metadata::query::{self, ConsumerId};
 use cairn_metadata::{Client, View};
 use cairn_state_machine::operation::ConsumerChange;
 use cairn_state_machine::rows::consumer::ConsumerRow;
-use cairn_state_machine::{Operation, Row};
+use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 
 use super::error::{Result, commit, conflict, invalid, not_found};
 use super::status::transfers;
 use super::target;
+
+/// The number of comparisons that one proposal starts.
+const VERIFY_BATCH: usize = 16;
 
 const PAGE_MAX: usize = 200;
 
@@ -83,6 +86,29 @@ pub(super) async fn verify(
     VerifyReplicaRequest { bucket, target, repair }: VerifyReplicaRequest,
 ) -> Result<Consumer> {
     change(deps, ConsumerRequest { bucket, target }, ConsumerChange::Compare { repair }).await
+}
+
+/// Starts a verification of every replica, which changes nothing there. A pass that repairs is left alone, whether it is running
+/// or is due after a rollback.
+pub(super) async fn verify_all(client: &Client) -> Result<()> {
+    let view = client.read().await?;
+    let mut operations = Vec::new();
+    for ((bucket, target), row) in query::consumers(&view, None)? {
+        if row.is_replication() && !query::needs_comparison(&view, &row)? {
+            operations.push(Operation::Consumer(bucket, target, ConsumerChange::Compare { repair: false }));
+        }
+    }
+    drop(view);
+    for batch in operations.chunks(VERIFY_BATCH) {
+        for outcome in client.propose(batch.to_vec()).await? {
+            if let Outcome::Rejected(rejection) = outcome
+                && !matches!(rejection, Rejection::ComparisonRunning)
+            {
+                return Err(conflict(format_args!("cannot verify the replicas: {rejection}; repeat the command")));
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn change((client, clock): Deps, request: ConsumerRequest, change: ConsumerChange) -> Result<Consumer> {

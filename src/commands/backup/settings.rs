@@ -128,7 +128,8 @@ pub async fn take_over(yes: bool, connection: &ConnectionArgs) -> anyhow::Result
         None => "this cluster owns the location; if `cairn backup status` keeps warning, the other copy still runs\n"
             .to_owned(),
     };
-    let replicas = "if buckets are replicated, the other copy may have changed their replicas: see `cairn replication verify --help`\n";
+    let replicas = "any replicas are being compared, because the other copy may have changed them: see `cairn replication \
+                    status BUCKET --wait`. If a repair of a replica was already running, run `cairn replication verify` after it\n";
     Ok(output::print(connection.json, &taken, text + replicas)?)
 }
 

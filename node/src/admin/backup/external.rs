@@ -20,6 +20,7 @@ use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use futures::future::join_all;
 
+use super::super::consumer::verify_all;
 use super::super::error::{Result, conflict, invalid};
 use super::super::node::id_of;
 use super::super::recovery::refuse_in_drill;
@@ -89,6 +90,7 @@ pub async fn take_over(service: Arc<BackupService>, _: Empty) -> Result<TakenOve
     drop(view);
     if !row.progress.is_displaced() && ownership.admits(&row, generation) {
         repository.dismiss_rivals(&ownership).await.map_err(conflict)?;
+        verify_all(&service.nodes.client).await?;
         return Ok(TakenOver { timeline: None });
     }
     let highest = catalog.highest_timeline().max(rollback).max(row.owner.unwrap_or_default().timeline);
@@ -100,6 +102,7 @@ pub async fn take_over(service: Arc<BackupService>, _: Empty) -> Result<TakenOve
     }
     let timeline = LogIndex(highest.0 + 1);
     service.change(BackupChange::TakeOver { configured: opened.configured, timeline }).await?;
+    verify_all(&service.nodes.client).await?;
     Ok(TakenOver { timeline: Some(timeline.0) })
 }
 
