@@ -280,6 +280,12 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     let server = Launch::server(CAIRN, &state, &drives).start();
     model.verify(&server.s3()).await;
     server.stop();
+    // Hedged writes may have left a group only on the last three drives. A start that finds a blank log copies every group to
+    // three drives, and any three of these five include one of the first three.
+    for segment in fs::read_dir(drives[4].join("log")).unwrap() {
+        fs::remove_file(segment.unwrap().path()).unwrap();
+    }
+    Launch::server(CAIRN, &state, &drives[..5]).start().stop();
     // With `--accept-loss` the server starts.
     let server = Launch::server(CAIRN, &state, &drives[..3]).args(&["--without", &names, "--accept-loss"]).start();
     let (text, _) = server.cli(&["status"]);
@@ -301,6 +307,26 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     })
     .await;
     assert!(applied_index(&server) > 1 << 36);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_accept_loss_leaves_the_log_intact() {
+    let home = tempfile::tempdir().unwrap();
+    let (state, drives) = (home.path().join("state"), disks(home.path(), 1..=6));
+    let server = Launch::server(CAIRN, &state, &drives).args(&["--form"]).start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    server.s3().put(BUCKET, "key", Bytes::from_static(b"kept")).await.ok();
+    server.stop();
+    // The log's first group is never hedged, so only the first three drives have it.
+    let remaining = || Launch::server(CAIRN, &state, &drives[3..]);
+    let error = assert_start_fails(&remaining(), &["--accept-loss"]);
+    let names = error.split("--without ").nth(1).unwrap().split(' ').next().unwrap();
+    let error = assert_start_fails(&remaining().args(&["--without", names, "--accept-loss"]), &["cannot copy"]);
+
+    let server = Launch::server(CAIRN, &state, &drives).start();
+    assert_eq!(server.s3().get(BUCKET, "key").await.ok(), "kept");
+    assert!(applied_index(&server) < 1 << 36, "the old generation continues");
+    assert!(error.contains("Reattach") && error.contains("cairn restore"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -43,6 +43,8 @@ pub struct Options {
     pub directives: RecoveryDirectives,
     /// A group that is known to have been acknowledged. By itself, a log that has lost its end looks like one whose power failed.
     pub acknowledged_min: GroupNumber,
+    /// Opens the log read-only even if it has a write quorum. No epoch is written, so a loss that `directives` accept is not final.
+    pub read_only: bool,
     /// The size of a journal segment. Space is reclaimed in whole segments.
     pub segment_bytes: u64,
     /// The free space that must remain in the filesystem after a segment is allocated.
@@ -69,6 +71,7 @@ impl Options {
             copies_wanted: 1,
             directives: RecoveryDirectives::default(),
             acknowledged_min: GroupNumber::ZERO,
+            read_only: false,
             segment_bytes: 64 * MIB,
             reserve_bytes: 0,
             cache_bytes: 32 << 20,

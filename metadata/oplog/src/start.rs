@@ -90,6 +90,12 @@ fn decide_and_start(
             Decision::ReadOnly(read_only_log) => {
                 return Ok(recovery.finish(&identity, read_only_log.kept, read_only_log.base, DriveMask::EMPTY));
             }
+            Decision::Start(plan) if options.read_only => {
+                let base =
+                    recovery.scans.iter().flat_map(|scan| &scan.epochs).find(|it| Some(it.id) == plan.base).cloned();
+                let StartPlan { kept, epoch, .. } = *plan;
+                return Ok(recovery.finish(&identity, kept, base.unwrap_or(epoch), DriveMask::EMPTY));
+            }
             Decision::Start(plan) => {
                 if let Some(has_epoch) = recovery.execute(&plan)? {
                     let StartPlan { kept, epoch, .. } = *plan;

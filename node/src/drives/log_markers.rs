@@ -15,8 +15,6 @@ use crate::drives::locked::LockedDrives;
 pub enum LogMarker {
     /// The log was closed cleanly. The value is its last group at that time, so the marker stays true after a restart.
     Closed,
-    /// The log was opened although it had lost entries. It may be copied into a new generation, but not continued.
-    Shortened,
     /// The member has diverged. The value is a log index at which it differs.
     Diverged,
     /// An operator has allowed the node to delete the log and to rejoin.
@@ -27,7 +25,6 @@ impl LogMarker {
     fn prefix(self, member: u64) -> String {
         let kind = match self {
             Self::Closed => "closed",
-            Self::Shortened => "shortened",
             Self::Diverged => "diverged",
             Self::Rejoin => "rejoin",
         };
@@ -51,15 +48,6 @@ impl LogMarker {
 
     pub fn set(self, locked: &LockedDrives, member: u64) -> anyhow::Result<()> {
         on_working_drives(locked.dirs(), |dir| self.raise(dir, member, 0))
-    }
-
-    /// Undoes [`Self::set`].
-    pub fn clear(self, locked: &LockedDrives, member: u64) -> anyhow::Result<()> {
-        on_working_drives(locked.dirs(), |dir| {
-            let path = dir.runs().join(format!("{}0", self.prefix(member)));
-            let removed = dir.reserve().remove(&path).and_then(|()| dir.reserve().sync_dir(&dir.runs()));
-            removed.map_err(|source| DirError::Io { operation: "remove a file", path, source })
-        })
     }
 
     /// Durably writes the marker to one drive, unless that has a higher value.

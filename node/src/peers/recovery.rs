@@ -77,6 +77,12 @@ impl LogState {
     pub async fn of(node: &MetadataNode) -> Self {
         match node.copy_status().await {
             Ok(copy) if copy.voters.is_empty() => Self::Unusable("its log is empty".to_owned()),
+            // A sole voter that is read-only begins its term with an entry that is only in memory, and cannot be copied.
+            Ok(copy) if node.read_only().is_some() => {
+                let status = node.status();
+                let stored = LogIndex(status.log.next_index.unwrap_or(0).saturating_sub(1)).max(status.run_index);
+                Self::Open(CopyStatus { index: copy.index.min(stored), ..copy })
+            }
             Ok(copy) => Self::Open(copy),
             Err(error) => Self::Unusable(error.to_string()),
         }

@@ -130,13 +130,11 @@ impl StoppedNode {
             Err(error) => return (unusable(format!("{error:#}")), None),
         };
         let addresses = rpc::addresses(&store.node.local_rows());
-        let is_barred = || {
-            let read = |marker: LogMarker| marker.read(&self.locked, store.identity.voter.0);
-            anyhow::Ok(read(LogMarker::Diverged)?.or(read(LogMarker::Shortened)?).is_some())
-        };
-        let copy = match is_barred().and_then(|is_barred| Ok((is_barred, addresses?, Freed::read(&store.node)?))) {
-            Ok((is_barred, addresses, freed)) => {
-                let can_vote = !is_barred && store.node.read_only().is_none() && self.record.superseded_by.is_none();
+        let diverged = LogMarker::Diverged.read(&self.locked, store.identity.voter.0);
+        let copy = match diverged.and_then(|diverged| Ok((diverged, addresses?, Freed::read(&store.node)?))) {
+            Ok((diverged, addresses, freed)) => {
+                let can_vote =
+                    diverged.is_none() && store.node.read_only().is_none() && self.record.superseded_by.is_none();
                 LocalCopy { log: LogState::of(&store.node).await, can_vote, addresses, freed }
             }
             Err(error) => unusable(error.to_string()),

@@ -1,9 +1,8 @@
 //! `cairn server --accept-loss`: copies what is left of a standalone server's log into a new generation, so that the indexes of the
-//! lost entries, and with them version ids, are not issued again (ADR 0100).
+//! lost entries, and with them version ids, are not issued again (ADR 0100). The old log is only read.
 
-use anyhow::Context as _;
 use cairn_core::LogIndex;
-use cairn_metadata::restore::RestoreTarget;
+use cairn_metadata::restore::{RestoreError, RestoreTarget};
 use cairn_oplog::{OpLogError, RecoveryDirectives};
 use cairn_state_machine::rows::recovery::{DRILL_PREFIX, RecoveryRow};
 use cairn_storage_node::MemberRecord;
@@ -30,12 +29,16 @@ pub(super) async fn start_store(
         Err(error) if policy.directives.accept_loss && has_remainder(&error) => {}
         started => return started,
     }
-    let shortened = MetadataStore::start_standalone(env, locked, policy.clone()).await?;
+    let shortened = match MetadataStore::start_standalone(env, locked, policy.clone()).await {
+        // A rejection has its own remedy, such as naming more drives.
+        Err(error) if !has_remainder(&error) => return Err(copy_failed(&error)),
+        started => started?,
+    };
     let known = shortened.log.stats().next_index.unwrap_or(0).max(record.generation);
     let new = NewGeneration::after(env, locked, LogIndex(known));
     let restored = new.restore(&shortened.node.export(PAGE_BYTES), RestoreTarget::Latest, &|_| ()).await;
-    shortened.stop().await?;
-    let restored = restored.context("cannot copy the remaining metadata; start with --accept-loss again")?;
+    let stopped = shortened.stop().await;
+    let restored = restored.and_then(|restored| stopped.map(|()| restored)).map_err(|error| copy_failed(&error))?;
     let index = restored.point().index;
     let drill = if RecoveryRow::is_drill(&restored.rows())? { DRILL_PREFIX } else { "" };
     new.write_log(restored, &format!("{drill}the log that --accept-loss kept")).await?;
@@ -46,6 +49,18 @@ pub(super) async fn start_store(
         new.number
     ));
     MetadataStore::start_standalone(env, locked, strict).await
+}
+
+fn copy_failed(error: &anyhow::Error) -> anyhow::Error {
+    let cause = match error.downcast_ref::<RestoreError>() {
+        Some(RestoreError::Empty) => "these drives have no usable part of the operation log".to_owned(),
+        _ => format!("{error:#}"),
+    };
+    anyhow::anyhow!(
+        "cannot copy the remaining metadata: {cause}. Nothing was changed. Reattach any missing drives, and start without \
+         --without and --accept-loss. If the metadata is permanently lost, use `cairn restore` with an external backup, or \
+         `cairn recover --scan`, which needs enough drives to read the backup on them"
+    )
 }
 
 fn has_remainder(error: &anyhow::Error) -> bool {

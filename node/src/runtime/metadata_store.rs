@@ -93,6 +93,9 @@ pub struct MetadataStore {
 
 impl MetadataStore {
     /// Opens the log and starts the Raft member. The cluster may still need to be bootstrapped.
+    ///
+    /// If `directives` accept a loss, the store is read-only: it can be copied into a new generation, and the log is complete again if
+    /// its drives return.
     pub async fn start(
         env: &Environment,
         locked: &LockedDrives,
@@ -105,17 +108,12 @@ impl MetadataStore {
         let dirs = if member.bootstrapped { locked.log_dirs() } else { locked.dirs().to_vec() };
         let directives = RecoveryDirectives { keep_drive_set: locked.metadata().is_configured(), ..directives };
         let copies = copies_wanted(member.parity, 0, dirs.len());
-        let was_shortened = LogMarker::Shortened.read(locked, member.member)?.is_some();
         let accepts_loss = directives.accept_loss;
         let log_end = LogEnd::new(env, locked, member.member);
         let recorded_end =
             if member.bootstrapped { log_end.read().context("cannot list the state directory")? } else { 0 };
         let acknowledged_min = if accepts_loss {
-            // First, because opening makes the shortened log look complete.
-            LogMarker::Shortened.set(locked, member.member)?;
             0
-        } else if was_shortened {
-            u64::MAX
         } else {
             LogMarker::Closed
                 .read(locked, member.member)?
@@ -125,6 +123,7 @@ impl MetadataStore {
         };
         let options = Options {
             acknowledged_min: GroupNumber(acknowledged_min),
+            read_only: accepts_loss,
             initialized: member.bootstrapped,
             copies_wanted: copies,
             directives,
@@ -134,12 +133,8 @@ impl MetadataStore {
         };
         let drives = dirs.iter().map(|dir| LogLocation::of(dir).log_drive());
         let opened = OpLog::open(drives.collect(), identity, options, env.entropy.clone(), env.writer_mode).await;
-        // A rejection has changed nothing, so the log is complete again if its drives return.
-        if accepts_loss && !was_shortened && matches!(opened, Err(OpLogError::Rejected { .. })) {
-            LogMarker::Shortened.clear(locked, member.member)?;
-        }
         let (log, recovered) = opened?;
-        if let Err(error) = log_end.remove(recorded_end) {
+        if !accepts_loss && let Err(error) = log_end.remove(recorded_end) {
             tracing::warn!(%error, "cannot remove the record of the log's end from the state directory");
         }
         let foreign: BTreeSet<DriveId> = recovered.report.foreign.iter().copied().collect();
