@@ -123,7 +123,7 @@ async fn json_and_metrics_count_deleted_drives_at_once() {
     assert_eq!(status["verdict"]["data"]["drives"], -1);
     let metrics = scrape(&server);
     for line in ["cairn_data_survives_drives 0", "cairn_safety_level{level=\"may_be_unreadable\"} 1"] {
-        assert!(metrics.replace("{}", "").contains(line), "{line}: {}", status["verdict"]);
+        assert!(metrics.contains(line), "{line}: {}", status["verdict"]);
     }
     expect(&server, "status", 3, "TOO MANY DRIVES HAVE FAILED\n  - 3 drives failed");
 }

@@ -43,7 +43,9 @@ fn verdict(registry: &mut Registry, verdict: &Verdict) {
         ),
         ("metadata_survives_nodes", "Further nodes that may be lost without losing quorum", metadata.nodes),
     ] {
-        gauges(registry, name, help, margin.map(|margin| (Labels::new(), u64::from(margin))));
+        if let Some(margin) = margin {
+            gauge(registry, name, help, u64::from(margin));
+        }
     }
 }
 
