@@ -40,6 +40,7 @@ use crate::peers::certificates::Certificates;
 use crate::peers::move_chunks::{MoveService, SourceDrives};
 use crate::peers::registration::{self, RegistrationError, RegistrationRequest};
 use crate::peers::repair::{DamagedChunk, RELAY_CHUNKS_MAX};
+use crate::runtime::diverged::{ForgottenStarts, check_start_counter};
 use crate::runtime::member::{self, MemberOptions, RETRY_INTERVAL};
 use crate::runtime::shutdown::ShutdownTimeouts;
 use crate::terminal;
@@ -85,8 +86,17 @@ impl StorageNode {
     ) -> LocalBoxFuture<'static, anyhow::Result<(Self, Unregistered)>> {
         assert!(options.roles.is_storage_only(), "the node has another role");
         Box::pin(async move {
-            let (locked, identity) = member::lock_drives(&env, &options).await?;
-            let (local_drives, peers) = member::open_drives_and_network(&env, &options, &locked, &identity).await?;
+            let (locked, identity, local_drives, peers) = loop {
+                let (locked, mut identity) = member::lock_drives(&env, &options).await?;
+                let (local_drives, peers) = member::open_drives_and_network(&env, &options, &locked, &identity).await?;
+                match check_start_counter(&locked, &mut identity, &peers).await {
+                    Ok(()) => break (locked, identity, local_drives, peers),
+                    Err(error) if error.is::<ForgottenStarts>() => {}
+                    Err(error) => return Err(error),
+                }
+                peers.stop().await;
+                local_drives.close().await?;
+            };
             let damage = Arc::new(DamageSet::default());
             local_drives.start_scrubs(&env, &damage);
             let history = History::new(local_drives.clone(), env.clock.clone());
