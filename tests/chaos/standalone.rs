@@ -299,6 +299,7 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     assert!(statuses.contains(&Some(500)) && !statuses.contains(&Some(503)), "{statuses:?}");
     assert!(applied_index(&server) > 1 << 36, "invariant 22 (no index is issued twice)");
     server.stop();
+    assert_start_fails(&Launch::server(CAIRN, &state, &drives[3..]), &["has continued on other drives"]);
     // Drives that return after all bring their chunks back, but do not undo the rollback.
     let server = Launch::server(CAIRN, &state, &drives).start();
     until_node("all drives are in service", async || {
