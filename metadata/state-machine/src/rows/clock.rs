@@ -139,6 +139,9 @@ impl ClockRow {
     /// Applies the change in the entry with this index and date.
     pub fn record(&mut self, index: LogIndex, date: WallTime, change: &TimeChange) {
         let previous = change.previous;
+        if date < previous {
+            self.withdraw_steps(date);
+        }
         self.corrections.extend(change.shifts.iter().map(|&shift| Correction { index, date, previous, shift }));
         while self.corrections.len() > CORRECTIONS_MAX {
             let oldest = self.corrections.remove(0);
@@ -146,6 +149,18 @@ impl ClockRow {
         }
         self.provisional = change.provisional;
         self.had_majority = change.had_majority;
+    }
+
+    /// At a set-back to `date`, undoes the steps that led beyond it. They would otherwise make every old period begin again.
+    fn withdraw_steps(&mut self, date: WallTime) {
+        let mut excess = self.corrections.last().map_or(0, |last| last.date.0.saturating_sub(date.0));
+        // The oldest correction of a full row may include earlier steps, which were right.
+        let unmerged = self.corrections.iter_mut().rev().take(CORRECTIONS_MAX - 1);
+        for step in unmerged.take_while(|it| it.date > date).filter_map(|it| it.shift.step.as_mut()) {
+            let withdrawn = excess.min(*step);
+            *step -= withdrawn;
+            excess -= withdrawn;
+        }
     }
 
     /// The earliest and the latest time at which the entry `index` was written, by the corrections so far.
@@ -232,6 +247,20 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn set_back_withdraws_only_the_false_step() {
+        let mut row = ClockRow::default();
+        // A pause of 100, a false step of 9,000, and a set-back 5 later.
+        for (index, previous, date, since, step) in
+            [(2, 500, 600, 0, Some(100)), (3, 1000, 10_000, 0, Some(9000)), (4, 10_000, 1005, 1005, None)]
+        {
+            let shifts = vec![Shift { since: WallTime(since), step }];
+            let change = TimeChange { previous: WallTime(previous), shifts, provisional: None, had_majority: true };
+            row.record(LogIndex(index), WallTime(date), &change);
+        }
+        assert_eq!(row.corrected(WallTime(200).into(), LogIndex(1)), WallTime(305));
+    }
+
     proptest! {
         /// Each entry moves the date and makes a correction, so that long logs also merge corrections.
         #[test]
@@ -245,6 +274,9 @@ mod tests {
                 let date = WallTime(previous.0.saturating_add_signed(advance));
                 let shift = Shift { since: WallTime(date.0 - back), step: step.filter(|_| advance >= 0) };
                 row.record(index, date, &TimeChange { previous, shifts: vec![shift], provisional: None, had_majority: false });
+                if date < previous {
+                    unmerged.withdraw_steps(date);
+                }
                 unmerged.corrections.push(Correction { index, date, previous, shift });
                 dates.push(date);
             }
