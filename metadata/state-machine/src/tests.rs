@@ -580,7 +580,8 @@ fn batch_of(operations: Vec<Operation>) -> Batch {
         Proposal { request, operations, authors: None },
         Proposal { request: None, operations: vec![], authors: None },
     ];
-    Batch { machine_version: STATE_MACHINE_VERSION, time: WallTime(1_700_000_000_123), proposals, confirmed_time: None }
+    // The golden encoding is that of release 0.1.0.
+    Batch { machine_version: 10, time: WallTime(1_700_000_000_123), proposals, confirmed_time: None }
 }
 
 fn hex(bytes: &[u8]) -> String {

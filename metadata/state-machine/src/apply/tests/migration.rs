@@ -152,6 +152,7 @@ fn bucket_cannot_be_forked_until_its_migration_ends() {
     let fork = Operation::History(bucket, HistoryChange::Fork { name, index: None, administrator: true });
     assert_eq!(harness.one(GATEWAY, fork.clone()), Outcome::Rejected(Rejection::Migrating));
     assert_eq!(change(&mut harness, bucket, MigrationChange::Cancel), Outcome::Done);
+    assert_eq!(change(&mut harness, bucket, MigrationChange::Clean), Outcome::Done);
     assert!(matches!(harness.one(GATEWAY, fork), Outcome::JobStarted { .. }));
 }
 
