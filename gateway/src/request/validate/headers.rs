@@ -68,6 +68,8 @@ fn validate_standard(spec: &OperationSpec, name: &str, value: &HeaderValue) -> S
             "PutObject" | "CopyObject" | "CompleteMultipartUpload" => name == "if-unmodified-since",
             "DeleteObject" => name != "if-match",
             "RenameObject" => false,
+            // Its handler refuses them, and names the conditions of the members.
+            "Commit" => false,
             // Some clients send the conditions of an upload with each of its requests. These change no object.
             "CreateMultipartUpload" | "UploadPart" | "UploadPartCopy" | "AbortMultipartUpload" => false,
             _ => is_write(spec),
