@@ -257,11 +257,13 @@ fn voter_with_lost_log_must_rejoin_under_new_id() {
         let new = cluster.machines[2].member;
         assert!(new > old);
         client.promote(new).await.unwrap();
+        // The change can commit without the new voter, which has applied it once it can read.
+        let client = cluster.node(2).client(SessionKind::Gateway).await.unwrap();
+        drop(client.read().await.unwrap());
         let members = cluster.node(2).status().members;
         assert_eq!(members.iter().filter(|member| member.is_voter).count(), 3);
         assert!(members.iter().all(|member| member.member != old), "{members:?}");
         // The new voter counts toward the quorum, so another node may fail.
-        let client = cluster.node(2).client(SessionKind::Gateway).await.unwrap();
         cluster.kill(1).await;
         client.propose(vec![write("a", 2)]).await.unwrap();
     });
