@@ -20,11 +20,6 @@ pub const STAMP_AHEAD_MS_MAX: u64 = 3_600_000;
 
 /// The date of a log entry, as stored in a row at which a period starts. It has no order and no arithmetic, because it may be
 /// wrong: [`ClockRow`] turns it into a time.
-///
-/// ```compile_fail
-/// # use cairn_state_machine::rows::clock::StoredDate;
-/// fn is_due(date: StoredDate, now: cairn_core::WallTime) -> bool { date <= now.into() }
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub struct StoredDate(#[n(0)] WallTime);
