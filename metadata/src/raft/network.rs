@@ -67,7 +67,15 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_client(&mut self, target: u64, node: &Voter) -> MemberClient {
         let Self { histories, transfers, applied, .. } = self.clone();
-        MemberClient { own: (self.id, self.node), target, node: *node, histories, transfers, applied }
+        MemberClient {
+            own: (self.id, self.node),
+            target,
+            node: *node,
+            histories,
+            transfers,
+            applied,
+            has_sent_entries: false,
+        }
     }
 }
 
@@ -79,6 +87,8 @@ pub(super) struct MemberClient {
     histories: Arc<HistoryComparer>,
     transfers: Arc<Transfers>,
     applied: Arc<Applied>,
+    /// Distinguishes the client of a replication stream from that of the heartbeats.
+    has_sent_entries: bool,
 }
 
 /// Removes a member from the outgoing transfers when its offer ends.
@@ -155,6 +165,12 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        // openraft can keep a stream that a rollback of the member has made obsolete. Once its next entry is purged, it sends
+        // empty requests forever, and only an error ends it.
+        if self.has_sent_entries && rpc.entries.is_empty() && rpc.prev_log_id < rpc.leader_commit {
+            return Err(Unreachable::from_string("the entries to replicate are no longer in the log").into());
+        }
+        self.has_sent_entries |= !rpc.entries.is_empty();
         let (call, mut timeout) = match rpc.entries.is_empty() {
             true => (PeerCall::Heartbeat, option.hard_ttl()),
             false => (PeerCall::Append, APPEND_TIMEOUT),
