@@ -365,7 +365,13 @@ impl DriveDir {
     /// is rejoining with a new id, so that its earlier votes and acknowledgements no longer count.
     pub fn delete_log(&self) -> Result<(), DirError> {
         let (dirs, generation) = (self.generations(), self.generation());
-        dirs.empty(generation).map_err(|error| io("delete the log and the runs", &dirs.root(generation), error))?;
+        let failed = |error| io("delete the log and the runs", &dirs.root(generation), error);
+        dirs.empty(generation).map_err(failed)?;
+        // A directory that was replaced looks absent, but the next start finds the log in its copy.
+        self.check();
+        if let Some(reason) = self.detached() {
+            return Err(failed(io::Error::other(reason.to_string())));
+        }
         self.forget_metadata_drives()
     }
 

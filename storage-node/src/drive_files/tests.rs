@@ -140,6 +140,13 @@ fn copy_is_marked_when_it_appears_later_and_the_original_is_not() {
 }
 
 #[test]
+fn log_of_a_replaced_directory_does_not_count_as_deleted() {
+    let fixture = Fixture::new();
+    fixture.shell("replace disk/log; rm -r old");
+    assert!(fixture.dir.delete_log().is_err());
+}
+
+#[test]
 fn checks_reach_every_file_in_turn() {
     let fixture = Fixture::new();
     let path = |number| fixture.dir.path().join(segment(number));
