@@ -43,6 +43,9 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Additional timeout per MiB of entries.
 const APPEND_TIMEOUT_PER_MIB: Duration = Duration::from_secs(1);
 
+/// A healthy stream also sends an empty request now and then. One that is stuck sends one every 10 ms.
+const STALLED_REQUESTS_MAX: u32 = 32;
+
 /// Interval at which the leader polls the progress of a snapshot transfer.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -75,6 +78,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             transfers,
             applied,
             has_sent_entries: false,
+            stalled_requests: 0,
         }
     }
 }
@@ -89,6 +93,8 @@ pub(super) struct MemberClient {
     applied: Arc<Applied>,
     /// Distinguishes the client of a replication stream from that of the heartbeats.
     has_sent_entries: bool,
+    /// Consecutive requests of that stream that were empty although committed entries remained to be sent.
+    stalled_requests: u32,
 }
 
 /// Removes a member from the outgoing transfers when its offer ends.
@@ -167,7 +173,10 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         // openraft can keep a stream that a rollback of the member has made obsolete. Once its next entry is purged, it sends
         // empty requests forever, and only an error ends it.
-        if self.has_sent_entries && rpc.entries.is_empty() && rpc.prev_log_id < rpc.leader_commit {
+        let is_stalled = self.has_sent_entries && rpc.entries.is_empty() && rpc.prev_log_id < rpc.leader_commit;
+        self.stalled_requests = if is_stalled { self.stalled_requests + 1 } else { 0 };
+        if self.stalled_requests > STALLED_REQUESTS_MAX {
+            self.stalled_requests = 0;
             return Err(Unreachable::from_string("the entries to replicate are no longer in the log").into());
         }
         self.has_sent_entries |= !rpc.entries.is_empty();
