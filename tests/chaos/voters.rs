@@ -69,7 +69,8 @@ async fn voter_survives_the_loss_of_one_drive() {
     let drive = format!("drive-{}", of_three.number);
     destroy(cluster.dir(of_three).join(&drive));
     model.write_through(&gateways, &mut generator, 6, 40).await;
-    cluster.wait_until("the drive failure is detected", TIMEOUT, |status| status["fully_redundant"] == false);
+    // On a slow machine the drive has been rebuilt by now.
+    cluster.wait_until("the drive failure is detected", TIMEOUT, |it| it["verdict"]["failed_drives"][0].is_string());
     assert_eq!(wait_for_vote(&cluster, "the node still votes", of_three, 3), before);
     let dir = cluster.dir(of_three);
     cluster.configure(of_three, |config| config.drives.extend(["second", "third"].map(|name| dir.join(name))));
