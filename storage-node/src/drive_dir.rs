@@ -252,7 +252,7 @@ impl DriveDir {
         unknown: Vec<String>,
         lock: Arc<dyn File>,
     ) -> Result<Self, DirError> {
-        let drive_files = DriveFiles::new(by_path, root, path, identity.drive, &*lock)
+        let drive_files = DriveFiles::new(by_path, root, path, identity.drive, &lock)
             .map_err(|error| io("list the directory", path, error))?;
         let files: Arc<dyn FileSystem> = drive_files.clone();
         create_subdirs(&*files, path, identity.class)?;

@@ -10,6 +10,7 @@
 //! ```
 
 mod file;
+mod write_counter;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,6 +24,7 @@ use cairn_journal::files::reserve::RESERVE_FILE;
 use cairn_journal::files::{Detached, DirEntry, File, FileIdentity, FileSystem, SimulatedDelay, Space};
 
 use self::file::DriveFile;
+use self::write_counter::WriteCounter;
 use crate::drive_dir::{CACHE, DirState, DriveDir, IDENTITY, INDEX, LOCK, MEMBER};
 use crate::generation_dirs::RUNS;
 
@@ -40,6 +42,7 @@ pub(crate) struct DriveFiles {
     drive: DriveId,
     /// The lock file, which is open as long as the drive is.
     lock_file: Arc<FileIdentity>,
+    writes: WriteCounter,
     detached: OnceLock<Detachment>,
 }
 
@@ -62,8 +65,17 @@ type Names = BTreeMap<PathBuf, Weak<FileIdentity>>;
 #[derive(Debug)]
 struct Detachment {
     reason: Arc<str>,
-    path: PathBuf,
-    expected: Option<FileIdentity>,
+    cause: Cause,
+}
+
+#[derive(Debug)]
+enum Cause {
+    /// The path no longer names the expected file or directory.
+    PathChanged {
+        path: PathBuf,
+        expected: Option<FileIdentity>,
+    },
+    Overwritten,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -91,9 +103,10 @@ impl DriveFiles {
         root: Arc<dyn FileSystem>,
         path: &Path,
         drive: DriveId,
-        lock_file: &dyn File,
+        lock_file: &Arc<dyn File>,
     ) -> io::Result<Arc<Self>> {
         let root = Directory::read(root, path)?;
+        let writes = WriteCounter::new(lock_file)?;
         let lock_file = Arc::new(lock_file.identity()?);
         lock(&root.names).insert(path.join(LOCK), Arc::downgrade(&lock_file));
         Ok(Arc::new_cyclic(|this| Self {
@@ -103,6 +116,7 @@ impl DriveFiles {
             subdirs: Mutex::default(),
             drive,
             lock_file,
+            writes,
             detached: OnceLock::new(),
         }))
     }
@@ -121,7 +135,18 @@ impl DriveFiles {
                 tracing::debug!(path = %dir.path.display(), %error, "a directory of a drive failed its check");
             }
         }
+        if let Err(error) = self.verify_not_overwritten().and_then(|()| self.writes.advance()) {
+            tracing::debug!(path = %self.root.path.display(), %error, "the lock file of a drive failed its check");
+        }
         self.mark_if_copied();
+    }
+
+    fn verify_not_overwritten(&self) -> io::Result<()> {
+        if self.detached.get().is_none() && self.writes.is_overwritten()? {
+            self.detach_for(Cause::Overwritten, &self.root.path, "was overwritten with a copy");
+            self.mark_if_copied();
+        }
+        self.ensure_attached(io::ErrorKind::Other)
     }
 
     fn mark_if_copied(&self) {
@@ -138,20 +163,23 @@ impl DriveFiles {
     fn detach(&self, path: &Path, expected: Option<FileIdentity>, found: Option<FileIdentity>) {
         let seen =
             if found.is_some() { "was replaced, or its mount changed" } else { "was deleted, moved or unmounted" };
+        self.detach_for(Cause::PathChanged { path: path.to_owned(), expected }, path, seen);
+    }
+
+    fn detach_for(&self, cause: Cause, path: &Path, seen: &str) {
         let reason: Arc<str> =
             format!("{DETACHED}{} {seen}, so writes to the drive would be lost at the next start", path.display())
                 .into();
-        if self.detached.set(Detachment { reason: reason.clone(), path: path.to_owned(), expected }).is_ok() {
+        if self.detached.set(Detachment { reason: reason.clone(), cause }).is_ok() {
             tracing::error!(%reason, "a drive has failed, and repair copies out what is still open; run `cairn doctor` before a restart");
         }
     }
 
-    /// A copy lacks whatever was acknowledged after it was made, and the next start could not tell it from the original.
-    fn mark_copy(&self) -> io::Result<()> {
-        let Some(Detachment { path, expected, .. }) = self.detached.get() else { return Ok(()) };
-        let root = &self.root.path;
+    /// Whether the drive's path now leads to something other than the original files.
+    fn is_copy(&self, cause: &Cause) -> io::Result<bool> {
+        let Cause::PathChanged { path, expected } = cause else { return Ok(true) };
         // The roots of two filesystems often have the same inode number, so the lock file is compared too.
-        let lock_path = root.join(LOCK);
+        let lock_path = self.root.path.join(LOCK);
         let mut is_copy = false;
         for (path, expected) in [(path, *expected), (&lock_path, Some(*self.lock_file))] {
             // A disk that is attached again may have another device number.
@@ -160,9 +188,16 @@ impl DriveFiles {
             };
             is_copy |= self.look_up(path)?.zip(expected).is_some_and(differs);
         }
-        if !is_copy {
+        Ok(is_copy)
+    }
+
+    /// A copy lacks whatever was acknowledged after it was made, and the next start could not tell it from the original.
+    fn mark_copy(&self) -> io::Result<()> {
+        let Some(detachment) = self.detached.get() else { return Ok(()) };
+        if !self.is_copy(&detachment.cause)? {
             return Ok(());
         }
+        let root = &self.root.path;
         let copy = self.by_path.open_dir(root)?;
         match DriveDir::inspect(&*copy, root).map_err(io::Error::other)? {
             DirState::Drive { identity, .. } if identity.drive == self.drive => {
@@ -223,10 +258,11 @@ impl DriveFiles {
         self.ensure_attached(io::ErrorKind::NotFound)
     }
 
-    /// Called after a sync. Fails unless the next start would find the file. It normally costs one lookup and takes no lock.
+    /// Called after a sync. Fails unless the next start would find the file. It normally costs two system calls.
     fn verify_file(&self, dir: &Directory, path: &Path, identity: FileIdentity) -> io::Result<()> {
+        self.writes.record_write();
         if is_same(self.look_up(path)?, identity) {
-            return self.ensure_attached(io::ErrorKind::Other);
+            return self.verify_not_overwritten();
         }
         self.verify_directory(dir)?;
         // This process may have renamed it.

@@ -96,6 +96,21 @@ async fn outdated_copies_of_all_drives_take_no_write_and_are_refused_at_the_next
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drives_that_are_overwritten_with_older_copies_fail() {
+    let (mut machine, server) = Machine::start(6).await;
+    machine.while_paused(&server, "mkdir copy; cp -a d1 d2 copy");
+    assert!(machine.put(&server, 300_000).await);
+    let count = |drive: &str| std::fs::metadata(machine.home.path().join(drive).join("lock")).unwrap().len();
+    until(&server, "the write is counted", |_| count("d1") != count("copy/d1") && count("d2") != count("copy/d2"));
+    machine.while_paused(&server, "cp -a copy/. .");
+    machine.put(&server, 300_000).await;
+    until(&server, "both drives have failed", |status| failed_drives(status).len() == 2);
+    let (report, _) = server.cli(&["doctor"]);
+    assert!(report.contains("d1 was overwritten with a copy"), "{report}");
+    machine.verify(&server.kill().start()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn swapped_directories_lose_no_write() {
     let (mut machine, server) = Machine::start(3).await;
     machine.while_paused(&server, "mv d1 old; mv d2 d1; mv d3 d2; mv old d3");

@@ -99,9 +99,31 @@ fn check_detaches_an_idle_drive() {
 }
 
 #[test]
+fn older_copy_that_is_written_over_the_files_detaches_the_drive() {
+    for is_idle in [false, true] {
+        let fixture = Fixture::new();
+        fixture.dir.check();
+        fixture.shell("cp -a disk copy");
+        fixture.dir.check();
+        fixture.shell("cmp disk/lock copy/lock");
+        fixture.segment.sync_data().unwrap();
+        fixture.dir.check();
+        fixture.shell("cp -a copy/. disk");
+        if is_idle {
+            fixture.dir.check();
+        } else {
+            assert!(fixture.segment.sync_data().is_err_and(|error| is_detached(&error)));
+        }
+        assert!(fixture.dir.detached().is_some() && fixture.is_marked());
+    }
+}
+
+#[test]
 fn harmless_changes_do_not_detach() {
     let fixture = Fixture::new();
-    fixture.shell("rm -r disk/index disk/runs/1.run; touch disk/notes disk/$OPEN; mv disk new; ln -sfn new link");
+    fixture.shell(
+        "rm -r disk/index disk/runs/1.run; touch disk/notes disk/lock disk/$OPEN; mv disk new; ln -sfn new link",
+    );
     let (files, path) = (fixture.dir.files(), fixture.dir.path());
     // The identity of a closed file changes, as when overlayfs copies it up.
     fixture.dir.check();

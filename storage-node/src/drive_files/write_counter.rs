@@ -1,0 +1,55 @@
+//! Detects an older copy of a drive that is written over its files, which keeps their identities.
+//!
+//! The length of the lock file counts the checks before which the drive was written, so a copy brings an earlier count with it.
+//! A length needs no block on a full disk, cannot be damaged like content, and is not changed by `chown` or `touch`.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+use cairn_journal::files::File;
+
+/// The count wraps around, so that the file stays small in a copy that does not preserve holes.
+const COUNT_MAX: u64 = 1 << 20;
+
+#[derive(Debug)]
+pub(super) struct WriteCounter {
+    /// Weak, because the drive must be unlocked when it is closed.
+    lock_file: Weak<dyn File>,
+    /// Unknown after a change has failed.
+    count: Mutex<Option<u64>>,
+    was_written: AtomicBool,
+}
+
+impl WriteCounter {
+    pub fn new(lock_file: &Arc<dyn File>) -> io::Result<Self> {
+        let count = Mutex::new(Some(lock_file.len()?));
+        Ok(Self { lock_file: Arc::downgrade(lock_file), count, was_written: AtomicBool::new(false) })
+    }
+
+    pub fn record_write(&self) {
+        self.was_written.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether another program has changed the count.
+    pub fn is_overwritten(&self) -> io::Result<bool> {
+        let Some(file) = self.lock_file.upgrade() else { return Ok(false) };
+        let count = super::lock(&self.count);
+        let found = file.len()?;
+        Ok(count.is_some_and(|count| count != found))
+    }
+
+    /// Changes nothing on an idle drive, so that its disk can sleep.
+    pub fn advance(&self) -> io::Result<()> {
+        let Some(file) = self.lock_file.upgrade() else { return Ok(()) };
+        let mut count = super::lock(&self.count);
+        let found = file.len()?;
+        if count.is_none_or(|count| count == found) && self.was_written.swap(false, Ordering::Relaxed) {
+            let next = found % COUNT_MAX + 1;
+            *count = None;
+            file.truncate(next)?;
+            *count = Some(next);
+        }
+        Ok(())
+    }
+}
