@@ -24,6 +24,7 @@ use std::sync::Arc;
 use cairn_core::Clock;
 use cairn_iam::{CredentialError, Principal};
 use cairn_metadata::principal;
+use cairn_objects::transfer;
 use http::{HeaderMap, Method, Uri, header, request};
 use s3s::auth::SecretKey;
 use s3s::{S3Result, s3_error};
@@ -91,6 +92,7 @@ impl Authenticator {
         let (principal, now) = (self.keys.principal(access_key, token).await?, self.clock.wall());
         request_notes::principal(&principal);
         principal.check_expiry(now)?;
+        transfer::set_share(principal.share());
         self.key_use.record(&principal, now);
         Ok(principal)
     }

@@ -97,6 +97,7 @@ impl Client {
 
     /// Adds the condition keys of the client's connection to its principal, and charges the response's memory to that principal.
     pub fn caller(&self, principal: Principal) -> Caller {
+        transfer::set_share(principal.share());
         principal::set(principal.access_key().unwrap_or_default());
         Caller { principal, context: connection_keys(&HeaderMap::new(), Some(self.peer), self.service.clock.wall()) }
     }

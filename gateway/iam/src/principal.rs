@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cairn_core::share::Share;
 use cairn_core::{LogIndex, WallTime};
 use cairn_state_machine::operation::Guard;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
@@ -370,6 +371,11 @@ impl Principal {
 
     pub fn account(&self) -> Option<EntityId> {
         self.0.as_ref().map(|it| it.account)
+    }
+
+    /// Its share of the pools of a node. All keys and sessions of one user, role or identity provider have the same.
+    pub fn share(&self) -> Share {
+        self.0.as_ref().map_or(Share::ANONYMOUS, |it| Share::new(it.account.0, it.entity.id.0))
     }
 
     /// The id of its account as text. This is what S3 calls the canonical user id: accounts own buckets and objects.

@@ -9,11 +9,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
 use cairn_core::admission::{Activity, Occupant, Source};
+use cairn_core::share::Share;
 use cairn_core::units::KIB;
 use futures::future::AbortHandle;
 use futures::task::AtomicWaker;
@@ -59,6 +60,16 @@ pub fn current() -> Option<Arc<Transfer>> {
     CURRENT.try_with(Arc::clone).ok()
 }
 
+/// The share of the current request, or that of the server outside a request.
+pub fn share() -> Share {
+    CURRENT.try_with(|transfer| transfer.share()).unwrap_or(Share::SERVER)
+}
+
+/// Records the share of the current request's authenticated caller. Only the first call counts.
+pub fn set_share(share: Share) {
+    CURRENT.try_with(|transfer| _ = transfer.caller.get_or_init(|| share)).unwrap_or_default();
+}
+
 /// Charges the current request, if there is one, for policy steps. An expensive request [throttles](crate::throttle) its source.
 pub fn charge(steps: usize) {
     let charged = CURRENT.try_with(|transfer| {
@@ -95,6 +106,7 @@ pub async fn throttle_between_evaluations() -> bool {
 #[derive(Debug, Default)]
 pub struct Transfer {
     source: Option<Source>,
+    caller: OnceLock<Share>,
     /// Ends the HTTP/2 stream or the HTTP/1 connection.
     task: Option<AbortHandle>,
     throttle: Option<Arc<SourceThrottle>>,
@@ -139,6 +151,11 @@ impl Transfer {
 
     pub fn source(&self) -> Option<Source> {
         self.source
+    }
+
+    /// The share that is charged for the request. It is anonymous until the request is authenticated.
+    pub fn share(&self) -> Share {
+        self.caller.get().unwrap_or(&Share::ANONYMOUS).at(self.source)
     }
 
     pub fn set_waiting(&self, waiting: bool) {
@@ -227,6 +244,10 @@ pub struct StreamOccupant(pub Arc<Transfer>);
 impl Occupant for StreamOccupant {
     fn activity(&self) -> Activity {
         self.0.slowness().map_or(Activity::Busy, Activity::Slow)
+    }
+
+    fn share(&self) -> Share {
+        self.0.share()
     }
 
     fn evict(&self) {

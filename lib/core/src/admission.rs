@@ -1,20 +1,24 @@
 //! Fair admission to a bounded number of slots, such as the connections of a listener.
 //!
-//! While slots are free, any source may take any number of them. When all are taken, a newcomer displaces an occupant:
+//! While slots are free, any client may take any number of them. When all are taken, a newcomer displaces an occupant. A newcomer
+//! has not been authenticated, so its [`Share`] is the anonymous one at its source. Work in progress is taken only from the largest
+//! user or role of the largest account. With that restriction, the victim is:
 //!
-//! 1. one that has been idle for a while, or a slow one of the newcomer's own source or of a source that holds more slots; among
-//!    these, the one with the greatest product of that duration and the slots that its source holds;
-//! 2. otherwise, the oldest occupant of the source that holds the most slots, if that is more than the newcomer's source holds.
+//! 1. one that has been idle for a while, or a slow one of the newcomer's own share or of a share that holds more slots; among
+//!    these, the one with the greatest product of that duration and the slots that its share holds;
+//! 2. otherwise, the oldest occupant of the share that holds the most slots, if that is more than the newcomer's share holds. At
+//!    the newcomer's own source it is the newest, so that a client that opens too many connections still completes requests.
 //!
 //! If there is no such occupant, the newcomer is rejected. A source that holds nothing is therefore always admitted.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::{AbortHandle, Abortable};
+
+use crate::share::{Holdings, Share};
 
 /// An occupant that has been idle for less than this is probably about to be used again.
 const IDLE_MIN: Duration = Duration::from_secs(2);
@@ -44,9 +48,13 @@ pub enum Activity {
     Slow(Duration),
 }
 
-/// The holder of a slot. Both methods are called with the table locked.
+/// The holder of a slot. Its methods are called with the table locked.
 pub trait Occupant {
     fn activity(&self) -> Activity;
+    /// The user or role that it serves now. The table supplies the source.
+    fn share(&self) -> Share {
+        Share::ANONYMOUS
+    }
     /// Ends it. Its slot has already been given away.
     fn evict(&self);
 }
@@ -89,20 +97,30 @@ impl<T> Table<T> {
 
 impl<T: Occupant> Table<T> {
     fn victim(&self, incoming: Source) -> Option<(Source, u64)> {
-        let incoming_slots = self.sources.get(&incoming).map_or(0, BTreeMap::len);
-        let ranked = self.sources.iter().flat_map(|(&source, occupants)| {
-            let holds = occupants.len();
-            occupants.iter().filter_map(move |(&id, occupant)| {
-                let (activity, larger) = (occupant.activity(), holds > incoming_slots);
-                let stale_for = match activity {
-                    Activity::Idle(time) if time >= IDLE_MIN => Some(time),
-                    Activity::Slow(time) if larger || source == incoming => Some(time),
-                    _ if larger => None,
-                    _ => return None,
-                };
-                let weight = stale_for.map(|time| time.as_millis() * holds as u128);
-                Some(((weight, holds, activity != Activity::Busy, Reverse(id)), (source, id)))
-            })
+        let newcomer = Share::ANONYMOUS.at(Some(incoming));
+        let mut holdings = Holdings::default();
+        let mut candidates = Vec::new();
+        for (&source, occupants) in &self.sources {
+            for (&id, occupant) in occupants {
+                let share = occupant.share().at(Some(source));
+                holdings.add(share, 1);
+                candidates.push((source, id, share, occupant.activity()));
+            }
+        }
+        let [account_max, entity_max, _] = holdings.rank(holdings.largest()?);
+        let ranked = candidates.into_iter().filter_map(|(source, id, share, activity)| {
+            let [of_account, of_entity, holds] = holdings.rank(share);
+            let is_largest = of_account == account_max && of_entity == entity_max;
+            let larger = is_largest && holdings.against(share, newcomer) > holdings.against(newcomer, share);
+            let stale_for = match activity {
+                Activity::Idle(time) if time >= IDLE_MIN => Some(time),
+                Activity::Slow(time) if larger || (is_largest && share == newcomer) => Some(time),
+                _ if larger => None,
+                _ => return None,
+            };
+            let weight = stale_for.map(|time| time.as_millis() * u128::from(holds));
+            let order = if source == incoming && stale_for.is_none() { id } else { u64::MAX - id };
+            Some(((weight, holds, activity != Activity::Busy, order), (source, id)))
         });
         ranked.max().map(|(_, victim)| victim)
     }
@@ -235,6 +253,34 @@ mod tests {
     fn the_largest_source_cannot_displace_work_in_progress() {
         assert_eq!(displaced(&[(1, Busy), (1, Busy), (2, Slow(LONG)), (3, Idle(Duration::ZERO))], 1), None);
         assert_eq!(displaced(&[(1, Busy), (1, Slow(LONG)), (2, Slow(LONG))], 1), Some(1));
+    }
+
+    impl Occupant for (Share, Activity, AbortHandle) {
+        fn activity(&self) -> Activity {
+            self.1
+        }
+
+        fn share(&self) -> Share {
+            self.0
+        }
+
+        fn evict(&self) {
+            self.2.abort();
+        }
+    }
+
+    #[test]
+    fn the_largest_account_is_displaced_however_many_users_and_sources_it_has() {
+        let slots = Slots::new(5);
+        let admit = |number, share, activity| {
+            let handle = AbortHandle::new_pair().0;
+            (slots.admit(host(number), (share, activity, handle.clone())).unwrap(), handle)
+        };
+        let small = [Busy, Slow(LONG)].map(|activity| admit(1, Share::new(1, 1), activity));
+        let large = [1, 2, 3].map(|number| admit(number, Share::new(2, number.into()), Busy));
+        admit(1, Share::ANONYMOUS, Busy);
+        assert!(small.iter().all(|(_, handle)| !handle.is_aborted()));
+        assert!(large.iter().any(|(_, handle)| handle.is_aborted()));
     }
 
     #[test]

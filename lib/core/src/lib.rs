@@ -16,7 +16,7 @@
 //! - [`latency`]: latency histograms
 //! - [`spans`]: the timed steps of a traced request
 //! - `buffers`: a pool of large buffers
-//! - [`admission`]: bounded slots, shared fairly between source addresses
+//! - [`share`], [`admission`]: the key by which pools are divided between clients; bounded slots that are divided by it
 //! - [`units`]: shared sizes and limits
 
 pub mod admission;
@@ -33,6 +33,7 @@ mod ids;
 pub mod latency;
 pub mod names;
 pub mod ring;
+pub mod share;
 pub mod spans;
 pub mod stripe;
 pub mod task;

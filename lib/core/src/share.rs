@@ -1,0 +1,132 @@
+//! The key by which every pool of a node is divided between its clients.
+//!
+//! ```text
+//! account -> user, role or identity provider -> source address
+//! ```
+//! Two clients compete at the first level at which they differ. Whatever a client creates at a lower level therefore divides
+//! its own share and does not enlarge it. Access keys, sessions, connections and buckets are not part of the key.
+
+use std::collections::BTreeMap;
+
+use crate::admission::Source;
+
+/// The first level of a [`Share`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ShareAccount {
+    /// The node's own work.
+    Server,
+    /// All requests that are unsigned, or whose signature has not been verified yet.
+    Anonymous,
+    /// The account with this id.
+    Id(u64),
+}
+
+/// The client that is charged for the use of a pool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Share {
+    pub account: ShareAccount,
+    /// The id of the user, role or identity provider, or of the account for its root. Zero if there is no account.
+    pub entity: u64,
+    pub source: Option<Source>,
+}
+
+impl Share {
+    pub const SERVER: Self = Self { account: ShareAccount::Server, entity: 0, source: None };
+    pub const ANONYMOUS: Self = Self { account: ShareAccount::Anonymous, entity: 0, source: None };
+
+    pub fn new(account: u64, entity: u64) -> Self {
+        Self { account: ShareAccount::Id(account), entity, source: None }
+    }
+
+    /// The same user or role at another source address.
+    #[must_use]
+    pub fn at(self, source: Option<Source>) -> Self {
+        Self { source, ..self }
+    }
+}
+
+/// How much of one pool is held at each level. Shares that hold nothing take no memory.
+#[derive(Debug, Clone, Default)]
+pub struct Holdings {
+    accounts: BTreeMap<ShareAccount, u64>,
+    entities: BTreeMap<(ShareAccount, u64), u64>,
+    shares: BTreeMap<Share, u64>,
+}
+
+impl Holdings {
+    pub fn add(&mut self, share: Share, amount: u64) {
+        if amount > 0 {
+            *self.accounts.entry(share.account).or_default() += amount;
+            *self.entities.entry((share.account, share.entity)).or_default() += amount;
+            *self.shares.entry(share).or_default() += amount;
+        }
+    }
+
+    /// Subtracts an amount that was added for the same share.
+    pub fn remove(&mut self, share: Share, amount: u64) {
+        if amount > 0 {
+            subtract(&mut self.accounts, &share.account, amount);
+            subtract(&mut self.entities, &(share.account, share.entity), amount);
+            subtract(&mut self.shares, &share, amount);
+        }
+    }
+
+    pub fn of_account(&self, share: Share) -> u64 {
+        self.accounts.get(&share.account).copied().unwrap_or(0)
+    }
+
+    pub fn of_entity(&self, share: Share) -> u64 {
+        self.entities.get(&(share.account, share.entity)).copied().unwrap_or(0)
+    }
+
+    pub fn of(&self, share: Share) -> u64 {
+        self.shares.get(&share).copied().unwrap_or(0)
+    }
+
+    /// What is held at each level. The share with the lowest rank is served first, and the one with the highest is evicted first.
+    pub fn rank(&self, share: Share) -> [u64; 3] {
+        [self.of_account(share), self.of_entity(share), self.of(share)]
+    }
+
+    /// What `share` holds at the level at which it competes with `rival`.
+    pub fn against(&self, share: Share, rival: Share) -> u64 {
+        if share.account != rival.account {
+            self.of_account(share)
+        } else if share.entity != rival.entity {
+            self.of_entity(share)
+        } else {
+            self.of(share)
+        }
+    }
+
+    /// The largest source of the largest user or role of the largest account.
+    pub fn largest(&self) -> Option<Share> {
+        self.shares.keys().copied().max_by_key(|share| self.rank(*share))
+    }
+}
+
+fn subtract<K: Ord>(amounts: &mut BTreeMap<K, u64>, key: &K, amount: u64) {
+    let held = amounts.get_mut(key).expect("only an amount that was added is removed");
+    *held -= amount;
+    if *held == 0 {
+        amounts.remove(key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_users_do_not_enlarge_the_share_of_an_account() {
+        let mut holdings = Holdings::default();
+        let single = Share::new(1, 1);
+        holdings.add(single, 5);
+        (1..=3).for_each(|user| holdings.add(Share::new(2, user), user));
+        assert_eq!(holdings.largest(), Some(Share::new(2, 3)));
+        assert_eq!(holdings.against(Share::new(2, 1), single), 6);
+        assert_eq!(holdings.against(Share::new(2, 1), Share::new(2, 2)), 1);
+        holdings.remove(Share::new(2, 3), 3);
+        assert_eq!(holdings.largest(), Some(single));
+    }
+}
