@@ -14,6 +14,7 @@ mod member;
 mod migration;
 mod model;
 mod objects;
+mod overflow;
 mod profiles;
 mod quarantine;
 mod quotas;
