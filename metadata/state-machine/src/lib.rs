@@ -22,6 +22,8 @@
 //!
 //! Policy belongs to the proposers: this crate does not decide when to upgrade or which uploads to abort.
 
+#![cfg_attr(not(test), warn(clippy::arithmetic_side_effects))]
+
 pub mod apply;
 pub mod audit;
 pub mod batch;
