@@ -125,6 +125,7 @@ impl From<Rejection> for ObjectError {
             | Rejection::VersioningRequired
             | Rejection::QuotaExceeded { .. }
             | Rejection::EntityQuotaExceeded { .. }
+            | Rejection::UsageLimitExceeded { .. }
             | Rejection::ForeignUpload
             | Rejection::NoHistory
             | Rejection::HistoryExpired { .. }

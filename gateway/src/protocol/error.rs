@@ -261,6 +261,7 @@ fn rejection_error(rejection: &Rejection) -> S3Error {
         ),
         Rejection::QuotaExceeded { .. }
         | Rejection::EntityQuotaExceeded { .. }
+        | Rejection::UsageLimitExceeded { .. }
         | Rejection::ForeignUpload
         | Rejection::HistoryFull { .. } => quota_exceeded(rejection),
         Rejection::NoHistory => custom_error(StatusCode::NOT_FOUND, "NoSuchHistory", rejection.to_string()),

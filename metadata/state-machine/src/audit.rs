@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 
 use cairn_core::{BucketId, BucketName, DriveId, ExtentId, StripeId, WriteId};
 
+use crate::arithmetic::Arithmetic;
 use crate::row::{Row, Table};
 use crate::rows::backup::BackupFileRow;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
@@ -35,7 +36,7 @@ use crate::rows::identity::{EntityId, EntityRow};
 use crate::rows::inline::InlineLedgerRow;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState};
 use crate::rows::migration::MigrationRow;
-use crate::rows::object::{Content, ObjectRow, OlderVersionRow};
+use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
 use crate::rows::profile::{ProfileId, ProfileLedgerRow};
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
@@ -224,7 +225,7 @@ impl Audit {
             return Err(error);
         }
         if matches!(self.pass, Pass::Sums) {
-            self.rows += read as u64;
+            self.rows.accumulate(read as u64);
         }
         match next {
             Some(next) => self.next = next,
@@ -268,7 +269,7 @@ impl Audit {
         } else if is(Table::Past) {
             let ((bucket, name, _), past) = (PastRow::parse_key(key)?, PastRow::decode(key, value)?);
             if self.is_summing() {
-                self.counted.histories.entry(bucket).or_default().past_bytes += past.bytes(&name);
+                self.counted.histories.entry(bucket).or_default().past_bytes.accumulate(past.bytes(&name));
             }
             self.version_content(rows, bucket, &past.row)
         } else if is(Table::Extent) {
@@ -284,8 +285,8 @@ impl Audit {
             if self.is_summing()
                 && let Some(ledger) = self.counted.uploads.get_mut(&upload)
             {
-                ledger.parts += 1;
-                ledger.bytes += row.size;
+                ledger.parts.accumulate(1);
+                ledger.bytes.accumulate(row.size);
             }
             Ok(())
         } else if is(Table::ManifestPage) {
@@ -327,7 +328,7 @@ impl Audit {
             self.counted.buckets.entry(id).or_default();
             let row = BucketRow::decode(key, value)?;
             self.accounts_of_buckets.extend(row.charged_account().map(|account| (id, account)));
-            *self.counted.buckets_of_owners.entry(row.owner).or_default() += 1;
+            self.counted.buckets_of_owners.entry(row.owner).or_default().accumulate(1);
             self.bucket_names.insert(id, row.name);
         } else if is(Table::Owner) {
             let buckets = OwnerRow::decode(key, value)?.buckets;
@@ -338,30 +339,32 @@ impl Audit {
             let (id, row) = (EntityRow::parse_key(key)?, EntityRow::decode(key, value)?);
             self.recorded.entities.extend(row.counts.filter(|counts| *counts != [0; 6]).map(|counts| (id, counts)));
             if id != EntityId::DEFAULT_ACCOUNT {
-                self.counted.entities.entry(row.entity.name_key().account).or_default()[row.entity.kind() as usize] +=
-                    1;
+                let counts = self.counted.entities.entry(row.entity.name_key().account).or_default();
+                counts[row.entity.kind() as usize].accumulate(1);
             }
         } else if is(Table::Upload) {
             let (bucket, _, upload) = UploadRow::parse_key(key)?;
             self.counted.uploads.insert(upload, UploadLedgerRow::default());
-            self.counted.bucket_uploads.entry(bucket).or_default().uploads += 1;
+            self.counted.bucket_uploads.entry(bucket).or_default().uploads.accumulate(1);
             self.uploads.insert(upload, (bucket, UploadRow::decode(key, value)?.writer));
         } else if is(Table::Usage) {
             self.recorded.usage.insert(Usage::parse_key(key)?, Usage::decode(key, value)?);
         } else if is(Table::Stripe) {
-            self.stripes += 1;
+            self.stripes.accumulate(1);
             let row = StripeRow::decode(key, value)?;
-            self.counted.profiles.entry(row.profile()).or_default().add(row.shape);
+            let profile = self.counted.profiles.entry(row.profile()).or_default();
+            profile.stripes.accumulate(1);
+            profile.bytes.accumulate(ProfileLedgerRow::bytes_of(row.shape));
             for placed in &row.positions {
                 let ledger = self.counted.drives.entry(placed.drive).or_default();
-                ledger.chunks += 1;
-                ledger.bytes += u64::from(row.shape.chunk_bytes);
+                ledger.chunks.accumulate(1);
+                ledger.bytes.accumulate(u64::from(row.shape.chunk_bytes));
             }
         } else if is(Table::Garbage) {
             let row = GarbageRow::decode(key, value)?;
             let ledger = self.counted.drives.entry(row.drive).or_default();
-            ledger.garbage_chunks += 1;
-            ledger.garbage_bytes += u64::from(row.bytes);
+            ledger.garbage_chunks.accumulate(1);
+            ledger.garbage_bytes.accumulate(u64::from(row.bytes));
         } else if is(Table::BucketLedger) {
             self.recorded.buckets.insert(BucketLedgerRow::parse_key(key)?, BucketLedgerRow::decode(key, value)?);
         } else if is(Table::DriveLedger) {
@@ -387,36 +390,38 @@ impl Audit {
             self.counted.histories.entry(id).or_default();
         } else if is(Table::Change) {
             let ledger = self.counted.histories.entry(ChangeRow::parse_key(key)?.0).or_default();
-            ledger.change_bytes += ChangeRow::decode(key, value)?.bytes();
+            ledger.change_bytes.accumulate(ChangeRow::decode(key, value)?.bytes());
         } else if is(Table::Snapshot) {
             let (bucket, _, name) = SnapshotRow::parse_key(key)?;
             let ledger = self.counted.histories.entry(bucket).or_default();
-            *(if is_pin(&name) { &mut ledger.pins } else { &mut ledger.snapshots }) += 1;
+            let count = if is_pin(&name) { &mut ledger.pins } else { &mut ledger.snapshots };
+            count.accumulate(1);
         } else if is(Table::Target) {
             self.recorded.users_of_targets.insert(TargetRow::parse_key(key)?, TargetRow::decode(key, value)?.users);
             self.counted.users_of_targets.entry(TargetRow::parse_key(key)?).or_default();
         } else if is(Table::Consumer) {
             let id = ConsumerRow::parse_key(key)?;
-            *self.counted.users_of_targets.entry(id.1.clone()).or_default() += 1;
+            self.counted.users_of_targets.entry(id.1.clone()).or_default().accumulate(1);
             self.counted.failures.entry(id.clone()).or_default();
             self.recorded.failures.insert(id, ConsumerRow::decode(key, value)?.failures);
         } else if is(Table::Failure) {
             let (bucket, target, _) = FailureRow::parse_key(key)?;
-            *self.counted.failures.entry((bucket, target)).or_default() += 1;
+            self.counted.failures.entry((bucket, target)).or_default().accumulate(1);
         } else if is(Table::Migration) {
             let row = MigrationRow::decode(key, value)?;
             if !row.state.has_ended() {
-                *self.counted.users_of_targets.entry(row.settings.target).or_default() += 1;
+                self.counted.users_of_targets.entry(row.settings.target).or_default().accumulate(1);
             }
         } else if is(Table::DeletedBucket) {
-            *self.counted.buckets_of_owners.entry(DeletedBucketRow::decode(key, value)?.row.owner).or_default() += 1;
+            let owner = DeletedBucketRow::decode(key, value)?.row.owner;
+            self.counted.buckets_of_owners.entry(owner).or_default().accumulate(1);
         }
         Ok(())
     }
 
     fn count_usage(&mut self, bucket: BucketId, writer: Option<EntityId>, usage: Usage) {
         for payer in self.accounts_of_buckets.get(&bucket).copied().into_iter().chain(writer) {
-            *self.counted.usage.entry(payer).or_default() += usage;
+            self.counted.usage.entry(payer).or_default().accumulate(usage);
         }
     }
 
@@ -435,9 +440,9 @@ impl Audit {
         if self.is_summing() {
             self.count_usage(bucket, row.writer, row.usage());
             let ledger = self.counted.buckets.entry(bucket).or_default();
-            ledger.objects += u64::from(newest && object.is_some());
-            ledger.versions += 1;
-            ledger.bytes += object.map_or(0, |(attributes, _)| attributes.size);
+            ledger.objects.accumulate(u64::from(newest && object.is_some()));
+            ledger.versions.accumulate(1);
+            ledger.bytes.accumulate(object.map_or(0, |(attributes, _)| attributes.size));
         }
         self.version_content(rows, bucket, row)
     }
@@ -457,8 +462,8 @@ impl Audit {
         self.tally(Item::Extent(id), u64::from(row.references), 0);
         match row.place {
             ExtentPlace::Inline { .. } if self.is_summing() => {
-                self.counted.inline.extents += 1;
-                self.counted.inline.bytes += u64::from(row.length);
+                self.counted.inline.extents.accumulate(1);
+                self.counted.inline.bytes.accumulate(u64::from(row.length));
             }
             ExtentPlace::Inline { .. } => {}
             ExtentPlace::Stripe { stripe, .. } => {
@@ -466,7 +471,7 @@ impl Audit {
                 self.tally(Item::Bytes(stripe), 0, u64::from(row.length));
             }
         }
-        self.extents += u64::from(self.is_summing());
+        self.extents.accumulate(u64::from(self.is_summing()));
     }
 
     fn content(&mut self, content: &Content) {
@@ -488,7 +493,7 @@ impl Audit {
             return Ok(());
         }
         let bytes = match content {
-            Content::Ranges(ranges) => ranges.iter().map(|range| u64::from(range.length)).sum(),
+            Content::Ranges(ranges) => ExtentRange::total_length(ranges),
             Content::Manifest(id) => ManifestRow::get(rows, id)?.map_or(0, |manifest| manifest.bytes),
         };
         if bytes != size {
@@ -512,8 +517,8 @@ impl Audit {
                     return;
                 }
                 let count = self.items.entry(item).or_default();
-                count.recorded += recorded;
-                count.counted += counted;
+                count.recorded.accumulate(recorded);
+                count.counted.accumulate(counted);
             }
             Pass::Done => unreachable!("a completed audit reads no rows"),
         }
@@ -537,8 +542,8 @@ impl Audit {
             let of_upload = self.counted.uploads.get(&upload).copied().unwrap_or_default();
             self.count_usage(bucket, writer, of_upload.usage());
             let of_bucket = self.counted.bucket_uploads.entry(bucket).or_default();
-            of_bucket.bytes += of_upload.bytes;
-            of_bucket.parts += u64::from(of_upload.parts);
+            of_bucket.bytes.accumulate(of_upload.bytes);
+            of_bucket.parts.accumulate(u64::from(of_upload.parts));
         }
         let names = &self.bucket_names;
         let name = |id: &BucketId| names.get(id).map_or_else(|| id.to_string(), BucketName::to_string);

@@ -11,6 +11,7 @@
 //! - [`rows`]: the schema; [`row`]: key and value encoding; `source` and `cursor`: the interfaces for reading rows
 //! - [`operation`]: the possible changes; [`batch`]: the log entry format; [`outcome`]: results and rejections
 //! - [`apply`](mod@apply): the implementation of the operations
+//! - `arithmetic`: sums that cannot panic; [`admission`]: what must not be proposed while release 0.1.0 may apply it
 //! - [`past`]: the version tables as they were at an earlier index
 //! - [`check`]: invariant checkers that load all rows; [`audit`]: incremental verification of the ledgers
 //!
@@ -24,9 +25,12 @@
 
 #![cfg_attr(not(test), warn(clippy::arithmetic_side_effects))]
 
+pub mod admission;
 pub mod apply;
+mod arithmetic;
 pub mod audit;
 pub mod batch;
+#[allow(clippy::arithmetic_side_effects, reason = "only tests call the checkers, and an overflow should fail them")]
 pub mod check;
 mod cursor;
 pub mod operation;

@@ -342,9 +342,25 @@ pub enum Rejection {
     #[n(166)]
     #[error("the bucket is not being migrated")]
     NotMigrating,
+    /// From version 11. See [`USAGE_BYTES_MAX`](crate::rows::bucket::USAGE_BYTES_MAX).
+    #[n(200)]
+    #[error("the {of} would exceed 16 PiB, counting every copy in full; this limit cannot be raised")]
+    UsageLimitExceeded {
+        #[n(0)]
+        of: String,
+    },
 }
 
 impl Rejection {
+    pub(crate) fn usage_limit_exceeded(scope: LimitScope) -> Self {
+        let of = match scope {
+            LimitScope::Bucket(_) => "bucket",
+            LimitScope::Entity(id) if id.is_account() => "account",
+            LimitScope::Entity(_) => "user",
+        };
+        Self::UsageLimitExceeded { of: of.into() }
+    }
+
     pub fn quota_exceeded(scope: LimitScope, limit: u64, unit: QuotaUnit) -> Self {
         match scope {
             LimitScope::Bucket(_) => Self::QuotaExceeded { limit, unit },

@@ -185,7 +185,7 @@ fn past_bound(bound: &[u8]) -> Vec<u8> {
     let mut past = past_prefix(bound);
     if bound[0] == Table::Object as u8 {
         // Without the terminator and the version.
-        past.truncate(past.len() - 2 - POSITION_BYTES);
+        past.truncate(past.len().saturating_sub(2 + POSITION_BYTES));
     }
     past
 }

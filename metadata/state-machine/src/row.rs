@@ -215,14 +215,14 @@ pub trait Row: Sized {
 
 /// The exclusive upper bound of a table's keys.
 pub fn table_end(table: Table) -> [u8; 1] {
-    [table as u8 + 1]
+    [(table as u8).saturating_add(1)]
 }
 
 /// The smallest byte string greater than all strings that start with `prefix`, if there is one.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|&b| b != 0xFF)?;
     let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
+    end[last] = end[last].checked_add(1)?;
     Some(end)
 }
 

@@ -10,6 +10,7 @@ use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::{BucketRow, Usage};
 use crate::rows::commit_token::{CommitToken, CommitTokenKey, CommitTokenRow};
 use crate::rows::identity::EntityId;
+use crate::rows::limit::LimitScope;
 use crate::source::{RowError, RowSource};
 
 /// Applies the group at the context's position, and appends the outcomes of the `Atomic` operation and of its members.
@@ -41,7 +42,7 @@ pub(crate) fn apply<S: RowSource + ?Sized>(
         }
     };
     rows.roll_back();
-    let culprit = (context.position - start).checked_sub(1);
+    let culprit = context.position.checked_sub(start + 1);
     let of_group =
         culprit.map_or_else(|| rejection.clone(), |member| Rejection::MemberRejected { member: member as u64 });
     outcomes.push(Outcome::Rejected(of_group));
@@ -115,12 +116,12 @@ fn run<S: RowSource + ?Sized>(
     rows.begin();
     // Deletes work in a full bucket, although their markers count.
     if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Put { .. })) {
-        if let Some(quota) = row.quota {
-            quota::check(quota, usage, quota::usage(rows, bucket)?)?;
+        if row.quota.is_some() || context.limits_usage() {
+            quota::check(context, LimitScope::Bucket(bucket), row.quota, usage, quota::usage(rows, bucket)?)?;
         }
         for (payer, before) in payers {
             let after = limit::usage(rows, payer)?;
-            limit::check(rows, payer, (before, after))?;
+            limit::check(rows, context, payer, before, after)?;
         }
     }
     if let Some(CommitToken { id, request }) = token {

@@ -90,7 +90,7 @@ fn add<S: RowSource + ?Sized>(
     insert(rows, id, row, configs)?;
     quota::add_bucket(rows, &owner)?;
     let cluster = rows.require::<ClusterRow>(&())?;
-    rows.put(&(), ClusterRow { buckets_created: cluster.buckets_created + 1, ..(*cluster).clone() })?;
+    rows.put(&(), ClusterRow { buckets_created: cluster.buckets_created.saturating_add(1), ..(*cluster).clone() })?;
     Ok(id)
 }
 

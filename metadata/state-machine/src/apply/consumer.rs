@@ -14,6 +14,7 @@ use cairn_core::BucketId;
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{bucket, history, session, target};
+use crate::arithmetic::{Arithmetic, total};
 use crate::operation::{ComparisonStep, ConsumerChange, PROGRESS_KEYS_MAX, Progress};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -83,7 +84,7 @@ pub(crate) fn configure<S: RowSource + ?Sized>(
             None if row.closed.is_some() => {}
             None => {
                 remove(rows, &id)?;
-                count -= 1;
+                count.decrease(1)?;
             }
         }
     }
@@ -221,7 +222,8 @@ fn advance<S: RowSource + ?Sized>(
         record_step(row, context, step)?;
     }
     if progress.gap {
-        (row.gaps, row.last_gap) = (row.gaps + 1, Some(context.time));
+        row.gaps.accumulate(1);
+        row.last_gap = Some(context.time);
         if row.is_replication() {
             require_repair(row, context, ComparisonCause::Gap);
         }
@@ -244,22 +246,22 @@ fn record_failures<S: RowSource + ?Sized>(
         return Err(Rejection::TooLarge.into());
     }
     let consumers = of_bucket(rows, id.0)?;
-    let of_others: u32 = consumers.iter().filter(|(other, _)| other != id).map(|(_, row)| row.failures).sum();
+    let of_others = total(consumers.iter().filter(|(other, _)| other != id).map(|(_, row)| row.failures))?;
     for key in succeeded {
         let at = FailureRow::id(id.0, &id.1, key);
         if rows.get::<FailureRow>(&at)?.is_some() {
             rows.remove::<FailureRow>(&at)?;
-            row.failures -= 1;
+            row.failures.decrease(1)?;
         }
     }
     for failure in failed {
         let at = FailureRow::id(id.0, &id.1, &failure.key);
         if rows.get::<FailureRow>(&at)?.is_none() {
-            if row.failures >= FAILURES_MAX || of_others + row.failures >= BUCKET_FAILURES_MAX {
-                row.unlisted_failures += 1;
+            if row.failures >= FAILURES_MAX || of_others.plus(row.failures)? >= BUCKET_FAILURES_MAX {
+                row.unlisted_failures.accumulate(1);
                 continue;
             }
-            row.failures += 1;
+            row.failures.increase(1)?;
         }
         rows.put(&at, FailureRow { time: context.time, reason: truncate(&failure.reason), ..failure.clone() })?;
     }
@@ -307,14 +309,14 @@ fn record_step(row: &mut ConsumerRow, context: &Context<'_>, step: &ComparisonSt
     let Some(pass) = row.comparison.as_mut().filter(|it| it.id == step.id && it.finished.is_none()) else {
         return Ok(());
     };
-    let mut bytes: usize = pass.differences.iter().map(|difference| difference.key.len()).sum();
+    let mut bytes = pass.differences.iter().map(|difference| difference.key.len()).sum::<usize>();
     for difference in &step.differences {
-        *match difference.kind {
-            DifferenceKind::Missing => &mut pass.missing,
-            DifferenceKind::Extra => &mut pass.extra,
-            DifferenceKind::Different => &mut pass.different,
-        } += 1;
-        pass.repaired += u64::from(difference.repaired);
+        match difference.kind {
+            DifferenceKind::Missing => pass.missing.accumulate(1),
+            DifferenceKind::Extra => pass.extra.accumulate(1),
+            DifferenceKind::Different => pass.different.accumulate(1),
+        }
+        pass.repaired.accumulate(u64::from(difference.repaired));
         let has_room =
             pass.differences.len() < DIFFERENCES_MAX && bytes + difference.key.len() <= DIFFERENCES_BYTES_MAX;
         if has_room && (!difference.repaired || pass.cause == ComparisonCause::Verify) {

@@ -7,10 +7,11 @@ use crate::apply::context::Context;
 use crate::apply::inline::Owner;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{extent, history, manifest, object, slice};
+use crate::arithmetic::total;
 use crate::operation::{ByteRange, NewContent, NewPlace};
 use crate::outcome::Rejection;
 use crate::rows::extent::INLINE_BYTES_MAX;
-use crate::rows::object::Content;
+use crate::rows::object::{Content, ExtentRange};
 use crate::rows::profile::ProfileId;
 use crate::rows::upload::UploadId;
 use crate::source::RowSource;
@@ -38,7 +39,7 @@ pub(crate) fn acquire<S: RowSource + ?Sized>(
                 return Err(malformed("too many extents for a version row"));
             }
             let inline = extents.iter().filter(|extent| matches!(extent.place, NewPlace::Inline(_)));
-            if inline.map(|extent| u64::from(extent.length)).sum::<u64>() > INLINE_TOTAL_MAX {
+            if total(inline.map(|extent| u64::from(extent.length)))? > INLINE_TOTAL_MAX {
                 return Err(malformed("too much inline data for one version"));
             }
             let (ranges, bytes) = extent::add(rows, context, extents, profile, Some(owner))?;
@@ -118,7 +119,7 @@ pub(crate) fn release_some<S: RowSource + ?Sized>(
 /// The size of a remainder from [`release_some`], given the original size.
 pub(crate) fn bytes_left(content: &Content, bytes: u64) -> u64 {
     match content {
-        Content::Ranges(ranges) => ranges.iter().map(|range| u64::from(range.length)).sum(),
+        Content::Ranges(ranges) => ExtentRange::total_length(ranges),
         Content::Manifest(_) => bytes,
     }
 }

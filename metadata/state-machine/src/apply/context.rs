@@ -89,6 +89,11 @@ impl<'a> Context<'a> {
         if self.machine_version >= RELEASE_0_2_VERSION { self.lock_time } else { self.time }
     }
 
+    /// Whether [`USAGE_BYTES_MAX`](crate::rows::bucket::USAGE_BYTES_MAX) applies.
+    pub(crate) fn limits_usage(&self) -> bool {
+        self.machine_version >= RELEASE_0_2_VERSION
+    }
+
     pub(crate) fn bucket(&self) -> BucketId {
         bucket_id_at(self.index, self.ordinal())
     }

@@ -11,6 +11,7 @@ use crate::apply::inline::Owner;
 use crate::apply::session::check_write;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{inline, stripe};
+use crate::arithmetic::Arithmetic;
 use crate::operation::{NewExtent, NewPlace};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
@@ -41,7 +42,7 @@ pub(crate) fn add<S: RowSource + ?Sized>(
     owner: Option<Owner<'_>>,
 ) -> Result<(Vec<ExtentRange>, u64), Stop> {
     let mut ranges = Vec::with_capacity(extents.len());
-    let mut bytes = 0;
+    let mut bytes = 0u64;
     for new in extents {
         if new.length == 0 || u64::from(new.length) > EXTENT_BYTES_MAX {
             return Err(malformed("the extent is empty or too long"));
@@ -71,7 +72,7 @@ pub(crate) fn add<S: RowSource + ?Sized>(
         }
         rows.put_at(&key, ExtentRow { place, length: new.length, references: 1, profile })?;
         ranges.push(ExtentRange { extent: new.id, offset: 0, length: new.length });
-        bytes += u64::from(new.length);
+        bytes.increase(u64::from(new.length))?;
     }
     Ok((ranges, bytes))
 }
@@ -87,7 +88,7 @@ fn check_bounds(shape: StripeShape, offset: u64, length: u32) -> Result<(), Stop
 pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, ranges: &[ExtentRange]) -> Result<(), Stop> {
     for range in ranges {
         let row = rows.require::<ExtentRow>(&range.extent)?;
-        let references = row.references.checked_add(1).ok_or(Rejection::TooLarge)?;
+        let references = row.references.plus(1)?;
         rows.put(&range.extent, ExtentRow { references, ..(*row).clone() })?;
     }
     Ok(())
@@ -98,11 +99,11 @@ pub(crate) fn inline_bytes<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     ranges: &[ExtentRange],
 ) -> Result<u64, Stop> {
-    let mut bytes = 0;
+    let mut bytes = 0u64;
     for range in ranges {
         let row = rows.require::<ExtentRow>(&range.extent)?;
         if let ExtentPlace::Inline { .. } = row.place {
-            bytes += u64::from(row.length);
+            bytes.increase(u64::from(row.length))?;
         }
     }
     Ok(bytes)
@@ -146,7 +147,7 @@ pub(crate) fn release<S: RowSource + ?Sized>(
     range: &ExtentRange,
 ) -> Result<(), Stop> {
     let row: Rc<ExtentRow> = rows.require::<ExtentRow>(&range.extent)?;
-    let references = row.references.checked_sub(1).expect("invariant 11: an extent counts every range that names it");
+    let references = row.references.minus(1)?;
     if references > 0 {
         return rows.put(&range.extent, ExtentRow { references, ..(*row).clone() });
     }

@@ -22,6 +22,7 @@ use crate::apply::session::can_commit;
 use crate::apply::stripe::change_ledger;
 use crate::apply::transaction::{Stop, Transaction, unknown};
 use crate::apply::{quarantine, recovery};
+use crate::arithmetic::Arithmetic;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::backup::{BackupRow, BackupTarget};
@@ -43,10 +44,10 @@ pub(crate) fn mark_garbage<S: RowSource + ?Sized>(
 ) -> Result<(), Stop> {
     rows.put(&GarbageKey { index: context.index, chunk }, GarbageRow { drive, bytes })?;
     change_ledger(rows, drive, |ledger| {
-        subtract(&mut ledger.chunks, 1);
-        subtract(&mut ledger.bytes, u64::from(bytes));
-        ledger.garbage_chunks += 1;
-        ledger.garbage_bytes += u64::from(bytes);
+        ledger.chunks.decrease(1)?;
+        ledger.bytes.decrease(u64::from(bytes))?;
+        ledger.garbage_chunks.increase(1)?;
+        ledger.garbage_bytes.increase(u64::from(bytes))
     })?;
     mark_spent(rows, chunk.write)
 }
@@ -80,7 +81,7 @@ pub(crate) fn condemn<S: RowSource + ?Sized>(
     if rows.get::<GarbageRow>(&key)?.is_none() {
         // The ledger never counted the orphan's bytes, so collection must not subtract any.
         rows.put(&key, GarbageRow { drive, bytes: 0 })?;
-        change_ledger(rows, drive, |ledger| ledger.garbage_chunks += 1)?;
+        change_ledger(rows, drive, |ledger| ledger.garbage_chunks.increase(1))?;
     }
     Ok(Outcome::Done)
 }
@@ -98,15 +99,11 @@ pub(crate) fn remove_collected<S: RowSource + ?Sized>(
         let Some(row) = rows.get::<GarbageRow>(key)? else { continue };
         rows.remove::<GarbageRow>(key)?;
         change_ledger(rows, row.drive, |ledger: &mut DriveLedgerRow| {
-            subtract(&mut ledger.garbage_chunks, 1);
-            subtract(&mut ledger.garbage_bytes, u64::from(row.bytes));
+            ledger.garbage_chunks.decrease(1)?;
+            ledger.garbage_bytes.decrease(u64::from(row.bytes))
         })?;
     }
     Ok(Outcome::Done)
-}
-
-fn subtract(count: &mut u64, by: u64) {
-    *count = count.checked_sub(by).expect("invariant 11: ledger counter underflow");
 }
 
 /// Garbage below this index is due. It is computed from rows alone, so all replicas agree.
@@ -182,6 +179,6 @@ impl Due {
             return LogIndex(0);
         };
         let passed = self.oldest_read.map_or(majority, |lowest| lowest.min(majority));
-        LogIndex(passed.0 + 1)
+        LogIndex(passed.0.saturating_add(1))
     }
 }

@@ -15,6 +15,7 @@ use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{bucket, migration, object};
+use crate::arithmetic::Arithmetic;
 use crate::operation::HistoryChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::past::{past_prefix, visible_from};
@@ -114,7 +115,7 @@ fn configure<S: RowSource + ?Sized>(
             _ => {}
         }
     }
-    if to.is_none() && history.is_some_and(|history| history.snapshots + history.pins > 0) {
+    if to.is_none() && history.is_some_and(|history| history.has_snapshots()) {
         return Err(Rejection::HistoryInUse.into());
     }
     update(rows, context, bucket, |history| history.settings = to)
@@ -220,7 +221,7 @@ pub(crate) fn readable_or_now<S: RowSource + ?Sized>(
         None => Ok(context.index),
         Some(index) if index >= context.index => Err(malformed("the index is in the future")),
         Some(index) if index >= history.horizon => Ok(index),
-        Some(index) if has_snapshot(rows, (bucket, &history), index..LogIndex(index.0 + 1))? => Ok(index),
+        Some(index) if has_snapshot(rows, (bucket, &history), index..LogIndex(index.0.plus(1)?))? => Ok(index),
         Some(_) => Err(Rejection::HistoryExpired { oldest: history.horizon }.into()),
     }
 }
@@ -230,7 +231,7 @@ fn has_snapshot<S: RowSource + ?Sized>(
     (bucket, history): (BucketId, &HistoryRow),
     indexes: Range<LogIndex>,
 ) -> Result<bool, Stop> {
-    if history.snapshots + history.pins == 0 {
+    if !history.has_snapshots() {
         return Ok(false);
     }
     let from = SnapshotRow::lookup_key(&(bucket, indexes.start, String::new()));
@@ -247,7 +248,7 @@ fn add_snapshot<S: RowSource + ?Sized>(
 ) -> Result<(), Stop> {
     let mut history = (*rows.require::<HistoryRow>(&bucket)?).clone();
     if is_pin(name) {
-        history.pins += 1;
+        history.pins.increase(1)?;
     } else {
         if rows.get::<SnapshotNameRow>(&(bucket, name.into()))?.is_some() {
             return Err(Rejection::NameTaken.into());
@@ -256,7 +257,7 @@ fn add_snapshot<S: RowSource + ?Sized>(
         if history.snapshots >= limit {
             return Err(Rejection::LimitExceeded { what: "snapshots of a bucket".into(), limit }.into());
         }
-        history.snapshots += 1;
+        history.snapshots.increase(1)?;
         rows.put(&(bucket, name.into()), SnapshotNameRow { index })?;
     }
     rows.put(&(bucket, index, name.into()), row)?;
@@ -269,14 +270,14 @@ fn remove_snapshot<S: RowSource + ?Sized>(
 ) -> Result<(), Stop> {
     let mut history = (*rows.require::<HistoryRow>(&bucket)?).clone();
     if is_pin(name) {
-        history.pins -= 1;
+        history.pins.decrease(1)?;
     } else {
-        history.snapshots -= 1;
+        history.snapshots.decrease(1)?;
         rows.remove::<SnapshotNameRow>(&(bucket, name.into()))?;
     }
     rows.remove::<SnapshotRow>(&(bucket, index, name.into()))?;
     // The rows that a later snapshot sees have not expired yet.
-    if index < history.horizon && !has_snapshot(rows, (bucket, &history), index..LogIndex(index.0 + 1))? {
+    if index < history.horizon && !has_snapshot(rows, (bucket, &history), index..LogIndex(index.0.plus(1)?))? {
         match &mut history.sweep {
             Some(sweep) => sweep.repeat = !sweep.next.is_empty(),
             None => history.sweep = Some(Sweep::default()),

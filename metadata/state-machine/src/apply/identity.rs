@@ -10,6 +10,7 @@ use minicbor::bytes::ByteVec;
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
+use crate::arithmetic::{OutOfRange, total};
 use crate::operation::IdentityChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
@@ -161,11 +162,11 @@ fn count<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, entity: &Entity, 
     let account = rows.get::<EntityRow>(&id)?.ok_or_else(|| unknown("account"))?;
     let mut counts = account.counts.ok_or_else(|| unknown("account"))?;
     let max = if id == ROOT { DEFAULT_ACCOUNT_ENTITIES_MAX } else { ACCOUNT_ENTITIES_MAX };
-    if delta > 0 && counts.iter().sum::<u64>() >= max {
+    if delta > 0 && total(counts)? >= max {
         return Err(limit("users, groups, roles and policies per account", max as usize));
     }
     let count = &mut counts[entity.kind() as usize];
-    *count = count.checked_add_signed(delta).expect("invariant 18: an account counts every entity");
+    *count = count.checked_add_signed(delta).ok_or(OutOfRange::Underflow)?;
     rows.put(&id, EntityRow { counts: Some(counts), ..(*account).clone() })
 }
 
@@ -173,8 +174,8 @@ fn count<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, entity: &Entity, 
 fn charge<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, entity: &Entity, sign: i64) -> Result<(), Stop> {
     let Some(id) = entity.charged_account() else { return Ok(()) };
     let account = rows.get::<EntityRow>(&id)?.ok_or_else(|| unknown("account"))?;
-    let bytes = account.bytes.checked_add_signed(sign * entity.encoded_len() as i64);
-    let bytes = bytes.expect("invariant 18: an account counts every entity");
+    let bytes = account.bytes.checked_add_signed(sign.saturating_mul(entity.encoded_len() as i64));
+    let bytes = bytes.ok_or(OutOfRange::Underflow)?;
     if bytes > ACCOUNT_BYTES_MAX as u64 {
         return Err(limit("bytes of users, groups, roles and policies per account", ACCOUNT_BYTES_MAX));
     }

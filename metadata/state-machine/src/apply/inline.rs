@@ -3,6 +3,7 @@
 use cairn_core::{BucketId, ExtentId, ObjectKey, VersionId};
 
 use crate::apply::transaction::{Stop, Transaction};
+use crate::arithmetic::Arithmetic;
 use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
 use crate::source::RowSource;
 
@@ -27,7 +28,7 @@ pub(crate) fn add<S: RowSource + ?Sized>(
     let encrypted = is_encrypted.then_some(true);
     rows.put(&extent, InlineExtentRow { bucket, key: key.clone(), version, part, encrypted })?;
     let ledger = rows.get::<InlineLedgerRow>(&())?.map_or_else(InlineLedgerRow::default, |ledger| *ledger);
-    rows.put(&(), InlineLedgerRow { extents: ledger.extents + 1, bytes: ledger.bytes + u64::from(length) })
+    rows.put(&(), InlineLedgerRow { extents: ledger.extents.plus(1)?, bytes: ledger.bytes.plus(length.into())? })
 }
 
 /// Removes an inline extent that was freed or moved into a stripe.
@@ -36,13 +37,12 @@ pub(crate) fn remove<S: RowSource + ?Sized>(
     extent: ExtentId,
     length: u32,
 ) -> Result<(), Stop> {
-    let underflow = "invariant 11: the ledger counts every inline extent";
     let ledger = *rows.require::<InlineLedgerRow>(&())?;
-    let extents = ledger.extents.checked_sub(1).expect(underflow);
-    let bytes = ledger.bytes.checked_sub(u64::from(length)).expect(underflow);
+    let extents = ledger.extents.minus(1)?;
+    let bytes = ledger.bytes.minus(u64::from(length))?;
     rows.remove::<InlineExtentRow>(&extent)?;
     if extents == 0 {
-        assert_eq!(bytes, 0, "{underflow}");
+        assert_eq!(bytes, 0, "invariant 11: the ledger counts every inline extent");
         rows.remove::<InlineLedgerRow>(&())
     } else {
         rows.put(&(), InlineLedgerRow { extents, bytes })

@@ -7,6 +7,7 @@
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{identity, quota};
+use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::{BucketRow, Quota, Usage};
 use crate::rows::identity::{EntityId, EntityKind, EntityRow};
@@ -63,13 +64,13 @@ pub(crate) fn usage<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, payer:
 /// Rejects a change that increases the usage of an account or user beyond its quota.
 pub(crate) fn check<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
     payer: EntityId,
-    (before, after): (Usage, Usage),
+    before: Usage,
+    after: Usage,
 ) -> Result<(), Stop> {
-    match rows.get::<LimitRow>(&payer)?.and_then(|limits| limits.quota.exceeded(before, after)) {
-        Some((limit, unit)) => Err(Rejection::quota_exceeded(LimitScope::Entity(payer), limit, unit).into()),
-        None => Ok(()),
-    }
+    let quota = rows.get::<LimitRow>(&payer)?.map(|limits| limits.quota);
+    quota::check(context, LimitScope::Entity(payer), quota, before, after)
 }
 
 /// The bucket's account and the writing user, if they have a ledger.
@@ -87,27 +88,31 @@ struct Charge {
 }
 
 impl Charges {
-    pub(crate) fn add(&mut self, payers: Payers, usage: Usage) {
-        payers.into_iter().flatten().for_each(|payer| self.of(payer).added += usage);
+    pub(crate) fn add(&mut self, payers: Payers, usage: Usage) -> Result<(), OutOfRange> {
+        payers.into_iter().flatten().try_for_each(|payer| self.of(payer).added.increase(usage))
     }
 
-    pub(crate) fn remove(&mut self, payers: Payers, usage: Usage) {
-        payers.into_iter().flatten().for_each(|payer| self.of(payer).removed += usage);
+    pub(crate) fn remove(&mut self, payers: Payers, usage: Usage) -> Result<(), OutOfRange> {
+        payers.into_iter().flatten().try_for_each(|payer| self.of(payer).removed.increase(usage))
     }
 
     fn of(&mut self, payer: EntityId) -> &mut Charge {
-        let at = self.0.iter().position(|charge| charge.payer == payer).unwrap_or_else(|| {
+        let at = self.0.iter().position(|charge| charge.payer == payer).unwrap_or(self.0.len());
+        if at == self.0.len() {
             self.0.push(Charge { payer, added: Usage::default(), removed: Usage::default() });
-            self.0.len() - 1
-        });
+        }
         &mut self.0[at]
     }
 
     /// Rejects the operation if it increases a usage beyond its quota.
-    pub(crate) fn check<S: RowSource + ?Sized>(&self, rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
+    pub(crate) fn check<S: RowSource + ?Sized>(
+        &self,
+        rows: &mut Transaction<'_, S>,
+        context: &Context<'_>,
+    ) -> Result<(), Stop> {
         for charge in &self.0 {
-            let change = charge.usage(rows)?;
-            check(rows, charge.payer, change)?;
+            let (before, after) = charge.usage(rows)?;
+            check(rows, context, charge.payer, before, after)?;
         }
         Ok(())
     }
@@ -127,10 +132,6 @@ impl Charge {
     /// The usage before and after the operation.
     fn usage<S: RowSource + ?Sized>(&self, rows: &mut Transaction<'_, S>) -> Result<(Usage, Usage), Stop> {
         let before = usage(rows, self.payer)?;
-        let change = |before: u64, added: u64, removed: u64| {
-            (before + added).checked_sub(removed).expect("invariant 11: accounts and users count all their data")
-        };
-        let bytes = change(before.bytes, self.added.bytes, self.removed.bytes);
-        Ok((before, Usage { bytes, objects: change(before.objects, self.added.objects, self.removed.objects) }))
+        Ok((before, before.plus(self.added)?.minus(self.removed)?))
     }
 }

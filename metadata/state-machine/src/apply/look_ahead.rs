@@ -18,7 +18,7 @@ use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow};
 use crate::rows::object::{Content, ExtentRange, ObjectRow};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
-use crate::rows::upload::{PartRow, UploadId, UploadRetirementRow};
+use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId, UploadRetirementRow};
 use crate::source::RowSource;
 
 /// About as many parts as one operation can release.
@@ -29,6 +29,7 @@ pub(crate) fn request_rows<S: RowSource + ?Sized>(source: &S, operation: &Operat
     match operation.unguarded() {
         Operation::CreateStripe { id, .. } => rows.request::<SpentWriteRow>(&id.0),
         Operation::PutObject { bucket, key, content, .. } => {
+            rows.request::<BucketUploadsRow>(bucket);
             rows.create_content(content);
             rows.release_object(rows.get(&(*bucket, key.clone())));
         }

@@ -17,6 +17,7 @@ use crate::apply::context::Context;
 use crate::apply::session::{check_alive, check_write};
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{content, extent, slice};
+use crate::arithmetic::{Arithmetic, total};
 use crate::operation::NewExtent;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
@@ -59,7 +60,7 @@ pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
     context.check_manifest_not_rejected(id)?;
     check_write(rows, id.0)?;
     let head = pending(rows, id, page)?;
-    let bytes = range.end - range.start;
+    let bytes = range.end.minus(range.start)?;
     let ranges = slice::resolve(rows, source, range, MANIFEST_PAGE_RANGES_MAX)?;
     extent::share(rows, &ranges)?;
     append(rows, id, head, ranges, bytes)
@@ -87,12 +88,13 @@ fn append<S: RowSource + ?Sized>(
     ranges: Vec<ExtentRange>,
     bytes: u64,
 ) -> Result<Outcome, Stop> {
-    let (page, total) = (head.pages, head.bytes + bytes);
+    let page = head.pages;
+    let total = head.bytes.plus(bytes)?;
     if total > OBJECT_BYTES_MAX {
         return Err(malformed("the maximum object size is exceeded"));
     }
     rows.put(&(id, page), ManifestPageRow { offset: head.bytes, ranges })?;
-    rows.put(&id, ManifestRow { pages: page + 1, bytes: total, ..head })?;
+    rows.put(&id, ManifestRow { pages: page.plus(1)?, bytes: total, ..head })?;
     Ok(Outcome::Done)
 }
 
@@ -124,7 +126,7 @@ pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: Ma
     let ManifestState::Referenced(references) = head.state else {
         panic!("invariant 11: a version refers to a manifest that is {:?}", head.state);
     };
-    let references = references.checked_add(1).ok_or(Rejection::TooLarge)?;
+    let references = references.plus(1)?;
     rows.put(&id, ManifestRow { state: ManifestState::Referenced(references), ..*head })
 }
 
@@ -134,7 +136,7 @@ pub(crate) fn release<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: 
     match head.state {
         ManifestState::Referenced(1) => retire(rows, id, *head),
         ManifestState::Referenced(references) if references > 1 => {
-            rows.put(&id, ManifestRow { state: ManifestState::Referenced(references - 1), ..*head })
+            rows.put(&id, ManifestRow { state: ManifestState::Referenced(references.minus(1)?), ..*head })
         }
         state => panic!("invariant 11: a version refers to a manifest that is {state:?}"),
     }
@@ -183,11 +185,11 @@ pub(crate) fn retire_page<S: RowSource + ?Sized>(
     if !released {
         return Ok(Outcome::Done);
     }
-    if page + 1 == head.pages {
+    if page.plus(1)? == head.pages {
         rows.remove::<ManifestRow>(&id)?;
         rows.remove::<RetirementRow>(&id)?;
     } else {
-        rows.put(&id, RetirementRow { next_page: page + 1 })?;
+        rows.put(&id, RetirementRow { next_page: page.plus(1)? })?;
     }
     Ok(Outcome::Done)
 }
@@ -206,7 +208,7 @@ fn release_ranges<S: RowSource + ?Sized>(
         rows.remove::<ManifestPageRow>(&(id, page))?;
         return Ok(true);
     }
-    let offset = row.offset + row.ranges[..done].iter().map(|range| u64::from(range.length)).sum::<u64>();
+    let offset = row.offset.plus(ExtentRange::total_length(&row.ranges[..done]))?;
     rows.put(&(id, page), ManifestPageRow { offset, ranges: row.ranges[done..].to_vec() })?;
     Ok(false)
 }
@@ -219,7 +221,7 @@ fn release_parts<S: RowSource + ?Sized>(
     page: u32,
 ) -> Result<bool, Stop> {
     let row = rows.require::<ManifestPartsRow>(&(id, page))?;
-    let end = row.offset + row.parts.iter().map(|part| part.size).sum::<u64>();
+    let end = row.offset.plus(total(row.parts.iter().map(|part| part.size))?)?;
     let mut rest = Vec::new();
     for (at, part) in row.parts.iter().enumerate() {
         if let Some(content) = content::release_some(rows, context, &part.content, row.weight())? {
@@ -234,7 +236,7 @@ fn release_parts<S: RowSource + ?Sized>(
         rows.remove::<ManifestPartsRow>(&(id, page))?;
         return Ok(true);
     }
-    let offset = end - rest.iter().map(|part| part.size).sum::<u64>();
+    let offset = end.minus(total(rest.iter().map(|part| part.size))?)?;
     rows.put(&(id, page), ManifestPartsRow { offset, parts: rest })?;
     Ok(false)
 }

@@ -33,6 +33,7 @@ use crate::apply::quota;
 use crate::apply::session::check_alive;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{bucket, capacity, clock, content};
+use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::operation::{Conditions, ImportPlace, NewContent, VersionChoice};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -68,7 +69,7 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     let mut object = ObjectUpdate::open(rows, bucket, key)?;
     check_conditions(rows, context, conditions, object.newest.as_deref())?;
     check_alive(rows, session)?;
-    object.recorder.admit()?;
+    object.recorder.admit(context)?;
     object.recorder.replica = conditions.replica;
     let event = match (upload, content) {
         (Some(_), _) => Event::CompleteUpload,
@@ -119,7 +120,7 @@ pub(crate) fn revert<S: RowSource + ?Sized>(
     let mut object = ObjectUpdate { by_rewind: true, ..ObjectUpdate::open(rows, bucket, key)? };
     let (newest, past) = (object.newest.clone(), wanted.and_then(ObjectRow::object));
     if !administrator && (past.is_some() || object.versioning != Versioning::Off) {
-        object.recorder.admit()?;
+        object.recorder.admit(context)?;
     }
     let mut acl = past.and_then(|(past, _)| past.acl.clone());
     if let Some(acl) = &mut acl
@@ -227,13 +228,13 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
         (VersionChoice::Newest, Versioning::Enabled | Versioning::Suspended) => {
             check_conditions(rows, context, conditions, object.newest.as_deref())?;
             capacity::admit_row(rows)?;
-            object.recorder.admit()?;
+            object.recorder.admit(context)?;
             let marker = object.add(rows, context, VersionKind::DeleteMarker, context.writer)?;
             // Deleting an object must work in a full bucket. Such a marker needs an object below it, which the quota
             // admitted, so these markers at most double the count. That also holds in an atomic group.
             if object.ledger.objects == object.before.objects {
-                quota::check_version(rows, bucket, object.quota, (&object.before, &object.ledger), None)?;
-                object.charges.check(rows)?;
+                quota::check_version(rows, context, bucket, object.quota, (&object.before, &object.ledger), None)?;
+                object.charges.check(rows, context)?;
             }
             (Event::DeleteMarker, marker)
         }
@@ -300,7 +301,7 @@ fn update_attributes<S: RowSource + ?Sized>(
     if row != *before {
         // In a bucket with history or a feed, every change adds rows, so only a bounded number is accepted when space is short.
         if !protects {
-            object.recorder.admit()?;
+            object.recorder.admit(context)?;
             if object.recorder.is_recording() {
                 capacity::admit_row(rows)?;
             }
@@ -457,9 +458,9 @@ impl<'k> ObjectUpdate<'k> {
         if context.group.is_some() {
             return Ok(());
         }
-        quota::check_version(rows, self.bucket, self.quota, (&self.before, &self.ledger), upload)?;
+        quota::check_version(rows, context, self.bucket, self.quota, (&self.before, &self.ledger), upload)?;
         // Completing an upload releases at least as much as it adds.
-        if upload.is_none() { self.charges.check(rows) } else { Ok(()) }
+        if upload.is_none() { self.charges.check(rows, context) } else { Ok(()) }
     }
 
     fn close<S: RowSource + ?Sized>(
@@ -516,22 +517,22 @@ impl<'k> ObjectUpdate<'k> {
                 older_null = None;
             }
             if replaced.object().is_some() {
-                self.ledger.objects -= 1;
+                self.ledger.objects.decrease(1)?;
             }
         }
         let is_ahead = |origin: &Origin| *origin != Origin::Changed(context.time);
         let origin = self.recorder.replica.map(Origin::Replica).or(self.changed_now(rows, context)?.filter(is_ahead));
         let row = ObjectRow { version, null, modified, kind, older_null, writer, since: None, origin };
-        self.ledger.objects += u64::from(row.object().is_some());
-        self.count(&row);
+        self.ledger.objects.increase(u64::from(row.object().is_some()))?;
+        self.count(&row)?;
         let summary = VersionSummary::of(&row);
         rows.put_at(&self.newest_key, row).map(|()| summary)
     }
 
-    fn count(&mut self, row: &ObjectRow) {
-        self.ledger.versions += 1;
-        self.ledger.bytes += row.usage().bytes;
-        self.charges.add([self.account, row.writer], row.usage());
+    fn count(&mut self, row: &ObjectRow) -> Result<(), OutOfRange> {
+        self.ledger.versions.increase(1)?;
+        self.ledger.bytes.increase(row.usage().bytes)?;
+        self.charges.add([self.account, row.writer], row.usage())
     }
 
     /// The table that a version was in when the operation began.
@@ -587,10 +588,9 @@ impl<'k> ObjectUpdate<'k> {
             }
         }
         self.key_changes.iter_mut().for_each(|changes| changes.remove(row.version));
-        self.charges.remove([self.account, row.writer], row.usage());
-        let underflow = "invariant 11: a bucket counts every version";
-        self.ledger.versions = self.ledger.versions.checked_sub(1).expect(underflow);
-        self.ledger.bytes = self.ledger.bytes.checked_sub(row.usage().bytes).expect(underflow);
+        self.charges.remove([self.account, row.writer], row.usage())?;
+        self.ledger.versions.decrease(1)?;
+        self.ledger.bytes.decrease(row.usage().bytes)?;
         self.recorder.save(rows, context, (row, self.place(row)), Fate::Removed)
     }
 
@@ -633,7 +633,7 @@ impl<'k> ObjectUpdate<'k> {
             return Ok(removed);
         }
         if row.object().is_some() {
-            self.ledger.objects -= 1;
+            self.ledger.objects.decrease(1)?;
         }
         let prefix = OlderVersionRow::prefix(self.bucket, self.key);
         // A bucket that was never versioned has no older versions.
@@ -648,7 +648,7 @@ impl<'k> ObjectUpdate<'k> {
         let next = &next.0;
         self.recorder.save(rows, context, (next, Place::Older), Fate::Kept)?;
         if next.object().is_some() {
-            self.ledger.objects += 1;
+            self.ledger.objects.increase(1)?;
         }
         let older_null = newest.older_null.filter(|&null| null != next.version);
         let origin = self.changed_now(rows, context)?;

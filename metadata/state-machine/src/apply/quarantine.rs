@@ -4,6 +4,7 @@ use cairn_core::{LogIndex, SessionId, WriteId};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
+use crate::arithmetic::Arithmetic;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::quarantine::{
     ENDED_SESSIONS_MAX, EndedSessionRow, EndedSessionSlotRow, QuarantineRow, first_counter_after_renewal,
@@ -18,7 +19,7 @@ pub(crate) fn record_end<S: RowSource + ?Sized>(
     session: &SessionRow,
     by_itself: bool,
 ) -> Result<(), Stop> {
-    let unseen_from = first_counter_after_renewal(session.registered, LogIndex(session.renewed.0 + 1));
+    let unseen_from = first_counter_after_renewal(session.registered, LogIndex(session.renewed.0.plus(1)?));
     let row = EndedSessionRow {
         registered: session.registered,
         settled_below: if by_itself { u64::MAX } else { session.write_watermark },
@@ -82,7 +83,7 @@ fn remember<S: RowSource + ?Sized>(
             rows.remove::<EndedSessionRow>(&oldest.session)?;
         }
         rows.put(&state.next_slot, EndedSessionSlotRow { session })?;
-        rows.put(&(), QuarantineRow { next_slot: (state.next_slot + 1) % ENDED_SESSIONS_MAX, ..state })?;
+        rows.put(&(), QuarantineRow { next_slot: state.next_slot.plus(1)? % ENDED_SESSIONS_MAX, ..state })?;
     }
     rows.put(&session, row)
 }

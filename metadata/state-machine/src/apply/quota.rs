@@ -9,14 +9,19 @@
 //! A bucket that is over a lowered quota therefore still accepts deletes and smaller replacements. Completing an upload
 //! only moves its parts from one term to the other, so it is never rejected.
 //!
+//! From version 11, [`USAGE_BYTES_MAX`] applies by the same rule, with or without a quota.
+//!
 //! The number of buckets that an account owns is limited in the same way.
 
 use cairn_core::BucketId;
 
+use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
+use crate::arithmetic::Arithmetic;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
-use crate::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Usage};
+use crate::rows::bucket::{BucketLedgerRow, BucketRow, Quota, USAGE_BYTES_MAX, Usage};
+use crate::rows::limit::LimitScope;
 use crate::rows::owner::{DEFAULT_OWNER, EVERY_OWNER, OwnerRow};
 use crate::rows::upload::{BucketUploadsRow, UploadId, UploadLedgerRow};
 use crate::source::RowSource;
@@ -34,40 +39,65 @@ pub(crate) fn set<S: RowSource + ?Sized>(
 
 pub(crate) fn usage<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, bucket: BucketId) -> Result<Usage, Stop> {
     let uploads = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |row| *row);
-    Ok(Usage::of(&*rows.require::<BucketLedgerRow>(&bucket)?, &uploads))
+    Ok(Usage::checked_of(&*rows.require::<BucketLedgerRow>(&bucket)?, &uploads)?)
 }
 
-pub(crate) fn check(quota: Quota, before: Usage, after: Usage) -> Result<(), Stop> {
-    quota.exceeded(before, after).map_or(Ok(()), |(limit, unit)| Err(Rejection::QuotaExceeded { limit, unit }.into()))
+/// Rejects a change that increases the usage of a bucket, account or user beyond its quota or beyond the implicit one.
+pub(crate) fn check(
+    context: &Context<'_>,
+    scope: LimitScope,
+    quota: Option<Quota>,
+    before: Usage,
+    after: Usage,
+) -> Result<(), Stop> {
+    if context.limits_usage() && after.bytes > before.bytes.max(USAGE_BYTES_MAX) {
+        return Err(Rejection::usage_limit_exceeded(scope).into());
+    }
+    match quota.and_then(|quota| quota.exceeded(before, after)) {
+        Some((limit, unit)) => Err(Rejection::quota_exceeded(scope, limit, unit).into()),
+        None => Ok(()),
+    }
 }
 
 /// Checks the quota after a version or delete marker was counted. `upload_id` is the upload that it completes, if any.
 pub(crate) fn check_version<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
     bucket: BucketId,
     quota: Option<Quota>,
     (before, after): (&BucketLedgerRow, &BucketLedgerRow),
     upload_id: Option<UploadId>,
 ) -> Result<(), Stop> {
-    let Some(quota) = quota else { return Ok(()) };
+    // A read counts against the operation's budget, so an entry of an earlier version must not make it.
+    if quota.is_none() && !context.limits_usage() {
+        return Ok(());
+    }
     let uploads = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |row| *row);
     let remaining = match upload_id {
-        Some(upload) => uploads.without(&*rows.require::<UploadLedgerRow>(&upload)?),
+        Some(upload) => uploads.without(&*rows.require::<UploadLedgerRow>(&upload)?)?,
         None => uploads,
     };
-    check(quota, Usage::of(before, &uploads), Usage::of(after, &remaining))
+    let before = Usage::checked_of(before, &uploads)?;
+    let after = Usage::checked_of(after, &remaining)?;
+    check(context, LimitScope::Bucket(bucket), quota, before, after)
 }
 
 /// Checks the quota after an upload or part was counted.
 pub(crate) fn check_uploads<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
     bucket: BucketId,
     before: &BucketUploadsRow,
     after: &BucketUploadsRow,
 ) -> Result<(), Stop> {
-    let Some(quota) = rows.require::<BucketRow>(&bucket)?.quota else { return Ok(()) };
+    let quota = rows.require::<BucketRow>(&bucket)?.quota;
+    if quota.is_none() && !context.limits_usage() {
+        return Ok(());
+    }
     let ledger = rows.require::<BucketLedgerRow>(&bucket)?;
-    check(quota, Usage::of(&ledger, before), Usage::of(&ledger, after))
+    let before = Usage::checked_of(&ledger, before)?;
+    let after = Usage::checked_of(&ledger, after)?;
+    check(context, LimitScope::Bucket(bucket), quota, before, after)
 }
 
 /// Sets or removes the bucket limit of one owner, or of [`EVERY_OWNER`]. Existing buckets stay.
@@ -90,12 +120,12 @@ pub(crate) fn add_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, o
     if row.buckets >= limit && owner != DEFAULT_OWNER {
         return Err(Rejection::TooManyBuckets { limit }.into());
     }
-    put_owner_row(rows, owner, OwnerRow { buckets: row.buckets + 1, ..row })
+    put_owner_row(rows, owner, OwnerRow { buckets: row.buckets.plus(1)?, ..row })
 }
 
 pub(crate) fn remove_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str) -> Result<(), Stop> {
     let row = owner_row(rows, owner)?;
-    let buckets = row.buckets.checked_sub(1).expect("invariant 11: an owner counts every bucket");
+    let buckets = row.buckets.minus(1)?;
     put_owner_row(rows, owner, OwnerRow { buckets, ..row })
 }
 

@@ -50,9 +50,9 @@ pub(crate) fn apply_proposal<S: RowSource + ?Sized>(
         }
         Err(Stop::Rejected(rejection)) => return Ok(reject_all(proposal, &rejection)),
     }
-    let outcomes = apply_all(rows, context, proposal)?;
+    let mut outcomes = apply_all(rows, context, proposal)?;
     rows.begin();
-    match store(rows, request, &outcomes) {
+    match store(rows, request, &mut outcomes) {
         Ok(()) => rows.commit(),
         Err(Stop::Rows(error)) => return Err(error),
         Err(Stop::Rejected(rejection)) => unreachable!("one slot row is within the operation limits: {rejection}"),
@@ -91,7 +91,7 @@ fn admit<S: RowSource + ?Sized>(
         return Err(malformed("the request number is below its own lowest pending number"));
     }
     let completed_below = row.completed_below.max(lowest_pending);
-    if number < row.completed_below || number - completed_below >= SESSION_SLOTS {
+    if number.checked_sub(completed_below).is_none_or(|ahead| ahead >= SESSION_SLOTS) {
         return Err(Rejection::OutsideWindow.into());
     }
     let key = SlotRow::key(&(session, slot(number)));
@@ -109,18 +109,24 @@ fn admit<S: RowSource + ?Sized>(
 
 /// Stores the outcomes, unless the request ended its own session.
 ///
-/// The row is bounded by 4,096 outcomes of less than 200 bytes each; about 20 bytes is typical.
+/// An outcome has about 20 bytes, but a rejection can quote names. If the row would be too large, the rejections lose their reasons.
 fn store<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     request: RequestId,
-    outcomes: &[Outcome],
+    outcomes: &mut [Outcome],
 ) -> Result<(), Stop> {
     if rows.get::<SessionRow>(&request.session)?.is_none() {
         return Ok(());
     }
     let mut bytes = Vec::with_capacity(32 * outcomes.len());
-    write_cbor(&outcomes, &mut bytes);
-    assert!(bytes.len() < OPERATION_BYTES_MAX - 64, "{} outcomes must fit in one row", outcomes.len());
+    write_cbor(&&*outcomes, &mut bytes);
+    if bytes.len() >= OPERATION_BYTES_MAX - 64 {
+        for outcome in outcomes.iter_mut().filter(|outcome| matches!(outcome, Outcome::Rejected(_))) {
+            *outcome = Outcome::Rejected(Rejection::TooLarge);
+        }
+        bytes.clear();
+        write_cbor(&&*outcomes, &mut bytes);
+    }
     let row = SlotRow { number: request.number, outcomes: ByteVec::from(bytes) };
     rows.put(&(request.session, slot(request.number)), row)
 }

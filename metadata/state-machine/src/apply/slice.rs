@@ -5,6 +5,7 @@
 use core::ops::Range;
 
 use crate::apply::transaction::{Stop, Tabled, Transaction};
+use crate::arithmetic::Arithmetic;
 use crate::outcome::Rejection;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow};
 use crate::rows::object::{Content, ExtentRange};
@@ -17,10 +18,10 @@ pub(crate) fn resolve<S: RowSource + ?Sized>(
     range: Range<u64>,
     limit: usize,
 ) -> Result<Vec<ExtentRange>, Stop> {
-    let bytes = range.end - range.start;
+    let bytes = range.end.minus(range.start)?;
     let mut found = RangeCollector { range, ranges: Vec::new(), limit };
     found.in_content(rows, content, 0)?;
-    let covered: u64 = found.ranges.iter().map(|range| u64::from(range.length)).sum();
+    let covered = ExtentRange::total_length(&found.ranges);
     assert_eq!(covered, bytes, "invariant 4: content covers its recorded size");
     Ok(found.ranges)
 }
@@ -64,10 +65,10 @@ impl RangeCollector {
         let first = find_page(rows, id, pages, wanted, |page: &ManifestPageRow| page.offset)?;
         for number in first..pages {
             let page = rows.require::<ManifestPageRow>(&(id, number))?;
-            if at + page.offset >= self.range.end {
+            if at.plus(page.offset)? >= self.range.end {
                 break;
             }
-            self.in_ranges(&page.ranges, at + page.offset)?;
+            self.in_ranges(&page.ranges, at.plus(page.offset)?)?;
         }
         Ok(())
     }
@@ -83,15 +84,15 @@ impl RangeCollector {
         let first = find_page(rows, id, pages, wanted, |page: &ManifestPartsRow| page.offset)?;
         for number in first..pages {
             let page = rows.require::<ManifestPartsRow>(&(id, number))?;
-            let mut begin = at + page.offset;
+            let mut begin = at.plus(page.offset)?;
             for part in &page.parts {
                 if begin >= self.range.end {
                     return Ok(());
                 }
-                if begin + part.size > self.range.start {
+                if begin.plus(part.size)? > self.range.start {
                     self.in_content(rows, &part.content, begin)?;
                 }
-                begin += part.size;
+                begin.increase(part.size)?;
             }
         }
         Ok(())
@@ -99,7 +100,7 @@ impl RangeCollector {
 
     fn in_ranges(&mut self, ranges: &[ExtentRange], mut at: u64) -> Result<(), Stop> {
         for range in ranges {
-            let end = at + u64::from(range.length);
+            let end = at.plus(range.length.into())?;
             let (from, to) = (at.max(self.range.start), end.min(self.range.end));
             if from < to {
                 if self.ranges.len() == self.limit {
@@ -108,8 +109,8 @@ impl RangeCollector {
                 let to_u32 = |length: u64| u32::try_from(length).expect("bounded by the extent length");
                 self.ranges.push(ExtentRange {
                     extent: range.extent,
-                    offset: range.offset + to_u32(from - at),
-                    length: to_u32(to - from),
+                    offset: range.offset.plus(to_u32(from.minus(at)?))?,
+                    length: to_u32(to.minus(from)?),
                 });
             }
             at = end;
@@ -127,8 +128,8 @@ fn find_page<R: Tabled<Key = (ManifestId, u32)>, S: RowSource + ?Sized>(
     offset: impl Fn(&R) -> u64,
 ) -> Result<u32, Stop> {
     let (mut low, mut high) = (0, pages);
-    while high - low > 1 {
-        let middle = low + (high - low) / 2;
+    while high.minus(low)? > 1 {
+        let middle = u32::midpoint(low, high);
         if offset(&*rows.require::<R>(&(id, middle))?) <= at { low = middle } else { high = middle }
     }
     Ok(low)

@@ -23,6 +23,7 @@ use crate::apply::context::Context;
 use crate::apply::garbage::{mark_garbage, mark_spent};
 use crate::apply::session::check_write;
 use crate::apply::transaction::{Stop, Transaction, malformed};
+use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::batch::TIERS_VERSION;
 use crate::operation::Operation;
 use crate::outcome::{Outcome, Rejection};
@@ -48,8 +49,8 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     }
     for placed in positions {
         change_ledger(rows, placed.drive, |ledger| {
-            ledger.chunks += 1;
-            ledger.bytes += u64::from(shape.chunk_bytes);
+            ledger.chunks.increase(1)?;
+            ledger.bytes.increase(u64::from(shape.chunk_bytes))
         })?;
     }
     rows.put(&id, StripeRow { shape, positions: positions.to_vec(), profile: None })?;
@@ -177,7 +178,7 @@ pub(crate) fn add_extent<S: RowSource + ?Sized>(
     if live.extents as usize >= STRIPE_EXTENTS_MAX {
         return Err(malformed("too many extents in one stripe"));
     }
-    rows.put(&id, StripeLiveRow { extents: live.extents + 1, bytes: live.bytes + u64::from(length) })
+    rows.put(&id, StripeLiveRow { extents: live.extents.plus(1)?, bytes: live.bytes.plus(length.into())? })
 }
 
 /// Removes a live extent. The last one drops the stripe, unless the stripe is still open.
@@ -188,8 +189,8 @@ pub(crate) fn release_extent<S: RowSource + ?Sized>(
     length: u32,
 ) -> Result<(), Stop> {
     let live = rows.require::<StripeLiveRow>(&id)?;
-    let extents = live.extents.checked_sub(1).expect("invariant 11: a stripe counts all of its live extents");
-    let bytes = live.bytes.checked_sub(u64::from(length)).expect("invariant 11: a stripe counts all of its live bytes");
+    let extents = live.extents.minus(1)?;
+    let bytes = live.bytes.minus(u64::from(length))?;
     if extents == 0 && !context.is_open(id) {
         assert_eq!(bytes, 0, "invariant 11: a stripe without live extents has no live bytes");
         return drop_stripe(rows, context, id);
@@ -200,10 +201,10 @@ pub(crate) fn release_extent<S: RowSource + ?Sized>(
 pub(crate) fn change_ledger<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     drive: DriveId,
-    change: impl FnOnce(&mut DriveLedgerRow),
+    change: impl FnOnce(&mut DriveLedgerRow) -> Result<(), OutOfRange>,
 ) -> Result<(), Stop> {
     let mut ledger = *rows.require::<DriveLedgerRow>(&drive)?;
-    change(&mut ledger);
+    change(&mut ledger)?;
     rows.put(&drive, ledger)
 }
 
@@ -212,12 +213,12 @@ pub(crate) fn change_profile_ledger<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     stripe: &StripeRow,
-    change: fn(&mut ProfileLedgerRow, StripeShape),
+    change: fn(&mut ProfileLedgerRow, StripeShape) -> Result<(), OutOfRange>,
 ) -> Result<(), Stop> {
     // The read counts against the operation's budget, so an entry of an earlier version must not make it.
     let Some(profile) = stripe.profile.filter(|_| context.machine_version >= TIERS_VERSION) else { return Ok(()) };
     let Some(mut ledger) = rows.get::<ProfileLedgerRow>(&profile)?.as_deref().copied() else { return Ok(()) };
-    change(&mut ledger, stripe.shape);
+    change(&mut ledger, stripe.shape)?;
     rows.put(&profile, ledger)
 }
 
@@ -249,8 +250,8 @@ pub(crate) fn move_position<S: RowSource + ?Sized>(
     positions[position as usize] = to;
     rows.put(&id, StripeRow { positions, ..(*row).clone() })?;
     change_ledger(rows, to.drive, |ledger| {
-        ledger.chunks += 1;
-        ledger.bytes += u64::from(row.shape.chunk_bytes);
+        ledger.chunks.increase(1)?;
+        ledger.bytes.increase(u64::from(row.shape.chunk_bytes))
     })?;
     let old = ChunkName { stripe: id, position, write: from.write };
     mark_garbage(rows, context, old, from.drive, row.shape.chunk_bytes)?;

@@ -2,6 +2,7 @@
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
+use crate::arithmetic::Arithmetic;
 use crate::operation::TargetChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Table;
@@ -78,7 +79,7 @@ pub(crate) fn acquire<S: RowSource + ?Sized>(
             Rejection::LimitExceeded { what: "buckets of a target".into(), limit: TARGET_USERS_MAX.into() }.into()
         );
     }
-    rows.put(name, TargetRow { users: row.users + 1, ..(*row).clone() })
+    rows.put(name, TargetRow { users: row.users.plus(1)?, ..(*row).clone() })
 }
 
 /// Reserves an acquired S3 target for a bucket's replica.
@@ -101,6 +102,6 @@ pub(crate) fn reserve<S: RowSource + ?Sized>(
 
 pub(crate) fn release<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, name: &String) -> Result<(), Stop> {
     let row = rows.require::<TargetRow>(name)?;
-    let users = row.users.checked_sub(1).expect("invariant 11: a target counts every user");
+    let users = row.users.minus(1)?;
     rows.put(name, TargetRow { users, ..(*row).clone() })
 }

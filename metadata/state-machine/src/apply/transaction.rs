@@ -16,6 +16,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use crate::apply::table::TableRows;
+use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::operation::{OPERATION_BYTES_MAX, OPERATION_ROWS_MAX};
 use crate::outcome::Rejection;
 use crate::row::{Row, prefix_end};
@@ -64,6 +65,12 @@ pub(crate) enum Stop {
 impl From<Rejection> for Stop {
     fn from(rejection: Rejection) -> Self {
         Self::Rejected(rejection)
+    }
+}
+
+impl From<OutOfRange> for Stop {
+    fn from(error: OutOfRange) -> Self {
+        Self::Rejected(error.into())
     }
 }
 
@@ -227,7 +234,7 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
 
     /// Starts the next operation with a fresh budget.
     pub(crate) fn begin(&mut self) {
-        self.operation += 1;
+        self.operation.accumulate(1);
         self.rows = 0;
         self.bytes = 0;
     }
@@ -356,7 +363,7 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
     pub(crate) fn keys<R: Tabled>(&mut self, prefix: &[u8], limit: usize) -> Result<Vec<Bytes>, Stop> {
         let present = R::of(&self.tables).cached(prefix, prefix).filter(|(_, entry)| entry.row.is_some());
         let mut keys: Vec<Bytes> = present.map(|(key, _)| key.clone()).take(limit).collect();
-        let base = self.scan_uncached::<R, _>(prefix, prefix, limit - keys.len(), |_| ())?;
+        let base = self.scan_uncached::<R, _>(prefix, prefix, limit.minus(keys.len())?, |_| ())?;
         keys.extend(base.into_iter().map(|(key, ())| key));
         Ok(keys)
     }

@@ -19,6 +19,7 @@ use crate::apply::manifest;
 use crate::apply::session::{check_alive, check_write};
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{content, extent, object, quota};
+use crate::arithmetic::Arithmetic;
 use crate::operation::{ByteRange, CompletedPart, Conditions, NewContent};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
@@ -55,14 +56,14 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     let upload = UploadId(context.version());
     check_completable(&row, upload)?;
     let mut charges = Charges::default();
-    charges.add([bucket_row.charged_account(), row.writer], UploadLedgerRow::default().usage());
-    charges.check(rows)?;
+    charges.add([bucket_row.charged_account(), row.writer], UploadLedgerRow::default().usage())?;
+    charges.check(rows, context)?;
     charges.record(rows)?;
     rows.put(&(bucket, key.clone(), upload), row)?;
     rows.put(&upload, UploadLedgerRow::default())?;
     let ledger = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |ledger| *ledger);
-    let counted = BucketUploadsRow { uploads: ledger.uploads + 1, ..ledger };
-    quota::check_uploads(rows, bucket, &ledger, &counted)?;
+    let counted = BucketUploadsRow { uploads: ledger.uploads.plus(1)?, ..ledger };
+    quota::check_uploads(rows, context, bucket, &ledger, &counted)?;
     rows.put(&bucket, counted)?;
     Ok(Outcome::UploadCreated(upload))
 }
@@ -114,23 +115,22 @@ pub(crate) fn put_part<S: RowSource + ?Sized>(
     let mut bucket_uploads = *rows.require::<BucketUploadsRow>(&bucket)?;
     let before = bucket_uploads;
     let (payers, mut charges) = ([rows.require::<BucketRow>(&bucket)?.charged_account(), writer], Charges::default());
-    charges.add(payers, Usage { bytes: size, objects: 1 });
-    let underflow = "invariant 11: an upload counts every part";
+    charges.add(payers, Usage { bytes: size, objects: 1 })?;
     if let Some(replaced) = rows.get::<PartRow>(&(upload, number))? {
         content::release(rows, context, &replaced.content)?;
-        charges.remove(payers, Usage { bytes: replaced.size, objects: 1 });
-        ledger.parts = ledger.parts.checked_sub(1).expect(underflow);
+        charges.remove(payers, Usage { bytes: replaced.size, objects: 1 })?;
+        ledger.parts.decrease(1)?;
         ledger.replaced = Some(ReplacingPart { number, version: context.version() });
-        ledger.bytes = ledger.bytes.checked_sub(replaced.size).expect(underflow);
-        bucket_uploads.parts = bucket_uploads.parts.checked_sub(1).expect(underflow);
-        bucket_uploads.bytes = bucket_uploads.bytes.checked_sub(replaced.size).expect(underflow);
+        ledger.bytes.decrease(replaced.size)?;
+        bucket_uploads.parts.decrease(1)?;
+        bucket_uploads.bytes.decrease(replaced.size)?;
     }
-    ledger.parts += 1;
-    ledger.bytes += size;
-    bucket_uploads.bytes += size;
-    bucket_uploads.parts += 1;
-    quota::check_uploads(rows, bucket, &before, &bucket_uploads)?;
-    charges.check(rows)?;
+    ledger.parts.increase(1)?;
+    ledger.bytes.increase(size)?;
+    bucket_uploads.bytes.increase(size)?;
+    bucket_uploads.parts.increase(1)?;
+    quota::check_uploads(rows, context, bucket, &before, &bucket_uploads)?;
+    charges.check(rows, context)?;
     charges.record(rows)?;
     let (version, modified) = (context.version(), context.time);
     rows.put(&(upload, number), PartRow { version, modified, size, md5, checksum: checksum.cloned(), content })?;
@@ -187,8 +187,9 @@ pub(crate) fn add_parts_page<S: RowSource + ?Sized>(
         let part = rows.get::<PartRow>(&(upload, number))?.filter(|part| part.version == version);
         let part = part.ok_or(Rejection::PartChanged { number })?;
         content::share(rows, &part.content)?;
-        total += part.size;
-        (summary.count, summary.last) = (summary.count + 1, number);
+        total.increase(part.size)?;
+        summary.count.increase(1)?;
+        summary.last = number;
         let PartRow { size, checksum, content, .. } = (*part).clone();
         parts.push(ManifestPart { number, size, checksum, content });
     }
@@ -196,7 +197,7 @@ pub(crate) fn add_parts_page<S: RowSource + ?Sized>(
         return Err(malformed("the maximum object size is exceeded"));
     }
     rows.put(&(id, page), ManifestPartsRow { offset: head.bytes, parts })?;
-    rows.put(&id, ManifestRow { pages: page + 1, bytes: total, parts: Some(summary), ..head })?;
+    rows.put(&id, ManifestRow { pages: page.plus(1)?, bytes: total, parts: Some(summary), ..head })?;
     Ok(Outcome::Done)
 }
 
@@ -258,7 +259,7 @@ pub(crate) fn retire<S: RowSource + ?Sized>(
                 break;
             }
         }
-        next = number + 1;
+        next = number.plus(1)?;
     }
     assert!(progress, "one part always fits an operation");
     rows.put(&upload, UploadRetirementRow { next_part: next })?;
@@ -297,11 +298,11 @@ fn end<S: RowSource + ?Sized>(
     upload: UploadId,
 ) -> Result<(), Stop> {
     let ledger = *rows.require::<UploadLedgerRow>(&upload)?;
-    let bucket_uploads = rows.require::<BucketUploadsRow>(&bucket)?.without(&ledger);
+    let bucket_uploads = rows.require::<BucketUploadsRow>(&bucket)?.without(&ledger)?;
     let name = (bucket, key.clone(), upload);
     let payers = [rows.require::<BucketRow>(&bucket)?.charged_account(), rows.require::<UploadRow>(&name)?.writer];
     let mut charges = Charges::default();
-    charges.remove(payers, ledger.usage());
+    charges.remove(payers, ledger.usage())?;
     charges.record(rows)?;
     rows.remove::<UploadRow>(&name)?;
     rows.remove::<UploadLedgerRow>(&upload)?;

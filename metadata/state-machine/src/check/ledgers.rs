@@ -42,7 +42,9 @@ pub(super) fn usage_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>)
     let mut counted: BTreeMap<EntityId, Usage> = BTreeMap::new();
     let mut count = |bucket: BucketId, writer: Option<EntityId>, bytes: u64| {
         for payer in rows.buckets.get(&bucket).and_then(BucketRow::charged_account).into_iter().chain(writer) {
-            *counted.entry(payer).or_default() += Usage { bytes, objects: 1 };
+            let usage = counted.entry(payer).or_default();
+            usage.bytes += bytes;
+            usage.objects += 1;
         }
     };
     for (bucket, row) in rows.versions() {

@@ -3,12 +3,17 @@
 use cairn_core::{BucketId, BucketName, LogIndex, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
+use crate::arithmetic::{Arithmetic, OutOfRange, total};
 use crate::outcome::QuotaUnit;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::identity::EntityId;
 use crate::rows::limit::RateLimit;
 use crate::rows::lock::BucketLock;
 use crate::rows::upload::BucketUploadsRow;
+
+/// The implicit quota of every bucket, user and account: 16 PiB. Copies and forks share their data, so the drives do not bound a
+/// ledger. A total over several ledgers can still exceed 64 bits, and must saturate.
+pub const USAGE_BYTES_MAX: u64 = 1 << 54;
 
 /// A byte quota without an object quota allows one object per this many bytes, so that empty objects are limited too.
 const BYTES_PER_IMPLIED_OBJECT: u64 = 512;
@@ -85,16 +90,31 @@ pub struct Usage {
     pub objects: u64,
 }
 
-impl core::ops::AddAssign for Usage {
-    fn add_assign(&mut self, other: Self) {
-        self.bytes += other.bytes;
-        self.objects += other.objects;
+impl Arithmetic for Usage {
+    fn plus(self, other: Self) -> Result<Self, OutOfRange> {
+        Ok(Self { bytes: self.bytes.plus(other.bytes)?, objects: self.objects.plus(other.objects)? })
+    }
+
+    fn minus(self, other: Self) -> Result<Self, OutOfRange> {
+        Ok(Self { bytes: self.bytes.minus(other.bytes)?, objects: self.objects.minus(other.objects)? })
+    }
+
+    fn accumulate(&mut self, other: Self) {
+        self.bytes.accumulate(other.bytes);
+        self.objects.accumulate(other.objects);
     }
 }
 
 impl Usage {
+    /// The usage of a bucket, for reports. It saturates.
     pub fn of(ledger: &BucketLedgerRow, uploads: &BucketUploadsRow) -> Self {
-        Self { bytes: ledger.bytes + uploads.bytes, objects: ledger.versions + uploads.uploads + uploads.parts }
+        let objects = ledger.versions.saturating_add(uploads.uploads).saturating_add(uploads.parts);
+        Self { bytes: ledger.bytes.saturating_add(uploads.bytes), objects }
+    }
+
+    pub(crate) fn checked_of(ledger: &BucketLedgerRow, uploads: &BucketUploadsRow) -> Result<Self, OutOfRange> {
+        let objects = total([ledger.versions, uploads.uploads, uploads.parts])?;
+        Ok(Self { bytes: ledger.bytes.plus(uploads.bytes)?, objects })
     }
 }
 

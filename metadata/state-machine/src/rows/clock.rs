@@ -153,8 +153,8 @@ impl ClockRow {
         let unmerged = self.corrections.iter_mut().rev().take(CORRECTIONS_MAX - 1);
         for step in unmerged.take_while(|it| it.date > date).filter_map(|it| it.shift.step.as_mut()) {
             let withdrawn = excess.min(*step);
-            *step -= withdrawn;
-            excess -= withdrawn;
+            *step = step.saturating_sub(withdrawn);
+            excess = excess.saturating_sub(withdrawn);
         }
     }
 

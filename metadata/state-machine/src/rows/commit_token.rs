@@ -53,7 +53,7 @@ impl CommitTokenRow {
     /// The hours under which a recent token can be filed, newest first. The date may have stepped since: away from the confirmed
     /// time, or with a correction.
     pub fn recent_hours(clock: &ClockRow, date: WallTime, confirmed: WallTime) -> impl Iterator<Item = u64> + use<> {
-        let recent = clock.corrections.iter().filter(|it| Self::hour(it.date) + 1 >= Self::hour(date));
+        let recent = clock.corrections.iter().filter(|it| Self::hour(it.date).saturating_add(1) >= Self::hour(date));
         let hours = recent.map(|it| it.previous).chain([date, confirmed]).map(Self::hour);
         hours.flat_map(|hour| [hour, hour.saturating_sub(1)]).collect::<BTreeSet<_>>().into_iter().rev()
     }
@@ -65,7 +65,8 @@ impl CommitTokenRow {
         date: WallTime,
         confirmed: WallTime,
     ) -> Result<Option<Self>, RowError> {
-        let mut hours = Self::recent_hours(&ClockRow::read(rows)?, date, confirmed).chain([Self::hour(date) + 1]);
+        let mut hours =
+            Self::recent_hours(&ClockRow::read(rows)?, date, confirmed).chain([Self::hour(date).saturating_add(1)]);
         hours.find_map(|hour| Self::get(rows, &(hour, id)).transpose()).transpose()
     }
 }

@@ -218,8 +218,8 @@ impl Row for ConsumerRow {
 
     fn weight(&self) -> usize {
         let rules: usize = match &self.rules {
-            Rules::Notification(rules) => rules.iter().map(NotificationRule::weight).sum(),
-            Rules::Replication(rules) => rules.iter().map(ReplicationRule::weight).sum(),
+            Rules::Notification(rules) => rules.iter().map(NotificationRule::weight).sum::<usize>(),
+            Rules::Replication(rules) => rules.iter().map(ReplicationRule::weight).sum::<usize>(),
         };
         let comparison = |it: &Comparison| {
             it.after.as_ref().map_or(0, String::len) + it.differences.iter().map(|it| it.key.len() + 8).sum::<usize>()

@@ -159,7 +159,7 @@ pub struct Sweep {
 }
 
 fn is_older(time: WallTime, seconds: u64, now: WallTime) -> bool {
-    u128::from(time.0) + Duration::from_secs(seconds).as_millis() <= u128::from(now.0)
+    now.0.checked_sub(time.0).is_some_and(|age| Duration::from_millis(age) >= Duration::from_secs(seconds))
 }
 
 impl HistoryRow {
@@ -187,6 +187,11 @@ impl HistoryRow {
 
     pub fn records_changes(&self) -> bool {
         self.settings.is_some() || self.feed.is_some() || self.consumed.is_some() || self.listened.is_some()
+    }
+
+    /// Includes the pins of jobs.
+    pub fn has_snapshots(&self) -> bool {
+        self.snapshots > 0 || self.pins > 0
     }
 
     pub fn has_expired_listener(&self, now: WallTime) -> bool {
@@ -217,7 +222,9 @@ impl HistoryRow {
 
     /// History yields a tenth before its limit, so that writes are refused only if nothing can be released.
     fn is_near_limit(&self) -> bool {
-        self.settings.and_then(|settings| settings.limit).is_some_and(|limit| self.bytes() >= limit - limit / 10)
+        self.settings
+            .and_then(|settings| settings.limit)
+            .is_some_and(|limit| self.bytes() >= limit.saturating_sub(limit / 10))
     }
 
     /// Whether the horizon may pass a change (invariant 23). `now` is the confirmed time.
@@ -255,7 +262,7 @@ impl HistoryRow {
 
     /// Whether this row, and that of a deleted bucket, may be removed.
     pub fn is_obsolete(&self) -> bool {
-        let is_unused = self.bytes() == 0 && self.snapshots + self.pins == 0 && self.consumed.is_none();
+        let is_unused = self.bytes() == 0 && !self.has_snapshots() && self.consumed.is_none();
         is_unused && (self.deleted || !self.records_changes())
     }
 }
@@ -332,8 +339,9 @@ impl PastRow {
     /// What the row counts against the history limit. A rewrap does not change it.
     pub fn bytes(&self, key: &ObjectKey) -> u64 {
         let encryption = self.row.object().and_then(|(attributes, _)| attributes.encryption.as_ref());
-        let row = self.row.weight() - encryption.map_or(0, |encryption| encryption.weight()) + key.as_str().len();
-        row as u64 + if self.removed { self.row.usage().bytes } else { 0 }
+        let row = self.row.weight().saturating_sub(encryption.map_or(0, |encryption| encryption.weight()));
+        let data = if self.removed { self.row.usage().bytes } else { 0 };
+        data.saturating_add((row + key.as_str().len()) as u64)
     }
 
     /// Splits an encoded value into `until`, whether the row has an Object Lock, and the encoded [`ObjectRow`]. Listings

@@ -57,7 +57,7 @@ impl EntityId {
     /// Derives an id for a new entity from random bits.
     pub fn from_random(kind: EntityKind, random: u64) -> Self {
         match kind {
-            EntityKind::Account => Self(100_000_000_000 + random % 900_000_000_000),
+            EntityKind::Account => Self((random % 900_000_000_000).saturating_add(100_000_000_000)),
             _ => Self(random | 1 << 63),
         }
     }

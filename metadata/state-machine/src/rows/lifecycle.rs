@@ -27,10 +27,11 @@ impl Default for Day {
 impl Day {
     /// A day of this many seconds, at least one.
     pub fn from_seconds(seconds: u32) -> Self {
-        Self { millis: u64::from(seconds.max(1)) * 1000 }
+        Self { millis: u64::from(seconds.max(1)).saturating_mul(1000) }
     }
 
     /// The number of the day that contains `time`. Age-based rules become due only when it changes.
+    #[allow(clippy::arithmetic_side_effects, reason = "a day is at least one second long")]
     pub fn number(self, time: WallTime) -> u64 {
         time.0 / self.millis
     }
@@ -200,8 +201,8 @@ impl LifecycleFilter {
 impl LifecycleRule {
     /// The estimated encoded size.
     pub fn weight(&self) -> usize {
-        let tags: usize = self.filter.tags.iter().map(|(name, value)| name.len() + value.len() + 7).sum();
-        let transitions: usize = self.transitions().iter().map(|transition| 32 + transition.class.len()).sum();
+        let tags = self.filter.tags.iter().map(|(name, value)| name.len() + value.len() + 7).sum::<usize>();
+        let transitions = self.transitions().iter().map(|transition| 32 + transition.class.len()).sum::<usize>();
         96 + self.id.len() + self.filter.prefix().len() + tags + transitions
     }
 

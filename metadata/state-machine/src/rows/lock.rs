@@ -124,7 +124,7 @@ impl DefaultRetention {
 
     pub fn starting_at(&self, now: WallTime) -> Retention {
         let days = self.days().expect("the state machine rejects invalid periods");
-        Retention { mode: self.mode, until: WallTime(now.0.saturating_add(u64::from(days) * DAY_MILLIS)) }
+        Retention { mode: self.mode, until: WallTime(now.0.saturating_add(u64::from(days).saturating_mul(DAY_MILLIS))) }
     }
 }
 

@@ -142,7 +142,7 @@ pub struct Verification {
 
 impl Verification {
     pub fn differences(&self) -> u64 {
-        self.missing + self.extra + self.different
+        self.missing.saturating_add(self.extra).saturating_add(self.different)
     }
 }
 

@@ -186,7 +186,7 @@ impl ContentHeaders {
         ]
         .into_iter()
         .map(|text| text.as_ref().map_or(1, |text| text.len() + 4))
-        .sum()
+        .sum::<usize>()
     }
 }
 
@@ -201,7 +201,7 @@ impl Attributes {
     /// The estimated encoded size.
     pub fn weight(&self) -> usize {
         let pairs = |pairs: &[(String, String)]| -> usize {
-            pairs.iter().map(|(name, value)| name.len() + value.len() + 7).sum()
+            pairs.iter().map(|(name, value)| name.len() + value.len() + 7).sum::<usize>()
         };
         96 + self.headers.weight()
             + pairs(&self.metadata)
@@ -210,6 +210,12 @@ impl Attributes {
             + self.lock.map_or(0, |_| 24)
             + self.acl.as_ref().map_or(0, Acl::weight)
             + self.encryption.as_ref().map_or(0, Encryption::weight)
+    }
+}
+
+impl ExtentRange {
+    pub(crate) fn total_length(ranges: &[Self]) -> u64 {
+        ranges.iter().map(|range| u64::from(range.length)).fold(0, u64::saturating_add)
     }
 }
 

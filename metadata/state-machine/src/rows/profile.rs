@@ -3,6 +3,7 @@
 use cairn_core::{Geometry, StripeShape};
 use minicbor::{Decode, Encode};
 
+use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::row::{Row, Table, cbor_row};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -58,19 +59,18 @@ pub struct ProfileLedgerRow {
 
 impl ProfileLedgerRow {
     /// Counts one more stripe.
-    pub(crate) fn add(&mut self, shape: StripeShape) {
-        self.stripes += 1;
-        self.bytes += Self::bytes_of(shape);
+    pub(crate) fn add(&mut self, shape: StripeShape) -> Result<(), OutOfRange> {
+        self.stripes.increase(1)?;
+        self.bytes.increase(Self::bytes_of(shape))
     }
 
-    pub(crate) fn remove(&mut self, shape: StripeShape) {
-        let underflow = "invariant 11: a profile's ledger counts all of its stripes";
-        self.stripes = self.stripes.checked_sub(1).expect(underflow);
-        self.bytes = self.bytes.checked_sub(Self::bytes_of(shape)).expect(underflow);
+    pub(crate) fn remove(&mut self, shape: StripeShape) -> Result<(), OutOfRange> {
+        self.stripes.decrease(1)?;
+        self.bytes.decrease(Self::bytes_of(shape))
     }
 
-    fn bytes_of(shape: StripeShape) -> u64 {
-        u64::from(shape.chunk_bytes) * shape.geometry.positions() as u64
+    pub(crate) fn bytes_of(shape: StripeShape) -> u64 {
+        u64::from(shape.chunk_bytes).saturating_mul(shape.geometry.positions() as u64)
     }
 }
 

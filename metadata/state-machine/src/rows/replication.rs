@@ -67,7 +67,7 @@ impl ReplicationRule {
 
     /// The estimated encoded size.
     pub fn weight(&self) -> usize {
-        let tags: usize = self.filter.tags.iter().map(|(name, value)| name.len() + value.len() + 7).sum();
+        let tags = self.filter.tags.iter().map(|(name, value)| name.len() + value.len() + 7).sum::<usize>();
         let texts = [&self.id, &self.arn, &self.target].into_iter().chain(&self.storage_class);
         64 + tags + self.filter.prefix().len() + texts.map(String::len).sum::<usize>()
     }

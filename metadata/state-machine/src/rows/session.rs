@@ -27,7 +27,7 @@ impl SessionKind {
     /// Turns random bits into the id of a session of this kind.
     pub const fn session_id(self, random: u64) -> SessionId {
         match self {
-            Self::Gateway => SessionId(random % REPAIR_SESSION_MIN.0),
+            Self::Gateway => SessionId(random.rem_euclid(REPAIR_SESSION_MIN.0)),
             Self::Repair => SessionId(random | REPAIR_SESSION_MIN.0),
         }
     }

@@ -15,6 +15,7 @@
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
+use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::row::{Row, Table, cbor_row, read_terminated, write_terminated};
 use crate::rows::acl::Acl;
 use crate::rows::bucket::Usage;
@@ -122,7 +123,7 @@ impl Row for UploadRow {
 
     fn weight(&self) -> usize {
         let pairs = |pairs: &[(String, String)]| -> usize {
-            pairs.iter().map(|(name, value)| name.len() + value.len() + 7).sum()
+            pairs.iter().map(|(name, value)| name.len() + value.len() + 7).sum::<usize>()
         };
         122 + self.initiator.len()
             + self.headers.weight()
@@ -205,7 +206,7 @@ pub struct ReplacingPart {
 impl UploadLedgerRow {
     /// The usage of the upload and its parts.
     pub fn usage(&self) -> Usage {
-        Usage { bytes: self.bytes, objects: 1 + u64::from(self.parts) }
+        Usage { bytes: self.bytes, objects: u64::from(self.parts).saturating_add(1) }
     }
 }
 
@@ -236,13 +237,12 @@ pub struct BucketUploadsRow {
 }
 
 impl BucketUploadsRow {
-    pub(crate) fn without(self, upload: &UploadLedgerRow) -> Self {
-        let less = |count: u64, by: u64| count.checked_sub(by).expect("invariant 11: a bucket counts every upload");
-        Self {
-            uploads: less(self.uploads, 1),
-            bytes: less(self.bytes, upload.bytes),
-            parts: less(self.parts, u64::from(upload.parts)),
-        }
+    pub(crate) fn without(self, upload: &UploadLedgerRow) -> Result<Self, OutOfRange> {
+        Ok(Self {
+            uploads: self.uploads.minus(1)?,
+            bytes: self.bytes.minus(upload.bytes)?,
+            parts: self.parts.minus(u64::from(upload.parts))?,
+        })
     }
 }
 

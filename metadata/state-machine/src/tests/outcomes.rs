@@ -52,6 +52,7 @@ pub(super) fn every_outcome() -> Vec<(&'static str, Outcome)> {
             "user_quota_exceeded",
             rejected(Rejection::EntityQuotaExceeded { account: false, limit: 5, unit: QuotaUnit::Bytes }),
         ),
+        ("usage_limit_exceeded", rejected(Rejection::UsageLimitExceeded { of: "user".into() })),
         ("foreign_upload", rejected(Rejection::ForeignUpload)),
         ("quota_exceeded", rejected(Rejection::QuotaExceeded { limit: 5, unit: QuotaUnit::Objects })),
         ("insufficient_capacity", rejected(Rejection::InsufficientCapacity)),

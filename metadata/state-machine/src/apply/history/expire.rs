@@ -16,6 +16,7 @@ use super::{has_snapshot, store};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
 use crate::apply::{clock, content, extent};
+use crate::arithmetic::Arithmetic;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::change::ChangeRow;
@@ -143,7 +144,7 @@ impl<S: RowSource + ?Sized> Expiry<'_, '_, '_, S> {
                     }
                 }
                 self.rows.remove::<ChangeRow>(&(self.bucket, *position))?;
-                self.history.change_bytes -= change.bytes();
+                self.history.change_bytes.decrease(change.bytes())?;
                 (self.history.trimmed, group, count) = (*position, change.group_at(*position), count + 1);
             }
             if page.is_empty() {
@@ -195,7 +196,7 @@ impl<S: RowSource + ?Sized> Expiry<'_, '_, '_, S> {
 
     fn release(&mut self, at: &Bytes, past: &PastRow) -> Result<(), Stop> {
         self.rows.remove_at::<PastRow>(at)?;
-        self.history.past_bytes -= past.bytes(&PastRow::parse_key(at)?.1);
+        self.history.past_bytes.decrease(past.bytes(&PastRow::parse_key(at)?.1))?;
         past.row.object().map_or(Ok(()), |(_, content)| content::release(self.rows, self.context, content))
     }
 }

@@ -16,6 +16,7 @@ use super::{
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{bucket, capacity, migration, object};
+use crate::arithmetic::Arithmetic;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::BucketRow;
 use crate::rows::history::{SnapshotRow, pin_name};
@@ -132,16 +133,17 @@ fn record<S: RowSource + ?Sized>(
     match action {
         Ok(Action::None) => return Ok(Outcome::Done),
         Ok(Action::Written(bytes)) => {
-            (counts.written, counts.bytes) = (counts.written + 1, counts.bytes.saturating_add(bytes));
+            counts.written.accumulate(1);
+            counts.bytes.accumulate(bytes);
         }
-        Ok(Action::Deleted) => counts.deleted += 1,
+        Ok(Action::Deleted) => counts.deleted.accumulate(1),
         Ok(Action::Skipped) => {
-            counts.skipped += 1;
+            counts.skipped.accumulate(1);
             exception = Some("it was changed after the rewind had started".to_owned());
         }
         Err(Stop::Rejected(rejection)) => {
             rows.roll_back();
-            counts.refused += 1;
+            counts.refused.accumulate(1);
             exception = Some(rejection.to_string());
         }
         Err(error @ Stop::Rows(_)) => return Err(error),

@@ -5,7 +5,9 @@ use cairn_core::{BucketId, ObjectKey};
 use crate::apply::content;
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
+use crate::arithmetic::Arithmetic;
 use crate::outcome::Rejection;
+use crate::rows::bucket::USAGE_BYTES_MAX;
 use crate::rows::change::{ChangeRow, Current, Event, VersionSummary};
 use crate::rows::history::{HistoryRow, PastId, PastRow};
 use crate::rows::object::ObjectRow;
@@ -53,7 +55,11 @@ impl<'k> Recorder<'k> {
     }
 
     /// Rejects any change but a removal once history has reached its limit. Must be called before any row is saved.
-    pub(crate) fn admit(&self) -> Result<(), Stop> {
+    pub(crate) fn admit(&self, context: &Context<'_>) -> Result<(), Stop> {
+        // This leaves room in the ledger for the removal of every version.
+        if context.limits_usage() && self.history.as_ref().is_some_and(|history| history.bytes() >= USAGE_BYTES_MAX) {
+            return Err(Rejection::UsageLimitExceeded { of: "history of the bucket".into() }.into());
+        }
         match self.history.as_ref().filter(|it| it.is_at_limit()).and_then(|it| it.settings?.limit) {
             Some(limit) => Err(Rejection::HistoryFull { limit }.into()),
             None => Ok(()),
@@ -77,7 +83,7 @@ impl<'k> Recorder<'k> {
                     content::share(rows, content)?;
                 }
                 let id = PastId { older: (place == Place::Older).then_some(row.version), since: row.revision() };
-                history.past_bytes = history.past_bytes.checked_add(past.bytes(self.key)).ok_or(Rejection::TooLarge)?;
+                history.past_bytes.increase(past.bytes(self.key))?;
                 self.past.push(id);
                 return rows.put(&(self.bucket, self.key.clone(), id), past);
             }
@@ -113,7 +119,7 @@ impl<'k> Recorder<'k> {
             replica: self.replica,
             imported: context.import.map(|_| true),
         };
-        history.change_bytes += change.bytes();
+        history.change_bytes.increase(change.bytes())?;
         rows.put(&(self.bucket, context.version()), change)?;
         rows.put(&self.bucket, history)
     }

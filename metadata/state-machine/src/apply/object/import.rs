@@ -12,6 +12,7 @@ use cairn_core::{BucketId, ObjectKey, VersionId};
 use super::{ObjectUpdate, older_key};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
+use crate::arithmetic::Arithmetic;
 use crate::operation::{Import, ImportPlace, Operation, VersionChoice};
 use crate::outcome::Rejection;
 use crate::rows::bucket::Versioning;
@@ -64,9 +65,9 @@ impl ObjectUpdate<'_> {
         row: ObjectRow,
     ) -> Result<VersionSummary, Stop> {
         let (summary, row) = (VersionSummary::of(&row), ObjectRow { since: context.since(), ..row });
-        self.count(&row);
+        self.count(&row)?;
         let Some(newest) = self.newest.clone() else {
-            self.ledger.objects += u64::from(row.object().is_some());
+            self.ledger.objects.increase(u64::from(row.object().is_some()))?;
             return rows.put_at(&self.newest_key, row).map(|()| summary);
         };
         if row.null {
@@ -97,7 +98,7 @@ impl KeyChanges {
     }
 
     pub(super) fn remove(&mut self, version: VersionId) {
-        self.next_rank = self.next_rank.max(rank_of(self.migration, version).map_or(0, |rank| rank + 1));
+        self.next_rank = self.next_rank.max(rank_of(self.migration, version).map_or(0, |rank| rank.saturating_add(1)));
     }
 
     /// `replaces_null` says whether the operation wrote or deleted the null version.
