@@ -6,6 +6,7 @@ mod flood;
 mod hostile;
 mod input;
 mod memory;
+mod shares;
 mod timeouts;
 
 use std::time::Duration;

@@ -26,7 +26,12 @@ pub async fn connect(server: &Server, source: usize) -> TcpStream {
 
 /// The HTTP/1 head of a request that declares a body of `length` bytes.
 pub fn head(request: RequestBuilder<'_>, length: usize) -> Vec<u8> {
-    let request = request.payload_hash("UNSIGNED-PAYLOAD").header("content-length", &length.to_string());
+    signed_head(request.payload_hash("UNSIGNED-PAYLOAD"), length)
+}
+
+/// Like [`head`], with the request's own payload hash.
+pub fn signed_head(request: RequestBuilder<'_>, length: usize) -> Vec<u8> {
+    let request = request.header("content-length", &length.to_string());
     let request = request.signed().0.body(()).unwrap();
     let mut head = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri().path_and_query().unwrap());
     for (name, value) in request.headers() {
