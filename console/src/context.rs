@@ -22,7 +22,7 @@ use crate::error::{Error, Result};
 use crate::visit::Visit;
 
 /// The largest response that is read into memory.
-const RESPONSE_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 /// A request of a user who is logged in.
 #[derive(Debug)]

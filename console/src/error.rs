@@ -3,6 +3,7 @@
 use core::fmt::Display;
 
 use cairn_admin_api::ApiError;
+use cairn_gateway::frontend::BodyError;
 use cairn_identity::login::LoginError;
 use http::StatusCode;
 
@@ -61,6 +62,15 @@ impl Error {
             text.push('.');
         }
         text
+    }
+}
+
+impl From<BodyError> for Error {
+    fn from(error: BodyError) -> Self {
+        match error {
+            BodyError::OutOfMemory => Self::new(StatusCode::SERVICE_UNAVAILABLE, error),
+            _ => Self::invalid(error),
+        }
     }
 }
 

@@ -98,6 +98,7 @@ async fn serve(visit: &mut Visit) -> Result<Response<Body>> {
     if !visit.is_background() || report.is_some() {
         visit.set_cookie(CookieKind::Login, &site.logins.cookie(&login))?;
     }
+    visit.client.admit(&login.principal)?;
     visit.read_form(true).await?;
     let context = Context::new(visit, &login);
     let reply = match report {

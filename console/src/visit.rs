@@ -18,10 +18,10 @@ use crate::config::{ConsoleConfig, PublicUrl};
 use crate::error::{Error, Result};
 
 /// Enough for the largest policy with every byte escaped.
-const FORM_BYTES_MAX: usize = 512 * 1024;
+const FORM_BYTES_MAX: u64 = 512 * 1024;
 
 /// Anyone can send a login form, so it is much smaller.
-const LOGIN_FORM_BYTES_MAX: usize = 32 * 1024;
+const LOGIN_FORM_BYTES_MAX: u64 = 32 * 1024;
 
 /// More than the largest selection of objects.
 const FIELDS_MAX: usize = 1100;
@@ -88,7 +88,7 @@ impl Visit {
     pub async fn read_form(&mut self, is_logged_in: bool) -> Result<()> {
         if self.head.method == Method::POST {
             let bytes_max = if is_logged_in { FORM_BYTES_MAX } else { LOGIN_FORM_BYTES_MAX };
-            let form = self.client.read(self.take_body(), bytes_max).await.map_err(Error::invalid)?;
+            let form = self.client.read(self.take_body(), bytes_max).await?;
             self.parameters.extend(parse_parameters(&form)?);
         }
         Ok(())

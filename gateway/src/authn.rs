@@ -36,6 +36,7 @@ use self::scheme::AuthScheme;
 use self::session_token::SessionToken;
 use self::sigv2::SigV2Signature;
 use self::sigv4::fast_verify::{SigV4Signature, SignatureContext};
+use crate::http::budgets::{Budgets, principal_bytes};
 use crate::http::host::Hosts;
 use crate::http::query_string::{self, with_query};
 use crate::http::request_notes;
@@ -72,6 +73,7 @@ pub struct Authenticator {
     pub allow_sigv2: bool,
     /// Finds the bucket of a virtual-hosted request, which SigV2 signs.
     pub hosts: Hosts,
+    pub budgets: Arc<Budgets>,
     pub clock: Arc<dyn Clock>,
 }
 
@@ -89,10 +91,21 @@ impl Authenticator {
         };
         principal::set(access_key);
         request_notes::access_key(access_key);
-        let (principal, now) = (self.keys.principal(access_key, token).await?, self.clock.wall());
+        let now = self.clock.wall();
+        let mut principal = self.keys.principal(access_key, token).await?;
+        if principal.check_expiry(now).is_ok() {
+            transfer::set_share(principal.share());
+        }
+        // A request that already holds memory has been charged for its principal, and must not wait again.
+        if let Some(bytes) = principal_bytes(&principal)
+            && let Some(transfer) = transfer::current().filter(|transfer| !transfer.holds_memory())
+        {
+            drop(principal);
+            transfer.hold(Box::pin(self.budgets.request.reserve(bytes)).await?);
+            principal = self.keys.principal(access_key, token).await?;
+        }
         request_notes::principal(&principal);
         principal.check_expiry(now)?;
-        transfer::set_share(principal.share());
         self.key_use.record(&principal, now);
         Ok(principal)
     }

@@ -4,26 +4,24 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_iam::Principal;
 use cairn_identity::Caller;
 use cairn_identity::sso::Sso;
 use cairn_metadata::principal;
-use cairn_objects::budget::MemoryBudget;
 use cairn_objects::transfer::{self, Transfer};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use http_body_util::BodyExt as _;
-use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 pub use s3s::Body;
 
 use crate::authz::request_context::connection_keys;
-use crate::http::body::MonitoredBody;
-use crate::http::budgets::Budgets;
+pub use crate::http::body::BodyError;
+pub use crate::http::body::document::read_response;
+use crate::http::body::document::{self, with_sized_error};
+use crate::http::budgets::{Budgets, principal_bytes};
 use crate::http::buffered;
 use crate::http::host::fill_host_header;
 use crate::http::metrics::RequestMetrics;
@@ -48,36 +46,15 @@ pub struct Client {
     transfer: Arc<Transfer>,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("the body is incomplete, too slow, or longer than {0} bytes")]
-pub struct UnreadableBody(usize);
-
-fn with_sized_error(body: Body) -> UnsyncBoxBody<Bytes, std::io::Error> {
-    body.map_err(std::io::Error::other).boxed_unsync()
-}
-
-async fn read(body: Body, transfer: Arc<Transfer>, bytes_max: usize) -> Result<Bytes, UnreadableBody> {
-    let mut body = MonitoredBody::new(with_sized_error(body), Arc::default(), transfer);
-    let mut content = Vec::new();
-    while let Some(frame) = body.frame().await {
-        let data = frame.map_err(|_| UnreadableBody(bytes_max))?.into_data().unwrap_or_default();
-        if content.len() + data.len() > bytes_max {
-            return Err(UnreadableBody(bytes_max));
-        }
-        content.extend_from_slice(&data);
-    }
-    Ok(content.into())
-}
-
 impl Client {
     /// Serves a request as if the client had sent it to the S3 endpoint, and reads the response. The request's body is in memory,
     /// or is that of the client's own request.
-    pub async fn call(&self, request: Request<Body>, bytes_max: usize) -> Result<Response<Bytes>, UnreadableBody> {
+    pub async fn call(&self, request: Request<Body>, bytes_max: u64) -> Result<Response<Bytes>, BodyError> {
         // The record of a request takes the length of its response from its transfer.
         let is_in_memory = request.body().bytes().is_some();
         let transfer = if is_in_memory { Arc::new(self.transfer.subrequest()) } else { Arc::clone(&self.transfer) };
         let (head, body) = self.respond(request, Arc::clone(&transfer)).await.into_parts();
-        Ok(Response::from_parts(head, read(body, transfer, bytes_max).await?))
+        Ok(Response::from_parts(head, read_response(body, transfer, bytes_max).await?))
     }
 
     /// Like [`Self::call`], for a response whose body is passed on to the client.
@@ -90,14 +67,22 @@ impl Client {
         self.service.respond_to(request.map(with_sized_error), transfer).await
     }
 
-    /// Reads the body of the client's request, subject to the listener's timeouts.
-    pub async fn read(&self, body: Body, bytes_max: usize) -> Result<Bytes, UnreadableBody> {
-        read(body, Arc::clone(&self.transfer), bytes_max).await
+    /// Reads the body of the client's request, subject to the listener's timeouts and the memory budgets.
+    pub async fn read(&self, body: Body, bytes_max: u64) -> Result<Bytes, BodyError> {
+        document::read_form(body, &self.transfer, &self.service.budgets, bytes_max).await
     }
 
-    /// Adds the condition keys of the client's connection to its principal, and charges the response's memory to that principal.
-    pub fn caller(&self, principal: Principal) -> Caller {
+    /// Charges the request to the share of a principal that has logged in. Called before the body is read.
+    pub fn admit(&self, principal: &Principal) -> Result<(), BodyError> {
         transfer::set_share(principal.share());
+        if let Some(bytes) = principal_bytes(principal) {
+            self.transfer.hold(self.service.budgets.request.try_reserve(bytes).ok_or(BodyError::OutOfMemory)?);
+        }
+        Ok(())
+    }
+
+    /// Adds the condition keys of the client's connection to its principal, and records it as the author of the request.
+    pub fn caller(&self, principal: Principal) -> Caller {
         principal::set(principal.access_key().unwrap_or_default());
         Caller { principal, context: connection_keys(&HeaderMap::new(), Some(self.peer), self.service.clock.wall()) }
     }
@@ -124,15 +109,11 @@ pub(crate) struct FrontendHandler {
     service: Arc<Service>,
     /// Not exported. They keep this listener from overwriting the gauges of the S3 listener.
     metrics: RequestMetrics,
-    /// Unused. Requests reserve memory from the gateway's budgets, which its own watchdog reclaims.
-    budgets: Budgets,
 }
 
 impl FrontendHandler {
     pub fn new(frontend: Arc<dyn Frontend>, service: Arc<Service>) -> Self {
-        let [read, stream, write, parse, reply] = [(); 5].map(|()| MemoryBudget::new(0, Duration::ZERO));
-        let budgets = Budgets { read, stream, write, parse, reply };
-        Self { frontend, service, metrics: RequestMetrics::default(), budgets }
+        Self { frontend, service, metrics: RequestMetrics::default() }
     }
 }
 
@@ -170,7 +151,8 @@ impl Handler for FrontendHandler {
         &self.metrics
     }
 
-    fn budgets(&self) -> &Budgets {
-        &self.budgets
+    /// Requests reserve memory from the gateway's budgets, which its own watchdog reclaims.
+    fn budgets(&self) -> Option<&Budgets> {
+        None
     }
 }

@@ -74,7 +74,7 @@ pub struct GatewayConfig {
     /// The size of each memory budget: for writes, for reads, for parsing documents and for buffered responses. That for
     /// writes is divided into one for large bodies and one for the others. No budget is below [`BUDGET_BYTES_MIN`].
     pub memory_bytes_max: u64,
-    /// A further limit on the budgets for parsing and for buffered responses.
+    /// A further limit on the budgets for parsing, for buffered responses and for the state of requests.
     pub document_bytes_max: u64,
     /// The size at which objects are split into extents, at most [`EXTENT_BYTES_MAX`].
     pub extent_bytes_max: u64,
@@ -82,6 +82,8 @@ pub struct GatewayConfig {
     pub memory_timeout: Duration,
     /// The most client connections at a time. A quarter as many requests may wait for changes.
     pub connections_max: usize,
+    /// How many of them get large receive buffers.
+    pub large_connections_max: usize,
     /// How long a connection may stay open without a request in progress.
     pub idle_timeout: Duration,
     /// How far a request or response body may fall behind the minimum transfer rate.
@@ -119,6 +121,7 @@ impl Default for GatewayConfig {
             extent_bytes_max: EXTENT_BYTES_MAX,
             memory_timeout: Duration::from_secs(20),
             connections_max: 4096,
+            large_connections_max: 256,
             idle_timeout: Duration::from_secs(30),
             transfer_timeout: Duration::from_secs(60),
             // About three probes at one per second, and within the usual stop timeout of container runtimes.
@@ -183,10 +186,10 @@ impl Gateway {
         let s3_config = s3s_config::build(config.region.as_deref()).ok_or_else(invalid_region)?;
         let (transfers, documents) = (config.memory_bytes_max, config.memory_bytes_max.min(config.document_bytes_max));
         let small = (transfers / 8).max(BUDGET_BYTES_MIN);
-        let [read, stream, write, parse, reply] =
-            [transfers, transfers.saturating_sub(small), small, documents, documents]
+        let [request, read, stream, write, parse, reply] =
+            [documents, transfers, transfers.saturating_sub(small), small, documents, documents]
                 .map(|bytes| MemoryBudget::new(bytes, config.memory_timeout));
-        let budgets = Arc::new(Budgets { read, stream, write, parse, reply });
+        let budgets = Arc::new(Budgets { request, read, stream, write, parse, reply });
         let hosts = Hosts::new(&config.domains);
         let store = StoreConfig {
             read_budget: budgets.read.clone(),
@@ -213,6 +216,7 @@ impl Gateway {
             keys: Arc::clone(&keys),
             key_use: KeyUse::new(client.clone()),
             region: config.region,
+            budgets: Arc::clone(&budgets),
             allow_sigv2: config.signature_v2,
             hosts: hosts.clone(),
             clock: Arc::clone(&clock),
@@ -284,8 +288,15 @@ impl Gateway {
             budgets,
         };
         let service = Arc::new(service);
-        let GatewayConfig { connections_max, idle_timeout, transfer_timeout, shutdown_grace, .. } = config;
-        let limits = Limits { connections_max, idle_timeout, transfer_timeout, shutdown_grace };
+        let GatewayConfig {
+            connections_max,
+            large_connections_max,
+            idle_timeout,
+            transfer_timeout,
+            shutdown_grace,
+            ..
+        } = config;
+        let limits = Limits { connections_max, large_connections_max, idle_timeout, transfer_timeout, shutdown_grace };
         Ok(Self { service, limits, tls: config.tls })
     }
 
@@ -357,7 +368,7 @@ impl Gateway {
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> BoxFuture<'static, usize> {
         let handler = Arc::new(FrontendHandler::new(frontend, Arc::clone(&self.service)));
-        let limits = Limits { connections_max: frontend::CONNECTIONS_MAX, ..self.limits };
+        let limits = Limits { connections_max: frontend::CONNECTIONS_MAX, large_connections_max: 0, ..self.limits };
         server::serve(listener, (handler, self.tls.clone()), Box::pin(shutdown), limits)
     }
 

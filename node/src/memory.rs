@@ -135,6 +135,16 @@ impl MemoryPlan {
         ]
     }
 
+    /// The most client connections. A stalled upload holds about a quarter of a MiB in buffers.
+    pub fn connections_max(&self) -> usize {
+        (self.total / MIB) as usize
+    }
+
+    /// The most connections with large receive buffers, which take about a MiB each.
+    pub fn large_connections_max(&self) -> usize {
+        (self.total / 32 / MIB) as usize
+    }
+
     pub fn lsm_sizes(&self) -> LsmSizes {
         LsmSizes {
             memtable_bytes: self.memtable,

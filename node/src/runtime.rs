@@ -398,7 +398,9 @@ impl NodeRuntime {
         };
         gateway.observers.push(admin.tracer().buffer.clone());
         (gateway.memory_bytes_max, gateway.document_bytes_max) = (env.memory.transfers, env.memory.documents);
-        let connections_max = file_limit::connections_max(gateway.connections_max, gateway.console.is_some());
+        gateway.large_connections_max = env.memory.large_connections_max();
+        let affordable = gateway.connections_max.min(env.memory.connections_max());
+        let connections_max = file_limit::connections_max(affordable, gateway.console.is_some());
         let region = gateway.region.clone();
         let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, dependencies)?;
         let events = cairn_events::Deps {

@@ -13,15 +13,21 @@ use crate::{CAIRN, clients, fresh, run};
 
 /// Runs a Python script of this directory against a new server. See `fixtures.py`.
 fn script(name: &str) {
+    script_with(name, &[]);
+}
+
+/// Like [`script`], with further arguments for the server.
+fn script_with(name: &str, args: &[&str]) {
     let Some(clients) = clients() else { return };
     let home = tempfile::tempdir().unwrap();
-    let server = fresh(&home).start();
+    let server = fresh(&home).args(args).start();
     let key = server.credentials();
     let printed = run(clients
         .python()
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/s3/identity").join(name))
         .arg(server.endpoint())
         .env("CAIRN", CAIRN)
+        .env("CAIRN_PID", server.pid().to_string())
         .env("AWS_ACCESS_KEY_ID", key.access_key)
         .env("AWS_SECRET_ACCESS_KEY", key.secret_key)
         .env("AWS_DEFAULT_REGION", "us-east-1")

@@ -186,6 +186,52 @@ fn files_have_a_header_and_a_bounded_length() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
+/// ADR 0106: `document.rs` accounts for the memory of a body, so nothing else may take one from a connection or collect it.
+#[test]
+fn bodies_are_read_in_one_place() {
+    const DOCUMENT: &str = "gateway/src/http/body/document.rs";
+    let rules: [(&str, &[&str]); 8] = [
+        ("store_all_", &[]),
+        ("BodyStream", &[]),
+        ("into_data_stream", &[]),
+        ("body::to_bytes", &[]),
+        // The fields of a POST form need no reservation, and the admin router gets bodies that are already in memory.
+        ("BodyExt", &[DOCUMENT, "gateway/src/s3/post_object.rs", "node/src/admin/router.rs"]),
+        // Adapters that pass frames on.
+        (
+            ".poll_frame(",
+            &["gateway/src/http/", "gateway/src/protocol/form_file.rs", "gateway/src/recording/recorder.rs"],
+        ),
+        ("monitor.stream()", &["gateway/src/request/admission.rs", "gateway/src/request/service.rs"]),
+        // The last two listeners read no body.
+        (
+            "<Incoming>",
+            &[
+                "gateway/src/http/server.rs",
+                "gateway/src/request/service.rs",
+                "gateway/src/frontend.rs",
+                "node/src/metrics/listener.rs",
+                "node/src/runtime/not_ready.rs",
+            ],
+        ),
+    ];
+    let mut wrong = Vec::new();
+    for path in files(".rs") {
+        let name = relative(&path);
+        if name.contains("/tests") || !["gateway/", "console/", "node/src/"].iter().any(|dir| name.starts_with(dir)) {
+            continue;
+        }
+        let text = fs::read_to_string(&path).unwrap();
+        let outside_tests = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        for (pattern, allowed) in rules {
+            if outside_tests.contains(pattern) && !allowed.iter().any(|allowed| name.starts_with(allowed)) {
+                wrong.push(format!("{name} uses {pattern}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "read bodies with {DOCUMENT}: {wrong:#?}");
+}
+
 #[test]
 fn documentation_links_resolve() {
     let mut broken = Vec::new();

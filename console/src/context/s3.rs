@@ -1,11 +1,13 @@
 //! Builds, signs and sends S3 requests.
 
+use std::sync::Arc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use cairn_admin_api::client::{ESCAPED, signature};
 use cairn_core::BucketName;
-use cairn_gateway::frontend::Body;
+use cairn_gateway::frontend::{Body, read_response};
 use http::{Method, Response, StatusCode};
 use md5::{Digest as _, Md5};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -107,12 +109,14 @@ impl<'a> S3Request<'a> {
     /// Like [`Self::send`], for a response whose body is passed on to the browser.
     pub async fn forward(self) -> Result<Response<Body>> {
         self.invalid.map_or(Ok(()), Err)?;
-        let mut response = Box::pin(self.context.client.forward(self.context.build(self.call)?)).await;
+        let response = Box::pin(self.context.client.forward(self.context.build(self.call)?)).await;
         if response.status().as_u16() < 400 {
             return Ok(response);
         }
-        let document = response.body_mut().store_all_limited(RESPONSE_BYTES_MAX).await.map_err(unreadable)?;
-        Err(Error::from_response(response.status(), &document))
+        let status = response.status();
+        let document =
+            read_response(response.into_body(), Arc::default(), RESPONSE_BYTES_MAX).await.map_err(unreadable)?;
+        Err(Error::from_response(status, &document))
     }
 
     pub async fn bytes(self) -> Result<Bytes> {

@@ -64,6 +64,8 @@ pub(crate) struct Authenticated {
     /// The accounts whose `changed` index covers what was read.
     accounts: Vec<EntityId>,
     rate_limits: Vec<(LimitScope, RateLimit)>,
+    /// The estimated memory of the entity and the policies.
+    bytes: usize,
     loaded_at: LogIndex,
     /// The last index at which it was found to be unchanged.
     verified_at: AtomicU64,
@@ -87,8 +89,6 @@ pub(crate) struct NamedPolicy {
     /// For explanations, such as `inline policy backup of user app`.
     pub name: Arc<str>,
     pub policy: Policy,
-    /// Its estimated memory.
-    bytes: usize,
 }
 
 /// Why a credential is not accepted.
@@ -137,7 +137,7 @@ impl<'r> Loader<'r> {
             return Err(CredentialError::TooManyPolicies);
         }
         match Policy::parse(document, PolicyKind::Identity, account, self.meter) {
-            Ok(policy) => self.policies.push(NamedPolicy { name, policy, bytes }),
+            Ok(policy) => self.policies.push(NamedPolicy { name, policy }),
             Err(error) => return Err(CredentialError::Policy { name, error }),
         }
         Ok(())
@@ -247,6 +247,7 @@ impl Authenticated {
             let rate = LimitRow::get(rows, &id)?.map(|row| row.rate).filter(|rate| *rate != RateLimit::default());
             principal.rate_limits.extend(rate.map(|rate| (LimitScope::Entity(id), rate)));
         }
+        principal.bytes += loader.bytes;
         Ok(Self { policies, key, accounts, ..principal })
     }
 
@@ -265,6 +266,7 @@ impl Authenticated {
             arn: entity.arn(),
             entity_arn: entity.arn(),
             unique_id: entity.unique_id(),
+            bytes: entity.encoded_len(),
             entity,
             policies: Vec::new(),
             session_policies: Vec::new(),
@@ -319,7 +321,11 @@ impl Principal {
         loader.add(&entity)?;
         let credential = Credential { access_key: String::new(), session: None };
         let principal = Authenticated::of_entity(entity, credential, LogIndex(0), meter);
-        Ok(Self(Some(Arc::new(Authenticated { policies: loader.policies, ..principal }))))
+        Ok(Self(Some(Arc::new(Authenticated {
+            policies: loader.policies,
+            bytes: principal.bytes + loader.bytes,
+            ..principal
+        }))))
     }
 
     /// The same caller according to the rows at `index`. Fails if its credential has been revoked in the meantime.
@@ -434,8 +440,7 @@ impl Principal {
 
     /// An estimate of the memory that it occupies.
     pub fn weight(&self) -> usize {
-        let entity = self.entity().map_or(0, |entity| entity.encoded_len());
-        1024 + entity + self.all_policies().map(|named| named.bytes).sum::<usize>()
+        1024 + self.0.as_ref().map_or(0, |it| it.bytes)
     }
 
     /// The value of a condition key that describes the caller, or `None` for any other key. `key` is in lower case. A request

@@ -5,9 +5,8 @@
 //! Downloads, large uploads, other request bodies, parsing and buffered responses have a budget each, so that none
 //! starves another.
 //!
-//! - `usage`: the share of an access key, and the smaller share of all anonymous requests
-//! - `state`: the wait queue, ordered by how little the key holds, then how little the source address holds, then
-//!   arrival
+//! - `usage`: the limits of an account, of a user or role, and of all anonymous requests
+//! - `state`: the wait queue, ordered by how little the request's [`Share`] holds, then by arrival
 //! - `eviction`: reclaims memory from slow clients when others wait for it
 
 mod eviction;
@@ -17,13 +16,12 @@ mod usage;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::share::{Share, ShareAccount};
 use cairn_core::units::MIB;
-use cairn_metadata::principal;
 use tokio::sync::oneshot;
 
 pub use self::state::Contention;
 use self::state::{Claim, State};
-use self::usage::BudgetClient;
 use crate::transfer;
 
 /// A budget of bytes. Cheap to clone.
@@ -77,8 +75,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 /// A claim on behalf of the request that this task is handling.
 fn claim(bytes: u64) -> Claim {
     let transfer = transfer::current();
-    let client =
-        BudgetClient { key: principal::current(), source: transfer.as_ref().and_then(|transfer| transfer.source()) };
+    let client = transfer.as_ref().map_or(Share::SERVER, |transfer| transfer.share());
     Claim { client, bytes, transfer: transfer.as_ref().map(Arc::downgrade).unwrap_or_default() }
 }
 
@@ -88,7 +85,7 @@ impl MemoryBudget {
         Self { state: Arc::new(Mutex::new(State::new(total.max(BUDGET_BYTES_MIN)))), timeout }
     }
 
-    /// Reserves bytes, waiting if necessary. More than the share of the request's key is cut down to that share, or it could never
+    /// Reserves bytes, waiting if necessary. More than the limit of a user or role is cut down to that limit, or it could never
     /// be granted.
     pub async fn reserve(&self, bytes: u64) -> Result<Reservation, OutOfMemory> {
         self.reserve_within(bytes, self.timeout).await
@@ -98,7 +95,7 @@ impl MemoryBudget {
         let mut claim = claim(bytes);
         let (reservation, granted) = {
             let mut state = lock(&self.state);
-            claim.bytes = bytes.min(state.usage.share(&claim.client.key));
+            claim.bytes = bytes.min(state.usage.entity_limit(claim.client));
             if state.is_available(&claim) {
                 return Ok(self.reservation(state.grant(claim)));
             }
@@ -115,7 +112,7 @@ impl MemoryBudget {
     pub fn try_reserve(&self, bytes: u64) -> Option<Reservation> {
         let mut claim = claim(bytes);
         let mut state = lock(&self.state);
-        claim.bytes = bytes.min(state.usage.share(&claim.client.key));
+        claim.bytes = bytes.min(state.usage.entity_limit(claim.client));
         state.is_available(&claim).then(|| self.reservation(state.grant(claim)))
     }
 
@@ -134,7 +131,8 @@ impl MemoryBudget {
 
     /// Cancels requests whose memory other clients are waiting for, and returns their number. Called once per `interval`.
     pub fn reclaim(&self, interval: Duration) -> u64 {
-        let victims = lock(&self.state).victims(interval, self.timeout / 4);
+        let mut examined = Vec::new();
+        let victims = lock(&self.state).victims(interval, self.timeout / 4, &mut examined);
         victims.iter().for_each(|victim| victim.cancel());
         victims.len() as u64
     }
@@ -143,9 +141,9 @@ impl MemoryBudget {
         self.timeout
     }
 
-    /// The largest reservation of the current request's key.
+    /// The largest reservation of the current request.
     pub(crate) fn share(&self) -> u64 {
-        lock(&self.state).usage.share(&principal::current())
+        lock(&self.state).usage.entity_limit(transfer::share())
     }
 
     /// The number of free bytes. Only a hint, because it can change at any time.
@@ -161,8 +159,10 @@ impl MemoryBudget {
     /// Suggests a buffer size: the free memory divided by `shares`, rounded down to a multiple of `min` and clamped to
     /// `min..=max`.
     pub fn suggested_size(&self, shares: u64, min: u64, max: u64) -> u64 {
-        let (key, usage) = (principal::current(), &lock(&self.state).usage);
-        let free = if usage::is_anonymous(&key) { usage.free.min(usage.allowance(&key)) } else { usage.free };
+        let share = transfer::share();
+        let usage = &lock(&self.state).usage;
+        let is_anonymous = share.account == ShareAccount::Anonymous;
+        let free = if is_anonymous { usage.free.min(usage.entity_allowance(share)) } else { usage.free };
         let size = free / shares;
         (size - size % min).clamp(min, max)
     }
@@ -174,15 +174,31 @@ mod tests {
 
     use super::*;
 
+    /// The first letter of a name is the account, and the last one is the user. The empty name is anonymous.
     fn reserve_as(
         budget: &MemoryBudget,
-        key: &'static str,
+        name: &'static str,
         bytes: u64,
     ) -> impl Future<Output = Result<Reservation, OutOfMemory>> {
-        principal::request_scope(async move {
-            principal::set(key);
+        transfer::scope(Arc::default(), async move {
+            if let Some((account, user)) = name.bytes().next().zip(name.bytes().next_back()) {
+                transfer::set_share(Share::new(account.into(), user.into()));
+            }
             budget.reserve(bytes).await
         })
+    }
+
+    #[tokio::test]
+    async fn users_of_one_account_share_its_limit_and_do_not_delay_other_accounts() {
+        let budget = MemoryBudget::new(64 * MIB, Duration::from_secs(60));
+        let _most = reserve_as(&budget, "ax", 40 * MIB).await.unwrap();
+        let rest = reserve_as(&budget, "ay", 10 * MIB).await.unwrap();
+        let mut waiting = Box::pin(reserve_as(&budget, "az", 4 * MIB));
+        assert!((&mut waiting).now_or_never().is_none());
+        assert!(reserve_as(&budget, "ax", MIB).now_or_never().is_none(), "the smaller user is not overtaken");
+        let _other = reserve_as(&budget, "b", 14 * MIB).now_or_never().unwrap().unwrap();
+        drop(rest);
+        waiting.now_or_never().unwrap().unwrap();
     }
 
     #[tokio::test]
@@ -195,7 +211,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn key_with_least_usage_is_served_first() {
+    async fn account_with_least_usage_is_served_first() {
         let budget = MemoryBudget::new(64 * MIB, Duration::from_secs(60));
         let _held = (reserve_as(&budget, "a", 30 * MIB).await, reserve_as(&budget, "b", 30 * MIB).await);
         let last = reserve_as(&budget, "b", 4 * MIB).await;
@@ -221,15 +237,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_key_cannot_exhaust_budget() {
+    async fn one_user_cannot_exhaust_budget() {
         let budget = MemoryBudget::new(64 * MIB, Duration::from_secs(1));
-        let reserve = |key: &'static str, bytes| {
-            let budget = budget.clone();
-            principal::request_scope(async move {
-                principal::set(key);
-                budget.reserve(bytes).await
-            })
-        };
+        let reserve = |name, bytes| reserve_as(&budget, name, bytes);
         let greedy = reserve("greedy", 1 << 40).await.unwrap();
         assert_eq!(reserve("greedy", MIB).await.unwrap_err(), OutOfMemory, "its share is used up");
         let modest = reserve("modest", 16 * MIB).await.unwrap();

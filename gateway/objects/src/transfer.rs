@@ -19,6 +19,7 @@ use cairn_core::units::KIB;
 use futures::future::AbortHandle;
 use futures::task::AtomicWaker;
 
+use crate::budget::Reservation;
 use crate::throttle::SourceThrottle;
 
 /// How much of a request body is received before memory is reserved for it. Like the connection's own buffers, this is bounded
@@ -70,6 +71,12 @@ pub fn set_share(share: Share) {
     CURRENT.try_with(|transfer| _ = transfer.caller.get_or_init(|| share)).unwrap_or_default();
 }
 
+/// Wraps a future that is about to be spawned, so that it is charged to the current share. It does not keep the request alive.
+pub fn propagate_share<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    let share = share();
+    scope(Arc::new(Transfer { source: share.source, caller: share.into(), ..Transfer::default() }), work)
+}
+
 /// Charges the current request, if there is one, for policy steps. An expensive request [throttles](crate::throttle) its source.
 pub fn charge(steps: usize) {
     let charged = CURRENT.try_with(|transfer| {
@@ -116,6 +123,7 @@ pub struct Transfer {
     cancelled: AtomicBool,
     reader: AtomicWaker,
     sampled: Mutex<Sampled>,
+    memory: Mutex<Vec<Arc<Reservation>>>,
 }
 
 #[derive(Debug, Default)]
@@ -144,9 +152,11 @@ impl Transfer {
         Self { source: Some(source), task: Some(task), throttle: Some(throttle), ..Self::default() }
     }
 
-    /// The transfer of an internal request on behalf of this one. It has no connection, but the same source and throttle.
+    /// The transfer of an internal request on behalf of this one. It has no connection, but the same source, throttle
+    /// and memory.
     pub fn subrequest(&self) -> Self {
-        Self { source: self.source, throttle: self.throttle.clone(), ..Self::default() }
+        let memory = Mutex::new(self.memory().clone());
+        Self { source: self.source, throttle: self.throttle.clone(), memory, ..Self::default() }
     }
 
     pub fn source(&self) -> Option<Source> {
@@ -156,6 +166,19 @@ impl Transfer {
     /// The share that is charged for the request. It is anonymous until the request is authenticated.
     pub fn share(&self) -> Share {
         self.caller.get().unwrap_or(&Share::ANONYMOUS).at(self.source)
+    }
+
+    /// Keeps a reservation until the response has been sent.
+    pub fn hold(&self, memory: Reservation) {
+        self.memory().push(Arc::new(memory));
+    }
+
+    pub fn holds_memory(&self) -> bool {
+        !self.memory().is_empty()
+    }
+
+    fn memory(&self) -> MutexGuard<'_, Vec<Arc<Reservation>>> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn set_waiting(&self, waiting: bool) {

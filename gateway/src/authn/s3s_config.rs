@@ -5,13 +5,10 @@ use s3s::config::S3Config;
 use s3s::region::Region;
 
 use crate::authn::sigv4;
+use crate::http::body::document::SIGNED_CHUNK_BYTES_MAX;
 
 /// The longest XML body that s3s buffers. This is a backstop: the limits in `request::validate` are tighter.
 const XML_BYTES_MAX: usize = 8 * MIB as usize;
-
-/// The longest signed chunk of an `aws-chunked` body: s3s keeps it whole until its signature is verified, before any memory
-/// is reserved for it. Clients send 64 KiB to a MiB.
-const SIGNED_CHUNK_BYTES_MAX: usize = MIB as usize;
 
 /// Builds the configuration. Returns `None` if `region` is not a valid region name.
 pub fn build(region: Option<&str>) -> Option<S3Config> {
@@ -23,7 +20,7 @@ pub fn build(region: Option<&str>) -> Option<S3Config> {
     config.put_object_max_size = Some(PUT_BYTES_MAX);
     // The admin API limits its own bodies, and object uploads pass through a custom route when they need normalization.
     config.custom_route_max_body_size = None;
-    config.aws_chunked_stream_max_chunk_size = SIGNED_CHUNK_BYTES_MAX;
+    config.aws_chunked_stream_max_chunk_size = SIGNED_CHUNK_BYTES_MAX as usize;
     config.sig_v4_allowed_services = vec!["s3".to_owned()];
     // The timestamp is part of the string to sign, whether or not this header is signed.
     config.unsigned_amz_header_allowlist = vec![sigv4::DATE_HEADER.to_owned()];

@@ -46,7 +46,9 @@ pub enum BodyError {
     #[error("the body arrived too slowly")]
     TooSlow,
     /// No memory became free for it in time. The client sends it again later.
-    #[error("no memory became free for the body")]
+    #[error(
+        "the caller's share of this node's memory is in use; send fewer requests at once, or ask the operator to raise --memory"
+    )]
     OutOfMemory,
     #[error("the body is too large")]
     TooLarge,
@@ -122,6 +124,9 @@ pub struct BodyMonitor {
     ended: AtomicBool,
     /// Set if the body is parsed as a whole.
     document: OnceLock<DocumentLimits>,
+    is_upload: AtomicBool,
+    /// How much had been received when s3s last passed on data of an upload. Unset if s3s does not decode the body.
+    decoded_at: OnceLock<AtomicU64>,
     /// The memory of a body that is kept whole, for as long as its request lives.
     memory: OnceLock<Reservation>,
     received: AtomicU64,
@@ -146,7 +151,26 @@ impl BodyMonitor {
 
     /// Declares that the body is parsed as a whole. Memory is reserved for it as it arrives.
     pub fn buffer(&self, document: DocumentLimits) {
-        assert!(self.document.set(document).is_ok(), "a body is declared a document once");
+        // A request without a body may be executed again (see `buffered`).
+        assert!(self.has_ended() || self.document.set(document).is_ok(), "a body is declared a document once");
+    }
+
+    /// Declares that the body is streamed to a reader that reserves its own memory.
+    pub fn stream(&self) {
+        self.is_upload.store(true, Ordering::Relaxed);
+    }
+
+    fn is_upload(&self) -> bool {
+        self.is_upload.load(Ordering::Relaxed) && self.document.get().is_none()
+    }
+
+    /// Records that s3s starts to decode an upload, or has passed on a piece of it.
+    pub fn record_decoded(&self) {
+        self.decoded_at.get_or_init(AtomicU64::default).store(self.received_bytes(), Ordering::Relaxed);
+    }
+
+    fn undecoded_bytes(&self) -> u64 {
+        self.decoded_at.get().map_or(0, |at| self.received_bytes() - at.load(Ordering::Relaxed))
     }
 
     /// Holds a reservation until the response has been sent.
@@ -221,6 +245,7 @@ pub struct MonitoredBody<B> {
     declared: Option<u64>,
     received: u64,
     has_started: bool,
+    has_chunk_memory: bool,
     digest_check: Option<Box<DigestCheck>>,
     transfer: Arc<Transfer>,
 }
@@ -235,7 +260,16 @@ impl<B: Body<Data = Bytes>> MonitoredBody<B> {
     /// Progress is reported to `transfer`, and the body fails when that is cancelled.
     pub fn new(inner: B, monitor: Arc<BodyMonitor>, transfer: Arc<Transfer>) -> Self {
         let declared = inner.size_hint().exact();
-        Self { inner, monitor, declared, received: 0, has_started: false, digest_check: None, transfer }
+        Self {
+            inner,
+            monitor,
+            declared,
+            received: 0,
+            has_started: false,
+            has_chunk_memory: false,
+            digest_check: None,
+            transfer,
+        }
     }
 
     fn begin(&mut self) -> Result<(), BodyError> {

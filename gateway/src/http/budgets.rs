@@ -1,9 +1,14 @@
 //! The memory budgets of a gateway. Each kind of use has its own, so that none can starve another.
 
+use cairn_iam::Principal;
 use cairn_objects::budget::MemoryBudget;
+use cairn_objects::transfer::UNRESERVED_BYTES;
 
 #[derive(Debug)]
 pub struct Budgets {
+    /// For what a request keeps while it uses the other budgets: large policies of its caller, a large signed chunk, or a form of
+    /// the console.
+    pub request: MemoryBudget,
     /// For object data in response bodies.
     pub read: MemoryBudget,
     /// For the bodies of large objects and parts.
@@ -14,4 +19,16 @@ pub struct Budgets {
     pub parse: MemoryBudget,
     /// For large responses that are built whole, such as listings.
     pub reply: MemoryBudget,
+}
+
+impl Budgets {
+    pub fn all(&self) -> [&MemoryBudget; 6] {
+        let Self { request, read, stream, write, parse, reply } = self;
+        [request, read, stream, write, parse, reply]
+    }
+}
+
+/// What a request must reserve for its principal, if anything. Each temporary key has its own copy of the parsed policies.
+pub fn principal_bytes(principal: &Principal) -> Option<u64> {
+    (principal.weight() as u64).checked_sub(UNRESERVED_BYTES)
 }

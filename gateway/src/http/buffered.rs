@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::units::KIB;
-use cairn_metadata::principal;
 use cairn_objects::budget::{MemoryBudget, Reservation};
 use http::{Method, Request, header, request};
 use s3s::{Body, HttpResponse};
@@ -59,8 +58,6 @@ pub fn account(
     let Some(bytes) = (length > UNRESERVED_BYTES_MAX).then(|| response.body().bytes()).flatten() else {
         return Ok(response);
     };
-    // A request that was not authenticated counts as anonymous.
-    principal::set("");
     let reserved = reserved.and_then(|(bytes, memory)| (bytes >= length).then_some(memory));
     let held = match reserved.or_else(|| budget.try_reserve(length)) {
         Some(_memory) => Bytes::from_owner(Held { bytes, _memory }),

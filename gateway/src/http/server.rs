@@ -23,6 +23,7 @@ use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -41,8 +42,17 @@ const WATCHDOG_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of request headers. S3 allows 2 KiB of metadata, which may be hundreds of short pairs.
 const HEADERS_MAX: usize = 512;
 
-/// The read buffer size of a connection, which also limits an HTTP/1 request head.
-const READ_BYTES_MAX: usize = 256 * 1024;
+/// How much a connection receives ahead of its requests. This memory is in no budget, so few connections get large buffers.
+#[derive(Debug, Clone, Copy)]
+struct ReceiveBuffers {
+    /// The size of one HTTP/1 read, which also limits a request head. An upload that waits for memory holds up to three.
+    read_bytes: usize,
+    /// The HTTP/2 window. It is fixed, because a client can drive an adaptive one to 16 MiB.
+    window_bytes: u32,
+}
+
+const LARGE_BUFFERS: ReceiveBuffers = ReceiveBuffers { read_bytes: 256 * 1024, window_bytes: 1024 * 1024 };
+const SMALL_BUFFERS: ReceiveBuffers = ReceiveBuffers { read_bytes: 64 * 1024, window_bytes: 128 * 1024 };
 
 /// `TCP_NOTSENT_LOWAT`. Without it, the kernel buffers megabytes for each slow client, outside every memory budget, and
 /// the data has left the CPU caches by the time it is sent.
@@ -72,6 +82,8 @@ const CLOSING_MAX: usize = 64;
 pub struct Limits {
     /// The most connections, and the most HTTP/2 streams beyond the first of each connection.
     pub connections_max: usize,
+    /// How many connections get large receive buffers.
+    pub large_connections_max: usize,
     /// How long a connection may have no request in progress.
     pub idle_timeout: Duration,
     /// How far a body may lag behind the minimum rate.
@@ -85,7 +97,7 @@ pub trait Handler: Send + Sync + 'static {
     /// The metrics to which the server reports connections, evictions and timeouts.
     fn metrics(&self) -> &RequestMetrics;
     /// The budgets from which the watchdog reclaims memory.
-    fn budgets(&self) -> &Budgets;
+    fn budgets(&self) -> Option<&Budgets>;
 }
 
 /// What the connections of one listener share.
@@ -93,7 +105,7 @@ struct Server {
     service: Arc<dyn Handler>,
     tls: Option<Arc<Tls>>,
     limits: Limits,
-    builder: auto::Builder<StreamExecutor>,
+    large_connections: Semaphore,
     batcher: ResponseBatcher,
     throttle: Arc<Throttle>,
     connections: Slots<Connection>,
@@ -114,7 +126,7 @@ pub fn serve(
         service,
         tls,
         limits,
-        builder: builder(),
+        large_connections: Semaphore::new(limits.large_connections_max),
         batcher: ResponseBatcher::default(),
         throttle: Arc::default(),
         connections,
@@ -140,13 +152,12 @@ pub fn serve(
 impl Server {
     async fn watchdog(&self) -> Infallible {
         let metrics = &self.service.metrics().limits;
-        let Budgets { read, stream, write, parse, reply } = self.service.budgets();
+        let budgets: Vec<_> = self.service.budgets().into_iter().flat_map(Budgets::all).collect();
         loop {
             tokio::time::sleep(WATCHDOG_INTERVAL).await;
             self.throttle.tick();
             let connections = self.connections.occupants();
             connections.iter().for_each(|connection| connection.sample(WATCHDOG_INTERVAL, &self.limits, metrics));
-            let budgets = [read, stream, write, parse, reply];
             let evicted = budgets.iter().map(|budget| budget.reclaim(WATCHDOG_INTERVAL)).sum();
             metrics.evictions(Resource::Memory).inc_by(evicted);
             metrics.connections.set(connections.len() as i64);
@@ -201,13 +212,13 @@ impl Server {
                 Ok::<_, Infallible>(response)
             }
         });
+        let large = self.large_connections.try_acquire();
+        let builder = builder(if large.is_ok() { LARGE_BUFFERS } else { SMALL_BUFFERS });
         let ended = match &self.tls {
-            None => {
-                watcher.watch(self.builder.serve_connection(TokioIo::new(stream), hyper_service).into_owned()).await
-            }
+            None => watcher.watch(builder.serve_connection(TokioIo::new(stream), hyper_service).into_owned()).await,
             Some(tls) => match tls.accept(stream).await {
                 Ok(stream) => {
-                    watcher.watch(self.builder.serve_connection(TokioIo::new(stream), hyper_service).into_owned()).await
+                    watcher.watch(builder.serve_connection(TokioIo::new(stream), hyper_service).into_owned()).await
                 }
                 Err(error) => Err(error.into()),
             },
@@ -241,6 +252,7 @@ impl Server {
         }
         request.extensions_mut().insert(peer);
         let response = self.service.handle(request, Arc::clone(&transfer)).await;
+        connection.set_last_share(transfer.share());
         response.map(|body| Metered::new(body, transfer, slot))
     }
 }
@@ -290,16 +302,17 @@ async fn join_all(running: &mut JoinSet<()>) {
 
 /// hyper's `pipeline_flush` stays off. It copies every body into one buffer that keeps its peak size for the life of
 /// the connection, and S3 clients do not pipeline.
-fn builder() -> auto::Builder<StreamExecutor> {
+fn builder(buffers: ReceiveBuffers) -> auto::Builder<StreamExecutor> {
     let mut builder = auto::Builder::new(StreamExecutor);
     // The watchdog bounds the time for a head.
-    builder.http1().header_read_timeout(None).max_headers(HEADERS_MAX).max_buf_size(READ_BYTES_MAX);
+    builder.http1().header_read_timeout(None).max_headers(HEADERS_MAX).max_buf_size(buffers.read_bytes);
     builder
         .http2()
         .timer(TokioTimer::new())
         .max_header_list_size(HEADER_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX)
-        .adaptive_window(true);
+        .initial_connection_window_size(buffers.window_bytes)
+        .initial_stream_window_size(buffers.window_bytes);
     builder
 }
 

@@ -230,7 +230,10 @@ fn object_error(error: ObjectError) -> S3Error {
         ObjectError::Checksum(error) => checksum_error(error),
         ObjectError::Encryption(error) => encryption_error(error),
         ObjectError::Unauthorized(_) => s3_error!(AccessDenied),
-        ObjectError::Busy => s3_error!(SlowDown),
+        ObjectError::Busy => s3_error!(
+            SlowDown,
+            "Please reduce your request rate. The node is busy, or your share of its memory is in use. The operator can raise --memory or add nodes."
+        ),
         ObjectError::Unknown(_) | ObjectError::Unavailable(_) | ObjectError::TooFewDrives(_) => {
             s3_error!(ServiceUnavailable)
         }
@@ -331,7 +334,10 @@ impl From<BodyError> for S3Error {
         match &failure {
             BodyError::Incomplete | BodyError::Overlong => s3_error!(IncompleteBody),
             BodyError::TooSlow => s3_error!(RequestTimeout),
-            BodyError::OutOfMemory => s3_error!(SlowDown),
+            BodyError::OutOfMemory => s3_error!(
+                SlowDown,
+                "Please reduce your request rate. Your share of the node's memory is in use. The operator can raise --memory."
+            ),
             BodyError::TooLarge => s3_error!(EntityTooLarge),
             BodyError::TooSmall => s3_error!(EntityTooSmall),
             BodyError::Form => form::malformed(),

@@ -18,7 +18,8 @@ use s3s::{Body, S3Request, S3Response, S3Result, s3_error};
 
 use crate::authn::{Authenticator, VerifiedKey};
 use crate::authz::request_context::connection_keys;
-use crate::http::body::{BodyError, BodyMonitor};
+use crate::http::body::BodyMonitor;
+use crate::http::body::document::{self, DocumentLimits};
 use crate::http::host::Hosts;
 use crate::http::metrics;
 use crate::http::request_notes;
@@ -30,6 +31,9 @@ pub const ADMIN_PREFIX: &str = "/.cairn/v1/";
 pub const MINIO_ADMIN_PREFIX: &str = "/minio/admin/v3/";
 
 pub const ADMIN_BODY_BYTES_MAX: u64 = 1024 * 1024;
+
+/// An element of a JSON array takes two bytes, and 32 when it is parsed.
+const BODY_LIMITS: DocumentLimits = DocumentLimits::new(ADMIN_BODY_BYTES_MAX, 16);
 
 /// What an admin request requires of its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +116,7 @@ impl S3Route for AdminRoute {
     async fn check_access(&self, request: &mut S3Request<Body>) -> S3Result<()> {
         if let Some(monitor) = request.extensions.get::<Arc<BodyMonitor>>() {
             monitor.set_operation(metrics::ADMINISTRATION);
+            monitor.buffer(BODY_LIMITS);
         }
         if let AdminPermission::Cluster(action) = self.api.permission(&request.method, request.uri.path()) {
             request_notes::operation(action);
@@ -131,8 +136,7 @@ impl S3Route for AdminRoute {
     }
 
     async fn call(&self, mut request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        let limit = usize::try_from(ADMIN_BODY_BYTES_MAX).expect("1 MiB fits in usize");
-        let body = request.input.store_all_limited(limit).await.map_err(|error| BodyError::classify(&*error))?;
+        let body = document::read(request.input).await?;
         // The caller may have lost its key or its permission while the body arrived.
         let caller = request.extensions.remove().ok_or_else(|| s3_error!(InternalError))?;
         let mut forwarded = Request::new(body);

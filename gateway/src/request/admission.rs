@@ -74,6 +74,9 @@ impl Admission {
             return Err(GatewayError::from(ObjectError::NeedsOperator(read_only.to_string())).into());
         }
         self.rate_limits.admit(spec.name, &mut admitted, monitor).await?;
+        if let Some(monitor) = monitor.filter(|_| matches!(spec.body, BodyKind::Object | BodyKind::Part)) {
+            monitor.stream();
+        }
         Ok((spec, admitted))
     }
 }

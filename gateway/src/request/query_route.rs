@@ -3,16 +3,14 @@
 //! ```text
 //! GET or POST / -> the key exists -> read the body -> verify the signature -> authenticate -> QueryApi::call
 //! ```
-//! The action is in the body and the signature covers the body, so the body is read before either is known. It is small, and its
-//! memory is charged to the anonymous client.
+//! The action is in the body and the signature covers the body, so the body is read before either is known. It is small, and
+//! arrives within the anonymous share. The memory for parsing it is charged to the caller.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use cairn_core::units::KIB;
 use cairn_identity::query::{Call, Parameters, QueryApi, QueryError, Service};
 use cairn_identity::{Caller, IdentityError};
-use cairn_metadata::principal;
 use http::{HeaderValue, Method, StatusCode, header, request};
 use s3s::{Body, HttpResponse, S3Error};
 
@@ -20,8 +18,8 @@ use crate::authn::query_signature::{self, QuerySignature};
 use crate::authn::session_token::SessionToken;
 use crate::authn::{Authenticator, VerifiedKey};
 use crate::authz::request_context::connection_keys;
-use crate::http::body::document::DocumentLimits;
-use crate::http::body::{BodyError, BodyMonitor};
+use crate::http::body::BodyMonitor;
+use crate::http::body::document::{self, DocumentLimits};
 use crate::http::host::Hosts;
 use crate::http::{metrics, query_string, request_id, request_notes, url_encoding};
 use crate::protocol::error::GatewayError;
@@ -29,6 +27,8 @@ use crate::request::rate_limits::RateLimits;
 
 /// Enough for the longest policy with every byte escaped.
 const BODY_BYTES_MAX: u64 = 128 * KIB;
+
+const PARSE_MEMORY_PER_BYTE: u64 = 4;
 
 #[derive(Debug)]
 pub struct QueryRoute {
@@ -67,18 +67,6 @@ fn query_error(error: impl Into<GatewayError>) -> QueryError {
 
 fn malformed() -> QueryError {
     QueryError::new(400, "MalformedQueryString", "the parameters are not percent-encoded UTF-8")
-}
-
-async fn read_body(mut body: Body, monitor: &BodyMonitor) -> Result<Bytes, QueryError> {
-    if monitor.has_ended() {
-        return Ok(Bytes::new());
-    }
-    monitor.buffer(DocumentLimits { bytes_max: BODY_BYTES_MAX, memory_per_byte: 4, check: |_| Ok(()) });
-    let read = principal::request_scope(async {
-        principal::set("");
-        body.store_all_limited(BODY_BYTES_MAX as usize).await
-    });
-    read.await.map_err(|error| query_error(BodyError::classify(&*error)))
 }
 
 /// The parameters in the query, except those of the signature, and in the body. The content type is ignored, because it need not
@@ -130,14 +118,15 @@ impl QueryRoute {
         monitor: &BodyMonitor,
         id: &str,
     ) -> Result<String, QueryError> {
-        let Authenticator { keys, clock, .. } = &*self.authenticator;
+        let Authenticator { keys, clock, budgets, .. } = &*self.authenticator;
         let pairs = query_string::pairs(head.uri.query().unwrap_or_default()).map_err(|_| malformed())?;
         let query: Vec<(&str, &str)> = pairs.iter().map(|pair| (&*pair.name, &*pair.value)).collect();
         let signature = QuerySignature::from_request(head, &query, clock.wall())?;
         if let Some(signature) = &signature {
             keys.secret(signature.access_key()).await.map_err(query_error)?;
         }
-        let body = read_body(body, monitor).await?;
+        monitor.buffer(DocumentLimits::new(BODY_BYTES_MAX, 0));
+        let body = document::read(body).await.map_err(query_error)?;
         let principal = match &signature {
             Some(signature) => {
                 // The key may have got a new secret while the body arrived.
@@ -150,6 +139,8 @@ impl QueryRoute {
         };
         let principal = principal.map_err(query_error)?;
         self.rate_limits.count(principal.rate_limits().to_vec(), None).map_err(query_error)?;
+        let parsed_bytes = body.len() as u64 * PARSE_MEMORY_PER_BYTE;
+        document::reserve_parse(monitor, &budgets.parse, parsed_bytes).await.map_err(query_error)?;
         let call = Call::new(parameters(&query, &body)?, signature.map(|signature| signature.service))?;
         request_notes::operation(&call.action);
         let context = connection_keys(&head.headers, head.extensions.get().copied(), clock.wall());

@@ -329,6 +329,8 @@ impl Service {
             }
             Ok(Verification::Deferred) => Ok(call(&self.s3, Request::from_parts(head, body)).await),
             Ok(Verification::Form) => {
+                // The fields before the file are shorter than what any request may hold without a reservation.
+                monitor.stream();
                 Box::pin(post_object::post(&self.authenticator, &self.verified, Request::from_parts(head, body))).await
             }
             Err(error) => Err(error),
@@ -379,7 +381,7 @@ impl Handler for Service {
         &self.request_metrics
     }
 
-    fn budgets(&self) -> &Budgets {
-        &self.budgets
+    fn budgets(&self) -> Option<&Budgets> {
+        Some(&self.budgets)
     }
 }

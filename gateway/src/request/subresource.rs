@@ -12,7 +12,7 @@ use s3s::{Body, S3Request, S3Response, S3Result, s3_error};
 use crate::authn::VerifiedKey;
 use crate::authz::{AccessRequest, Authorization};
 use crate::context::Context;
-use crate::http::body::{BodyError, BodyMonitor};
+use crate::http::body::{BodyMonitor, document};
 use crate::http::{query_string, url_encoding};
 use crate::request::admission::{self, Admission};
 use crate::s3::atomic::commit;
@@ -44,7 +44,7 @@ pub fn operation(method: &Method, uri: &Uri) -> Option<&'static str> {
 impl Subresources {
     /// Serves a request whose signature, if it has one, has been verified.
     pub async fn call(&self, operation: &'static str, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        let S3Request { input: mut body, method, uri, headers, extensions, credentials, .. } = request;
+        let S3Request { input: body, method, uri, headers, extensions, credentials, .. } = request;
         let host_bucket = self.admission.authenticator.hosts.bucket_name(&headers, &uri);
         let path = url_encoding::decode(uri.path()).ok_or_else(|| s3_error!(InvalidURI))?;
         let path = match parse_virtual_hosted_style(host_bucket.as_deref(), &path) {
@@ -67,8 +67,7 @@ impl Subresources {
                 if has_condition {
                     return Err(s3_error!(InvalidRequest, "The conditions of a commit belong in its members."));
                 }
-                // The monitor has the limit.
-                let body = body.store_all_limited(usize::MAX).await.map_err(|error| BodyError::classify(&*error))?;
+                let body = document::read(body).await?;
                 let result = Box::pin(commit::commit(&self.context, authorized, body)).await?;
                 let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
                 Ok(S3Response::with_headers(Body::from(result.to_string()), headers))

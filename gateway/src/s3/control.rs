@@ -21,7 +21,7 @@ use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Request, S3Response, S3Res
 use sha2::{Digest as _, Sha256};
 
 use crate::authn::VerifiedKey;
-use crate::http::body::document::DocumentLimits;
+use crate::http::body::document::{self, DocumentLimits};
 use crate::http::body::xml::check_xml;
 use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::headers::CLIENT_HEADERS;
@@ -38,7 +38,7 @@ const NAMESPACE: &str = "http://awss3control.amazonaws.com/doc/2018-08-20/";
 const ACCOUNT: &str = "x-amz-account-id";
 
 /// Enough for 50 tags with any escaping.
-const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
+const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
 
 /// Whether a request is for S3 Control. The host is ignored, because its account id label looks like a bucket name.
 pub fn is_match(uri: &Uri, headers: &HeaderMap) -> bool {
@@ -65,7 +65,7 @@ async fn handle(verified: &S3Service, request: S3Request<Body>) -> S3Result<S3Re
     let operation = operation(&method)?;
     if let Some(monitor) = extensions.get::<Arc<BodyMonitor>>() {
         monitor.set_operation(operation);
-        monitor.buffer(DocumentLimits { bytes_max: DOCUMENT_BYTES_MAX as u64, memory_per_byte: 2, check: check_xml });
+        monitor.buffer(DocumentLimits { bytes_max: DOCUMENT_BYTES_MAX, memory_per_byte: 2, check: check_xml });
     }
     extensions.insert(VerifiedKey { access_key: caller.access_key });
     let bucket = BucketTags { verified, bucket: bucket_name(&uri)?, headers: &headers, extensions };
@@ -115,8 +115,8 @@ fn bucket_name(uri: &Uri) -> S3Result<String> {
     }
 }
 
-async fn read_tags(mut body: Body, headers: &HeaderMap) -> S3Result<TagSet> {
-    let document = body.store_all_limited(DOCUMENT_BYTES_MAX).await.map_err(|error| BodyError::classify(&*error))?;
+async fn read_tags(body: Body, headers: &HeaderMap) -> S3Result<TagSet> {
+    let document = document::read(body).await?;
     let mut expected = [0; 32];
     let content = headers.get("x-amz-content-sha256").map(HeaderValue::as_bytes).unwrap_or_default();
     // A value that is not a digest means that the payload is unsigned.
@@ -174,7 +174,8 @@ impl BucketTags<'_> {
         // The subrequest has its own body, so it needs its own monitor.
         request.extensions_mut().insert(Arc::new(BodyMonitor::default()));
         let mut response = response::call(self.verified, request).await;
-        let content = response.body_mut().store_all_limited(DOCUMENT_BYTES_MAX).await;
+        let content =
+            document::read_response(std::mem::take(response.body_mut()), Arc::default(), DOCUMENT_BYTES_MAX).await;
         let content = content.map_err(|_| s3_error!(InternalError))?;
         if response.status().is_success() { Ok(content) } else { Err(parse_error(&response, &content)) }
     }

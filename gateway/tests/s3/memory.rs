@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::share::Share;
 use cairn_core::units::MIB;
 use cairn_core::{BucketName, DriveId, ObjectKey};
 use cairn_erasure::testing::{DriveFault, seeded_bytes};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_gateway::GatewayConfig;
-use cairn_metadata::principal;
 use cairn_metadata::query::{self, LocatedPlace};
 use cairn_objects::budget::MemoryBudget;
-use cairn_objects::{ObjectReader, ReadSource};
+use cairn_objects::{ObjectReader, ReadSource, transfer};
 use cairn_state_machine::operation::VersionChoice;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt};
@@ -113,7 +113,7 @@ async fn read_ahead_is_charged_to_reader() {
     let reader = ObjectReader { client: server.metadata.clone(), stripes, pool, budget: budget.clone() };
     let held = || TOTAL - budget.free();
     let reading = async {
-        principal::set("reader");
+        transfer::set_share(Share::new(1, 1));
         let mut read = reader.read(ReadSource { view, content, cipher: None }, 0..8 * MIB).await.unwrap();
         let steps = held();
         while held() == steps {
@@ -121,9 +121,9 @@ async fn read_ahead_is_charged_to_reader() {
         }
         let left = TOTAL / 4 * 3 - held();
         assert!(budget.reserve(left).now_or_never().is_some());
-        assert!(budget.reserve(left + 1).now_or_never().is_none(), "no key exceeds its share");
+        assert!(budget.reserve(left + 1).now_or_never().is_none(), "no user exceeds its share");
     };
-    principal::request_scope(reading).await;
+    transfer::scope(Arc::default(), reading).await;
 }
 
 /// Data sent to a hung drive stays in memory until it responds, so the drive gets no further writes.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_admin_api::client::{ClientError, HttpRequest, signature};
 use cairn_apply::{Setup, Transport};
 use cairn_core::BucketName;
-use cairn_gateway::frontend::Peer;
+use cairn_gateway::frontend::{Peer, read_response};
 use futures::future::BoxFuture;
 use http::{Request, header};
 use http_body_util::Full;
@@ -23,7 +23,7 @@ use crate::terminal;
 const ATTEMPTS_MAX: usize = 30;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-const RESPONSE_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 /// Names the server in error messages.
 const ENDPOINT: &str = "this node";
@@ -101,8 +101,10 @@ impl Transport for NodeRuntime {
             let headers = signature::sign(signed, &key.access_key, &key.secret_key, now);
             let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
             let request = request.body(Full::new(body.clone())).map_err(|error| failed(error.to_string()))?;
-            let (head, mut body) = self.gateway().handle(request).await.into_parts();
-            let body = body.store_all_limited(RESPONSE_BYTES_MAX).await.map_err(|error| failed(error.to_string()))?;
+            let (head, body) = self.gateway().handle(request).await.into_parts();
+            let body = read_response(body, Default::default(), RESPONSE_BYTES_MAX)
+                .await
+                .map_err(|error| failed(error.to_string()))?;
             if head.status.is_success() {
                 Ok(body)
             } else {

@@ -9,6 +9,13 @@ fn rate_limits_and_quotas() {
     super::script("limits.py");
 }
 
+#[test]
+fn tenant_that_attacks_every_pool_does_not_disturb_another_account() {
+    // The longer interval lets the log buffers fill.
+    let interval = if std::env::var_os("CAIRN_LONG").is_some() { "60" } else { "1" };
+    super::script_with("hostile_tenant.py", &["--memory", "1GiB", "--bucket-logging-seconds", interval]);
+}
+
 /// The statuses of a PUT with each pair of forwarding headers, under a policy that requires TLS and an address in 192.0.2.0/24.
 async fn statuses_behind(trusted: &str) -> Vec<u16> {
     let home = tempfile::tempdir().unwrap();

@@ -1,17 +1,20 @@
 //! Decides which requests to cancel so that waiting requests get memory. Pure.
 //!
-//! Memory only moves from a larger holder to a smaller one: between access keys, or between the source addresses of one key. A
-//! client never evicts its own requests. Slow requests go first. A request that makes progress is evicted only if the waiter is
-//! about to time out and the imbalance is large, so ordinary overload makes requests wait and does not break them.
+//! Memory only moves from a larger holder to a smaller one: between accounts, between the users and roles of one account, or between
+//! the source addresses of one of those. A client never evicts its own requests. Slow requests go first. A request that makes
+//! progress is evicted only if the waiter is about to time out and the imbalance is large, so ordinary overload makes requests wait
+//! and does not break them.
 
 use std::cmp::Reverse;
 
-use crate::budget::usage::{BudgetClient, Usage};
+use cairn_core::share::Share;
+
+use crate::budget::usage::Usage;
 
 /// A reservation whose request is waiting for its client.
 #[derive(Debug)]
 pub struct Candidate {
-    pub client: BudgetClient,
+    pub client: Share,
     pub bytes: u64,
     pub slow: bool,
 }
@@ -19,25 +22,30 @@ pub struct Candidate {
 /// The first waiting request of a client.
 #[derive(Debug)]
 pub struct Demand {
-    pub client: BudgetClient,
+    pub client: Share,
     pub bytes: u64,
     /// It has waited long enough to evict requests that are not slow.
     pub urgent: bool,
 }
 
-fn may_evict(usage: &Usage, demand: &Demand, candidate: &Candidate) -> bool {
-    let (waiter, holder) = (&demand.client, &candidate.client);
+/// `account_max` is what the largest account holds.
+fn may_evict(usage: &Usage, account_max: u64, demand: &Demand, candidate: &Candidate) -> bool {
+    let waiter = demand.client;
+    let holder = candidate.client;
     if !candidate.slow && !demand.urgent {
         return false;
     }
-    let (waiter_holds, holder_holds) = if waiter.key == holder.key {
-        (usage.of_client(waiter), usage.of_client(holder))
-    } else if demand.bytes <= usage.allowance(&waiter.key) {
-        (usage.of_key(&waiter.key), usage.of_key(&holder.key))
-    } else {
-        // The memory of another key is of no use to a key that has exhausted its share.
+    // The memory of others is of no use to a user or an account that is at its limit.
+    if waiter.at(None) != holder.at(None) && demand.bytes > usage.entity_allowance(waiter) {
         return false;
-    };
+    }
+    // A tenant that fills the budget must not be able to evict a small account by adding anonymous requests.
+    let is_small = 2 * usage.held.of_account(holder) < account_max;
+    if waiter.account != holder.account && (is_small || demand.bytes > usage.account_allowance(waiter)) {
+        return false;
+    }
+    let waiter_holds = usage.held.against(waiter, holder);
+    let holder_holds = usage.held.against(holder, waiter);
     match candidate.slow {
         true => holder_holds > waiter_holds,
         false => holder_holds - candidate.bytes >= 2 * (waiter_holds + demand.bytes),
@@ -49,25 +57,28 @@ pub fn plan(mut usage: Usage, demands: &[Demand], candidates: &[Candidate]) -> V
     let mut remaining: Vec<usize> = (0..candidates.len()).collect();
     remaining.sort_by_cached_key(|&at| {
         let Candidate { client, bytes, slow } = &candidates[at];
-        Reverse((*slow, usage.of_key(&client.key), usage.of_client(client), *bytes))
+        Reverse((*slow, usage.held.rank(*client), *bytes))
     });
-    let (mut victims, mut exhausted_keys) = (Vec::new(), Vec::new());
+    let account_max = usage.held.largest().map_or(0, |largest| usage.held.of_account(largest));
+    let mut victims = Vec::new();
+    let mut exhausted = Vec::new();
     for demand in demands {
-        let key = &demand.client.key;
-        // The later demands of a key are served after the one that could not be met.
-        if exhausted_keys.contains(&key) {
+        let entity = demand.client.at(None);
+        // The later demands of a user or role are served after the one that could not be met.
+        if exhausted.contains(&entity) {
             continue;
         }
-        while !usage.fits(key, demand.bytes)
-            && let Some(found) = remaining.iter().position(|&at| may_evict(&usage, demand, &candidates[at]))
+        while !usage.fits(entity, demand.bytes)
+            && let Some(found) =
+                remaining.iter().position(|&at| may_evict(&usage, account_max, demand, &candidates[at]))
         {
             let victim = remaining.remove(found);
-            usage.release(&candidates[victim].client, candidates[victim].bytes);
+            usage.release(candidates[victim].client, candidates[victim].bytes);
             victims.push(victim);
         }
-        match usage.fits(key, demand.bytes) {
-            true => usage.take(&demand.client, demand.bytes),
-            false => exhausted_keys.push(key),
+        match usage.fits(entity, demand.bytes) {
+            true => usage.take(demand.client, demand.bytes),
+            false => exhausted.push(entity),
         }
     }
     victims
@@ -79,27 +90,40 @@ mod tests {
 
     use super::*;
 
-    fn client(key: &str, host: u8) -> BudgetClient {
-        BudgetClient { key: Some(key.into()), source: Some(IpAddr::from([10, 0, 0, host]).into()) }
+    /// The first letter of a name is the account, and the last one is the user.
+    fn client(name: &str, host: u8) -> Share {
+        let letters = name.as_bytes();
+        Share::new(letters[0].into(), letters[letters.len() - 1].into()).at(Some(IpAddr::from([10, 0, 0, host]).into()))
     }
 
     /// The victims, in a budget of 80 bytes, for one demand of 10.
-    fn victims(holders: &[(&str, u8, u64, bool)], waiter: BudgetClient, urgent: bool) -> Vec<usize> {
+    fn victims(holders: &[(&str, u8, u64, bool)], waiter: Share, urgent: bool) -> Vec<usize> {
         let candidate =
             |&(key, host, bytes, slow): &(&str, u8, u64, bool)| Candidate { client: client(key, host), bytes, slow };
         let (candidates, mut usage): (Vec<_>, _) = (holders.iter().map(candidate).collect(), Usage::new(80));
-        candidates.iter().for_each(|candidate| usage.take(&candidate.client, candidate.bytes));
+        candidates.iter().for_each(|candidate| usage.take(candidate.client, candidate.bytes));
         plan(usage, &[Demand { client: waiter, bytes: 10, urgent }], &candidates)
     }
 
     #[test]
-    fn a_slow_request_of_the_largest_key_is_evicted_and_no_more_than_needed() {
+    fn an_account_at_its_limit_evicts_only_its_own_largest_user() {
+        let holders = [("a", 1, 15, true), ("bx", 1, 25, true), ("by", 1, 40, true)];
+        assert_eq!(victims(&holders, client("bz", 1), false), [2]);
+    }
+
+    #[test]
+    fn a_small_account_is_not_evicted_while_another_fills_the_budget() {
+        assert!(victims(&[("a", 1, 15, true), ("b", 1, 60, false)], Share::ANONYMOUS, false).is_empty());
+    }
+
+    #[test]
+    fn a_slow_request_of_the_largest_account_is_evicted_and_no_more_than_needed() {
         let holders = [("a", 1, 20, true), ("b", 1, 30, false), ("b", 1, 20, true), ("b", 1, 10, true)];
         assert_eq!(victims(&holders, client("c", 1), false), [2]);
     }
 
     #[test]
-    fn a_key_at_its_share_evicts_only_its_own_requests_from_other_addresses() {
+    fn a_user_at_its_limit_evicts_only_its_own_requests_from_other_addresses() {
         let holders = [("a", 1, 20, true), ("b", 1, 60, true)];
         assert_eq!(victims(&holders, client("b", 2), false), [1]);
         assert!(victims(&holders, client("b", 1), true).is_empty());

@@ -5,10 +5,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_core::admission::Source;
+use cairn_core::share::{Share, ShareAccount};
 use tokio::sync::oneshot;
 
 use crate::budget::eviction::{self, Candidate, Demand};
-use crate::budget::usage::{BudgetClient, Key, Usage};
+use crate::budget::usage::Usage;
 use crate::transfer::Transfer;
 
 /// The most clients for which memory is reclaimed in one round. Bounds the time for which the budget is locked.
@@ -17,7 +18,7 @@ const DEMANDS_MAX: usize = 128;
 /// A reservation, granted or requested.
 #[derive(Debug)]
 pub struct Claim {
-    pub client: BudgetClient,
+    pub client: Share,
     pub bytes: u64,
     pub transfer: Weak<Transfer>,
 }
@@ -49,14 +50,17 @@ struct Queue {
     ids: BTreeSet<u64>,
 }
 
-/// The order of service: what the key holds, what the client holds, its turn; then the id of its first waiting request.
-type Rank = (u64, u64, u64, u64);
+/// The order of service: what the client holds at each level, its turn; then the id of its first waiting request.
+type Rank = ([u64; 3], u64, u64);
 
 #[derive(Debug)]
 pub struct State {
     pub usage: Usage,
     entries: BTreeMap<u64, Entry>,
-    waiting: BTreeMap<Key, BTreeMap<Option<Source>, Queue>>,
+    /// By user or role, which is a share without a source.
+    waiting: BTreeMap<Share, BTreeMap<Option<Source>, Queue>>,
+    /// The accounts whose next request waits for the account's limit. No other request of that account may overtake it.
+    blocked_accounts: BTreeSet<ShareAccount>,
     /// The next request is within its share and waits for free memory. No other request may overtake it.
     blocked: bool,
     /// Whether the last call of [`Self::victims`] found an urgent waiter.
@@ -73,6 +77,7 @@ impl State {
             usage: Usage::new(total),
             entries,
             waiting,
+            blocked_accounts: BTreeSet::new(),
             blocked: false,
             is_urgent: false,
             sequence: 0,
@@ -82,21 +87,26 @@ impl State {
 
     /// Whether a claim can be granted without overtaking a waiting one.
     pub fn is_available(&self, Claim { client, bytes, .. }: &Claim) -> bool {
-        !self.blocked && !self.waiting.contains_key(&client.key) && self.usage.fits(&client.key, *bytes)
+        !self.is_contended(*client) && self.usage.fits(*client, *bytes)
+    }
+
+    /// Whether a request waits for memory that this client holds or could take.
+    fn is_contended(&self, client: Share) -> bool {
+        self.blocked || self.blocked_accounts.contains(&client.account) || self.waiting.contains_key(&client.at(None))
     }
 
     /// Grants an available claim and returns its id.
     pub fn grant(&mut self, claim: Claim) -> u64 {
-        self.usage.take(&claim.client, claim.bytes);
+        self.usage.take(claim.client, claim.bytes);
         self.insert(claim, None)
     }
 
     /// Queues a claim and returns its id.
     pub fn enqueue(&mut self, claim: Claim, granted: oneshot::Sender<()>) -> u64 {
-        let BudgetClient { key, source } = claim.client.clone();
+        let client = claim.client;
         let id = self.insert(claim, Some(granted));
-        let queues = self.waiting.entry(key).or_default();
-        queues.entry(source).or_insert(Queue { turn: id, ids: [].into() }).ids.insert(id);
+        let queues = self.waiting.entry(client.at(None)).or_default();
+        queues.entry(client.source).or_insert(Queue { turn: id, ids: [].into() }).ids.insert(id);
         self.dispatch();
         id
     }
@@ -105,18 +115,18 @@ impl State {
     pub fn remove(&mut self, id: u64) {
         let Entry { claim, granted, .. } = self.entries.remove(&id).expect("a reservation is removed once");
         match granted {
-            Some(_) => self.dequeue(&claim.client, id, None),
-            None => self.usage.release(&claim.client, claim.bytes),
+            Some(_) => self.dequeue(claim.client, id, None),
+            None => self.usage.release(claim.client, claim.bytes),
         }
-        // Keys that wait for their own share do not slow down the others. Only anonymous requests depend on what is free.
+        // Clients that wait for their own limit do not slow down the others. Only anonymous requests depend on what is free.
         let borrowable = self.usage.free > self.usage.total / 2 && !self.waiting.is_empty();
-        if self.blocked || borrowable || self.waiting.contains_key(&claim.client.key) {
+        if borrowable || self.is_contended(claim.client) {
             self.dispatch();
         }
     }
 
     pub fn contention(&self, id: u64) -> Contention {
-        match self.blocked || self.waiting.contains_key(&self.entries[&id].claim.client.key) {
+        match self.is_contended(self.entries[&id].claim.client) {
             false => Contention::None,
             true if self.is_urgent => Contention::Urgent,
             true => Contention::Waiting,
@@ -133,8 +143,8 @@ impl State {
         self.sequence
     }
 
-    fn dequeue(&mut self, client: &BudgetClient, id: u64, next_turn: Option<u64>) {
-        let queues = self.waiting.get_mut(&client.key).expect("a waiting claim is queued");
+    fn dequeue(&mut self, client: Share, id: u64, next_turn: Option<u64>) {
+        let queues = self.waiting.get_mut(&client.at(None)).expect("a waiting claim is queued");
         let queue = queues.get_mut(&client.source).expect("a waiting claim is queued");
         queue.ids.remove(&id);
         queue.turn = next_turn.unwrap_or(queue.turn);
@@ -142,35 +152,52 @@ impl State {
             queues.remove(&client.source);
         }
         if queues.is_empty() {
-            self.waiting.remove(&client.key);
+            self.waiting.remove(&client.at(None));
         }
     }
 
-    /// The first waiting request of each client of a key.
-    fn heads(&self, key: &Key) -> impl Iterator<Item = Rank> {
-        let (of_key, mut client) = (self.usage.of_key(key), BudgetClient { key: key.clone(), source: None });
-        self.waiting[key].iter().filter_map(move |(&source, queue)| {
-            client.source = source;
-            Some((of_key, self.usage.of_client(&client), queue.turn, *queue.ids.first()?))
+    /// The first waiting request of a user or role at each source.
+    fn heads(&self, entity: Share) -> impl Iterator<Item = Rank> {
+        self.waiting[&entity].iter().filter_map(move |(&source, queue)| {
+            Some((self.usage.held.rank(entity.at(source)), queue.turn, *queue.ids.first()?))
         })
     }
 
-    /// Grants waiting claims in order, skipping keys that have exhausted their share.
+    /// The next request of each account, skipping users and roles that are at their limit.
+    fn account_heads(&self) -> BTreeMap<ShareAccount, Rank> {
+        let mut heads = BTreeMap::new();
+        for &entity in self.waiting.keys() {
+            let head @ (.., id) = self.heads(entity).min().expect("empty queues are removed");
+            if self.entries[&id].claim.bytes <= self.usage.entity_allowance(entity) {
+                let first = heads.entry(entity.account).or_insert(head);
+                *first = head.min(*first);
+            }
+        }
+        heads
+    }
+
+    /// Grants waiting claims in order, skipping accounts that are at their limit.
     fn dispatch(&mut self) {
         loop {
-            let within_share = |key| {
-                let first = self.heads(key).min()?;
-                (self.entries[&first.3].claim.bytes <= self.usage.allowance(key)).then_some(first)
-            };
-            let next = self.waiting.keys().filter_map(within_share).min();
+            self.blocked_accounts.clear();
+            let mut next: Option<Rank> = None;
+            for (account, head @ (.., id)) in self.account_heads() {
+                let claim = &self.entries[&id].claim;
+                if claim.bytes > self.usage.account_allowance(claim.client) {
+                    self.blocked_accounts.insert(account);
+                } else if next.is_none_or(|next| head < next) {
+                    next = Some(head);
+                }
+            }
             self.blocked = next.is_some_and(|(.., id)| self.entries[&id].claim.bytes > self.usage.free);
             let Some((.., id)) = next.filter(|_| !self.blocked) else { return };
             let entry = self.entries.get_mut(&id).expect("a queued claim has an entry");
             entry.since = self.now;
-            let (client, granted) = (entry.claim.client.clone(), entry.granted.take());
-            self.usage.take(&client, entry.claim.bytes);
+            let client = entry.claim.client;
+            let granted = entry.granted.take();
+            self.usage.take(client, entry.claim.bytes);
             self.sequence += 1;
-            self.dequeue(&client, id, Some(self.sequence));
+            self.dequeue(client, id, Some(self.sequence));
             // A waiter that has just timed out releases the claim by dropping its reservation.
             granted.expect("a queued claim is waiting").send(()).unwrap_or_default();
         }
@@ -178,14 +205,21 @@ impl State {
 
     /// Advances the time by `interval` and returns the transfers to cancel. After `urgent`, a waiter may evict requests that make
     /// progress and have held their memory for as long.
-    pub fn victims(&mut self, interval: Duration, urgent: Duration) -> Vec<Arc<Transfer>> {
+    ///
+    /// The caller drops `examined` after unlocking the state, because dropping a transfer releases the reservations that it holds.
+    pub fn victims(
+        &mut self,
+        interval: Duration,
+        urgent: Duration,
+        examined: &mut Vec<Arc<Transfer>>,
+    ) -> Vec<Arc<Transfer>> {
         self.now += interval;
-        let mut heads: Vec<Rank> = self.waiting.keys().flat_map(|key| self.heads(key)).collect();
+        let mut heads: Vec<Rank> = self.waiting.keys().flat_map(|entity| self.heads(*entity)).collect();
         heads.sort_unstable();
         // Most waits end by themselves within one interval.
         let heads = heads.iter().map(|(.., id)| &self.entries[id]).filter(|entry| self.now - entry.since > interval);
         let demand = |Entry { claim, since, .. }: &Entry| Demand {
-            client: claim.client.clone(),
+            client: claim.client,
             bytes: claim.bytes,
             urgent: self.now - *since >= urgent,
         };
@@ -197,11 +231,12 @@ impl State {
         let (mut usage, mut candidates, mut transfers) = (self.usage.clone(), Vec::new(), Vec::new());
         for Entry { claim, since, is_evictable, .. } in self.entries.values().filter(|entry| entry.granted.is_none()) {
             let Some(transfer) = claim.transfer.upgrade() else { continue };
+            examined.push(Arc::clone(&transfer));
             let slow = transfer.slowness().is_some();
             if transfer.is_cancelled() {
-                usage.release(&claim.client, claim.bytes);
+                usage.release(claim.client, claim.bytes);
             } else if *is_evictable && transfer.is_waiting() && (slow || self.now - *since >= urgent) {
-                candidates.push(Candidate { client: claim.client.clone(), bytes: claim.bytes, slow });
+                candidates.push(Candidate { client: claim.client, bytes: claim.bytes, slow });
                 transfers.push(transfer);
             }
         }

@@ -1,80 +1,51 @@
-//! How much of a budget each access key and each client holds, and how much more it may take.
+//! How much of a budget each share holds, and how much more it may take.
+//!
+//! A user or role leaves a sixteenth of the budget to the rest of its account. An account and all anonymous requests together,
+//! which the same tenant can send, leave a sixteenth to the other accounts.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use cairn_core::share::{Holdings, Share, ShareAccount};
 
-use cairn_core::admission::Source;
-
-/// The access key of a request: empty for an anonymous one, `None` for the server's own work.
-pub type Key = Option<Arc<str>>;
-
-/// An access key at a source address.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct BudgetClient {
-    pub key: Key,
-    pub source: Option<Source>,
-}
-
-pub fn is_anonymous(key: &Key) -> bool {
-    key.as_deref() == Some("")
-}
-
-/// The accounts of one budget. Accounts that hold nothing are not kept.
 #[derive(Debug, Clone)]
 pub struct Usage {
     pub total: u64,
     pub free: u64,
-    keys: BTreeMap<Key, u64>,
-    clients: BTreeMap<BudgetClient, u64>,
+    pub held: Holdings,
 }
 
 impl Usage {
     pub fn new(total: u64) -> Self {
-        Self { total, free: total, keys: BTreeMap::new(), clients: BTreeMap::new() }
+        Self { total, free: total, held: Holdings::default() }
     }
 
-    /// The share of a key. One key and all anonymous requests together leave an eighth for everyone else.
-    pub fn share(&self, key: &Key) -> u64 {
-        if is_anonymous(key) { self.total / 8 } else { self.total / 4 * 3 }
+    /// The limit of one user or role, or of all anonymous requests.
+    pub fn entity_limit(&self, share: Share) -> u64 {
+        if share.account == ShareAccount::Anonymous { self.total / 8 } else { self.total / 4 * 3 }
     }
 
-    /// How much more a key may take, whether or not that much is free. Anonymous requests may exceed their share while half of the
-    /// budget stays free, so that a public bucket on a quiet server is not throttled.
-    pub fn allowance(&self, key: &Key) -> u64 {
-        let borrowable = if is_anonymous(key) { self.free.saturating_sub(self.total / 2) } else { 0 };
-        self.share(key).saturating_sub(self.of_key(key)).max(borrowable)
+    /// How much more a user or role may take, whether or not that much is free. Anonymous requests may exceed their limit while half
+    /// of the budget stays free, so that a public bucket on a quiet server is not throttled.
+    pub fn entity_allowance(&self, share: Share) -> u64 {
+        let borrowable =
+            if share.account == ShareAccount::Anonymous { self.free.saturating_sub(self.total / 2) } else { 0 };
+        self.entity_limit(share).saturating_sub(self.held.of_entity(share)).max(borrowable)
     }
 
-    pub fn fits(&self, key: &Key, bytes: u64) -> bool {
-        bytes <= self.free && bytes <= self.allowance(key)
+    /// How much more an account may take, whether or not that much is free.
+    pub fn account_allowance(&self, share: Share) -> u64 {
+        (self.total / 16 * 13).saturating_sub(self.held.of_account(share))
     }
 
-    pub fn of_key(&self, key: &Key) -> u64 {
-        self.keys.get(key).copied().unwrap_or(0)
+    pub fn fits(&self, share: Share, bytes: u64) -> bool {
+        bytes <= self.free && bytes <= self.entity_allowance(share) && bytes <= self.account_allowance(share)
     }
 
-    pub fn of_client(&self, client: &BudgetClient) -> u64 {
-        self.clients.get(client).copied().unwrap_or(0)
-    }
-
-    pub fn take(&mut self, client: &BudgetClient, bytes: u64) {
+    pub fn take(&mut self, share: Share, bytes: u64) {
         self.free -= bytes;
-        *self.keys.entry(client.key.clone()).or_default() += bytes;
-        *self.clients.entry(client.clone()).or_default() += bytes;
+        self.held.add(share, bytes);
     }
 
-    pub fn release(&mut self, client: &BudgetClient, bytes: u64) {
+    pub fn release(&mut self, share: Share, bytes: u64) {
         self.free += bytes;
-        subtract(&mut self.keys, &client.key, bytes);
-        subtract(&mut self.clients, client, bytes);
-    }
-}
-
-fn subtract<K: Ord>(accounts: &mut BTreeMap<K, u64>, name: &K, bytes: u64) {
-    // The account of a reservation of zero bytes may already be gone.
-    let Some(held) = accounts.get_mut(name) else { return };
-    *held -= bytes;
-    if *held == 0 {
-        accounts.remove(name);
+        self.held.remove(share, bytes);
     }
 }

@@ -1,4 +1,7 @@
-//! Request bodies that are parsed as a whole (XML, policies), and the memory that they take.
+//! The only code that reads a body into memory, and the accounting of that memory (ADR 0106).
+//!
+//! Every request body is a [`MaybeDocument`] before a handler or s3s sees it. It streams only if it has been declared an upload,
+//! which reserves its own memory. Otherwise it is a document, which is delivered whole.
 //!
 //! ```text
 //! first 64 KiB: no reservation -> the rest: its length, from the write budget -> arrived: memory to parse it, from the parse budget
@@ -7,19 +10,32 @@
 //! always taken in this order, and a holder of parse memory waits for no memory. It waits for its client only while it sends a large
 //! result (see `buffered`), and can then be evicted.
 
-use core::pin::Pin;
+use core::future::poll_fn;
+use core::pin::{Pin, pin};
 use core::task::{Context, Poll, ready};
 use std::error::Error;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_objects::transfer::UNRESERVED_BYTES;
+use cairn_core::units::MIB;
+use cairn_objects::budget::MemoryBudget;
+use cairn_objects::transfer::{Transfer, UNRESERVED_BYTES};
 use futures::future::BoxFuture;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
+use http_body_util::combinators::UnsyncBoxBody;
 
-use crate::http::body::{BodyError, MonitoredBody};
+use crate::http::body::{BodyError, BodyMonitor, MonitoredBody};
 use crate::http::budgets::Budgets;
+
+/// The longest signed chunk of an `aws-chunked` body. s3s keeps it whole until its signature is verified.
+pub const SIGNED_CHUNK_BYTES_MAX: u64 = MIB;
+
+/// The longest signed chunk that needs no reservation, with its framing. Most clients send 64 to 128 KiB.
+const UNRESERVED_CHUNK_BYTES: u64 = 2 * UNRESERVED_BYTES + 4096;
+
+/// The limits of a body that is read without having been declared.
+const UNDECLARED: DocumentLimits = DocumentLimits::new(UNRESERVED_BYTES, 2);
 
 #[derive(Debug, Clone, Copy)]
 pub struct DocumentLimits {
@@ -30,9 +46,64 @@ pub struct DocumentLimits {
     pub check: fn(&[u8]) -> Result<(), BodyError>,
 }
 
-/// A request body that streams, unless it has been [declared a document](crate::http::body::BodyMonitor::buffer) before it is first read.
+impl DocumentLimits {
+    /// The limits of a document that needs no check.
+    pub const fn new(bytes_max: u64, memory_per_byte: u64) -> Self {
+        Self { bytes_max, memory_per_byte, check: |_| Ok(()) }
+    }
+}
+
+/// Reads a request body whole, within the limits that were [declared](BodyMonitor::buffer) for it. Authorize the request first
+/// if that is possible.
+pub async fn read(body: s3s::Body) -> Result<Bytes, BodyError> {
+    Ok(body.collect().await.map_err(|error| BodyError::classify(&*error))?.to_bytes())
+}
+
+/// Reads the body of a request to a front end. Its memory is held until the response has been sent, and therefore comes from
+/// a budget for which the front end's own requests do not wait.
+pub async fn read_form(
+    body: s3s::Body,
+    transfer: &Arc<Transfer>,
+    budgets: &Budgets,
+    bytes_max: u64,
+) -> Result<Bytes, BodyError> {
+    let mut body = MonitoredBody::new(with_sized_error(body), Arc::default(), Arc::clone(transfer));
+    // The fields are a second copy.
+    let reserve = |bytes: u64| async move {
+        match transfer.holds_memory() {
+            true => budgets.request.try_reserve(2 * bytes),
+            false => budgets.request.reserve(2 * bytes).await.ok(),
+        }
+    };
+    let (form, memory) = buffer(&mut body, bytes_max, reserve).await?;
+    if let Some(memory) = memory {
+        transfer.hold(memory);
+    }
+    Ok(form)
+}
+
+/// Reads the response to an internal request, and counts its bytes in `transfer`. It does not wait for a client, and reserves nothing.
+pub async fn read_response(response: s3s::Body, transfer: Arc<Transfer>, bytes_max: u64) -> Result<Bytes, BodyError> {
+    let mut body = MonitoredBody::new(with_sized_error(response), Arc::default(), transfer);
+    let (content, _) = buffer(&mut body, bytes_max, |_| async { Some(()) }).await?;
+    Ok(content)
+}
+
+pub fn with_sized_error(body: s3s::Body) -> UnsyncBoxBody<Bytes, std::io::Error> {
+    body.map_err(std::io::Error::other).boxed_unsync()
+}
+
+/// Reserves the memory for parsing a document, for as long as its request lives.
+pub async fn reserve_parse(monitor: &BodyMonitor, budget: &MemoryBudget, bytes: u64) -> Result<(), BodyError> {
+    if bytes > 0 {
+        monitor.hold(budget.reserve(bytes).await.map_err(|_| BodyError::OutOfMemory)?);
+    }
+    Ok(())
+}
+
+/// A request body.
 pub enum MaybeDocument<B> {
-    /// Not known to be a document.
+    /// An upload, or a body that has not been read yet.
     Streaming(MonitoredBody<B>, Arc<Budgets>),
     /// A document that is arriving.
     Receiving(BoxFuture<'static, Result<Bytes, BodyError>>, SizeHint),
@@ -46,34 +117,70 @@ impl<B> core::fmt::Debug for MaybeDocument<B> {
     }
 }
 
-async fn receive<B>(
-    mut body: MonitoredBody<B>,
-    document: DocumentLimits,
-    budgets: Arc<Budgets>,
-) -> Result<Bytes, BodyError>
+/// Receives a body. Once it outgrows [`UNRESERVED_BYTES`], `reserve` is called with the length that it can reach.
+async fn buffer<B, M, F>(
+    body: &mut MonitoredBody<B>,
+    bytes_max: u64,
+    reserve: impl Fn(u64) -> F,
+) -> Result<(Bytes, Option<M>), BodyError>
 where
     B: Body<Data = Bytes, Error: Error + 'static> + Unpin,
+    F: Future<Output = Option<M>>,
 {
-    let length_max = body.declared.map_or(document.bytes_max, |declared| declared.min(document.bytes_max));
+    let length_max = body.declared.unwrap_or(bytes_max);
+    if length_max > bytes_max {
+        return Err(BodyError::TooLarge);
+    }
     // Copied, because a slice of the connection's buffer keeps all of that buffer alive.
-    let (mut buffer, mut buffer_memory) = (Vec::new(), None);
+    let mut buffer = Vec::new();
+    let mut memory = None;
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else { continue };
         let length = (buffer.len() + data.len()) as u64;
         if length > length_max {
-            return Err(body.record(BodyError::TooLarge));
+            return Err(BodyError::TooLarge);
         }
-        if length > UNRESERVED_BYTES && buffer_memory.is_none() {
-            let reserved = budgets.write.reserve(length_max).await;
-            buffer_memory = Some(reserved.map_err(|_| body.record(BodyError::OutOfMemory))?);
+        if length > UNRESERVED_BYTES && memory.is_none() {
+            memory = Some(reserve(length_max).await.ok_or(BodyError::OutOfMemory)?);
             buffer.reserve_exact(length_max as usize - buffer.len());
         }
         buffer.extend_from_slice(&data);
     }
-    (document.check)(&buffer).map_err(|error| body.record(error))?;
-    let reserved = budgets.parse.reserve(buffer.len() as u64 * document.memory_per_byte).await;
-    body.monitor.hold(reserved.map_err(|_| body.record(BodyError::OutOfMemory))?);
-    Ok(buffer.into())
+    // Without a declared length, the buffer may be far larger than the document.
+    buffer.shrink_to_fit();
+    Ok((buffer.into(), memory))
+}
+
+async fn receive<B>(body: &mut MonitoredBody<B>, budgets: &Budgets) -> Result<Bytes, BodyError>
+where
+    B: Body<Data = Bytes, Error: Error + 'static> + Unpin,
+{
+    let limits = body.monitor.document.get().copied().unwrap_or(UNDECLARED);
+    let reserve = |bytes| async move { budgets.write.reserve(bytes).await.ok() };
+    let (document, memory) = buffer(body, limits.bytes_max, reserve).await?;
+    (limits.check)(&document)?;
+    let mut reserving =
+        pin!(reserve_parse(&body.monitor, &budgets.parse, document.len() as u64 * limits.memory_per_byte));
+    // A client can prolong this wait with its other requests, so the buffer can be evicted like that of a stalled body.
+    let transfer = &body.transfer;
+    let reserved = poll_fn(|cx| match reserving.as_mut().poll(cx) {
+        Poll::Pending if memory.is_some() && !transfer.wait_for_body(cx.waker()) => {
+            Poll::Ready(Err(BodyError::OutOfMemory))
+        }
+        polled => polled,
+    });
+    reserved.await?;
+    transfer.set_waiting(false);
+    Ok(document)
+}
+
+/// Reserves memory once s3s holds back a large signed chunk. The upload already holds memory of a later budget, so it cannot wait.
+fn reserve_chunk<B>(body: &mut MonitoredBody<B>, budgets: &Budgets) -> Result<(), BodyError> {
+    if !body.has_chunk_memory && body.monitor.undecoded_bytes() > UNRESERVED_CHUNK_BYTES {
+        body.transfer.hold(budgets.request.try_reserve(SIGNED_CHUNK_BYTES_MAX).ok_or(BodyError::OutOfMemory)?);
+        body.has_chunk_memory = true;
+    }
+    Ok(())
 }
 
 impl<B> Body for MaybeDocument<B>
@@ -86,14 +193,18 @@ where
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
         if let Self::Streaming(body, _) = this
-            && let Some(&document) = body.monitor.document.get()
-            && let Self::Streaming(body, budgets) = std::mem::replace(this, Self::Done)
+            && !body.monitor.is_upload()
+            && let Self::Streaming(mut body, budgets) = std::mem::replace(this, Self::Done)
         {
             let hint = body.size_hint();
-            *this = Self::Receiving(Box::pin(receive(body, document, budgets)), hint);
+            let receiving = async move { receive(&mut body, &budgets).await.map_err(|error| body.record(error)) };
+            *this = Self::Receiving(Box::pin(receiving), hint);
         }
         match this {
-            Self::Streaming(body, _) => Pin::new(body).poll_frame(cx),
+            Self::Streaming(body, budgets) => match reserve_chunk(body, budgets) {
+                Ok(()) => Pin::new(body).poll_frame(cx),
+                Err(error) => body.fail(error),
+            },
             Self::Receiving(receiving, _) => {
                 let received = ready!(receiving.as_mut().poll(cx));
                 *this = Self::Done;

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use cairn_core::admission::{Activity, Occupant, Source};
+use cairn_core::share::{Share, ShareAccount};
 use cairn_objects::throttle::{SourceThrottle, Throttle};
 use cairn_objects::transfer::{Transfer, Verdict};
 use futures::future::{AbortHandle, Abortable};
@@ -43,11 +44,14 @@ struct State {
     /// A transfer lives until the last byte of its response has been written.
     transfers: Vec<Weak<Transfer>>,
     activity: Activity,
+    /// The share of the last request that got a response.
+    last_share: Share,
 }
 
 impl Connection {
     pub fn new(source: Source, task: AbortHandle, throttle: &Arc<Throttle>) -> Self {
-        let state = State { transfers: Vec::new(), activity: Activity::Idle(Duration::ZERO) };
+        let state =
+            State { transfers: Vec::new(), activity: Activity::Idle(Duration::ZERO), last_share: Share::ANONYMOUS };
         Self(Arc::new(Shared { source, task, throttle: Arc::new(throttle.of(source)), state: Mutex::new(state) }))
     }
 
@@ -60,6 +64,10 @@ impl Connection {
         state.transfers.push(Arc::downgrade(&transfer));
         state.activity = Activity::Busy;
         (transfer, state.transfers.len() > 1)
+    }
+
+    pub fn set_last_share(&self, share: Share) {
+        self.state().last_share = share;
     }
 
     /// Accounts for the last `interval` and enforces the timeouts. The TLS handshake and the head of a request count as idle time.
@@ -99,6 +107,12 @@ impl Connection {
 impl Occupant for Connection {
     fn activity(&self) -> Activity {
         self.state().activity
+    }
+
+    fn share(&self) -> Share {
+        let state = self.state();
+        let mut shares = state.transfers.iter().filter_map(Weak::upgrade).map(|transfer| transfer.share());
+        shares.find(|share| share.account != ShareAccount::Anonymous).unwrap_or(state.last_share)
     }
 
     fn evict(&self) {

@@ -20,6 +20,7 @@ use cairn_metadata::principal::propagate;
 use cairn_metadata::{View, query};
 use cairn_objects::encryption::digests::DigestView;
 use cairn_objects::encryption::{CustomerKey, EncryptionStatus};
+use cairn_objects::transfer::propagate_share;
 use cairn_objects::{ObjectError, PendingManifest, UploadRef, last_or_first_rejection};
 use cairn_state_machine::operation::{CompletedPart, Conditions, Guard, Operation, VersionChoice};
 use cairn_state_machine::rows::encryption::Encryption;
@@ -138,7 +139,7 @@ pub async fn complete(
     let context = Arc::clone(context);
     // Run in a separate task, so that a client disconnect cannot cancel it halfway.
     let completing = propagate(async move { completion.execute(&context, authorized).await });
-    let completed = tokio::spawn(spans::propagate(completing));
+    let completed = tokio::spawn(spans::propagate(propagate_share(completing)));
     let output = completed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
     Ok(S3Response::with_headers(output, key_headers))
 }

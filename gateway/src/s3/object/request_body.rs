@@ -1,12 +1,15 @@
 //! Converts the body of a PutObject or UploadPart request into an upload for the object store.
 
+use std::sync::Arc;
+
 use cairn_core::units::PUT_BYTES_MAX;
 use cairn_objects::UploadBody;
+use futures::StreamExt as _;
 use http::{Extensions, HeaderMap};
 use s3s::dto::StreamingBlob;
 use s3s::{TrailingHeaders, s3_error};
 
-use crate::http::body::BodyError;
+use crate::http::body::{BodyError, BodyMonitor};
 use crate::protocol::checksum_headers;
 use crate::protocol::error::GatewayError;
 
@@ -31,6 +34,9 @@ pub fn with_declared_length(
     if length > PUT_BYTES_MAX {
         return Err(BodyError::TooLarge.into());
     }
+    let monitor = extensions.get::<Arc<BodyMonitor>>().cloned().unwrap_or_default();
+    monitor.record_decoded();
+    let stream = stream.inspect(move |_| monitor.record_decoded());
     let body = UploadBody::new(Box::pin(stream), length, checksum_headers::from_headers(headers)?)?;
     let Some(trailers) = trailers.or_else(|| extensions.get().cloned()) else { return Ok(body) };
     Ok(body.with_trailer(Box::new(move |kind| {

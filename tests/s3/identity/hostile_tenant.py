@@ -1,0 +1,266 @@
+"""A tenant attacks all pools of a node at once, while another account works from the same address without retries.
+
+The server has a memory budget of 1 GiB, and its process id is in CAIRN_PID. Further arguments select attacks by name.
+"""
+import hashlib
+import json
+import os
+import re
+import resource
+import select
+import socket
+import sys
+import threading
+import time
+import urllib.parse
+
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
+
+from fixtures import ENDPOINT, allow, new_account, new_user, policy, session
+
+MIB = 1 << 20
+IS_LONG = "CAIRN_LONG" in os.environ
+CONNECTIONS = 1000 if IS_LONG else 150
+# The long attack outlasts the timeouts for memory and for transfers.
+ATTACK_SECONDS = 70 if IS_LONG else 0
+LOGGED_BUCKETS = 40
+SERVER = urllib.parse.urlsplit(ENDPOINT)
+FILLER = memoryview(b" " * (8 * MIB))
+
+
+class Signer(S3SigV4Auth):
+    def payload(self, request):
+        return request.context["payload"]
+
+
+def signed(key, method, target, headers, payload="UNSIGNED-PAYLOAD"):
+    request = AWSRequest(method, ENDPOINT + target, headers=headers)
+    request.context["payload"] = payload
+    if key:
+        Signer(key.credentials, "s3", "us-east-1").add_auth(request)
+    return [(name.lower(), value) for name, value in request.headers.items()]
+
+
+def head(key, method, target, length=0, headers=(), **options):
+    fields = signed(key, method, target, {"content-length": str(length), **dict(headers)}, **options)
+    lines = [f"{method} {target} HTTP/1.1", f"host: {SERVER.netloc}", *(f"{name}: {value}" for name, value in fields)]
+    return "\r\n".join([*lines, "", ""]).encode()
+
+
+def unfinished(key, method, target, length, **options):
+    return [head(key, method, target, length, **options), FILLER[: length - 1]]
+
+
+def http2_frame(kind, flags, stream, payload):
+    return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
+
+
+def hpack_string(text):
+    rest = len(text) - 127
+    length = [len(text)] if rest < 0 else [127, rest % 128 + 128, rest // 128]
+    return bytes(length) + text.encode()
+
+
+def http2_downloads(key, _):
+    """Downloads on streams whose window is closed."""
+    fields = [(":method", "GET"), (":scheme", "http"), (":authority", SERVER.netloc), (":path", "/hostile/large")]
+    fields += signed(key, "GET", "/hostile/large", {})
+    block = b"".join(b"\0" + hpack_string(name) + hpack_string(value) for name, value in fields)
+    no_window = http2_frame(4, 0, 0, b"\0\4\0\0\0\0")
+    return [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", no_window, *(http2_frame(1, 5, stream, block) for stream in range(1, 40, 2))]
+
+
+def signed_chunk(key, _):
+    headers = {"x-amz-decoded-content-length": "1"}
+    start = head(key, "PUT", "/hostile/k", 2 * MIB, headers, payload="STREAMING-AWS4-HMAC-SHA256-PAYLOAD")
+    return [start, f"{MIB:x};chunk-signature={'0' * 64}\r\n".encode(), FILLER[: MIB - 1]]
+
+
+def log_records(key, number):
+    headers = {"user-agent": '"' * 20_000, "referer": '"' * 20_000, "connection": "close"}
+    return [head(key, "GET", f"/logged-{number % LOGGED_BUCKETS}/missing", headers=headers)]
+
+
+def password_hashing(key, _):
+    return [head(key, "GET", "/minio/admin/v3/list-users", headers={"connection": "close"}, payload=hashlib.sha256().hexdigest())]
+
+
+# What each kind of connection sends. It reads nothing, and is opened again when the server closes it.
+ATTACKS = {
+    "admin": lambda key, _: unfinished(key, "POST", "/.cairn/v1/identities", MIB, payload="0" * 64),
+    "minio": lambda key, _: unfinished(key, "PUT", "/minio/admin/v3/update-group-members", MIB, payload="0" * 64),
+    "sts": lambda *_: unfinished(None, "POST", "/?Action=AssumeRoleWithWebIdentity", MIB // 8),
+    "document": lambda key, _: unfinished(key, "POST", "/hostile?delete=", 8 * MIB, headers={"content-md5": "A" * 22 + "=="}),
+    "small-upload": lambda key, _: unfinished(key, "PUT", "/hostile/k", MIB),
+    "large-upload": lambda key, _: [head(key, "PUT", "/hostile/k", 1 << 30, {"x-padding": "a" * 50_000}), FILLER[:MIB]],
+    "signed-chunk": signed_chunk,
+    "download": lambda key, _: [head(key, "GET", "/hostile/large")],
+    "public-download": lambda *_: [head(None, "GET", "/hostile/large")],
+    "streams": http2_downloads,
+    "listing": lambda key, _: [head(key, "GET", "/hostile")],
+    "long-poll": lambda key, _: [head(key, "GET", "/hostile?events=s3%3AObjectRemoved%3A%2A")],
+    "log-records": log_records,
+    "password-hashing": password_hashing,
+    # Its keys belong to a user with large policies.
+    "policies": lambda key, _: unfinished(key, "PUT", "/hostile/k", 100),
+}
+
+
+class Attack(threading.Thread):
+    def __init__(self, clients):
+        super().__init__(daemon=True)
+        self.closed = clients
+        self.open = {}
+        self.poll = select.poll()
+        self.opened = 0
+        self.is_established = threading.Event()
+        self.is_over = threading.Event()
+
+    def connect(self, client):
+        name, key = client
+        connection = socket.socket()
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 128 * 1024)
+        connection.connect((SERVER.hostname, SERVER.port))
+        connection.setblocking(False)
+        self.open[connection.fileno()] = (client, connection, ATTACKS[name](key, self.opened))
+        self.poll.register(connection, select.POLLOUT | select.POLLRDHUP)
+        self.opened += 1
+
+    def advance(self, descriptor, events):
+        client, connection, pieces = self.open[descriptor]
+        try:
+            if events != select.POLLOUT:
+                raise ConnectionResetError
+            pieces[0] = pieces[0][connection.send(pieces[0]) :]
+        except BlockingIOError:
+            return
+        except ConnectionError:
+            self.poll.unregister(connection)
+            del self.open[descriptor]
+            connection.close()
+            self.closed.append(client)
+            return
+        if not pieces[0]:
+            pieces.pop(0)
+        if not pieces:
+            self.poll.modify(connection, select.POLLRDHUP)
+
+    def run(self):
+        while not self.is_over.is_set():
+            while self.closed:
+                self.connect(self.closed.pop())
+            while ready := self.poll.poll(100):
+                for descriptor, events in ready:
+                    self.advance(descriptor, events)
+            self.is_established.set()
+        for _, connection, _ in self.open.values():
+            connection.close()
+
+
+def log_buckets(owner, target, buckets):
+    owner.s3.create_bucket(Bucket=target)
+    delivery = allow("s3:PutObject", f"arn:aws:s3:::{target}/*", Principal={"Service": "logging.s3.amazonaws.com"})
+    owner.s3.put_bucket_policy(Bucket=target, Policy=policy(delivery))
+    for bucket in buckets:
+        owner.s3.create_bucket(Bucket=bucket)
+        status = {"LoggingEnabled": {"TargetBucket": target, "TargetPrefix": f"{bucket}/"}}
+        owner.s3.put_bucket_logging(Bucket=bucket, BucketLoggingStatus=status)
+
+
+def add_long_keys(owner, bucket, count):
+    """Each key takes several kB in a listing."""
+    for number in range(count):
+        owner.s3.put_object(Bucket=bucket, Key=f"{number}{'&' * 1000}")
+
+
+def hostile_clients():
+    tenant = new_account()
+    log_buckets(tenant, "hostile-logs", [f"logged-{number}" for number in range(LOGGED_BUCKETS)])
+    tenant.s3.create_bucket(Bucket="hostile")
+    tenant.s3.put_bucket_policy(Bucket="hostile", Policy=policy(allow("s3:GetObject", "arn:aws:s3:::hostile/*", Principal="*")))
+    tenant.s3.put_object(Bucket="hostile", Key="large", Body=bytes(FILLER))
+    add_long_keys(tenant, "hostile", 500 if IS_LONG else 60)
+    users = [new_user(allow("*"), root=tenant) for _ in range(4)]
+    heavy = new_user(allow("*"), root=tenant)
+    statement = allow("s3:GetObject", Condition={"StringLike": {"aws:Referer": ["a"] * 1400}})
+    for number in range(5):
+        document = json.dumps(json.loads(policy(statement)), separators=(",", ":"))
+        heavy.iam.put_user_policy(UserName=heavy.name, PolicyName=f"large-{number}", PolicyDocument=document)
+    names = sys.argv[2:] or list(ATTACKS)
+    clients = []
+    for number in range(CONNECTIONS):
+        name = names[number % len(names)]
+        owner = heavy if name == "policies" else users[number % len(users)]
+        clients.append((name, session(owner.sts.get_session_token())))
+    return clients
+
+
+def work(victim, number):
+    """Uses each API on a new connection. Returns the ids of the requests to its bucket."""
+    s3 = victim.client("s3")
+    responses = []
+    for length in [100, 100_000, MIB, 6 * MIB]:
+        body = os.urandom(length)
+        responses.append(s3.put_object(Bucket="victim", Key="key", Body=body))
+        responses.append(s3.get_object(Bucket="victim", Key="key"))
+        assert responses[-1]["Body"].read() == body
+    responses.append(s3.list_objects_v2(Bucket="victim"))
+    keys = [{"Key": "key"}, *({"Key": f"{index:01000}"} for index in range(100))]
+    responses.append(s3.delete_objects(Bucket="victim", Delete={"Objects": keys}))
+    assert "Errors" not in responses[-1]
+    victim.client("iam").create_user(UserName=f"user-{number}")
+    victim.client("sts").get_session_token()
+    for target in ["/.cairn/v1/identities?kind=user", "/minio/admin/v3/list-users"]:
+        with socket.create_connection((SERVER.hostname, SERVER.port), timeout=60) as connection:
+            connection.sendall(head(victim, "GET", target, payload=hashlib.sha256().hexdigest()))
+            response = connection.recv(4096)
+            assert response.startswith(b"HTTP/1.1 200"), (target, response)
+    return {response["ResponseMetadata"]["RequestId"] for response in responses}
+
+
+def wait_until_logged(victim, ids):
+    deadline = time.monotonic() + 120
+    while True:
+        for entry in victim.s3.list_objects_v2(Bucket="victim-logs").get("Contents", []):
+            ids = ids - set(victim.s3.get_object(Bucket="victim-logs", Key=entry["Key"])["Body"].read().decode().split())
+        if not ids:
+            return
+        assert time.monotonic() < deadline, f"{len(ids)} requests are missing from the access log"
+        time.sleep(0.2)
+
+
+def peak_mib():
+    with open(f"/proc/{os.environ['CAIRN_PID']}/status") as status:
+        return int(re.search(r"VmHWM:\s*(\d+)", status.read())[1]) // 1024
+
+
+def main():
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    victim = new_account()
+    log_buckets(victim, "victim-logs", ["victim"])
+    add_long_keys(victim, "victim", 30)
+    attack = Attack(hostile_clients())
+    attack.start()
+    assert attack.is_established.wait(300)
+    ids = set()
+    rounds = []
+    try:
+        while sum(rounds) <= ATTACK_SECONDS:
+            started = time.monotonic()
+            ids |= work(victim, len(rounds))
+            rounds.append(time.monotonic() - started)
+    finally:
+        print(f"{attack.opened} hostile connections, peak memory {peak_mib()} MiB")
+    print(f"{len(rounds)} rounds with {len(ids)} logged requests, the slowest in {max(rounds):.1f} s")
+    assert attack.is_alive()
+    attack.is_over.set()
+    attack.join()
+    wait_until_logged(victim, ids)
+    assert peak_mib() <= 1024 * 1.1
+    print("all checks passed")
+
+
+main()
