@@ -292,3 +292,43 @@ fn root_recovers_every_object_after_its_owner_destroys_the_bucket() {
         runtime.block_on(recover_from_attack(&server, &disks));
     });
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tenant_with_a_quota_pays_for_history_and_cannot_lengthen_it() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let tenant = S3::new(server.endpoint(), server.s3().add_account("tenant").await);
+    cli(&server, "limit set --account tenant --bytes 100000");
+    cli(&server, "bucket history --default --window 1h --guaranteed 0");
+    tenant.make_bucket("photos").await.ok();
+    let settings = |change: Value| (endpoints::SET_HISTORY.route, json!({"bucket": "photos", "settings": change}));
+    let mut statuses = Vec::new();
+    for (route, fields) in [
+        settings(json!({"window_seconds": 3601})),
+        settings(json!({"guaranteed_seconds": 1})),
+        settings(json!({"schedule": {"every_seconds": 60, "keep": 1, "protected": false}})),
+        (endpoints::SET_HISTORY.route, json!({"bucket": "photos", "settings": {}, "feed_seconds": 3601})),
+        (endpoints::CREATE_SNAPSHOT.route, json!({"bucket": "photos", "protected": true})),
+    ] {
+        statuses.push(call(&tenant, route, fields).await.0);
+    }
+    assert_eq!(statuses, [403; 5]);
+    cli(&server, "bucket history photos --window 2h");
+
+    let put = async || tenant.put("photos", "key", vec![7; 60_000].into()).await;
+    put().await.ok();
+    tenant.delete("photos", "key").await.ok();
+    let refused = put().await;
+    assert!(refused.status() == Some(403) && format!("{refused:?}").contains("history"), "{refused:?}");
+    let held = cli(&server, "bucket history photos")["bytes"].take();
+    let shown = cli(&server, "limit show --account tenant");
+    assert_eq!([&shown["used_bytes"], &shown["history_bytes"]], [&held; 2]);
+
+    let (route, fields) = settings(json!({"window_seconds": 0}));
+    assert_eq!(call(&tenant, route, fields).await.0, 200);
+    let deadline = Instant::now() + TIMEOUT;
+    while !put().await.is_success() {
+        assert!(Instant::now() < deadline, "history was not released");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}

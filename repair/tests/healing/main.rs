@@ -9,6 +9,7 @@ mod compaction;
 mod corruption;
 mod downloads;
 mod draining;
+mod fairness;
 mod full_nodes;
 mod gc;
 mod hanging;

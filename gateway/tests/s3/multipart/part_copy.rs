@@ -2,9 +2,11 @@
 
 use base64::Engine as _;
 use cairn_erasure::testing::seeded_bytes;
-use cairn_state_machine::Table;
+use cairn_state_machine::rows::bucket::Quota;
+use cairn_state_machine::{Operation, Table};
 
 use super::{PART_BYTES_MIN, Upload, assert_body, etag_of, range, server, server_with_small_extents};
+use crate::commit::{apply, bucket_id};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_source_range_becomes_part() {
@@ -205,4 +207,21 @@ async fn invalid_sources_and_ranges_are_rejected() {
     aborted.abort().await;
     aborted.copy(1, "/bucket/source", None).await.assert_error(404, "NoSuchUpload");
     assert!(upload.list("").await.ok().xml_all("PartNumber").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_range_does_not_keep_a_large_extent_where_a_quota_applies() {
+    let server = server().await;
+    let http = &server.http;
+    apply(&server, Operation::SetQuota(bucket_id(&server), Quota { bytes: Some(8 << 20), objects: None })).await;
+    let body = seeded_bytes(1, 2 << 20);
+    http.put("/bucket/source", body.clone()).await.ok();
+    let extents = server.count_rows(Table::Extent);
+    let upload = Upload::create(http, "/bucket/k").await;
+    upload.copy(1, "/bucket/source", Some((7, (2 << 20) - 1))).await.ok();
+    assert_eq!(server.count_rows(Table::Extent), extents, "most of an extent is shared");
+    upload.copy(1, "/bucket/source", Some((7, 7))).await.ok();
+    assert_eq!(server.count_rows(Table::Extent), extents + 1, "the byte has its own extent");
+    upload.complete(&[(1, etag_of(&body[7..8]))]).await.ok();
+    assert_body(&http.get("/bucket/k").await, &body[7..8]);
 }

@@ -1,6 +1,7 @@
 //! Invariant 23: the races and attacks that history must withstand. The harness's clock advances one second per index.
 
 mod model;
+mod quotas;
 
 use core::ops::ControlFlow;
 

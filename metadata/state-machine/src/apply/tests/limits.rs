@@ -12,7 +12,7 @@ use crate::rows::limit::{LimitRow, LimitScope, RateLimit};
 
 pub(super) const ANN: EntityId = EntityId(1 << 63 | 1);
 pub(super) const BOB: EntityId = EntityId(1 << 63 | 2);
-const TENANT: EntityId = EntityId(100_000_000_001);
+pub(super) const TENANT: EntityId = EntityId(100_000_000_001);
 
 /// Creates a user of the default account, or an account, with an access key that is named after its id.
 pub(super) fn create(harness: &mut Harness, id: EntityId) {
@@ -40,7 +40,7 @@ pub(super) fn is_counted(operation: &Operation) -> bool {
     )
 }
 
-fn run(harness: &mut Harness, by: EntityId, operation: Operation) -> Outcome {
+pub(super) fn run(harness: &mut Harness, by: EntityId, operation: Operation) -> Outcome {
     let operation = signed(harness, by, operation);
     harness.one(GATEWAY, operation)
 }
@@ -50,17 +50,17 @@ fn inline(harness: &mut Harness, length: u32) -> NewContent {
     NewContent::Extents(vec![NewExtent { id, length, place: NewPlace::Inline(vec![7; length as usize].into()) }])
 }
 
-fn put(harness: &mut Harness, by: EntityId, bucket: BucketId, name: &str, length: u32) -> Outcome {
+pub(super) fn put(harness: &mut Harness, by: EntityId, bucket: BucketId, name: &str, length: u32) -> Outcome {
     let content = inline(harness, length);
     run(harness, by, put_with(bucket, name, length.into(), content, Conditions::default()))
 }
 
-fn set_quota(harness: &mut Harness, id: EntityId, bytes: Option<u64>, objects: Option<u64>) -> Outcome {
+pub(super) fn set_quota(harness: &mut Harness, id: EntityId, bytes: Option<u64>, objects: Option<u64>) -> Outcome {
     let limits = LimitRow { quota: Quota { bytes, objects }, ..LimitRow::default() };
     harness.one(GATEWAY, Operation::SetLimits(LimitScope::Entity(id), limits))
 }
 
-fn usage(harness: &Harness, id: EntityId) -> (u64, u64) {
+pub(super) fn usage(harness: &Harness, id: EntityId) -> (u64, u64) {
     harness.get::<Usage>(&id).map_or((0, 0), |usage| (usage.bytes, usage.objects))
 }
 
