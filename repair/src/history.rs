@@ -1,7 +1,7 @@
 //! The background work of bucket history, done by the holder of the lease.
 //!
 //! ```text
-//! an entry was applied -> scan the job rows     -> rewinds and forks              -+-> a step of each, in turn
+//! an entry was applied -> scan the job rows     -> rewinds and forks              -+-> a step for each account, in turn
 //!                      -> scan the history rows -> expiry, schedules, old tokens  -+
 //! ```
 //! The two rows of the diagram have separate queues, so that a job never waits for the expiry of many buckets. All progress is in
@@ -11,7 +11,7 @@
 mod job;
 mod schedule;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::error::RepairError;
 use crate::execute::compact::RewriteContext;
+use crate::fair_queue::{Account, FairQueue};
 use crate::lease;
 use crate::recovery::is_recovering;
 use crate::scan::scan_table;
@@ -44,6 +45,10 @@ const SCAN_PAGE_ROWS: usize = 512;
 /// With two operations in a proposal, expiry keeps up with clients that fill every log entry.
 const EXPIRIES_PER_STEP: usize = 2;
 
+/// Schedules write to the log without any request, so no rate limit covers them. This is the limit for one account in one
+/// [`MAINTENANCE_INTERVAL`]. A snapshot takes up to three steps.
+const SCHEDULE_STEPS_MAX: u32 = 50;
+
 const TOKENS_PER_STEP: usize = 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,6 +57,15 @@ enum Task {
     Expire(BucketId),
     Schedule(BucketId),
     ExpireTokens,
+}
+
+impl Task {
+    fn bucket(&self) -> Option<BucketId> {
+        match *self {
+            Self::Job(bucket) | Self::Expire(bucket) | Self::Schedule(bucket) => Some(bucket),
+            Self::ExpireTokens => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -84,11 +98,19 @@ impl HistoryWorker {
 
     async fn serve(&self, kind: Queue, interval: Duration) {
         let (mut applied, retry_delay) = (self.client().watch_applied(), self.0.config.retry_delay);
-        let (mut queue, mut postponed, mut schedules) = (VecDeque::new(), BTreeMap::new(), Schedules::default());
+        let mut queue = FairQueue::new();
+        let mut postponed = BTreeMap::<Task, Instant>::new();
+        let mut schedules = Schedules::default();
         let mut was_low_on_space = false;
         loop {
             applied.mark_seen();
-            let Due { mut tasks, low_on_space, full_pages } = match self.scan(kind, &mut schedules).await {
+            let scanned = self.scan(kind, &mut schedules).await.and_then(|mut due| {
+                postponed.retain(|_, until| *until > Instant::now());
+                due.tasks.retain(|task| !postponed.contains_key(task));
+                queue.refresh(&self.client().read_stale(), std::mem::take(&mut due.tasks), Task::bucket)?;
+                Ok(due)
+            });
+            let Due { low_on_space, full_pages, .. } = match scanned {
                 Ok(due) => due,
                 Err(error) => {
                     tracing::warn!(error = &error as &dyn std::error::Error, "cannot read bucket history; retrying");
@@ -99,15 +121,21 @@ impl HistoryWorker {
             if !std::mem::replace(&mut was_low_on_space, low_on_space) && low_on_space {
                 tracing::warn!("drives are low on space: bucket history is kept only for its guaranteed age");
             }
-            postponed.retain(|_, until| *until > Instant::now());
-            tasks.retain(|task| !postponed.contains_key(task));
-            // Known tasks keep their order, so that each gets its turn however many there are.
-            queue.retain(|task| tasks.remove(task));
-            queue.extend(tasks);
             let next_scan = Instant::now() + interval * (1 + full_pages);
-            while let Some(task) = queue.pop_front() {
-                match self.step(task, low_on_space).await {
-                    Ok(is_unfinished) => queue.extend(is_unfinished.then_some(task)),
+            let mut schedule_steps = BTreeMap::<Account, u32>::new();
+            let mut throttled = Vec::new();
+            while let Some((account, task)) = queue.pop() {
+                if let Task::Schedule(_) = task {
+                    let steps = schedule_steps.entry(account).or_default();
+                    *steps += 1;
+                    if *steps > SCHEDULE_STEPS_MAX * (1 + full_pages) {
+                        throttled.push((account, task));
+                        continue;
+                    }
+                }
+                match self.step(task, low_on_space, &mut schedules).await {
+                    Ok(true) => queue.push_back(account, task),
+                    Ok(false) => {}
                     Err(error) => {
                         tracing::warn!(
                             ?task,
@@ -123,10 +151,11 @@ impl HistoryWorker {
             }
             if queue.is_empty() {
                 sleep_until(next_scan).await;
-                if postponed.is_empty() && applied.changed().await.is_err() {
+                if postponed.is_empty() && throttled.is_empty() && applied.changed().await.is_err() {
                     return;
                 }
             }
+            throttled.into_iter().rev().for_each(|(account, task)| queue.push_front(account, task));
         }
     }
 
@@ -153,7 +182,7 @@ impl HistoryWorker {
                     due.low_on_space = is_low;
                     let expires = query::history_has_work(&view, (bucket, &history), confirmed, is_low)?;
                     due.tasks.extend(expires.then_some(Task::Expire(bucket)));
-                    let is_scheduled = schedules.is_due(&known, &view, (bucket, &history), now)?;
+                    let is_scheduled = schedules.may_be_due(&known, &view, (bucket, &history), now)?;
                     due.tasks.extend(is_scheduled.then_some(Task::Schedule(bucket)));
                     Ok(())
                 };
@@ -172,13 +201,13 @@ impl HistoryWorker {
     }
 
     /// Returns whether the task needs another step.
-    async fn step(&self, task: Task, low_on_space: bool) -> Result<bool, RepairError> {
+    async fn step(&self, task: Task, low_on_space: bool, schedules: &mut Schedules) -> Result<bool, RepairError> {
         let (view, now) = (self.client().read().await?, self.client().applied_time());
         let on = |bucket, changes: Vec<_>| changes.into_iter().map(|it| Operation::History(bucket, it)).collect();
         let operations: Vec<Operation> = match task {
             Task::Job(bucket) => on(bucket, job::next_step(&view, bucket)?),
             Task::Expire(bucket) => on(bucket, vec![HistoryChange::Expire { low_on_space }; EXPIRIES_PER_STEP]),
-            Task::Schedule(bucket) => on(bucket, schedule::next_step(&view, bucket, now)?),
+            Task::Schedule(bucket) => on(bucket, schedules.next_step(&view, bucket, now)?),
             Task::ExpireTokens => {
                 let keys = expired_tokens(&view, self.client().confirmed_time(), TOKENS_PER_STEP)?;
                 (!keys.is_empty()).then_some(Operation::ExpireCommitTokens(keys)).into_iter().collect()

@@ -18,6 +18,7 @@
 //! - [`gc`]: garbage collection of chunks, manifests and upload parts
 //! - `lifecycle`: expires versions and moves them to other storage classes, by the lifecycle rules of buckets
 //! - `history`: expires bucket history, takes scheduled snapshots, and runs rewinds and forks
+//! - `fair_queue`: lets accounts take turns in the work of `lifecycle` and `history`
 //! - [`recovery`]: after a disaster recovery, adopts data that had been moved and salvages newer objects
 //! - [`throttle`]: limits on data rate, memory and disk space
 //! - [`status`]: redundancy, degraded objects and job progress
@@ -31,6 +32,7 @@ mod config;
 pub mod daemon;
 pub mod error;
 pub mod execute;
+mod fair_queue;
 pub mod gc;
 mod history;
 pub mod lease;

@@ -7,7 +7,7 @@
 //!
 //! Expiry is decided on slightly stale rows, so each deletion names an exact version or has conditions on the current
 //! one. It is rejected if the object has changed in the meantime or is locked. No progress is persisted: the next
-//! leader walks the bucket again.
+//! leader walks the bucket again. Accounts take turns page by page, and each has its buckets walked one after the other.
 
 pub(crate) mod transition;
 
@@ -35,6 +35,7 @@ use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::RepairError;
+use crate::fair_queue::FairQueue;
 use crate::lease;
 use crate::recovery::is_recovering;
 
@@ -54,20 +55,27 @@ pub(crate) struct LifecycleWorker {
     pub(crate) stop: CancellationToken,
 }
 
-/// The day and rules for which a bucket was last processed.
-#[derive(Debug, PartialEq, Eq)]
-struct LastRun {
+/// The latest walk over a bucket. One that takes longer than a day is completed before the next begins.
+#[derive(Debug)]
+struct Walk {
     day: u64,
     rules: Vec<LifecycleRule>,
+    cursor: BucketCursor,
+    deleted: usize,
 }
 
 impl LifecycleWorker {
     pub(crate) async fn run(self) {
-        let mut last_runs = BTreeMap::new();
-        while self.sleep(self.interval).await {
-            if let Err(error) = self.pass(&mut last_runs).await {
+        let mut walks = BTreeMap::new();
+        let mut queue = FairQueue::new();
+        let mut has_more = false;
+        while self.sleep(if has_more { Duration::ZERO } else { self.interval }).await {
+            has_more = self.pass(&mut walks, &mut queue).await.unwrap_or_else(|error| {
                 tracing::warn!(error = &error as &dyn std::error::Error, "cannot apply lifecycle rules; retrying");
-            }
+                // A cursor remembers the newer versions of a key, which may be deleted during the pause.
+                walks.retain(|_, walk| walk.cursor.ended);
+                false
+            });
         }
     }
 
@@ -79,58 +87,62 @@ impl LifecycleWorker {
         }
     }
 
-    async fn pass(&self, last_runs: &mut BTreeMap<BucketId, LastRun>) -> Result<(), RepairError> {
+    /// Reads the rules, and applies them for up to one interval. Returns whether work is left.
+    async fn pass(
+        &self,
+        walks: &mut BTreeMap<BucketId, Walk>,
+        queue: &mut FairQueue<BucketId>,
+    ) -> Result<bool, RepairError> {
         // During a recovery, the operator must first be able to repeat the changes to rules and locks that were lost.
         if !lease::is_held(&self.client)? || is_recovering(&self.client)? {
             // Start from scratch if this daemon becomes the leader again.
-            last_runs.clear();
-            return Ok(());
+            walks.clear();
+            return Ok(false);
         }
         let now = self.client.confirmed_time();
-        let rules = rules_by_bucket(&self.client.read_stale())?;
-        last_runs.retain(|bucket, _| rules.contains_key(bucket));
-        for (bucket, rules) in rules {
-            let wanted = LastRun { day: self.day.number(now), rules };
-            if last_runs.get(&bucket) == Some(&wanted) {
-                continue;
-            }
-            if !self.process_bucket(bucket, &wanted.rules, now).await? {
-                return Ok(());
-            }
-            last_runs.insert(bucket, wanted);
+        let day = self.day.number(now);
+        let all = rules_by_bucket(&self.client.read_stale())?;
+        walks.retain(|bucket, walk| all.get(bucket) == Some(&walk.rules) && (!walk.cursor.ended || walk.day == day));
+        for (bucket, rules) in all {
+            walks.entry(bucket).or_insert(Walk { day, rules, cursor: BucketCursor::new(bucket), deleted: 0 });
         }
-        Ok(())
+        let unfinished = walks.iter().filter(|(_, walk)| !walk.cursor.ended).map(|(bucket, _)| *bucket).collect();
+        queue.refresh(&self.client.read_stale(), unfinished, |bucket| Some(*bucket))?;
+        let pass_started = self.clock.elapsed();
+        while let Some((account, bucket)) = queue.pop() {
+            let started = self.clock.elapsed();
+            // The cursor has passed a page that fails, so that walk must start again.
+            let mut walk = walks.remove(&bucket).expect("each queued bucket has a walk");
+            self.process_page(&mut walk, now).await?;
+            if !walk.cursor.ended {
+                queue.push_front(account, bucket);
+            } else if walk.deleted > 0 {
+                tracing::info!(%bucket, gone = walk.deleted, "applied lifecycle rules");
+            }
+            walks.insert(bucket, walk);
+            if !self.sleep(self.clock.elapsed().since(started) * BACKOFF_FACTOR).await
+                || !lease::is_held(&self.client)?
+                || self.clock.elapsed().since(pass_started) >= self.interval
+            {
+                break;
+            }
+        }
+        Ok(!queue.is_empty())
     }
 
-    /// Processes one bucket. Returns whether it reached the end.
-    async fn process_bucket(
-        &self,
-        bucket: BucketId,
-        rules: &[LifecycleRule],
-        now: WallTime,
-    ) -> Result<bool, RepairError> {
-        let (mut cursor, mut gone) = (BucketCursor::new(bucket), 0);
-        while !cursor.ended {
-            let started = self.clock.elapsed();
-            let view = self.client.read().await?;
-            // The date may have been set back since the pass began.
-            let now = now.min(self.client.confirmed_time());
-            let clock = ClockRow::read(&view)?;
-            let operations = cursor.page(&view, ExpiryPolicy { rules, day: self.day, now, clock: &clock })?;
-            drop(view);
-            if !operations.is_empty() {
-                let outcomes = self.client.propose(operations).await?;
-                gone += outcomes.iter().filter(|outcome| !matches!(outcome, Outcome::Rejected(_))).count();
-            }
-            if !self.sleep(self.clock.elapsed().since(started) * BACKOFF_FACTOR).await || !lease::is_held(&self.client)?
-            {
-                return Ok(false);
-            }
+    async fn process_page(&self, walk: &mut Walk, now: WallTime) -> Result<(), RepairError> {
+        let view = self.client.read().await?;
+        // The date may have been set back since the pass began.
+        let now = now.min(self.client.confirmed_time());
+        let clock = ClockRow::read(&view)?;
+        let operations =
+            walk.cursor.page(&view, ExpiryPolicy { rules: &walk.rules, day: self.day, now, clock: &clock })?;
+        drop(view);
+        if !operations.is_empty() {
+            let outcomes = self.client.propose(operations).await?;
+            walk.deleted += outcomes.iter().filter(|outcome| !matches!(outcome, Outcome::Rejected(_))).count();
         }
-        if gone > 0 {
-            tracing::info!(%bucket, gone, "applied lifecycle rules");
-        }
-        Ok(true)
+        Ok(())
     }
 }
 

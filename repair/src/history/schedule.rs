@@ -12,13 +12,14 @@ use cairn_state_machine::rows::history::{HistoryRow, SCHEDULED_PREFIX, SnapshotS
 use cairn_state_machine::rows::migration::MigrationRow;
 use cairn_state_machine::{Row, RowError};
 
-/// For each bucket that had nothing to do: its schedule, period and number of snapshots. This saves listing them in every scan.
+/// For each bucket that had nothing to do: its schedule, period and number of snapshots. Only a step lists the snapshots,
+/// so that this cost falls in the turn of their account.
 #[derive(Debug, Default)]
 pub(super) struct Schedules(BTreeMap<BucketId, (SnapshotSchedule, u64, u64)>);
 
 impl Schedules {
     /// `previous` is the result of the last scan.
-    pub(super) fn is_due(
+    pub(super) fn may_be_due(
         &mut self,
         previous: &Self,
         view: &View,
@@ -31,9 +32,24 @@ impl Schedules {
             return Ok(false);
         }
         let state = (schedule, period(schedule, now), history.snapshots);
-        let is_due = previous.0.get(&bucket) != Some(&state) && !next_step(view, bucket, now)?.is_empty();
+        let is_due = previous.0.get(&bucket) != Some(&state);
         self.0.extend((!is_due).then_some((bucket, state)));
         Ok(is_due)
+    }
+
+    pub(super) fn next_step(
+        &mut self,
+        view: &View,
+        bucket: BucketId,
+        now: WallTime,
+    ) -> Result<Vec<HistoryChange>, RowError> {
+        let Some(history) = HistoryRow::get(view, &bucket)? else { return Ok(Vec::new()) };
+        let Some(schedule) = schedule_of(&history) else { return Ok(Vec::new()) };
+        let changes = plan(view, bucket, schedule, now)?;
+        if changes.is_empty() {
+            self.0.insert(bucket, (schedule, period(schedule, now), history.snapshots));
+        }
+        Ok(changes)
     }
 }
 
@@ -47,8 +63,12 @@ fn period(schedule: SnapshotSchedule, time: WallTime) -> u64 {
 }
 
 /// Deletes the snapshots beyond the retention, or else takes one that is due. An old one thus goes only when its successor exists.
-pub(super) fn next_step(view: &View, bucket: BucketId, now: WallTime) -> Result<Vec<HistoryChange>, RowError> {
-    let Some(schedule) = HistoryRow::get(view, &bucket)?.as_ref().and_then(schedule_of) else { return Ok(Vec::new()) };
+fn plan(
+    view: &View,
+    bucket: BucketId,
+    schedule: SnapshotSchedule,
+    now: WallTime,
+) -> Result<Vec<HistoryChange>, RowError> {
     let mut snapshots = query::snapshots(view, bucket)?;
     snapshots.retain(|(_, name, _)| name.starts_with(SCHEDULED_PREFIX));
     let clock = ClockRow::read(view)?;

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A version thus reports its new class only when all its data has that profile. One whose shared extents would lose redundancy
-//! keeps its class, and is examined again the next day. Buckets take turns. No progress is persisted.
+//! keeps its class, and is examined again the next day. Accounts take turns, as do the buckets of each. No progress is persisted.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -25,6 +25,7 @@ use super::{ExpiryPolicy, PAGE, PreviousVersion, rules_by_bucket, version_info};
 use crate::error::RepairError;
 use crate::execute::compact::RewriteContext;
 use crate::execute::move_extents::Batch;
+use crate::fair_queue::FairQueue;
 use crate::lease;
 use crate::status::jobs::{Amount, JobKind, PAUSED};
 use crate::throttle::headroom::Headroom;
@@ -82,8 +83,9 @@ impl From<RowError> for Interruption {
 impl TransitionWorker {
     pub(crate) async fn run(self) {
         let (mut walks, mut has_more) = (BTreeMap::new(), false);
+        let mut queue = FairQueue::new();
         while self.0.sleep(if has_more { Duration::ZERO } else { self.0.config.lifecycle_interval }).await {
-            has_more = self.pass(&mut walks).await.unwrap_or_else(|error| {
+            has_more = self.pass(&mut walks, &mut queue).await.unwrap_or_else(|error| {
                 self.record_failure(&error);
                 false
             });
@@ -95,8 +97,12 @@ impl TransitionWorker {
         self.0.status.record_failure(error);
     }
 
-    /// Gives each bucket a turn. Returns whether one of them can continue at once.
-    async fn pass(&self, walks: &mut BTreeMap<BucketId, Walk>) -> Result<bool, RepairError> {
+    /// Gives as many turns as there are buckets, for up to one interval. Returns whether a bucket can continue at once.
+    async fn pass(
+        &self,
+        walks: &mut BTreeMap<BucketId, Walk>,
+        queue: &mut FairQueue<BucketId>,
+    ) -> Result<bool, RepairError> {
         let (client, jobs) = (&self.0.stripes.client, self.0.status.jobs());
         if !lease::is_held(client)? {
             walks.clear();
@@ -111,19 +117,25 @@ impl TransitionWorker {
             let left = Amount { chunks: held.versions, bytes: held.bytes };
             walks.entry(bucket).or_insert(Walk { rules, day, cursor: Some(Cursor::default()), left });
         }
+        let unfinished = walks.iter().filter(|(_, walk)| walk.cursor.is_some()).map(|(bucket, _)| *bucket).collect();
+        queue.refresh(&rows, unfinished, |bucket| Some(*bucket))?;
         drop(rows);
         let publish = |walks: &BTreeMap<BucketId, Walk>| {
             let mut left = Amount::default();
             walks.values().filter(|walk| walk.cursor.is_some()).for_each(|walk| left.add(walk.left));
             jobs.set_remaining(JobKind::Transition, left, self.0.clock.elapsed());
         };
-        let (mut has_more, mut reason) = (false, None);
-        if walks.values().any(|walk| walk.cursor.is_some()) {
+        if !queue.is_empty() {
             publish(walks);
         }
-        for (&bucket, walk) in walks.iter_mut().filter(|(_, walk)| walk.cursor.is_some()) {
+        let mut reason = None;
+        let started = self.0.clock.elapsed();
+        for _ in 0..queue.len() {
+            let Some((account, bucket)) = queue.pop() else { break };
+            let walk = walks.get_mut(&bucket).expect("each queued bucket has a walk");
             match self.turn(bucket, walk).await {
-                Ok(()) => has_more |= walk.cursor.is_some(),
+                Ok(()) if walk.cursor.is_some() => queue.push_back(account, bucket),
+                Ok(()) => {}
                 Err(interruption) => {
                     if let Interruption::Failed(error) = &interruption {
                         self.record_failure(error);
@@ -131,10 +143,13 @@ impl TransitionWorker {
                     reason = Some(interruption.to_string());
                 }
             }
+            if self.0.clock.elapsed().since(started) >= self.0.config.lifecycle_interval {
+                break;
+            }
         }
         publish(walks);
         reason.into_iter().for_each(|reason| jobs.set_wait_reason(JobKind::Transition, reason));
-        Ok(has_more)
+        Ok(!queue.is_empty())
     }
 
     async fn turn(&self, bucket: BucketId, walk: &mut Walk) -> Result<(), Interruption> {
