@@ -28,10 +28,11 @@ use crate::output::{self, Text};
 const KEY_SCAN_VERSIONS_MAX: u64 = 1_000_000;
 
 /// The protections that need a newer format, with the state machine version that enables each.
-const PROTECTIONS: [(u8, &str); 6] = [
+const PROTECTIONS: [(u8, &str); 7] = [
     (11, "dates that a wrong clock has assigned are corrected"),
     (11, "the external backup has an owner token, and its segments are chained by hash"),
     (11, "the external backup records which of its points still have their data"),
+    (11, "history, change feeds, rewinds and forks count against the quotas of accounts and users"),
     (11, "a change of tags or of an ACL does not outrank newer content at another site"),
     (11, "moments during every migration of a bucket are refused, not only during the last one"),
     (11, "a diverged member is recognized even if the leader has purged the entries that differ"),

@@ -147,7 +147,8 @@ fn render(all: &[Limits]) -> String {
         Some(quota) => format!("{} of {}", cell(used, format), format(quota)),
         None => cell(used, format),
     };
-    let mut table = Table::new(&["KIND", "NAME", "ACCOUNT", "REQUESTS/S", "BANDWIDTH/S", "SIZE", "OBJECTS"]);
+    let mut table =
+        Table::new(&["KIND", "NAME", "ACCOUNT", "REQUESTS/S", "BANDWIDTH/S", "SIZE", "OBJECTS", "IN HISTORY"]);
     for limits in all {
         table.row(&[
             &limits.kind.to_string(),
@@ -157,9 +158,10 @@ fn render(all: &[Limits]) -> String {
             &cell(limits.bandwidth, &bytes),
             &usage(limits.used_bytes, limits.bytes, &bytes),
             &usage(limits.used_objects, limits.objects, &number),
+            &cell(limits.history_bytes, &bytes),
         ]);
     }
-    table.align_right(3..=6).render()
+    table.align_right(3..=7).render()
 }
 
 #[cfg(test)]

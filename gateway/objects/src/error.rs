@@ -130,6 +130,7 @@ impl From<Rejection> for ObjectError {
             | Rejection::NoHistory
             | Rejection::HistoryExpired { .. }
             | Rejection::HistoryFull { .. }
+            | Rejection::HistoryQuotaExceeded { .. }
             | Rejection::AdministratorRequired { .. }
             | Rejection::JobRunning
             | Rejection::Migrating

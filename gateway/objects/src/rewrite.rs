@@ -7,6 +7,7 @@
 use core::ops::Range;
 
 use cairn_metadata::query::{LocatedPlace, LocatedRange};
+use cairn_state_machine::rows::extent::ExtentRow;
 use cairn_state_machine::rows::object::{ChecksumKind, Content};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::{Row, RowError, RowSource};
@@ -47,6 +48,26 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     Ok(true)
 }
 
+/// Whether the extents of a range are at most an eighth larger than the range. A reference keeps a whole extent stored, but a quota
+/// counts only the range.
+pub fn fills_its_extents<S: RowSource + ?Sized>(
+    rows: &S,
+    content: &Content,
+    range: Range<u64>,
+) -> Result<bool, RowError> {
+    let mut unused = 0;
+    let mut at = range.start;
+    while at < range.end {
+        for place in read::locate(rows, content, at..range.end)? {
+            let extent = ExtentRow::get(rows, &place.extent)?;
+            let extent = extent.ok_or_else(|| RowError::missing::<ExtentRow>(&ExtentRow::key(&place.extent)))?;
+            unused += u64::from(extent.length.saturating_sub(place.length));
+            at += u64::from(place.length);
+        }
+    }
+    Ok(unused <= (range.end - range.start) / 8)
+}
+
 /// Returns a range of a version as an upload body, optionally with a checksum algorithm. It is read like a download, so
 /// it returns this version even if that is deleted or overwritten meanwhile, or fails.
 pub async fn source_body(
@@ -77,7 +98,7 @@ pub fn source_error(error: ObjectError) -> ObjectError {
 mod tests {
     use cairn_core::{DriveId, ExtentId, Geometry, SessionId, StripeId, StripeShape, WriteId};
     use cairn_state_machine::MapRows;
-    use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+    use cairn_state_machine::rows::extent::ExtentPlace;
     use cairn_state_machine::rows::object::ExtentRange;
     use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 

@@ -266,6 +266,7 @@ fn rejection_error(rejection: &Rejection) -> S3Error {
         | Rejection::EntityQuotaExceeded { .. }
         | Rejection::UsageLimitExceeded { .. }
         | Rejection::ForeignUpload
+        | Rejection::HistoryQuotaExceeded { .. }
         | Rejection::HistoryFull { .. } => quota_exceeded(rejection),
         Rejection::NoHistory => custom_error(StatusCode::NOT_FOUND, "NoSuchHistory", rejection.to_string()),
         Rejection::HistoryExpired { oldest } => history_expired(rejection.to_string(), *oldest),

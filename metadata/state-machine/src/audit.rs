@@ -28,12 +28,14 @@ use crate::row::{Row, Table};
 use crate::rows::backup::BackupFileRow;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
 use crate::rows::change::ChangeRow;
+use crate::rows::commit_token::CommitTokenRow;
 use crate::rows::consumer::{ConsumerRow, FailureRow};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::GarbageRow;
 use crate::rows::history::{DeletedBucketRow, HistoryRow, PastRow, SnapshotRow, is_pin};
 use crate::rows::identity::{EntityId, EntityRow};
 use crate::rows::inline::InlineLedgerRow;
+use crate::rows::limit::{HistoryPayers, HistoryUsageRow};
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState};
 use crate::rows::migration::MigrationRow;
 use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
@@ -162,6 +164,7 @@ struct Ledger {
     bucket_uploads: BTreeMap<BucketId, BucketUploadsRow>,
     buckets_of_owners: BTreeMap<String, u64>,
     usage: BTreeMap<EntityId, Usage>,
+    history_usage: BTreeMap<EntityId, u64>,
     /// The entities of each account, by kind.
     entities: BTreeMap<EntityId, [u64; 6]>,
     inline: InlineLedgerRow,
@@ -269,6 +272,7 @@ impl Audit {
         } else if is(Table::Past) {
             let ((bucket, name, _), past) = (PastRow::parse_key(key)?, PastRow::decode(key, value)?);
             if self.is_summing() {
+                self.count_history(past.payers, past.bytes(&name));
                 self.counted.histories.entry(bucket).or_default().past_bytes.accumulate(past.bytes(&name));
             }
             self.version_content(rows, bucket, &past.row)
@@ -389,9 +393,19 @@ impl Audit {
             self.recorded.histories.insert(id, HistoryLedger { past_bytes, change_bytes, snapshots, pins });
             self.counted.histories.entry(id).or_default();
         } else if is(Table::Change) {
+            let change = ChangeRow::decode(key, value)?;
+            self.count_history(change.payers, change.bytes());
             let ledger = self.counted.histories.entry(ChangeRow::parse_key(key)?.0).or_default();
-            ledger.change_bytes.accumulate(ChangeRow::decode(key, value)?.bytes());
+            ledger.change_bytes.accumulate(change.bytes());
+        } else if is(Table::CommitToken) {
+            let token = CommitTokenRow::decode(key, value)?;
+            self.count_history(token.payers, token.bytes());
+        } else if is(Table::HistoryUsage) {
+            self.recorded
+                .history_usage
+                .insert(HistoryUsageRow::parse_key(key)?, HistoryUsageRow::decode(key, value)?.bytes);
         } else if is(Table::Snapshot) {
+            self.count_history(SnapshotRow::decode(key, value)?.payers, SnapshotRow::BYTES);
             let (bucket, _, name) = SnapshotRow::parse_key(key)?;
             let ledger = self.counted.histories.entry(bucket).or_default();
             let count = if is_pin(&name) { &mut ledger.pins } else { &mut ledger.snapshots };
@@ -422,6 +436,12 @@ impl Audit {
     fn count_usage(&mut self, bucket: BucketId, writer: Option<EntityId>, usage: Usage) {
         for payer in self.accounts_of_buckets.get(&bucket).copied().into_iter().chain(writer) {
             self.counted.usage.entry(payer).or_default().accumulate(usage);
+        }
+    }
+
+    fn count_history(&mut self, payers: Option<HistoryPayers>, bytes: u64) {
+        for payer in HistoryPayers::ids(payers) {
+            self.counted.history_usage.entry(payer).or_default().accumulate(bytes);
         }
     }
 
@@ -567,6 +587,9 @@ impl Audit {
         }));
         found.extend(differences(&self.counted.usage, &self.recorded.usage, |id| {
             format!("usage of account or user {id}")
+        }));
+        found.extend(differences(&self.counted.history_usage, &self.recorded.history_usage, |id| {
+            format!("history of account or user {id}")
         }));
         if self.counted.inline != self.recorded.inline {
             let (recorded, counted) = (format!("{:?}", self.recorded.inline), format!("{:?}", self.counted.inline));

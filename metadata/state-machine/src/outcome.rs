@@ -288,6 +288,18 @@ pub enum Rejection {
         #[n(0)]
         limit: u64,
     },
+    #[n(220)]
+    #[error(
+        "the {}'s quota of {limit} bytes would be exceeded, counting history and change feeds; shorten them, delete snapshots, \
+         or ask an administrator to raise the quota",
+        if *account { "account" } else { "user" }
+    )]
+    HistoryQuotaExceeded {
+        #[n(0)]
+        account: bool,
+        #[n(1)]
+        limit: u64,
+    },
     #[n(153)]
     #[error("history cannot be switched off while the bucket has snapshots or is being rewound or forked")]
     HistoryInUse,

@@ -86,6 +86,8 @@ pub enum Table {
     Usage = 0x64,
     /// Console logins that were logged out, and login links that were used.
     RevokedLogin = 0x65,
+    /// How much history each account and user pays for.
+    HistoryUsage = 0x66,
     /// The settings and progress of each metadata backup.
     Backup = 0x70,
     /// The files of the backup on the cluster's own drives.

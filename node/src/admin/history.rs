@@ -3,6 +3,7 @@
 pub(super) mod deleted;
 pub(super) mod diff;
 pub(super) mod job;
+mod retention;
 pub(super) mod scope;
 
 use cairn_admin_api::Empty;

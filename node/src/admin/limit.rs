@@ -11,7 +11,7 @@ use cairn_metadata::{Client, View, query};
 use cairn_state_machine::row::table_end;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Usage};
 use cairn_state_machine::rows::identity::{EntityId, EntityKind};
-use cairn_state_machine::rows::limit::{LimitRow, LimitScope, RateLimit};
+use cairn_state_machine::rows::limit::{HistoryUsageRow, LimitRow, LimitScope, RateLimit};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 use cairn_state_machine::{Operation, Row, RowSource, Table};
 
@@ -120,7 +120,10 @@ fn of_entity(view: &View, entity: &Stored) -> Result<Limits> {
     let has_ledger = kind != LimitKind::Role && entity.id != EntityId::DEFAULT_ACCOUNT;
     let usage = has_ledger.then_some(Usage::get(view, &entity.id)?.unwrap_or_default());
     let limits = LimitRow::get(view, &entity.id)?.unwrap_or_default();
-    Ok(describe(kind, (entity.name.clone(), entity.account.to_string()), limits, usage))
+    let history = HistoryUsageRow::get(view, &entity.id)?.unwrap_or_default().bytes;
+    let usage = usage.map(|live| Usage { bytes: live.bytes.saturating_add(history), ..live });
+    let described = describe(kind, (entity.name.clone(), entity.account.to_string()), limits, usage);
+    Ok(Limits { history_bytes: has_ledger.then_some(history), ..described })
 }
 
 fn of_bucket(view: &View, id: BucketId, row: BucketRow) -> Result<Limits> {
@@ -140,6 +143,7 @@ fn describe(kind: LimitKind, (name, account): (String, String), limits: LimitRow
         bytes: limits.quota.bytes,
         objects: limits.quota.objects,
         used_bytes: usage.map(|usage| usage.bytes),
+        history_bytes: None,
         used_objects: usage.map(|usage| usage.objects),
     }
 }

@@ -199,7 +199,7 @@ pub fn rows(input: &[u8]) -> bool {
         consumer: ConsumerRow FailureRow, extent: ExtentRow, garbage: GarbageRow,
         history: HistoryRow PastRow SnapshotRow SnapshotNameRow DeletedBucketRow,
         identity: EntityRow EntityNameRow LinkRow, inline: InlineExtentRow InlineLedgerRow, job: JobRow,
-        limit: LimitRow, login: RevokedLoginRow,
+        limit: LimitRow HistoryUsageRow, login: RevokedLoginRow,
         manifest: ManifestRow ManifestPageRow ManifestPartsRow RetirementRow,
         migration: MigrationRow MigrationKeyRow MigrationReportRow, object: ObjectRow OlderVersionRow,
         owner: OwnerRow, profile: ProfileRow ProfileLedgerRow,

@@ -78,7 +78,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         div.stack { (limit_warning(&history)) (job_card(cx, &history)) }
         @if let Some(oldest) = history.oldest {
             div.stats {
-                (ui::stat("Space held", bytes(history.bytes), "It does not count toward quotas"))
+                (ui::stat("Space held", bytes(history.bytes), "It counts toward account and user quotas"))
                 (ui::stat("Readable past", age(cx, oldest.time_ms), html! { "Since " (ui::time(oldest.time_ms)) }))
                 (ui::stat("Snapshots", ui::number(history.snapshots), "They stay readable beyond the window"))
             }

@@ -2,6 +2,7 @@
 //!
 //! Normally no data moves, and the part adds references to the source's extents. The data is rewritten if the upload
 //! has a different storage profile, or if either side is encrypted, because all parts of an upload share one data key.
+//! Where a quota applies, so is a range whose extents are much larger than itself.
 //!
 //! The ETag of a part is the MD5 of its data. Unless the range is a whole object whose ETag and checksum can be reused,
 //! the data is streamed and hashed.
@@ -25,6 +26,7 @@ use cairn_objects::{
     ObjectError, ObjectVersion, PendingManifest, ReadSource, Stored, UploadRef, last_or_first_rejection, rewrite,
 };
 use cairn_state_machine::operation::{ByteRange, Guard, NewContent, Operation};
+use cairn_state_machine::rows::limit::quota_applies;
 use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, Content, Etag};
 use cairn_state_machine::{Outcome, Rejection, RowError};
 use futures::TryStreamExt;
@@ -125,7 +127,10 @@ impl Copy {
         let copy_source_version_id = found.version_id.clone();
         let kind = upload.checksum.map_or(DEFAULT_KIND, |checksum| checksum.kind);
         let plain = cipher.is_none() && source_cipher.is_none();
-        let shares = plain && rewrite::matches_profile(&found.view, &found.content, range.clone(), upload.profile)?;
+        let shares = plain
+            && rewrite::matches_profile(&found.view, &found.content, range.clone(), upload.profile)?
+            && (!quota_applies(&found.view, to.bucket, upload.writer)?
+                || rewrite::fills_its_extents(&found.view, &found.content, range.clone())?);
         let Stored { outcome, etag, checksum } = if shares {
             self.share(context, found, range, (to, guard), kind).await?
         } else {

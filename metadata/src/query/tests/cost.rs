@@ -100,7 +100,7 @@ fn cost_of_the_past_is_independent_of_overwrites() {
     let cost = |overwrites: u64| {
         let mut rows = MapRows::default();
         for index in 1..=overwrites {
-            let past = PastRow { until: at(index + 1), removed: true, row: object(index, false) };
+            let past = PastRow { until: at(index + 1), payers: None, removed: true, row: object(index, false) };
             put(&mut rows, &(BUCKET, key("hot"), PastId { older: None, since: at(index) }), &past);
         }
         for (name, index) in [("a", 1), ("hot", overwrites + 1), ("z", 1)] {

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use crate::apply::context::Context;
+use crate::apply::history::usage::{self, Totals};
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{apply_operation, capacity, clock, dispatch, guard, limit, look_ahead, quota};
+use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{Atomic, GROUP_MEMBERS_MAX, Operation};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::{BucketRow, Usage};
@@ -12,6 +14,10 @@ use crate::rows::commit_token::{CommitToken, CommitTokenKey, CommitTokenRow};
 use crate::rows::identity::EntityId;
 use crate::rows::limit::LimitScope;
 use crate::source::{RowError, RowSource};
+
+/// An upper bound for removing one token: its row, and the ledgers of its payers.
+const TOKEN_ROWS_MAX: usize = 3;
+const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
 /// Applies the group at the context's position, and appends the outcomes of the `Atomic` operation and of its members.
 pub(crate) fn apply<S: RowSource + ?Sized>(
@@ -102,6 +108,8 @@ fn run<S: RowSource + ?Sized>(
     }
     let usage = quota::usage(rows, bucket)?;
     let mut payers = BTreeMap::<EntityId, Usage>::new();
+    let mut totals = Totals::default();
+    let mut user = None;
     let mut outcomes = vec![Outcome::Committed { index: context.index, repeated: false }];
     for member in members {
         context.position += 1;
@@ -110,6 +118,8 @@ fn run<S: RowSource + ?Sized>(
         for payer in [row.charged_account(), context.writer].into_iter().flatten() {
             payers.entry(payer).or_insert(limit::usage(rows, payer)?);
         }
+        totals.include(rows, usage::payers(context, row.charged_account(), context.writer))?;
+        user = user.or(context.writer);
         outcomes.push(dispatch(rows, context, operation)?);
     }
     context.position = start;
@@ -123,14 +133,21 @@ fn run<S: RowSource + ?Sized>(
             let after = limit::usage(rows, payer)?;
             limit::check(rows, context, payer, before, after)?;
         }
+        totals.check(rows)?;
     }
     if let Some(CommitToken { id, request }) = token {
-        rows.put(&(hour, id), CommitTokenRow { request, index: context.index, outcomes: outcomes[1..].to_vec() })?;
+        let payers = usage::payers(context, row.charged_account(), user);
+        let token = CommitTokenRow { request, index: context.index, outcomes: outcomes[1..].to_vec(), payers };
+        if !token.outcomes.iter().all(|outcome| matches!(outcome, Outcome::Deleted { version: Some(_), .. })) {
+            usage::admit(rows, payers)?;
+        }
+        usage::charge(rows, payers, token.bytes())?;
+        rows.put(&(hour, id), token)?;
     }
     Ok(outcomes)
 }
 
-/// Removes those of the tokens that have expired.
+/// Removes those of the tokens that have expired, as far as the budget allows.
 pub(crate) fn expire_tokens<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -138,6 +155,13 @@ pub(crate) fn expire_tokens<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     let clock = clock::read(rows, context)?;
     for key in keys.iter().filter(|key| CommitTokenRow::is_expired(key, &clock, context.expiry_time())) {
+        if context.machine_version >= RELEASE_0_2_VERSION {
+            if !rows.has_budget(TOKEN_ROWS_MAX, TOKEN_BYTES_MAX) {
+                return Ok(Outcome::Unfinished);
+            }
+            let Some(token) = rows.get::<CommitTokenRow>(key)? else { continue };
+            usage::refund(rows, token.payers, token.bytes())?;
+        }
         rows.remove::<CommitTokenRow>(key)?;
     }
     Ok(Outcome::Done)

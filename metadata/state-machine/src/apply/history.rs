@@ -6,6 +6,7 @@
 pub(crate) mod expire;
 pub(crate) mod job;
 pub(crate) mod record;
+pub(crate) mod usage;
 
 use core::ops::Range;
 use std::rc::Rc;
@@ -32,7 +33,7 @@ use crate::source::RowSource;
 
 pub(crate) fn change<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     bucket: BucketId,
     change: &HistoryChange,
 ) -> Result<Outcome, Stop> {
@@ -50,10 +51,10 @@ pub(crate) fn change<S: RowSource + ?Sized>(
             if name.starts_with(SCHEDULED_PREFIX) != *scheduled || name.starts_with(UNDO_PREFIX) {
                 return Err(malformed("snapshot names that start with auto- or before-rewind- are reserved"));
             }
-            bucket::usable(rows, bucket)?;
+            let payers = usage::payers(context, bucket::usable(rows, bucket)?.charged_account(), context.writer);
             let index = readable_or_now(rows, context, bucket, *index)?;
             migration::check_outside(rows, context, bucket, index)?;
-            let row = SnapshotRow { created: context.time.into(), protected: *protected };
+            let row = SnapshotRow { created: context.time.into(), protected: *protected, payers };
             add_snapshot(rows, (bucket, index, name), row, *administrator || *scheduled)?;
             Ok(Outcome::SnapshotCreated(index))
         }
@@ -108,7 +109,7 @@ fn configure<S: RowSource + ?Sized>(
         }
         match (from, to, row) {
             (Some(from), to, _) => check_not_weakened(&from, to.as_ref())?,
-            // History does not count against quotas.
+            // History does not count against a bucket's quota, and before version 11 against none.
             (None, Some(_), Some(row)) if has_quota(rows, &row)? => {
                 return Err(needs_administrator("enable history where a storage quota applies"));
             }
@@ -239,7 +240,7 @@ fn has_snapshot<S: RowSource + ?Sized>(
     Ok(first.map(|(key, _)| SnapshotRow::parse_key(&key)).transpose()?.is_some_and(|(_, index, _)| index < indexes.end))
 }
 
-/// Adds a snapshot or a pin. `privileged` callers can exceed the limit, so that the owner cannot block them.
+/// Adds a snapshot or a pin. `privileged` callers can exceed the limit and the quota, so that the owner cannot block them.
 fn add_snapshot<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     (bucket, index, name): (BucketId, LogIndex, &str),
@@ -247,6 +248,10 @@ fn add_snapshot<S: RowSource + ?Sized>(
     privileged: bool,
 ) -> Result<(), Stop> {
     let mut history = (*rows.require::<HistoryRow>(&bucket)?).clone();
+    if !privileged {
+        usage::admit(rows, row.payers)?;
+    }
+    usage::charge(rows, row.payers, SnapshotRow::BYTES)?;
     if is_pin(name) {
         history.pins.increase(1)?;
     } else {
@@ -275,6 +280,8 @@ fn remove_snapshot<S: RowSource + ?Sized>(
         history.snapshots.decrease(1)?;
         rows.remove::<SnapshotNameRow>(&(bucket, name.into()))?;
     }
+    let payers = rows.require::<SnapshotRow>(&(bucket, index, name.into()))?.payers;
+    usage::refund(rows, payers, SnapshotRow::BYTES)?;
     rows.remove::<SnapshotRow>(&(bucket, index, name.into()))?;
     // The rows that a later snapshot sees have not expired yet.
     if index < history.horizon && !has_snapshot(rows, (bucket, &history), index..LogIndex(index.0.plus(1)?))? {

@@ -11,6 +11,7 @@ use crate::apply::history::expire::CHANGES_MAX;
 use crate::operation::{HistoryChange, NewContent, NewExtent, Operation};
 use crate::row::{Row, Table, prefix_end};
 use crate::rows::change::ChangeRow;
+use crate::rows::commit_token::CommitTokenRow;
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::GarbageRow;
 use crate::rows::history::{HistoryRow, PastRow, bucket_prefix};
@@ -51,6 +52,7 @@ pub(crate) fn request_rows<S: RowSource + ?Sized>(source: &S, operation: &Operat
         }
         Operation::RetireUpload { upload } => rows.release_parts(*upload),
         Operation::History(bucket, HistoryChange::Expire { .. }) => rows.expire(*bucket),
+        Operation::ExpireCommitTokens(keys) => keys.iter().for_each(|key| rows.request::<CommitTokenRow>(key)),
         Operation::GarbageCollected { garbage } => garbage.iter().for_each(|key| rows.request::<GarbageRow>(key)),
         _ => {}
     }

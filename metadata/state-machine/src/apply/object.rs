@@ -27,6 +27,7 @@ use self::import::KeyChanges;
 use crate::apply::condition::check_conditions;
 use crate::apply::context::Context;
 use crate::apply::history::record::{Fate, Place, Recorder};
+use crate::apply::history::usage::{self, Totals};
 use crate::apply::inline::Owner;
 use crate::apply::limit::Charges;
 use crate::apply::quota;
@@ -69,7 +70,7 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     let mut object = ObjectUpdate::open(rows, bucket, key)?;
     check_conditions(rows, context, conditions, object.newest.as_deref())?;
     check_alive(rows, session)?;
-    object.recorder.admit(context)?;
+    object.recorder.admit(rows, context)?;
     object.recorder.replica = conditions.replica;
     let event = match (upload, content) {
         (Some(_), _) => Event::CompleteUpload,
@@ -90,9 +91,12 @@ pub(crate) fn put<S: RowSource + ?Sized>(
         Some(upload) => rows.require::<UploadRow>(&(bucket, key.clone(), upload))?.writer,
         None => context.writer,
     };
+    // The parts of an upload are already counted.
+    let totals = object.totals(rows, context, upload.is_some() || context.group.is_some())?;
     let added = object.add(rows, context, kind, writer)?;
     object.check_quotas(rows, context, upload)?;
     object.close(rows, context, event, added)?;
+    totals.check(rows)?;
     Ok(Outcome::Put { version: added.version, null: added.null, modified: context.time })
 }
 
@@ -120,8 +124,10 @@ pub(crate) fn revert<S: RowSource + ?Sized>(
     let mut object = ObjectUpdate { by_rewind: true, ..ObjectUpdate::open(rows, bucket, key)? };
     let (newest, past) = (object.newest.clone(), wanted.and_then(ObjectRow::object));
     if !administrator && (past.is_some() || object.versioning != Versioning::Off) {
-        object.recorder.admit(context)?;
+        object.recorder.admit(rows, context)?;
     }
+    // History must not stop an administrator's rewind, because an attacker can fill a quota with it.
+    let totals = object.totals(rows, context, administrator || past.is_none())?;
     let mut acl = past.and_then(|(past, _)| past.acl.clone());
     if let Some(acl) = &mut acl
         && let Some(config) = rows.get::<BucketConfigRow>(&(bucket, ConfigKind::PublicAccess))?
@@ -143,18 +149,19 @@ pub(crate) fn revert<S: RowSource + ?Sized>(
             content::share(rows, content)?;
             let attributes =
                 Attributes { lock: object.lock_for_new_version(None, context)?, upload: None, acl, ..past.clone() };
-            let added =
-                object.add(rows, context, VersionKind::Object { attributes, content: content.clone() }, None)?;
+            let kind = VersionKind::Object { attributes, content: content.clone() };
+            let added = object.add(rows, context, kind, context.writer)?;
             object.check_quotas(rows, context, None)?;
             (Event::Copy, added)
         }
         (Some(newest), None) if object.versioning == Versioning::Off => {
             (Event::Delete, object.remove(rows, context, &newest, None)?)
         }
-        (Some(_), None) => (Event::DeleteMarker, object.add(rows, context, VersionKind::DeleteMarker, None)?),
+        (Some(_), None) => (Event::DeleteMarker, object.add(rows, context, VersionKind::DeleteMarker, context.writer)?),
         (None, None) => return Ok(()),
     };
-    object.close(rows, context, event, subject)
+    object.close(rows, context, event, subject)?;
+    totals.check(rows)
 }
 
 /// Adds a version to a fork, with its id and date, below those that the key already has. It is private, because the
@@ -171,7 +178,8 @@ pub(crate) fn append<S: RowSource + ?Sized>(
     if object.newest.is_none() != is_newest || object.version(rows, source.version)?.is_some() {
         return Err(malformed("the versions of a key must be copied once, and the newest first"));
     }
-    let mut row = ObjectRow { older_null: None, writer: None, ..source.clone() };
+    let totals = object.totals(rows, context, false)?;
+    let mut row = ObjectRow { older_null: None, writer: context.writer, ..source.clone() };
     if let VersionKind::Object { attributes, content } = &mut row.kind {
         (attributes.lock, attributes.upload, attributes.acl) = (None, None, None);
         content::share(rows, content)?;
@@ -179,7 +187,8 @@ pub(crate) fn append<S: RowSource + ?Sized>(
     object.add_beneath(rows, context, row)?;
     // A fork has no history while it is filled, so this writes no change row.
     object.check_quotas(rows, context, None)?;
-    object.close(rows, context, Event::Copy, VersionSummary::of(source))
+    object.close(rows, context, Event::Copy, VersionSummary::of(source))?;
+    totals.check(rows)
 }
 
 /// Finds a current or noncurrent version by id.
@@ -228,7 +237,7 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
         (VersionChoice::Newest, Versioning::Enabled | Versioning::Suspended) => {
             check_conditions(rows, context, conditions, object.newest.as_deref())?;
             capacity::admit_row(rows)?;
-            object.recorder.admit(context)?;
+            object.recorder.admit(rows, context)?;
             let marker = object.add(rows, context, VersionKind::DeleteMarker, context.writer)?;
             // Deleting an object must work in a full bucket. Such a marker needs an object below it, which the quota
             // admitted, so these markers at most double the count. That also holds in an atomic group.
@@ -301,7 +310,7 @@ fn update_attributes<S: RowSource + ?Sized>(
     if row != *before {
         // In a bucket with history or a feed, every change adds rows, so only a bounded number is accepted when space is short.
         if !protects {
-            object.recorder.admit(context)?;
+            object.recorder.admit(rows, context)?;
             if object.recorder.is_recording() {
                 capacity::admit_row(rows)?;
             }
@@ -413,7 +422,7 @@ impl<'k> ObjectUpdate<'k> {
         let newest = rows.get_at::<ObjectRow>(&newest_key)?;
         let (versioning, lock, quota) = (row.versioning, row.lock, row.quota);
         let (account, charges) = (row.charged_account(), Charges::default());
-        let (recorder, by_rewind) = (Recorder::open(rows, bucket, key)?, false);
+        let (recorder, by_rewind) = (Recorder::open(rows, bucket, account, key)?, false);
         Ok(Self {
             bucket,
             key,
@@ -461,6 +470,15 @@ impl<'k> ObjectUpdate<'k> {
         quota::check_version(rows, context, self.bucket, self.quota, (&self.before, &self.ledger), upload)?;
         // Completing an upload releases at least as much as it adds.
         if upload.is_none() { self.charges.check(rows, context) } else { Ok(()) }
+    }
+
+    fn totals<S: RowSource + ?Sized>(
+        &self,
+        rows: &mut Transaction<'_, S>,
+        context: &Context<'_>,
+        is_exempt: bool,
+    ) -> Result<Totals, Stop> {
+        Totals::of(rows, usage::payers(context, self.account, context.writer).filter(|_| !is_exempt))
     }
 
     fn close<S: RowSource + ?Sized>(

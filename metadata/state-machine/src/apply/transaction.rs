@@ -35,7 +35,7 @@ use crate::rows::history::{DeletedBucketRow, HistoryRow, PastRow, SnapshotNameRo
 use crate::rows::identity::{EntityNameRow, EntityRow, LinkRow};
 use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
 use crate::rows::job::JobRow;
-use crate::rows::limit::LimitRow;
+use crate::rows::limit::{HistoryUsageRow, LimitRow};
 use crate::rows::login::RevokedLoginRow;
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::migration::{MigrationKeyRow, MigrationReportRow, MigrationRow};
@@ -180,6 +180,7 @@ tables! {
     limits: LimitRow,
     usage: Usage,
     revoked_logins: RevokedLoginRow,
+    history_usage: HistoryUsageRow,
     backups: BackupRow,
     backup_files: BackupFileRow,
     recovery: RecoveryRow,

@@ -13,6 +13,7 @@ use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, OBJECT_BYTES_MAX, PARTS_MAX, PU
 use cairn_core::{BucketId, ObjectKey, SessionId};
 
 use crate::apply::context::Context;
+use crate::apply::history::usage::{self, Totals};
 use crate::apply::inline::Owner;
 use crate::apply::limit::{self, Charges};
 use crate::apply::manifest;
@@ -114,7 +115,10 @@ pub(crate) fn put_part<S: RowSource + ?Sized>(
     let mut ledger = *rows.require::<UploadLedgerRow>(&upload)?;
     let mut bucket_uploads = *rows.require::<BucketUploadsRow>(&bucket)?;
     let before = bucket_uploads;
-    let (payers, mut charges) = ([rows.require::<BucketRow>(&bucket)?.charged_account(), writer], Charges::default());
+    let account = rows.require::<BucketRow>(&bucket)?.charged_account();
+    let totals = Totals::of(rows, usage::payers(context, account, writer))?;
+    let payers = [account, writer];
+    let mut charges = Charges::default();
     charges.add(payers, Usage { bytes: size, objects: 1 })?;
     if let Some(replaced) = rows.get::<PartRow>(&(upload, number))? {
         content::release(rows, context, &replaced.content)?;
@@ -132,6 +136,7 @@ pub(crate) fn put_part<S: RowSource + ?Sized>(
     quota::check_uploads(rows, context, bucket, &before, &bucket_uploads)?;
     charges.check(rows, context)?;
     charges.record(rows)?;
+    totals.check(rows)?;
     let (version, modified) = (context.version(), context.time);
     rows.put(&(upload, number), PartRow { version, modified, size, md5, checksum: checksum.cloned(), content })?;
     rows.put(&upload, ledger)?;

@@ -83,6 +83,10 @@ fn each_wrong_count_is_reported() {
             Box::new(|rows| put(rows, &(BUCKET, "site".into()), crate::tests::consumers::consumer())),
         ),
         ("references to extent", Box::new(|rows| add_past(rows, 3, 7))),
+        (
+            "history of account or user 100000000001",
+            Box::new(|rows| put(rows, &EntityId(100_000_000_001), HistoryUsageRow { bytes: 1 })),
+        ),
         ("history of bucket bucket", Box::new(|rows| add_past(rows, 3, 7))),
         ("history of bucket bucket", Box::new(|rows| put(rows, &BUCKET, HistoryRow { change_bytes: 1, ..history() }))),
         ("history of bucket bucket", Box::new(|rows| put(rows, &BUCKET, HistoryRow { pins: 1, ..history() }))),

@@ -6,8 +6,9 @@ use cairn_core::{BucketId, LogIndex};
 
 use super::Loaded;
 use super::ledgers::compare;
-use crate::rows::history::{PastId, is_pin, pin_name};
+use crate::rows::history::{PastId, SnapshotRow, is_pin, pin_name};
 use crate::rows::job::{JobKind, JobState};
+use crate::rows::limit::{HistoryPayers, HistoryUsageRow};
 
 /// Each bucket's history counts the bytes of its past and change rows, its snapshots and its pins.
 pub(super) fn history_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
@@ -23,6 +24,21 @@ pub(super) fn history_ledgers_balance(rows: &Loaded, violations: &mut Vec<String
     }
     let recorded = rows.histories.iter().map(|(id, it)| (*id, [it.past_bytes, it.change_bytes, it.snapshots, it.pins]));
     compare(&counted, &recorded.collect(), violations);
+}
+
+/// Each account and user counts the rows that name it as a payer.
+pub(super) fn history_usage_balances(rows: &Loaded, violations: &mut Vec<String>) {
+    let past = rows.past.iter().map(|((_, key, _), past)| (past.payers, past.bytes(key)));
+    let changes = rows.changes.values().map(|change| (change.payers, change.bytes()));
+    let snapshots = rows.snapshots.values().map(|snapshot| (snapshot.payers, SnapshotRow::BYTES));
+    let tokens = rows.commit_tokens.values().map(|token| (token.payers, token.bytes()));
+    let mut counted = BTreeMap::<_, HistoryUsageRow>::new();
+    for (payers, bytes) in past.chain(changes).chain(snapshots).chain(tokens) {
+        for payer in HistoryPayers::ids(payers) {
+            counted.entry(payer).or_default().bytes += bytes;
+        }
+    }
+    compare(&counted, &rows.history_usage, violations);
 }
 
 /// History belongs to a bucket, to a deleted bucket, or is switched off and waits for its rows and consumers to be removed.

@@ -14,6 +14,7 @@ use crate::rows::backup::BackupFileRow;
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
 use crate::rows::change::ChangeRow;
 use crate::rows::clock::ClockRow;
+use crate::rows::commit_token::{CommitTokenKey, CommitTokenRow};
 use crate::rows::config::{BucketConfigRow, ConfigKind};
 use crate::rows::consumer::{ConsumerRow, FailureRow};
 use crate::rows::extent::ExtentRow;
@@ -22,7 +23,7 @@ use crate::rows::history::{DeletedBucketRow, HistoryRow, PastId, PastRow, Snapsh
 use crate::rows::identity::{EntityId, EntityName, EntityNameRow, EntityRow, Link, LinkRow};
 use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
 use crate::rows::job::JobRow;
-use crate::rows::limit::LimitRow;
+use crate::rows::limit::{HistoryUsageRow, LimitRow};
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::migration::{MigrationKeyRow, MigrationReportRow, MigrationRow};
 use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
@@ -51,6 +52,8 @@ pub struct Loaded {
     pub(super) links: BTreeMap<Link, LinkRow>,
     pub(super) limits: BTreeMap<EntityId, LimitRow>,
     pub(super) usage: BTreeMap<EntityId, Usage>,
+    pub(super) history_usage: BTreeMap<EntityId, HistoryUsageRow>,
+    pub(super) commit_tokens: BTreeMap<CommitTokenKey, CommitTokenRow>,
     pub(super) newest: BTreeMap<(BucketId, ObjectKey), ObjectRow>,
     pub(super) older: BTreeMap<(BucketId, ObjectKey, VersionId), OlderVersionRow>,
     pub(super) histories: BTreeMap<BucketId, HistoryRow>,
@@ -123,6 +126,8 @@ impl Loaded {
             links: table(rows)?,
             limits: table(rows)?,
             usage: table(rows)?,
+            history_usage: table(rows)?,
+            commit_tokens: table(rows)?,
             newest: table(rows)?,
             older: table(rows)?,
             histories: table(rows)?,

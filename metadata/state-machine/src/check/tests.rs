@@ -16,6 +16,7 @@ use crate::rows::garbage::{GarbageKey, GarbageRow};
 use crate::rows::history::{HistoryRow, PastId, PastRow, SnapshotNameRow, SnapshotRow};
 use crate::rows::identity::{Detail, Entity, EntityId, EntityNameRow, EntityRow};
 use crate::rows::inline::InlineLedgerRow;
+use crate::rows::limit::HistoryUsageRow;
 use crate::rows::lock::{BucketLock, VersionLock};
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
 use crate::rows::object::{Attributes, Content, Etag, ExtentRange, ObjectRow, OlderVersionRow, VersionKind};
@@ -125,7 +126,7 @@ pub(crate) fn history() -> HistoryRow {
 pub(crate) fn add_past(rows: &mut MapRows, since: u64, until: u64) {
     let row = ObjectRow { version: version(since), ..ObjectRow::get(rows, &key("a")).unwrap().unwrap() };
     let id = PastId { older: None, since: version(since) };
-    put(rows, &(BUCKET, key("a").1, id), PastRow { until: version(until), removed: true, row });
+    put(rows, &(BUCKET, key("a").1, id), PastRow { until: version(until), removed: true, row, payers: None });
     put(rows, &BUCKET, history());
 }
 
@@ -304,6 +305,10 @@ fn every_checker_can_fail() {
             }),
         ),
         ("references_balance", Box::new(|rows| add_past(rows, 3, 7))),
+        (
+            "history_usage_balances",
+            Box::new(|rows| put(rows, &crate::rows::identity::EntityId(100_000_000_001), HistoryUsageRow { bytes: 1 })),
+        ),
         ("history_ledgers_balance", Box::new(|rows| add_past(rows, 3, 7))),
         ("history_ledgers_balance", Box::new(|rows| put(rows, &(BUCKET, version(3)), change()))),
         ("history_ledgers_balance", Box::new(|rows| put(rows, &BUCKET, HistoryRow { snapshots: 1, ..history() }))),
@@ -317,7 +322,7 @@ fn every_checker_can_fail() {
         (
             "jobs_hold_their_pins",
             Box::new(|rows| {
-                let pin = SnapshotRow { created: WallTime(0).into(), protected: false };
+                let pin = SnapshotRow { created: WallTime(0).into(), protected: false, payers: None };
                 put(rows, &(BUCKET, LogIndex(3), "job--1".into()), pin);
             }),
         ),

@@ -8,6 +8,7 @@ use minicbor::{Decode, Encode};
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::clock::StoredDate;
 use crate::rows::history::PastId;
+use crate::rows::limit::HistoryPayers;
 use crate::rows::object::{Etag, ObjectRow};
 use crate::rows::replication::Stamp;
 
@@ -102,6 +103,8 @@ pub struct ChangeRow {
     /// Set if a migration made the change.
     #[n(10)]
     pub imported: Option<bool>,
+    #[n(11)]
+    pub payers: Option<HistoryPayers>,
 }
 
 impl ChangeRow {
@@ -124,7 +127,7 @@ impl ChangeRow {
         self.group.map(|ordinal| VersionId { ordinal, ..position })
     }
 
-    /// What the row counts against the history limit.
+    /// What the row counts against the history limit and against quotas.
     pub fn bytes(&self) -> u64 {
         self.weight() as u64
     }
@@ -163,7 +166,7 @@ impl Row for ChangeRow {
 
     fn weight(&self) -> usize {
         let optional = self.author.as_ref().map_or(0, String::len) + self.replica.map_or(0, |_| 24);
-        128 + 28 * self.past.len() + self.key.as_str().len() + optional
+        128 + 28 * self.past.len() + self.key.as_str().len() + optional + HistoryPayers::weight(self.payers)
     }
 
     cbor_row!();

@@ -12,6 +12,7 @@ use minicbor::{Decode, Encode};
 use crate::outcome::Outcome;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::clock::ClockRow;
+use crate::rows::limit::HistoryPayers;
 use crate::source::{RowError, RowSource};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -38,9 +39,16 @@ pub struct CommitTokenRow {
     /// One for each member.
     #[n(2)]
     pub outcomes: Vec<Outcome>,
+    #[n(3)]
+    pub payers: Option<HistoryPayers>,
 }
 
 impl CommitTokenRow {
+    /// What the row counts against quotas.
+    pub fn bytes(&self) -> u64 {
+        self.weight() as u64
+    }
+
     pub fn hour(time: WallTime) -> u64 {
         time.as_millis() / HOUR_MS
     }
@@ -86,7 +94,7 @@ impl Row for CommitTokenRow {
     }
 
     fn weight(&self) -> usize {
-        64 + 32 * self.outcomes.len()
+        64 + 32 * self.outcomes.len() + HistoryPayers::weight(self.payers)
     }
 
     cbor_row!();

@@ -17,6 +17,7 @@ use crate::rows::bucket::BucketRow;
 use crate::rows::change::ChangeRow;
 use crate::rows::clock::{ClockRow, StoredDate};
 use crate::rows::config::BucketConfig;
+use crate::rows::limit::HistoryPayers;
 use crate::rows::migration::MigrationPeriod;
 use crate::rows::object::{ObjectRow, read_descending, write_descending};
 
@@ -321,7 +322,11 @@ pub struct PastRow {
     /// Whether that operation removed the version, as opposed to changing it or moving it to the other table.
     pub removed: bool,
     pub row: ObjectRow,
+    pub payers: Option<HistoryPayers>,
 }
+
+/// The length of an encoded [`PastRow`] that has payers. They precede the version's row, which is always last.
+const PAID_FIELDS: u64 = 5;
 
 impl PastRow {
     /// The prefix of all past rows of a key.
@@ -336,7 +341,7 @@ impl PastRow {
         if self.removed { self.row.version } else { self.row.revision() }.index..self.until.index
     }
 
-    /// What the row counts against the history limit. A rewrap does not change it.
+    /// What the row counts against the history limit and against quotas. A rewrap does not change it.
     pub fn bytes(&self, key: &ObjectKey) -> u64 {
         let encryption = self.row.object().and_then(|(attributes, _)| attributes.encryption.as_ref());
         let row = self.row.weight().saturating_sub(encryption.map_or(0, |encryption| encryption.weight()));
@@ -349,8 +354,11 @@ impl PastRow {
     pub(crate) fn split(value: &[u8]) -> Result<(VersionId, bool, &[u8]), minicbor::decode::Error> {
         let unsupported = || minicbor::decode::Error::message("unsupported row version");
         let mut decoder = minicbor::Decoder::new(value.strip_prefix(&[Self::VERSION]).ok_or_else(unsupported)?);
-        decoder.array()?;
+        let fields = decoder.array()?;
         let (until, _removed, locked) = (decoder.decode()?, decoder.bool()?, decoder.bool()?);
+        if fields == Some(PAID_FIELDS) {
+            decoder.skip()?;
+        }
         Ok((until, locked, &decoder.input()[decoder.position()..]))
     }
 }
@@ -376,16 +384,23 @@ impl Row for PastRow {
     }
 
     fn weight(&self) -> usize {
-        16 + self.row.weight()
+        16 + self.row.weight() + HistoryPayers::weight(self.payers)
     }
 
     fn write_value(&self, out: &mut Vec<u8>) {
-        write_cbor(&(self.until, self.removed, self.row.has_lock(), &self.row), out);
+        match self.payers {
+            Some(payers) => write_cbor(&(self.until, self.removed, self.row.has_lock(), payers, &self.row), out),
+            None => write_cbor(&(self.until, self.removed, self.row.has_lock(), &self.row), out),
+        }
     }
 
     fn read_value(_version: u8, bytes: &[u8]) -> Result<Self, String> {
+        if minicbor::Decoder::new(bytes).array().is_ok_and(|fields| fields == Some(PAID_FIELDS)) {
+            let (until, removed, _locked, payers, row) = read_cbor::<(_, _, bool, _, _)>(bytes)?;
+            return Ok(Self { until, removed, row, payers: Some(payers) });
+        }
         let (until, removed, _locked, row) = read_cbor::<(_, _, bool, _)>(bytes)?;
-        Ok(Self { until, removed, row })
+        Ok(Self { until, removed, row, payers: None })
     }
 }
 
@@ -397,6 +412,13 @@ pub struct SnapshotRow {
     /// Only an administrator can delete a protected snapshot.
     #[n(1)]
     pub protected: bool,
+    #[n(2)]
+    pub payers: Option<HistoryPayers>,
+}
+
+impl SnapshotRow {
+    /// What it counts against quotas, together with the row of its name.
+    pub const BYTES: u64 = 192;
 }
 
 /// Returns what is wrong with a snapshot name. A valid name fits in an alias, and is no other form of moment.

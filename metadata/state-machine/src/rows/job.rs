@@ -6,6 +6,7 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::history::{UNDO_PREFIX, bucket_key};
+use crate::rows::identity::EntityId;
 
 /// Large enough for a key and a version.
 pub const JOB_CURSOR_BYTES_MAX: usize = 2048;
@@ -88,6 +89,9 @@ pub struct JobRow {
     /// The first skipped or refused keys, each with the reason.
     #[n(10)]
     pub exceptions: Vec<(ObjectKey, String)>,
+    /// From version 11: the user who started it, and who is the writer of its versions.
+    #[n(11)]
+    pub writer: Option<EntityId>,
 }
 
 impl JobRow {

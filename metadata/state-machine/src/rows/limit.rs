@@ -9,8 +9,9 @@ use cairn_core::BucketId;
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
-use crate::rows::bucket::{Quota, Usage};
+use crate::rows::bucket::{BucketRow, Quota, Usage};
 use crate::rows::identity::{EntityId, EntityRow};
+use crate::source::{RowError, RowSource};
 
 /// What a limit applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -85,4 +86,65 @@ impl Row for Usage {
     }
 
     cbor_row!();
+}
+
+/// From version 11: the account and the user that a past row, change row, snapshot or commit token counts against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct HistoryPayers {
+    #[n(0)]
+    pub account: Option<EntityId>,
+    #[n(1)]
+    pub user: Option<EntityId>,
+}
+
+impl HistoryPayers {
+    pub(crate) fn ids(payers: Option<Self>) -> impl Iterator<Item = EntityId> {
+        payers.into_iter().flat_map(|payers| [payers.account, payers.user]).flatten()
+    }
+
+    /// What the field adds to the weight of its row.
+    pub(crate) fn weight(payers: Option<Self>) -> usize {
+        payers.map_or(0, |_| 24)
+    }
+}
+
+/// The size of the rows that name an account or user among their [`HistoryPayers`] (invariant 11). Absent if it is zero.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct HistoryUsageRow {
+    #[n(0)]
+    pub bytes: u64,
+}
+
+impl Row for HistoryUsageRow {
+    const TABLE: Table = Table::HistoryUsage;
+    type Key = EntityId;
+
+    fn write_key(key: &EntityId, out: &mut Vec<u8>) {
+        EntityRow::write_key(key, out);
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<EntityId> {
+        EntityRow::read_key(bytes)
+    }
+
+    fn weight(&self) -> usize {
+        16
+    }
+
+    cbor_row!();
+}
+
+/// Whether the bucket, its account or the user has a storage quota.
+pub fn quota_applies(
+    rows: &(impl RowSource + ?Sized),
+    bucket: BucketId,
+    user: Option<EntityId>,
+) -> Result<bool, RowError> {
+    let Some(row) = BucketRow::get(rows, &bucket)? else { return Ok(false) };
+    for payer in row.charged_account().into_iter().chain(user) {
+        if LimitRow::get(rows, &payer)?.is_some_and(|limits| limits.quota != Quota::default()) {
+            return Ok(true);
+        }
+    }
+    Ok(row.quota.is_some())
 }

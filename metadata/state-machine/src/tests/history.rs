@@ -13,7 +13,9 @@ use crate::rows::history::{
     DeletedBucketRow, HistoryRow, HistorySettings, PastId, PastRow, SnapshotNameRow, SnapshotRow, SnapshotSchedule,
     Sweep,
 };
+use crate::rows::identity::EntityId;
 use crate::rows::job::{JobCounts, JobKind, JobRow, JobState};
+use crate::rows::limit::{HistoryPayers, HistoryUsageRow};
 use crate::rows::manifest::ManifestId;
 use crate::rows::object::{Content, ObjectRow, VersionKind};
 
@@ -27,6 +29,10 @@ pub(super) const SETTINGS: Option<HistorySettings> = Some(HistorySettings {
     limit: Some(1 << 40),
     schedule: Some(SnapshotSchedule { every: 3600, keep: 24, protected: true }),
 });
+
+const USER: EntityId = EntityId(1 << 63 | 7);
+const PAYERS: Option<HistoryPayers> =
+    Some(HistoryPayers { account: Some(EntityId(100_000_000_001)), user: Some(USER) });
 
 pub(crate) fn change() -> ChangeRow {
     let (subject, past) = (VersionSummary::of(&object()), vec![PastId { older: Some(version()), since: LATER }]);
@@ -43,6 +49,7 @@ pub(crate) fn change() -> ChangeRow {
         group: Some(4),
         replica: None,
         imported: None,
+        payers: None,
     }
 }
 
@@ -59,6 +66,7 @@ pub(crate) fn job() -> JobRow {
         cursor: vec![1, 2].into(),
         counts: JobCounts { written: 1, bytes: 2, deleted: 3, skipped: 4, refused: 5 },
         exceptions: vec![(key(), "so".into())],
+        writer: None,
     }
 }
 
@@ -78,16 +86,24 @@ pub(super) fn rows(on: &mut impl Examples) {
     let changed = ObjectRow { since: Some(VersionId { index: INDEX, ordinal: 1 }), ..object() };
     on.row("object_changed", &(BUCKET, key()), changed.clone());
     let id = PastId { older: None, since: changed.revision() };
-    on.row("past_newest", &(BUCKET, key(), id), PastRow { until: LATER, removed: false, row: changed.clone() });
+    on.row(
+        "past_newest",
+        &(BUCKET, key(), id),
+        PastRow { until: LATER, removed: false, row: changed.clone(), payers: None },
+    );
     let row =
         ObjectRow { kind: VersionKind::Object { attributes: locked(), content: Content::Ranges(vec![]) }, ..changed };
     on.row(
         "past_older",
         &(BUCKET, key(), PastId { older: Some(version()), ..id }),
-        PastRow { until: LATER, removed: true, row },
+        PastRow { until: LATER, removed: true, row, payers: None },
     );
     on.row("change", &(BUCKET, LATER), change());
-    on.row("snapshot", &(BUCKET, INDEX, "daily".into()), SnapshotRow { created: TIME.into(), protected: true });
+    on.row(
+        "snapshot",
+        &(BUCKET, INDEX, "daily".into()),
+        SnapshotRow { created: TIME.into(), protected: true, payers: None },
+    );
     on.row("snapshot_name", &(BUCKET, "daily".into()), SnapshotNameRow { index: INDEX });
     let row = BucketRow {
         name: BucketName::new("photos").unwrap(),
@@ -111,8 +127,19 @@ pub(super) fn rows(on: &mut impl Examples) {
     on.row(
         "commit_token",
         &(472_222, [1; 32].into()),
-        CommitTokenRow { request: [2; 32].into(), index: INDEX, outcomes },
+        CommitTokenRow { request: [2; 32].into(), index: INDEX, outcomes, payers: None },
     );
+    on.row("history_usage", &USER, HistoryUsageRow { bytes: 1 << 40 });
+    on.row("past_paid", &(BUCKET, key(), id), PastRow { until: LATER, removed: true, row: object(), payers: PAYERS });
+    on.row("change_paid", &(BUCKET, LATER), ChangeRow { payers: PAYERS, ..change() });
+    let snapshot = SnapshotRow { created: TIME.into(), protected: false, payers: PAYERS };
+    on.row("snapshot_paid", &(BUCKET, INDEX, "daily".into()), snapshot);
+    on.row("commit_token_paid", &(472_222, [1; 32].into()), paid_token());
+    on.row("job_of_user", &BUCKET, JobRow { writer: Some(USER), ..job() });
+}
+
+fn paid_token() -> CommitTokenRow {
+    CommitTokenRow { request: [2; 32].into(), index: INDEX, outcomes: vec![Outcome::Done], payers: PAYERS }
 }
 
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
@@ -162,6 +189,10 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
 /// The counters of a bucket's history are sums of these sizes, so a later release must derive the same ones.
 #[test]
 fn sizes_of_history_rows_are_stable() {
-    let past = PastRow { until: LATER, removed: false, row: object() };
+    let past = PastRow { until: LATER, removed: false, row: object(), payers: None };
     assert_eq!((past.bytes(&key()), change().bytes()), (341, 166));
+    assert_eq!(
+        [ChangeRow { payers: PAYERS, ..change() }.bytes(), paid_token().bytes(), SnapshotRow::BYTES],
+        [190, 120, 192]
+    );
 }

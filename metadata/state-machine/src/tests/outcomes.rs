@@ -64,6 +64,7 @@ pub(super) fn every_outcome() -> Vec<(&'static str, Outcome)> {
         ("no_history", rejected(Rejection::NoHistory)),
         ("history_expired", rejected(Rejection::HistoryExpired { oldest: LogIndex(77) })),
         ("history_full", rejected(Rejection::HistoryFull { limit: 5 })),
+        ("history_quota_exceeded", rejected(Rejection::HistoryQuotaExceeded { account: true, limit: 5 })),
         ("history_in_use", rejected(Rejection::HistoryInUse)),
         ("administrator_required", rejected(Rejection::AdministratorRequired { action: "so".into() })),
         ("job_running", rejected(Rejection::JobRunning)),

@@ -321,6 +321,9 @@ pub struct RewindPlan {
     pub quota_free_bytes: Option<u64>,
     /// The versions that they leave.
     pub quota_free_objects: Option<u64>,
+    /// What the quotas of the account and of the caller leave for `restore_bytes`, since the replaced versions stay in history and
+    /// still count. Null without such a quota, and for an administrator.
+    pub restore_free_bytes: Option<u64>,
     /// Up to 20 keys, as a diff from the present to the moment.
     pub sample: Vec<KeyDiff>,
     /// The `after` value for the next page; null on the last page.
@@ -348,7 +351,9 @@ impl RewindPlan {
     /// Whether a quota would refuse some of the keys.
     pub fn exceeds_quota(&self) -> bool {
         let exceeds = |growth: i64, free: Option<u64>| free.is_some_and(|free| i128::from(growth) > free.into());
-        exceeds(self.growth_bytes, self.quota_free_bytes) || exceeds(self.growth_objects, self.quota_free_objects)
+        exceeds(self.growth_bytes, self.quota_free_bytes)
+            || exceeds(self.growth_objects, self.quota_free_objects)
+            || self.restore_free_bytes.is_some_and(|free| self.restore_bytes > free)
     }
 }
 

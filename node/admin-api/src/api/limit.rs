@@ -73,8 +73,10 @@ pub struct Limits {
     pub bytes: Option<u64>,
     /// The quota on `used_objects`.
     pub objects: Option<u64>,
-    /// The size of all versions and parts; null for a role and for the default account.
+    /// The size of all versions and parts, plus `history_bytes`; null for a role and for the default account.
     pub used_bytes: Option<u64>,
+    /// The part of `used_bytes` in history, change feeds, snapshots and commit tokens; null also for a bucket.
+    pub history_bytes: Option<u64>,
     /// The number of versions, delete markers, uploads and parts; null for a role and for the default account.
     pub used_objects: Option<u64>,
 }

@@ -9,9 +9,11 @@ use cairn_iam::acl;
 use cairn_identity::Caller;
 use cairn_metadata::query::{self, DeletedEntry, DiffEntry, Moment};
 use cairn_state_machine::Row;
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::past::AsOf;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Usage, Versioning};
-use cairn_state_machine::rows::limit::LimitRow;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::limit::{HistoryUsageRow, LimitRow};
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 
@@ -77,6 +79,7 @@ pub async fn plan(deps: Deps, caller: Caller, request: PlanRewindRequest) -> Res
     let sample = entries.iter().take(RewindPlan::SAMPLE_MAX).map(describe).collect();
     let (quota_free_bytes, quota_free_objects) = free_quota(&scope, id, &row)?;
     let mut plan = RewindPlan { to, sample, next, quota_free_bytes, quota_free_objects, ..RewindPlan::default() };
+    plan.restore_free_bytes = free_beside_history(&scope, &row)?;
     for DiffEntry { from: current, to: wanted, .. } in &entries {
         count(&mut plan, row.versioning, current.as_ref(), wanted.as_ref());
     }
@@ -101,6 +104,23 @@ fn count(plan: &mut RewindPlan, versioning: Versioning, current: Option<&ObjectR
         plan.growth_bytes += size(wanted).cast_signed() - size(replaced).cast_signed();
         plan.growth_objects += i64::from(adds_version) - i64::from(replaced.is_some());
     }
+}
+
+/// The bytes that the quotas of the account and of the caller leave beside live data and history, if history counts for the rewind.
+fn free_beside_history(scope: &Scope, row: &BucketRow) -> Result<Option<u64>> {
+    let view = &scope.view;
+    if scope.is_administrator() || ClusterRow::get(view, &())?.is_none_or(|it| it.machine_version < RELEASE_0_2_VERSION)
+    {
+        return Ok(None);
+    }
+    let mut free = Vec::new();
+    for payer in row.charged_account().into_iter().chain(scope.user()) {
+        let live = Usage::get(view, &payer)?.unwrap_or_default().bytes;
+        let history = HistoryUsageRow::get(view, &payer)?.unwrap_or_default().bytes;
+        let quota = LimitRow::get(view, &payer)?.and_then(|limits| limits.quota.bytes);
+        free.extend(quota.map(|quota| quota.saturating_sub(live).saturating_sub(history)));
+    }
+    Ok(free.into_iter().min())
 }
 
 /// The bytes and the versions that the quotas of a bucket and its account leave.

@@ -18,6 +18,7 @@ use cairn_state_machine::rows::history::{SnapshotRow, bucket_prefix};
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::{Cursor, Operation, Outcome, Rejection, Row, Table};
 
+use super::retention;
 use crate::admin::error::{AdminError, Result, conflict, invalid, not_found, unavailable};
 
 /// How often a change is derived again because the caller's permissions or the settings changed concurrently.
@@ -56,6 +57,11 @@ impl Deps {
             let (id, operations) = decide(&scope)?;
             if operations.is_empty() {
                 return Ok(Vec::new());
+            }
+            for operation in &operations {
+                if let Some(rejection) = retention::refusal(&scope, operation)? {
+                    return Err(explain(&rejection, name));
+                }
             }
             // A guard cannot name a deleted bucket.
             let is_live = id.map(|id| BucketRow::get(&scope.view, &id)).transpose()?.flatten().is_some();
@@ -117,6 +123,11 @@ fn denied(denial: Box<Denial>) -> AdminError {
 impl Scope {
     pub fn is_administrator(&self) -> bool {
         self.caller.is_history_administrator()
+    }
+
+    /// The user whose quota counts what the caller stores.
+    pub fn user(&self) -> Option<EntityId> {
+        self.caller.principal.key().map(|key| key.owner).filter(|owner| !owner.is_account())
     }
 
     pub fn authorize_cluster(&self, action: &str) -> Result<()> {

@@ -98,7 +98,7 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
             .placeholder(if current.is_some() { "Unchanged" } else { "The window" })
             .help("At the limit or on full drives, writes are refused instead of giving up history younger than this."))
         (quota::size_fields("Limit", current.and_then(|it| it.limit_bytes)))
-        small { "Only an administrator can lower the guaranteed age, raise the limit or switch history off." }
+        small { "Only an administrator can lower the guaranteed age, raise the limit or switch history off, and where a quota applies, lengthen it." }
     };
     Ok(Reply::dialog("History", Form::new(url!("history-settings", bucket = bucket), "Save", command).fields(fields)))
 }

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use cairn_core::{BucketId, ObjectKey, VersionId};
 
-use super::{has_snapshot, store};
+use super::{has_snapshot, store, usage};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
 use crate::apply::{clock, content, extent};
@@ -144,6 +144,7 @@ impl<S: RowSource + ?Sized> Expiry<'_, '_, '_, S> {
                     }
                 }
                 self.rows.remove::<ChangeRow>(&(self.bucket, *position))?;
+                usage::refund(self.rows, change.payers, change.bytes())?;
                 self.history.change_bytes.decrease(change.bytes())?;
                 (self.history.trimmed, group, count) = (*position, change.group_at(*position), count + 1);
             }
@@ -196,7 +197,9 @@ impl<S: RowSource + ?Sized> Expiry<'_, '_, '_, S> {
 
     fn release(&mut self, at: &Bytes, past: &PastRow) -> Result<(), Stop> {
         self.rows.remove_at::<PastRow>(at)?;
-        self.history.past_bytes.decrease(past.bytes(&PastRow::parse_key(at)?.1))?;
+        let bytes = past.bytes(&PastRow::parse_key(at)?.1);
+        usage::refund(self.rows, past.payers, bytes)?;
+        self.history.past_bytes.decrease(bytes)?;
         past.row.object().map_or(Ok(()), |(_, content)| content::release(self.rows, self.context, content))
     }
 }

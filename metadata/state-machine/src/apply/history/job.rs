@@ -11,12 +11,13 @@ use minicbor::bytes::ByteVec;
 
 use super::{
     add_snapshot, check_not_disposed, needs_administrator, newest_at, readable_or_now, remove_snapshot, start_default,
-    version_at,
+    usage, version_at,
 };
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{bucket, capacity, migration, object};
 use crate::arithmetic::Arithmetic;
+use crate::batch::RELEASE_0_2_VERSION;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::BucketRow;
 use crate::rows::history::{SnapshotRow, pin_name};
@@ -82,15 +83,17 @@ fn start<S: RowSource + ?Sized>(
         cursor: Vec::new().into(),
         counts: JobCounts::default(),
         exceptions: Vec::new(),
+        writer: context.writer.filter(|_| context.machine_version >= RELEASE_0_2_VERSION),
     };
     migration::check_outside(rows, context, job.source(bucket), index)?;
     admit(rows, &job)?;
-    let snapshot = SnapshotRow { created: context.time.into(), protected: administrator };
+    let payers = usage::payers(context, rows.require::<BucketRow>(&bucket)?.charged_account(), job.writer);
+    let snapshot = SnapshotRow { created: context.time.into(), protected: administrator, payers: None };
     for index in job.pins() {
         add_snapshot(rows, (job.source(bucket), index, &pin_name(bucket)), snapshot, true)?;
     }
     if let Some(name) = job.undo_snapshot() {
-        add_snapshot(rows, (bucket, id.index, &name), snapshot, administrator)?;
+        add_snapshot(rows, (bucket, id.index, &name), SnapshotRow { payers, ..snapshot }, administrator)?;
     }
     rows.put(&bucket, job)?;
     Ok(Outcome::JobStarted { bucket, id })
@@ -102,15 +105,16 @@ fn admit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, job: &JobRow) -> 
     if is_exempt { Ok(()) } else { capacity::admit_row(rows) }
 }
 
-/// The job of a bucket, if it is running and at this step.
+/// The job of a bucket, if it is running and at this step. The operation then acts for the job's writer.
 fn at_step<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     (bucket, step): (BucketId, VersionId),
 ) -> Result<JobRow, Stop> {
     let is_current = |job: &JobRow| job.state == JobState::Running && job.step == step && step.index < context.index;
     let job = rows.get::<JobRow>(&bucket)?.filter(|job| is_current(job)).ok_or(Rejection::Conflict)?;
     admit(rows, &job)?;
+    context.writer = job.writer;
     Ok((*job).clone())
 }
 
@@ -158,7 +162,7 @@ fn record<S: RowSource + ?Sized>(
 
 pub(super) fn revert_key<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     (bucket, step): (BucketId, VersionId),
     key: &ObjectKey,
 ) -> Result<Outcome, Stop> {
@@ -188,7 +192,7 @@ pub(super) fn revert_key<S: RowSource + ?Sized>(
 
 pub(super) fn copy_version<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     (bucket, step): (BucketId, VersionId),
     key: &ObjectKey,
     version: VersionId,
@@ -212,7 +216,7 @@ pub(super) fn copy_version<S: RowSource + ?Sized>(
 
 pub(super) fn advance<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     (bucket, step): (BucketId, VersionId),
     cursor: Option<&ByteVec>,
 ) -> Result<Outcome, Stop> {

@@ -2,6 +2,7 @@
 
 use cairn_core::{BucketId, ObjectKey};
 
+use super::usage;
 use crate::apply::content;
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
@@ -10,6 +11,7 @@ use crate::outcome::Rejection;
 use crate::rows::bucket::USAGE_BYTES_MAX;
 use crate::rows::change::{ChangeRow, Current, Event, VersionSummary};
 use crate::rows::history::{HistoryRow, PastId, PastRow};
+use crate::rows::identity::EntityId;
 use crate::rows::object::ObjectRow;
 use crate::rows::replication::Stamp;
 use crate::source::RowSource;
@@ -32,6 +34,7 @@ pub(crate) enum Fate {
 /// Records one operation's change of one key.
 pub(crate) struct Recorder<'k> {
     bucket: BucketId,
+    account: Option<EntityId>,
     key: &'k ObjectKey,
     /// `None` if the bucket does not record changes.
     history: Option<HistoryRow>,
@@ -44,24 +47,30 @@ impl<'k> Recorder<'k> {
     pub(crate) fn open<S: RowSource + ?Sized>(
         rows: &mut Transaction<'_, S>,
         bucket: BucketId,
+        account: Option<EntityId>,
         key: &'k ObjectKey,
     ) -> Result<Self, Stop> {
         let history = rows.get::<HistoryRow>(&bucket)?.filter(|history| history.records_changes());
-        Ok(Self { bucket, key, history: history.as_deref().cloned(), past: Vec::new(), replica: None })
+        Ok(Self { bucket, account, key, history: history.as_deref().cloned(), past: Vec::new(), replica: None })
     }
 
     pub(crate) fn is_recording(&self) -> bool {
         self.history.is_some()
     }
 
-    /// Rejects any change but a removal once history has reached its limit. Must be called before any row is saved.
-    pub(crate) fn admit(&self, context: &Context<'_>) -> Result<(), Stop> {
+    /// Rejects any change but a removal once history has reached its limit or a quota. Must be called before any row is saved.
+    pub(crate) fn admit<S: RowSource + ?Sized>(
+        &self,
+        rows: &mut Transaction<'_, S>,
+        context: &Context<'_>,
+    ) -> Result<(), Stop> {
         // This leaves room in the ledger for the removal of every version.
         if context.limits_usage() && self.history.as_ref().is_some_and(|history| history.bytes() >= USAGE_BYTES_MAX) {
             return Err(Rejection::UsageLimitExceeded { of: "history of the bucket".into() }.into());
         }
         match self.history.as_ref().filter(|it| it.is_at_limit()).and_then(|it| it.settings?.limit) {
             Some(limit) => Err(Rejection::HistoryFull { limit }.into()),
+            None if self.is_recording() => usage::admit(rows, usage::payers(context, self.account, context.writer)),
             None => Ok(()),
         }
     }
@@ -76,7 +85,9 @@ impl<'k> Recorder<'k> {
     ) -> Result<(), Stop> {
         let (content, removed) = (row.object().map(|(_, content)| content), fate == Fate::Removed);
         if let Some(history) = self.history.as_mut().filter(|history| history.settings.is_some()) {
-            let past = PastRow { until: context.version(), removed, row: row.clone() };
+            // The writer of a version pays for its data for as long as it is stored.
+            let payers = usage::payers(context, self.account, if removed { row.writer } else { context.writer });
+            let past = PastRow { until: context.version(), removed, row: row.clone(), payers };
             // No index sees a row that lived within one entry.
             if !past.retained_for().is_empty() {
                 if let Some(content) = content.filter(|_| !removed) {
@@ -84,6 +95,7 @@ impl<'k> Recorder<'k> {
                 }
                 let id = PastId { older: (place == Place::Older).then_some(row.version), since: row.revision() };
                 history.past_bytes.increase(past.bytes(self.key))?;
+                usage::charge(rows, payers, past.bytes(self.key))?;
                 self.past.push(id);
                 return rows.put(&(self.bucket, self.key.clone(), id), past);
             }
@@ -118,7 +130,9 @@ impl<'k> Recorder<'k> {
             group: context.group,
             replica: self.replica,
             imported: context.import.map(|_| true),
+            payers: usage::payers(context, self.account, context.writer),
         };
+        usage::charge(rows, change.payers, change.bytes())?;
         history.change_bytes.increase(change.bytes())?;
         rows.put(&(self.bucket, context.version()), change)?;
         rows.put(&self.bucket, history)

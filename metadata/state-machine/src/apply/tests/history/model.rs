@@ -100,7 +100,11 @@ struct Model {
 
 impl Model {
     fn new(versioning: Option<Versioning>) -> Self {
-        let (mut harness, bucket) = with_history(10, 4);
+        // Only the history of a tenant has payers.
+        let (mut harness, unpaid) = Harness::bootstrapped();
+        harness.one(GATEWAY, Operation::DeleteBucket { id: unpaid });
+        let bucket = quotas::tenant_bucket(&mut harness);
+        assert_eq!(harness.configure(bucket, Some(settings(10, 4)), false), Outcome::Done);
         harness.propose(
             GATEWAY,
             versioning.map(|versioning| Operation::SetVersioning { id: bucket, versioning }).into_iter().collect(),

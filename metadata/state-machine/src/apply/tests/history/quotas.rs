@@ -3,19 +3,25 @@
 use super::*;
 use crate::apply::tests::limits::{ANN, BOB, TENANT, create, put, run, set_quota, signed, usage};
 use crate::operation::Atomic;
-use crate::rows::commit_token::CommitToken;
+use crate::rows::commit_token::{CommitToken, CommitTokenRow};
 use crate::rows::identity::EntityId;
+use crate::rows::limit::{HistoryPayers, HistoryUsageRow};
 
 const QUOTA: u64 = 5000;
+
+pub(super) fn tenant_bucket(harness: &mut Harness) -> BucketId {
+    let name = BucketName::new("tenant").unwrap();
+    let operation = Operation::CreateBucket { name, owner: TENANT.to_string(), lock: None, acl: None };
+    let Outcome::BucketCreated(bucket) = harness.one(GATEWAY, operation) else { panic!("no bucket") };
+    bucket
+}
 
 /// A bucket of the tenant. Of the tenant and two users, only `limited` has a quota.
 fn with_quota(limited: EntityId, history: Option<HistorySettings>) -> (Harness, BucketId) {
     let (mut harness, _) = Harness::bootstrapped();
     [ANN, BOB, TENANT].into_iter().for_each(|id| create(&mut harness, id));
     harness.one(GATEWAY, Operation::SetDefaultHistory(history));
-    let name = BucketName::new("tenant").unwrap();
-    let operation = Operation::CreateBucket { name, owner: TENANT.to_string(), lock: None, acl: None };
-    let Outcome::BucketCreated(bucket) = harness.one(GATEWAY, operation) else { panic!("no bucket") };
+    let bucket = tenant_bucket(&mut harness);
     assert_eq!(set_quota(&mut harness, limited, Some(QUOTA), None), Outcome::Done);
     (harness, bucket)
 }
@@ -138,4 +144,49 @@ fn history_that_fills_a_quota_does_not_stop_an_administrators_rewind() {
     until_refused(|count| harness.change(bucket, snapshot(&format!("s{count}"), None)));
     harness.accept(bucket, rewind(index, true));
     assert_eq!(harness.revert(bucket, &["a"]).counts.bytes, 1000);
+}
+
+#[test]
+fn history_from_before_the_upgrade_is_released_without_a_refund() {
+    let (mut harness, bucket) = with_quota(TENANT, Some(settings(20, 0)));
+    let index = harness.index;
+    for operation in [put_empty(bucket, "a"), put_empty(bucket, "a"), Operation::History(bucket, rewind(index, false))]
+    {
+        let operations = vec![signed(&harness, ANN, operation)];
+        let proposals = vec![Proposal { request: Some(harness.request(GATEWAY)), operations, authors: None }];
+        harness.index.0 += 1;
+        let batch = Batch { machine_version: 10, time: harness.time(), proposals, confirmed_time: None };
+        let applied = apply(&harness.rows, harness.index, &batch).unwrap();
+        assert_eq!(rejection(&applied.outcomes[0][0]), None);
+        harness.rows.apply(applied.effects);
+    }
+    let held = |harness: &Harness| [TENANT, ANN].map(|id| harness.get::<HistoryUsageRow>(&id).map(|row| row.bytes));
+    assert_eq!(held(&harness), [None; 2]);
+    let unpaid = harness.state(bucket).bytes();
+    harness.index.0 += 20;
+    run(&mut harness, ANN, delete(bucket, "a"));
+    let paid = harness.state(bucket).bytes() - unpaid;
+    let job = harness.revert(bucket, &[]);
+    assert_eq!(job.writer, None);
+    harness.accept(bucket, HistoryChange::DeleteSnapshot { name: job.undo_snapshot().unwrap(), administrator: false });
+    harness.expire(bucket, false);
+    assert_eq!(harness.state(bucket).bytes(), paid);
+    assert_eq!(held(&harness), [Some(paid); 2]);
+    harness.expire(bucket, true);
+    assert_eq!(held(&harness), [None; 2]);
+}
+
+#[test]
+fn large_tokens_are_refunded_in_steps() {
+    let (mut harness, bucket) = with_quota(BOB, None);
+    let payers = Some(HistoryPayers { account: Some(TENANT), user: None });
+    let outcomes = vec![Outcome::JobStarted { bucket, id: crate::rows::history::NEWEST }; 200];
+    let token = CommitTokenRow { request: [0; 32].into(), index: harness.index, outcomes, payers };
+    let keys: Vec<_> = (0..300).map(|hour| (hour, [0; 32].into())).collect();
+    harness.rows.0.extend(keys.iter().map(|key| (CommitTokenRow::key(key), token.encode())));
+    harness.rows.0.insert(HistoryUsageRow::key(&TENANT), HistoryUsageRow { bytes: 300 * token.bytes() }.encode());
+    for expected in [Outcome::Unfinished, Outcome::Done] {
+        assert_eq!(harness.one(REPAIR, Operation::ExpireCommitTokens(keys.clone())), expected);
+    }
+    assert_eq!(harness.get::<HistoryUsageRow>(&TENANT), None);
 }
