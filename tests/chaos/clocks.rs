@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::process::Command;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_admin_api::format::timestamp;
@@ -197,4 +198,41 @@ async fn rewind_and_restore_refuse_a_time_that_a_wrong_clock_has_obscured() {
     for (key, status) in [("held", 200), ("repaired", 200), ("later", 404)] {
         assert_eq!(server.s3().get("films", key).await.status(), Some(status), "{key}");
     }
+}
+
+#[tokio::test]
+async fn replica_gets_the_corrected_retention() {
+    let mut machine = Machine::new(-YEAR);
+    let server = machine.start();
+    let replica = machine.with_clock(Launch::dev(CAIRN, &machine.home.path().join("replica"))).start();
+    let early = server.s3().with_clock_offset(-YEAR);
+    let early_replica = replica.s3().with_clock_offset(-YEAR);
+    make_locked_bucket(&early).await;
+    make_locked_bucket(&early_replica).await;
+    put_locked(&early, &[]).await;
+    let key = replica.credentials();
+    let url = format!("{}/locked", replica.endpoint().trim_end_matches('/'));
+    let target =
+        serde_json::json!({"name": "copy", "kind": "s3", "url": url, "user": key.access_key, "secret": key.secret_key});
+    early.post_admin("targets", &target).await;
+    let rules = "<ReplicationConfiguration><Role/><Rule><Status>Enabled</Status><Prefix/><Destination>\
+                 <Bucket>arn:aws:s3:::copy</Bucket></Destination></Rule></ReplicationConfiguration>";
+    early.request("PUT", "/locked", "replication=", &[], rules.into()).await.ok();
+    let replicated = async {
+        loop {
+            let head = early_replica.exchange("HEAD", "/locked/key", "", &[], Bytes::new()).await.unwrap();
+            if let Some(version) = head.headers().get("x-amz-version-id") {
+                break format!("versionId={}", version.to_str().unwrap());
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let version = tokio::time::timeout(Duration::from_secs(120), replicated).await.unwrap();
+
+    let (launch, _) = server.stop();
+    machine.set_clock(0);
+    let _server = launch.start();
+    machine.testbed.run_ok("one", "cairn raft confirm-clock --was-behind --yes && cairn replication status --wait");
+    assert_retained_until(&replica.s3(), &version, 7 * DAY).await;
+    machine.testbed.run_ok("one", "cairn replication verify locked copy --wait");
 }

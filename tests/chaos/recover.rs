@@ -76,7 +76,6 @@ async fn lost_majority_is_recovered_from_the_best_survivor_and_an_old_voter_is_f
     assert_eq!(s3(&testbed, "two").get("films", "late").await.ok(), body(2));
     ["one", "three", "four"].into_iter().for_each(|machine| testbed.kill(machine));
     ["one", "four"].into_iter().for_each(|machine| destroy_metadata(&testbed.path(machine, "/srv/disk")));
-    testbed.assert_fails("five", &format!("{recover} --drill --yes --json"), &["Use --dry-run"]);
     let plan = json(&mut testbed, "five", &format!("{recover} --dry-run"));
     assert_eq!(plan["source"], "the log of 10.0.0.2:7000", "{plan:#}");
     assert_eq!((plan["silent_voters"].as_array().unwrap().len(), &plan["committed"]), (3, &Value::Bool(false)));
@@ -109,6 +108,39 @@ async fn lost_majority_is_recovered_from_the_best_survivor_and_an_old_voter_is_f
     testbed.start("six");
     testbed.run_until_ok("five", "cairn recover finish --yes");
     wait_for("the old log is deleted", || old_log() == 0);
+}
+
+#[tokio::test]
+async fn drill_on_copies_of_a_cluster_leaves_production_running() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
+    let machines = ["one", "two", "three"];
+    testbed.form(&machines, "/srv/disk", &[]);
+    s3(&testbed, "one").make_bucket("films").await.ok();
+    s3(&testbed, "one").put("films", "shared", body(1)).await.ok();
+    for machine in machines {
+        testbed.stop(machine);
+        testbed.run_ok("drill", &format!("cp -a --sparse=always ../{machine}/srv'/disk' /srv/{machine}"));
+        testbed.start(machine);
+    }
+    testbed.run_ok("drill", "mkdir -p /etc/cairn && cp -a ../one/etc'/cairn'/c*.json /etc/cairn");
+    let drives = machines.map(|machine| testbed.path("drill", &format!("/srv/{machine}")));
+    let state = testbed.path("drill", "/etc/cairn");
+    let addresses = testbed.address("listen = '10.0.0.9:9000'\npeers = ['10.0.0.2:7000', '10.0.0.3:7000']");
+    fs::write(state.join("node.toml"), format!("drives = {drives:?}\nstate = {state:?}\n{addresses}")).unwrap();
+
+    testbed.run_ok("drill", &format!("cairn recover {CONFIG} --drill --yes"));
+    testbed.start("drill");
+    assert_eq!(s3(&testbed, "drill").get("films", "shared").await.ok(), body(1));
+    s3(&testbed, "drill").put("films", "shared", body(2)).await.ok();
+    let report = testbed.run_ok("drill", "cairn recover status --wait");
+    assert!(report.contains("DRILL") && report.contains("all are readable"), "{report}");
+    testbed.stop("drill");
+    testbed.assert_fails("drill", &format!("cairn recover {CONFIG} --yes --json"), &["is a copy"]);
+    for machine in machines {
+        s3(&testbed, machine).put("films", machine, body(3)).await.ok();
+        assert_eq!(s3(&testbed, machine).get("films", "shared").await.ok(), body(1));
+    }
 }
 
 /// A standalone server on the six drives of machine `one`.

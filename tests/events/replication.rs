@@ -2,6 +2,7 @@
 
 mod conflicts;
 mod proxy;
+mod rollbacks;
 
 use std::collections::BTreeMap;
 
@@ -74,6 +75,7 @@ impl Bucket {
             let Some(next) = page.next else { break };
             token = Some(next);
         }
+        keys.retain(|key| !key.starts_with(".cairn-replica-"));
         let describe = |key: String| async move {
             let download = self.s3.get(ObjectRef::current(&key), None).await.unwrap();
             let hash = blake3::hash(&download.body.try_collect::<Vec<_>>().await.unwrap().concat());
@@ -344,7 +346,8 @@ async fn replicas_converge_after_the_source_and_each_target_were_killed() {
             _ => replicas = replicas.kill_and_restart(victim == 1),
         }
     }
-    site.catch_up(0).await;
+    let consumers = site.cli("replication status --wait", 0).await;
+    assert!(consumers[0]["gaps"] == 0 && consumers[1]["gaps"] == 0, "a crash was taken for a rollback: {consumers}");
     replicas.assert_equal_to(&site.bucket).await;
 }
 
