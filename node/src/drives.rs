@@ -2,6 +2,7 @@
 
 pub mod dev_layout;
 pub mod discovery;
+pub(crate) mod drill;
 mod fullness_log;
 pub(crate) mod generation;
 pub(crate) mod layout;

@@ -52,6 +52,8 @@ pub struct RecoveryOptions {
     pub secret: Option<SharedSecret>,
     pub peers: Vec<SocketAddr>,
     pub network: Arc<dyn Network>,
+    /// Rehearse on copies of the drives, without contacting any node.
+    pub is_drill: bool,
 }
 
 impl RecoveryOptions {
@@ -65,6 +67,7 @@ impl RecoveryOptions {
             secret: saved.map(SharedSecret::Token).or(config.shared_secret()?),
             peers: Seeds::resolve(config.peer_addresses()).await.addresses(),
             network: node_tls::connect_network(config.node_tls.as_ref())?,
+            is_drill: false,
         })
     }
 }
@@ -207,10 +210,10 @@ pub enum Refusal {
     )]
     DataFreed(String),
     #[error(
-        "these drives belong to a cluster of several nodes. A drill would have its secret and addresses, and would stop every \
-         node of production that it reaches. Use --dry-run in place of --drill: it rebuilds and checks the metadata, and starts nothing"
+        "{0} is a copy that a drill has used, and recovering it would stop production. Add --drill. Only if production is gone \
+         for good, remove the file cairn-drill from each drive, and run `cairn restore` or `cairn recover --scan`"
     )]
-    DrillInCluster,
+    DrillDrive(PathBuf),
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub struct RecoverArgs {
     /// With --scan: the history to recover, if the drives hold several [default: list them and ask]
     #[arg(long, value_name = "NUMBER", requires = "scan")]
     timeline: Option<u64>,
-    /// Rehearse on a copy of a standalone server. The result cannot be finished, and uses no external backup or target
+    /// Rehearse on copies of all drives. The result cannot be finished, and uses no other node, external backup or target
     #[arg(long)]
     drill: bool,
     #[command(flatten)]
@@ -73,7 +73,7 @@ pub struct RestoreArgs {
     /// Restore a point whose deleted and overwritten data is no longer kept
     #[arg(long)]
     force: bool,
-    /// Rehearse on a copy of a standalone server. The result cannot be finished, and uses no external backup or target
+    /// Rehearse on copies of all drives. The result cannot be finished, and uses no other node, external backup or target
     #[arg(long)]
     drill: bool,
     #[command(flatten)]
@@ -192,8 +192,8 @@ async fn rebuild<'a>(
     mut point: PointChoice,
     is_drill: bool,
 ) -> anyhow::Result<()> {
-    let mut prepared = loop {
-        let options = RecoveryOptions::from_config(config).await?;
+    let prepared = loop {
+        let options = RecoveryOptions { is_drill, ..RecoveryOptions::from_config(config).await? };
         let bar = Mutex::new(Progress::new());
         // Scripts read standard output and standard error together.
         let show = |step: recovery::Progress| {
@@ -208,10 +208,6 @@ async fn rebuild<'a>(
             Err(error) => point.timeline = Some(args.ask_timeline(error)?),
         }
     };
-    if is_drill && let Err(refusal) = prepared.plan.make_drill() {
-        prepared.abandon();
-        return Err(refusal.into());
-    }
     let (plan, cluster_path) = (prepared.plan.clone(), config.cluster_file_path());
     let decided = args.decide(&plan, render_plan(&plan), "Replace the cluster's metadata with this copy?");
     let is_written = match decided.and_then(|yes| yes.then(|| prepared.restore_cluster_file(&cluster_path)).transpose())

@@ -42,6 +42,8 @@ pub(crate) const CACHE: &str = "cache";
 
 /// An empty file that a data drive has while metadata drives hold its node's log or durable runs.
 pub const METADATA_ELSEWHERE: &str = "metadata.elsewhere";
+/// An empty file on each drive of the drill of a cluster.
+pub const DRILL_MARKER: &str = "cairn-drill";
 
 /// All names that may appear in a drive's directory, including `.new` files from interrupted writes and the file
 /// system's `lost+found`.
@@ -57,6 +59,7 @@ const KNOWN: &[&str] = &[
     INDEX,
     CACHE,
     METADATA_ELSEWHERE,
+    DRILL_MARKER,
     SCRUB,
     "scrub.position.new",
     FsCapabilities::PROBE_FILE,

@@ -15,6 +15,7 @@ use super::stopped_node::{LocalCopy, StoppedNode};
 use super::survey::{Survey, Surveyor};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::key_files;
+use crate::drives::drill;
 use crate::peers::recovery::request_consent;
 use crate::runtime::new_generation::NewGeneration;
 
@@ -73,6 +74,9 @@ impl Prepared {
     /// Begins the new generation. Returns a message for each peer in the plan that has not recorded its consent.
     pub async fn commit(self) -> anyhow::Result<Vec<String>> {
         let Self { plan, node, attempt, restored, .. } = self;
+        if plan.drill && !plan.standalone {
+            node.locked.dirs().iter().chain(&node.others).try_for_each(|dir| drill::mark(dir))?;
+        }
         if let Err(error) = Box::pin(write_log(&node, &attempt, restored, &plan.source)).await {
             node.delete_attempt();
             return Err(error);

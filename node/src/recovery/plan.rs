@@ -13,11 +13,13 @@ use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::recovery::{DRILL_PREFIX, RecoveryRow};
 use serde::Serialize;
 
-use super::Refusal;
 use super::commit::Attempt;
 use super::stopped_node::StoppedNode;
 use crate::drives::names::registered_nodes;
 use crate::peers::recovery::LogState;
+
+const REJOIN_STEP: &str = "Keep the other nodes stopped until this node runs. Then run `cairn recover rejoin` on each one that \
+                           still has metadata of its own, and only then start it. The nodes that answered join by themselves.";
 
 const FINISH_STEP: &str =
     "Run `cairn recover finish`. Until then no chunk is deleted, and no external backup is written.";
@@ -120,6 +122,7 @@ pub(super) struct Findings {
     /// An external backup has the same cluster secret as this node, or has supplied it.
     pub is_secret_confirmed: bool,
     pub has_other_secret: bool,
+    pub is_drill: bool,
 }
 
 impl Findings {
@@ -130,7 +133,7 @@ impl Findings {
             NodeReport::new(*peer, Some(answer.address.to_string()), answer.state.generation, &answer.state.log)
         });
         let mut silent = registered_nodes(&restored.rows())?;
-        silent.retain(|(id, row)| row.voter.is_some() && *id != own && !answers.contains_key(id));
+        silent.retain(|(id, row)| !self.is_drill && row.voter.is_some() && *id != own && !answers.contains_key(id));
         let mut plan = Plan {
             cluster: node.locked.cluster().to_string(),
             node: own.to_string(),
@@ -138,7 +141,7 @@ impl Findings {
             standalone: !node.record.is_cluster_node(),
             source: self.source.clone(),
             timeline: self.timeline,
-            drill: false,
+            drill: self.is_drill,
             index: point.index.0,
             time: timestamp(self.committed_time.unwrap_or(point.time)),
             generation: attempt.generation,
@@ -197,18 +200,15 @@ impl Findings {
                     .to_owned(),
             );
         }
+        if self.is_drill {
+            plan.describe_drill();
+        }
         Ok(plan)
     }
 }
 
 impl Plan {
-    /// Makes the recovery a drill. Call it before the commit, which records the source.
-    pub fn make_drill(&mut self) -> Result<(), Refusal> {
-        // Only a standalone server connects to no peer. The commit would also ask every node that answered for its consent.
-        if !self.standalone || self.nodes.len() > 1 {
-            return Err(Refusal::DrillInCluster);
-        }
-        self.drill = true;
+    fn describe_drill(&mut self) {
         self.source.insert_str(0, DRILL_PREFIX);
         self.warnings
             .push("A drill replaces the metadata like any recovery, so these drives must be copies.".to_owned());
@@ -219,9 +219,12 @@ impl Plan {
                  `--to {time}`."
             ));
         }
-        self.next_steps.retain(|step| step != FINISH_STEP);
+        if !self.standalone {
+            self.warnings.push("The drill is one node that contacts no other, so it needs the copies of all nodes' drives. Never start a \
+                 copy as a node of its own, or with release 0.1.0: it would reach production.".to_owned());
+        }
+        self.next_steps.retain(|step| step != FINISH_STEP && step != REJOIN_STEP);
         self.next_steps.push("Stop the drill and delete its drives. It cannot be finished.".to_owned());
-        Ok(())
     }
 }
 
@@ -272,12 +275,10 @@ fn next_steps(is_standalone: bool, has_secret: bool) -> Vec<String> {
              CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY."
         }
     };
-    let others = "Keep the other nodes stopped until this node runs. Then run `cairn recover rejoin` on each one that still has \
-                  metadata of its own, and only then start it. The nodes that answered join by themselves.";
     let rest = [
         "Run `cairn recover status` to see which objects are unreadable and which data is unknown.",
         "Run `cairn recover salvage DIR` to save the objects that were written after the recovered point.",
         FINISH_STEP,
     ];
-    [start].into_iter().chain((!is_standalone).then_some(others)).chain(rest).map(str::to_owned).collect()
+    [start].into_iter().chain((!is_standalone).then_some(REJOIN_STEP)).chain(rest).map(str::to_owned).collect()
 }

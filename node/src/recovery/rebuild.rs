@@ -1,5 +1,6 @@
 //! The first half of a recovery: finds the copy of the metadata, and rebuilds the rows from it beside the old ones.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use anyhow::Context as _;
@@ -20,6 +21,7 @@ use super::survey::{Survey, Surveyor, parse_addresses, rank};
 use super::{PointChoice, Progress, RecoveryOptions, Refusal, Source, advise_if_locked};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
+use crate::drives::drill;
 use crate::drives::local::drive_options;
 use crate::drives::opening::open_all;
 use crate::environment::Environment;
@@ -33,11 +35,16 @@ type Report<'a> = &'a (dyn Fn(Progress) + Sync);
 /// may be a [`Refusal`], leaves the cluster as it was.
 pub async fn prepare(
     env: &Environment,
-    options: RecoveryOptions,
+    mut options: RecoveryOptions,
     source: Source<'_>,
     progress: Report<'_>,
 ) -> anyhow::Result<Prepared> {
     let to_scan = if let Source::Scan { dirs, .. } = &source { &dirs[..] } else { &[] };
+    if options.is_drill {
+        options.network = drill::network(Ipv4Addr::LOCALHOST.into());
+    } else if let Some(drive) = drill::find_marked(&*env.files, &[&options.dirs[..], to_scan].concat()) {
+        return Err(Refusal::DrillDrive(drive.clone()).into());
+    }
     let mut node =
         StoppedNode::open(env, &options, to_scan, !matches!(source, Source::Survivors)).map_err(advise_if_locked)?;
     let has_target = match &source {
@@ -45,7 +52,7 @@ pub async fn prepare(
         Source::Scan { point, .. } | Source::Backup { point, .. } => point.target != RestoreTarget::Latest,
     };
     let is_external = matches!(source, Source::Backup { .. });
-    let mut findings = Findings { has_target, is_external, ..Findings::default() };
+    let mut findings = Findings { is_drill: options.is_drill, has_target, is_external, ..Findings::default() };
     let rebuilt = match source {
         Source::Survivors => Box::pin(from_survivors(&node, &options, &mut findings, progress)).await,
         Source::Scan { point, .. } => Box::pin(from_scan(&node, &options, point, &mut findings, progress)).await,

@@ -32,6 +32,7 @@ use crate::config::peer_secrets::OutdatedSecret;
 use crate::config::peers_file;
 use crate::config::state_dir::{self, RunningNode, ignore_disk_full, nodes_path, record_node};
 use crate::config::tls::{self, TlsConfig};
+use crate::drives::drill;
 use crate::environment::Environment;
 use crate::fault_injection::clock_skew::SkewedClock;
 use crate::metrics;
@@ -101,7 +102,7 @@ pub async fn run(mut config: NodeConfig, args: NodeOptions) -> anyhow::Result<()
     let mut env = Environment::real(&config)?;
     env.clock = SkewedClock::wrap(env.clock, Duration::from_secs(args.clock_ahead));
     let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
-    let network = open_network(&config)?;
+    let network = open_network(&config, &env)?;
     let access_log = config.access_log.open()?;
     let traces = config.otlp.start()?;
     let mut input = pin!(stdin_closed(args.exit_on_stdin_close));
@@ -240,7 +241,11 @@ pub async fn run(mut config: NodeConfig, args: NodeOptions) -> anyhow::Result<()
     }
 }
 
-fn open_network(config: &NodeConfig) -> anyhow::Result<Arc<dyn Network>> {
+fn open_network(config: &NodeConfig, env: &Environment) -> anyhow::Result<Arc<dyn Network>> {
+    if let Some(drive) = drill::find_marked(&*env.files, &config.drives) {
+        terminal::notice(format_args!("{} belongs to a drill, so this node contacts no other", drive.display()));
+        return Ok(drill::network(config.peer_listen_address().ip()));
+    }
     let Some(tls) = config.node_tls.as_ref().map(NodeTlsConfig::open).transpose()? else {
         return Ok(TcpNetwork::shared());
     };

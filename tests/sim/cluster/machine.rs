@@ -394,6 +394,7 @@ impl Machine {
         let MemberOptions { dirs, metadata_drives, cluster, secret, network, .. } = self.options(&power);
         let secret = Some(SharedSecret::Token(ClusterFile::new(cluster, secret)));
         let options = RecoveryOptions {
+            is_drill: false,
             dirs,
             metadata_drives,
             secret,

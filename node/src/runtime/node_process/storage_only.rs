@@ -31,7 +31,9 @@ use crate::terminal;
 pub(super) async fn run(mut config: NodeConfig, args: NodeOptions, mut signals: ShutdownSignal) -> anyhow::Result<()> {
     anyhow::ensure!(!args.form, StorageOnlyCreator);
     let metrics_listener = listen(config.metrics, "serve metrics").await?;
-    let (env, network, startup) = (Environment::real(&config)?, open_network(&config)?, Arc::<Startup>::default());
+    let env = Environment::real(&config)?;
+    let network = open_network(&config, &env)?;
+    let startup = Arc::<Startup>::default();
     let mut interrupt = pin!(async {
         tokio::select! {
             () = signals.received() => Ok(()),

@@ -1,0 +1,33 @@
+//! Keeps the drill of a cluster away from production, whose id, secret and addresses it has (ADR 0101).
+//!
+//! Its drives are marked before the new generation exists. A node with a marked drive has no network to other nodes.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use cairn_cluster::Network;
+use cairn_cluster::network::simulated::SimulatedNetwork;
+use cairn_journal::FileSystem;
+use cairn_storage_node::{DRILL_MARKER, DriveDir};
+
+pub fn mark(dir: &DriveDir) -> anyhow::Result<()> {
+    let path = dir.path().join(DRILL_MARKER);
+    let created = match dir.files().create(&path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        created => created.and_then(|file| file.sync_data()),
+    };
+    created.and_then(|()| dir.files().sync_dir(dir.path())).with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// The first of these drives that is marked. One that cannot be listed cannot be opened either.
+pub fn find_marked<'a>(files: &dyn FileSystem, dirs: &'a [PathBuf]) -> Option<&'a PathBuf> {
+    dirs.iter().find(|dir| files.list(dir).is_ok_and(|entries| entries.iter().any(|entry| entry.name == DRILL_MARKER)))
+}
+
+/// A network in memory, on which this process is alone.
+pub fn network(own_address: IpAddr) -> Arc<dyn Network> {
+    SimulatedNetwork::new(0).endpoint(own_address)
+}
