@@ -9,6 +9,7 @@
 mod compare;
 mod error;
 mod key;
+mod marker;
 mod report;
 mod state;
 mod upload;
@@ -27,10 +28,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{Notify, Semaphore};
 
 use self::key::{Cause, Repair};
+use self::marker::Marker;
 use self::report::Reporter;
 use crate::Deps;
 use crate::error::{TargetError, WorkerError};
-use crate::s3::RemoteBucket;
+use crate::s3::{Bandwidth, RemoteBucket};
 use crate::target::Target;
 
 /// How many keys of one bucket are worked on at a time.
@@ -53,6 +55,7 @@ struct Worker<'a> {
     /// The position of the rules that the worker has started with.
     configured: VersionId,
     reporter: Reporter,
+    marker: Marker,
     /// Keeps a bucket with a backlog from filling the queue for the target's slots.
     turns: Semaphore,
     busy_keys: Mutex<BTreeSet<ObjectKey>>,
@@ -79,6 +82,7 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
         id,
         configured: row.configured,
         reporter: Reporter::new(row.cursor, row.error.map(|error| error.reason)),
+        marker: Marker::new(client.clone().with_bandwidth(Bandwidth::default()).bucket(name.unwrap_or_default())),
         turns: Semaphore::new(CONCURRENCY),
         busy_keys: Mutex::default(),
         key_released: Notify::new(),
@@ -90,6 +94,7 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
     let result = tokio::select! {
         biased;
         result = worker.report_periodically() => result,
+        result = worker.watch_marker() => result,
         result = worker.follow_changes(row.cursor) => result,
         result = worker.serve_requests() => result,
     };
@@ -174,8 +179,8 @@ impl Worker<'_> {
     async fn serve_requests(&self) -> Result<(), WorkerError> {
         loop {
             let row = self.row(&self.deps.client.read_stale())?;
-            if query::needs_comparison(&self.deps.client.read_stale(), &row)? {
-                Box::pin(self.compare_after_rollback()).await?;
+            if query::needs_comparison(&self.deps.client.read_stale(), self.id.0, &row)? {
+                Box::pin(self.replace_comparison()).await?;
                 continue;
             }
             if row.retry.is_none() && row.running_comparison().is_none() {

@@ -35,7 +35,7 @@ pub use buckets::{bucket_by_name, buckets};
 pub use changes::{ChangesError, ChangesPage, ChangesRequest, changes};
 pub use consumers::{
     ConsumerId, Lag, Pending, ReplicationStatus, Rollback, consumers, failures, lag, needs_comparison, pending,
-    replication_status, targets,
+    predates_rollback, replication_status, targets,
 };
 pub use deleted::{DeletedEntry, deleted_objects};
 pub use diff::{DiffEntry, DiffPage, DiffRequest, DiffStart, diff};

@@ -34,6 +34,7 @@ const PROTECTIONS: [(u8, &str); 7] = [
     (11, "the external backup records which of its points still have their data"),
     (11, "history, change feeds, rewinds and forks count against the quotas of accounts and users"),
     (11, "a change of tags or of an ACL does not outrank newer content at another site"),
+    (11, "replication notices a rollback of either site, and the writes of a clone"),
     (11, "moments during every migration of a bucket are refused, not only during the last one"),
     (11, "a diverged member is recognized even if the leader has purged the entries that differ"),
 ];

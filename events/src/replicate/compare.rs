@@ -11,10 +11,12 @@ use cairn_state_machine::operation::{ComparisonStep, ConsumerChange, PROGRESS_KE
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::{Comparison, ComparisonCause, ConsumerRow, Difference, Rules};
+use cairn_state_machine::rows::replica_marker::MARKER_PREFIX;
 use cairn_state_machine::rows::replication::Stamp;
 
 use super::Worker;
 use super::key::{Cause, Repair};
+use super::marker::{CHECK_INTERVAL, FOREIGN_WRITES_DELAY, MarkerError};
 use crate::backoff::Backoff;
 use crate::error::WorkerError;
 use crate::s3::{ErrorKind, ListQuery, S3Error};
@@ -29,14 +31,26 @@ const EMPTY_PAGES_MAX: usize = 10_000;
 type Page = (BTreeSet<String>, Option<String>);
 
 impl Worker<'_> {
-    /// Replaces the last comparison, which a rollback has made obsolete even if it is still running.
-    pub(super) async fn compare_after_rollback(&self) -> Result<(), WorkerError> {
+    /// Replaces the last comparison, which a rollback or a correction of the time has made obsolete even if it is still running.
+    pub(super) async fn replace_comparison(&self) -> Result<(), WorkerError> {
+        // Once the comparison has started, the token of the lost history would be taken for that of a clone.
+        while let Err(error) = self.check_marker().await {
+            match error {
+                MarkerError::Worker(error) => return Err(error),
+                MarkerError::Target(_) => self.reporter.failed(error.to_string()),
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
         let view = self.deps.client.read().await?;
         let row = self.row(&view)?;
-        let is_needed = query::needs_comparison(&view, &row)?;
+        let is_needed = query::needs_comparison(&view, self.id.0, &row)?;
+        let was_rolled_back = query::predates_rollback(&view, &row)?;
         let is_upgraded = ClusterRow::get(&view, &())?.is_some_and(|it| it.machine_version >= RELEASE_0_2_VERSION);
         drop(view);
         let Some(obsolete) = row.comparison.clone().filter(|_| is_needed) else { return Ok(()) };
+        if !was_rolled_back {
+            return self.propose(ConsumerChange::CompareLocks).await;
+        }
         let end = Some(ComparisonStep { id: obsolete.id, after: None, compared: 0, differences: Vec::new() });
         if is_upgraded {
             return self
@@ -61,15 +75,23 @@ impl Worker<'_> {
         pass: &Comparison,
     ) -> Result<ComparisonStep, WorkerError> {
         let (prefix, after) = (common_prefix(row), pass.after.as_deref());
+        let mismatch = row.mismatch();
+        if after.is_none() && mismatch.is_some_and(|it| it.is_foreign) {
+            tokio::time::sleep(FOREIGN_WRITES_DELAY).await;
+        }
         let (mut keys, remote_end) = self.list_remote(prefix, after).await;
         let (local, local_end) = self.list_local(prefix, after)?;
         let end = local_end.into_iter().chain(remote_end).min();
         keys.extend(local);
-        keys.retain(|key| end.as_ref().is_none_or(|end| key <= end));
+        keys.retain(|key| !key.starts_with(MARKER_PREFIX) && end.as_ref().is_none_or(|end| key <= end));
         let bucket = BucketRow::get(&self.deps.client.read_stale(), &self.id.0)?;
         let repair = match pass.cause {
             _ if !pass.repair => Repair::Nothing,
             _ if bucket.is_none() => Repair::Objects,
+            // After a mismatch, only a repair that an administrator has asked for since may delete.
+            cause if mismatch.is_some_and(|it| cause != ComparisonCause::Verify || pass.id.index <= it.index) => {
+                Repair::Objects
+            }
             // The target may be the source of the migration, so what others wrote there must stay.
             ComparisonCause::Verify if bucket.is_some_and(|bucket| bucket.migration.is_some()) => Repair::Gap,
             ComparisonCause::Verify => Repair::All,

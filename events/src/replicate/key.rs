@@ -8,8 +8,9 @@ use cairn_metadata::query::{self, Pending, Rollback};
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::change::end_of;
-use cairn_state_machine::rows::clock::ClockRow;
+use cairn_state_machine::rows::clock::{ClockRow, STAMP_AHEAD_MS_MAX};
 use cairn_state_machine::rows::consumer::{DifferenceKind, FailureRow};
+use cairn_state_machine::rows::lock::Retention;
 use cairn_state_machine::rows::migration::MigrationKeyRow;
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
 use cairn_state_machine::rows::replication::{ReplicationRule, Stamp};
@@ -17,7 +18,7 @@ use tokio::sync::SemaphorePermit;
 
 use super::error::AttemptError;
 use super::state::{self, Source};
-use super::upload::{Commit, PART_BYTES};
+use super::upload::{Commit, PART_BYTES, is_lock_missing};
 use super::{WINDOW_KEYS, Worker};
 use crate::backoff::{Attempt, Backoff};
 use crate::error::WorkerError;
@@ -36,6 +37,11 @@ const STILL_IN_TRANSIT: &str = "the target has yet to replicate its own change o
 
 const NEWER_THAN_ROLLBACK: &str = "the replica has a later change, which this cluster may have lost in a rollback. Copy it \
                                    back, or discard it with `cairn replication verify BUCKET TARGET --repair`";
+
+const CHANGED_BY_COPY: &str = "a clone or a lost history of this cluster has changed the replica. Stop the clone, copy back what \
+                               you need, and run `cairn replication verify BUCKET TARGET --repair`";
+
+const DATE_IS_AHEAD: &str = "its retention was extended while the clocks were ahead; run `cairn raft confirm-clock`";
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Cause {
@@ -67,6 +73,8 @@ struct Local {
     /// A migration runs and no client has changed the key, so its absence does not mean that it was deleted.
     may_await_import: bool,
     rollback: Option<Rollback>,
+    /// Another copy of this cluster has written to the replica. This one may be the clone, so it repairs nothing unasked.
+    has_rival: bool,
     clock: ClockRow,
 }
 
@@ -77,6 +85,8 @@ struct Task<'k> {
     difference: Option<DifferenceKind>,
     /// Whether the target's state, although its stamp is greater, is to be overwritten.
     overrides: bool,
+    /// Whether the result may be reported only after the replica marker has been renewed.
+    needs_renewal: bool,
     permit: Option<Attempt<'k>>,
 }
 
@@ -85,7 +95,7 @@ impl Worker<'_> {
     pub(super) async fn replicate(&self, key: &ObjectKey, cause: Cause) -> Result<Finding, WorkerError> {
         let _lock = self.lock_key(key).await;
         let (Cause::Change(stamp) | Cause::Comparison(stamp, _)) = cause;
-        let mut task = Task { key, cause, difference: None, overrides: false, permit: None };
+        let mut task = Task { key, cause, difference: None, overrides: false, needs_renewal: false, permit: None };
         let mut backoff = Backoff::new(self.deps.entropy.clone());
         let (mut suspicions, mut delivered_before, mut has_object) = (0, None, false);
         let mut waits = 0;
@@ -133,6 +143,9 @@ impl Worker<'_> {
             }
             backoff.wait().await;
         };
+        if task.needs_renewal {
+            self.reporter.require_renewal();
+        }
         // The target may refuse even the HEAD request.
         let presumed = if has_object { DifferenceKind::Missing } else { DifferenceKind::Extra };
         let difference = task.difference.or(failure.as_ref().map(|_| presumed));
@@ -150,12 +163,14 @@ impl Worker<'_> {
 
     fn local(&self, view: &cairn_metadata::View, key: &ObjectKey) -> Result<Option<Local>, WorkerError> {
         let newest = query::newest(view, self.id.0, key)?;
-        let rule = self.row(view)?.replication_rule(key.as_str(), newest.as_ref()).cloned();
+        let consumer = self.row(view)?;
+        let rule = consumer.replication_rule(key.as_str(), newest.as_ref()).cloned();
         let may_await_import = BucketRow::get(view, &self.id.0)?.is_none_or(|bucket| bucket.migration.is_some())
             && !MigrationKeyRow::get(view, &(self.id.0, key.clone()))?.is_some_and(|row| row.changed);
-        let rollback = Rollback::last(view)?;
+        let rollback = Rollback::of_replica(view, &consumer)?;
+        let has_rival = consumer.mismatch().is_some_and(|it| it.is_foreign);
         let clock = ClockRow::read(view)?;
-        Ok(rule.map(|rule| Local { newest, rule, may_await_import, rollback, clock }))
+        Ok(rule.map(|rule| Local { newest, rule, may_await_import, rollback, has_rival, clock }))
     }
 
     pub(super) async fn slots(&self, count: u32) -> SemaphorePermit<'_> {
@@ -179,12 +194,25 @@ impl Worker<'_> {
             result => Some(result?),
         };
         drop(slot);
+        let mismatches = self.marker.mismatches();
         let local = self.local(&self.deps.client.read().await.map_err(WorkerError::from)?, key)?;
-        let Some(Local { newest, rule, may_await_import, rollback, clock }) = local else { return Ok(true) };
+        let Some(Local { newest, rule, may_await_import, rollback, has_rival, clock }) = local else { return Ok(true) };
         let sent = remote.as_ref().and_then(|remote| Source::of(self.deps.cluster, remote));
+        // An earlier worker may have written the replica without renewing the marker.
+        task.needs_renewal |= match cause {
+            Cause::Change(_) => true,
+            Cause::Comparison(_, repair) => repair != Repair::Nothing && !has_rival,
+        };
+        let corrected = newest.as_ref().and_then(|row| state::corrected_retention(row, &clock, now));
+        // A set-back will withdraw that correction here, but nothing could shorten the lock of the replica.
+        if corrected.is_some()
+            && clock.corrections.last().is_some_and(|it| it.date.0.saturating_sub(now.0) > STAMP_AHEAD_MS_MAX)
+        {
+            return Err(AttemptError::Permanent(DATE_IS_AHEAD.to_owned()));
+        }
         let object = newest.as_ref().and_then(|row| {
             let (attributes, source) = (row.object()?.0, Source::new(self.deps.cluster, row));
-            Some((row, attributes, state::properties(attributes, &rule, &source, now), source))
+            Some((row, attributes, state::properties(attributes, &rule, &source, corrected, now)))
         });
         let difference = match (&object, &remote, cause) {
             // A new marker is sent regardless, so that a Cairn target can reject a late write.
@@ -194,11 +222,15 @@ impl Worker<'_> {
             (None, None, _) => return Ok(true),
             (None, Some(_), _) => DifferenceKind::Extra,
             (Some(_), None, _) => DifferenceKind::Missing,
-            (Some((.., source)), Some(_), Cause::Change(_)) if sent.as_ref() == Some(source) => return Ok(true),
-            (Some((row, attributes, wanted, _)), Some(remote), Cause::Comparison(..))
-                if self.is_equal((key, row, attributes, wanted), remote).await? =>
+            (Some((row, ..)), Some(remote), Cause::Change(_))
+                if sent.as_ref().is_some_and(|it| it.has_state_of(row)) =>
             {
-                return Ok(true);
+                return self.correct_lock(task, remote, corrected).await;
+            }
+            (Some((row, attributes, wanted)), Some(remote), Cause::Comparison(..))
+                if self.is_equal((key, row, attributes, wanted), remote, corrected.is_some()).await? =>
+            {
+                return self.correct_lock(task, remote, corrected).await;
             }
             (Some(_), Some(_), _) => DifferenceKind::Different,
         };
@@ -234,6 +266,9 @@ impl Worker<'_> {
         if (is_only_copy && repair != Some(Repair::All)) || (undone.is_some() && is_replica_later == Some(true)) {
             return Err(AttemptError::Permanent(NEWER_THAN_ROLLBACK.to_owned()));
         }
+        if has_rival && undone.is_some() && repair == Some(Repair::Objects) && !is_contested {
+            return Err(AttemptError::Permanent(CHANGED_BY_COPY.to_owned()));
+        }
         if newest.is_none() && remote.as_ref().is_some_and(state::is_in_transit) {
             return Err(AttemptError::InTransit);
         }
@@ -260,13 +295,18 @@ impl Worker<'_> {
             None => object.as_ref().map(|_| ("if-none-match".to_owned(), "*".to_owned())),
         };
         let commit = Commit { stamp, condition };
+        self.announce_write().await?;
+        if self.marker.mismatches() != mismatches {
+            return Err(AttemptError::Raced);
+        }
+        task.needs_renewal = true;
         // Other keys wait for the probe of an open breaker, so a long upload must not be part of it.
         if let Some(permit) = task.permit.take_if(|_| object.as_ref().is_some_and(|it| it.1.size > PART_BYTES)) {
             permit.succeeded();
         }
         let is_present = object.is_some() || remote.is_some();
         let result = match object {
-            Some((row, attributes, properties, _)) => self.upload((key, row, attributes), properties, &commit).await,
+            Some((row, attributes, properties)) => self.upload((key, row, attributes), properties, &commit).await,
             None => {
                 let _slot = self.slots(1).await;
                 commit.send(|headers| self.remote.delete(key.as_str(), headers)).await.map(|()| 0).map_err(Into::into)
@@ -280,6 +320,35 @@ impl Worker<'_> {
         }
         self.reporter.delivered(result?);
         Ok(true)
+    }
+
+    /// Gives an otherwise equal replica its corrected retention. Returns whether it is now up to date.
+    async fn correct_lock(
+        &self,
+        task: &mut Task<'_>,
+        remote: &ObjectHead,
+        corrected: Option<Retention>,
+    ) -> Result<bool, AttemptError> {
+        // A bucket without versions has no locks.
+        let Some((wanted, version)) = corrected.zip(remote.version.as_deref()) else { return Ok(true) };
+        let reported = remote.properties.lock.retention;
+        if reported.is_some_and(|it| it.until.0 / 1000 >= wanted.until.0 / 1000) {
+            return Ok(true);
+        }
+        if matches!(task.cause, Cause::Comparison(_, Repair::Nothing)) {
+            task.difference = reported.map(|_| DifferenceKind::Different);
+            return Ok(reported.is_none());
+        }
+        // This is not announced: a longer lock needs no repair, and two copies of a cluster could make each other repeat it.
+        let _slot = self.slots(1).await;
+        match self.remote.put_retention(task.key.as_str(), version, wanted).await {
+            Err(error) if is_lock_missing(&error.to_string()) => Ok(true),
+            result => {
+                task.difference = Some(DifferenceKind::Different);
+                result?;
+                Ok(true)
+            }
+        }
     }
 
     async fn has_content(
@@ -297,8 +366,14 @@ impl Worker<'_> {
         &self,
         (key, row, attributes, wanted): (&ObjectKey, &ObjectRow, &Attributes, &Properties),
         remote: &ObjectHead,
+        is_lock_corrected: bool,
     ) -> Result<bool, AttemptError> {
-        if !self.has_content(row, attributes, remote).await? || !state::has_properties(&remote.properties, wanted) {
+        let mut wanted = wanted.clone();
+        // Sending the object again would leave a second locked version.
+        wanted.lock.retention.take_if(|it| {
+            is_lock_corrected && remote.properties.lock.retention.is_some_and(|found| found.mode == it.mode)
+        });
+        if !self.has_content(row, attributes, remote).await? || !state::has_properties(&remote.properties, &wanted) {
             return Ok(false);
         }
         let tags = attributes.tags.as_deref().unwrap_or_default();

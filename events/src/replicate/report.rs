@@ -13,12 +13,15 @@ use cairn_state_machine::{Operation, Outcome, Row};
 use tokio::time::Instant;
 
 use super::Worker;
-use crate::error::WorkerError;
+use super::marker::MarkerError;
+use crate::error::{TargetError, WorkerError};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One error replaces another at most this often, so that a target that stays down causes few proposals.
 const ERROR_INTERVAL: Duration = Duration::from_secs(30);
+
+const UNCONFIRMED: &str = "the target failed before the replica marker was renewed; the last changes are checked again";
 
 pub(super) struct Reporter {
     state: Mutex<State>,
@@ -30,14 +33,20 @@ struct State {
     cursor: VersionId,
     error: Option<String>,
     error_set: Option<Instant>,
+    /// Unlike `error`, it also applies while the worker is idle.
+    marker_error: Option<String>,
     /// The writes and deletes since the worker started.
     delivered_total: u64,
+    /// How often the replica marker was unreachable.
+    interruptions: u64,
     unreported: Unreported,
     is_dirty: bool,
 }
 
 #[derive(Default)]
 struct Unreported {
+    /// If keys were completed that the replica marker does not cover yet: the number of interruptions before the first.
+    unmarked_since: Option<u64>,
     gap: bool,
     delivered: u64,
     bytes: u64,
@@ -51,7 +60,9 @@ impl Reporter {
             cursor,
             error,
             error_set: None,
+            marker_error: None,
             delivered_total: 0,
+            interruptions: 0,
             unreported: Unreported::default(),
             is_dirty: true,
         };
@@ -97,6 +108,24 @@ impl Reporter {
         });
     }
 
+    pub(super) fn require_renewal(&self) {
+        self.change(|state| {
+            state.unreported.unmarked_since.get_or_insert(state.interruptions);
+        });
+    }
+
+    pub(super) fn target_was_interrupted(&self) {
+        self.state().interruptions += 1;
+    }
+
+    pub(super) fn set_marker_error(&self, reason: Option<String>) {
+        let mut state = self.state();
+        if state.marker_error.is_some() != reason.is_some() {
+            state.marker_error = reason.map(|it| it[..it.floor_char_boundary(REASON_BYTES_MAX)].to_owned());
+            state.is_dirty = true;
+        }
+    }
+
     pub(super) fn clear_error(&self) {
         self.change(|state| state.error = None);
     }
@@ -115,15 +144,33 @@ impl Worker<'_> {
     /// Reports everything that has been completed, with what `complete` adds. Proposes nothing if the row would not change.
     pub(super) async fn report(&self, complete: impl FnOnce(&mut Progress)) -> Result<(), WorkerError> {
         let _turn = self.reporter.turn.lock().await;
-        let view = self.deps.client.read().await?;
-        let row = self.row(&view)?;
-        let is_comparing = row.running_comparison().is_some() || query::needs_comparison(&view, &row)?;
-        let is_idle = self.busy_keys().is_empty() && !is_comparing;
-        let (to, error, Unreported { gap, delivered, bytes, failures }) = {
+        let (cursor, Unreported { unmarked_since, gap, delivered, bytes, failures }) = {
             let mut state = self.reporter.state();
             state.is_dirty = false;
+            (state.cursor, take(&mut state.unreported))
+        };
+        if let Some(interruptions) = unmarked_since {
+            if let Err(MarkerError::Worker(error)) = self.renew_marker().await {
+                return Err(error);
+            }
+            // The target may have returned to a state that has the last token, but lacks these keys. The next worker repeats them.
+            if self.reporter.state().interruptions != interruptions {
+                let row = self.row(&self.deps.client.read().await?)?;
+                let progress =
+                    Progress { delivered, bytes, error: Some(UNCONFIRMED.to_owned()), ..Progress::new(&row) };
+                self.propose(ConsumerChange::Advance(Box::new(progress))).await?;
+                return Err(TargetError::unavailable(UNCONFIRMED).into());
+            }
+        }
+        let view = self.deps.client.read().await?;
+        let row = self.row(&view)?;
+        let is_comparing = row.running_comparison().is_some() || query::needs_comparison(&view, self.id.0, &row)?;
+        let is_idle = self.busy_keys().is_empty() && !is_comparing;
+        let to = cursor.max(row.cursor);
+        let error = {
+            let mut state = self.reporter.state();
             state.error.take_if(|_| is_idle);
-            (state.cursor.max(row.cursor), state.error.clone(), take(&mut state.unreported))
+            state.error.clone().or_else(|| state.marker_error.clone())
         };
         let unchanged = Progress { error: row.error.as_ref().map(|it| it.reason.clone()), ..Progress::new(&row) };
         let (mut reports, mut progress) = (Vec::new(), unchanged.clone());

@@ -4,6 +4,8 @@ use std::fmt;
 
 use cairn_core::{ClusterId, VersionId, WallTime};
 use cairn_metadata::query::Rollback;
+use cairn_state_machine::rows::clock::ClockRow;
+use cairn_state_machine::rows::lock::Retention;
 use cairn_state_machine::rows::object::{Attributes, ContentHeaders, ObjectRow};
 use cairn_state_machine::rows::replication::ReplicationRule;
 
@@ -23,11 +25,18 @@ pub(super) struct Source {
     version: VersionId,
     /// The position of the last change that is replicated.
     pub revision: VersionId,
+    /// Distinguishes versions to which two copies of a cluster gave the same id. Release 0.1.0 does not send it.
+    modified: Option<WallTime>,
 }
 
 impl Source {
     pub(super) fn new(cluster: ClusterId, row: &ObjectRow) -> Self {
-        Self { cluster: cluster.to_string(), version: row.version, revision: row.stamp().last_position() }
+        Self {
+            cluster: cluster.to_string(),
+            version: row.version,
+            revision: row.stamp().last_position(),
+            modified: Some(row.modified.displayed()),
+        }
     }
 
     /// The source of a replica that this cluster has sent.
@@ -35,11 +44,20 @@ impl Source {
         let (_, text) = replica.properties.metadata.iter().find(|(name, _)| name == SOURCE_ENTRY)?;
         let (cluster, mut fields) = (cluster.to_string(), text.split('/'));
         fields.next().filter(|sender| *sender == cluster)?;
-        Some(Self { cluster, version: fields.next()?.parse().ok()?, revision: fields.next()?.parse().ok()? })
+        Some(Self {
+            cluster,
+            version: fields.next()?.parse().ok()?,
+            revision: fields.next()?.parse().ok()?,
+            modified: fields.next().and_then(|millis| millis.parse().ok()).map(WallTime),
+        })
     }
 
     pub(super) fn has_content_of(&self, row: &ObjectRow) -> bool {
-        self.version == row.version
+        self.version == row.version && self.modified.is_none_or(|modified| modified == row.modified.displayed())
+    }
+
+    pub(super) fn has_state_of(&self, row: &ObjectRow) -> bool {
+        self.has_content_of(row) && self.revision == row.stamp().last_position()
     }
 
     /// Whether the replica has content that a rollback has lost, and that no later write has replaced. A delete or a change of
@@ -54,8 +72,16 @@ impl Source {
 
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}/{}", self.cluster, self.version, self.revision)
+        write!(f, "{}/{}/{}", self.cluster, self.version, self.revision)?;
+        self.modified.map_or(Ok(()), |modified| write!(f, "/{}", modified.0))
     }
+}
+
+/// The retention of a version, if a correction of the time has extended it and it has not ended.
+pub(super) fn corrected_retention(row: &ObjectRow, clock: &ClockRow, now: WallTime) -> Option<Retention> {
+    let stored = row.object()?.0.lock?;
+    let corrected = stored.corrected(row.modified, clock.corrected(row.modified, row.version.index));
+    corrected.retention.filter(|retention| corrected != stored && retention.until > now)
 }
 
 /// The properties of an object's replica. The source is left out if the object's own metadata leaves no room for it.
@@ -63,6 +89,7 @@ pub(super) fn properties(
     attributes: &Attributes,
     rule: &ReplicationRule,
     source: &Source,
+    corrected: Option<Retention>,
     now: WallTime,
 ) -> Properties {
     let mut metadata: Vec<_> = attributes.metadata.iter().filter(|(name, _)| name != SOURCE_ENTRY).cloned().collect();
@@ -72,7 +99,7 @@ pub(super) fn properties(
     }
     let mut lock = attributes.lock.unwrap_or_default();
     // Servers refuse a date in the past.
-    lock.retention = lock.retention.filter(|retention| retention.until > now);
+    lock.retention = corrected.or(lock.retention).filter(|retention| retention.until > now);
     Properties {
         headers: ContentHeaders { class: rule.storage_class.clone(), ..attributes.headers.clone() },
         metadata,

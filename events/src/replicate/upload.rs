@@ -121,6 +121,7 @@ impl Worker<'_> {
             self.put_part(version, &upload, index as usize + 1, index * part_bytes..size.min((index + 1) * part_bytes))
         });
         let etags: Vec<_> = stream::iter(parts).buffered(PARTS_IN_FLIGHT).boxed().try_collect().await?;
+        self.announce_write().await?;
         commit.send(|headers| upload.complete(&etags, headers)).await?;
         guard.0 = None;
         Ok(())
@@ -163,6 +164,6 @@ impl Worker<'_> {
 }
 
 /// AWS, MinIO and Cairn share no error code for this, but the wording.
-fn is_lock_missing(reason: &str) -> bool {
+pub(super) fn is_lock_missing(reason: &str) -> bool {
     reason.replace(' ', "").contains("missingObjectLockConfiguration")
 }

@@ -88,9 +88,9 @@ impl Properties {
                 tags.iter().map(|(name, value)| format!("{}={}", escape(name), escape(value))).collect();
             add("x-amz-tagging", &pairs.join("&"));
         }
-        if let Some(Retention { mode, until }) = self.lock.retention {
-            let until = OffsetDateTime::from(until.to_system()).format(&Rfc3339).map_err(|error| invalid(&error))?;
-            add("x-amz-object-lock-mode", if mode == RetentionMode::Governance { "GOVERNANCE" } else { "COMPLIANCE" });
+        if let Some(retention) = self.lock.retention {
+            let (mode, until) = format_retention(retention)?;
+            add("x-amz-object-lock-mode", mode);
             add("x-amz-object-lock-retain-until-date", &until);
         }
         if let Some(is_on) = self.lock.legal_hold {
@@ -132,6 +132,13 @@ impl ObjectHead {
             headers,
         })
     }
+}
+
+/// The mode and the retain-until date.
+pub(super) fn format_retention(Retention { mode, until }: Retention) -> Result<(&'static str, String), S3Error> {
+    let until = OffsetDateTime::from(until.to_system()).format(&Rfc3339);
+    let until = until.map_err(|error| S3Error::new(ErrorKind::Permanent, error))?;
+    Ok((if mode == RetentionMode::Governance { "GOVERNANCE" } else { "COMPLIANCE" }, until))
 }
 
 fn parse_retention(mode: &str, until: &str) -> Result<Retention, S3Error> {

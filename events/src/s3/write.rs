@@ -5,8 +5,10 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use cairn_admin_api::xml::escape;
 use cairn_md5::Md5;
+use cairn_state_machine::rows::lock::Retention;
 use http::Method;
 
+use super::object::format_retention;
 use super::{ErrorKind, RemoteBucket, Request, S3Error};
 
 /// Hashing yields to other tasks after this many bytes, which take about half a millisecond.
@@ -47,6 +49,13 @@ impl RemoteBucket {
             Err(error) if error.kind != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
+    }
+
+    pub async fn put_retention(&self, key: &str, version: &str, retention: Retention) -> Result<(), S3Error> {
+        let (mode, until) = format_retention(retention)?;
+        let body = format!("<Retention><Mode>{mode}</Mode><RetainUntilDate>{until}</RetainUntilDate></Retention>");
+        let request = self.object_request(Method::PUT, key).query("retention", "").query("versionId", version);
+        self.client.send(request.body(body)).await.map(drop)
     }
 
     pub async fn create_upload(&self, key: &str, headers: Vec<(String, String)>) -> Result<Upload, S3Error> {

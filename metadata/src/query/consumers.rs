@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
+use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::change::{ChangeRow, end_of};
 use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::consumer::{ConsumerRow, FailureRow};
@@ -144,6 +145,14 @@ impl Rollback {
         Ok(Some(Self { before, recovery: row.map(|it| (it.generation, it.began)), recovered }))
     }
 
+    /// Also counts an unexpected marker at the consumer's replica.
+    pub fn of_replica<S: RowSource + ?Sized>(rows: &S, consumer: &ConsumerRow) -> Result<Option<Self>, RowError> {
+        let last = Self::last(rows)?;
+        let Some(mismatch) = consumer.mismatch() else { return Ok(last) };
+        let last = last.unwrap_or(Self { before: LogIndex(0), recovery: None, recovered: None });
+        Ok(Some(Self { before: last.before.max(mismatch.index), ..last }))
+    }
+
     /// Whether the last recovery is known to have lost the change at this position.
     pub fn has_undone(&self, position: VersionId) -> bool {
         let bounds = self.recovered.zip(self.recovery);
@@ -162,9 +171,21 @@ impl Rollback {
 }
 
 /// Whether no comparison has started since a rollback, so that the consumer's row says nothing about its replica.
-pub fn needs_comparison<S: RowSource + ?Sized>(rows: &S, consumer: &ConsumerRow) -> Result<bool, RowError> {
+pub fn predates_rollback<S: RowSource + ?Sized>(rows: &S, consumer: &ConsumerRow) -> Result<bool, RowError> {
     let Some(pass) = &consumer.comparison else { return Ok(false) };
     Ok(Rollback::last(rows)?.is_some_and(|rollback| rollback.is_after(pass.id)))
+}
+
+/// Whether no comparison has started since a rollback, or since a correction of the time that may have extended locks.
+pub fn needs_comparison<S: RowSource + ?Sized>(
+    rows: &S,
+    bucket: BucketId,
+    consumer: &ConsumerRow,
+) -> Result<bool, RowError> {
+    let Some(pass) = &consumer.comparison else { return Ok(false) };
+    let has_corrected_locks = ClockRow::read(rows)?.corrections.last().is_some_and(|last| pass.id.index < last.index)
+        && BucketRow::get(rows, &bucket)?.is_some_and(|row| row.lock.is_some());
+    Ok(has_corrected_locks || predates_rollback(rows, consumer)?)
 }
 
 /// With several targets, the greatest status counts.
@@ -204,7 +225,7 @@ pub fn replication_status<S: RowSource + ?Sized>(
             ReplicationStatus::Pending
         } else if has_failed {
             ReplicationStatus::Failed
-        } else if awaits_comparison || consumer.unlisted_failures > 0 || needs_comparison(rows, &consumer)? {
+        } else if awaits_comparison || consumer.unlisted_failures > 0 || needs_comparison(rows, bucket, &consumer)? {
             // Any key may be among the unlisted failures, and clients delete what is completed.
             ReplicationStatus::Pending
         } else {

@@ -32,6 +32,7 @@ pub mod profile;
 pub mod quarantine;
 pub mod recovery;
 pub mod repair;
+pub mod replica_marker;
 pub mod replication;
 pub mod session;
 pub mod spent;

@@ -94,7 +94,7 @@ pub(super) async fn verify_all(client: &Client) -> Result<()> {
     let view = client.read().await?;
     let mut operations = Vec::new();
     for ((bucket, target), row) in query::consumers(&view, None)? {
-        if row.is_replication() && !query::needs_comparison(&view, &row)? {
+        if row.is_replication() && !query::needs_comparison(&view, bucket, &row)? {
             operations.push(Operation::Consumer(bucket, target, ConsumerChange::Compare { repair: false }));
         }
     }
@@ -115,8 +115,8 @@ async fn change((client, clock): Deps, request: ConsumerRequest, change: Consume
     let view = client.read().await?;
     let (id, before) = find(&view, &request)?;
     let is_repairing =
-        query::needs_comparison(&view, &before)? || before.running_comparison().is_some_and(|it| it.repair);
-    let was_rolled_back = query::Rollback::last(&view)?.is_some();
+        query::needs_comparison(&view, id.0, &before)? || before.running_comparison().is_some_and(|it| it.repair);
+    let was_rolled_back = query::Rollback::of_replica(&view, &before)?.is_some();
     drop(view);
     if change != ConsumerChange::Clear && !before.is_replication() {
         return Err(invalid(format_args!("{} receives notifications, which cannot be retried or compared", id.1)));

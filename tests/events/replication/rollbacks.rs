@@ -15,11 +15,11 @@ impl Site {
         Self { bucket: Bucket::open(server.endpoint(), server.credentials(), ""), server, home }
     }
 
-    fn copy_and_restart(self, to: &Path) -> Self {
+    fn stop_and_copy(self, to: &Path) -> tempfile::TempDir {
         self.server.stop();
         let from = self.home.path().join(".");
         assert!(Command::new("cp").args(["-a", "--sparse=always"]).arg(from).arg(to).status().unwrap().success());
-        Self::start_in(self.home)
+        self.home
     }
 
     /// Waits for a comparison that no command has started.
@@ -43,7 +43,7 @@ async fn rolled_back_replica_is_filled_again_while_writes_continue() {
     site.replicate_to("copy", &format!("{}/data", proxy.endpoint), &replica.bucket, "").await;
     site.catch_up(0).await;
     let snapshot = tempfile::tempdir().unwrap();
-    let replica = replica.copy_and_restart(snapshot.path());
+    let replica = Site::start_in(replica.stop_and_copy(snapshot.path()));
     proxy.redirect(replica.server.endpoint());
     site.bucket.put("overwritten", "new", &[]).await;
     site.bucket.put("created", "new", &[]).await;
@@ -88,13 +88,14 @@ async fn changes_by_another_copy_of_the_source_are_reported_and_kept() {
     site.replicate_to("copy", &url, &replica.bucket, "").await;
     site.catch_up(0).await;
     let copy = tempfile::tempdir().unwrap();
-    let site = site.copy_and_restart(copy.path());
+    let home = site.stop_and_copy(copy.path());
     let clone = Site::start_in(copy);
     clone.bucket.delete("deleted").await;
     clone.bucket.put("overwritten", "new", &[]).await;
     clone.bucket.put("created", "new", &[]).await;
     clone.catch_up(0).await;
 
+    let site = Site::start_in(home);
     assert_eq!(site.notice(3).await["comparison"]["different"], 3);
     assert_eq!([site.bucket.status("deleted").await, site.bucket.status("untouched").await], ["FAILED", "COMPLETED"]);
     assert_eq!(replica.bucket.contents().await, clone.bucket.contents().await);

@@ -25,6 +25,7 @@ use crate::rows::consumer::{
     DIFFERENCES_MAX, DifferenceKind, FAILURES_MAX, FailureRow, REASON_BYTES_MAX, Rules,
 };
 use crate::rows::history::{HistoryRow, bucket_prefix};
+use crate::rows::replica_marker::ReplicaMarker;
 use crate::rows::session::Lease;
 use crate::rows::target::validate_target_name;
 use crate::source::RowSource;
@@ -115,6 +116,7 @@ pub(crate) fn configure<S: RowSource + ?Sized>(
             unlisted_failures: 0,
             retry: None,
             comparison: comparison.clone(),
+            marker: None,
         };
         rows.put(&(bucket, name), row)?;
     }
@@ -191,6 +193,20 @@ pub(crate) fn change<S: RowSource + ?Sized>(
             return Err(Rejection::ComparisonRunning.into());
         }
         ConsumerChange::Compare { repair } => start_comparison(&mut row, context, ComparisonCause::Verify, *repair),
+        ConsumerChange::CompareLocks => start_comparison(&mut row, context, ComparisonCause::Configured, true),
+        ConsumerChange::AnnounceMarker(token) => {
+            session::check_lease(rows, context, Lease::Events)?;
+            row.marker.get_or_insert_default().announce(*token);
+        }
+        ConsumerChange::FoundMarker { token, is_explained } => {
+            session::check_lease(rows, context, Lease::Events)?;
+            let mut marker = row.marker.take().unwrap_or_default();
+            if !is_explained && !marker.expects(*token) {
+                marker.record_mismatch(*token, context.index);
+                record_gap(&mut row, context);
+            }
+            row.marker = Some(ReplicaMarker { current: *token, pending: Vec::new(), ..marker });
+        }
     }
     if row.closed.is_some_and(|closed| row.cursor >= closed) { remove(rows, id) } else { rows.put(id, row) }?;
     publish_cursor(rows, context, id.0).map(|()| Outcome::Done)
@@ -222,13 +238,17 @@ fn advance<S: RowSource + ?Sized>(
         record_step(row, context, step)?;
     }
     if progress.gap {
-        row.gaps.accumulate(1);
-        row.last_gap = Some(context.time);
-        if row.is_replication() {
-            require_repair(row, context, ComparisonCause::Gap);
-        }
+        record_gap(row, context);
     }
     Ok(())
+}
+
+fn record_gap(row: &mut ConsumerRow, context: &Context<'_>) {
+    row.gaps = row.gaps.saturating_add(1);
+    row.last_gap = Some(context.time);
+    if row.is_replication() {
+        require_repair(row, context, ComparisonCause::Gap);
+    }
 }
 
 fn truncate(reason: &str) -> String {
@@ -332,6 +352,11 @@ fn record_step(row: &mut ConsumerRow, context: &Context<'_>, step: &ComparisonSt
         None => {
             pass.finished = Some(context.time);
             row.last_gap = row.last_gap.filter(|_| !pass.repair);
+            if let Some(marker) = &mut row.marker
+                && pass.repaired == pass.missing.saturating_add(pass.extra).saturating_add(pass.different)
+            {
+                marker.mismatch = None;
+            }
         }
     }
     Ok(())

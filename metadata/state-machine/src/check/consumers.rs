@@ -6,6 +6,7 @@ use super::Loaded;
 use super::ledgers::compare;
 use crate::rows::config::BucketConfig;
 use crate::rows::consumer::{FAILURES_MAX, FailureRow};
+use crate::rows::replica_marker::PENDING_TOKENS_MAX;
 use crate::rows::target::TargetKind;
 
 /// Each target counts its consumers and migrations, and each consumer its failures.
@@ -45,6 +46,10 @@ pub(super) fn consumers_match_configurations(rows: &Loaded, violations: &mut Vec
     for (id, row) in &rows.consumers {
         if rows.targets.get(&id.1).is_none_or(|target| (target.kind == TargetKind::S3) != row.is_replication()) {
             violations.push(format!("the target of {id:?} is missing or of the wrong kind"));
+        }
+        if row.marker.as_ref().is_some_and(|marker| !row.is_replication() || marker.pending.len() > PENDING_TOKENS_MAX)
+        {
+            violations.push(format!("{id:?} has an invalid replica marker"));
         }
     }
 }

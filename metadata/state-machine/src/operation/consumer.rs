@@ -3,7 +3,9 @@
 use cairn_core::{LogIndex, ObjectKey, VersionId};
 use minicbor::{Decode, Encode};
 
+use crate::batch::{HISTORY_VERSION, RELEASE_0_2_VERSION};
 use crate::rows::consumer::{ConsumerRow, Difference, FailureRow};
+use crate::rows::replica_marker::MarkerToken;
 use crate::rows::target::TargetRow;
 
 /// The most entries of [`Progress::failed`] and [`Progress::succeeded`] together, and of [`ComparisonStep::differences`].
@@ -40,6 +42,21 @@ pub enum ConsumerChange {
         #[n(0)]
         repair: bool,
     },
+    /// The holder of the events lease is about to write this token to the replica marker.
+    #[n(4)]
+    AnnounceMarker(#[n(0)] MarkerToken),
+    /// The holder of the events lease has seen or written the replica marker. An unexpected token counts as a gap.
+    #[n(5)]
+    FoundMarker {
+        #[n(0)]
+        token: Option<MarkerToken>,
+        /// Accepts any token, because the replica is compared anyway.
+        #[n(1)]
+        is_explained: bool,
+    },
+    /// Starts a comparison as for new rules, which extends the locks of the replica after a correction of the time.
+    #[n(6)]
+    CompareLocks,
 }
 
 /// What a worker has done since its last report. Counts are increments.
@@ -123,6 +140,13 @@ impl TargetChange {
 }
 
 impl ConsumerChange {
+    pub(super) fn min_version(&self) -> u8 {
+        match self {
+            Self::Advance(_) | Self::Clear | Self::RetryFailures | Self::Compare { .. } => HISTORY_VERSION,
+            Self::AnnounceMarker(_) | Self::FoundMarker { .. } | Self::CompareLocks => RELEASE_0_2_VERSION,
+        }
+    }
+
     pub(super) fn describe(&self, target: &str) -> (&'static str, String) {
         match self {
             Self::Advance(progress) => {
@@ -130,6 +154,12 @@ impl ConsumerChange {
                 let failed = failed.len();
                 ("AdvanceConsumer", format!("target={target} to={to} gap={gap} delivered={delivered} failed={failed}"))
             }
+            Self::AnnounceMarker(token) => ("AnnounceReplicaMarker", format!("target={target} token={token}")),
+            Self::FoundMarker { token, .. } => {
+                let token = token.map_or_else(|| "none".to_owned(), |token| token.to_string());
+                ("FoundReplicaMarker", format!("target={target} token={token}"))
+            }
+            Self::CompareLocks => ("CompareLocks", format!("target={target}")),
             Self::Clear => ("ClearConsumer", format!("target={target}")),
             Self::RetryFailures => ("RetryFailures", format!("target={target}")),
             Self::Compare { repair } => ("StartComparison", format!("target={target} repair={repair}")),

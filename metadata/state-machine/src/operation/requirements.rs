@@ -14,6 +14,7 @@ impl Operation {
         match self.unguarded() {
             Self::UpgradeStateMachine { to } => *to,
             Self::SetZone(..) => ZONES_VERSION,
+            Self::Consumer(_, _, change) => change.min_version(),
             Self::Backup(change) => change.min_version(),
             Self::CorrectTime(_) => RELEASE_0_2_VERSION,
             // Every stripe takes its geometry from a profile.
@@ -43,7 +44,6 @@ impl Operation {
             | Self::Import(..)
             | Self::ExpireCommitTokens(_)
             | Self::Target(..)
-            | Self::Consumer(..)
             | Self::TakeLease { lease: Lease::Events, .. }
             | Self::PutBucketConfig { config: BucketConfig::Notification(_) | BucketConfig::Replication(_), .. }
             | Self::RemoveBucketConfig { kind: ConfigKind::Notification | ConfigKind::Replication, .. }

@@ -15,6 +15,7 @@ use crate::rows::history::bucket_prefix;
 use crate::rows::identity::EntityId;
 use crate::rows::notification::NotificationRule;
 use crate::rows::object::ObjectRow;
+use crate::rows::replica_marker::{MARKER_PREFIX, Mismatch, ReplicaMarker};
 use crate::rows::replication::ReplicationRule;
 
 /// The most targets of one bucket. One operation reads and writes all their rows.
@@ -78,7 +79,7 @@ pub struct Difference {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum ComparisonCause {
-    /// The consumer is new, or its rules have changed.
+    /// The consumer is new, its rules have changed, or its locks were corrected.
     #[n(0)]
     Configured,
     #[n(1)]
@@ -171,11 +172,18 @@ pub struct ConsumerRow {
     /// The running or last comparison. A notification consumer has none.
     #[n(16)]
     pub comparison: Option<Comparison>,
+    /// Requires version 11.
+    #[n(17)]
+    pub marker: Option<ReplicaMarker>,
 }
 
 impl ConsumerRow {
     pub fn is_replication(&self) -> bool {
         matches!(self.rules, Rules::Replication(_))
+    }
+
+    pub fn mismatch(&self) -> Option<Mismatch> {
+        self.marker.as_ref()?.mismatch
     }
 
     pub fn running_comparison(&self) -> Option<&Comparison> {
@@ -189,9 +197,12 @@ impl ConsumerRow {
     }
 
     /// The rule by which the state of a key is sent, given its newest version: the matching one with the highest priority.
-    /// There is none for a replica, nor for a deleted key or an existing object if that rule excludes them.
+    /// There is none for a replica or a marker, nor for a deleted key or an existing object if that rule excludes them.
     pub fn replication_rule(&self, key: &str, newest: Option<&ObjectRow>) -> Option<&ReplicationRule> {
         let Rules::Replication(rules) = &self.rules else { return None };
+        if key.starts_with(MARKER_PREFIX) {
+            return None;
+        }
         let object = newest.and_then(ObjectRow::object).map(|(attributes, _)| attributes);
         let rule = rules.iter().rev().filter(|rule| rule.matches(key, object)).max_by_key(|rule| rule.priority)?;
         let is_excluded = |row: &ObjectRow| {
@@ -224,7 +235,8 @@ impl Row for ConsumerRow {
         let comparison = |it: &Comparison| {
             it.after.as_ref().map_or(0, String::len) + it.differences.iter().map(|it| it.key.len() + 8).sum::<usize>()
         };
-        512 + REASON_BYTES_MAX + rules + self.comparison.as_ref().map_or(0, comparison)
+        let marker = self.marker.as_ref().map_or(0, |marker| 48 + 20 * marker.pending.len());
+        512 + REASON_BYTES_MAX + rules + marker + self.comparison.as_ref().map_or(0, comparison)
     }
 
     cbor_row!();

@@ -17,10 +17,12 @@ use crate::rows::identity::EntityId;
 use crate::rows::lifecycle::LifecycleFilter;
 use crate::rows::notification::{NotificationForm, NotificationRule};
 use crate::rows::object::ObjectRow;
+use crate::rows::replica_marker::{MarkerToken, Mismatch, ReplicaMarker};
 use crate::rows::replication::{Amendment, Origin, Replication, ReplicationRule, Stamp};
 use crate::rows::session::{Lease, LeaseRow};
 use crate::rows::target::{TargetKind, TargetRow};
 
+const TOKEN: MarkerToken = MarkerToken { sequence: 3, random: 4 };
 const BUCKET: BucketId = BucketId(9 << 16);
 const TIME: WallTime = WallTime(1_700_000_000_123);
 const LATER: VersionId = VersionId { index: LogIndex(0x1250), ordinal: 7 };
@@ -90,6 +92,7 @@ pub(crate) fn consumer() -> ConsumerRow {
         unlisted_failures: 8,
         retry: Some(LATER),
         comparison: Some(comparison),
+        marker: None,
     }
 }
 
@@ -100,6 +103,9 @@ fn failure() -> FailureRow {
 pub(super) fn rows(on: &mut impl Examples) {
     on.row("target", &"site".to_owned(), target());
     on.row("consumer", &(BUCKET, "site".to_owned()), consumer());
+    let mismatch = Some(Mismatch { index: LogIndex(9), is_foreign: true });
+    let marker = Some(ReplicaMarker { current: Some(TOKEN), pending: vec![TOKEN], mismatch });
+    on.row("consumer_with_marker", &(BUCKET, "site".to_owned()), ConsumerRow { marker, ..consumer() });
     on.row("failure", &FailureRow::id(BUCKET, "site", &key()), failure());
     on.row("events_lease", &Lease::Events, LeaseRow { holder: cairn_core::SessionId(5), since: LogIndex(6) });
     let rules = vec![NotificationRule {
@@ -165,6 +171,9 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("clear_consumer", on_consumer(ConsumerChange::Clear)),
         ("retry_failures", on_consumer(ConsumerChange::RetryFailures)),
         ("start_comparison", on_consumer(ConsumerChange::Compare { repair: true })),
+        ("announce_marker", on_consumer(ConsumerChange::AnnounceMarker(TOKEN))),
+        ("found_marker", on_consumer(ConsumerChange::FoundMarker { token: Some(TOKEN), is_explained: true })),
+        ("compare_locks", on_consumer(ConsumerChange::CompareLocks)),
         ("listen", Operation::History(BUCKET, HistoryChange::Listen)),
         ("delete_replica", Operation::DeleteObject { bucket: BUCKET, key: key(), version, conditions, bypass: None }),
     ]

@@ -49,7 +49,8 @@ pub fn problems(consumer: &Consumer) -> Vec<String> {
     let gap = consumer.has_gap.then(|| match consumer.kind {
         ConsumerKind::Notification => format!("events were lost; acknowledge the gap with `{command} --clear`"),
         ConsumerKind::Replication if after_rollback => {
-            "changes were rolled back or have expired; a comparison repairs the gap, once any recovery is finished"
+            "a site was rolled back or cloned, dates were corrected, or changes have expired; a comparison follows, once any \
+             recovery is finished"
                 .to_owned()
         }
         ConsumerKind::Replication => "changes expired before they were sent; a comparison repairs the gap".to_owned(),
@@ -58,7 +59,11 @@ pub fn problems(consumer: &Consumer) -> Vec<String> {
     let failures = (failures > 0).then(|| format!("{} could not be sent; see `{command}`", counted(failures, "key")));
     let differences = (consumer.differences() > 0).then(|| {
         let command = format!("cairn replication verify {} {}", consumer.bucket, consumer.target);
-        let caution = if after_rollback { ". First copy back what this cluster has lost in its rollback" } else { "" };
+        let caution = if after_rollback {
+            ". A site was rolled back or cloned, so first copy back what only the replica has"
+        } else {
+            ""
+        };
         format!(
             "the last verification left {}; repeat `{command}`, with --repair to remove them{caution}",
             counted(consumer.differences(), "difference")

@@ -8,9 +8,12 @@ use cairn_admin_api::api::consumer::{
 };
 use cairn_core::WallTime;
 use cairn_metadata::query::{self, ConsumerId};
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::consumer::{Comparison, ComparisonCause, ConsumerRow, Difference, DifferenceKind};
 use cairn_state_machine::rows::migration::MigrationRow;
 use cairn_state_machine::{Row, RowError, RowSource, Table};
+
+const PAUSED: &str = "paused, because another copy of this cluster uses the external backup; see `cairn backup status`";
 
 /// Counts up to `lag_limit` pending changes.
 pub fn consumer(
@@ -20,8 +23,10 @@ pub fn consumer(
     now: WallTime,
 ) -> Result<Consumer, RowError> {
     let lag = query::lag(rows, (bucket, &row), lag_limit)?;
-    let is_unknown = query::needs_comparison(rows, &row)?;
-    let was_rolled_back = query::Rollback::last(rows)?.is_some();
+    let is_unknown = query::needs_comparison(rows, bucket, &row)?;
+    let is_configured = row.comparison.as_ref().is_some_and(|pass| pass.cause == ComparisonCause::Configured);
+    let after_rollback = row.mismatch().is_some() || (query::Rollback::last(rows)?.is_some() && !is_configured);
+    let is_paused = row.is_replication() && BackupRow::of(rows, BackupTarget::External)?.progress.is_displaced();
     let awaited =
         api::Comparison { started_ms: now.0, repair: true, after_rollback: true, ..api::Comparison::default() };
     Ok(Consumer {
@@ -39,12 +44,12 @@ pub fn consumer(
         failures: row.failures.into(),
         failures_unlisted: row.unlisted_failures,
         retrying: row.retry.is_some(),
-        last_error: row.error.map(|error| error.reason),
-        comparison: if is_unknown { Some(awaited) } else { row.comparison.map(|it| comparison(it, was_rolled_back)) },
+        last_error: if is_paused { Some(PAUSED.to_owned()) } else { row.error.map(|error| error.reason) },
+        comparison: if is_unknown { Some(awaited) } else { row.comparison.map(|it| comparison(it, after_rollback)) },
     })
 }
 
-fn comparison(row: Comparison, was_rolled_back: bool) -> api::Comparison {
+fn comparison(row: Comparison, after_rollback: bool) -> api::Comparison {
     let difference = |Difference { key, kind, .. }| {
         let kind = match kind {
             DifferenceKind::Missing => ReplicaDifferenceKind::Missing,
@@ -56,7 +61,7 @@ fn comparison(row: Comparison, was_rolled_back: bool) -> api::Comparison {
     api::Comparison {
         started_ms: row.started.0,
         requested: row.cause == ComparisonCause::Verify,
-        after_rollback: was_rolled_back && row.cause != ComparisonCause::Configured,
+        after_rollback,
         repair: row.repair,
         finished: row.finished.is_some(),
         compared: row.compared,

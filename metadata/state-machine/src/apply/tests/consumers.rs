@@ -17,6 +17,7 @@ use crate::rows::consumer::{
 use crate::rows::history::{HistoryRow, HistorySettings, LISTEN_SECONDS, UNCONSUMED_SECONDS};
 use crate::rows::notification::NotificationRule;
 use crate::rows::object::{ObjectRow, OlderVersionRow, VersionKind};
+use crate::rows::replica_marker::MarkerToken;
 use crate::rows::replication::{Replication, ReplicationRule, Stamp};
 use crate::rows::session::Lease;
 use crate::rows::target::{TargetKind, TargetRow};
@@ -265,6 +266,39 @@ fn completed_upload_is_a_replica_unless_it_is_superseded() {
     assert_eq!(harness.consumer(bucket, "site").replication_rule("a", Some(&row)), None, "it would be sent back");
 }
 
+fn found_marker(bucket: BucketId, token: Option<MarkerToken>) -> Operation {
+    Operation::Consumer(bucket, "site".into(), ConsumerChange::FoundMarker { token, is_explained: false })
+}
+
+fn announce_marker(bucket: BucketId, token: MarkerToken) -> Operation {
+    Operation::Consumer(bucket, "site".into(), ConsumerChange::AnnounceMarker(token))
+}
+
+#[test]
+fn unexpected_marker_is_a_mismatch_until_a_later_comparison_finds_no_difference() {
+    let token = |sequence, random| MarkerToken { sequence, random };
+    for (found, is_foreign) in [
+        (Some(token(5, 0)), None),
+        (Some(token(6, 0)), None),
+        (None, Some(false)),
+        (Some(token(4, 0)), Some(false)),
+        (Some(token(5, 1)), Some(true)),
+        (Some(token(6, 1)), Some(true)),
+    ] {
+        let (mut harness, bucket) = with_targets();
+        harness.succeed(vec![replicate(bucket, "site"), announce_marker(bucket, token(5, 0))]);
+        harness.succeed(vec![found_marker(bucket, Some(token(5, 0))), announce_marker(bucket, token(6, 0))]);
+        harness.succeed(vec![found_marker(bucket, found)]);
+        // The first comparison began before the token was found.
+        for expected in [is_foreign, None] {
+            let id = harness.consumer(bucket, "site").comparison.unwrap().id;
+            let end = ComparisonStep { id, after: None, compared: 0, differences: Vec::new() };
+            harness.succeed(vec![harness.advance(bucket, "site", |progress| progress.comparison = Some(end))]);
+            assert_eq!(harness.consumer(bucket, "site").mismatch().map(|it| it.is_foreign), expected, "{found:?}");
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(if std::env::var_os("CAIRN_LONG").is_some() { 2000 } else { 50 }))]
 
@@ -300,6 +334,8 @@ proptest! {
                     harness.index.0 += if number < 3 { 0 } else { UNCONSUMED_SECONDS };
                     vec![Operation::ReportFull(NODE, number < 3), expire(bucket), Operation::ReportFull(NODE, false)]
                 }
+                16 if number < 8 => vec![announce_marker(bucket, MarkerToken { sequence: 1, random: 1 }); number + 1],
+                16 => vec![found_marker(bucket, Some(MarkerToken { sequence: 1, random: number as u64 % 2 }))],
                 _ => vec![expire(bucket)],
             };
             let before = all::<ConsumerRow>(&harness.rows);
