@@ -82,7 +82,8 @@ pub fn simulate(seed: u64) -> Vec<String> {
 async fn create_buckets(node: &RunningNode) -> (BucketId, BucketId) {
     let create = |name, lock| Operation::CreateBucket {
         name: BucketName::new(name).unwrap(),
-        owner: "root".into(),
+        // A tenant, so that the checkers cover the ledger of its history.
+        owner: "100000000001".into(),
         lock,
         acl: None,
     };
