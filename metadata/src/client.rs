@@ -13,8 +13,9 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use cairn_core::spans::{self, Step};
 use cairn_core::{BucketId, LogIndex, SessionId, WallTime, watch};
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
-use cairn_state_machine::{Operation, Outcome, Row};
+use cairn_state_machine::{Operation, Outcome, Row, admission};
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -209,12 +210,25 @@ impl Inner {
             return Ok(Vec::new());
         }
         let session = self.current();
+        self.check_usage_limit(&session, operations)?;
         let response = self.node.proposer.in_session(&session, operations).await?;
         if response.outcomes.iter().all(is_session_ended) && self.has_ended(&session, response.index).await {
             self.replace(&session).await?;
             return Err(ProposeError::SessionEnded(session.id()));
         }
         Ok(response.outcomes)
+    }
+
+    /// Gives the caller the reason for a refusal. Concurrent proposals all see the same rows here, so the leader checks again.
+    fn check_usage_limit(&self, session: &Arc<Session>, operations: &[Operation]) -> Result<(), ProposeError> {
+        if self.node.applied.version() < RELEASE_0_2_VERSION && admission::may_refuse(operations) {
+            match admission::refusal(&View::open(&self.node, session), operations) {
+                Ok(None) => {}
+                Ok(Some(rejection)) => return Err(ProposeError::Rejected(rejection)),
+                Err(error) => tracing::debug!(%error, "cannot read the ledgers; only the leader will check them"),
+            }
+        }
+        Ok(())
     }
 
     /// Checks the rows to confirm that a session has ended, after one of its requests was rejected for that reason at

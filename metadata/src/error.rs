@@ -30,7 +30,8 @@ pub enum ProposeError {
     /// Not applied: the log is read-only until the node restarts with more drives. S3: 503.
     #[error("{0}")]
     ReadOnly(NoWriteQuorum),
-    /// The state machine rejected an internal operation: bootstrap or session registration.
+    /// Not applied: the state machine rejected an internal operation, such as the registration of a session, or a ledger is
+    /// [at its limit](cairn_state_machine::admission).
     #[error("rejected: {0}")]
     Rejected(#[source] Rejection),
 }

@@ -23,5 +23,6 @@ mod shedding;
 mod speculation;
 mod transfer;
 mod upgrade;
+mod usage_limit;
 mod voters;
 mod world;

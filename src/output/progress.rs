@@ -28,7 +28,7 @@ impl Progress {
         let (done, total) = (self.total - remaining, self.total.max(1));
         self.bar.set_length(total);
         self.bar.set_position(done);
-        self.show("[{bar:24}] {wide_msg}", format!("{:3}% {text}", done * 100 / total));
+        self.show("[{bar:24}] {wide_msg}", format!("{:3}% {text}", u128::from(done) * 100 / u128::from(total)));
     }
 
     /// Reports an activity of unknown length.

@@ -50,6 +50,7 @@ mod startup;
 mod storage_only;
 mod timeline;
 mod upgrade;
+mod usage_limit;
 mod verdict;
 mod voters;
 mod wire_versions;

@@ -304,6 +304,32 @@ fn gateway_resolves_bucket_names_only_during_authorization() {
     assert_eq!(files(".rs").iter().filter(resolves).map(|path| relative(path)).collect::<Vec<_>>(), allowed);
 }
 
+/// Covers what `clippy::arithmetic_side_effects` does not.
+#[test]
+fn state_machine_has_no_unchecked_sum_or_difference() {
+    let mut wrong = Vec::new();
+    for path in files(".rs") {
+        let name = relative(&path);
+        if !name.starts_with("metadata/state-machine/src/") || name.contains("/tests") || name.contains("/check") {
+            continue;
+        }
+        let text = fs::read_to_string(&path).unwrap().replace(".sum::<usize>()", "");
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        for line in code.lines().map(|line| line.split("//").next().unwrap()) {
+            let is_constant = |word: &str| !word.is_empty() && !word.contains(char::is_lowercase);
+            let subtracts = line.match_indices(" - ").any(|(at, _)| {
+                let left = line[..at].rsplit([' ', '(']).next().unwrap();
+                let right = line[at + 3..].split([' ', ')']).next().unwrap();
+                !is_constant(left.trim_end_matches(')')) || !is_constant(right)
+            });
+            if subtracts || [" -= ", ".sum(", ".sum::", ".product", ".pow("].iter().any(|it| line.contains(it)) {
+                wrong.push(format!("{name}: {}", line.trim()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "see metadata/state-machine/src/arithmetic.rs: {wrong:#?}");
+}
+
 #[test]
 fn only_the_verdict_decides_on_safety() {
     let verdict = ["node/admin-api/src/api/verdict.rs", "node/src/admin/status/verdict"];

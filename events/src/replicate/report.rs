@@ -87,7 +87,7 @@ impl Reporter {
         self.change(|state| {
             state.delivered_total += 1;
             state.unreported.delivered += 1;
-            state.unreported.bytes += bytes;
+            state.unreported.bytes = state.unreported.bytes.saturating_add(bytes);
         });
     }
 

@@ -18,8 +18,13 @@ use crate::rows::object::ObjectRow;
 use crate::rows::upload::{BucketUploadsRow, UploadRow};
 use crate::source::{RowError, RowSource};
 
+/// Whether [`refusal`] depends on the rows.
+pub fn may_refuse(operations: &[Operation]) -> bool {
+    operations.iter().any(|operation| shares_into(operation).is_some())
+}
+
 /// The bucket to which the operation may add data that is already stored.
-pub fn shares_into(operation: &Operation) -> Option<BucketId> {
+fn shares_into(operation: &Operation) -> Option<BucketId> {
     match operation.unguarded() {
         Operation::PutObject { bucket, content, .. } | Operation::PutPart { bucket, content, .. } => {
             (!matches!(content, NewContent::Extents(_))).then_some(*bucket)

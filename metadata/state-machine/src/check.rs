@@ -5,6 +5,7 @@
 
 mod consumers;
 mod contents;
+mod extremes;
 mod history;
 mod identity;
 mod ledgers;
@@ -19,6 +20,7 @@ use core::fmt;
 
 use crate::source::{RowError, RowSource};
 
+pub use extremes::assert_safe_near_limits;
 pub use loaded::Loaded;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

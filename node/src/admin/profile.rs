@@ -162,7 +162,7 @@ fn estimate(view: &View, drives: &Drives, bucket: &str, class: &str) -> Result<P
     let current = assigned.as_ref().unwrap_or(&standard);
     let bytes = BucketLedgerRow::get(view, &id)?.unwrap_or_default().bytes;
     let geometry = target.geometry;
-    let written_bytes = bytes.div_ceil(geometry.k() as u64) * geometry.positions() as u64;
+    let written_bytes = bytes.div_ceil(geometry.k() as u64).saturating_mul(geometry.positions() as u64);
     let free_bytes = classes::usage(view, drives)?.get(class).map_or(0, |usage| usage.free_bytes);
     let is_below_standard = geometry.tolerance() < standard.geometry.tolerance();
     let lowers_redundancy = is_below_standard || geometry.tolerance() < current.geometry.tolerance();
@@ -181,7 +181,7 @@ fn estimate(view: &View, drives: &Drives, bucket: &str, class: &str) -> Result<P
         free_bytes,
         survives: geometry.tolerance(),
         lowers_redundancy,
-        seconds: (2 * written_bytes / BYTES_PER_SECOND).max(1),
+        seconds: (written_bytes.saturating_mul(2) / BYTES_PER_SECOND).max(1),
         refused: refused.map(str::to_owned),
     })
 }

@@ -77,7 +77,7 @@ impl Amount {
 
     pub fn add(&mut self, other: Self) {
         self.chunks += other.chunks;
-        self.bytes += other.bytes;
+        self.bytes = self.bytes.saturating_add(other.bytes);
     }
 
     pub(crate) fn subtract(&mut self, other: Self) {

@@ -253,6 +253,8 @@ pub fn operations(input: &[u8]) -> bool {
         }
         let violations = cairn_state_machine::check::check(&rows).unwrap();
         assert!(violations.is_empty(), "{}", violations[0]);
+        let entries: Vec<_> = [(*index, batch)].into_iter().chain(following.iter().take(4).cloned()).collect();
+        cairn_state_machine::check::assert_safe_near_limits(&STATES[usize::from(step)], &entries).unwrap();
     }
     true
 }

@@ -138,3 +138,21 @@ fn read_outcomes(key: &[u8], row: &SlotRow) -> Result<Vec<Outcome>, RowError> {
 fn slot(number: u64) -> u16 {
     u16::try_from(number % SESSION_SLOTS).expect("1,024 slots fit 16 bits")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::apply::tests::{GATEWAY, Harness};
+
+    #[test]
+    fn rejections_that_exceed_a_row_lose_their_reasons() {
+        let (mut harness, _) = Harness::bootstrapped();
+        let request = harness.request(GATEWAY);
+        let long = Rejection::TargetUnavailable { name: "n".repeat(OPERATION_BYTES_MAX) };
+        let mut outcomes = [Outcome::Done, Outcome::Rejected(long)];
+        let mut rows = Transaction::new(&harness.rows);
+        store(&mut rows, request, &mut outcomes).unwrap();
+        assert_eq!(outcomes, [Outcome::Done, Outcome::Rejected(Rejection::TooLarge)]);
+        assert_eq!(admit(&mut rows, request).unwrap().unwrap(), outcomes);
+    }
+}

@@ -35,7 +35,7 @@ use cairn_core::{
 
 use super::*;
 use crate::batch::{Proposal, RequestId};
-use crate::check::check;
+use crate::check::{assert_safe_near_limits, check};
 use crate::operation::{CompletedPart, Conditions, NewContent, NewDrive, NewExtent, NewPlace, VersionChoice};
 use crate::row::Row;
 use crate::rows::manifest::ManifestId;
@@ -87,6 +87,7 @@ impl Harness {
     }
 
     /// Applies an entry twice, once from cold rows, to check determinism. Commits its effects and checks all invariants.
+    /// The entry is also applied to rows near their limits.
     pub(super) fn entry(&mut self, proposals: Vec<Proposal>) -> Vec<Vec<Outcome>> {
         self.index.0 += 1;
         let batch =
@@ -94,6 +95,7 @@ impl Harness {
         assert_eq!(Batch::decode(&batch.encode()).unwrap(), batch);
         let applied = apply(&self.rows, self.index, &batch).unwrap();
         assert_eq!(applied, cold_rows::apply_cold(&self.rows, self.index, &batch).0, "apply must be deterministic");
+        assert_safe_near_limits(&self.rows, &[(self.index, batch.clone())]).unwrap();
         self.rows.apply(applied.effects);
         let violations = check(&self.rows).unwrap();
         assert!(violations.is_empty(), "after {:?}:\n{}", batch.proposals, lines(&violations));

@@ -337,11 +337,11 @@ impl RewindPlan {
     /// Adds the next page.
     pub fn add(&mut self, page: Self) {
         self.restore += page.restore;
-        self.restore_bytes += page.restore_bytes;
+        self.restore_bytes = self.restore_bytes.saturating_add(page.restore_bytes);
         self.delete += page.delete;
-        self.delete_bytes += page.delete_bytes;
+        self.delete_bytes = self.delete_bytes.saturating_add(page.delete_bytes);
         self.public += page.public;
-        self.growth_bytes += page.growth_bytes;
+        self.growth_bytes = self.growth_bytes.saturating_add(page.growth_bytes);
         self.growth_objects += page.growth_objects;
         self.sample.extend(page.sample);
         self.sample.truncate(Self::SAMPLE_MAX);

@@ -163,7 +163,7 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
         total.buckets += 1;
         total.objects += ledger.objects;
         total.versions += ledger.versions;
-        total.bytes += ledger.bytes;
+        total.bytes = total.bytes.saturating_add(ledger.bytes);
         let Some(quota) = BucketRow::get(rows, &id)?.and_then(|row| row.quota) else { continue };
         let usage = bucket::Usage::of(&ledger, &BucketUploadsRow::get(rows, &id)?.unwrap_or_default());
         let is_near = |used: u64, limit: Option<u64>| limit.is_some_and(|limit| used >= limit - limit / 10);
@@ -172,7 +172,7 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
             u64::from(is_near(usage.bytes, quota.bytes) || is_near(usage.objects, quota.object_limit()));
     }
     HistoryRow::scan(rows, &[Table::History as u8], |_, history| {
-        total.history_bytes += history.bytes();
+        total.history_bytes = total.history_bytes.saturating_add(history.bytes());
         total.history_limits_reached += u64::from(history.is_at_limit() && !history.deleted);
         ControlFlow::Continue(())
     })?;
@@ -261,4 +261,19 @@ fn repair(rows: &impl RowSource, progress: RepairProgress, sources: &Sources<'_>
             client_latency_percent: sources.throttle.client_latency_percent,
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::BucketId;
+    use cairn_state_machine::MapRows;
+
+    use super::*;
+
+    #[test]
+    fn total_of_many_full_buckets_saturates() {
+        let full = BucketLedgerRow { objects: 1, versions: 1, bytes: bucket::USAGE_BYTES_MAX };
+        let rows = MapRows((0..2000).map(|id| (BucketLedgerRow::key(&BucketId(id)), full.encode())).collect());
+        assert_eq!(usage(&rows).unwrap().bytes, u64::MAX);
+    }
 }

@@ -83,7 +83,7 @@ pub fn summarize(rows: &impl RowSource, now: WallTime) -> Result<Transfers, RowE
         totals.last_error = totals.last_error.take().or(it.last_error);
         totals.lag_seconds = totals.lag_seconds.max(it.lag_seconds);
         totals.sent += it.sent;
-        totals.sent_bytes += it.sent_bytes;
+        totals.sent_bytes = totals.sent_bytes.saturating_add(it.sent_bytes);
         totals.differences += differences;
         totals.gaps += u64::from(it.has_gap);
         totals.failures += it.failures + it.failures_unlisted;
@@ -94,7 +94,7 @@ pub fn summarize(rows: &impl RowSource, now: WallTime) -> Result<Transfers, RowE
             transfers.migrations += 1;
             transfers.migrations_failing += u64::from(progress.error.is_some());
             transfers.migrated_versions += progress.done.versions;
-            transfers.migrated_bytes += progress.done.bytes;
+            transfers.migrated_bytes = transfers.migrated_bytes.saturating_add(progress.done.bytes);
             // The verification counts a key that could not be copied again.
             transfers.migration_findings += progress.failed.max(progress.verification.differences());
         }

@@ -61,7 +61,7 @@ impl Tally {
         };
         count.objects += u64::from(version.stored_as == StoredAs::Newest && version.version.object().is_some());
         count.versions += 1;
-        count.bytes += version.bytes;
+        count.bytes = count.bytes.saturating_add(version.bytes);
     }
 
     /// Whether any version lacks full redundancy.
