@@ -145,3 +145,48 @@ async fn log_that_lost_its_end_after_a_shutdown_continues_only_in_a_new_generati
     let server = server.stop().0.start();
     assert!(applied_index(&server) < index + (1 << 35), "a complete log needs no new generation");
 }
+
+#[tokio::test]
+async fn diverged_member_that_was_replaced_while_it_was_down_keeps_its_log() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
+    testbed.form(&MACHINES, "/srv/disk", &[]);
+    let third = s3(&testbed, "three");
+    third.make_bucket("films").await.ok();
+    let nodes = status(&mut testbed, "one")["nodes"].as_array().cloned().unwrap();
+    let old_member = nodes.iter().find(|node| node["address"] == "10.0.0.3:7000").unwrap()["member"].clone();
+    let disk = testbed.path("two", "/srv/disk");
+    let saved = home.path().join("saved");
+    testbed.kill("two");
+    copy(&disk, &saved);
+    testbed.start("two");
+    testbed.stop("one");
+    for _ in 0..5 {
+        third.put("films", "key", "lost".into()).await.ok();
+    }
+    testbed.kill("three");
+    testbed.kill("two");
+    restore(&saved, &disk);
+
+    // The cluster removes the member as soon as its node has run without that log.
+    let disk = testbed.path("three", "/srv/disk");
+    copy(&disk, &saved);
+    fs::write(disk.join(format!("runs/rejoin-{old_member}-0")), "").unwrap();
+    testbed.start_without_waiting("one");
+    testbed.start("two");
+    testbed.start("three");
+    wait_for("the member is replaced", || {
+        let raft: Value = serde_json::from_str(&testbed.run("one", "cairn raft status --json").0).unwrap_or_default();
+        raft["members"].as_array().is_some_and(|members| members.iter().all(|it| it["member"] != old_member))
+    });
+    testbed.kill("three");
+    restore(&saved, &disk);
+
+    testbed.start_without_waiting("three");
+    assert_refuses(&third).await;
+    testbed.kill("three");
+    let plan = testbed.run_ok("three", "cairn recover rejoin --config /etc/cairn/node.toml --yes");
+    assert!(plan.contains("generation 0, term"), "{plan}");
+    testbed.start("three");
+    assert_eq!(third.get("films", "key").await.status(), Some(404));
+}

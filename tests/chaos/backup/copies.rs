@@ -228,3 +228,20 @@ async fn point_whose_data_is_no_longer_kept_is_refused() {
     expect(site.restore("real", "--dry-run"), 0, "up to index");
     expect(site.restore("real", &format!("--yes --to {early} --force")), 0, "Objects may be unreadable");
 }
+
+#[tokio::test]
+async fn drives_that_missed_a_restore_do_not_start_without_the_others() {
+    let (mut site, server) = Site::new("1d", &[]).await;
+    site.stop_and_copy(server);
+    let restore = "cairn restore --state /etc/cairn --from ../backup --key-file ../key --yes";
+    // A rehearsal on copies does not stop production, although it shares the state directory.
+    site.testbed.run_ok("real", &format!("{restore} ../copy/sr?/disk-[12]"));
+    site.launch("real").start().stop();
+
+    site.testbed.run_ok("real", &format!("{restore} /srv/disk-1"));
+    let missed = Launch { drives: Some(site.drives("real")[1..].to_vec()), ..site.launch("real") };
+    assert!(!missed.run_until_exit(std::time::Duration::from_secs(30)).success());
+    let (_, error) = missed.start_expecting_failure();
+    assert!(error.contains("has continued on other drives"), "{error}");
+    assert_has_only(&site.launch("real").start(), "shared", "other").await;
+}
