@@ -290,9 +290,12 @@ enum Command {
     /// If no node has a usable log, --scan rebuilds the metadata from the backup that the cluster keeps on its data drives. That needs
     /// no key and no cluster.json, and also works for a standalone server.
     ///
+    /// If the nodes have halted because applying a log entry panics, --before continues without it. That also works for a standalone
+    /// server and for the drives of `cairn dev`.
+    ///
     /// No chunk is deleted until `cairn recover finish`. An interrupted command can be repeated.
     #[command(
-        after_help = "Examples:\n  cairn recover --config /etc/cairn/node.toml --dry-run\n  cairn recover --config /etc/cairn/node.toml\n  cairn recover --config /etc/cairn/node.toml --scan\n  cairn recover --scan /mnt/disk-1 /mnt/disk-2 /mnt/disk-3 /mnt/disk-4\n  cairn recover status\n  cairn recover finish"
+        after_help = "Examples:\n  cairn recover --config /etc/cairn/node.toml --dry-run\n  cairn recover --config /etc/cairn/node.toml\n  cairn recover --config /etc/cairn/node.toml --scan\n  cairn recover --scan /mnt/disk-1 /mnt/disk-2 /mnt/disk-3 /mnt/disk-4\n  cairn recover --config /etc/cairn/node.toml --before 5120\n  cairn recover cairn-data/drive-* --state cairn-data --before 5120\n  cairn recover status\n  cairn recover finish"
     )]
     Recover(Box<recover::RecoverArgs>),
     /// Restore the metadata from an external backup

@@ -22,6 +22,7 @@ use cairn_node::drives::dev_layout;
 use cairn_node::environment::Environment;
 use cairn_node::fault_injection::lost_writes;
 use cairn_node::runtime::NodeRuntime;
+use cairn_node::runtime::halted::Standby;
 use cairn_node::runtime::restart::StopReason;
 use cairn_node::runtime::root_key::RootKeySources;
 use cairn_node::runtime::standalone::{self, Endpoints, ShutdownSignal};
@@ -89,18 +90,28 @@ async fn run_single_process(args: DevArgs, config: NodeConfig) -> anyhow::Result
     let cluster = key_files::load_or_create_cluster_file(&args.dir, identities, None, &*env.entropy)?;
     let root_key =
         RootKeySources { from_env: env_root_key, saved: Credentials::saved_in(&args.dir), ..RootKeySources::default() };
+    let tls = gateway.tls.clone();
+    let settings = format!("'{0}'/drive-* --state '{0}'", args.dir.display());
+    let standby = |node| Standby { node, tls, settings: Some(settings) };
     let slow = standalone::print_if_slow();
-    let runtime = NodeRuntime::start_dev(env, &args.dir, &plan, &cluster, root_key, repair, gateway).await?;
+    let started = NodeRuntime::start_dev(env, &args.dir, &plan, &cluster, root_key, repair, gateway).await;
     drop(slow);
+    let runtime = match (started, plan.present.first()) {
+        (Err(error), Some((_, drive))) => return standby(drive.node).hold(error, &endpoints, &mut signals).await,
+        (started, _) => started?,
+    };
+    let standby = standby(runtime.node());
     if let Some(label) = &args.lose_writes_on {
         lost_writes::inject(runtime.client(), runtime.drives(), label)?;
     }
     let drives = format!(", below {}", args.dir.display());
-    match standalone::serve(runtime, &mut endpoints, &mut signals, &mut setup, &drives, &warnings).await? {
-        StopReason::Signal => Ok(()),
+    let error = match standalone::serve(runtime, &mut endpoints, &mut signals, &mut setup, &drives, &warnings).await {
+        Ok(StopReason::Signal) => return Ok(()),
         // No in-process restart: it would replace failed drives with new directories, which the user should decide.
-        StopReason::Failed(failed) => Err(failed.cause.into()),
-    }
+        Ok(StopReason::Failed(failed)) => failed.cause.into(),
+        Err(error) => error,
+    };
+    standby.hold(error, &endpoints, &mut signals).await
 }
 
 /// Shortens the delays, so that re-encoding and lifecycle rules can be observed within seconds.

@@ -4,7 +4,7 @@
 //! entry -> evaluate against the previous index (now, or speculatively) -> effects -> rows -> publish the index
 //! ```
 //! An error leaves the rows unchanged and stops the node: skipping an entry would make this member diverge from the
-//! others.
+//! others. A panic stops it too, but not the process (ADR 0105).
 
 pub(crate) mod change_watchers;
 pub(crate) mod evaluate;
@@ -16,19 +16,22 @@ pub(crate) mod speculate;
 pub(crate) mod state;
 pub(crate) mod stripe_observers;
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
+use cairn_core::task::message_of;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::{Outcome, Row, RowError, RowSource, Table};
+use futures::FutureExt as _;
 
 use crate::apply::evaluate::{Evaluation, Evaluator};
 use crate::apply::speculate::Speculator;
 use crate::apply::state::{Applied, AppliedEntry};
 use crate::client::view::RowsAt;
 use crate::config::MetadataConfig;
-use crate::error::NodeFailure;
+use crate::error::{ApplyPanic, NodeFailure};
 use crate::raft::{ENTRY_HEADER_BYTES, MembershipRecord, Position};
 
 #[derive(Debug)]
@@ -71,6 +74,19 @@ impl Applier {
     /// Applies the next entry. All of its effects are visible when this returns. `committed` has the encoded batches of
     /// other entries in log order; those that follow this one may be prefetched with it.
     pub(crate) async fn apply(
+        &mut self,
+        position: Position,
+        content: EntryContent<'_>,
+        committed: &[(LogIndex, Bytes)],
+    ) -> Result<Vec<Vec<Outcome>>, NodeFailure> {
+        let applying = AssertUnwindSafe(self.evaluate_and_publish(position, content, committed));
+        applying.catch_unwind().await.unwrap_or_else(|panic| {
+            let message = message_of(&*panic).replace(char::is_control, " ");
+            Err(NodeFailure::Panicked(ApplyPanic { index: LogIndex(position.index), message }))
+        })
+    }
+
+    async fn evaluate_and_publish(
         &mut self,
         position: Position,
         content: EntryContent<'_>,

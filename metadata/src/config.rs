@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::NodeId;
 use cairn_core::units::{GIB, MIB};
+use cairn_core::{LogIndex, NodeId};
 use cairn_journal::files::reserve::Reserves;
 use cairn_state_machine::STATE_MACHINE_VERSION;
 
 use crate::apply::state::FlushPressure;
+use crate::error::ApplyPanic;
 use crate::peers::{NoPeers, Peers};
 
 #[derive(Debug, Clone)]
@@ -52,6 +53,14 @@ pub struct MetadataConfig {
     /// The newest state machine version that this node supports. The cluster uses the minimum over all members, so
     /// lowering this holds back an upgrade or simulates an older release.
     pub version_max: u8,
+    /// Whether there has never been another member, so that the whole log is committed and is replayed during the start.
+    pub is_standalone: bool,
+    /// Replays the log only up to the entry before this one, and takes no part in Raft. The log must be read-only.
+    pub halted: Option<ApplyPanic>,
+    /// No earlier run of this member has applied a later entry.
+    pub applied_earlier_max: LogIndex,
+    /// Fault injection: applying an entry that writes an object with this key panics.
+    pub panic_on_key: Option<String>,
 }
 
 impl MetadataConfig {
@@ -79,6 +88,10 @@ impl MetadataConfig {
             blocking: BlockingMode::Threads,
             client_device_reads_max: 128,
             version_max: STATE_MACHINE_VERSION,
+            is_standalone: false,
+            halted: None,
+            applied_earlier_max: LogIndex(u64::MAX),
+            panic_on_key: None,
         }
     }
 

@@ -25,7 +25,7 @@ use crate::apply::hash_history::sample_index;
 use crate::apply::state::Applied;
 use crate::error::NodeFailure;
 use crate::failure::FailureSignal;
-use crate::node::Inner as Node;
+use crate::node::{Inner as Node, MetadataNode};
 use crate::peers::{PeerCall, PeerError, Peers};
 use crate::wire::Message;
 
@@ -222,6 +222,16 @@ impl HistoryComparer {
             }
         }
         fingerprint
+    }
+}
+
+impl MetadataNode {
+    /// Stops this member if its history differs from that of another, which need not be in its membership.
+    pub async fn stop_if_different(&self, member: u64, node: NodeId) -> Result<(), PeerError> {
+        if let Some(index) = self.inner.histories.compare(member, node).await?.difference() {
+            self.inner.failure.fail(NodeFailure::Diverged { index: index.0 });
+        }
+        Ok(())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Error types, organized by what the caller should do next.
 
-use cairn_core::{DriveId, NodeId, SessionId};
+use cairn_core::{DriveId, LogIndex, NodeId, SessionId};
 use cairn_state_machine::Rejection;
 
 use crate::raft::FormatError;
@@ -116,6 +116,14 @@ fn list(ids: &[impl ToString]) -> String {
     ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
+/// A bug that a committed entry triggers, probably on every member and at every start (ADR 0105).
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("applying log entry {} panicked: {message}", index.0)]
+pub struct ApplyPanic {
+    pub index: LogIndex,
+    pub message: String,
+}
+
 /// Why a running node stopped. It acknowledges nothing further; fix the cause and restart it.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum NodeFailure {
@@ -127,6 +135,8 @@ pub enum NodeFailure {
     /// The log has an entry that this release cannot apply. Start the release that wrote it, or a newer one.
     #[error("cannot apply the log entry at index {index}: {reason}")]
     Entry { index: u64, reason: String },
+    #[error(transparent)]
+    Panicked(ApplyPanic),
     /// Other members have committed other entries, or derived other rows from them. The log must be kept for an operator.
     #[error("this node has diverged: its metadata differs from the cluster's at log index {index}")]
     Diverged { index: u64 },

@@ -53,6 +53,27 @@ impl Entries {
     }
 }
 
+/// One line for each operation of a stored entry, without secrets. `None` if it is no batch, or if reading it fails or panics.
+pub fn describe_operations(frame: &[u8]) -> Option<Vec<String>> {
+    let describe = || {
+        let (_, StoredEntry::Batch(bytes)) = decode_entry(frame).ok()? else { return None };
+        let mut lines = Vec::new();
+        for proposal in Batch::decode(bytes).ok()?.proposals {
+            for (position, operation) in proposal.operations.iter().enumerate() {
+                let described = operation.unguarded().describe();
+                let mut words = vec![described.name.to_owned()];
+                words.extend(described.bucket.map(|bucket| format!("bucket={bucket}")));
+                words.extend(described.key.map(|key| format!("key={}", key.as_str())));
+                words.extend(proposal.author(position).map(|key| format!("access_key={key}")));
+                words.push(described.detail);
+                lines.push(words.join(" "));
+            }
+        }
+        Some(lines)
+    };
+    std::panic::catch_unwind(describe).ok()?
+}
+
 pub type SourceError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A copy of the metadata, from which [`crate::restore`] rebuilds the rows.
@@ -106,6 +127,12 @@ pub struct CopyStatus {
     /// The member ids of the voters, according to its log. During a change there are two sets, and a quorum needs both.
     #[n(4)]
     pub voters: Vec<Vec<u64>>,
+    /// The entry that it cannot apply. It does not vote then.
+    #[n(5)]
+    pub halted_at: Option<LogIndex>,
+    /// See [`MetadataNode::applied_max`]. `None` from release 0.1.0.
+    #[n(6)]
+    pub applied_max: Option<LogIndex>,
 }
 
 /// A node's latest checkpoint and its whole log. The runs stay on the node's drives until this is dropped.
@@ -142,6 +169,11 @@ impl MetadataNode {
         AppliedPoint { last, last_change: LogIndex(state.last_change.unwrap_or(0)), hash: state.effects_hash }
     }
 
+    /// This member has never applied a later entry, in this run or an earlier one.
+    pub fn applied_max(&self) -> LogIndex {
+        self.inner.applied.index().max(self.inner.config.applied_earlier_max)
+    }
+
     /// About `bytes_max` of the committed entries from `from` through `until`.
     pub async fn applied_entries(
         &self,
@@ -168,6 +200,8 @@ impl MetadataNode {
             index: LogIndex(last.map_or(0, |last| last.index)),
             applied: self.applied_point().last,
             voters: inner.raft.voter_sets().await.map_err(ExportError::Raft)?,
+            halted_at: self.halted().map(|panic| panic.index),
+            applied_max: Some(self.applied_max()),
         })
     }
 

@@ -73,7 +73,9 @@ pub use config::{
     BlockingMode, FlushPolicy, MetadataConfig, RaftTimers, RetentionPolicy, RunLocations, SessionPolicy, StartMode,
 };
 pub use device_reads::DeviceReadStats;
-pub use error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, ReadError, StartError, UpgradeError};
+pub use error::{
+    ApplyPanic, MembershipError, NoWriteQuorum, NodeFailure, ProposeError, ReadError, StartError, UpgradeError,
+};
 pub use leader::clock::CLOCK_TOLERANCE_MS;
 pub use leader::clock::confirm::{ClockError, ClockOffsets, ClockPlan, Confirmation, Gap};
 pub use node::MetadataNode;

@@ -26,7 +26,7 @@ use crate::client::view::RowsAt;
 use crate::config::{MetadataConfig, RunLocations, StartMode};
 use crate::device_reads::DeviceReads;
 use crate::divergence::{self, HistoryComparer};
-use crate::error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, StartError};
+use crate::error::{ApplyPanic, MembershipError, NoWriteQuorum, NodeFailure, ProposeError, StartError};
 use crate::failure::FailureSignal;
 use crate::leader::LeaderClient;
 use crate::leader::clock::reading::{self, Readings};
@@ -341,6 +341,11 @@ impl MetadataNode {
         self.inner.read_only.as_deref()
     }
 
+    /// The entry before which this member was told to stop. It can then only be read and exported.
+    pub fn halted(&self) -> Option<&ApplyPanic> {
+        self.inner.config.halted.as_ref()
+    }
+
     /// Changes where runs are stored. Existing runs are copied in the background.
     pub fn set_run_locations(&self, locations: RunLocations) {
         assert!(
@@ -439,6 +444,9 @@ impl MetadataNode {
             if let Some(cause) = inner.failure.cause() {
                 return Err(PeerError::Rejected(cause.to_string()));
             }
+            if let Some(panic) = self.halted() {
+                return Err(PeerError::Rejected(panic.to_string()));
+            }
             match call {
                 // Only while a flush is pending: the next one may have to wait for an entry that reports the previous one.
                 PeerCall::Append if inner.rows.backlog().is_full() && inner.rows.stats().flush_pending => {
@@ -518,6 +526,12 @@ impl MetadataNode {
             let inner = &self.inner;
             inner.tasks.stop().await;
             let raft = inner.raft.shutdown().await.map_err(NodeFailure::Raft);
+            // The next start then meets the entry without a quorum, before it takes part in Raft.
+            if let Some(NodeFailure::Panicked(_)) = inner.failure.cause()
+                && let Err(error) = inner.raft.save_committed(&inner.log).await
+            {
+                tracing::warn!(%error, "cannot record that the entry is committed");
+            }
             let log = inner.log.close().await.map_err(|error| NodeFailure::Log(error.to_string()));
             // The first failure is the root cause of any others.
             inner.failure.cause().map_or(Ok(()), Err)?;

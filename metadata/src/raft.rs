@@ -34,7 +34,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::watch::{Receiver, channel};
 use cairn_core::{Entropy, LogIndex, NodeId};
-use cairn_oplog::{OpLog, Recovered};
+use cairn_oplog::{LogRecord, OpLog, OpLogError, Recovered};
 use cairn_state_machine::Outcome;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
@@ -188,6 +188,7 @@ impl Raft {
         };
         let store = LogStore::open(log, recovered, failure.clone(), tasks.clone(), read_only, hooks).await?;
         let applied = installer.applied.clone();
+        store.choose_replay_end(config, applied.index()).await?;
         let state_machine = StateMachine::new(applier, latest_checkpoint, installer, failure.clone());
         let raft_config = raft_config(config).map_err(|error| RaftStartError::Raft(error.to_string()))?;
         // Every task that openraft spawns derives its randomness from this seed.
@@ -207,7 +208,9 @@ impl Raft {
             last_leader_contact: Arc::default(),
             running_changes: Arc::default(),
         };
-        started.elect_if_sole_voter().await.map_err(RaftStartError::Raft)?;
+        if config.halted.is_none() {
+            started.elect_if_sole_voter().await.map_err(RaftStartError::Raft)?;
+        }
         tasks.spawn(speculator.run(started.sole_member.clone(), tasks.stopping()));
         Ok(started)
     }
@@ -340,6 +343,13 @@ impl Raft {
         self.raft.data_metrics().borrow_watched().purged.map(|id| id.index)
     }
 
+    /// Logs the commit position, which otherwise waits for the next append. Call it after [`Self::shutdown`].
+    pub(crate) async fn save_committed(&self, log: &OpLog) -> Result<(), OpLogError> {
+        let bounds = *self.guard.bounds();
+        let Some(last) = bounds.committed.min(bounds.last) else { return Ok(()) };
+        log.append(vec![LogRecord::Committed { payload: format::StoredPosition { last }.to_bytes() }])?.await
+    }
+
     /// Stops Raft. Records that it has already queued are still written.
     pub(crate) async fn shutdown(&self) -> Result<(), String> {
         self.raft.shutdown().await.map_err(|error| error.to_string())
@@ -356,6 +366,7 @@ fn raft_config(config: &MetadataConfig) -> Result<Config, openraft::ConfigError>
         // The checkpointer decides when to flush and how much of the log to retain.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
+        enable_elect: config.halted.is_none(),
         enable_pre_vote: Some(true),
         // A member that detects a loss in its log takes a new id. A disk that loses the last writes leaves no trace, however, and
         // that member can already vote. Refusing to send it the entries again would only keep it behind until the next election.

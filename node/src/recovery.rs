@@ -10,6 +10,7 @@
 //! next attempt or start deletes, and consent to a generation that never appears. After it, the next start completes the rest.
 
 mod commit;
+mod dropped;
 mod freed;
 mod plan;
 mod rebuild;
@@ -32,6 +33,7 @@ pub use cairn_state_machine::rows::recovery::DRILL_REFUSAL;
 use cairn_storage_node::DirError;
 
 pub use commit::Prepared;
+pub use dropped::Dropped;
 pub use plan::{NodeReport, Plan, Position, ScanReport};
 pub use rebuild::prepare;
 pub use rejoin::{Rejoin, RejoinPlan, prepare_rejoin};
@@ -93,6 +95,8 @@ impl PointChoice {
 pub enum Source<'a> {
     /// The most advanced copy on this node and its running peers.
     Survivors,
+    /// Like [`Self::Survivors`], without an entry that panics and those after it. Also for a standalone server.
+    Before { index: LogIndex, accept_loss: bool },
     /// The backup in the stripes on this node's drives, in these directories, and on the running peers.
     Scan { dirs: Vec<PathBuf>, point: PointChoice },
     /// An external backup. `location` names it for operators.
@@ -209,6 +213,18 @@ pub enum Refusal {
          loss with --force; `cairn unreadable` then lists the objects"
     )]
     DataFreed(String),
+    #[error("the entry that panics is {0}: use `--before {0}`")]
+    OtherEntry(u64),
+    #[error(
+        "this node has halted, and the running nodes have no quorum that could readmit it. If the cluster was just recovered, start \
+         the recovered node and repeat this command. Otherwise use `cairn recover --before {0}`"
+    )]
+    HaltedWithoutQuorum(u64),
+    #[error(
+        "dropping entry {index} and those after it could lose acknowledged changes: {reasons}. Start any member that is down, and \
+         repeat the command. A release that can apply the entry loses nothing. To drop the entries regardless, add --accept-loss"
+    )]
+    MayBeApplied { index: u64, reasons: String },
     #[error(
         "{0} is a copy that a drill has used, and recovering it would stop production. Add --drill. Only if production is gone \
          for good, remove the file cairn-drill from each drive, and run `cairn restore` or `cairn recover --scan`"

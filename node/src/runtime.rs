@@ -12,14 +12,17 @@
 //! `node_process` and `server_process` are the main loops of a cluster node and of a standalone server. `find_cluster`
 //! and `member` start a cluster node, and `storage_node` is a node without metadata.
 
+pub(crate) mod abandoned;
 mod accept_loss;
 pub mod console;
 mod diverged;
 pub mod fencing;
 pub mod file_limit;
 mod find_cluster;
+pub mod halted;
 mod log_end;
 pub mod member;
+mod member_id;
 pub(crate) mod metadata_store;
 pub(crate) mod new_generation;
 pub mod node_process;
@@ -29,6 +32,7 @@ pub mod root_key;
 pub mod server_process;
 pub mod service_manager;
 mod shutdown;
+mod single_node;
 pub mod standalone;
 pub mod startup;
 pub mod startup_setup;
@@ -49,7 +53,6 @@ use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
 use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, NodeFailure};
-use cairn_oplog::RecoveryDirectives;
 use cairn_placement::StripePlacer;
 use cairn_repair::daemon::RepairDeps;
 use cairn_repair::scan::damage::DamageSet;
@@ -59,21 +62,18 @@ use cairn_repair::{
 };
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_storage_node::{DriveDir, MemberRecord};
-use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::{Admin, AdminDeps};
 use crate::backup::BackupAccess;
-use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
-use crate::drives::dev_layout::Plan;
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
 use crate::drives::log_drives::LogDrives;
 use crate::drives::replacement::DriveAdder;
-use crate::drives::topology::{self, MissingDrivePolicy, StartPolicy};
+use crate::drives::topology;
 use crate::environment::Environment;
 use crate::memory::MemoryPlan;
 use crate::memory_monitor::MemoryMonitor;
@@ -86,7 +86,6 @@ use crate::peers::view::ClusterView;
 use crate::peers::{PeerNetwork, rate_demand};
 use crate::runtime::console::ConsoleServer;
 use crate::runtime::metadata_store::MetadataStore;
-use crate::runtime::root_key::RootKeySources;
 use crate::runtime::shutdown::ShutdownTimeouts;
 
 /// How long a cluster node tries to close its sessions at shutdown.
@@ -163,90 +162,6 @@ enum DriveAddition {
 }
 
 impl NodeRuntime {
-    /// Starts the single process of `cairn dev` according to `plan`. Missing drives are declared lost.
-    pub fn start_dev<'a>(
-        env: Environment,
-        dir: &'a Path,
-        plan: &'a Plan,
-        cluster: &'a ClusterFile,
-        root_key: RootKeySources,
-        repair: RepairConfig,
-        gateway: GatewayConfig,
-    ) -> BoxFuture<'a, anyhow::Result<Self>> {
-        Box::pin(Self::open_and_start(env, dir, plan, cluster, root_key, repair, gateway))
-    }
-
-    async fn open_and_start(
-        env: Environment,
-        dir: &Path,
-        plan: &Plan,
-        cluster: &ClusterFile,
-        root_key: RootKeySources,
-        repair: RepairConfig,
-        gateway: GatewayConfig,
-    ) -> anyhow::Result<Self> {
-        let locked = LockedDrives::open_dev(&env, dir, plan, cluster)?;
-        let policy = StartPolicy {
-            bootstrapped: plan.bootstrapped,
-            missing_drives: MissingDrivePolicy::DeclareLost,
-            directives: RecoveryDirectives::default(),
-            state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
-        };
-        Self::start_standalone(env, locked, policy, root_key, repair, gateway).await
-    }
-
-    /// Starts a standalone server on locked directories.
-    pub async fn start_standalone(
-        env: Environment,
-        locked: LockedDrives,
-        policy: StartPolicy,
-        root_key: RootKeySources,
-        repair: RepairConfig,
-        gateway: GatewayConfig,
-    ) -> anyhow::Result<Self> {
-        let store = Box::pin(accept_loss::start_store(&env, &locked, &policy)).await?;
-        // No other node could set a root key. A new cluster does not inherit the key of an earlier one.
-        let saved = root_key
-            .saved
-            .clone()
-            .filter(|_| policy.bootstrapped)
-            .unwrap_or_else(|| Credentials::generate(&*env.entropy));
-        let root_key = RootKeySources { saved: Some(saved), ..root_key };
-        let credentials = root_key::resolve(&env, &store, &locked, root_key, String::new()).await?;
-        let client = store.node.client(SessionKind::Gateway).await?;
-        let changes = topology::reconcile_standalone(&client, &locked, &policy).await?;
-        topology::record_location(&client, &locked, None).await;
-        locked.mark_formed()?;
-        let log_drives = log_drives(&env, &locked, &store, &client, None);
-        let mut notices = changes.notices;
-        match store.node.read_only() {
-            Some(read_only) => notices.push(format!("serving reads only: {read_only}")),
-            None => notices.extend(log_drives.reconcile().await.err().map(|error| error.to_string())),
-        }
-        let tolerated = if policy.directives.accept_loss {
-            usize::from(locked.total())
-        } else {
-            Geometry::standard_for(usize::from(locked.total())).tolerance()
-        };
-        let tolerated = tolerated + changes.unneeded;
-        let local_drives = Arc::new(LocalDrives::open(&env, &locked, &changes.absent, tolerated).await?);
-        let drives = local_drives.stores();
-        let drive_addition = DriveAddition::Standalone;
-        let components = CoreComponents {
-            store,
-            local_drives,
-            log_drives,
-            drives,
-            peers: None,
-            drive_addition,
-            cluster_view: None,
-            client,
-            credentials,
-            notices,
-        };
-        Self::start_services(&env, &locked, components, Some(repair), gateway).await
-    }
-
     /// Starts repair, if it is configured, the admin API and the gateway.
     async fn start_services(
         env: &Environment,

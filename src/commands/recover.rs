@@ -35,6 +35,12 @@ pub struct RecoverArgs {
     /// With --scan: the history to recover, if the drives hold several [default: list them and ask]
     #[arg(long, value_name = "NUMBER", requires = "scan")]
     timeline: Option<u64>,
+    /// Continue from just before this log entry, at which the nodes have halted. It and the later entries are saved in the state directory
+    #[arg(long, value_name = "INDEX", conflicts_with = "scan")]
+    before: Option<u64>,
+    /// With --before: continue even if a member may have applied the entry, so that acknowledged changes can be lost
+    #[arg(long, requires = "before", conflicts_with = "scan")]
+    accept_loss: bool,
     /// Rehearse on copies of all drives. The result cannot be finished, and uses no other node, external backup or target
     #[arg(long)]
     drill: bool,
@@ -127,7 +133,11 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         }
     };
     let (config, env) = args.offline.load()?;
-    let source = |point| to_scan.clone().map_or(Source::Survivors, |dirs| Source::Scan { dirs, point });
+    let source = |point| match (to_scan.clone(), args.before) {
+        (Some(dirs), _) => Source::Scan { dirs, point },
+        (None, Some(index)) => Source::Before { index: LogIndex(index), accept_loss: args.accept_loss },
+        (None, None) => Source::Survivors,
+    };
     let point = point_choice(args.to, args.timeline);
     super::serve(&config.log, rebuild(&args.offline, &config, &env, source, point, args.drill))
 }
@@ -245,7 +255,7 @@ async fn rejoin(args: &OfflineArgs, config: &NodeConfig, env: &Environment) -> a
     text.field("Joins", format!("generation {}", plan.generation));
     text.line("");
     let prompt = if plan.diverged_member.is_some() {
-        text.line("This node has diverged. Its metadata is deleted at its next start, and changes that only this node has are lost.");
+        text.line("This node has diverged or halted. Its metadata is deleted at its next start, and changes that only this node has are lost.");
         text.line("Its chunks are kept. To keep its history instead of that of the others, see docs/how-to/troubleshooting.md.");
         "Delete this node's metadata?"
     } else {
@@ -283,6 +293,9 @@ fn render_plan(plan: &Plan) -> String {
         text.field(if at == 0 { "Nodes" } else { "" }, format!("{}: {}", node.name(), describe(node)));
     }
     plan.silent_voters.iter().for_each(|voter| text.field("", format!("{voter}: a voter that did not answer")));
+    for file in plan.dropped.iter().flat_map(|dropped| &dropped.files) {
+        text.field("Dropped", format!("the later entries are saved in {}", file.display()));
+    }
     if let Some(scan) = &plan.scan {
         text.field("Scan", scan.to_string());
     }

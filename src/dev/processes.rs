@@ -25,7 +25,7 @@ use cairn_node::config::console::ConsoleSettings;
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::settings::{self, Kind};
 use cairn_node::config::sources::Scope as _;
-use cairn_node::runtime::console;
+use cairn_node::runtime::{console, halted};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -55,6 +55,10 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Debug, thiserror::Error)]
+#[error("node-{0} has halted")]
+struct Halted(u16);
 
 struct NodeProcess {
     number: u16,
@@ -106,12 +110,19 @@ async fn start(dir: &Path, config: &NodeConfig, layout: &Layout) -> anyhow::Resu
     // Wait for all nodes concurrently: none is ready before there is a quorum.
     let serving = running.iter_mut().map(wait_until_ready);
     let all = futures::future::try_join_all(serving);
-    tokio::time::timeout(START_TIMEOUT, all)
-        .await
-        .context("timed out waiting for the nodes to start; see their messages above")??;
-    let status = wait_for_voters(dir).await?;
-    let console = console_lines(layout, &config.console).await;
-    output::println(banner(dir, layout, &read_nodes(dir)?, &status, console));
+    let started = tokio::time::timeout(START_TIMEOUT, all).await;
+    match started.context("timed out waiting for the nodes to start; see their messages above")? {
+        // A recovery needs the other nodes.
+        Err(error) if error.is::<Halted>() => {
+            output::println(format_args!("{error}; the processes are listed in {}", nodes_path(dir).display()))
+        }
+        Err(error) => return Err(error),
+        Ok(_) => {
+            let status = wait_for_voters(dir).await?;
+            let console = console_lines(layout, &config.console).await;
+            output::println(banner(dir, layout, &read_nodes(dir)?, &status, console));
+        }
+    }
     let exits = Exits::new();
     for node in running {
         exits.push(Box::pin(forward_output(node)));
@@ -151,6 +162,7 @@ fn spawn(spec: &NodeSpec, layout: &Layout, config: &NodeConfig) -> anyhow::Resul
 /// Waits for the line that a node prints when it is ready.
 async fn wait_until_ready(node: &mut NodeProcess) -> anyhow::Result<()> {
     match node.lines.next_line().await {
+        Ok(Some(line)) if line.ends_with(halted::ANNOUNCEMENT) => Err(Halted(node.number).into()),
         Ok(Some(_)) => Ok(()),
         Ok(None) | Err(_) => {
             let status = node.child.wait().await?;

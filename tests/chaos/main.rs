@@ -15,6 +15,7 @@ mod divergence;
 mod draining;
 mod formation;
 mod full;
+mod halted;
 mod history;
 mod key_files;
 mod kill;

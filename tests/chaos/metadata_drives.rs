@@ -47,7 +47,7 @@ impl Machine {
 /// Without the marker of a clean shutdown, which every data drive has.
 fn files(dir: &Path) -> usize {
     let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
-    names.filter(|name| !name.to_string_lossy().starts_with("closed-")).count()
+    names.filter(|name| !["closed-", "applied-"].iter().any(|kind| name.to_string_lossy().starts_with(kind))).count()
 }
 
 fn status(server: &Server) -> Value {

@@ -47,7 +47,8 @@ pub fn recent_panics() -> Vec<TaskPanic> {
     panics.values().filter(|(time, _)| time.elapsed() < REPORTED_FOR).map(|(_, panic)| panic.clone()).collect()
 }
 
-fn message_of(panic: &(dyn Any + Send)) -> &str {
+/// The start of a panic's message.
+pub fn message_of(panic: &(dyn Any + Send)) -> &str {
     let formatted = panic.downcast_ref::<String>().map(String::as_str);
     let message = formatted.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
     &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)]

@@ -1,6 +1,7 @@
 //! Evaluates a batch without side effects: computes the changed rows and the outcomes from the entry and the rows at
 //! the preceding index.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_lsm::{LsmStore, View};
 use cairn_state_machine::{ApplyError, Batch, Operation, Outcome, RowError, apply};
+use futures::FutureExt as _;
 
 use crate::apply::prefetch::EntryRows;
 use crate::apply::state::{Applied, Effect, HashLink};
@@ -45,10 +47,11 @@ pub(crate) struct Evaluator {
 }
 
 impl Evaluator {
-    /// Evaluates an encoded batch against the rows at the preceding index, if it needs no read from a device. Any error is left
+    /// Evaluates an encoded batch against the rows at the preceding index, if it needs no read from a device. Any error or panic is left
     /// for [`Self::evaluate`], because it stops the node only once the entry is committed.
     pub(crate) fn evaluate_from_memory(&self, rows: View, index: LogIndex, bytes: &[u8]) -> Option<Evaluation> {
-        self.attempt(&EntryRows::new(rows), index, &self.decode(index, bytes).ok()?).ok()?.ok()
+        let attempt = || self.attempt(&EntryRows::new(rows), index, &self.decode(index, bytes).ok()?).ok()?.ok();
+        catch_unwind(AssertUnwindSafe(attempt)).ok()?
     }
 
     /// Evaluates the next entry. If that needs a device, the `committed` entries after it are prefetched as well, unless they
@@ -61,23 +64,9 @@ impl Evaluator {
         prefetched: &mut LogIndex,
     ) -> Result<Evaluation, NodeFailure> {
         let (batch, mut rows) = (self.decode(index, bytes)?, EntryRows::new(self.rows.view()));
-        let mut evaluation = match self.attempt(&rows, index, &batch)? {
-            Ok(evaluation) => return Ok(evaluation),
-            busy => busy,
-        };
-        let mut following = if index < *prefetched { Vec::new() } else { self.decode_after(index, committed) };
-        *prefetched = following.last().map_or(*prefetched, |(last, _)| *last);
-        for _ in 0..PREFETCH_ROUNDS_MAX {
-            // These rows are too old for the following entries, but they lead to nearly the same reads.
-            following.retain(|(index, batch)| matches!(self.attempt(&rows, *index, batch), Ok(Err(_))));
-            if !rows.fetch_missed(self.config.blocking).await {
-                break;
-            }
-            if evaluation.is_err() {
-                evaluation = self.attempt(&rows, index, &batch)?;
-            }
-        }
-        if let Ok(evaluation) = evaluation {
+        // A panic here may come from a later entry or from incomplete rows. If this entry causes it, it recurs below.
+        let prefetching = AssertUnwindSafe(self.prefetch(&mut rows, index, &batch, committed, prefetched));
+        if let Some(evaluation) = prefetching.catch_unwind().await.unwrap_or(Ok(None))? {
             return Ok(evaluation);
         }
         rows.allow_waiting();
@@ -89,6 +78,34 @@ impl Evaluator {
             }
             tokio::time::sleep(STALLED_RETRY_INTERVAL).await;
         }
+    }
+
+    /// Returns the evaluation, unless the entry still needs a device after the last round.
+    async fn prefetch(
+        &self,
+        rows: &mut EntryRows,
+        index: LogIndex,
+        batch: &Batch,
+        committed: &[(LogIndex, Bytes)],
+        prefetched: &mut LogIndex,
+    ) -> Result<Option<Evaluation>, NodeFailure> {
+        let mut evaluation = match self.attempt(rows, index, batch)? {
+            Ok(evaluation) => return Ok(Some(evaluation)),
+            busy => busy,
+        };
+        let mut following = if index < *prefetched { Vec::new() } else { self.decode_after(index, committed) };
+        *prefetched = following.last().map_or(*prefetched, |(last, _)| *last);
+        for _ in 0..PREFETCH_ROUNDS_MAX {
+            // These rows are too old for the following entries, but they lead to nearly the same reads.
+            following.retain(|(index, batch)| matches!(self.attempt(rows, *index, batch), Ok(Err(_))));
+            if !rows.fetch_missed(self.config.blocking).await {
+                break;
+            }
+            if evaluation.is_err() {
+                evaluation = self.attempt(rows, index, batch)?;
+            }
+        }
+        Ok(evaluation.ok())
     }
 
     fn decode(&self, index: LogIndex, bytes: &[u8]) -> Result<Batch, NodeFailure> {
@@ -117,6 +134,11 @@ impl Evaluator {
         index: LogIndex,
         batch: &Batch,
     ) -> Result<Result<Evaluation, RowError>, NodeFailure> {
+        if let Some(key) = &self.config.panic_on_key {
+            let mut operations = batch.proposals.iter().flat_map(|proposal| &proposal.operations);
+            let writes_key = operations.any(|it| it.unguarded().describe().key.is_some_and(|it| it.as_str() == key));
+            assert!(!writes_key, "injected fault");
+        }
         let applied = match apply(rows, index, batch) {
             Ok(applied) => applied,
             Err(ApplyError::Rows { source: busy @ RowError::Busy(_), .. }) => return Ok(Err(busy)),

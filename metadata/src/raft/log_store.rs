@@ -15,6 +15,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use cairn_core::LogIndex;
 use cairn_oplog::{LogRecord, OpLog, OpLogError, Recovered};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -32,6 +33,7 @@ use super::type_config::{EncodedBatch, Entry, LogId, TypeConfig, Vote};
 use super::volatile::{self, VolatileEntries};
 use crate::apply::speculate::Speculator;
 use crate::checkpoint::space::{DELAY_MAX, append_delay};
+use crate::config::MetadataConfig;
 use crate::error::NodeFailure;
 use crate::failure::FailureSignal;
 use crate::tasks::Tasks;
@@ -90,6 +92,18 @@ impl LogStore {
         let reader = LogReader { log, vote: Arc::new(Mutex::new(vote)), volatile, failure: failure.clone() };
         *hooks.guard.bounds() = LogBounds { term: vote.map_or(0, |vote| vote.term), committed, last };
         Ok(Self { reader, failure, tasks, purged, committed_unlogged: None, hooks })
+    }
+
+    /// Sets how far Raft replays the log when it starts, if that is not the saved commit position.
+    pub(super) async fn choose_replay_end(&self, config: &MetadataConfig, applied: LogIndex) -> Result<(), OpenError> {
+        let end = match &config.halted {
+            Some(panic) if panic.index.0 > applied.0 + 1 => Some(read_position(self.log(), panic.index.0 - 1).await?),
+            Some(_) => None,
+            None if config.is_standalone => self.bounds().last,
+            None => return Ok(()),
+        };
+        self.bounds().committed = end;
+        Ok(())
     }
 
     fn bounds(&self) -> MutexGuard<'_, LogBounds> {

@@ -109,7 +109,7 @@ pub fn on_working_drives(
 }
 
 /// Changes the member records and the log markers while the node runs. It does not keep a closed drive locked.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct RecordWriter {
     dirs: Vec<Weak<DriveDir>>,
     writer_mode: WriterMode,

@@ -15,6 +15,8 @@ use crate::drives::locked::LockedDrives;
 pub enum LogMarker {
     /// The log was closed cleanly. The value is its last group at that time, so the marker stays true after a restart.
     Closed,
+    /// The member had applied no entry after this log index when it wrote [`Self::Closed`]. Void once the log has grown.
+    Applied,
     /// The member has diverged. The value is a log index at which it differs.
     Diverged,
     /// An operator has allowed the node to delete the log and to rejoin.
@@ -25,6 +27,7 @@ impl LogMarker {
     fn prefix(self, member: u64) -> String {
         let kind = match self {
             Self::Closed => "closed",
+            Self::Applied => "applied",
             Self::Diverged => "diverged",
             Self::Rejoin => "rejoin",
         };

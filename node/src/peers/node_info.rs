@@ -88,6 +88,9 @@ pub struct NodeInfoResponse {
     /// The unresolved error of the last flush or scrub of its metadata.
     #[n(23)]
     pub metadata_error: Option<String>,
+    /// The log entry that it cannot apply.
+    #[n(24)]
+    pub halted_at: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -205,6 +208,7 @@ impl NodeInfoService {
             diverged: self.diverged.get().cloned(),
             diverged_nodes: metadata.as_ref().map(MetadataStatus::diverged_nodes).unwrap_or_default(),
             metadata_error: metadata.as_ref().and_then(|status| status.run_error.clone()),
+            halted_at: self.raft.node().ok().and_then(|node| Some(node.halted()?.index.0)),
             without_log: !self.has_log.load(Ordering::Acquire),
             snapshot: self.raft.incoming_snapshot(),
         };

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use cairn_core::LogIndex;
+use cairn_metadata::export::CopyStatus;
 use cairn_metadata::restore::Restored;
 use cairn_storage_node::member_record::MemberStage;
 use cairn_storage_node::{MemberRecord, RaftMember};
@@ -17,6 +18,7 @@ use crate::config::cluster_file::ClusterFile;
 use crate::config::key_files;
 use crate::drives::drill;
 use crate::peers::recovery::request_consent;
+use crate::runtime::abandoned;
 use crate::runtime::new_generation::NewGeneration;
 
 /// What a recovery knows about the cluster.
@@ -33,6 +35,12 @@ pub(super) struct Attempt {
 impl Attempt {
     fn new_generation<'a>(&self, node: &'a StoppedNode) -> NewGeneration<'a> {
         NewGeneration { env: &node.env, locked: &node.locked, number: self.generation }
+    }
+
+    /// This node's copy and those of its peers, with their names.
+    pub fn copies(&self) -> impl Iterator<Item = (String, &CopyStatus)> {
+        let local = self.local.log.copy().map(|copy| ("this node".to_owned(), copy));
+        local.into_iter().chain(self.survey.copies().map(|(_, answer, copy)| (answer.address.to_string(), copy)))
     }
 
     pub fn require_no_quorum(&self, node: &StoppedNode, survey: &Survey) -> Result<(), Refusal> {
@@ -92,6 +100,10 @@ impl Prepared {
         let membership = RaftMember { member: generation, stage: MemberStage::Member };
         let membership = node.record.is_cluster_node().then_some(membership);
         let record = MemberRecord { starts: node.record.starts, membership, ..MemberRecord::default() };
+        // A cluster node learns of a newer generation from its peers.
+        if plan.standalone && !plan.drill {
+            abandoned::mark_recovered(&node.env, &node.locked, generation);
+        }
         // The files stay after an error, because a record may have been written.
         attempt.new_generation(&node).commit(record)?;
         Ok(without_consent)

@@ -14,6 +14,7 @@ use cairn_state_machine::rows::recovery::{DRILL_PREFIX, RecoveryRow};
 use serde::Serialize;
 
 use super::commit::Attempt;
+use super::dropped::Dropped;
 use super::stopped_node::StoppedNode;
 use crate::drives::names::registered_nodes;
 use crate::peers::recovery::LogState;
@@ -46,6 +47,7 @@ pub struct Plan {
     /// The voters at the recovered index that did not answer.
     pub silent_voters: Vec<String>,
     pub scan: Option<ScanReport>,
+    pub dropped: Option<Dropped>,
     /// Files of the backup that are damaged, but not needed for this index.
     pub backup_problems: Vec<String>,
     pub warnings: Vec<String>,
@@ -122,6 +124,7 @@ pub(super) struct Findings {
     /// An external backup has the same cluster secret as this node, or has supplied it.
     pub is_secret_confirmed: bool,
     pub has_other_secret: bool,
+    pub dropped: Option<Dropped>,
     pub is_drill: bool,
 }
 
@@ -148,6 +151,7 @@ impl Findings {
             nodes: std::iter::once(local).chain(peers).collect(),
             silent_voters: silent.into_iter().map(|(id, row)| row.address.unwrap_or_else(|| id.to_string())).collect(),
             scan: self.scan.clone(),
+            dropped: self.dropped.clone(),
             backup_problems: self.backup_problems.clone(),
             warnings: Vec::new(),
             next_steps: next_steps(!node.record.is_cluster_node(), node.cluster_file.is_some()),
@@ -230,11 +234,20 @@ impl Plan {
 
 /// `recovery` is the one that began the restored history.
 fn losses(plan: &Plan, has_target: bool, recovery: Option<&RecoveryRow>) -> Vec<String> {
+    if let Some(Dropped { index, .. }) = plan.dropped.as_ref().filter(|dropped| dropped.doubts.is_empty()) {
+        return vec![format!(
+            "No member has applied entry {index}, so no acknowledged change is lost. A client that repeats its request can halt \
+             the cluster again: the first dropped entry names its access key."
+        )];
+    }
     let mut warnings = vec![format!(
         "Any change after index {} ({}) is lost: later objects are missing, deleted objects return, revoked keys and \
          permissions are valid again, and later object locks are gone.",
         plan.index, plan.time
     )];
+    if let Some(Dropped { index, doubts, .. }) = &plan.dropped {
+        warnings.push(format!("Entry {index} may have been acknowledged: {}.", doubts.join(", ")));
+    }
     for node in &plan.nodes {
         let Some(Position { index, time, .. }) = &node.position else { continue };
         // Indexes compare only within one history. A later generation has higher ones, and so may a clone.

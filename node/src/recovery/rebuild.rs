@@ -9,12 +9,14 @@ use cairn_backup::{BackupError, Catalog, Repository};
 use cairn_cluster::RemoteDrive;
 use cairn_core::{Drives, LogIndex};
 use cairn_erasure::StripeReader;
+use cairn_metadata::NodeFailure;
 use cairn_metadata::export::MetadataSource;
-use cairn_metadata::restore::{RestoreTarget, Restored};
+use cairn_metadata::restore::{RestoreError, RestoreTarget, Restored};
 use cairn_repair::FaultQueue;
 use cairn_storage_node::Drive;
 
 use super::commit::{Attempt, Prepared};
+use super::dropped::{self, Dropped};
 use super::plan::{Findings, ScanReport};
 use super::stopped_node::{LocalCopy, StoppedNode, close_copy};
 use super::survey::{Survey, Surveyor, parse_addresses, rank};
@@ -45,16 +47,20 @@ pub async fn prepare(
     } else if let Some(drive) = drill::find_marked(&*env.files, &[&options.dirs[..], to_scan].concat()) {
         return Err(Refusal::DrillDrive(drive.clone()).into());
     }
-    let mut node =
-        StoppedNode::open(env, &options, to_scan, !matches!(source, Source::Survivors)).map_err(advise_if_locked)?;
+    let is_from_backup = matches!(source, Source::Scan { .. } | Source::Backup { .. });
+    let mut node = StoppedNode::open(env, &options, to_scan, is_from_backup).map_err(advise_if_locked)?;
     let has_target = match &source {
         Source::Survivors => false,
+        Source::Before { .. } => true,
         Source::Scan { point, .. } | Source::Backup { point, .. } => point.target != RestoreTarget::Latest,
     };
     let is_external = matches!(source, Source::Backup { .. });
     let mut findings = Findings { is_drill: options.is_drill, has_target, is_external, ..Findings::default() };
     let rebuilt = match source {
         Source::Survivors => Box::pin(from_survivors(&node, &options, &mut findings, progress)).await,
+        Source::Before { index, accept_loss } => {
+            Box::pin(before_entry(&node, &options, index, accept_loss, &mut findings, progress)).await
+        }
         Source::Scan { point, .. } => Box::pin(from_scan(&node, &options, point, &mut findings, progress)).await,
         Source::Backup { open, location, point } => {
             findings.source = format!("the backup at {location}");
@@ -63,7 +69,7 @@ pub async fn prepare(
         }
     };
     let planned = async {
-        let (mut attempt, restored) = rebuilt?;
+        let (mut attempt, restored) = rebuilt.map_err(|error| advise_if_panicked(error, is_from_backup))?;
         // The rows may name nodes that nothing else did.
         let addresses = parse_addresses(&rpc::addresses(&restored.rows())?);
         attempt.surveyor.ask(&mut attempt.survey, addresses).await?;
@@ -83,6 +89,13 @@ pub async fn prepare(
             Err(error)
         }
     }
+}
+
+fn advise_if_panicked(error: anyhow::Error, is_from_backup: bool) -> anyhow::Error {
+    let Some(RestoreError::Apply(NodeFailure::Panicked(panic))) = error.downcast_ref() else { return error };
+    let index = panic.index.0;
+    let flag = if is_from_backup { format!("--to {}", index.saturating_sub(1)) } else { format!("--before {index}") };
+    anyhow::anyhow!("{panic}. Use a release that can apply it, or drop it and all later entries with `{flag}`")
 }
 
 /// Asks the peers, and refuses if there is a quorum. The generation is chosen later.
@@ -138,22 +151,65 @@ async fn from_survivors(
     let (local, store) = node.open_copy().await;
     let rebuilt = async {
         let attempt = begin(node, options, local, progress).await?;
-        from_best_copy(node, attempt, store.as_ref(), findings, progress).await
+        from_best_copy(node, attempt, store.as_ref(), None, findings, progress).await
     };
     let rebuilt = rebuilt.await;
     close_copy(store).await;
     rebuilt
 }
 
+async fn before_entry(
+    node: &StoppedNode,
+    options: &RecoveryOptions,
+    index: LogIndex,
+    accept_loss: bool,
+    findings: &mut Findings,
+    progress: Report<'_>,
+) -> anyhow::Result<(Attempt, Restored)> {
+    progress(Progress::OpeningLog);
+    let (local, store) = node.open_copy().await;
+    let rebuilt = async {
+        let attempt = begin(node, options, local, progress).await?;
+        // Without a quorum, no survivor may have learned that the entry is committed.
+        if let Some(halted) = attempt.copies().find_map(|(_, copy)| copy.halted_at) {
+            anyhow::ensure!(halted == index, Refusal::OtherEntry(halted.0));
+        }
+        let (attempt, restored) =
+            from_best_copy(node, attempt, store.as_ref(), Some(index), findings, progress).await?;
+        let doubts = dropped::doubts(&attempt, &restored.rows(), index)?;
+        anyhow::ensure!(
+            accept_loss || doubts.is_empty(),
+            Refusal::MayBeApplied { index: index.0, reasons: doubts.join(", ") }
+        );
+        let mut files = Vec::new();
+        if let Some(store) = &store {
+            files.push(dropped::save(node, node.locked.node(), &store.node.export(PAGE_BYTES), index).await?);
+        }
+        if let Some((peer, _)) = attempt.survey.best() {
+            let log = RemoteExport::open(attempt.surveyor.pool(&attempt.survey), peer).await?;
+            files.push(dropped::save(node, peer, &log, index).await?);
+        }
+        findings.dropped = Some(Dropped { index: index.0, doubts, files });
+        Ok((attempt, restored))
+    };
+    let rebuilt = rebuilt.await;
+    close_copy(store).await;
+    rebuilt
+}
+
+/// Rebuilds the rows up to the end of the best log, or up to the entry `before` this one.
 async fn from_best_copy(
     node: &StoppedNode,
     mut attempt: Attempt,
     store: Option<&MetadataStore>,
+    before: Option<LogIndex>,
     findings: &mut Findings,
     progress: Report<'_>,
 ) -> anyhow::Result<(Attempt, Restored)> {
     let local = attempt.local.log.copy().map(|copy| rank(node.record.generation, copy));
-    let remote = attempt.survey.best().filter(|(_, rank)| Some(*rank) > local);
+    // A halted copy has all earlier entries, while the checkpoint of a more advanced one may be too late.
+    let is_local_enough = before.is_some() && attempt.local.log.copy().is_some_and(|copy| copy.halted_at == before);
+    let remote = attempt.survey.best().filter(|(_, rank)| Some(*rank) > local && !is_local_enough);
     let (source, best): (Box<dyn MetadataSource>, _) = match (remote, local.zip(store), &attempt.local.log) {
         (Some((peer, rank)), ..) => {
             findings.source = format!("the log of {}", attempt.survey.answers[&peer].address);
@@ -167,11 +223,19 @@ async fn from_best_copy(
         (None, None, _) => unreachable!("a copy that is not unusable is open"),
     };
     let copy = remote.map_or(&attempt.local.log, |(peer, _)| &attempt.survey.answers[&peer].state.log).copy();
-    findings.committed_time = copy.map(|copy| copy.applied.time);
-    attempt.known = Some(best);
-    let rebuilt = rebuild(node, attempt, (&*source, RestoreTarget::Latest), LogIndex(0), progress).await;
+    findings.committed_time = copy.filter(|_| before.is_none()).map(|copy| copy.applied.time);
+    attempt.known = local.max(attempt.survey.best().map(|(_, rank)| rank));
+    let last = before.map(|index| LogIndex(index.0.saturating_sub(1)));
+    let target = last.map_or(RestoreTarget::Latest, RestoreTarget::Index);
+    let rebuilt = rebuild(node, attempt, (&*source, target), LogIndex(0), progress).await;
     let (attempt, restored) = rebuilt.with_context(|| format!("cannot copy {}", findings.source))?;
-    let (reached, (.., expected)) = (restored.point().index, best);
+    let reached = restored.point().index;
+    let expected = last.unwrap_or(best.2);
+    anyhow::ensure!(
+        last.is_none_or(|last| reached <= last),
+        "{} has a checkpoint after that entry: run the command on a node that has halted",
+        findings.source
+    );
     anyhow::ensure!(
         reached >= expected,
         "{} ends at index {reached}, not {expected}: repeat the command",

@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use serde::Serialize;
 
 use super::plan::NodeReport;
-use super::stopped_node::StoppedNode;
+use super::stopped_node::{LocalCopy, StoppedNode};
 use super::survey::{Survey, Surveyor, parse_addresses};
 use super::{RecoveryOptions, Refusal, advise_if_locked};
 use crate::drives::generation::on_working_drives;
@@ -20,7 +20,7 @@ pub struct RejoinPlan {
     pub node: NodeReport,
     /// The generation that it joins.
     pub generation: u64,
-    /// Its member id, if it has diverged within that generation. Its metadata is then deleted instead of set aside.
+    /// Its member id, if it has diverged or halted within that generation. Its metadata is then deleted instead of set aside.
     pub diverged_member: Option<u64>,
 }
 
@@ -47,16 +47,22 @@ pub async fn prepare_rejoin(env: &Environment, options: RecoveryOptions) -> anyh
     let newest = survey.answers.values().map(|answer| answer.state.generation).chain(node.record.superseded_by).max();
     let (generation, diverged_member) = match newest.filter(|newest| *newest > node.record.generation) {
         Some(newer) => (newer, None),
-        None => (node.record.generation, Some(diverged_member(&node, &surveyor, &survey).await?)),
+        None => (node.record.generation, Some(diverged_member(&node, &local, &surveyor, &survey).await?)),
     };
     let report = NodeReport::new(node.locked.node(), None, node.record.generation, &local.log);
     Ok(Rejoin { plan: RejoinPlan { node: report, generation, diverged_member }, node })
 }
 
-/// Refuses unless the node has diverged and the others can readmit it.
-async fn diverged_member(node: &StoppedNode, surveyor: &Surveyor, survey: &Survey) -> anyhow::Result<u64> {
+/// Refuses unless the node has diverged or halted, and the others can readmit it.
+async fn diverged_member(
+    node: &StoppedNode,
+    local: &LocalCopy,
+    surveyor: &Surveyor,
+    survey: &Survey,
+) -> anyhow::Result<u64> {
     let member = node.record.membership.ok_or(Refusal::NothingToRejoin)?.member;
-    if LogMarker::Diverged.read(&node.locked, member)?.is_none() {
+    let halted_at = local.log.copy().and_then(|copy| copy.halted_at);
+    if halted_at.is_none() && LogMarker::Diverged.read(&node.locked, member)?.is_none() {
         // The leader also knows members that have not stopped by themselves.
         let pool = surveyor.pool(survey);
         let infos =
@@ -66,7 +72,7 @@ async fn diverged_member(node: &StoppedNode, surveyor: &Surveyor, survey: &Surve
     }
     match survey.require_no_quorum(node.record.generation, None) {
         Err(Refusal::QuorumRunning(_)) => Ok(member),
-        _ => Err(Refusal::NoQuorumToRejoin.into()),
+        _ => Err(halted_at.map_or(Refusal::NoQuorumToRejoin, |index| Refusal::HaltedWithoutQuorum(index.0)).into()),
     }
 }
 

@@ -138,13 +138,13 @@ pub(super) fn rank(generation: u64, copy: &CopyStatus) -> (u64, u64, LogIndex) {
 
 /// Whether these copies, all of one generation, can elect a leader. The most advanced one has the latest membership.
 fn is_quorum(copies: &[&CopyStatus]) -> bool {
-    let is_present = |voter: &&u64| copies.iter().any(|copy| copy.member == **voter);
+    let is_present = |voter: &&u64| copies.iter().any(|copy| copy.member == **voter && copy.halted_at.is_none());
     let best = copies.iter().max_by_key(|copy| rank(0, copy));
     best.is_some_and(|best| best.voters.iter().all(|set| 2 * set.iter().filter(is_present).count() > set.len()))
 }
 
 impl Survey {
-    fn copies(&self) -> impl Iterator<Item = (NodeId, &Answer, &CopyStatus)> {
+    pub fn copies(&self) -> impl Iterator<Item = (NodeId, &Answer, &CopyStatus)> {
         self.answers.iter().filter_map(|(node, answer)| Some((*node, answer, answer.state.log.copy()?)))
     }
 
@@ -207,7 +207,15 @@ mod tests {
 
     fn copy(member: u64, (term, index): (u64, u64), voters: &[&[u64]]) -> CopyStatus {
         let (index, voters) = (LogIndex(index), voters.iter().map(|set| set.to_vec()).collect());
-        CopyStatus { member, term, index, applied: LogPoint { index, time: WallTime(0) }, voters }
+        CopyStatus {
+            member,
+            term,
+            index,
+            applied: LogPoint { index, time: WallTime(0) },
+            voters,
+            halted_at: None,
+            applied_max: None,
+        }
     }
 
     /// The peers have these generations and copies, and the node ids of their members.

@@ -1,9 +1,6 @@
 //! `cairn server --accept-loss`: copies what is left of a standalone server's log into a new generation, so that the indexes of the
 //! lost entries, and with them version ids, are not issued again (ADR 0100). The old log is only read.
 
-use std::io;
-use std::path::{Path, PathBuf};
-
 use cairn_core::LogIndex;
 use cairn_metadata::restore::{RestoreError, RestoreTarget};
 use cairn_oplog::{OpLogError, RecoveryDirectives};
@@ -15,6 +12,7 @@ use crate::drives::locked::LockedDrives;
 use crate::drives::topology::StartPolicy;
 use crate::environment::Environment;
 use crate::peers::recovery::PAGE_BYTES;
+use crate::runtime::abandoned;
 use crate::runtime::metadata_store::{self, MetadataStore};
 use crate::runtime::new_generation::NewGeneration;
 use crate::terminal;
@@ -26,7 +24,7 @@ pub(super) async fn start_store(
     policy: &StartPolicy,
 ) -> anyhow::Result<MetadataStore> {
     let record = generation::enter(locked)?;
-    refuse_abandoned(env, locked, record.generation)?;
+    abandoned::refuse(env, locked, record.generation)?;
     let directives = RecoveryDirectives { accept_loss: false, ..policy.directives.clone() };
     let strict = StartPolicy { directives, ..policy.clone() };
     match MetadataStore::start_standalone(env, locked, strict.clone()).await {
@@ -47,40 +45,13 @@ pub(super) async fn start_store(
     let drill = if RecoveryRow::is_drill(&restored.rows())? { DRILL_PREFIX } else { "" };
     new.write_log(restored, &format!("{drill}the log that --accept-loss kept")).await?;
     new.commit(MemberRecord::default())?;
-    if let Err(error) = mark_abandoned(env, locked, record.generation) {
-        tracing::warn!(%error, "cannot write to the state directory; never start on the missing drives without the present ones");
-    }
+    abandoned::mark(env, locked, record.generation);
     terminal::notice(format_args!(
         "any change after log index {index} is lost, and the server continues in generation {}. See what is unreadable with `cairn \
          recover status`, then run `cairn recover finish`: until then no space is freed",
         new.number
     ));
     MetadataStore::start_standalone(env, locked, strict).await
-}
-
-/// The missing drives cannot record that their generation has ended, so an empty file in the state directory does.
-fn abandoned_marker(state_dir: &Path, locked: &LockedDrives, generation: u64) -> PathBuf {
-    state_dir.join(format!("abandoned-{}-{generation}", locked.node()))
-}
-
-fn mark_abandoned(env: &Environment, locked: &LockedDrives, generation: u64) -> io::Result<()> {
-    let Some(dir) = &env.state_dir else { return Ok(()) };
-    env.files.create(&abandoned_marker(dir, locked, generation))?.sync_data()?;
-    env.files.sync_dir(dir)
-}
-
-fn refuse_abandoned(env: &Environment, locked: &LockedDrives, generation: u64) -> anyhow::Result<()> {
-    let Some(dir) = &env.state_dir else { return Ok(()) };
-    let marker = abandoned_marker(dir, locked, generation);
-    match env.files.identity(&marker) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => anyhow::bail!("cannot check {}: {error}", marker.display()),
-        Ok(_) => anyhow::bail!(
-            "the server has continued on other drives with --accept-loss. These lack the changes since then, and new writes to \
-             them would be lost when the others return. Attach the others too. To give them up instead, empty them and delete {}",
-            marker.display()
-        ),
-    }
 }
 
 fn copy_failed(error: &anyhow::Error) -> anyhow::Error {

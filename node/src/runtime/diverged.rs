@@ -6,12 +6,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use cairn_admin_api::api::node::DIVERGED_REMEDY;
+use cairn_cluster::Target;
+use cairn_metadata::{MetadataNode, NodeFailure, PeerError};
 use futures::future::join_all;
 
 use crate::drives::locked::LockedDrives;
 use crate::drives::log_markers::LogMarker;
 use crate::drives::raft_identity::RaftIdentity;
-use crate::peers::{PeerNetwork, node_info};
+use crate::peers::{PeerNetwork, node_info, recovery};
+use crate::runtime::member::RETRY_INTERVAL;
 use crate::runtime::startup::{Phase, Startup};
 use crate::terminal;
 
@@ -38,6 +41,31 @@ pub(super) async fn check_start_counter(
     identity.raise_starts(locked, highest)?;
     terminal::notice(format_args!("{ForgottenStarts}; restarting"));
     Err(ForgottenStarts.into())
+}
+
+/// Compares a removed member with the nodes that serve clients, until one has answered. Fails with [`NodeFailure::Diverged`] if any differs.
+pub(super) async fn compare_with_cluster(removed: &MetadataNode, peers: &PeerNetwork) -> anyhow::Result<()> {
+    let compare = async |address: SocketAddr| {
+        anyhow::ensure!(node_info::request(&peers.pool, address).await?.ready, "it is not ready");
+        let (node, state) = recovery::request_state(&peers.pool, Target::Address(address)).await?;
+        let Some(copy) = state.log.copy() else { anyhow::bail!("it has no log") };
+        match removed.stop_if_different(copy.member, node).await {
+            // Release 0.1.0 cannot compare.
+            Err(PeerError::Rejected(_)) if copy.applied_max.is_none() => Ok(()),
+            compared => Ok(compared?),
+        }
+    };
+    loop {
+        let answers = join_all(peers.addresses().into_iter().map(&compare)).await;
+        if let Some(cause @ NodeFailure::Diverged { .. }) = removed.status().failure {
+            return Err(cause.into());
+        }
+        if answers.iter().any(Result::is_ok) {
+            return Ok(());
+        }
+        tracing::debug!(?answers, "cannot compare this node's history with the cluster's yet");
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
 }
 
 /// Returns whether an operator has allowed the node to delete the log of this member. If the member has diverged and none has, waits

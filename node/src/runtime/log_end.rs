@@ -13,7 +13,7 @@ use cairn_storage_node::DriveDir;
 use crate::drives::locked::LockedDrives;
 use crate::environment::Environment;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct LogEnd {
     files: Arc<dyn FileSystem>,
     state_dir: Option<PathBuf>,

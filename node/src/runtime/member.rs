@@ -6,7 +6,7 @@
 //! ```
 //!
 //! No step needs a correct wall clock or decides anything about another node. A node that was removed from Raft while it
-//! was down learns that from any member, discards its log and rejoins under a new id. A node that meets a newer
+//! was down learns that from any member, discards its log unless that has diverged, and rejoins under a new id. A node that meets a newer
 //! generation starts over, and `fencing` decides whether it may join.
 
 use std::net::SocketAddr;
@@ -51,6 +51,8 @@ use crate::peers::view::LocalNode;
 use crate::peers::{MembershipProtocol, PeerNetwork, PeerOptions, drive_summaries};
 use crate::runtime::diverged;
 use crate::runtime::fencing;
+use crate::runtime::halted;
+use crate::runtime::member_id::{register, resolve_member_id, wait_for_new_id};
 use crate::runtime::metadata_store::{self, MIN_PARITY, MetadataStore, RaftMemberConfig};
 use crate::runtime::restart;
 use crate::runtime::root_key;
@@ -63,11 +65,7 @@ use crate::terminal;
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often a node that cannot read the log checks that its member id is still valid.
-const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Timeout for the membership check before Raft starts. It is short because the other nodes may need this one for their
-/// quorum; the check is repeated later.
-const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long the drives may take to open before the node joins gossip without them. A faster start is announced once,
 /// which saves a round of gossip.
@@ -241,7 +239,10 @@ impl NodeRuntime {
 
 /// Whether the drives now record something that the beginning of a start acts on.
 fn starts_over(error: &anyhow::Error) -> bool {
-    error.is::<NewerGeneration>() || error.is::<diverged::ForgottenStarts>() || metadata_store::is_divergence(error)
+    error.is::<NewerGeneration>()
+        || error.is::<diverged::ForgottenStarts>()
+        || metadata_store::is_divergence(error)
+        || metadata_store::apply_panic(error).is_some()
 }
 
 struct Joined {
@@ -403,10 +404,13 @@ async fn start_raft(
         options.startup.enter(Phase::Admission);
         identity.join(locked, recovery.unless_superseded(register(peers, &request)).await?)?;
     }
-    let mut membership =
+    let (mut membership, mut assigned) =
         recovery.unless_superseded(resolve_member_id(identity, locked, peers, &request, options.form)).await?;
     loop {
-        peers.announce_member(membership.member)?;
+        let assigned = assigned.take();
+        if assigned.is_none() {
+            peers.announce_member(membership.member)?;
+        }
         let member_config = RaftMemberConfig {
             member: membership.member,
             start_mode: match membership.stage {
@@ -417,6 +421,7 @@ async fn start_raft(
             bootstrapped: membership.stage == MemberStage::Member,
             parity: MIN_PARITY,
             peers: peers.raft_client.clone(),
+            allow_read_only: false,
             standalone: false,
             sessions: options.sessions,
             state_machine_version: options.state_machine_version,
@@ -445,10 +450,20 @@ async fn start_raft(
             }
             Err(error) => return Err(error),
         };
+        if let Some(member) = assigned {
+            membership = rejoin(options, locked, identity, peers, store, member).await?;
+            continue;
+        }
         peers.raft_server.serve(store.node.clone());
+        if let Some(panic) = store.node.halted() {
+            halted::enter(&options.startup, locked.node(), panic);
+            let newer = recovery.superseded().await;
+            stop_raft(options, peers, store).await?;
+            return Err(newer.into());
+        }
         peers.node_info.set_has_log(true);
         options.startup.enter(Phase::Quorum(Arc::new(StartingNode {
-            node: store.node.clone(),
+            store: store.clone(),
             cluster_view: cluster_view(options, peers, &store),
             drives: drives.clone(),
             local_drives: local_drives.clone(),
@@ -466,20 +481,31 @@ async fn start_raft(
                 Ok(()) => return Ok(store),
                 // The first node bootstraps the cluster next. For any other node this is an error.
                 Err(StartError::NotBootstrapped) if membership.stage == MemberStage::Founding => return Ok(store),
-                Err(StartError::Stopped(cause @ NodeFailure::Diverged { .. })) => {
+                Err(StartError::Stopped(cause @ (NodeFailure::Diverged { .. } | NodeFailure::Panicked(_)))) => {
                     stop_raft(options, peers, store).await?;
                     return Err(cause.into());
                 }
                 Err(error) => return Err(error.into()),
             },
-            member = new_id => {
-                let member = member?;
-                tracing::warn!(old = membership.member, new = member, "this node was removed from Raft while it was down; rejoining under a new member id");
-                stop_raft(options, peers, store).await?;
-                membership = identity.join(locked, member)?;
-            }
+            member = new_id => membership = rejoin(options, locked, identity, peers, store, member?).await?,
         }
     }
+}
+
+/// Replaces a member that was removed from Raft. No leader compares histories with such a member, so it asks before it deletes its log.
+async fn rejoin(
+    options: &MemberOptions,
+    locked: &LockedDrives,
+    identity: &mut RaftIdentity,
+    peers: &PeerNetwork,
+    store: MetadataStore,
+    member: u64,
+) -> anyhow::Result<RaftMember> {
+    let compared = peers.recovery.unless_superseded(diverged::compare_with_cluster(&store.node, peers)).await;
+    stop_raft(options, peers, store).await?;
+    compared?;
+    tracing::warn!(member, "this node was removed from Raft while it was down; rejoining under a new member id");
+    identity.join(locked, member)
 }
 
 async fn stop_raft(options: &MemberOptions, peers: &PeerNetwork, store: MetadataStore) -> anyhow::Result<()> {
@@ -506,86 +532,6 @@ fn unusable_log_advice(dirs: &[PathBuf]) -> String {
          unmounted, and start the voters that are down. If most voters are permanently lost, see `cairn recover --help`",
         dirs.join(", ")
     )
-}
-
-async fn resolve_member_id(
-    identity: &mut RaftIdentity,
-    locked: &LockedDrives,
-    peers: &PeerNetwork,
-    registration_request: &RegistrationRequest,
-    form: bool,
-) -> anyhow::Result<RaftMember> {
-    match identity.membership() {
-        // Formed drives without a membership are those of a former storage-only node, whose cluster exists.
-        None if form && !locked.is_formed() && locked.generation() == 0 => {
-            // Try to register first: the cluster may exist, and this node may have lost its drives. It must not
-            // bootstrap a second time.
-            match registration::request(&peers.pool, &peers.addresses(), registration_request).await {
-                Ok(member) => identity.join(locked, member),
-                // A node of a recovered cluster has refused the connection. The caller restarts.
-                Err(RegistrationError::Unavailable(_)) if peers.recovery.is_superseded() => {
-                    std::future::pending().await
-                }
-                Err(RegistrationError::Unavailable(_)) => identity.bootstrap(locked),
-                Err(error @ RegistrationError::Rejected(_)) => Err(error.into()),
-            }
-        }
-        None => {
-            let member = register(peers, registration_request).await?;
-            identity.join(locked, member)
-        }
-        Some(known) if known.stage == MemberStage::Founding => Ok(known),
-        Some(known) => {
-            let check = RegistrationRequest { member: Some(known.member), ..registration_request.clone() };
-            let addresses = peers.addresses();
-            match tokio::time::timeout(FIRST_CHECK_TIMEOUT, registration::request(&peers.pool, &addresses, &check))
-                .await
-            {
-                Ok(Ok(member)) if member == known.member => Ok(known),
-                Ok(Ok(member)) => identity.join(locked, member),
-                // If all nodes are starting at once, none can respond yet.
-                Ok(Err(RegistrationError::Unavailable(_))) | Err(_) => Ok(known),
-                Ok(Err(error @ RegistrationError::Rejected(_))) => Err(error.into()),
-            }
-        }
-    }
-}
-
-/// Retries the registration until a member decides.
-async fn register(peers: &PeerNetwork, registration_request: &RegistrationRequest) -> anyhow::Result<u64> {
-    peers.recovery.set_without_log();
-    let mut last = String::new();
-    loop {
-        match registration::request(&peers.pool, &peers.addresses(), registration_request).await {
-            Ok(member) => return Ok(member),
-            Err(RegistrationError::Unavailable(reason)) => {
-                if reason != last {
-                    tracing::info!(reason, "waiting for the cluster to admit this node");
-                    last = reason;
-                }
-            }
-            Err(error) => return Err(error.into()),
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
-}
-
-/// Completes with a new member id when the cluster reports that the current one is no longer valid.
-async fn wait_for_new_id(
-    peers: &PeerNetwork,
-    registration_request: &RegistrationRequest,
-    membership: RaftMember,
-) -> anyhow::Result<u64> {
-    let check = RegistrationRequest { member: Some(membership.member), ..registration_request.clone() };
-    loop {
-        tokio::time::sleep(MEMBERSHIP_CHECK_INTERVAL).await;
-        match registration::request(&peers.pool, &peers.addresses(), &check).await {
-            Ok(member) if member == membership.member => {}
-            Ok(member) => return Ok(member),
-            Err(RegistrationError::Unavailable(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
 }
 
 /// Waits until enough nodes have recorded their address and enough of them vote, or until the deadline.

@@ -5,16 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cairn_core::{DriveId, Geometry};
+use cairn_core::{DriveId, Geometry, LogIndex};
 use cairn_journal::WriterMode;
 use cairn_journal::files::reserve::Reserves;
 use cairn_journal::files::timeout::TimeoutFs;
 use cairn_lsm::LsmOptions;
 use cairn_metadata::{
-    BlockingMode, MetadataConfig, MetadataNode, NoPeers, NodeFailure, Peers, SessionPolicy, StartError, StartMode,
+    ApplyPanic, BlockingMode, MetadataConfig, MetadataNode, NoPeers, NodeFailure, Peers, SessionPolicy, StartError,
+    StartMode,
 };
 use cairn_oplog::{
-    GroupNumber, LogIdentity, OpLog, OpLogError, Options, RecoveryDirectives, RecoveryRejection, VoterId, copies_wanted,
+    GroupNumber, LogIdentity, OpLog, OpLogError, Options, Recovered, RecoveryDirectives, RecoveryRejection, VoterId,
+    copies_wanted,
 };
 use cairn_state_machine::STATE_MACHINE_VERSION;
 use cairn_storage_node::MemberRecord;
@@ -54,7 +56,8 @@ pub struct RaftMemberConfig {
     /// The number of local drives whose loss the log must survive.
     pub parity: u8,
     pub peers: Arc<dyn Peers>,
-    /// Whether this is a standalone server. It serves reads from a log that is complete but has no write quorum.
+    /// Whether to open a log that is complete but has no write quorum.
+    pub allow_read_only: bool,
     pub standalone: bool,
     pub sessions: SessionPolicy,
     pub state_machine_version: u8,
@@ -69,6 +72,7 @@ impl RaftMemberConfig {
             bootstrapped,
             parity: u8::try_from(Geometry::standard_for(usize::from(locked.total())).tolerance()).unwrap_or(u8::MAX),
             peers: Arc::new(NoPeers),
+            allow_read_only: true,
             standalone: true,
             sessions: SessionPolicy::default(),
             state_machine_version: STATE_MACHINE_VERSION,
@@ -76,8 +80,8 @@ impl RaftMemberConfig {
     }
 }
 
-/// The operation log and the Raft member of this process.
-#[derive(Debug)]
+/// The operation log and the Raft member of this process. Of its clones, stop only one.
+#[derive(Debug, Clone)]
 pub struct MetadataStore {
     pub identity: LogIdentity,
     pub log: OpLog,
@@ -96,11 +100,31 @@ impl MetadataStore {
     ///
     /// If `directives` accept a loss, the store is read-only: it can be copied into a new generation, and the log is complete again if
     /// its drives return.
+    ///
+    /// If an entry panics during the replay, the store is read-only and [halted](MetadataNode::halted) just before it.
     pub async fn start(
         env: &Environment,
         locked: &LockedDrives,
         member: RaftMemberConfig,
         directives: RecoveryDirectives,
+    ) -> anyhow::Result<Self> {
+        let mut halted = None;
+        loop {
+            let opened = Box::pin(Self::open(env, locked, member.clone(), directives.clone(), halted)).await;
+            // Each round replays less than the one before.
+            halted = opened.as_ref().err().and_then(apply_panic).cloned();
+            if halted.is_none() {
+                return opened;
+            }
+        }
+    }
+
+    async fn open(
+        env: &Environment,
+        locked: &LockedDrives,
+        member: RaftMemberConfig,
+        directives: RecoveryDirectives,
+        halted: Option<ApplyPanic>,
     ) -> anyhow::Result<Self> {
         let voter = VoterId(member.member);
         let identity = LogIdentity { cluster: locked.cluster(), node: locked.node(), voter };
@@ -112,18 +136,13 @@ impl MetadataStore {
         let log_end = LogEnd::new(env, locked, member.member);
         let recorded_end =
             if member.bootstrapped { log_end.read().context("cannot list the state directory")? } else { 0 };
-        let acknowledged_min = if accepts_loss {
-            0
-        } else {
-            LogMarker::Closed
-                .read(locked, member.member)?
-                .filter(|_| member.bootstrapped)
-                .unwrap_or(0)
-                .max(recorded_end)
-        };
+        let closed = LogMarker::Closed.read(locked, member.member)?;
+        let applied = LogMarker::Applied.read(locked, member.member)?;
+        let acknowledged_min =
+            if accepts_loss { 0 } else { closed.filter(|_| member.bootstrapped).unwrap_or(0).max(recorded_end) };
         let options = Options {
             acknowledged_min: GroupNumber(acknowledged_min),
-            read_only: accepts_loss,
+            read_only: accepts_loss || halted.is_some(),
             initialized: member.bootstrapped,
             copies_wanted: copies,
             directives,
@@ -148,7 +167,15 @@ impl MetadataStore {
         let reserves = Arc::new(Reserves::default());
         drives.into_iter().for_each(|drive| reserves.insert(drive.reserve));
         config.reserves = Some(reserves.clone());
-        config.allow_read_only = member.standalone;
+        config.allow_read_only = member.allow_read_only || halted.is_some();
+        config.is_standalone = member.standalone && member.bootstrapped;
+        config.halted = halted;
+        config.panic_on_key = crate::fault_injection::panic_on_key();
+        if !accepts_loss {
+            config.applied_earlier_max = applied_earlier_max(&recovered, closed, applied);
+        }
+        let applied_max = config.applied_earlier_max;
+        let is_writable = !recovered.report.read_only;
         config.version_max = member.state_machine_version;
         let rows = lsm_options(env, reserves.clone());
         config.flush.memtable_bytes = rows.sizes.memtable_bytes;
@@ -164,15 +191,12 @@ impl MetadataStore {
         {
             tracing::info!(%error, "cannot close the log after a failed start");
         }
-        Ok(Self {
-            identity,
-            log,
-            foreign,
-            reserves,
-            log_end,
-            node: started?,
-            markers: RecordWriter::new(locked, env.writer_mode),
-        })
+        let markers = RecordWriter::new(locked, env.writer_mode);
+        // Opening the log may have extended it. The replay has acknowledged nothing.
+        if is_writable && matches!(started, Err(StartError::Stopped(NodeFailure::Panicked(_)))) {
+            mark_closed(&markers, member.member, &log, applied_max).await;
+        }
+        Ok(Self { identity, log, foreign, reserves, log_end, node: started?, markers })
     }
 
     /// Starts a member of a cluster, which gives up its log if that [is unusable](is_unusable).
@@ -226,7 +250,9 @@ impl MetadataStore {
     ) -> anyhow::Result<Option<Self>> {
         let alone = RaftMemberConfig { start_mode: StartMode::Restart, ..RaftMemberConfig::standalone(locked, true) };
         let member = match record.membership {
-            Some(membership) => RaftMemberConfig { member: membership.member, parity: MIN_PARITY, ..alone },
+            Some(membership) => {
+                RaftMemberConfig { member: membership.member, parity: MIN_PARITY, standalone: false, ..alone }
+            }
             None if record.is_cluster_node() => return Ok(None),
             None => alone,
         };
@@ -274,18 +300,45 @@ impl MetadataStore {
             Err(cause @ NodeFailure::Diverged { index }) => {
                 return self.mark(LogMarker::Diverged, index).await.context(cause);
             }
+            // The log is intact, and the next start reports the panic.
+            Err(NodeFailure::Panicked(_)) => {}
             closed => closed?,
         }
         // The end of a read-only log may have too few copies to be found again.
         if self.node.read_only().is_none() {
-            let marking = self.mark(LogMarker::Closed, self.log.stats().acknowledged.0);
-            if let Err(error) =
-                tokio::time::timeout(CLOSED_MARKER_TIMEOUT, marking).await.unwrap_or_else(|elapsed| Err(elapsed.into()))
-            {
-                tracing::warn!(error = format!("{error:#}"), "cannot record the clean shutdown; it counts as a crash");
-            }
+            mark_closed(&self.markers, self.identity.voter.0, &self.log, self.node.applied_max()).await;
         }
         Ok(())
+    }
+}
+
+/// Records a clean shutdown of the log.
+async fn mark_closed(markers: &RecordWriter, member: u64, log: &OpLog, applied_max: LogIndex) {
+    let group = log.stats().acknowledged.0;
+    let marking = markers.write(move |dir| {
+        // In this order, because the second marker makes the first one valid.
+        LogMarker::Applied.raise(dir, member, applied_max.0)?;
+        LogMarker::Closed.raise(dir, member, group)
+    });
+    let marked = tokio::time::timeout(CLOSED_MARKER_TIMEOUT, marking).await;
+    if let Err(error) = marked.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        tracing::warn!(error = format!("{error:#}"), "cannot record the clean shutdown; it counts as a crash");
+    }
+}
+
+/// Applying leaves no trace in the log. After a crash, or a run of release 0.1.0, any entry may have been applied.
+fn applied_earlier_max(recovered: &Recovered, closed: Option<u64>, applied: Option<u64>) -> LogIndex {
+    let recorded = applied.filter(|_| closed == Some(recovered.report.last.0));
+    LogIndex(recorded.or(recovered.last_index).unwrap_or(0))
+}
+
+/// The panic that has caused this error, if one has.
+pub fn apply_panic(error: &anyhow::Error) -> Option<&ApplyPanic> {
+    match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(NodeFailure::Panicked(panic)), _) | (_, Some(StartError::Stopped(NodeFailure::Panicked(panic)))) => {
+            Some(panic)
+        }
+        _ => None,
     }
 }
 

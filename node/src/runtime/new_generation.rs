@@ -61,6 +61,7 @@ impl<'a> NewGeneration<'a> {
         let mut config = MetadataConfig::new(self.locked.node(), generation, directories, copies);
         let options = metadata_store::lsm_options(self.env, reserves);
         config.flush.memtable_bytes = options.sizes.memtable_bytes;
+        config.panic_on_key = crate::fault_injection::panic_on_key();
         if self.env.writer_mode == WriterMode::Task {
             config.blocking = BlockingMode::Inline;
         }

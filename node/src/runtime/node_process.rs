@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::Context;
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::{DetectorConfig, Network};
+use cairn_core::NodeId;
 use cairn_core::task::essential;
 use cairn_gateway::GatewayConfig;
 use cairn_metadata::SessionPolicy;
@@ -20,7 +21,6 @@ use futures::future::join;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio::net::unix::pipe;
-use tokio::task::JoinSet;
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
@@ -42,6 +42,7 @@ use crate::peers::{GOSSIP_INTERVAL, MembershipProtocol};
 use crate::runtime::NodeRuntime;
 use crate::runtime::console::{ConsoleListener, ConsoleServer, OtherAddresses};
 use crate::runtime::find_cluster::{self, FoundCluster};
+use crate::runtime::halted;
 use crate::runtime::member::{MemberOptions, Roles};
 use crate::runtime::not_ready;
 use crate::runtime::restart::{self, RestartPolicy};
@@ -107,16 +108,9 @@ pub async fn run(mut config: NodeConfig, args: NodeOptions) -> anyhow::Result<()
     let traces = config.otlp.start()?;
     let mut input = pin!(stdin_closed(args.exit_on_stdin_close));
     let startup = Arc::<Startup>::default();
-    // Tasks of their own, so that a liveness probe is answered while opening the drives blocks this one.
     let serve_not_ready = |s3: &Option<TcpListener>, console: &Option<ConsoleListener>| {
         let console = console.as_ref().map(|console| &console.listener);
-        let mut tasks = JoinSet::new();
-        for (listener, tls) in [(s3.as_ref(), &tls), (console, &tls), (metrics_listener.as_ref(), &None)] {
-            let Some(listener) = listener.map(restart::duplicate_listener).transpose()? else { continue };
-            let (tls, startup) = (tls.clone(), startup.clone());
-            tasks.spawn(async move { not_ready::serve_not_ready(&listener, tls, startup).await });
-        }
-        io::Result::Ok(tasks)
+        not_ready::spawn(s3.as_ref(), console, metrics_listener.as_ref(), tls.as_ref(), &startup)
     };
     let mut not_ready = serve_not_ready(&listener, &console)?;
     let (seeds, own_address, FoundCluster { file: cluster, mut is_saved, mut expected_nodes }) = tokio::select! {
@@ -158,12 +152,17 @@ pub async fn run(mut config: NodeConfig, args: NodeOptions) -> anyhow::Result<()
                 ..member_options(&config, &cluster, (s3, own_address.current().await), &seeds, &peer_secrets, &network)
             };
             let advertised = options.advertised;
-            let runtime = NodeRuntime::join(env.clone(), options, config.repair(), gateway).await?;
-            anyhow::Ok((runtime, advertised))
+            tokio::select! {
+                runtime = NodeRuntime::join(env.clone(), options, config.repair(), gateway) => anyhow::Ok((runtime?, advertised)),
+                Err(error) = announce_if_halted(&config, &startup, s3, advertised) => Err(error),
+            }
         };
         let (runtime, advertised) = tokio::select! {
             biased;
-            () = signals.received() => return Ok(()),
+            () = signals.received() => {
+                startup.close_log().await;
+                return Ok(());
+            }
             result = &mut input => return Ok(result?),
             () = keys.outdated() => return Err(OutdatedSecret.into()),
             started = Box::pin(starting) => started?,
@@ -385,20 +384,34 @@ fn announce_ready(
     (s3, advertised): (Option<SocketAddr>, SocketAddr),
     console: Option<&ConsoleListener>,
 ) -> anyhow::Result<()> {
-    let (node, endpoint) = (runtime.node(), s3.map(|address| tls::endpoint(address, config.tls.is_some())));
-    let running = RunningNode {
-        id: node.to_string(),
-        pid: std::process::id(),
-        s3: endpoint.clone().unwrap_or_default(),
-        certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
-        peer: Some(advertised),
-        metrics: None,
-    };
-    let serves = endpoint.map_or_else(|| "runs".to_owned(), |endpoint| format!("serves S3 on {endpoint}"));
+    let running = running_node(config, runtime.node(), s3, advertised);
+    let serves = if s3.is_some() { format!("serves S3 on {}", running.s3) } else { "runs".to_owned() };
     announce(config, running, Some(runtime.credentials()), &serves)?;
     let console = console.map(|console| console.banner_line(config.tls.is_some()));
     print_notices(console.into_iter().chain([runtime.memory().banner_line()]), runtime.notices());
     Ok(())
+}
+
+/// Lets commands find a node that has halted, and keeps a service manager from restarting it.
+async fn announce_if_halted(
+    config: &NodeConfig,
+    startup: &Startup,
+    s3: Option<SocketAddr>,
+    advertised: SocketAddr,
+) -> anyhow::Result<()> {
+    let node = startup.halted().await;
+    announce(config, running_node(config, node, s3, advertised), None, halted::ANNOUNCEMENT)
+}
+
+fn running_node(config: &NodeConfig, node: NodeId, s3: Option<SocketAddr>, advertised: SocketAddr) -> RunningNode {
+    RunningNode {
+        id: node.to_string(),
+        pid: std::process::id(),
+        s3: s3.map(|address| tls::endpoint(address, config.tls.is_some())).unwrap_or_default(),
+        certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
+        peer: Some(advertised),
+        metrics: None,
+    }
 }
 
 fn announce(config: &NodeConfig, running: RunningNode, key: Option<&Credentials>, serves: &str) -> anyhow::Result<()> {

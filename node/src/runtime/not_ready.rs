@@ -39,6 +39,25 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a connection may last, including a TLS handshake and a probe of the other nodes.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Serves on a node's listeners until the result is dropped. In tasks of their own, so that a liveness probe is answered while
+/// opening the drives blocks the caller.
+pub fn spawn(
+    s3: Option<&TcpListener>,
+    console: Option<&TcpListener>,
+    metrics: Option<&TcpListener>,
+    tls: Option<&Arc<Tls>>,
+    startup: &Arc<Startup>,
+) -> std::io::Result<JoinSet<Infallible>> {
+    let mut tasks = JoinSet::new();
+    for (listener, tls) in [(s3, tls), (console, tls), (metrics, None)] {
+        let Some(listener) = listener.map(super::restart::duplicate_listener).transpose()? else { continue };
+        let tls = tls.cloned();
+        let startup = startup.clone();
+        tasks.spawn(async move { serve_not_ready(&listener, tls, startup).await });
+    }
+    Ok(tasks)
+}
+
 /// Serves until dropped.
 pub async fn serve_not_ready(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
     let slots = Slots::new(CONNECTIONS_MAX);
@@ -76,7 +95,7 @@ async fn serve_connection(
         let bodiless = body.is_end_stream();
         async move {
             let diagnosis = match (health, &phase) {
-                (Some(check), _) => Some(check.respond(async { Err(phase.message().to_owned()) }).await),
+                (Some(check), _) => Some(check.respond(async { Err(phase.message().into_owned()) }).await),
                 (None, Phase::Quorum(starting_node)) if diagnostics::is_match(&head) => {
                     diagnose(starting_node, &head, bodiless).await
                 }
@@ -104,7 +123,8 @@ async fn diagnose(
     head: &request::Parts,
     bodiless: bool,
 ) -> Option<diagnostics::Response> {
-    let StartingNode { node, cluster_view, drives, local_drives, secret_cipher, clock } = starting_node;
+    let StartingNode { store, cluster_view, drives, local_drives, secret_cipher, clock } = starting_node;
+    let node = &store.node;
     let context = SignatureContext { bodiless, region: None, now: clock.wall() };
     let caller = diagnostics::authenticate(head, context, &node.local_rows(), secret_cipher);
     match caller {

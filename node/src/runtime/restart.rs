@@ -57,6 +57,8 @@ impl RestartPolicy {
             NodeFailure::Log(_) | NodeFailure::Rows { .. } => true,
             // The next start opens no log, so it cannot fail in this way again.
             NodeFailure::Diverged { .. } => return true,
+            // The next start applies the entry, or halts before it.
+            NodeFailure::Panicked(_) => return true,
             // An entry that this release cannot apply would fail again.
             NodeFailure::Entry { .. } | NodeFailure::Raft(_) => false,
         };

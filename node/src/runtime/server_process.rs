@@ -18,6 +18,7 @@ use crate::drives::topology::MissingDrivePolicy;
 use crate::drives::topology::StartPolicy;
 use crate::environment::Environment;
 use crate::runtime::NodeRuntime;
+use crate::runtime::halted::Standby;
 use crate::runtime::metadata_store;
 use crate::runtime::restart::{self, RestartPolicy, StopReason};
 use crate::runtime::root_key::{RootKeySources, WrongSecret};
@@ -94,6 +95,7 @@ pub async fn run(mut config: NodeConfig, args: ServerOptions) -> anyhow::Result<
         LockedDrives::open_server(&env, discovery, &cluster)?.with_metadata_drives(&env, &metadata_drives)
     };
     let mut locked = lock(&discovery)?;
+    let standby = Standby { node: locked.node(), tls: gateway.tls.clone(), settings: None };
     let mut restart_policy = RestartPolicy::default();
     loop {
         let policy = StartPolicy {
@@ -117,14 +119,23 @@ pub async fn run(mut config: NodeConfig, args: ServerOptions) -> anyhow::Result<
             // It was created above, and would make the next start refuse the right secret.
             std::fs::remove_file(&cluster_path).with_context(|| cluster_path.display().to_string())?;
         }
-        let runtime = started.map_err(|error| add_advice(error, &discovery))?;
+        let runtime = match started {
+            Ok(runtime) => runtime,
+            Err(error) => {
+                return standby
+                    .hold(error, &endpoints, &mut signals)
+                    .await
+                    .map_err(|error| add_advice(error, &discovery));
+            }
+        };
         let mut warnings = warnings(&runtime, &discovery);
         if config.cluster_secret.is_some() {
             warnings.push("this is a standalone server; for a cluster, add --peers".to_owned());
         }
-        let failed = match standalone::serve(runtime, &mut endpoints, &mut signals, &mut setup, "", &warnings).await? {
-            StopReason::Signal => return Ok(()),
-            StopReason::Failed(failed) => failed,
+        let failed = match standalone::serve(runtime, &mut endpoints, &mut signals, &mut setup, "", &warnings).await {
+            Ok(StopReason::Signal) => return Ok(()),
+            Ok(StopReason::Failed(failed)) => failed,
+            Err(error) => return standby.hold(error, &endpoints, &mut signals).await,
         };
         if !restart_policy.should_restart(&failed.cause) {
             return Err(failed.cause.into());

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 
 use cairn_apply::Setup;
+use cairn_core::NodeId;
 use futures::future::join;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -115,6 +116,20 @@ impl Drop for Endpoints {
     }
 }
 
+/// Writes `nodes.json`, in which commands find the server.
+pub(super) fn record(
+    state: &Path,
+    node: NodeId,
+    address: SocketAddr,
+    certificate: Option<PathBuf>,
+) -> Result<(), EndpointError> {
+    let s3 = tls::endpoint(address, certificate.is_some());
+    let entry =
+        RunningNode { id: node.to_string(), pid: std::process::id(), s3, certificate, peer: None, metrics: None };
+    ignore_disk_full(state, write_nodes(state, &[entry]))
+        .map_err(|source| EndpointError::Directory { path: nodes_path(state), source })
+}
+
 async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), EndpointError> {
     let failed = |source| EndpointError::Listen { address, source };
     let listener = TcpListener::bind(address).await.map_err(failed)?;
@@ -155,16 +170,7 @@ pub async fn serve(
     };
     let certificate = runtime.gateway().tls().map(|tls| tls.files().certificate.clone());
     let endpoint = tls::endpoint(address, certificate.is_some());
-    let entry = RunningNode {
-        id: runtime.node().to_string(),
-        pid: std::process::id(),
-        s3: endpoint.clone(),
-        certificate,
-        peer: None,
-        metrics: None,
-    };
-    ignore_disk_full(state, write_nodes(state, &[entry]))
-        .map_err(|source| EndpointError::Directory { path: nodes_path(state), source })?;
+    record(state, runtime.node(), address, certificate)?;
     // Serve only after the address is recorded: a client that gets a response may run a command next.
     let serving =
         listener.as_ref().map(restart::duplicate_listener).transpose()?.map(|listener| runtime.serve(listener));

@@ -40,6 +40,8 @@ pub struct Testbed {
     network: String,
     running: BTreeMap<String, Child>,
     grace_seconds: u32,
+    /// Variables for the nodes and commands that are started from now on.
+    pub env: Vec<(&'static str, &'static str)>,
 }
 
 impl Testbed {
@@ -53,6 +55,7 @@ impl Testbed {
             network,
             running: BTreeMap::new(),
             grace_seconds: GRACE_SECONDS,
+            env: Vec::new(),
         }
     }
 
@@ -104,7 +107,7 @@ impl Testbed {
         let mut shell = Command::new("sh");
         shell.arg("-c").arg(format!("exec 2>&1; {line}")).env("PATH", path).env("CAIRN_DIR", host_path("/etc/cairn"));
         shell.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY").current_dir(&home);
-        let output = shell.stdin(Stdio::null()).output().expect("a shell starts");
+        let output = shell.envs(self.env.clone()).stdin(Stdio::null()).output().expect("a shell starts");
         (self.documented(&String::from_utf8_lossy(&output.stdout)), output.status.code().unwrap_or(-1))
     }
 
@@ -207,7 +210,7 @@ impl Testbed {
             .stdout(Stdio::piped())
             .stderr(errors);
         command.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY");
-        command.envs([RARE_BACKUPS]).spawn().expect("the program starts")
+        command.envs([RARE_BACKUPS]).envs(self.env.clone()).spawn().expect("the program starts")
     }
 
     /// Starts the node of a machine and waits until it serves.

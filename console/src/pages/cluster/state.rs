@@ -28,6 +28,7 @@ impl State {
     const NOT_READY: Self = state("Not ready", Tone::Warning, "clock", "The node is starting or stopping.");
     const DIVERGED: Self =
         state("Diverged", Tone::Danger, "triangle-alert", "The node has other metadata than the rest.");
+    const HALTED: Self = state("Halted", Tone::Danger, "octagon-alert", "The node cannot apply a log entry.");
     const UNREACHABLE: Self = state("Unreachable", Tone::Warning, "unplug", "The node did not respond to a probe.");
     const SUSPECT: Self = state("Suspect", Tone::Warning, "circle-help", "The node's heartbeats have stopped.");
     const DEAD: Self = state("Dead", Tone::Danger, "power-off", "The node is down. Its drives are not lost yet.");
@@ -59,6 +60,7 @@ impl State {
         let is_lost = !drives.is_empty() && drives.iter().all(|drive| drive.state == DriveState::Lost);
         match node.liveness {
             _ if node.diverged.is_some() => Self::DIVERGED,
+            _ if node.halted_at.is_some() => Self::HALTED,
             Liveness::Alive => Self::ALIVE,
             Liveness::NotReady => Self::NOT_READY,
             _ if is_lost && drives.iter().all(|drive| drive.chunks == 0) => Self::REBUILT,

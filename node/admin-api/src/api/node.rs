@@ -39,6 +39,9 @@ pub struct Node {
     /// What was seen, if its metadata has diverged from the cluster's. Only the status reports this.
     #[serde(default)]
     pub diverged: Option<String>,
+    /// The log entry that it cannot apply, because that panics. Only the status reports this.
+    #[serde(default)]
+    pub halted_at: Option<u64>,
     /// Why it cannot flush its metadata, or which part of it is damaged in every copy. Only the status reports this.
     #[serde(default)]
     pub metadata_error: Option<String>,
@@ -48,6 +51,15 @@ pub struct Node {
 pub const DIVERGED_REMEDY: &str = "Stop the diverged node, run `cairn recover rejoin` with its settings, and start it. That \
     discards the writes that only this node has; if they matter, first read \"A node has diverged\" in \
     docs/how-to/troubleshooting.md";
+
+/// What to do about a node that has halted before this log entry.
+pub fn halted_remedy(index: u64) -> String {
+    format!(
+        "Report this bug. A release that can apply the entry continues by itself. To continue without the entry, stop one halted \
+         node, run `cairn recover --before {index}` with its settings, and start it. If other nodes still have a quorum, run \
+         `cairn recover rejoin` instead. See docs/how-to/troubleshooting.md"
+    )
+}
 
 /// Whether a node responds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -159,9 +171,15 @@ pub struct SetZoneRequest {
 }
 
 impl Node {
-    /// Its liveness, or `diverged`.
+    /// Its liveness, `diverged` or `halted`.
     pub fn state(&self) -> String {
-        if self.diverged.is_some() { "diverged".to_owned() } else { self.liveness.to_string() }
+        if self.diverged.is_some() {
+            "diverged".to_owned()
+        } else if self.halted_at.is_some() {
+            "halted".to_owned()
+        } else {
+            self.liveness.to_string()
+        }
     }
 
     /// Whether its liveness is `alive`.

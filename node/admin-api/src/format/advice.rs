@@ -13,8 +13,12 @@ use crate::format::{bytes, counted};
 
 /// The remedies, causes before consequences.
 pub fn remedies(status: &ClusterStatus) -> Vec<String> {
-    let mut remedies: Vec<String> =
-        status.nodes.iter().filter(|node| !node.is_alive() && node.diverged.is_none()).map(for_node).collect();
+    let mut remedies: Vec<String> = status
+        .nodes
+        .iter()
+        .filter(|node| !node.is_alive() && node.diverged.is_none() && node.halted_at.is_none())
+        .map(for_node)
+        .collect();
     let verdict = status.verdict();
     remedies.extend(verdict.findings.iter().filter(|it| !it.level.is_healthy()).filter_map(|it| it.remedy.clone()));
     remedies.extend(for_lost_metadata_drives(status));

@@ -108,6 +108,7 @@ fn node(
         drives: 0,
         metadata: None,
         diverged: None,
+        halted_at: None,
         metadata_error: None,
     }
 }

@@ -33,6 +33,8 @@ pub enum ProbeError {
     NoLog,
     #[error("it has diverged: {0}")]
     Diverged(String),
+    #[error("it has halted, because applying log entry {0} panicked")]
+    Halted(u64),
     #[error("it runs as a storage-only node, which does not vote: start it with its previous roles")]
     StorageOnly,
 }
@@ -87,11 +89,12 @@ impl Probes {
         differing.chain(stopped).map(|(node, seen)| (node.to_string(), seen)).collect()
     }
 
-    /// Records which nodes have diverged, and which have an error in their metadata store.
+    /// Records which nodes have diverged or halted, and which have an error in their metadata store.
     pub fn record_divergence(&self, local: &MetadataStatus, nodes: &mut [Node]) {
         let mut diverged = self.diverged(local);
         for node in nodes {
             node.diverged = diverged.remove(&node.id);
+            node.halted_at = self.get(node).and_then(|probe| probe.as_ref().ok()?.halted_at);
             let remote = || self.get(node)?.as_ref().ok()?.metadata_error.clone();
             node.metadata_error = if node.member == Some(local.voter) { local.run_error.clone() } else { remote() };
         }
@@ -102,6 +105,7 @@ impl Probes {
         match self.get(node)? {
             Ok(_) if node.storage_only => Some(ProbeError::StorageOnly),
             Ok(NodeInfoResponse { diverged: Some(seen), .. }) => Some(ProbeError::Diverged(seen.clone())),
+            Ok(NodeInfoResponse { halted_at: Some(index), .. }) => Some(ProbeError::Halted(*index)),
             Ok(response) => response.without_log.then_some(ProbeError::NoLog),
             Err(error) => Some(error.clone()),
         }

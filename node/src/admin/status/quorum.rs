@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_admin_api::api::node::{DIVERGED_REMEDY, Liveness, Node};
+use cairn_admin_api::api::node::{DIVERGED_REMEDY, Liveness, Node, halted_remedy};
 use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
 use cairn_admin_api::api::raft::{RaftRole, RaftStatus};
 use cairn_admin_api::api::status::ClusterStatus;
@@ -121,7 +121,10 @@ impl LocalState<'_> {
         let without_log = down.iter().filter(|(_, error)| *error == ProbeError::NoLog);
         let mut advice: Vec<String> = without_log.map(|(node, _)| check_drives(node)).collect();
         advice.extend(nodes.iter().any(|node| node.diverged.is_some()).then(|| format!("{DIVERGED_REMEDY}.")));
-        advice.extend(remedies(&quorum, down.iter().any(|(_, error)| is_wiped(error))));
+        advice.extend(nodes.iter().find_map(|node| node.halted_at).map(|index| halted_remedy(index) + "."));
+        if down.is_empty() || down.iter().any(|(node, _)| node.halted_at.is_none()) {
+            advice.extend(remedies(&quorum, down.iter().any(|(_, error)| is_wiped(error))));
+        }
         Ok(NoQuorumReport {
             code: ErrorCode::NoQuorum,
             message: format!("no quorum: {}{list}; run `cairn status`", quorum.summary()),

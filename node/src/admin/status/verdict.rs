@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_admin_api::api::drive::{Drive, DriveState};
-use cairn_admin_api::api::node::DIVERGED_REMEDY;
+use cairn_admin_api::api::node::{DIVERGED_REMEDY, halted_remedy};
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUnreadable, Safe, Unknown, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
@@ -168,6 +168,11 @@ fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
                 message,
                 format!("{DIVERGED_REMEDY}."),
             );
+            continue;
+        }
+        if let Some(index) = node.halted_at {
+            let message = format!("node {name} has halted, because applying log entry {index} panicked");
+            findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, halted_remedy(index) + ".");
             continue;
         }
         if let Some(error) = &node.metadata_error {

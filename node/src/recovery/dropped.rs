@@ -1,0 +1,94 @@
+//! The entries that `cairn recover --before` drops: whether one may have been acknowledged, and the files that keep them (ADR 0105).
+
+use std::fs::{self, OpenOptions};
+use std::io::{BufWriter, Write as _};
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use cairn_core::{LogIndex, NodeId};
+use cairn_metadata::export::{MetadataSource, describe_operations};
+use cairn_state_machine::rows::topology::VoterRow;
+use cairn_state_machine::{Row, RowError, RowSource, Table};
+use serde::Serialize;
+
+use super::commit::Attempt;
+use super::stopped_node::StoppedNode;
+use crate::config::key_files;
+use crate::drives::names::registered_nodes;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Dropped {
+    /// The first entry that is dropped.
+    pub index: u64,
+    /// Why it may have been acknowledged. Empty if no member has applied it.
+    pub doubts: Vec<String>,
+    pub files: Vec<PathBuf>,
+}
+
+/// A change is acknowledged only after a member has applied it. `rows` are those before the entry; a member that they lack can
+/// have joined only after another has applied the entry.
+pub(super) fn doubts(attempt: &Attempt, rows: &impl RowSource, index: LogIndex) -> Result<Vec<String>, RowError> {
+    let mut doubts = Vec::new();
+    for (name, copy) in attempt.copies() {
+        if copy.applied_max.is_none_or(|applied| applied >= index) {
+            doubts.push(format!("{name} may have applied it"));
+        }
+    }
+    let nodes = registered_nodes(rows)?;
+    VoterRow::scan(rows, &[Table::Voter as u8], |member, row| {
+        if attempt.copies().all(|(_, copy)| copy.member != member) {
+            let node = nodes.iter().find(|(id, node)| row.node == Some(*id) || node.voter == Some(member));
+            let name = node.and_then(|(_, node)| node.address.clone()).unwrap_or_else(|| format!("member {member}"));
+            doubts.push(format!("{name} is down or has lost its log"));
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(doubts)
+}
+
+/// Saves the log of `owner` from `index` on in the state directory, where it outlasts `cairn recover finish`.
+pub(super) async fn save(
+    node: &StoppedNode,
+    owner: NodeId,
+    log: &dyn MetadataSource,
+    index: LogIndex,
+) -> anyhow::Result<PathBuf> {
+    let dir = node.env.state_dir.as_ref().context("there is no state directory for the dropped entries")?;
+    let path = dir.join(format!("dropped-{}-{owner}.jsonl", index.0));
+    // A node that has applied the entry may have purged it.
+    let first = match log.entries(index).await {
+        Err(error) if index < log.base().next => {
+            tracing::warn!(%error, %owner, "saving the log of a node only from its last checkpoint on");
+            log.base().next
+        }
+        _ => index,
+    };
+    let written = write(&path, log, first).await;
+    written.with_context(|| format!("cannot save the dropped entries in {}; check --state", path.display()))?;
+    Ok(path)
+}
+
+async fn write(path: &Path, log: &dyn MetadataSource, mut next: LogIndex) -> anyhow::Result<()> {
+    let temporary = path.with_extension("new");
+    // Entries contain the data of small objects, so the file gets the mode of a key file.
+    key_files::write_temporary(&temporary, &[])?;
+    let mut file = BufWriter::new(OpenOptions::new().append(true).open(&temporary)?);
+    loop {
+        let frames = log.entries(next).await.map_err(|error| anyhow::anyhow!(error))?.frames;
+        if frames.is_empty() {
+            break;
+        }
+        for frame in frames {
+            let entry = BASE64_STANDARD.encode(frame.as_slice());
+            let line =
+                serde_json::json!({ "index": next.0, "operations": describe_operations(&frame), "entry": entry });
+            writeln!(file, "{line}")?;
+            next.0 += 1;
+        }
+    }
+    file.into_inner()?.sync_all()?;
+    fs::rename(temporary, path)?;
+    Ok(key_files::sync_parent(path)?)
+}
