@@ -43,7 +43,8 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Additional timeout per MiB of entries.
 const APPEND_TIMEOUT_PER_MIB: Duration = Duration::from_secs(1);
 
-/// A healthy stream also sends an empty request now and then. One that is stuck sends one every 10 ms.
+/// A healthy stream also sends an empty request now and then. One that is stuck sends one every 10 ms. While a member receives
+/// a snapshot, each commit causes one too; failing such a request is harmless, because openraft does not report it to the transfer.
 const STALLED_REQUESTS_MAX: u32 = 32;
 
 /// Interval at which the leader polls the progress of a snapshot transfer.
