@@ -2,6 +2,7 @@
 
 The server has a memory budget of 1 GiB, and its process id is in CAIRN_PID. Further arguments select attacks by name.
 """
+import contextlib
 import hashlib
 import json
 import os
@@ -114,6 +115,7 @@ class Attack(threading.Thread):
         self.open = {}
         self.poll = select.poll()
         self.opened = 0
+        self.invalid = {}
         self.is_established = threading.Event()
         self.is_over = threading.Event()
 
@@ -137,6 +139,10 @@ class Attack(threading.Thread):
         except BlockingIOError:
             return
         except ConnectionError:
+            with contextlib.suppress(ConnectionError):
+                response = connection.recv(4096)
+                if re.match(rb"HTTP/1.1 (4|50[01])", response) and not re.search(rb"RequestTimeout|NoSuchKey", response):
+                    self.invalid[client[0]] = response
             self.poll.unregister(connection)
             del self.open[descriptor]
             connection.close()
@@ -258,6 +264,7 @@ def main():
     assert attack.is_alive()
     attack.is_over.set()
     attack.join()
+    assert not attack.invalid, f"these attacks did not reach their pool: {attack.invalid}"
     wait_until_logged(victim, ids)
     assert peak_mib() <= 1024 * 1.1
     print("all checks passed")
