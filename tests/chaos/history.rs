@@ -190,6 +190,43 @@ async fn every_history_endpoint_needs_its_actions_on_the_bucket() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deny_statements_hold_for_forks_rewinds_and_diffs() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let owner = S3::new(server.endpoint(), server.s3().add_account("owner").await);
+    owner.make_bucket("live").await.ok();
+    owner.post_admin("history/settings", &json!({"bucket": "live", "settings": {"window_seconds": 3600}})).await;
+    owner.post_admin("history/snapshots", &json!({"bucket": "live", "name": "first"})).await;
+    let fork = |name| (endpoints::FORK_BUCKET.route, json!({"bucket": "live", "name": name}));
+    let rewind = |prefix| (endpoints::START_REWIND.route, json!({"bucket": "live", "to": "first", "prefix": prefix}));
+    let diff = (endpoints::DIFF_BUCKET.route, json!({"bucket": "live", "from": "first"}));
+    let always = json!({});
+    let tagged = json!({"StringEquals": {"s3:ExistingObjectTag/level": "secret"}});
+    let elsewhere = json!({"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}});
+    for (action, resource, condition, (route, fields), expected) in [
+        ("s3:GetObject", "live/secret/*", &always, fork("fork"), 403),
+        ("s3:GetObjectVersion", "live/*", &tagged, fork("fork"), 403),
+        ("s3:ListBucket", "live", &always, fork("fork"), 403),
+        ("s3:GetObject", "live/*", &tagged, rewind("open/"), 403),
+        ("s3:DeleteObject", "live/secret/*", &always, rewind(""), 403),
+        ("s3:PutObject", "live/secret/*", &always, rewind("secret/a"), 403),
+        ("s3:ListBucketVersions", "live", &always, diff, 403),
+        ("s3:PutObject", "live/*", &always, fork("minio"), 400),
+        ("s3:PutObject", "live/*", &always, fork("one"), 202),
+        ("s3:*", "live/*", &elsewhere, fork("two"), 202),
+        ("s3:*", "live/secret/*", &always, rewind("open/"), 202),
+    ] {
+        let resource = format!("arn:aws:s3:::{resource}");
+        let deny =
+            json!({"Effect": "Deny", "Principal": "*", "Action": action, "Resource": resource, "Condition": condition});
+        owner.request("PUT", "/live", "policy=", &[], json!({"Statement": deny}).to_string().into()).await.ok();
+        let (status, body) = call(&owner, route, fields).await;
+        assert_eq!(status, expected, "{} under {deny}: {body}", route.name);
+    }
+    cli(&server, "bucket fork live by-root");
+}
+
 fn original(number: usize) -> Bytes {
     let mut bytes = vec![0; [0, 100, 48 << 10, 3 << 20][number % 4]];
     blake3::Hasher::new().update(&number.to_be_bytes()).finalize_xof().fill(&mut bytes);
