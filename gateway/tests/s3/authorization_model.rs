@@ -1,5 +1,6 @@
 //! Random callers, policies, ACLs and requests, compared with an independent reference evaluator. See docs/testing.md.
 
+mod aliases;
 mod generate;
 mod reference;
 mod run;
