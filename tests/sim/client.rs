@@ -73,7 +73,8 @@ impl Client {
     pub async fn request(&self, request: MixRequest<'_>) -> (u16, http::HeaderMap, Bytes) {
         let MixRequest { method, path, query, headers, body, key } = request;
         let host = "127.0.0.1:9000";
-        let to_sign = Request { method, host, path, query, body: body.is_empty().then_some(&[]) };
+        let signs_body = body.is_empty() || path.starts_with("/.cairn/");
+        let to_sign = Request { method, host, path, query, body: signs_body.then_some(&body[..]) };
         // Signatures are validated against the real wall clock. They are not stored, so the run stays deterministic.
         let (key, now) = (key.unwrap_or(&self.credentials), SystemClock::start().wall());
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();

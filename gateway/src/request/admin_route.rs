@@ -1,4 +1,4 @@
-//! Routes `/.cairn/v1/...` to the admin API. Requests are signed like S3 requests, and each endpoint requires an action.
+//! Routes `/.cairn/v1/...` to the admin API. Requests need a [`signature`] for this API, and each endpoint requires an action.
 //!
 //! This shadows no S3 path: a bucket name cannot begin with a dot, and virtual-hosted requests never match. The node
 //! supplies the implementation as an [`AdminApi`].
@@ -6,6 +6,7 @@
 //! MinIO's admin API takes the same route. Its paths do shadow some keys of a bucket named `minio` (ADR 0071).
 
 pub mod diagnostics;
+pub mod signature;
 
 use std::sync::Arc;
 

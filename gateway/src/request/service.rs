@@ -304,10 +304,15 @@ impl Service {
             monitor.set_operation(metrics::ADMINISTRATION);
             return response.map(Body::from);
         }
+        if let Err(error) = admin_route::signature::check(&self.hosts, &head, monitor.has_ended()) {
+            monitor.set_operation(metrics::ADMINISTRATION);
+            return response::from_error(error);
+        }
         if let Some(token) = SessionToken::from_request(&head) {
             head.extensions.insert(token);
         }
         if diagnostics::is_match(&head)
+            && admin_route::is_match(&self.hosts, &head.uri, &head.headers)
             && let Some(response) = Box::pin(diagnostics::serve(self, &head, monitor)).await
         {
             return response;

@@ -446,8 +446,7 @@ async fn admin_request_fails_if_its_key_is_replaced_during_the_body() {
         change.await;
         Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"{}")))
     });
-    let request =
-        server.http.request("POST", "/.cairn/v1/users").header("content-length", "2").payload_hash("UNSIGNED-PAYLOAD");
+    let request = server.http.request("POST", "/.cairn/v1/users").header("content-length", "2").body("{}");
     let response = server.gateway.handle(request.signed().0.body(StreamBody::new(Box::pin(late))).unwrap()).await;
     assert_eq!(response.status(), 403);
 }

@@ -49,7 +49,7 @@ pub enum LocalCaller {
     Root,
     /// The key is unknown or is not a root key, or the signature is wrong.
     Rejected,
-    /// The request is unsigned, or signed in a way that only the normal path verifies.
+    /// The request is unsigned or presigned, or signed in a way that only the normal path verifies.
     Unverified,
 }
 
@@ -64,6 +64,9 @@ pub fn authenticate(
     rows: &impl RowSource,
     cipher: &SecretCipher,
 ) -> LocalCaller {
+    if !head.headers.contains_key(header::AUTHORIZATION) {
+        return LocalCaller::Unverified;
+    }
     let Ok(pairs) = query_string::pairs(head.uri.query().unwrap_or_default()) else { return LocalCaller::Unverified };
     let Some(signature) = SigV4Signature::from_request(head, &pairs, context) else { return LocalCaller::Unverified };
     if signature.access_key.is_empty() || signature.access_key.len() > ACCESS_KEY_ID_BYTES_MAX {

@@ -40,11 +40,12 @@ async fn every_kind_of_request_body_has_a_minimum_rate() {
         http.request("PUT", "/open/k"),
         http.request("PUT", "/open?tagging"),
         http.request("POST", "/open/k?uploadId=1"),
-        http.request("POST", "/.cairn/v1/anything"),
         http.request("POST", "/open").header("content-type", "multipart/form-data; boundary=b").anonymous(),
     ];
-    let dripping = requests.map(async |request| {
-        let stream = hostile::send(&server, 0, &hostile::head(request, 50_000)).await;
+    let admin = hostile::signed_head(http.request("POST", "/.cairn/v1/anything").body(vec![0; 50_000]), 50_000);
+    let heads = requests.into_iter().map(|request| hostile::head(request, 50_000)).chain([admin]);
+    let dripping = heads.map(async |head| {
+        let stream = hostile::send(&server, 0, &head).await;
         hostile::drip(stream, TIMEOUT / 10).await
     });
     for response in within("the bodies time out", join_all(dripping)).await {
