@@ -9,6 +9,7 @@
 pub mod account_access;
 pub mod authorized_write;
 pub mod bucket_access;
+pub mod bulk;
 pub mod decision;
 pub mod explain;
 pub mod log_delivery;

@@ -24,6 +24,7 @@ mod moment;
 mod objects;
 mod parts;
 mod profiles;
+mod removed;
 mod stored;
 mod uploads;
 mod versions;
@@ -45,6 +46,7 @@ pub use moment::{InvalidMoment, Moment, MomentError, history_has_work, resolve_m
 pub use objects::{newest, version};
 pub use parts::{ObjectPart, ObjectParts, parts};
 pub use profiles::profiles;
+pub use removed::last_row;
 pub use stored::{StoredAs, StoredVersion, VERSION_TABLES, version_table_of};
 pub use uploads::{
     MIGRATION_INITIATOR, UploadsEntry, UploadsPage, UploadsRequest, UploadsStart, list_client_uploads, list_uploads,

@@ -179,6 +179,14 @@ async fn every_history_endpoint_needs_its_actions_on_the_bucket() {
     let (_, error) = call(&stranger, endpoints::GET_HISTORY.route, json!({"bucket": "live"})).await;
     assert_eq!(error["message"], "access denied");
 
+    // A fork reads every key, so a `Deny` in an identity policy applies to it unless it exempts all of them.
+    for (exempt, status) in [("live/open/*", 403), ("live/", 403), ("li*", 202)] {
+        let deny = json!({"Effect": "Deny", "Action": "s3:GetObject", "NotResource": format!("arn:aws:s3:::{exempt}")});
+        set_policy(json!([statement("Allow", "*", "*"), deny])).await;
+        let fields = json!({"bucket": "live", "name": "second"});
+        assert_eq!(call(&user, endpoints::FORK_BUCKET.route, fields).await.0, status, "{exempt}");
+    }
+
     // A diff reveals keys, so it obeys the bucket policy as a listing does.
     set_policy(statement("Allow", "*", "*")).await;
     let mut deny = statement("Deny", "s3:ListBucket", "live");

@@ -149,17 +149,18 @@ fn mc_shows_health_sets_quotas_and_explains_unsupported_commands() {
     let root = fixture.key("admin");
     root.ok("ready s");
     root.ok("ready s --cluster-read");
-    root.ok("mb s/minio");
-    root.ok("cp file s/minio/admin/file");
+    root.fails("mb s/minio", "reserved");
+    root.ok("mb s/photos");
+    root.ok("cp file s/photos/first");
     let info = &root.json("admin info s")["info"];
     assert_eq!((&info["objects"]["count"], &info["servers"][0]["state"]), (&json!(1), &json!("online")));
     assert!(root.ok("admin info s").contains("0 drives offline"));
 
-    root.ok("quota set s/minio --size 10");
-    assert_eq!(root.json("quota info s/minio")["quota"], 10);
-    root.fails("cp file s/minio/second", "quota");
-    root.ok("quota clear s/minio");
-    root.ok("cp file s/minio/second");
+    root.ok("quota set s/photos --size 10");
+    assert_eq!(root.json("quota info s/photos")["quota"], 10);
+    root.fails("cp file s/photos/second", "quota");
+    root.ok("quota clear s/photos");
+    root.ok("cp file s/photos/second");
 
     root.fails("admin trace s", "use `cairn trace`");
     root.fails("admin heal s", "use `cairn repair`");

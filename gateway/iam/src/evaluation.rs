@@ -259,6 +259,37 @@ impl Principal {
         }
     }
 
+    /// A `Deny` statement, in its own policies or in that of the bucket, that may apply to an ARN that starts with the request's resource.
+    pub fn find_deny_below(&self, request: &Request<'_>, bucket_policy: Option<&Policy>) -> Option<Reason> {
+        let context = Context(self, request);
+        let action = request.action.to_ascii_lowercase();
+        let find = |name: &str, policy: &Policy, caller, context: &dyn ConditionContext, steps: &mut StepBudget| {
+            let found = policy.find_deny_below(caller, &Request { action: &action, context, ..*request }, steps);
+            let reason = found.map(|statement| Reason::Statement { policy: name.into(), statement, allows: false });
+            if steps.is_exhausted() { Some(Reason::TooComplex) } else { reason }
+        };
+        let caller = Caller::Principal(self);
+        bucket_policy
+            .and_then(|policy| find("the bucket policy", policy, caller, &context, &mut policy.budget()))
+            .or_else(|| {
+                let it = self.0.as_ref()?;
+                let mut steps = StepBudget::new(it.meter);
+                let mut find_in = |policies: &[NamedPolicy], context: &dyn ConditionContext| {
+                    policies
+                        .iter()
+                        .find_map(|named| find(&named.name, &named.policy, Caller::Holder, context, &mut steps))
+                };
+                find_in(&it.policies, &context).or_else(|| {
+                    it.session_policies.iter().zip(&it.session()?.policies).find_map(|(policies, source)| match source
+                        .inherited
+                    {
+                        true => find_in(policies, &Inherited(self, &context)),
+                        false => find_in(policies, &context),
+                    })
+                })
+            })
+    }
+
     /// Whether its identity policies allow `action` on some resource under some condition.
     pub fn may_allow(&self, action: &str) -> bool {
         let Some(it) = &self.0 else { return false };

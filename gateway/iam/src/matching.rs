@@ -103,11 +103,33 @@ pub(crate) fn escaped_match(pattern: &[u8], text: &str, steps: &mut StepBudget) 
     false
 }
 
+/// False only if an [escaped](escape) pattern matches no text that starts with `prefix`.
+pub(crate) fn may_match_below(pattern: &[u8], prefix: &str) -> bool {
+    for (expected, found) in pattern.iter().zip(prefix.bytes()) {
+        match expected {
+            b'*' => return true,
+            b'?' if !found.is_ascii() => return true,
+            b'?' => {}
+            literal if unescape(*literal) == found => {}
+            _ => return false,
+        }
+    }
+    pattern.len() >= prefix.len()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    proptest! {
+        #[test]
+        fn no_prefix_of_a_match_is_ruled_out(pattern in "[aé*?]{0,4}", prefix in "[aé]{0,3}", rest in "[aé]{0,2}") {
+            let matches = wildcard_match(&pattern, &format!("{prefix}{rest}"), &mut StepBudget::new(|_| {}));
+            prop_assert!(!matches || may_match_below(pattern.as_bytes(), &prefix));
+        }
+    }
 
     fn reference_match(pattern: &[char], text: &[char]) -> bool {
         match pattern {

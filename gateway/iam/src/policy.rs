@@ -26,7 +26,7 @@ use self::principals::Named;
 pub use self::principals::{Caller, Grant};
 use crate::condition_keys;
 use crate::evaluation::Request;
-use crate::matching::{CostMeter, StepBudget, escaped_match, wildcard_match};
+use crate::matching::{CostMeter, StepBudget, escaped_match, may_match_below, wildcard_match};
 
 /// The maximum size of a policy document, as for bucket policies in S3.
 pub const POLICY_BYTES_MAX: usize = 20 * 1024;
@@ -252,6 +252,21 @@ impl Statement {
             && self.conditions.iter().all(|condition| condition.evaluate(request.context, steps).unwrap_or(if_unknown))
     }
 
+    /// Whether the resources may include an ARN that starts with the request's resource.
+    fn may_match_below(&self, request: &Request<'_>, steps: &mut StepBudget) -> bool {
+        let Some(Element { values, inverted }) = &self.resources else { return true };
+        let is_listed = values.iter().any(|pattern| match pattern.expand(request.context, steps) {
+            // `NotResource` exempts the prefix only if one pattern covers all of it.
+            Ok(Some(pattern)) if *inverted => {
+                pattern.ends_with(b"*") && escaped_match(&pattern, request.resource, steps)
+            }
+            Ok(Some(pattern)) => may_match_below(&pattern, request.resource),
+            Ok(None) => false,
+            Err(pattern::Unknown) => !inverted,
+        });
+        is_listed != *inverted
+    }
+
     fn condition_keys(&self) -> impl Iterator<Item = &str> {
         let resources = self.resources.iter().flat_map(|resources| &resources.values);
         resources.flat_map(Pattern::keys).chain(self.conditions.iter().flat_map(Condition::keys))
@@ -321,6 +336,24 @@ impl Policy {
             }
         }
         allowed.map_or(Effect::NoMatch, |(index, grant)| Effect::Allow(id(index), grant))
+    }
+
+    /// The first `Deny` statement that may apply to an ARN that starts with the request's resource. The action must be in lower case.
+    /// The result is valid only if `steps` is not exhausted.
+    pub(crate) fn find_deny_below(
+        &self,
+        caller: Caller<'_>,
+        request: &Request<'_>,
+        steps: &mut StepBudget,
+    ) -> Option<StatementId> {
+        let index = self.statements.iter().position(|statement| {
+            !statement.allows
+                && statement.grant(caller).is_some()
+                && statement.matches_action(request.action, steps)
+                && statement.may_match_below(request, steps)
+                && statement.conditions.iter().all(|it| it.evaluate(request.context, steps).unwrap_or(true))
+        })?;
+        Some(StatementId { number: index + 1, sid: self.statements[index].sid.clone() })
     }
 
     /// Whether some statement allows `action` to `caller`, ignoring resources and conditions.

@@ -14,7 +14,7 @@ use http::{HeaderMap, Uri};
 
 use crate::authz::bucket_access::AccessConfigCache;
 use crate::authz::decision::Decision;
-use crate::authz::read_through::{Import, Sources};
+use crate::authz::read_through::{Dependency, Import, Sources};
 use crate::authz::request_context::RequestContext;
 use crate::http::peer::Peer;
 use crate::protocol::error::{GatewayError, unexpected};
@@ -100,19 +100,20 @@ impl AuthorizedWrite {
         Ok(self.first.insert(decision))
     }
 
-    /// Imports the keys that `needed` finds missing, so that later decisions see them.
-    pub async fn import(
-        &mut self,
-        sources: &Sources,
-        needed: impl FnOnce(&Decision, RequestContext<'_>) -> Result<Vec<Import>, GatewayError>,
-    ) -> Result<(), GatewayError> {
+    /// What has to be imported from the source of a migration for one of the request's objects, or why the caller may not use it.
+    pub async fn import_for(&mut self, dependency: Dependency<'_>) -> Result<Option<Import>, GatewayError> {
         let decision = self.decide().await?;
-        let imports = needed(&decision, self.request_context())?;
+        let import = decision.import_for(dependency, self.request_context()).await;
+        self.first = Some(decision);
+        import
+    }
+
+    /// Imports keys, so that later decisions see them.
+    pub async fn import(&mut self, sources: &Sources, imports: Vec<Import>) -> Result<(), GatewayError> {
         if imports.is_empty() {
-            self.first = Some(decision);
             return Ok(());
         }
-        drop(decision);
+        self.first = None;
         Box::pin(sources.import(imports)).await
     }
 

@@ -7,15 +7,15 @@ use cairn_core::{BucketId, LogIndex};
 use cairn_iam::policy::{Caller, Policy, PolicyKind, S3_ARN_PREFIX};
 use cairn_iam::{ANONYMOUS, Denial, Principal, PrincipalKind, Reason, Request, ResourceGrant, Verdict, acl};
 use cairn_metadata::{View, query};
-use cairn_objects::transfer;
+use cairn_objects::{format_version_id, transfer};
 use cairn_state_machine::RowError;
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::acl::{Acl, Grant, Grantee, Permission};
-use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind, Ownership, PublicAccessBlock};
 use cairn_state_machine::rows::identity::EntityId;
-use cairn_state_machine::rows::object::Attributes;
+use cairn_state_machine::rows::object::{Attributes, ObjectRow};
 use cairn_state_machine::rows::upload::UploadId;
 
 use crate::authz::decision::ObjectInputs;
@@ -76,7 +76,7 @@ impl AccessConfigCache {
                 config
             }
         };
-        Ok(BucketAccess { view: view.clone(), present: None, id, config })
+        Ok(BucketAccess { view: view.clone(), present: None, id, versioning: row.versioning, config })
     }
 }
 
@@ -87,6 +87,7 @@ pub struct BucketAccess {
     /// Today's rows, if `view` shows the past.
     present: Option<View>,
     id: BucketId,
+    versioning: Versioning,
     config: Arc<AccessConfig>,
 }
 
@@ -178,10 +179,20 @@ impl AccessConfig {
     }
 }
 
+fn attributes_of(row: &ObjectRow) -> Option<Attributes> {
+    row.object().map(|(attributes, _)| attributes.clone())
+}
+
 impl BucketAccess {
     /// A deleted bucket has no policy and no ACL. The cache may still have its former ones.
     pub(super) fn of_deleted(view: &View, id: BucketId, row: &BucketRow) -> Result<Self, GatewayError> {
-        Ok(Self { view: view.clone(), present: None, id, config: Arc::new(AccessConfig::read(view, id, row)?) })
+        Ok(Self {
+            view: view.clone(),
+            present: None,
+            id,
+            versioning: row.versioning,
+            config: Arc::new(AccessConfig::read(view, id, row)?),
+        })
     }
 
     /// Today's configuration, with the objects of an earlier view.
@@ -189,28 +200,99 @@ impl BucketAccess {
         Self { view: past, present: Some(self.view), ..self }
     }
 
-    /// What a version of the past must be allowed with too, so that a tag or a grant that was taken back allows nothing: today's
-    /// attributes if it still exists, and otherwise no tags and no public grants. `None` unless the view shows the past.
-    fn attributes_today(&self, object_ref: ObjectRef<'_>) -> Result<Option<Attributes>, GatewayError> {
-        let Some(present) = &self.present else { return Ok(None) };
-        let (key, choice) = (names::key(object_ref.key.to_owned())?, names::version(object_ref.version)?);
-        let Some(past) = query::version(&self.view, self.id, &key, choice)? else { return Ok(None) };
-        let today = query::version(present, self.id, &key, VersionChoice::Exactly(past.version))?;
-        let mut attributes = today.as_ref().unwrap_or(&past).object().map(|(attributes, _)| attributes.clone());
-        if let Some(Attributes { tags, acl, .. }) = attributes.as_mut().filter(|_| today.is_none()) {
-            *tags = None;
-            acl.iter_mut().for_each(|acl| acl.grants.retain(|grant| matches!(grant.grantee, Grantee::User(_))));
-        }
-        Ok(attributes)
-    }
-
-    /// The attributes of a version. `None` for a delete marker, and if the key or version id is malformed.
-    pub(super) fn object(&self, object_ref: ObjectRef<'_>) -> Result<Option<Attributes>, GatewayError> {
+    /// The version that a request reaches. `None` also if the key or version id is malformed.
+    fn row(&self, view: &View, object_ref: ObjectRef<'_>) -> Result<Option<ObjectRow>, GatewayError> {
         let (Ok(key), Ok(choice)) = (names::key(object_ref.key.to_owned()), names::version(object_ref.version)) else {
             return Ok(None);
         };
-        let row = query::version(&self.view, self.id, &key, choice)?;
-        Ok(row.and_then(|row| row.object().map(|(attributes, _)| attributes.clone())))
+        Ok(query::version(view, self.id, &key, choice)?)
+    }
+
+    /// The attributes of a version. `None` for a delete marker.
+    pub(super) fn object(&self, object_ref: ObjectRef<'_>) -> Result<Option<Attributes>, GatewayError> {
+        Ok(self.row(&self.view, object_ref)?.as_ref().and_then(attributes_of))
+    }
+
+    /// The id of the version that a request reaches without naming it so: through an alias a version that is no longer current, or
+    /// the null version by its position.
+    pub(super) fn unnamed_version(&self, object_ref: ObjectRef<'_>) -> Result<Option<String>, GatewayError> {
+        let row = match (object_ref.version, &self.present) {
+            (None, None) => None,
+            (Some(_), _) => self.row(&self.view, object_ref)?,
+            (None, Some(present)) => {
+                let current = self.row(present, object_ref)?.map(|row| row.version);
+                self.row(&self.view, object_ref)?.filter(|row| row.object().is_some() && current != Some(row.version))
+            }
+        };
+        let id = row.map(|row| format_version_id(row.version, row.null));
+        Ok(id.filter(|id| object_ref.version != Some(id.as_str())))
+    }
+
+    /// What a version of the past must be allowed with too: today's attributes if it still exists. Otherwise its last ones, and those
+    /// without the tags and public grants, which can no longer be taken back. `None` if its last tags are needed and cannot be found.
+    fn later_attributes(
+        &self,
+        object_ref: ObjectRef<'_>,
+        inputs: ObjectInputs,
+    ) -> Result<Option<Vec<Attributes>>, GatewayError> {
+        let Some(present) = self.present.as_ref().filter(|_| inputs != ObjectInputs::None) else {
+            return Ok(Some(Vec::new()));
+        };
+        let Some(past) = self.row(&self.view, object_ref)? else { return Ok(Some(Vec::new())) };
+        let key = names::key(object_ref.key.to_owned())?;
+        if let Some(today) = query::version(present, self.id, &key, VersionChoice::Exactly(past.version))? {
+            return Ok(Some(Vec::from_iter(attributes_of(&today))));
+        }
+        let last = query::last_row(present, self.id, &key, &past)?;
+        let Some(attributes) = attributes_of(last.as_ref().unwrap_or(&past)) else { return Ok(Some(Vec::new())) };
+        let mut private = Attributes { tags: None, ..attributes.clone() };
+        private.acl.iter_mut().for_each(|acl| acl.grants.retain(|grant| matches!(grant.grantee, Grantee::User(_))));
+        Ok((last.is_some() || inputs == ObjectInputs::Acl).then(|| vec![attributes, private]))
+    }
+
+    /// For a request that is allowed as it is spelled, evaluates the direct requests that reach the same version (ADR 0109).
+    fn require_equivalents(
+        &self,
+        requirement: &Requirement,
+        named: ObjectRef<'_>,
+        attributes: Option<&Attributes>,
+        request_context: &RequestContext<'_>,
+    ) -> Result<(), GatewayError> {
+        let deny = |subject, reason| Err(self.denial(requirement, Some(subject), request_context, reason, true));
+        let inputs = self.object_inputs(requirement, request_context.principal);
+        let Some(later) = self.later_attributes(named, inputs)? else {
+            return deny(named, Reason::Rule("a policy tests tags, and the last tags of this version cannot be found"));
+        };
+        for attributes in &later {
+            let verdict = self.evaluate(requirement, Some(named), Some(attributes), request_context)?;
+            if !verdict.allowed {
+                return deny(named, verdict.reason);
+            }
+        }
+        let Some(version) = self.unnamed_version(named)? else { return Ok(()) };
+        let by_id = ObjectRef { version: Some(&version), ..named };
+        // Policies for a bucket without versioning have no reason to allow the actions on versions.
+        let needs_allow = self.versioning != Versioning::Off || named.version.is_some();
+        for attributes in later.iter().map(Some).chain([attributes]) {
+            let verdict = self.evaluate(requirement, Some(by_id), attributes, request_context)?;
+            if verdict.is_explicit_deny() || (needs_allow && !verdict.allowed) {
+                return deny(by_id, verdict.reason);
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a `Deny` statement applies to an action on the bucket.
+    pub(super) fn require_no_deny(
+        &self,
+        requirement: &Requirement,
+        request_context: &RequestContext<'_>,
+    ) -> Result<(), GatewayError> {
+        let verdict = self.evaluate(requirement, None, None, request_context)?;
+        if verdict.is_explicit_deny() {
+            return Err(self.denial(requirement, None, request_context, verdict.reason, true));
+        }
+        Ok(())
     }
 
     /// The account that initiated an upload. `None` if there is no such upload.
@@ -243,11 +325,9 @@ impl BucketAccess {
     ) -> Result<Option<Attributes>, GatewayError> {
         let (subject, attributes) =
             (object_ref.filter(|_| requirement.object), self.attributes(requirement, object_ref, request_context)?);
-        let mut verdict = self.evaluate(requirement, subject, attributes.as_ref(), request_context)?;
-        if let Some(object_ref) = subject.filter(|_| verdict.allowed && attributes.is_some())
-            && let Some(today) = self.attributes_today(object_ref)?
-        {
-            verdict = self.evaluate(requirement, subject, Some(&today), request_context)?;
+        let verdict = self.evaluate(requirement, subject, attributes.as_ref(), request_context)?;
+        if let Some(object_ref) = subject.filter(|_| verdict.allowed) {
+            self.require_equivalents(requirement, object_ref, attributes.as_ref(), request_context)?;
         }
         if let (RequiredGrant::Object(_), Some(object_ref), None) = (requirement.grant, subject, &attributes)
             && !verdict.is_explicit_deny()
@@ -352,6 +432,13 @@ impl BucketAccess {
         let request = Request { action, resource: &self.resource(subject), account: self.account, context: &context };
         let grant = ResourceGrant { policy, only_deny, account, public };
         let verdict = principal.evaluate(&request, grant);
+        for name in context.copy_sources.iter().skip(1).filter(|_| verdict.allowed) {
+            let context = &RequestContext { copy_sources: vec![name.clone()], ..context.clone() };
+            let verdict = principal.evaluate(&Request { context, ..request }, grant);
+            if verdict.is_explicit_deny() {
+                return Ok(verdict);
+            }
+        }
         if self.logged.is_some()
             && verdict.allowed
             && (public || (account && !is_owner))

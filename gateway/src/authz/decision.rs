@@ -102,6 +102,11 @@ impl Target {
         }
     }
 
+    /// Another key of the same bucket.
+    pub(super) fn with_key(&self, key: &str, version: Option<&str>) -> Self {
+        Self { key: Some(key.to_owned()), version: version.map(str::to_owned), upload: None, ..self.clone() }
+    }
+
     /// The migration whose source has the keys that are not here yet. An alias shows only what was here.
     pub fn migration(&self, view: &View) -> Result<Option<MigrationRow>, GatewayError> {
         Ok(migration::read_through(view, (self.bucket, &self.row))?.filter(|_| self.past.is_none()))
@@ -136,6 +141,17 @@ impl Target {
         let targets = source.filter(|source| source.bucket != self.bucket).into_iter().chain([self]);
         let of_buckets = targets.filter_map(|it| Some((LimitScope::Bucket(it.bucket), it.row.rate_limit?)));
         principal.rate_limits().iter().copied().chain(of_buckets).collect()
+    }
+
+    /// The values of `s3:x-amz-copy-source`, with the bucket in place of an alias: for the version as it is named, for the key alone,
+    /// and for the version that is reached.
+    fn names_as_copy_source(&self, bucket_access: &BucketAccess) -> Result<Vec<String>, GatewayError> {
+        let Some(object_ref) = self.object_ref() else { return Ok(Vec::new()) };
+        let path = format!("{}/{}", self.row.name, object_ref.key);
+        let with_version = |version: &str| format!("{path}?versionId={version}");
+        let reached = bucket_access.unnamed_version(object_ref)?;
+        let names = [object_ref.version.map(with_version), Some(path.clone()), reached.as_deref().map(with_version)];
+        Ok(names.into_iter().flatten().collect())
     }
 
     fn past_view(&self) -> Option<&View> {
@@ -294,6 +310,12 @@ impl Decision {
         {
             return Ok(ObjectInputs::None);
         }
+        // These show versions that are no longer current.
+        if request_context.operation == "GetChanges"
+            || (self.target.past.is_some() && matches!(request_context.operation, "ListObjects" | "ListObjectsV2"))
+        {
+            bucket_access.require_no_deny(&requirements::LIST_VERSIONS, request_context)?;
+        }
         let mut inputs = ObjectInputs::None;
         for requirement in [*requirement].iter().chain(&requirements::implied(requirement, request_context)) {
             let object = bucket_access.require(requirement, self.target.object_ref(), request_context)?;
@@ -349,8 +371,11 @@ impl Decision {
     }
 
     /// Authorizes reading an object in another bucket or alias, or in the same, as the source of a copy.
-    fn open_source(&self, mut source: Target, request_context: &RequestContext<'_>) -> Result<Target, GatewayError> {
-        let request_context = &RequestContext { principal: &self.principal, ..request_context.clone() };
+    fn open_source(
+        &self,
+        mut source: Target,
+        request_context: &mut RequestContext<'_>,
+    ) -> Result<Target, GatewayError> {
         if let Some(logged) = source.logged(&self.configs, &self.view) {
             request_notes::logged_source(logged, source.key.as_deref().unwrap_or_default());
         }
@@ -358,7 +383,9 @@ impl Decision {
         source.authorize_alias(request_context)?;
         let opened = source.open(&self.view, request_context);
         if !self.principal.is_root() {
-            self.bucket_access_of(&source)?.require(&requirements::GET, source.object_ref(), request_context)?;
+            let bucket_access = self.bucket_access_of(&source)?;
+            request_context.copy_sources = source.names_as_copy_source(&bucket_access)?;
+            bucket_access.require(&requirements::GET, source.object_ref(), request_context)?;
         }
         opened.map(|()| source)
     }

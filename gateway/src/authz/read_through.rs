@@ -12,6 +12,7 @@ use std::time::Duration;
 use cairn_core::{BucketId, ObjectKey};
 use cairn_metadata::{View, query};
 use cairn_objects::remote::{ImportScope, MigrationSource, RemoteError};
+use cairn_objects::{ObjectError, transfer};
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use cairn_state_machine::rows::object::{Attributes, Etag};
@@ -42,6 +43,15 @@ pub struct Import {
     scope: ImportScope,
     /// Whether the authorization depends on its tags.
     reads_tags: bool,
+}
+
+/// One of several objects that a request uses.
+#[derive(Debug, Clone, Copy)]
+pub enum Dependency<'a> {
+    /// A key in the request's bucket. The use `is_blind` if it has no condition and does not read the object.
+    Key { key: &'a str, version: Option<&'a str>, required: &'a [Requirement], is_blind: bool },
+    /// The source of a copy with these headers.
+    CopySource(&'a http::HeaderMap),
 }
 
 impl From<RemoteError> for GatewayError {
@@ -143,10 +153,9 @@ fn needed(
     let request = &RequestContext { principal: &principal, ..request.clone() };
     let target = Target::of_request(view, (bucket, key), request)?;
     let is_condition = |name: &http::HeaderName| name.as_str().trim_start_matches("x-amz-").starts_with("if-");
-    let is_blind = requirements::ignores_existing_object(request.operation)
-        && target.version_id().is_none()
-        && !request.headers.keys().any(is_condition);
-    let mut imports = Vec::from_iter(import_if_admitted(configs, view, &target, (&requirement, is_blind), request)?);
+    let is_blind =
+        requirements::ignores_existing_object(request.operation) && !request.headers.keys().any(is_condition);
+    let mut imports = Vec::from_iter(import_if_admitted(configs, view, &target, &[requirement], is_blind, request)?);
     imports.extend(copy_source(configs, view, request)?);
     Ok(imports)
 }
@@ -158,59 +167,66 @@ fn copy_source(
 ) -> Result<Option<Import>, GatewayError> {
     // Authorization reports a source that is malformed or does not exist.
     let Ok(Some(source)) = Target::of_copy_source(view, request) else { return Ok(None) };
-    import_if_admitted(configs, view, &source, (&requirements::GET, false), request)
+    import_if_admitted(configs, view, &source, &[requirements::GET], false, request)
 }
 
-/// A request `is_blind` if its result does not depend on the existing object. Its authorization still may.
+/// The only source of an [`Import`] for a request. Returns the denial if no object at the source would admit the caller: a request
+/// that continued without its import could overwrite that object.
+///
+/// A request `is_blind` if its result does not depend on the current object. Its authorization still may.
 fn import_if_admitted(
     configs: &AccessConfigCache,
     view: &View,
     target: &Target,
-    (requirement, is_blind): (&Requirement, bool),
+    required: &[Requirement],
+    is_blind: bool,
     request: &RequestContext<'_>,
 ) -> Result<Option<Import>, GatewayError> {
-    if target.row.migration.is_none() || (is_blind && request.principal.is_root()) {
+    if target.migration(view)?.is_none() {
         return Ok(None);
     }
-    let import = missing(view, target, &target.key()?, target.version()?, *requirement == requirements::DELETE)?;
-    if import.is_none() || request.principal.is_root() {
-        return Ok(import);
-    }
-    let access = configs.get(view, target.bucket, &target.row)?;
     let untagged = Attributes::new(0, Etag { md5: [0; 16], parts: None });
-    let admits = |remote| {
-        let request = RequestContext { remote, provisional: true, ..request.clone() };
-        access.require(requirement, target.object_ref(), &request).is_ok()
-    };
-    let reads_tags = access.object_inputs(requirement, request.principal) == ObjectInputs::AclAndTags;
-    let is_needed = (reads_tags || !is_blind) && (admits(None) || admits(Some(&untagged)));
-    Ok(import.filter(|_| is_needed).map(|import| Import { reads_tags, ..import }))
+    let mut reads_tags = false;
+    for requirement in required.iter().filter(|_| !request.principal.is_root()) {
+        let access = configs.get(view, target.bucket, &target.row)?;
+        let admit = |remote| {
+            let request = RequestContext { remote, provisional: true, ..request.clone() };
+            access.require(requirement, target.object_ref(), &request)
+        };
+        admit(Some(&untagged)).or_else(|_| admit(None))?;
+        reads_tags |= access.object_inputs(requirement, request.principal) == ObjectInputs::AclAndTags;
+    }
+    if is_blind && !reads_tags && target.version_id().is_none() {
+        return Ok(None);
+    }
+    let import = missing(view, target, &target.key()?, target.version()?, required.contains(&requirements::DELETE))?;
+    Ok(import.map(|import| Import { reads_tags, ..import }))
 }
 
 impl Decision {
-    /// What has to be imported for one of several keys of an admitted request.
-    pub fn import_for_key(
+    /// What has to be imported for one of several objects of an admitted request.
+    pub(super) async fn import_for(
         &self,
-        (key, version): (&ObjectKey, VersionChoice),
-        is_conditional: bool,
-        deletes: bool,
-    ) -> Result<Option<Import>, GatewayError> {
-        let Some(import) = missing(self.view(), self.target(), key, version, deletes)? else { return Ok(None) };
-        let reads_tags = !self.principal().is_root()
-            && self.bucket_access()?.object_inputs(&requirements::GET, self.principal()) == ObjectInputs::AclAndTags;
-        Ok((is_conditional || reads_tags || version != VersionChoice::Newest).then_some(import))
-    }
-
-    /// What has to be imported for a copy with these headers, as a member of an admitted request.
-    pub fn import_for_copy(
-        &self,
+        dependency: Dependency<'_>,
         request: RequestContext<'_>,
-        member: &http::HeaderMap,
     ) -> Result<Option<Import>, GatewayError> {
-        let mut headers = request.headers.clone();
-        headers.extend(member.clone());
-        let request =
-            RequestContext { operation: "CopyObject", headers: &headers, principal: self.principal(), ..request };
-        copy_source(self.configs(), self.view(), &request)
+        if !transfer::throttle_between_evaluations().await {
+            return Err(ObjectError::Busy.into());
+        }
+        let request = RequestContext { principal: self.principal(), ..request };
+        match dependency {
+            Dependency::Key { .. } if !self.involves_migration() => Ok(None),
+            Dependency::Key { key, version, required, is_blind } => {
+                tokio::task::yield_now().await;
+                let target = self.target().with_key(key, version);
+                import_if_admitted(self.configs(), self.view(), &target, required, is_blind, &request)
+            }
+            Dependency::CopySource(member) => {
+                let mut headers = request.headers.clone();
+                headers.extend(member.clone());
+                let request = RequestContext { operation: "CopyObject", headers: &headers, ..request };
+                copy_source(self.configs(), self.view(), &request)
+            }
+        }
     }
 }

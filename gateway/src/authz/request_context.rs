@@ -27,6 +27,8 @@ pub struct RequestContext<'r> {
     pub version: Option<String>,
     /// The tags that a copy takes over from its source, or those in the body of PutObjectTagging, in place of `x-amz-tagging`.
     pub new_tags: Option<tags::Tags>,
+    /// The names of what a copy reads, once its source is resolved. The first is `s3:x-amz-copy-source`; a `Deny` applies to all.
+    pub copy_sources: Vec<String>,
     /// For a hypothetical request, the values that replace those of the connection, the query and the headers.
     pub given: Option<&'r KeyValues>,
     /// The attributes of the target, if it is still at the source of a migration.
@@ -55,6 +57,7 @@ impl<'r> RequestContext<'r> {
             list_prefix: None,
             version: None,
             new_tags: None,
+            copy_sources: Vec::new(),
             given: None,
             remote: None,
             provisional: false,
@@ -83,6 +86,13 @@ impl<'r> RequestContext<'r> {
             source.strip_prefix('/').unwrap_or(&source).to_owned()
         };
         self.headers.get_all(name).iter().filter(|value| !value.is_empty()).map(text).collect()
+    }
+
+    /// Whether an `s3:` key has its value only after the source of a copy has been imported, or only for each member of a group.
+    fn depends_on_import(&self, name: &str) -> bool {
+        self.provisional
+            && matches!(self.operation, "CopyObject" | "UploadPartCopy" | "RenameObject" | "Commit")
+            && (HEADER_KEYS.contains(&name) || name.starts_with("requestobjecttag"))
     }
 
     fn parameter(&self, name: &str) -> ConditionValue {
@@ -138,6 +148,8 @@ impl ConditionContext for RequestContext<'_> {
                 ConditionValue::from(Some((self.now.as_millis() / 1000).to_string()))
             }
             ("s3", "versionid") => ConditionValue::from(self.version.clone()),
+            ("s3", known) if self.depends_on_import(known) => ConditionValue::Unknown,
+            ("s3", "x-amz-copy-source") if !self.copy_sources.is_empty() => self.copy_sources.first().cloned().into(),
             ("s3", "requestobjecttagkeys") => {
                 self.requested_tags(|tags| tags.into_iter().map(|(name, _)| name).collect())
             }

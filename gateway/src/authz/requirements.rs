@@ -62,6 +62,8 @@ pub const GET: Requirement = versioned("s3:GetObject", "s3:GetObjectVersion", Ob
 
 pub const LIST: Requirement = bucket("s3:ListBucket", Bucket(Read));
 
+pub const LIST_VERSIONS: Requirement = bucket("s3:ListBucketVersions", Bucket(Read));
+
 /// Not an action of AWS. It allows HeadBucket to a caller who may not list the whole bucket.
 pub const HEAD_BUCKET: Requirement = bucket("s3:HeadBucket", Bucket(Read));
 
@@ -70,6 +72,8 @@ pub const DELETE: Requirement = versioned("s3:DeleteObject", "s3:DeleteObjectVer
 pub const PUT_OBJECT_ACL: Requirement = versioned("s3:PutObjectAcl", "s3:PutObjectVersionAcl", Object(WriteAcl));
 
 pub const PUT_OBJECT_TAGS: Requirement = versioned("s3:PutObjectTagging", "s3:PutObjectVersionTagging", Owner);
+
+pub const DELETE_OBJECT_TAGS: Requirement = versioned("s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging", Owner);
 
 pub const GET_OBJECT_TAGS: Requirement = versioned("s3:GetObjectTagging", "s3:GetObjectVersionTagging", Owner);
 
@@ -93,7 +97,7 @@ pub fn for_operation(operation: &str) -> Option<Requirement> {
         "ListBuckets" => bucket("s3:ListAllMyBuckets", Account),
         "CreateBucket" => bucket("s3:CreateBucket", Account),
         "HeadBucket" | "ListObjects" | "ListObjectsV2" | "GetChanges" => LIST,
-        "ListObjectVersions" => bucket("s3:ListBucketVersions", Bucket(Read)),
+        "ListObjectVersions" => LIST_VERSIONS,
         "ListMultipartUploads" => bucket("s3:ListBucketMultipartUploads", Bucket(Read)),
         "DeleteBucket" => bucket("s3:DeleteBucket", Owner),
         "GetBucketLocation" => bucket("s3:GetBucketLocation", Owner),
@@ -166,7 +170,7 @@ pub fn for_operation(operation: &str) -> Option<Requirement> {
         "GetObjectTagging" => GET_OBJECT_TAGS,
         "ListObjectAnnotations" => object("s3:ListObjectAnnotations", Owner),
         "PutObjectTagging" => PUT_OBJECT_TAGS,
-        "DeleteObjectTagging" => versioned("s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging", Owner),
+        "DeleteObjectTagging" => DELETE_OBJECT_TAGS,
         "GetObjectRetention" => GET_RETENTION,
         "PutObjectRetention" => PUT_RETENTION,
         "GetObjectLegalHold" => GET_LEGAL_HOLD,
@@ -202,7 +206,8 @@ pub fn implied(requirement: &Requirement, request_context: &RequestContext<'_>) 
     let headers = request_context.headers;
     let writes = requirement.action == PUT.action;
     let tags = request_context.new_tags.as_ref().map_or(headers.contains_key("x-amz-tagging"), |tags| !tags.is_empty());
-    let conditional = IF_MATCH.iter().any(|name| headers.contains_key(*name));
+    let conditional = IF_MATCH.iter().any(|name| headers.contains_key(*name))
+        || headers.get_all(http::header::IF_NONE_MATCH).iter().any(|value| value != "*");
     let bypass = text(headers, "x-amz-bypass-governance-retention");
     let implied = [
         // The right to write includes setting the new object's ACL and tags, unless a policy denies that.
@@ -210,7 +215,7 @@ pub fn implied(requirement: &Requirement, request_context: &RequestContext<'_>) 
         (writes && tags, Requirement { grant: requirement.grant, ..PUT_OBJECT_TAGS }),
         (writes && headers.contains_key("x-amz-object-lock-mode"), PUT_RETENTION),
         (writes && headers.contains_key("x-amz-object-lock-legal-hold"), PUT_LEGAL_HOLD),
-        // The result of a condition reveals something about the existing object.
+        // The result of a condition reveals something about the existing object. `If-None-Match: *` reveals only that it exists.
         (conditional && (writes || *requirement == DELETE), GET),
         (request_context.operation == "GetObjectAttributes", GET),
         // Events reveal what a listing with the same prefix does.

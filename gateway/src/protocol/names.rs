@@ -16,6 +16,14 @@ pub fn bucket(name: &str) -> Result<BucketName, S3Error> {
     BucketName::new(name).map_err(|_| s3_error!(InvalidBucketName))
 }
 
+/// Refuses the name for a new bucket, with the reason. Buckets that already have it keep working.
+pub fn check_not_reserved(name: &BucketName) -> Result<(), &'static str> {
+    match name.as_str() {
+        "minio" => Err("the bucket name minio is reserved for MinIO's admin API; choose another name"),
+        _ => Ok(()),
+    }
+}
+
 pub fn key(key: String) -> Result<ObjectKey, S3Error> {
     ObjectKey::new(key).map_err(|error| match error {
         InvalidName::KeyTooLong => s3_error!(KeyTooLongError),

@@ -6,3 +6,4 @@ pub mod commit;
 mod document;
 mod group;
 pub mod rename;
+mod sources;

@@ -61,6 +61,12 @@ pub async fn create(
     headers: &HeaderMap,
 ) -> Result<CreateBucketOutput, GatewayError> {
     let name = names::bucket(&input.bucket)?;
+    // Clients repeat CreateBucket for a bucket that exists, and rely on the usual response.
+    if let Err(reason) = names::check_not_reserved(&name)
+        && query::bucket_by_name(&context.client.read().await?, &name)?.is_none()
+    {
+        return Err(s3_error!(InvalidBucketName, "The bucket cannot be created: {reason}.").into());
+    }
     let owner = access.principal.owner_id().ok_or_else(|| s3_error!(AccessDenied))?.to_owned();
     let mut in_default_region = context.region_name() == DEFAULT_REGION;
     if let Some(configuration) = &input.create_bucket_configuration {

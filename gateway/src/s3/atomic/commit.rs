@@ -13,13 +13,14 @@ use serde_json::{Value, json};
 
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
-use crate::authz::read_through::Import;
-use crate::authz::request_context::RequestContext;
+use crate::authz::read_through::Dependency;
+use crate::authz::requirements::{DELETE, GET, PUT};
 use crate::context::Context;
 use crate::http::request_notes;
 use crate::protocol::error::GatewayError;
 use crate::s3::atomic::document::{self, Action, Document, Member, member_error};
 use crate::s3::atomic::group::{self, ATTEMPTS_MAX, Committed, Data, Group, Verdict};
+use crate::s3::atomic::sources::CheckedSources;
 use crate::s3::object::{copy, storage_class};
 
 /// Executes a commit and returns the response document.
@@ -31,9 +32,17 @@ pub async fn commit(context: &Context, mut authorized: AuthorizedWrite, body: By
         (document.members(decision.target().row.name.as_str())?, token.transpose()?)
     };
     let order = document::order(&members)?;
-    let failed =
-        |position: usize, error: GatewayError| member_error(position, members[position].key.as_str(), error).into();
-    authorized.import(&context.sources, |decision, request| imports(decision, &request, &members)).await?;
+    let failed = |position: usize, error: GatewayError| {
+        GatewayError::from(member_error(position, members[position].key.as_str(), error))
+    };
+    let mut imports = Vec::new();
+    for (position, member) in members.iter().enumerate() {
+        for dependency in dependencies(member) {
+            imports.extend(authorized.import_for(dependency).await.map_err(|error| failed(position, error))?);
+        }
+    }
+    authorized.import(&context.sources, imports).await?;
+    let mut sources = CheckedSources::default();
     for _ in 0..ATTEMPTS_MAX {
         let mut group = Group::begin(context, &mut authorized, token).await?;
         let mut etags = vec![None; members.len()];
@@ -50,7 +59,7 @@ pub async fn commit(context: &Context, mut authorized: AuthorizedWrite, body: By
             decisions.push(decision.map_err(|error| failed(position, error))?);
         }
         for &position in &order {
-            let added = add(context, &mut group, &decisions[position], &members[position]).await;
+            let added = add(context, &mut group, &mut sources, &decisions[position], &members[position]).await;
             etags[position] = added.map_err(|error| failed(position, error))?;
         }
         drop(decisions);
@@ -66,19 +75,16 @@ pub async fn commit(context: &Context, mut authorized: AuthorizedWrite, body: By
     Err(ObjectError::Busy.into())
 }
 
-/// The keys that the members depend on, and that are still at the source of a migration.
-fn imports(decision: &Decision, request: &RequestContext<'_>, members: &[Member]) -> Result<Vec<Import>, GatewayError> {
-    let mut imports = Vec::new();
-    for Member { action, key, version, headers, conditions, .. } in members {
-        // The authorization of a member reports a malformed version id.
-        let Ok(version) = crate::protocol::names::version(version.as_deref()) else { continue };
-        let is_read = *action == Action::Check || !conditions.is_empty();
-        imports.extend(decision.import_for_key((key, version), is_read, *action == Action::Delete)?);
-        if *action == Action::Copy {
-            imports.extend(decision.import_for_copy(request.clone(), headers)?);
-        }
-    }
-    Ok(imports)
+fn dependencies(Member { action, key, version, headers, conditions, .. }: &Member) -> Vec<Dependency<'_>> {
+    let required = match action {
+        Action::Put | Action::Copy => &[PUT],
+        Action::Delete => &[DELETE],
+        Action::Check => &[GET],
+    };
+    let is_blind = conditions.is_empty();
+    let mut dependencies = vec![Dependency::Key { key: key.as_str(), version: version.as_deref(), required, is_blind }];
+    dependencies.extend((*action == Action::Copy).then_some(Dependency::CopySource(headers)));
+    dependencies
 }
 
 /// The equivalent S3 operation, and the operation in server access logs.
@@ -95,6 +101,7 @@ fn names(action: Action) -> (&'static str, &'static str) {
 async fn add(
     context: &Context,
     group: &mut Group<'_>,
+    sources: &mut CheckedSources,
     decision: &Decision,
     member: &Member,
 ) -> Result<Option<Etag>, GatewayError> {
@@ -113,6 +120,7 @@ async fn add(
         }
         Action::Copy => {
             let (source, attributes) = copy::prepare_shared(context, decision, object_headers, headers).await?;
+            sources.check(&source, attributes.profile).await?;
             let etag = context.objects.keys().visible_etag(&source.attributes).await?;
             if let Some((key, false)) = &member.local_source {
                 group.require_unchanged(key)?;

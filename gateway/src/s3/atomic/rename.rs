@@ -8,7 +8,7 @@ use cairn_metadata::query;
 use cairn_objects::ObjectError;
 use cairn_objects::encryption::{AES256, EncryptionStatus};
 use cairn_state_machine::Operation;
-use cairn_state_machine::operation::{Conditions, VersionChoice};
+use cairn_state_machine::operation::{Conditions, EtagCondition, VersionChoice};
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
 use http::{HeaderMap, HeaderName};
 use s3s::dto::{RenameObjectInput, StorageClass};
@@ -16,7 +16,8 @@ use s3s::s3_error;
 
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
-use crate::authz::read_through::Import;
+use crate::authz::read_through::{Dependency, Import};
+use crate::authz::requirements::{DELETE, GET, PUT};
 use crate::context::Context;
 use crate::http::{request_notes, url_encoding};
 use crate::protocol::error::GatewayError;
@@ -52,7 +53,8 @@ pub async fn rename(
     let rename = Rename::parse(decision, &input.rename_source, headers)?;
     let token = input.client_token.filter(|token| !token.is_empty());
     let token = token.map(|token| group::token(context, decision, &token, &rename.parameters(headers))).transpose()?;
-    authorized.import(&context.sources, |decision, _| rename.imports(decision)).await?;
+    let imports = rename.imports(&mut authorized).await?;
+    authorized.import(&context.sources, imports).await?;
     for _ in 0..ATTEMPTS_MAX {
         let mut group = Group::begin(context, &mut authorized, token).await?;
         if group.recorded()?.is_some() {
@@ -90,13 +92,20 @@ impl Rename {
         Ok(rename)
     }
 
-    fn imports(&self, decision: &Decision) -> Result<Vec<Import>, GatewayError> {
-        let sources = self.literal_source.iter().chain([&self.source]).map(|key| (key, true));
-        let keys = sources.chain([(&self.destination, self.conditions != ReadConditions::default())]);
-        keys.filter_map(|(key, is_read)| {
-            decision.import_for_key((key, VersionChoice::Newest), is_read, false).transpose()
-        })
-        .collect()
+    async fn imports(&self, authorized: &mut AuthorizedWrite) -> Result<Vec<Import>, GatewayError> {
+        let is_blind = self.conditions == ReadConditions::default();
+        let destination = Dependency::Key { key: self.destination.as_str(), version: None, required: &[PUT], is_blind };
+        let source = |key| Dependency::Key { key, version: None, required: &[GET, DELETE], is_blind: false };
+        let mut imports = Vec::from_iter(authorized.import_for(destination).await?);
+        imports.extend(authorized.import_for(source(self.source.as_str())).await?);
+        if let Some(literal) = &self.literal_source {
+            match authorized.import_for(source(literal.as_str())).await {
+                // The caller cannot have meant a key that it may not rename.
+                Err(GatewayError::Denied(_)) => {}
+                import => imports.extend(import?),
+            }
+        }
+        Ok(imports)
     }
 
     /// Identifies the request for its idempotency token.
@@ -151,8 +160,10 @@ impl Rename {
         let class = attributes.map(|it| storage_class::header_value(decision.view(), it.profile, &it.headers));
         let class = class.transpose()?.flatten();
         let source = group::copy_source(decision.target().row.name.as_str(), self.source.as_str(), None);
-        let ReadConditions { if_match, if_modified_since, if_unmodified_since, .. } = &self.conditions;
-        let reveals = if_match.is_some() || if_modified_since.or(*if_unmodified_since).is_some();
+        let ReadConditions { if_match, if_none_match, if_modified_since, if_unmodified_since } = &self.conditions;
+        let reveals = if_match.is_some()
+            || if_none_match.as_ref().is_some_and(|tags| *tags != EtagCondition::Any)
+            || if_modified_since.or(*if_unmodified_since).is_some();
         Ok(group::headers([
             ("if-match", reveals.then_some("*")),
             ("x-amz-copy-source", Some(&source)),

@@ -152,7 +152,7 @@ pub async fn copy(
     Err(ObjectError::Busy.into())
 }
 
-/// The source and the attributes of a copy that is a member of a commit. It must share the source's data, so its size is not limited.
+/// The source and the attributes of a copy that is a member of a commit. The caller checks the profile of the source's extents.
 pub async fn prepare_shared(
     context: &Context,
     decision: &Decision,
@@ -173,21 +173,16 @@ pub async fn prepare_shared(
     let source = OpenedSource { cipher: copy.source.cipher(context, &found).await?, found };
     let (cipher, encryption, _) = WrappedDataKey::split(copy.data_key(context, &source, decision.bucket()).await?);
     let attributes = Attributes { encryption, ..copy.attributes(&source.found, decision.bucket())? };
-    let needs_rewrite = |what: &str| {
-        let advice = "Use CopyObject to copy it to a temporary key first";
-        Err(s3_error!(InvalidRequest, "The source would have to be rewritten with another {what}. {advice}.").into())
-    };
     if source.cipher.is_some() != cipher.is_some() {
-        return needs_rewrite("encryption");
-    }
-    for start in (0..attributes.size).step_by(SOURCE_BYTES_MAX as usize) {
-        let range = start..attributes.size.min(start + SOURCE_BYTES_MAX);
-        if !rewrite::matches_profile(&source.found.view, &source.found.content, range, attributes.profile)? {
-            return needs_rewrite("storage class");
-        }
-        tokio::task::yield_now().await;
+        return Err(needs_rewrite("encryption"));
     }
     Ok((source.found, attributes))
+}
+
+/// The error for a member of a commit that cannot share the data of its source.
+pub fn needs_rewrite(what: &str) -> GatewayError {
+    let advice = "Use CopyObject to copy it to a temporary key first";
+    s3_error!(InvalidRequest, "The source would have to be rewritten with another {what}. {advice}.").into()
 }
 
 impl Copy {

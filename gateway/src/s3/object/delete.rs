@@ -14,8 +14,7 @@ use s3s::{S3Error, s3_error};
 
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::bucket_access::ObjectRef;
-use crate::authz::decision::Decision;
-use crate::authz::request_context::RequestContext;
+use crate::authz::read_through::Dependency;
 use crate::authz::requirements;
 use crate::context::Context;
 use crate::http::request_notes;
@@ -127,14 +126,9 @@ pub async fn delete_many(
         return Err(s3_error!(MalformedXML).into());
     }
     let mut report = Report { quiet: input.delete.quiet.unwrap_or(false), ..Report::default() };
-    let needed = |decision: &Decision, _: RequestContext<'_>| {
-        let keys = pending.iter().filter(|_| decision.involves_migration()).filter_map(|it| parse_identifier(it).ok());
-        let import = |(key, version, conditions): (_, _, Conditions)| {
-            decision.import_for_key((&key, version), !conditions.is_empty(), true).transpose()
-        };
-        keys.filter_map(import).collect()
-    };
-    authorized.import(&context.sources, needed).await?;
+    if authorized.peek().await?.involves_migration() {
+        pending = import_each(context, &mut authorized, pending, &mut report).await?;
+    }
     // Keys whose guard was rejected are authorized again in the next round.
     while !pending.is_empty() {
         if let Err(denial) = authorized.peek().await {
@@ -149,6 +143,35 @@ pub async fn delete_many(
         }
     }
     Ok(report.output())
+}
+
+/// Imports what the deletions need from the source of a migration. Reports the keys that are denied, and returns the others.
+async fn import_each(
+    context: &Context,
+    authorized: &mut AuthorizedWrite,
+    objects: Vec<ObjectIdentifier>,
+    report: &mut Report,
+) -> Result<Vec<ObjectIdentifier>, GatewayError> {
+    let mut admitted = Vec::new();
+    let mut imports = Vec::new();
+    for object in objects {
+        // `authorize_each` reports a malformed one.
+        if let Ok((_, _, conditions)) = parse_identifier(&object) {
+            let version = object.version_id.as_deref();
+            let required = &[requirements::DELETE];
+            let dependency = Dependency::Key { key: &object.key, version, required, is_blind: conditions.is_empty() };
+            match authorized.import_for(dependency).await {
+                Err(denied @ GatewayError::Denied(_)) => {
+                    report.record_error(&object, &denied.into());
+                    continue;
+                }
+                import => imports.extend(import?),
+            }
+        }
+        admitted.push(object);
+    }
+    authorized.import(&context.sources, imports).await?;
+    Ok(admitted)
 }
 
 /// Deletions that fit into one proposal.

@@ -278,6 +278,13 @@ impl World {
         !denied & (session | (to_session & is_local)) & (granted | as_writer | (who == Who::Root(0)))
     }
 
+    /// Whether a `Deny` statement applies to one need of an S3 request.
+    fn denies(&self, need: &Need<'_>) -> Truth {
+        let is_root = self.credentials[need.request.caller].who == Who::Root(0);
+        let policy = if is_root { &[][..] } else { &self.buckets[need.place.bucket].policy };
+        self.examine(need, &need.place.arn(), policy).denied
+    }
+
     /// Whether the caller may perform an action on the object at a place, which must exist.
     fn permits_existing(&self, need: &Need<'_>) -> Truth {
         let Need { place, .. } = need;
@@ -298,12 +305,24 @@ impl World {
         }
         let versions = &self.buckets[place.bucket].stored.objects[place.key.unwrap()];
         let now = versions.iter().find(|version| version.identity.position == object.identity.position);
-        let mut stripped = Version { tags: Tags::new(), ..object.clone() };
+        let last = self.buckets[place.bucket].last.get(&object.identity.position).unwrap_or(object);
+        let mut stripped = Version { tags: Tags::new(), ..last.clone() };
         stripped.acl.grants.retain(|grant| matches!(grant.0, Grantee::Account(_)));
-        let present = self.permits(&Need { object: now.or(Some(&stripped)), ..need.clone() });
+        let is_current = versions.first().is_some_and(|it| it.identity.position == object.identity.position);
+        let by_id = Place { version: Some(object.identity.version_id.clone()), ..(*place).clone() };
+        let permitted = all(now.map_or(vec![object, last, &stripped], |now| vec![object, now]), |state| {
+            let named = Need { object: Some(state), ..need.clone() };
+            let as_version = Need { action: versioned(&need.action, &by_id), place: &by_id, ..named.clone() };
+            self.permits(&named)
+                & match place.bucket {
+                    _ if is_current || place.version.is_some() => Yes,
+                    super::world::LOCKED => self.permits(&as_version),
+                    _ => !self.denies(&as_version),
+                }
+        });
         // Only an administrator can read a removed version that had a lock. The model does not track who is one.
         let is_open = now.is_some() || !(object.retained || object.held);
-        history & self.permits(need) & present & (Maybe | is_open)
+        history & permitted & (Maybe | is_open)
     }
 
     fn allows_s3(&self, request: &Request) -> Truth {
@@ -330,6 +349,9 @@ impl World {
             _ if writes || request.upload.is_some() || *operation == "DeleteObject" => also(true, &action),
             _ => self.permits_existing(&need(&action, place)),
         };
+        if *operation == "GetChanges" || (place.past && matches!(*operation, "ListObjects" | "ListObjectsV2")) {
+            verdict = verdict & !self.denies(&need("s3:ListBucketVersions", place));
+        }
         if let Some(source) = &request.source {
             verdict = verdict & self.permits_existing(&need("s3:GetObject", source));
             if writes && request.tags.is_none() && !self.written_tags(request).is_empty() {

@@ -190,6 +190,8 @@ pub struct Bucket {
     pub policy: Policy,
     /// The objects in the snapshot `old`.
     pub past: Objects,
+    /// The state of each version of the snapshot before the last request that found it, by its position.
+    pub last: BTreeMap<String, Version>,
     pub uploads: Vec<Upload>,
 }
 
@@ -328,6 +330,12 @@ impl World {
     /// Applies a request that was served. New uploads and sessions are added by the caller, which has their ids.
     pub fn apply(&mut self, request: &Request) {
         let Request { place, index, enable, .. } = request;
+        let Bucket { stored, past, last, .. } = &mut self.buckets[place.bucket];
+        for version in stored.objects.values().flatten() {
+            if past.values().flatten().any(|it| it.identity.position == version.identity.position) {
+                last.insert(version.identity.position.clone(), version.clone());
+            }
+        }
         let written = self.written_object(request);
         let replaced_acl = self.object(place).map(|object| self.requested_acl(request, object.acl.owner));
         let bucket_acl = self.requested_acl(request, self.buckets[place.bucket].stored.acl.owner);

@@ -9,6 +9,7 @@ use cairn_admin_api::api::history::{
 };
 use cairn_admin_api::format::timestamp;
 use cairn_core::{BucketId, BucketName, ObjectKey};
+use cairn_gateway::{BulkAccess, check_not_reserved};
 use cairn_iam::history as action;
 use cairn_identity::Caller;
 use cairn_metadata::query;
@@ -89,6 +90,8 @@ pub async fn undelete(deps: Deps, caller: Caller, request: UndeleteRequest) -> R
         // Under another name, other policies govern its content, as they do that of a fork.
         if name != old {
             scope.authorize(action::FORK_BUCKET, &row)?;
+            scope.authorize_bulk(BulkAccess::Fork(&name), id, &row)?;
+            check_not_reserved(&name).map_err(invalid)?;
         }
         scope.authorize("s3:CreateBucket", &BucketRow { name: name.clone(), ..row })?;
         if query::bucket_by_name(&scope.view, &name)?.is_some() {

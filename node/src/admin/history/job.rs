@@ -7,6 +7,7 @@ use cairn_admin_api::api::history::{
     BucketRequest, ForkRequest, HistoryJob, HistoryJobKind, HistoryJobState, JobRequest, StartRewindRequest,
 };
 use cairn_core::{BucketId, BucketName, LogIndex};
+use cairn_gateway::{BulkAccess, check_not_reserved};
 use cairn_iam::history as action;
 use cairn_identity::Caller;
 use cairn_metadata::query;
@@ -67,6 +68,7 @@ pub async fn rewind(deps: Deps, caller: Caller, request: StartRewindRequest) -> 
         let (id, row) = scope.bucket(action::REWIND_BUCKET, &request.bucket)?;
         let index = LogIndex(scope.resolve((id, &row), &request.to)?.index);
         let prefix = request.prefix.clone().unwrap_or_default();
+        scope.authorize_bulk(BulkAccess::Rewind(&prefix), id, &row)?;
         Ok((id, HistoryChange::StartRewind { index, prefix, administrator: scope.is_administrator() }))
     };
     started(&deps, &caller, deps.change(&caller, &request.bucket, decide).await?).await
@@ -74,9 +76,11 @@ pub async fn rewind(deps: Deps, caller: Caller, request: StartRewindRequest) -> 
 
 pub async fn fork(deps: Deps, caller: Caller, ForkRequest { bucket, name, at }: ForkRequest) -> Result<HistoryJob> {
     let name = BucketName::new(name).map_err(invalid)?;
+    check_not_reserved(&name).map_err(invalid)?;
     let decide = |scope: &Scope| {
         let (id, row) = scope.bucket(action::FORK_BUCKET, &bucket)?;
         scope.authorize("s3:CreateBucket", &BucketRow { name: name.clone(), ..row.clone() })?;
+        scope.authorize_bulk(BulkAccess::Fork(&name), id, &row)?;
         let index = at.as_ref().map(|at| scope.resolve((id, &row), at)).transpose()?.map(|at| LogIndex(at.index));
         Ok((id, HistoryChange::Fork { name: name.clone(), index, administrator: scope.is_administrator() }))
     };

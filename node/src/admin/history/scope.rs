@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cairn_admin_api::api::history::ResolvedMoment;
 use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_core::{BucketId, BucketName, Clock, WallTime};
+use cairn_gateway::{BulkAccess, GatewayError};
 use cairn_iam::policy::S3_ARN_PREFIX;
 use cairn_iam::{Denial, Request, history as action};
 use cairn_identity::{Caller, IdentityError};
@@ -165,18 +166,30 @@ impl Scope {
         self.authorize_listing(&row, prefix).map(|()| (id, row))
     }
 
+    /// As for a listing through an alias: `s3:ListBucket` must be allowed, and `s3:ListBucketVersions` must not be denied.
     pub fn authorize_listing(&self, row: &BucketRow, prefix: &str) -> Result<()> {
-        let (principal, action, resource) =
-            (&self.caller.principal, "s3:ListBucket", &format!("{S3_ARN_PREFIX}{}", row.name));
+        let principal = &self.caller.principal;
+        let resource = &format!("{S3_ARN_PREFIX}{}", row.name);
         let mut context = self.caller.context.clone();
         context.add("s3:prefix", prefix);
-        let verdict =
-            cairn_gateway::explain(&self.view, principal, (action, resource), &context).map_err(unavailable)?;
-        if verdict.allowed {
-            return Ok(());
+        for (action, needs_allow) in [("s3:ListBucket", true), ("s3:ListBucketVersions", false)] {
+            let verdict =
+                cairn_gateway::explain(&self.view, principal, (action, resource), &context).map_err(unavailable)?;
+            if verdict.is_explicit_deny() || (needs_allow && !verdict.allowed) {
+                let account = row.owner.parse().unwrap_or(EntityId::DEFAULT_ACCOUNT);
+                let request = Request { action, resource, account, context: &context };
+                return Err(denied(Denial::new(principal, &request, verdict.reason)));
+            }
         }
-        let account = row.owner.parse().unwrap_or(EntityId::DEFAULT_ACCOUNT);
-        Err(denied(Denial::new(principal, &Request { action, resource, account, context: &context }, verdict.reason)))
+        Ok(())
+    }
+
+    /// Refuses a fork or a rewind that could do what a policy denies to the caller.
+    pub fn authorize_bulk(&self, access: BulkAccess<'_>, id: BucketId, row: &BucketRow) -> Result<()> {
+        access.check(&self.view, &self.caller, id, row).map_err(|error| match error {
+            GatewayError::Denied(denial) => denied(denial),
+            error => unavailable(error),
+        })
     }
 
     pub fn resolve(&self, (id, row): (BucketId, &BucketRow), text: &str) -> Result<ResolvedMoment> {
