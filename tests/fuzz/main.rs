@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use targets::TARGETS;
+use targets::search::Search;
 
 #[test]
 fn samples_are_accepted_and_the_corpus_causes_no_failure() {
@@ -50,6 +51,33 @@ fn text_in_a_lifecycle_filter_is_not_read_as_an_empty_filter() {
     };
     assert_eq!(s3.check(put(" <Prefix>logs/</Prefix>").as_bytes()), Ok(true));
     assert_eq!(s3.check(put("logs/").as_bytes()), Ok(false));
+}
+
+/// The S3 target, for which a refused request is a failure.
+const STRICT_S3: targets::Target = targets::Target {
+    run: |input| {
+        assert!((TARGETS.iter().find(|target| target.name == "s3").unwrap().run)(input), "refused");
+        true
+    },
+    ..TARGETS[0]
+};
+
+#[test]
+fn failure_on_a_shared_node_is_saved_with_the_inputs_that_it_needs() {
+    let mut search = Search::default();
+    search.check(&STRICT_S3, b"DELETE /data/inline").unwrap();
+    let dependent = search.check(&STRICT_S3, b"GET /data/inline").unwrap_err();
+    assert_eq!(STRICT_S3.check(&dependent.input), Err(dependent.message));
+
+    search.check(&STRICT_S3, b"DELETE /data/inline").unwrap();
+    assert_eq!(search.check(&STRICT_S3, b"GET /data/missing").unwrap_err().input, b"GET /data/missing");
+}
+
+#[test]
+fn node_is_not_shared_after_an_input_has_locked_its_user_out() {
+    let mut search = Search::default();
+    search.check(&STRICT_S3, b"@iam GET /?Action=DeleteAccessKey&UserName=alice&AccessKeyId=ALICEALICEALICE1").unwrap();
+    search.check(&STRICT_S3, b"@alice GET /data/inline").unwrap();
 }
 
 #[test]

@@ -17,6 +17,7 @@ use std::sync::{LazyLock, Mutex};
 use libfuzzer_sys::{Corpus, fuzz_mutator, fuzz_target, fuzzer_mutate};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use targets::search::{Failure, Search};
 use targets::{TARGETS, Target};
 
 static TARGET: LazyLock<&Target> = LazyLock::new(|| {
@@ -28,6 +29,8 @@ static TARGET: LazyLock<&Target> = LazyLock::new(|| {
 });
 
 static SAMPLES: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| (TARGET.samples)());
+
+static SEARCH: LazyLock<Mutex<Search>> = LazyLock::new(Mutex::default);
 
 /// The length of the shortest input for each kind of failure.
 static FAILURES: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
@@ -53,16 +56,16 @@ fn start() {
 }
 
 fuzz_target!(init: start(), |input: &[u8]| -> Corpus {
-    let Err(failure) = TARGET.check(input) else { return Corpus::Keep };
-    let (kind, mut failures) = (kind_of(&failure), FAILURES.lock().unwrap());
+    let Err(Failure { message, input }) = SEARCH.lock().unwrap().check(&TARGET, input) else { return Corpus::Keep };
+    let (kind, mut failures) = (kind_of(&message), FAILURES.lock().unwrap());
     let path = file_in("FUZZ_FAILURES", kind.as_bytes()).unwrap_or_else(|| {
-        eprintln!("{failure}");
+        eprintln!("{message}");
         std::process::abort()
     });
     if failures.get(&kind).is_none_or(|&shortest| input.len() < shortest) {
         failures.insert(kind, input.len());
         std::fs::write(&path, input).unwrap();
-        std::fs::write(path.with_extension("txt"), failure + "\n").unwrap();
+        std::fs::write(path.with_extension("txt"), message + "\n").unwrap();
     }
     Corpus::Reject
 });

@@ -9,6 +9,7 @@ mod peers;
 mod remote;
 mod requests;
 mod script;
+pub mod search;
 mod server;
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -26,6 +27,9 @@ const ALLOCATED_BYTES_MAX: isize = 128 << 20;
 
 /// Separates the parts of an input, such as the header and the body of a message.
 const SEPARATOR: &[u8] = b"\n---\n";
+
+/// Separates inputs that run one after the other on the same node.
+const NEXT_INPUT: &[u8] = b"\n=== next input ===\n";
 
 pub struct Target {
     pub name: &'static str,
@@ -79,8 +83,22 @@ thread_local! {
 }
 
 impl Target {
-    /// Runs one input. A panic is a failure also if a task or a request handler has caught it.
+    /// Runs an input from the state of the fixture.
     pub fn check(&self, input: &[u8]) -> Result<bool, String> {
+        if server::has_kept_changes() {
+            server::discard();
+        }
+        self.continue_with(input)
+    }
+
+    /// Runs an input on the node that the previous one has left, and discards the node after a failure.
+    fn continue_with(&self, input: &[u8]) -> Result<bool, String> {
+        let result = split(input, NEXT_INPUT).into_iter().try_fold(true, |all, input| Ok(self.observe(input)? && all));
+        result.inspect_err(|_| server::discard())
+    }
+
+    /// A panic is a failure also if a task or a request handler has caught it.
+    fn observe(&self, input: &[u8]) -> Result<bool, String> {
         static HOOK: Once = Once::new();
         HOOK.call_once(|| {
             let previous = std::panic::take_hook();

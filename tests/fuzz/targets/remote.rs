@@ -89,7 +89,10 @@ pub fn s3(input: &[u8]) -> bool {
 
 /// The node migrates a bucket from the server, and serves what it reads and imports.
 pub fn migration(input: &[u8]) -> bool {
-    responding_with(input, || super::requests::run(&sample_file("migration")[0]))
+    let is_accepted = responding_with(input, || super::requests::run(&sample_file("migration")[0]));
+    // Every input needs an empty bucket.
+    super::server::discard();
+    is_accepted
 }
 
 pub fn s3_samples() -> Vec<Vec<u8>> {

@@ -1,6 +1,7 @@
 //! Targets for requests to the S3, IAM, STS and admin APIs. The parts of an input are requests, as [`super::script`] reads them.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use cairn_admin_api::xml::Element;
@@ -43,17 +44,26 @@ fn send_all(input: &[u8]) -> Option<Vec<Response>> {
                 put_back(&mut session, request).await;
             }
         }
-        if server.has_changed() {
-            // A value that was accepted may do harm only when a request or a daemon uses it.
-            for request in split(&sample_file("probe")[0], SEPARATOR) {
-                send(&mut session, request, may_wait).await;
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            let violations = cairn_state_machine::check::check(&server.node.metadata().local_rows()).unwrap();
-            assert!(violations.is_empty(), "{}", violations[0]);
+        if server.has_changed() && probe(&mut session, may_wait).await && !may_wait {
+            server.keep_changes();
         }
         Some(responses).filter(|responses| !responses.is_empty())
     })
+}
+
+/// Uses what an input has stored, because a value may do harm only when a request or a daemon reads it. Returns whether the
+/// fixture's users can still use its buckets, without which further inputs would reach little.
+async fn probe(session: &mut Session<'_>, may_wait: bool) -> bool {
+    static REQUESTS: LazyLock<Vec<u8>> = LazyLock::new(|| sample_file("probe").remove(0));
+    let mut is_usable = true;
+    for request in split(&REQUESTS, SEPARATOR) {
+        let response = send(session, request, may_wait).await;
+        is_usable &= response.is_some_and(|response| response.status == 200 || request.starts_with(b"@raw"));
+    }
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let violations = cairn_state_machine::check::check(&session.server.node.metadata().local_rows()).unwrap();
+    assert!(violations.is_empty(), "{}", violations[0]);
+    is_usable
 }
 
 /// The server is healthy, so nothing that a client sends is an internal error.

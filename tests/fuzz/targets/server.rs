@@ -1,6 +1,6 @@
 //! A cluster of one node on a simulated disk, network and clock, with the buckets and users of tests/fuzz/samples/fixture.txt.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::mem::ManuallyDrop;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, LazyLock};
@@ -94,18 +94,30 @@ pub struct Server {
     pub clock: Arc<dyn Clock>,
     /// The term and the last change at the start.
     initial: (u64, LogIndex),
+    /// The same, after the last input whose changes were kept.
+    kept: Cell<Option<(u64, LogIndex)>>,
 }
 
 type Started = (Runtime, Box<Server>);
 
 thread_local! {
-    /// A server that no input has changed. A runtime cannot be dropped while its thread exits.
-    static UNCHANGED: Cell<Option<ManuallyDrop<Started>>> = const { Cell::new(None) };
+    /// The server for the next input. A runtime cannot be dropped while its thread exits.
+    static IDLE: RefCell<Option<ManuallyDrop<Started>>> = const { RefCell::new(None) };
 }
 
-/// Runs one input against a server in the state of the fixture, so that a failure does not depend on earlier inputs.
+/// Whether the next input would see the changes of an earlier one.
+pub fn has_kept_changes() -> bool {
+    IDLE.with_borrow(|idle| idle.as_ref().is_some_and(|started| started.1.kept.get().is_some()))
+}
+
+/// Makes the next input start from the fixture.
+pub fn discard() {
+    drop(IDLE.take().map(ManuallyDrop::into_inner));
+}
+
+/// Runs one input. If that changes the server without calling [`Server::keep_changes`], the next one starts from the fixture.
 pub fn with_server<T>(input: impl AsyncFnOnce(&Server) -> T) -> T {
-    let (runtime, server) = UNCHANGED.take().map(ManuallyDrop::into_inner).unwrap_or_else(|| {
+    let (runtime, server) = IDLE.take().map(ManuallyDrop::into_inner).unwrap_or_else(|| {
         let (runtime, disk) =
             (super::runtime(), FaultyFs::from_snapshot(0, FaultPlan::default(), FIXTURE.disk.clone()));
         let server = runtime.block_on(Box::pin(Server::start(&disk, false)));
@@ -117,7 +129,7 @@ pub fn with_server<T>(input: impl AsyncFnOnce(&Server) -> T) -> T {
         let is_reusable = Duration::from_millis(drift) < CLOCK_DRIFT_MAX && !server.has_changed();
         (result, (is_reusable && server.node.gateway().ready().await.is_ok()).then_some(server))
     }));
-    UNCHANGED.set(server.map(|server| ManuallyDrop::new((runtime, server))));
+    IDLE.set(server.map(|server| ManuallyDrop::new((runtime, server))));
     result
 }
 
@@ -169,11 +181,16 @@ impl Server {
         let node = NodeRuntime::join(env, options, cairn_repair::RepairConfig::for_dev(), gateway).await.unwrap();
         // The daemons take their leases.
         sleep(Duration::from_secs(1)).await;
-        Box::new(Self { initial: position(&node), node, network, clock })
+        Box::new(Self { initial: position(&node), kept: Cell::new(None), node, network, clock })
     }
 
+    pub fn keep_changes(&self) {
+        self.kept.set(Some(position(&self.node)));
+    }
+
+    /// Whether the current input has changed the metadata.
     pub fn has_changed(&self) -> bool {
-        position(&self.node) != self.initial
+        position(&self.node) != self.kept.get().unwrap_or(self.initial)
     }
 }
 

@@ -1,0 +1,38 @@
+//! Runs the inputs of a search. Starting a node costs as much as dozens of requests, so consecutive inputs share a changed node.
+
+use super::{NEXT_INPUT, Target, server};
+
+/// How many inputs a node serves from its first change on. With more, too many would miss what the fixture has created.
+const SHARING_INPUTS_MAX: usize = 64;
+
+#[derive(Debug)]
+pub struct Failure {
+    pub message: String,
+    /// The input for [`Target::check`]. It includes the earlier inputs if the last one does not fail without them.
+    pub input: Vec<u8>,
+}
+
+#[derive(Default)]
+pub struct Search {
+    /// The inputs since the node was in the state of the fixture.
+    inputs: Vec<Vec<u8>>,
+}
+
+impl Search {
+    pub fn check(&mut self, target: &Target, input: &[u8]) -> Result<(), Failure> {
+        if self.inputs.len() == SHARING_INPUTS_MAX {
+            server::discard();
+        }
+        if !server::has_kept_changes() {
+            self.inputs.clear();
+        }
+        self.inputs.push(input.to_vec());
+        let Err(message) = target.continue_with(input) else { return Ok(()) };
+        let sequence = self.inputs.join(NEXT_INPUT);
+        for input in [input.to_vec(), sequence.clone()] {
+            target.check(&input).map_err(|message| Failure { message, input })?;
+        }
+        server::discard();
+        Err(Failure { message: format!("{message}\nIt did not recur in a replay."), input: sequence })
+    }
+}
