@@ -28,7 +28,7 @@ use crate::output::{self, Text};
 const KEY_SCAN_VERSIONS_MAX: u64 = 1_000_000;
 
 /// The protections that need a newer format, with the state machine version that enables each.
-const PROTECTIONS: [(u8, &str); 8] = [
+const PROTECTIONS: [(u8, &str); 9] = [
     (11, "dates that a wrong clock has assigned are corrected"),
     (11, "the external backup has an owner token, and its segments are chained by hash"),
     (11, "the external backup records which of its points still have their data"),
