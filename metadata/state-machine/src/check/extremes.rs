@@ -15,6 +15,7 @@ use crate::rows::extent::ExtentRow;
 use crate::rows::history::HistoryRow;
 use crate::rows::inline::InlineLedgerRow;
 use crate::rows::job::JobRow;
+use crate::rows::limit::HistoryUsageRow;
 use crate::rows::manifest::{ManifestRow, ManifestState};
 use crate::rows::owner::OwnerRow;
 use crate::rows::profile::ProfileLedgerRow;
@@ -96,6 +97,7 @@ fn edit<R: Row>(rows: &mut MapRows, change: impl Fn(&mut R)) -> Result<(), RowEr
 fn raise_uploads_and_history(rows: &mut MapRows, bytes: u64) -> Result<(), RowError> {
     // The additional bytes belong to an additional upload.
     edit(rows, |row: &mut BucketUploadsRow| *row = BucketUploadsRow { uploads: row.uploads + 1, bytes, ..*row })?;
+    edit(rows, |row: &mut HistoryUsageRow| row.bytes = bytes)?;
     edit(rows, |row: &mut HistoryRow| [row.past_bytes, row.change_bytes] = [bytes; 2])
 }
 
