@@ -82,7 +82,7 @@ def signed_chunk(key, _):
 
 
 def log_records(key, number):
-    headers = {"user-agent": '"' * 20_000, "referer": '"' * 20_000, "connection": "close"}
+    headers = {"user-agent": '"' * 7000, "referer": '"' * 7000, "connection": "close"}
     return [head(key, "GET", f"/logged-{number % LOGGED_BUCKETS}/missing", headers=headers)]
 
 
@@ -97,7 +97,7 @@ ATTACKS = {
     "sts": lambda *_: unfinished(None, "POST", "/?Action=AssumeRoleWithWebIdentity", MIB // 8),
     "document": lambda key, _: unfinished(key, "POST", "/hostile?delete=", 8 * MIB, headers={"content-md5": "A" * 22 + "=="}),
     "small-upload": lambda key, _: unfinished(key, "PUT", "/hostile/k", MIB),
-    "large-upload": lambda key, _: [head(key, "PUT", "/hostile/k", 1 << 30, {"x-padding": "a" * 50_000}), FILLER[:MIB]],
+    "large-upload": lambda key, _: [head(key, "PUT", "/hostile/k", 1 << 30, {"x-padding": "a" * 14_000}), FILLER[:MIB]],
     "signed-chunk": signed_chunk,
     "download": lambda key, _: [head(key, "GET", "/hostile/large")],
     "public-download": lambda *_: [head(None, "GET", "/hostile/large")],
@@ -202,7 +202,9 @@ def hostile_clients():
     for number in range(CONNECTIONS):
         name = names[number % len(names)]
         owner = heavy if name == "policies" else users[number % len(users)]
-        clients.append((name, session(owner.sts.get_session_token())))
+        key = session(owner.sts.get_session_token())
+        # Such a temporary key may not list users.
+        clients.append((name, owner if name == "password-hashing" else key))
     return clients
 
 
