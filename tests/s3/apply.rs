@@ -164,7 +164,7 @@ async fn file_that_cannot_be_applied_changes_nothing() {
     let own_key = "[users.app]\nkeys.app-key.secret_env = 'APP_SECRET'";
     assert!(as_caller("app-key", SECRET, "[buckets.aaa]").unwrap_err().contains("403"));
     assert!(as_caller("app-key", SECRET, own_key).unwrap_err().contains("iam:CreateAccessKey"));
-    assert!(as_caller(&tenant.access_key, &tenant.secret_key, own_key).unwrap_err().contains("already exists"));
+    assert!(as_caller(&tenant.access_key, &tenant.secret_key, own_key).unwrap_err().contains("must end with @"));
     as_caller(&tenant.access_key, &tenant.secret_key, "[buckets.tenant]\nversioning = true").unwrap();
     assert_eq!(export(&server), before);
     assert_eq!(app(server.endpoint(), SECRET).get("photos", "").await.status(), Some(200));

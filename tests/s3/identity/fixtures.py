@@ -115,7 +115,7 @@ def fetch(url, method="GET", data=None, headers=None):
         response = urllib.request.urlopen(urllib.request.Request(url, data=data, method=method, headers=headers or {}))
     except urllib.error.HTTPError as error:
         response = error
-    return response.status, response.read().decode()
+    return response.status, response.read().decode(errors="replace")
 
 
 def run_tests(names):

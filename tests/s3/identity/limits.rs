@@ -46,3 +46,8 @@ async fn trusted_proxy_names_the_client() {
 async fn forwarding_headers_of_untrusted_peer_are_ignored() {
     assert_eq!(statuses_behind("10.0.0.0/8").await, [403, 403, 403]);
 }
+
+#[test]
+fn tenant_takes_no_log_buffer_key_derivation_or_key_id_from_another_account() {
+    super::script_with("tenants.py", &["--bucket-logging-seconds", "3600"]);
+}

@@ -1,7 +1,9 @@
 """Logins with OpenLDAP."""
+import http.client
 import json
+import urllib.parse
 
-from fixtures import allow, fails, new_bucket, run_tests
+from fixtures import ENDPOINT, allow, fails, new_bucket, run_tests
 from ldap_server import CERTIFICATE, CLOSED, GROUPS, LDAP, LDAPS, PEOPLE, WRITERS, running
 from sso_files import file
 from sso_fixtures import login, new_group, outcome, sso
@@ -67,6 +69,22 @@ def test_failures_are_limited_for_all_spellings_of_a_name():
     assert attempt("carol")[0] == "ok"
     answers = {attempt("carol" + " " * spaces, "wrong") for spaces in range(12)}
     assert answers == {attempt("Carol")} and attempt("alice")[0] == "ok"
+
+
+def is_accepted(host, password):
+    """Whether alice can log in from 127.0.0.`host`."""
+    connection = http.client.HTTPConnection(urllib.parse.urlsplit(ENDPOINT).netloc, source_address=(f"127.0.0.{host}", 0))
+    form = f"Action=AssumeRoleWithLDAPIdentity&Version=2011-06-15&LDAPUsername=alice&LDAPPassword={password}"
+    connection.request("POST", "/", form, {"Content-Type": "application/x-www-form-urlencoded"})
+    return connection.getresponse().status == 200
+
+
+def test_failures_at_other_addresses_do_not_lock_a_user_out():
+    configure(LDAP, *SEARCH)
+    assert not any(is_accepted(2, "wrong") for _ in range(35))
+    assert is_accepted(3, "secret")
+    assert not any(is_accepted(host, "wrong") for host in range(4, 40))
+    assert is_accepted(3, "secret")
 
 
 with running():

@@ -125,6 +125,33 @@ def test_other_account_cannot_use_a_provider_on_loopback():
         assert code(idp.token(), role) == "IDPCommunicationError"
 
 
+def test_iam_permission_alone_does_not_reach_loopback():
+    with provider() as idp:
+        iam = new_user(allow("iam:*")).iam
+        arn = iam.create_open_id_connect_provider(Url=idp.issuer, ClientIDList=["cairn"])["OpenIDConnectProviderArn"]
+        role = new_role(federated_trust(arn), allow("s3:GetObject"))
+        assert code(idp.token(), role) == "IDPCommunicationError"
+        ROOT.iam.add_client_id_to_open_id_connect_provider(OpenIDConnectProviderArn=arn, ClientID="other")
+        assert code(idp.token(), role) == "IDPCommunicationError", "root has not named the address"
+        sso("add-oidc", idp.issuer, "--client-id", "cairn", "--replace")
+        assert code(idp.token(), role) == "ok"
+
+
+def test_claims_satisfy_no_bucket_policy_of_another_account():
+    with provider() as idp:
+        sso("add-oidc", idp.issuer, *READ_ONLY)
+        alice = login("--token-file", file(idp.token()))
+    owner = new_account().s3
+    owner.create_bucket(Bucket="foreign")
+    everyone = allow("s3:ListBucket", "arn:aws:s3:::foreign", Principal="*")
+    by_claim = {**everyone, "Condition": {"StringEquals": {"jwt:sub": "alice"}}}
+    owner.put_bucket_policy(Bucket="foreign", Policy=policy(everyone))
+    alice.s3.list_objects_v2(Bucket="foreign")
+    for statements in [[by_claim], [everyone, {**by_claim, "Effect": "Deny"}]]:
+        owner.put_bucket_policy(Bucket="foreign", Policy=policy(*statements))
+        fails("AccessDenied", alice.s3.list_objects_v2, Bucket="foreign")
+
+
 def test_key_rotation():
     with provider() as idp:
         sso("add-oidc", idp.issuer, *READ_ONLY)
