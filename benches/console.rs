@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_harness::measure::{on_six_drives, spread};
 use cairn_harness::server::Server;
-use cairn_http_client::{HttpClient, Trust};
+use cairn_http_client::{HttpClient, Reach, Trust};
 use http::{Request, Response, header};
 use serde_json::Value;
 
@@ -34,7 +34,11 @@ impl Browser {
     async fn log_in(server: &Server) -> Self {
         let link: Value = serde_json::from_str(&server.cli(&["console", "--json"]).0).expect("the output is JSON");
         let (url, form) = link["url"].as_str().and_then(|url| url.split_once("login?")).expect("a login link");
-        let browser = Self { client: HttpClient::with_tls(Trust::plaintext()), url: url.into(), cookie: String::new() };
+        let browser = Self {
+            client: HttpClient::with_tls(Trust::plaintext(), Reach::Any),
+            url: url.into(),
+            cookie: String::new(),
+        };
         let response = browser.send("POST", "login-link", form.to_owned()).await;
         let cookie = response.headers()[header::SET_COOKIE].to_str().ok().and_then(|line| line.split(';').next());
         Self { cookie: cookie.expect("a cookie").to_owned(), ..browser }

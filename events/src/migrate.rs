@@ -18,10 +18,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::share::Share;
 use cairn_core::units::OBJECT_KEY_BYTES_MAX;
 use cairn_core::{BucketId, ObjectKey};
 use cairn_state_machine::operation::{MigrationChange, Operation};
 use cairn_state_machine::row::{Table, prefix_end};
+use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::history::bucket_prefix;
 use cairn_state_machine::rows::migration::{
     FINDINGS_MAX, Finding, MESSAGE_BYTES_MAX, MigrationProgress, MigrationReportRow, MigrationRow, MigrationState,
@@ -61,9 +63,10 @@ pub(crate) async fn run(deps: &Deps, target: &Arc<Target>, bucket: BucketId) -> 
     loop {
         let view = deps.client.read().await?;
         let (row, report) = (MigrationRow::get(&view, &bucket)?, MigrationReportRow::get(&view, &bucket)?);
+        let share = BucketRow::get(&view, &bucket)?.map_or(Share::SERVER, |row| Share::of_account(row.account().0));
         drop(view);
         let Some(row) = row.filter(|row| row.settings.target == target.name) else { return Ok(()) };
-        let importer = Arc::new(Importer::new(deps, target.clone(), bucket, row.clone())?.retrying());
+        let importer = Arc::new(Importer::new(deps, target.clone(), share, bucket, row.clone())?.retrying());
         match row.state {
             MigrationState::Copying | MigrationState::Verifying => {
                 let (report, saved_at) = (report.unwrap_or_default(), Instant::now());
@@ -123,7 +126,7 @@ impl Pass {
     async fn run(mut self) -> Result<(), WorkerError> {
         let (importer, tasks) = (self.importer.clone(), Arc::new(Semaphore::new(KEYS_IN_FLIGHT)));
         let start = async {
-            let turn = importer.target.migrations.acquire().await.expect("the semaphore is never closed");
+            let turn = importer.target.migrations.acquire(importer.share, 1).await;
             if importer.migration.state == MigrationState::Copying {
                 importer.retry(|| copy::abort_uploads(&importer.client, importer.bucket)).await?;
             }

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use cairn_core::share::Share;
 use cairn_core::{BucketId, VersionId};
 use cairn_metadata::query::{self, Pending};
 use cairn_objects::event::{Dialect, EventFormat};
@@ -43,6 +44,7 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
     let worker = Worker {
         deps,
         target,
+        share: Share::of_account(row.account.0),
         id,
         created: row.created,
         format: EventFormat::new(Dialect::Aws, deps.region.as_deref(), name, &owner),
@@ -58,6 +60,7 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
 struct Worker<'a> {
     deps: &'a Deps,
     target: &'a Target,
+    share: Share,
     id: (BucketId, String),
     /// Tells the consumer from a later one with the same id.
     created: VersionId,
@@ -103,7 +106,7 @@ impl Worker<'_> {
 
     /// Sends what follows the position. `limit` shrinks until a refused event is alone in its batch, and then grows again.
     async fn attempt(&self, limit: &mut usize) -> Result<Next, WorkerError> {
-        let _slot = self.target.slots.acquire().await.expect("the semaphore is never closed");
+        let _slot = self.target.slots.acquire(self.share, 1).await;
         let ((bucket, name), position) = (&self.id, self.progress.borrow().to);
         let (row, pending) = {
             let view = self.deps.client.read_stale();

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_core::{Clock, Entropy};
-use cairn_http_client::HttpClient;
+use cairn_http_client::{HttpClient, Reach};
 use futures::future::BoxFuture;
 use rustls::ClientConfig;
 use tokio::time::Instant;
@@ -60,7 +60,7 @@ impl Publisher {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Self, TargetError> {
-        Ok(Self::Webhook(Box::new(Webhook::new(settings, HttpClient::with_tls(tls), clock, entropy)?)))
+        Ok(Self::Webhook(Box::new(Webhook::new(settings, HttpClient::with_tls(tls, Reach::Any), clock, entropy)?)))
     }
 
     pub fn nats(settings: &TargetSettings, tls: ClientConfig, entropy: Arc<dyn Entropy>) -> Result<Self, TargetError> {

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use cairn_core::share::FairSemaphore;
 use cairn_core::{BucketId, ObjectKey};
 use cairn_objects::remote::{
     ImportScope, MigrationSource, RemoteBody, RemoteEntry, RemoteError, RemoteListing, RemoteObject, RemoteResult,
     RemoteSelection,
 };
+use cairn_objects::transfer;
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::migration::MigrationRow;
 use cairn_state_machine::rows::object::{Attributes, Etag};
@@ -15,7 +17,7 @@ use cairn_state_machine::rows::recovery::{DRILL_REFUSAL, RecoveryRow};
 use cairn_state_machine::rows::target::TargetRow;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::Deps;
@@ -39,7 +41,7 @@ pub struct ReadThrough {
     /// Each open target, with the row that it was opened from.
     targets: Mutex<BTreeMap<String, (TargetRow, Arc<Target>)>>,
     imports: Mutex<BTreeMap<(BucketId, ObjectKey, ImportScope), RunningImport>>,
-    permits: Arc<Semaphore>,
+    permits: FairSemaphore,
     stop: DropGuard,
 }
 
@@ -97,7 +99,8 @@ async fn part_range(source: &RemoteBucket, key: &str, number: u16) -> Result<cor
 
 impl ReadThrough {
     pub fn new(deps: Deps) -> Self {
-        let (permits, stop) = (Arc::new(Semaphore::new(IMPORTS_MAX)), CancellationToken::new().drop_guard());
+        let permits = FairSemaphore::new(IMPORTS_MAX).with_reserve();
+        let stop = CancellationToken::new().drop_guard();
         Self { deps, targets: Mutex::default(), imports: Mutex::default(), permits, stop }
     }
 
@@ -130,8 +133,9 @@ impl ReadThrough {
     /// Starts an import, unless it is running.
     async fn start(&self, bucket: BucketId, key: ObjectKey, scope: ImportScope) -> Result<RunningImport, RemoteError> {
         let (migration, target, source) = self.open(bucket)?;
-        let importer = Importer::new(&self.deps, target, bucket, migration).map_err(failed)?;
-        let permit = self.permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+        let share = transfer::share();
+        let importer = Importer::new(&self.deps, target, share, bucket, migration).map_err(failed)?;
+        let permit = self.permits.acquire(share, 1).await;
         let mut imports = lock(&self.imports);
         imports.retain(|_, running| running.has_changed().is_ok() && running.borrow().is_none());
         let spawn = || {

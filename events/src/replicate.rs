@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::share::Share;
 use cairn_core::{BucketId, ObjectKey, VersionId};
 use cairn_metadata::query::{self, Pending};
 use cairn_state_machine::rows::change::{ChangeRow, Event};
@@ -50,6 +51,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 struct Worker<'a> {
     deps: &'a Deps,
     target: &'a Target,
+    share: Share,
     remote: RemoteBucket,
     id: (BucketId, String),
     /// The position of the rules that the worker has started with.
@@ -78,6 +80,7 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
     let worker = Worker {
         deps,
         target,
+        share: Share::of_account(row.account.0),
         remote: client.bucket(name.unwrap_or_default()),
         id,
         configured: row.configured,

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use cairn_admin_api::client::{ESCAPED, signature};
 use cairn_admin_api::xml::Element;
 use cairn_core::Clock;
-use cairn_http_client::{HttpClient, HttpError, Trust};
+use cairn_http_client::{HttpClient, HttpError, Reach, Trust};
 use futures::future::BoxFuture;
 use http::header::SERVER;
 use http::{Method, Response, Uri};
@@ -146,8 +146,8 @@ impl S3Client {
     pub fn new(url: &str, access: S3Access, clock: Arc<dyn Clock>) -> Result<Self, S3Error> {
         let url = S3Url::parse(url)?;
         let http = match url.is_tls {
-            true => HttpClient::new(access.ca_pem.as_deref()),
-            false => Ok(HttpClient::with_tls(Trust::plaintext())),
+            true => HttpClient::new(access.ca_pem.as_deref(), Reach::Any),
+            false => Ok(HttpClient::with_tls(Trust::plaintext(), Reach::Any)),
         };
         let http = http.map_err(|error| S3Error::new(ErrorKind::Configuration, error))?;
         let (url, access) = (Arc::new(url), Arc::new(access));

@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use cairn_core::share::FairSemaphore;
 use cairn_core::{Clock, Entropy};
 use cairn_http_client::{Trust, tls_config};
 use cairn_iam::secrets;
 use cairn_state_machine::rows::target::{TargetKind, TargetRow};
 use rustls::ClientConfig;
-use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
 use crate::backoff::Breaker;
@@ -19,7 +19,8 @@ pub use crate::settings::TargetSettings;
 /// The number of concurrent requests to one target.
 pub(crate) const SLOTS: usize = 16;
 
-const MIGRATIONS: usize = 4;
+/// One account gets four of them.
+const MIGRATIONS: usize = 5;
 
 /// A permit stands for 1.5 MiB, so the migrations from one target buffer up to 96 MiB.
 const DOWNLOAD_PERMITS: usize = 64;
@@ -44,10 +45,10 @@ pub struct Target {
     pub settings: TargetSettings,
     pub breaker: Breaker,
     /// A worker holds a permit while it holds a page or a body in memory. A hung target exhausts only its own.
-    pub slots: Semaphore,
+    pub slots: FairSemaphore,
     /// The migrations from this target that run at a time, and the memory of their downloads.
-    pub(crate) migrations: Semaphore,
-    pub(crate) downloads: Semaphore,
+    pub(crate) migrations: FairSemaphore,
+    pub(crate) downloads: FairSemaphore,
     pub(crate) client: TargetClient,
 }
 
@@ -135,8 +136,10 @@ impl Targets {
                 TargetClient::S3(client.with_bandwidth(Bandwidth::new(row.bandwidth)))
             }
         };
-        let (breaker, slots) = (Breaker::new(self.entropy.clone()), Semaphore::new(SLOTS));
-        let (migrations, downloads) = (Semaphore::new(MIGRATIONS), Semaphore::new(DOWNLOAD_PERMITS));
+        let breaker = Breaker::new(self.entropy.clone());
+        let slots = FairSemaphore::new(SLOTS);
+        let migrations = FairSemaphore::new(MIGRATIONS).with_reserve();
+        let downloads = FairSemaphore::new(DOWNLOAD_PERMITS);
         Ok(Target { name: name.to_owned(), row: row.clone(), settings, breaker, slots, migrations, downloads, client })
     }
 

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::share::FairSemaphore;
 use cairn_core::units::{EXTENT_BYTES_MAX, MIB};
 use cairn_core::{Clock, ClusterId, Drives, Entropy, NodeId};
 use cairn_erasure::{CodingPool, FaultReporter};
@@ -57,7 +58,6 @@ use crate::request::route::Routes;
 use crate::request::service::{RequestBody, Service};
 use crate::request::subresource::Subresources;
 use crate::s3::bucket::changes::ChangeFeed;
-use crate::s3::bucket::waiters::Waiters;
 use crate::web::WebContext;
 use crate::web::console::ConsoleAddress;
 
@@ -257,7 +257,7 @@ impl Gateway {
             authenticator: Arc::clone(&authenticator),
         };
         let shutdown = Shutdown::new(config.drain_delay, Arc::clone(&clock));
-        let waiters = Waiters::new(config.connections_max.div_ceil(4));
+        let waiters = FairSemaphore::new(config.connections_max.div_ceil(4)).with_reserve();
         let feed = ChangeFeed { authorizer: admission.authorizer.clone(), waiters, shutdown: shutdown.token() };
         let subresources = Subresources { admission: admission.clone(), feed, context: Arc::clone(&dispatcher.0) };
         signed.set_route(Routes { admin, subresources, verified: verified.clone() });

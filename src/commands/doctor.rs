@@ -28,7 +28,7 @@ use crate::output::{self, Text};
 const KEY_SCAN_VERSIONS_MAX: u64 = 1_000_000;
 
 /// The protections that need a newer format, with the state machine version that enables each.
-const PROTECTIONS: [(u8, &str); 9] = [
+const PROTECTIONS: [(u8, &str); 10] = [
     (11, "dates that a wrong clock has assigned are corrected"),
     (11, "the external backup has an owner token, and its segments are chained by hash"),
     (11, "the external backup records which of its points still have their data"),
@@ -38,6 +38,7 @@ const PROTECTIONS: [(u8, &str); 9] = [
     (11, "moments during every migration of a bucket are refused, not only during the last one"),
     (11, "the limit of 16 PiB for a bucket, user or account is exact, and no node of release 0.1.0 can bypass it"),
     (11, "a diverged member is recognized even if the leader has purged the entries that differ"),
+    (11, "a new OpenID Connect provider at a public address cannot refer nodes to a private one"),
 ];
 
 #[derive(Debug, Default, Serialize)]

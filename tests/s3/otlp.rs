@@ -14,7 +14,7 @@ use cairn_core::clock::SystemClock;
 use cairn_harness::s3::unsigned;
 use cairn_harness::server::Launch;
 use cairn_harness::{Cluster, S3};
-use cairn_http_client::{HttpClient, Trust};
+use cairn_http_client::{HttpClient, Reach, Trust};
 use futures::future::join_all;
 
 use self::collector::{Collector, Span};
@@ -136,7 +136,7 @@ async fn only_signed_requests_force_sampling_and_no_secret_is_exported() {
         let request = signature::Request { method: "GET", host, path: "/photos", query: "", body: None };
         signature::presign(request, (&key.access_key, secret), None, SystemClock::start().wall(), 3600)
     };
-    let (client, valid) = (HttpClient::with_tls(Trust::plaintext()), presign(&key.secret_key));
+    let (client, valid) = (HttpClient::with_tls(Trust::plaintext(), Reach::Any), presign(&key.secret_key));
     let mut last = String::new();
     for (query, flags, status) in
         [("", "01", 403), (&presign("wrong"), "01", 403), (&valid, "00", 200), (&valid, "01", 200)]

@@ -232,6 +232,29 @@ fn bodies_are_read_in_one_place() {
     assert!(wrong.is_empty(), "read bodies with {DOCUMENT}: {wrong:#?}");
 }
 
+/// ADR 0107: only `HttpClient` with `Reach::Public` checks addresses. Every other way to connect needs a row that names who chose them.
+#[test]
+fn unchecked_outgoing_connections_are_documented() {
+    let page = fs::read_to_string(root().join("docs/reference/outgoing-connections.md")).unwrap();
+    let mut listed: Vec<_> = page.split('`').filter(|name| name.ends_with(".rs")).collect();
+    listed.sort_unstable();
+    let patterns =
+        ["Reach::Any", "Reach::*", "Reach::{", "TcpStream::connect", "client::legacy", "LdapConn", "rskafka::"];
+    let mut found = Vec::new();
+    for path in files(".rs") {
+        let name = relative(&path);
+        let text = fs::read_to_string(&path).unwrap();
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        let is_exempt = ["tests/", "tests.rs", "benches/", "lib/http-client/"].iter().any(|part| name.contains(part));
+        let connects_socket = code.contains("Socket::") && code.contains(".connect(");
+        if !is_exempt && (connects_socket || patterns.iter().any(|pattern| code.contains(pattern))) {
+            found.push(name);
+        }
+    }
+    found.sort_unstable();
+    assert_eq!(found, listed);
+}
+
 #[test]
 fn documentation_links_resolve() {
     let mut broken = Vec::new();

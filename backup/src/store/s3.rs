@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_admin_api::client::{ESCAPED, signature};
 use cairn_admin_api::xml::Element;
 use cairn_core::{Clock, NodeId};
-use cairn_http_client::{HttpClient, HttpError, Trust};
+use cairn_http_client::{HttpClient, HttpError, Reach, Trust};
 use futures::future::BoxFuture;
 use http::{Method, Response};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
@@ -41,8 +41,8 @@ pub struct S3Store {
 impl S3Store {
     pub fn new(context: &StoreContext, location: &S3Location) -> Result<Self, LocationError> {
         let http = match location.scheme.as_str() {
-            "https" => HttpClient::new(location.access.ca_pem.as_deref()),
-            _ => Ok(HttpClient::with_tls(Trust::plaintext())),
+            "https" => HttpClient::new(location.access.ca_pem.as_deref(), Reach::Any),
+            _ => Ok(HttpClient::with_tls(Trust::plaintext(), Reach::Any)),
         };
         let http = http.map_err(|error| LocationError::Authority(error.to_string()))?;
         Ok(Self { location: location.clone(), http, clock: context.clock.clone() })

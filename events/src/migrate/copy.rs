@@ -7,6 +7,7 @@ use core::ops::Range;
 use std::sync::Mutex;
 use std::task::Poll;
 
+use cairn_core::share::FairPermit;
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, PARTS_MAX, PUT_BYTES_MAX};
 use cairn_core::{BucketId, LogIndex, ObjectKey};
 use cairn_md5::Md5;
@@ -25,7 +26,6 @@ use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::{Outcome, Rejection, Row};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
-use tokio::sync::SemaphorePermit;
 
 use super::failure::ImportError;
 use super::import::Importer;
@@ -93,14 +93,10 @@ impl Importer {
         .await
     }
 
-    async fn download(
-        &self,
-        object: ObjectRef<'_>,
-        range: Range<u64>,
-    ) -> Result<(Download, SemaphorePermit<'_>), ImportError> {
+    async fn download(&self, object: ObjectRef<'_>, range: Range<u64>) -> Result<(Download, FairPermit), ImportError> {
         let permits = (range.end - range.start).clamp(1, 3 * RANGE_BYTES).div_ceil(BYTES_PER_PERMIT);
-        let permits = self.target.downloads.acquire_many(u32::try_from(permits).expect("at most 8")).await;
-        Ok((self.source.get(object, Some(range)).await?, permits.expect("the semaphore is never closed")))
+        let permits = self.target.downloads.acquire(self.share, permits).await;
+        Ok((self.source.get(object, Some(range)).await?, permits))
     }
 
     /// Where and how a version is stored. The ETag of the attributes is not set yet.

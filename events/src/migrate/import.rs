@@ -3,6 +3,7 @@
 use core::ops::ControlFlow;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use cairn_core::share::Share;
 use cairn_core::{BucketId, Entropy, ObjectKey, VersionId};
 use cairn_metadata::{Client, View};
 use cairn_objects::{ObjectStore, last_or_first_rejection};
@@ -28,6 +29,8 @@ pub struct Importer {
     pub(super) client: Client,
     pub(super) objects: Arc<ObjectStore>,
     pub(super) target: Arc<Target>,
+    /// Is charged for the use of the target.
+    pub(super) share: Share,
     pub(super) source: RemoteBucket,
     pub(super) bucket: BucketId,
     pub(super) migration: MigrationRow,
@@ -43,12 +46,13 @@ impl Importer {
     pub fn new(
         deps: &Deps,
         target: Arc<Target>,
+        share: Share,
         bucket: BucketId,
         migration: MigrationRow,
     ) -> Result<Self, TargetError> {
         let source = target.s3()?.bucket(&migration.settings.source_bucket);
         let (client, objects, entropy) = (deps.client.clone(), deps.objects.clone(), deps.entropy.clone());
-        Ok(Self { client, objects, target, source, bucket, migration, entropy, outage: None })
+        Ok(Self { client, objects, target, share, source, bucket, migration, entropy, outage: None })
     }
 
     pub(super) fn retrying(self) -> Self {

@@ -4,6 +4,7 @@
 //! deposed worker therefore cannot replace a newer replica with an older state. Cairn also compares the stamps.
 
 use cairn_core::ObjectKey;
+use cairn_core::share::FairPermit;
 use cairn_metadata::query::{self, Pending, Rollback};
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::bucket::BucketRow;
@@ -14,7 +15,6 @@ use cairn_state_machine::rows::lock::Retention;
 use cairn_state_machine::rows::migration::MigrationKeyRow;
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
 use cairn_state_machine::rows::replication::{ReplicationRule, Stamp};
-use tokio::sync::SemaphorePermit;
 
 use super::error::AttemptError;
 use super::state::{self, Source};
@@ -173,8 +173,8 @@ impl Worker<'_> {
         Ok(rule.map(|rule| Local { newest, rule, may_await_import, rollback, has_rival, clock }))
     }
 
-    pub(super) async fn slots(&self, count: u32) -> SemaphorePermit<'_> {
-        self.target.slots.acquire_many(count).await.expect("the semaphore is never closed")
+    pub(super) async fn slots(&self, count: u32) -> FairPermit {
+        self.target.slots.acquire(self.share, count.into()).await
     }
 
     /// Returns whether the replica is now up to date.

@@ -29,6 +29,11 @@ impl From<Option<String>> for ConditionValue {
     }
 }
 
+/// Whether an identity provider asserts the value of this key, which is in lower case.
+pub(crate) fn is_claim(key: &str) -> bool {
+    key.starts_with("jwt:") || key.starts_with("ldap:")
+}
+
 /// Request headers that are available as `s3:<name>`.
 pub const HEADER_KEYS: &[&str] = &[
     "x-amz-acl",

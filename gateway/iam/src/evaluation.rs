@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use cairn_state_machine::rows::identity::EntityId;
 
-use crate::condition_keys::{ConditionContext, ConditionValue};
+use crate::condition_keys::{ConditionContext, ConditionValue, is_claim};
 use crate::matching::StepBudget;
 use crate::policy::{Caller, Effect, Grant, Policy, StatementId};
 use crate::principal::{NamedPolicy, Principal, PrincipalKind};
@@ -170,6 +170,28 @@ impl ConditionContext for Inherited<'_> {
     }
 }
 
+/// The context of a resource's policy. Another account has not chosen the caller's identity provider, which can assert anything, so
+/// its claims count as unknown there.
+struct OfResource<'a>(&'a Principal, &'a Request<'a>);
+
+impl ConditionContext for OfResource<'_> {
+    fn get(&self, key: &str) -> ConditionValue {
+        let Self(principal, request) = self;
+        let is_foreign_claim = principal.account() != Some(request.account)
+            && principal.session().is_some_and(|session| !session.claims.is_empty())
+            && is_claim(&key.to_ascii_lowercase());
+        if is_foreign_claim { ConditionValue::Unknown } else { request.context.get(key) }
+    }
+
+    fn parsed_bytes(&self) -> usize {
+        self.1.context.parsed_bytes()
+    }
+
+    fn is_provisional(&self) -> bool {
+        self.1.context.is_provisional()
+    }
+}
+
 /// Evaluates policies of which any may allow the request. Returns the first `Allow`, or a `Deny` as an error.
 fn any_allows(
     policies: &[NamedPolicy],
@@ -220,8 +242,9 @@ impl Principal {
     }
 
     fn decide(&self, request: &Request<'_>, grant: ResourceGrant<'_>) -> Result<Verdict, Reason> {
+        let of_resource = Request { context: &OfResource(self, request), ..*request };
         let by_resource = match grant.policy {
-            Some(policy) => policy.grant(Caller::Principal(self), request)?.filter(|_| !grant.only_deny),
+            Some(policy) => policy.grant(Caller::Principal(self), &of_resource)?.filter(|_| !grant.only_deny),
             None => None,
         };
         let level = by_resource.as_ref().map(|(_, level)| *level);
@@ -269,8 +292,10 @@ impl Principal {
             if steps.is_exhausted() { Some(Reason::TooComplex) } else { reason }
         };
         let caller = Caller::Principal(self);
+        let with_caller = Request { context: &context, ..*request };
+        let of_resource = OfResource(self, &with_caller);
         bucket_policy
-            .and_then(|policy| find("the bucket policy", policy, caller, &context, &mut policy.budget()))
+            .and_then(|policy| find("the bucket policy", policy, caller, &of_resource, &mut policy.budget()))
             .or_else(|| {
                 let it = self.0.as_ref()?;
                 let mut steps = StepBudget::new(it.meter);

@@ -17,7 +17,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use cairn_core::admission::Source;
 use cairn_core::{LogIndex, WallTime};
 use cairn_iam::session::Subject;
-use cairn_iam::{CredentialError, Principal, secrets};
+use cairn_iam::{CredentialError, Principal, PrincipalKind, secrets};
 use cairn_metadata::{View, principal};
 use cairn_state_machine::operation::IdentityChange;
 use cairn_state_machine::rows::access_key::{ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow};
@@ -328,8 +328,10 @@ impl Logins {
 
     fn count(&self, login: &Login) -> Result<(), LoginError> {
         let principal = &login.principal;
-        let caller = principal.permanent_key().unwrap_or(principal.arn());
-        if self.successes.charge(caller, self.directory.clock.elapsed()) { Ok(()) } else { Err(LoginError::Throttled) }
+        // Not by key or session name, which the caller can mint.
+        let entity = principal.entity().filter(|_| principal.kind() != PrincipalKind::Federated);
+        let caller = entity.map_or_else(|| principal.arn().to_owned(), |entity| entity.arn());
+        if self.successes.charge(&caller, self.directory.clock.elapsed()) { Ok(()) } else { Err(LoginError::Throttled) }
     }
 
     /// Makes a login of credentials that this node has just issued.

@@ -8,6 +8,7 @@
 mod claims;
 mod code_flow;
 mod grants;
+mod guesses;
 mod jwt;
 mod key_cache;
 mod ldap;
@@ -33,7 +34,7 @@ use self::jwt::Token;
 use self::key_cache::KeyCache;
 use self::ldap::LdapLogins;
 pub(crate) use self::settings::ProviderCipher;
-pub use self::settings::{check_oidc, oidc_entity};
+pub use self::settings::check_oidc;
 use crate::error::invalid;
 use crate::sts::{ExternalUser, Issued, RoleRequest, SessionRequest};
 use crate::{Access, Caller, Directory, IdentityError};

@@ -1,13 +1,17 @@
 //! Buffers the lines of S3 server access logs, and decides when they are delivered.
 //!
-//! Each logged bucket has one open batch. A batch is sealed when it is large or old enough, and becomes one log object.
+//! All lines wait in one [`FairQueue`]. A bucket is due when its lines are large or old enough. When it then gets its turn, its
+//! oldest lines become one log object.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::share::{FairQueue, FairSemaphore, Share, ShareAccount, Ticket};
 use cairn_core::{BucketId, WallTime};
-use futures::future::join_all;
+use cairn_state_machine::rows::identity::EntityId;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -15,15 +19,21 @@ use tokio_util::sync::CancellationToken;
 use crate::http::request_notes::LoggedBucket;
 pub use crate::recording::delivery::Delivery;
 
-/// The size at which a batch is sealed.
+/// The size of a log object.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// The size of all batches, including those that are being delivered. Further lines are dropped.
+/// The memory of all lines that are not being delivered yet.
 const BUFFERED_BYTES_MAX: usize = 32 << 20;
+
+/// The estimated memory of a line without its text.
+const LINE_BYTES: usize = 256;
+
+/// Replaces a longer interval while the buffer is more than half full.
+const EARLY_INTERVAL: Duration = Duration::from_secs(1);
 
 const CONCURRENT_DELIVERIES_MAX: usize = 16;
 
-/// The number of buckets for which a loss is remembered until their next log object.
+/// The number of buckets of one account for which a loss is remembered until their next log object.
 const LOSSES_MAX: usize = 10_000;
 
 /// How long the last batches may take to be delivered at shutdown. Without a quorum they never are.
@@ -38,81 +48,174 @@ pub struct Batch {
     pub first: WallTime,
     pub text: String,
     lines: u64,
-    due: Instant,
 }
 
-#[derive(Debug, Default)]
-struct Buffers {
-    open: BTreeMap<BucketId, Batch>,
-    sealed: VecDeque<Batch>,
+#[derive(Debug)]
+struct Line {
+    bucket: Arc<LoggedBucket>,
+    time: WallTime,
+    added: Instant,
+    text: String,
+}
+
+impl Line {
+    fn belongs_with(&self, bucket: &Arc<LoggedBucket>, time: WallTime) -> bool {
+        self.bucket == *bucket && self.time.as_millis() / DAY_MILLIS == time.as_millis() / DAY_MILLIS
+    }
+}
+
+/// The lines of one bucket. The bucket is either in [`Buffers::open`], or it is due until [`Buffers::take`] is called for it.
+#[derive(Debug)]
+struct Backlog {
+    account: EntityId,
+    lines: BTreeSet<Ticket>,
     bytes: usize,
+    opened: Instant,
+}
+
+#[derive(Debug)]
+struct Buffers {
+    lines: FairQueue<Line>,
+    backlogs: BTreeMap<BucketId, Backlog>,
+    /// The buckets that are not due, the oldest first.
+    open: BTreeSet<(Instant, BucketId)>,
+    /// The buckets that have become due before their time.
+    full: Vec<BucketId>,
     /// The lines that each bucket has lost since its last log object.
-    losses: BTreeMap<BucketId, u64>,
+    losses: BTreeMap<EntityId, BTreeMap<BucketId, u64>>,
     dropped: u64,
 }
 
+/// A line is charged to the owner of the log, so that a caller cannot hide a request by flooding other logs. Within that account,
+/// each other account counts as one user, so that a caller who floods this log displaces only its own lines.
+fn charged_share(owner: EntityId, caller: Share) -> Share {
+    match caller.account {
+        ShareAccount::Id(account) if account == owner.0 => caller,
+        ShareAccount::Id(account) => Share::new(owner.0, account),
+        ShareAccount::Anonymous | ShareAccount::Server => Share::new(owner.0, u64::MAX).at(caller.source),
+    }
+}
+
 impl Buffers {
-    /// Returns whether a batch was opened or sealed.
-    fn append(&mut self, bucket: &Arc<LoggedBucket>, time: WallTime, line: &str, due: Instant) -> bool {
-        if self.bytes + line.len() > BUFFERED_BYTES_MAX {
+    fn new() -> Self {
+        Self {
+            lines: FairQueue::new(BUFFERED_BYTES_MAX),
+            backlogs: BTreeMap::new(),
+            open: BTreeSet::new(),
+            full: Vec::new(),
+            losses: BTreeMap::new(),
+            dropped: 0,
+        }
+    }
+
+    fn is_under_pressure(&self) -> bool {
+        self.lines.weight() > BUFFERED_BYTES_MAX / 2
+    }
+
+    /// Returns whether a delivery may be due earlier than before.
+    fn append(&mut self, caller: Share, line: Line) -> bool {
+        let LoggedBucket { id, account, .. } = *line.bucket;
+        let was_idle = self.open.is_empty();
+        let was_under_pressure = self.is_under_pressure();
+        let backlog = self.backlogs.entry(id).or_insert_with(|| {
+            self.open.insert((line.added, id));
+            Backlog { account, lines: BTreeSet::new(), bytes: 0, opened: line.added }
+        });
+        backlog.bytes += line.text.len();
+        let (ticket, dropped) = self.lines.push(charged_share(account, caller), LINE_BYTES + line.text.len(), line);
+        backlog.lines.insert(ticket);
+        for (ticket, line) in dropped {
+            let backlog = self.backlogs.get_mut(&line.bucket.id).expect("each line is in a backlog");
+            backlog.lines.remove(&ticket);
+            backlog.bytes -= line.text.len();
             self.dropped += 1;
-            self.remember_loss(bucket.id, 1);
-            return false;
+            self.remember_loss(&line.bucket, 1);
         }
-        let fits = |batch: &Batch| {
-            batch.bucket == *bucket
-                && batch.first.as_millis() / DAY_MILLIS == time.as_millis() / DAY_MILLIS
-                && batch.text.len() + line.len() <= BATCH_BYTES_MAX
-        };
-        let opens = !self.open.get(&bucket.id).is_some_and(fits);
-        if opens {
-            self.sealed.extend(self.open.remove(&bucket.id));
-        }
-        let new = || Batch { bucket: Arc::clone(bucket), first: time, text: String::new(), lines: 0, due };
-        let batch = self.open.entry(bucket.id).or_insert_with(new);
-        batch.text.push_str(line);
-        batch.lines += 1;
-        self.bytes += line.len();
-        opens
+        self.check_full(id);
+        was_idle || !self.full.is_empty() || was_under_pressure != self.is_under_pressure()
     }
 
-    fn remember_loss(&mut self, bucket: BucketId, lines: u64) {
-        if self.losses.len() < LOSSES_MAX || self.losses.contains_key(&bucket) {
-            *self.losses.entry(bucket).or_default() += lines;
+    /// Makes a bucket due if its lines need more than one log object.
+    fn check_full(&mut self, id: BucketId) {
+        let backlog = &self.backlogs[&id];
+        let [first, last] = [backlog.lines.first(), backlog.lines.last()].map(|ticket| self.lines.get(*ticket?));
+        let is_mixed = first.zip(last).is_some_and(|(first, last)| !last.belongs_with(&first.bucket, first.time));
+        if (is_mixed || backlog.bytes > BATCH_BYTES_MAX) && self.open.remove(&(backlog.opened, id)) {
+            self.full.push(id);
         }
     }
 
-    /// Seals the batches that `is_due` selects, and takes some of the sealed ones.
-    fn take(&mut self, is_due: impl Fn(&Batch) -> bool) -> Vec<Batch> {
-        if self.sealed.len() < CONCURRENT_DELIVERIES_MAX {
-            self.sealed.extend(self.open.extract_if(.., |_, batch| is_due(batch)).map(|(_, batch)| batch));
+    fn remember_loss(&mut self, bucket: &LoggedBucket, lines: u64) {
+        let losses = self.losses.entry(bucket.account).or_default();
+        if losses.len() < LOSSES_MAX || losses.contains_key(&bucket.id) {
+            *losses.entry(bucket.id).or_default() += lines;
         }
-        let count = self.sealed.len().min(CONCURRENT_DELIVERIES_MAX);
-        self.sealed.drain(..count).collect()
+    }
+
+    /// When the oldest open bucket is due.
+    fn next_due(&self, interval: Duration) -> Option<Instant> {
+        let interval = if self.is_under_pressure() { interval.min(EARLY_INTERVAL) } else { interval };
+        self.open.first().map(|(opened, _)| *opened + interval)
+    }
+
+    /// The buckets that have become due since the last call.
+    fn take_due(&mut self, interval: Duration, now: Instant) -> Vec<BucketId> {
+        let mut due = std::mem::take(&mut self.full);
+        while self.next_due(interval).is_some_and(|time| time <= now) {
+            due.extend(self.open.pop_first().map(|(_, id)| id));
+        }
+        due
+    }
+
+    /// Takes the oldest lines of a bucket that is due. Returns `None` if all of them have been dropped.
+    fn take(&mut self, id: BucketId) -> Option<Batch> {
+        let mut backlog = self.backlogs.remove(&id)?;
+        let first = self.lines.get(*backlog.lines.first()?)?;
+        let text = String::with_capacity(backlog.bytes.min(BATCH_BYTES_MAX));
+        let mut batch = Batch { bucket: Arc::clone(&first.bucket), first: first.time, text, lines: 0 };
+        while let Some(&ticket) = backlog.lines.first() {
+            let line = self.lines.get(ticket).expect("a backlog has only queued lines");
+            let fits = batch.lines == 0 || batch.text.len() + line.text.len() <= BATCH_BYTES_MAX;
+            if !fits || !line.belongs_with(&batch.bucket, batch.first) {
+                backlog.opened = line.added;
+                self.open.insert((backlog.opened, id));
+                self.backlogs.insert(id, backlog);
+                self.check_full(id);
+                break;
+            }
+            batch.text.push_str(&line.text);
+            batch.lines += 1;
+            backlog.bytes -= line.text.len();
+            backlog.lines.remove(&ticket);
+            self.lines.remove(ticket);
+        }
+        Some(batch)
     }
 }
 
 #[derive(Debug)]
 pub struct BucketLogs {
     delivery: Delivery,
-    /// How long a batch stays open.
+    /// How long a line waits for others.
     interval: Duration,
     buffers: Mutex<Buffers>,
+    deliveries: FairSemaphore,
     changed: Notify,
 }
 
 impl BucketLogs {
     pub fn new(delivery: Delivery, interval: Duration) -> Self {
-        Self { delivery, interval, buffers: Mutex::default(), changed: Notify::new() }
+        let deliveries = FairSemaphore::new(CONCURRENT_DELIVERIES_MAX).with_reserve();
+        Self { delivery, interval, buffers: Mutex::new(Buffers::new()), deliveries, changed: Notify::new() }
     }
 
     fn buffers(&self) -> MutexGuard<'_, Buffers> {
         self.buffers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn append(&self, bucket: &Arc<LoggedBucket>, time: WallTime, line: &str) {
-        let due = Instant::now() + self.interval;
-        if self.buffers().append(bucket, time, line, due) {
+    pub fn append(&self, bucket: &Arc<LoggedBucket>, caller: Share, time: WallTime, text: &str) {
+        let line = Line { bucket: Arc::clone(bucket), time, added: Instant::now(), text: text.to_owned() };
+        if self.buffers().append(caller, line) {
             self.changed.notify_one();
         }
     }
@@ -131,42 +234,48 @@ impl BucketLogs {
         tokio::select! {
             biased;
             () = self.deliver_until(stop) => {}
-            () = expired => tracing::warn!(bytes = self.buffers().bytes, "server access logs were lost at shutdown"),
+            () = expired => tracing::warn!(bytes = self.buffers().lines.weight(), "server access logs were lost at shutdown"),
         }
     }
 
     async fn deliver_until(&self, stop: &CancellationToken) {
+        let mut deliveries = FuturesUnordered::new();
         loop {
-            let (stopping, now) = (stop.is_cancelled(), Instant::now());
-            let batches = self.buffers().take(|batch| stopping || batch.due <= now);
-            if !batches.is_empty() {
-                join_all(batches.into_iter().map(|batch| self.deliver(batch))).await;
-                continue;
-            }
-            if stopping {
+            let is_stopping = stop.is_cancelled();
+            let interval = if is_stopping { Duration::ZERO } else { self.interval };
+            let now = Instant::now();
+            let due = self.buffers().take_due(interval, now);
+            deliveries.extend(due.into_iter().map(|id| self.deliver(id)));
+            if is_stopping && deliveries.is_empty() {
                 return;
             }
-            let next = self.buffers().open.values().map(|batch| batch.due).min();
+            let next = self.buffers().next_due(interval);
             tokio::select! {
                 biased;
-                () = stop.cancelled() => {}
+                () = stop.cancelled(), if !is_stopping => {}
+                Some(()) = deliveries.next() => {}
                 () = self.changed.notified() => {}
                 () = tokio::time::sleep_until(next.unwrap_or(now)), if next.is_some() => {}
             }
         }
     }
 
-    async fn deliver(&self, batch: Batch) {
-        let (bucket, bytes, lines) = (Arc::clone(&batch.bucket), batch.text.len(), batch.lines);
-        let lost = self.buffers().losses.remove(&bucket.id).unwrap_or(0);
-        let result = self.delivery.deliver(batch, lost).await;
-        self.buffers().bytes -= bytes;
+    async fn deliver(&self, id: BucketId) {
+        let account = self.buffers().backlogs[&id].account;
+        let _permit = self.deliveries.acquire(Share::of_account(account.0), 1).await;
+        let Some(batch) = self.buffers().take(id) else { return };
+        // The bucket's remaining lines may be due.
+        self.changed.notify_one();
+        let bucket = Arc::clone(&batch.bucket);
+        let lines = batch.lines;
+        let lost = self.buffers().losses.get_mut(&account).and_then(|losses| losses.remove(&id)).unwrap_or(0);
+        let result = Box::pin(self.delivery.deliver(batch, lost)).await;
         if let Err(error) = result {
             let (source, target) = (bucket.name.as_str(), bucket.config.target_name.as_str());
             tracing::warn!(%error, source, target_bucket = target, lines, "cannot deliver a server access log");
             let mut buffers = self.buffers();
             buffers.dropped += lines;
-            buffers.remember_loss(bucket.id, lost + lines);
+            buffers.remember_loss(&bucket, lost + lines);
         }
     }
 }
@@ -174,40 +283,75 @@ impl BucketLogs {
 #[cfg(test)]
 mod tests {
     use cairn_core::BucketName;
-    use cairn_state_machine::rows::identity::EntityId;
     use cairn_state_machine::rows::logging::{BucketLogging, LogKeyFormat};
 
     use super::*;
 
-    fn bucket(prefix: &str) -> Arc<LoggedBucket> {
-        let (id, name) = (BucketId(1), BucketName::new("photos").unwrap());
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// A line for the bucket whose id is that of its account.
+    fn line(account: u64, prefix: &str, bytes: usize) -> Line {
+        let id = BucketId(account);
+        let name = BucketName::new("photos").unwrap();
         let config = BucketLogging {
             target: id,
             target_name: name.clone(),
             prefix: prefix.into(),
             key_format: LogKeyFormat::Simple,
         };
-        Arc::new(LoggedBucket { id, name, account: EntityId::DEFAULT_ACCOUNT, config })
+        let bucket = Arc::new(LoggedBucket { id, name, account: EntityId(account), config });
+        Line { bucket, time: WallTime(0), added: Instant::now(), text: "x".repeat(bytes) }
+    }
+
+    /// The number of lines in each batch that is due.
+    fn drain(buffers: &mut Buffers, interval: Duration) -> Vec<u64> {
+        let mut counts = Vec::new();
+        loop {
+            let due = buffers.take_due(interval, Instant::now());
+            if due.is_empty() {
+                return counts;
+            }
+            counts.extend(due.into_iter().filter_map(|id| buffers.take(id)).map(|batch| batch.lines));
+        }
+    }
+
+    /// 32 users of account 1 fill the buffer with the log of this account.
+    fn flooded(account: u64) -> Buffers {
+        let mut buffers = Buffers::new();
+        for user in 0..32 {
+            buffers.append(Share::new(1, user), line(account, "", BATCH_BYTES_MAX - LINE_BYTES));
+        }
+        assert_eq!(buffers.lines.weight(), BUFFERED_BYTES_MAX);
+        buffers
     }
 
     #[test]
-    fn lines_beyond_the_memory_bound_are_dropped_and_counted() {
-        let (mut buffers, line) = (Buffers::default(), "x".repeat(BATCH_BYTES_MAX));
-        let fitting = BUFFERED_BYTES_MAX / BATCH_BYTES_MAX;
-        for _ in 0..fitting + 3 {
-            buffers.append(&bucket(""), WallTime(0), &line, Instant::now());
+    fn flooding_its_own_log_does_not_hide_a_caller_from_the_log_of_another_account() {
+        let mut buffers = flooded(1);
+        buffers.append(Share::new(1, 0), line(2, "", 10));
+        assert_eq!(buffers.losses, BTreeMap::from([(EntityId(1), BTreeMap::from([(BucketId(1), 1)]))]));
+        assert_eq!(drain(&mut buffers, Duration::ZERO), [1; 32]);
+        assert!(buffers.lines.is_empty() && buffers.backlogs.is_empty());
+    }
+
+    #[test]
+    fn flooding_the_log_of_another_account_displaces_only_the_flood() {
+        let mut buffers = flooded(2);
+        let owner = Share::of_account(2);
+        for _ in 0..3 {
+            buffers.append(owner, line(2, "", BATCH_BYTES_MAX - LINE_BYTES));
         }
-        assert_eq!((buffers.sealed.len() + buffers.open.len(), buffers.bytes), (fitting, BUFFERED_BYTES_MAX));
-        assert_eq!((buffers.dropped, buffers.losses[&BucketId(1)]), (3, 3));
+        assert_eq!(buffers.dropped, 3);
+        assert_eq!(buffers.backlogs[&BucketId(2)].lines.iter().filter(|ticket| ticket.share == owner).count(), 3);
     }
 
     #[test]
     fn a_new_day_or_configuration_seals_the_batch() {
-        let mut buffers = Buffers::default();
+        let mut buffers = Buffers::new();
         for (prefix, time) in [("a", 0), ("a", 1), ("a", DAY_MILLIS), ("b", DAY_MILLIS)] {
-            buffers.append(&bucket(prefix), WallTime(time), "line\n", Instant::now());
+            buffers.append(Share::ANONYMOUS, Line { time: WallTime(time), ..line(1, prefix, 5) });
         }
-        assert_eq!(Vec::from_iter(buffers.take(|_| false).iter().map(|batch| batch.lines)), [2, 1]);
-        assert_eq!(buffers.take(|_| true).len(), 1);
+        assert_eq!(drain(&mut buffers, HOUR), [2, 1]);
+        assert_eq!(drain(&mut buffers, Duration::ZERO), [1]);
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::WallTime;
+use cairn_core::share::Share;
 use cairn_iam::{Principal, PrincipalKind};
 use serde_json::Value;
 
@@ -42,6 +43,8 @@ pub struct RequestRecord {
     pub source: Option<IpAddr>,
     /// `None` if authentication failed or did not take place.
     pub caller: Option<RecordedCaller>,
+    /// The user or role that is charged while the record is queued.
+    pub share: Share,
     /// Present also if the key exists but was refused.
     pub access_key: Option<String>,
     /// `None` if the request was rejected before its operation was known.

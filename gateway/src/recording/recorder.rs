@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::share::Share;
 use cairn_core::spans::Traces;
 use cairn_core::{BucketName, Clock, MonotonicTime, WallTime};
 use cairn_metadata::query;
@@ -178,6 +179,10 @@ impl Recording<'_> {
             id: head.id,
             source: head.peer.map(|peer| peer.address.to_canonical()),
             caller: notes.principal.as_ref().map(Into::into),
+            share: match notes.principal.as_ref().filter(|principal| principal.account().is_some()) {
+                Some(principal) => principal.share(),
+                None => Share::ANONYMOUS.at(head.peer.map(|peer| peer.address.into())),
+            },
             access_key: access_key.or(notes.access_key.as_deref()).map(|key| bounded(key, NAME_BYTES_MAX)),
             operation: notes
                 .operation
@@ -256,7 +261,7 @@ impl Drop for PendingRecord {
             record.aborted = record.sent_bytes < *declared;
         }
         log_line::for_each(record, details, notes, &mut |bucket, line| {
-            recorder.bucket_logs.append(bucket, record.time, line);
+            recorder.bucket_logs.append(bucket, record.share, record.time, line);
         });
         if let Some(sampled) = sampled.take() {
             sampled.finish(record, &recorder.authorizer.client);

@@ -22,7 +22,6 @@ pub mod tagging;
 pub mod unsupported;
 pub mod versioning;
 pub mod versions;
-pub mod waiters;
 pub mod website;
 
 use cairn_core::{BucketId, BucketName};

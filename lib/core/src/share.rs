@@ -6,8 +6,13 @@
 //! Two clients compete at the first level at which they differ. Whatever a client creates at a lower level therefore divides
 //! its own share and does not enlarge it. Access keys, sessions, connections and buckets are not part of the key.
 
+mod queue;
+mod semaphore;
+
 use std::collections::BTreeMap;
 
+pub use self::queue::{FairQueue, Ticket};
+pub use self::semaphore::{FairPermit, FairSemaphore};
 use crate::admission::Source;
 
 /// The first level of a [`Share`].
@@ -36,6 +41,11 @@ impl Share {
 
     pub fn new(account: u64, entity: u64) -> Self {
         Self { account: ShareAccount::Id(account), entity, source: None }
+    }
+
+    /// For work on behalf of a whole account, such as the replication of one of its buckets.
+    pub fn of_account(account: u64) -> Self {
+        Self::new(account, account)
     }
 
     /// The same user or role at another source address.
@@ -101,7 +111,14 @@ impl Holdings {
 
     /// The largest source of the largest user or role of the largest account.
     pub fn largest(&self) -> Option<Share> {
-        self.shares.keys().copied().max_by_key(|share| self.rank(*share))
+        // A full queue calls this for each item, so it scans each level once and looks nothing up.
+        let account_max = self.accounts.values().max()?;
+        let accounts = self.accounts.iter().filter(|(_, held)| *held == account_max);
+        let entities = accounts.flat_map(|(&account, _)| self.entities.range((account, 0)..=(account, u64::MAX)));
+        let (&(account, entity), _) = entities.max_by_key(|(_, held)| **held)?;
+        let first = Share { account, entity, source: None };
+        let sources = self.shares.range(first..).take_while(|(share, _)| share.at(None) == first);
+        sources.max_by_key(|(_, held)| **held).map(|(share, _)| *share)
     }
 }
 

@@ -1,6 +1,6 @@
 //! An HTTP/1.1 client for short exchanges, with a bound on their duration and on the size of the response.
 
-mod resolver;
+mod reach;
 mod trust;
 
 use std::time::Duration;
@@ -14,7 +14,8 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
 
-use self::resolver::{NOT_PUBLIC, Resolver};
+use self::reach::NOT_PUBLIC;
+pub use self::reach::Reach;
 pub use self::trust::{Trust, TrustError, tls_config};
 
 /// Shorter than the idle timeout of common load balancers, which may drop a connection without closing it.
@@ -36,27 +37,18 @@ pub enum HttpError {
 /// A pool of connections. Clones share the pool.
 #[derive(Debug, Clone)]
 pub struct HttpClient {
-    client: Client<HttpsConnector<HttpConnector<Resolver>>, Full<Bytes>>,
-    resolver: Resolver,
+    client: Client<HttpsConnector<HttpConnector<Reach>>, Full<Bytes>>,
+    reach: Reach,
 }
 
 impl HttpClient {
     /// A client that trusts the certificate authorities in `ca_pem`, or else those of the system.
-    pub fn new(ca_pem: Option<&str>) -> Result<Self, TrustError> {
-        tls_config(ca_pem).map(Self::with_tls)
+    pub fn new(ca_pem: Option<&str>, reach: Reach) -> Result<Self, TrustError> {
+        tls_config(ca_pem).map(|tls| Self::with_tls(tls, reach))
     }
 
-    pub fn with_tls(tls: ClientConfig) -> Self {
-        Self::build(tls, Resolver { public_only: false })
-    }
-
-    /// A client that never connects to a loopback, link-local, private or reserved address.
-    pub fn public_only(tls: ClientConfig) -> Self {
-        Self::build(tls, Resolver { public_only: true })
-    }
-
-    fn build(tls: ClientConfig, resolver: Resolver) -> Self {
-        let mut tcp = HttpConnector::new_with_resolver(resolver);
+    pub fn with_tls(tls: ClientConfig, reach: Reach) -> Self {
+        let mut tcp = HttpConnector::new_with_resolver(reach);
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
@@ -65,7 +57,7 @@ impl HttpClient {
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(IDLE_CONNECTIONS_PER_HOST_MAX)
             .build(connector.wrap_connector(tcp));
-        Self { client, resolver }
+        Self { client, reach }
     }
 
     /// Sends a request and reads the whole response, whatever its status. Redirects are not followed.
@@ -75,7 +67,7 @@ impl HttpClient {
         timeout: Duration,
         bytes_max: usize,
     ) -> Result<Response<Bytes>, HttpError> {
-        if !self.resolver.allows_host(request.uri().host().unwrap_or_default()) {
+        if !self.reach.allows_host(request.uri().host().unwrap_or_default()) {
             return Err(HttpError::Transport(NOT_PUBLIC.to_owned()));
         }
         let exchange = async {
@@ -121,7 +113,7 @@ mod tests {
             stream.write_all(response.as_bytes()).await.unwrap();
             std::future::pending::<()>().await;
         });
-        HttpClient::with_tls(Trust::plaintext()).send(request, timeout, 4).await
+        HttpClient::with_tls(Trust::plaintext(), Reach::Any).send(request, timeout, 4).await
     }
 
     #[tokio::test]
@@ -146,6 +138,6 @@ mod tests {
 
     #[test]
     fn text_without_a_certificate_is_not_a_certificate_authority() {
-        assert!(HttpClient::new(Some("not PEM")).is_err());
+        assert!(HttpClient::new(Some("not PEM"), Reach::Any).is_err());
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::{Clock, WallTime};
-use cairn_http_client::HttpClient;
+use cairn_http_client::{HttpClient, Reach};
 pub use cairn_http_client::{Trust, TrustError};
 use http::{Method, StatusCode, Uri, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -290,7 +290,7 @@ impl HttpRequest {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
         let request = request.body(body.clone()).map_err(|_| invalid())?;
-        match HttpClient::with_tls(tls).send(request, *timeout, RESPONSE_BYTES_MAX).await {
+        match HttpClient::with_tls(tls, Reach::Any).send(request, *timeout, RESPONSE_BYTES_MAX).await {
             Ok(response) => Ok((response.status(), response.into_body())),
             Err(error) => Err(ClientError::Unreachable { endpoint: endpoint.to_owned(), reason: error.to_string() }),
         }

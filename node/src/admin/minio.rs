@@ -153,13 +153,14 @@ impl MinioApi {
             return Err(access_denied("not authenticated".to_owned()));
         };
         let query = serde_urlencoded::from_str(head.uri.query().unwrap_or_default()).map_err(invalid)?;
+        let share = caller.principal.share();
         let mut request_key = None;
         if let Input::Encrypted(actions) = route.request {
             if !actions.iter().any(|action| caller.principal.may_be_allowed(action)) {
                 let (arn, actions) = (caller.principal.arn(), actions.join(" or "));
                 return Err(access_denied(format!("{arn} is not authorized to perform {actions}")));
             }
-            let (key, plaintext) = self.cipher.decrypt(&secret, &body).await?;
+            let (key, plaintext) = self.cipher.decrypt(share, &secret, &body).await?;
             (request_key, body) = (Some(key), Bytes::from_owner(plaintext));
         }
         let call = Call { directory: self.directory.clone(), status: self.status.clone(), caller, query, body };
@@ -171,7 +172,7 @@ impl MinioApi {
                 // Deriving a key can fail under load, which must not lose the secret of an access key that was just created.
                 let key = match request_key {
                     Some(key) => key,
-                    None => self.cipher.new_key(&secret).await?,
+                    None => self.cipher.new_key(share, &secret).await?,
                 };
                 response(StatusCode::OK, self.cipher.encrypt(&key, result.to_string().as_bytes()).into())
             }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Context as _;
-use cairn_http_client::{HttpClient, Trust};
+use cairn_http_client::{HttpClient, Reach, Trust};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ impl OtlpConfig {
         let target = self.target().map_err(|(key, reason)| anyhow::anyhow!("{key}: {reason}"))?;
         let Some((url, headers)) = target else { return Ok(None) };
         let trust = self.ca.clone().map_or(Trust::System, Trust::Authorities);
-        let client = HttpClient::with_tls(trust.config().context("cannot use --otlp-ca")?);
+        let client = HttpClient::with_tls(trust.config().context("cannot use --otlp-ca")?, Reach::Any);
         let service = std::env::var("OTEL_SERVICE_NAME").ok().filter(|name| !name.is_empty());
         let collector = Collector { client, url, headers, service: service.unwrap_or_else(|| "cairn".into()) };
         let exporter = Exporter::start(collector, self.sample_percent.unwrap_or(100));

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use cairn_core::Clock;
-use cairn_http_client::{HttpClient, Trust, TrustError};
+use cairn_http_client::{HttpClient, Reach, Trust, TrustError};
 use cairn_objects::encryption::key_service::{ExternalKeys, GeneratedKey, KeyService, KeyServiceError, TIMEOUT};
 use cairn_objects::encryption::keys::is_valid_name;
 use futures::future::BoxFuture;
@@ -79,7 +79,8 @@ impl VaultConfig {
             (None, Ok(token)) => Token::Fixed(Zeroizing::new(token)),
             (None, Err(_)) => return Err(VaultConfigError::Invalid("token_file: required unless VAULT_TOKEN is set")),
         };
-        let http = HttpClient::with_tls(self.ca.clone().map_or(Trust::System, Trust::Authorities).config()?);
+        let http =
+            HttpClient::with_tls(self.ca.clone().map_or(Trust::System, Trust::Authorities).config()?, Reach::Any);
         let vault = Box::new(Vault { address, mount, namespace, token, http });
         Ok(ExternalKeys::new(vault, self.default_key.clone(), Duration::from_secs(seconds.into()), clock))
     }

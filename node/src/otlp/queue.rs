@@ -1,9 +1,10 @@
 //! The bounded queue of finished traces, between the requests and the exporter.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::share::FairQueue;
 use cairn_core::spans::Spans;
 use cairn_core::{DriveId, WallTime};
 use cairn_gateway::RequestRecord;
@@ -11,7 +12,7 @@ use cairn_state_machine::rows::topology::DriveRow;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Notify;
 
-/// Further traces are dropped.
+/// Beyond this, the traces of the largest user are dropped.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
 
 /// Well below the request limits of common collectors.
@@ -52,10 +53,16 @@ impl Trace {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Waiting {
-    traces: VecDeque<Trace>,
-    bytes: usize,
+    /// Boxed, because the queue allocates room for several items of each share.
+    traces: FairQueue<Box<Trace>>,
+}
+
+impl Default for Waiting {
+    fn default() -> Self {
+        Self { traces: FairQueue::new(QUEUE_BYTES_MAX) }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -74,28 +81,23 @@ impl Queue {
 
     pub fn push(&self, trace: Trace) {
         let (weight, mut waiting) = (trace.weight(), self.waiting());
-        if waiting.bytes + weight > QUEUE_BYTES_MAX {
-            self.dropped_spans.inc_by(trace.span_count());
-            return;
-        }
-        waiting.bytes += weight;
-        waiting.traces.push_back(trace);
-        if waiting.bytes >= BATCH_BYTES_MAX {
+        let (_, dropped) = waiting.traces.push(trace.record.share, weight, Box::new(trace));
+        self.dropped_spans.inc_by(dropped.iter().map(|(_, trace)| trace.span_count()).sum());
+        if waiting.traces.weight() >= BATCH_BYTES_MAX {
             self.batch_ready.notify_one();
         }
     }
 
-    /// Takes the oldest traces. Empty if there is none.
+    /// Takes the oldest traces of each account in turn. Empty if there is none.
     pub fn take_batch(&self) -> Vec<Trace> {
         let (mut batch, mut bytes, mut waiting) = (Vec::new(), 0, self.waiting());
         while bytes < BATCH_BYTES_MAX
-            && let Some(trace) = waiting.traces.pop_front()
+            && let Some(trace) = waiting.traces.pop()
         {
             bytes += trace.weight();
-            batch.push(trace);
+            batch.push(*trace);
         }
-        waiting.bytes -= bytes;
-        if waiting.bytes >= BATCH_BYTES_MAX {
+        if waiting.traces.weight() >= BATCH_BYTES_MAX {
             self.batch_ready.notify_one();
         }
         batch

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::share::FairQueue;
 use cairn_core::task::restarting_thread;
 use cairn_gateway::{RequestObserver, RequestRecord};
 
@@ -30,13 +31,18 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct State {
-    records: Vec<Arc<RequestRecord>>,
-    bytes: usize,
+    records: FairQueue<Arc<RequestRecord>>,
     dropped: u64,
     closing: bool,
     closed: bool,
+}
+
+impl Default for State {
+    fn default() -> Self {
+        Self { records: FairQueue::new(QUEUE_BYTES_MAX), dropped: 0, closing: false, closed: false }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -62,13 +68,10 @@ impl RequestObserver for Queue {
 
     fn observe(&self, record: &Arc<RequestRecord>) {
         let (weight, mut state) = (record.weight(), self.state());
-        if state.bytes + weight > QUEUE_BYTES_MAX {
-            state.dropped += 1;
-            return;
-        }
-        state.bytes += weight;
-        state.records.push(Arc::clone(record));
-        if state.records.len() == 1 {
+        let was_empty = state.records.is_empty();
+        let (_, dropped) = state.records.push(record.share, weight, Arc::clone(record));
+        state.dropped += dropped.len() as u64;
+        if was_empty {
             self.changed.notify_all();
         }
     }
@@ -130,9 +133,10 @@ impl Writer {
     fn run(&mut self, queue: &Queue) {
         loop {
             let mut state = queue.wait_while(RETRY_INTERVAL, |state| state.records.is_empty() && !state.closing);
-            let (records, dropped, closing) = (std::mem::take(&mut state.records), state.dropped, state.closing);
-            state.bytes = 0;
+            let records = std::mem::replace(&mut state.records, FairQueue::new(QUEUE_BYTES_MAX));
+            let State { dropped, closing, .. } = *state;
             drop(state);
+            let records = records.into_items();
             let lost = self.write(&records, dropped);
             let mut state = queue.state();
             state.dropped += lost;
@@ -221,10 +225,14 @@ mod tests {
     use crate::request_log::trace_buffer::tests::record;
 
     #[test]
-    fn full_queue_drops_and_counts_records() {
+    fn full_queue_drops_and_counts_the_records_of_its_largest_user() {
         let (queue, record) = (Queue::default(), record());
         (0..QUEUE_BYTES_MAX / record.weight() + 3).for_each(|_| queue.observe(&record));
         assert_eq!(queue.dropped(), 3);
+        let share = cairn_core::share::Share::of_account(1);
+        queue.observe(&Arc::new(RequestRecord { share, ..(*record).clone() }));
+        assert_eq!(queue.dropped(), 4);
+        assert_eq!(queue.state.into_inner().unwrap().records.into_items().last().unwrap().share, share);
     }
 
     #[test]

@@ -135,6 +135,7 @@ pub(super) mod tests {
             id: RequestIds::new(NodeId(1), &*SeededEntropy::new(1)).next(),
             source: None,
             caller: None,
+            share: cairn_core::share::Share::ANONYMOUS,
             access_key: None,
             operation: None,
             method: "GET".into(),

@@ -8,7 +8,7 @@ use cairn_iam::condition_keys::KeyValues;
 use cairn_iam::entity::{self, Stored};
 use cairn_state_machine::operation::IdentityChange;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
-use cairn_state_machine::rows::identity::{EntityKind, LinkRow, LinkSource};
+use cairn_state_machine::rows::identity::{EntityId, EntityKind, LinkRow, LinkSource};
 use cairn_state_machine::{Row, RowError};
 use zeroize::Zeroizing;
 
@@ -103,7 +103,11 @@ impl Access<'_> {
     pub fn import_key(&mut self, user: &str, id: &str, secret: &str, expires: Option<WallTime>) -> Result<()> {
         let owner = self.open_owner(KeyOwner::User(user), "iam:CreateAccessKey")?;
         names::access_key(id).and(names::secret_key(secret)).and(self.check_expiry(expires))?;
-        let Some(key) = AccessKeyRow::get(&self.view, &id.to_owned())? else {
+        let existing = AccessKeyRow::get(&self.view, &id.to_owned())?;
+        if existing.as_ref().is_none_or(|key| key.owner != owner.id) {
+            self.check_chosen_id(id)?;
+        }
+        let Some(key) = existing else {
             self.push_key(&owner, id, secret, expires);
             return Ok(());
         };
@@ -118,6 +122,18 @@ impl Access<'_> {
         self.push_key(&owner, id, secret, expires);
         self.changes.extend((!key.active).then(|| IdentityChange::SetKeyActive(id.to_owned(), false)));
         Ok(())
+    }
+
+    /// Ids are unique in the cluster, so a tenant that could choose any would find and take those of other accounts.
+    fn check_chosen_id(&self, id: &str) -> Result<()> {
+        let suffix = format!("@{}", self.account());
+        if self.principal().account() == Some(EntityId::DEFAULT_ACCOUNT) || id.ends_with(&suffix) {
+            return Ok(());
+        }
+        Err(invalid(format!(
+            "a chosen access key must end with {suffix} in this account; `cairn key add` generates one, and an administrator of \
+             the default account can choose any"
+        )))
     }
 
     /// Like [`Self::import_key`], and disables the key in the same change.

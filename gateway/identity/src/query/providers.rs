@@ -27,8 +27,9 @@ fn open(access: &mut Access<'_>, call: &Call) -> Result<(Stored, OidcProvider)> 
 pub(super) fn create(access: &mut Access<'_>, call: &Call, xml: &mut Xml) -> Result<()> {
     let parameters = &call.parameters;
     let (client_ids, thumbprints) = (parameters.list("ClientIDList", ""), parameters.list("ThumbprintList", ""));
-    let (name, detail) = sso::oidc_entity(parameters.required("Url")?, client_ids, thumbprints)?;
-    let created = access.create(&name, "/", parameters.tags()?, detail)?;
+    let issuer = parameters.required("Url")?.to_owned();
+    let settings = OidcProvider { issuer, client_ids, thumbprints, ..OidcProvider::default() };
+    let created = access.create_oidc_provider(settings, parameters.tags()?)?;
     xml.text("OpenIDConnectProviderArn", &created.arn());
     xml.tags(&created.tags);
     Ok(())

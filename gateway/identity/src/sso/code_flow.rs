@@ -170,7 +170,8 @@ impl Sso {
             .extend_pairs([("redirect_uri", &flow.redirect_uri), ("code_verifier", &flow.verifier)])
             .finish();
         let request = request.body(form.into()).map_err(|error| failed(&error))?;
-        let client = HttpClient::with_tls(tls_config(settings.ca_pem.as_deref()).map_err(|error| failed(&error))?);
+        let tls = tls_config(settings.ca_pem.as_deref()).map_err(|error| failed(&error))?;
+        let client = HttpClient::with_tls(tls, discovered.reach);
         let response =
             client.send(request, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX).await.map_err(|error| failed(&error))?;
         let document: Value = serde_json::from_slice(response.body()).unwrap_or_default();

@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::clock::MonotonicTime;
+use cairn_core::share::{FairSemaphore, Holdings, Share, ShareAccount};
 use cairn_core::{Clock, LogIndex};
-use cairn_http_client::{HttpClient, HttpError, TrustError};
+use cairn_http_client::{HttpClient, HttpError, Reach, TrustError};
 use cairn_iam::entity::Stored;
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::identity::provider::OidcProvider;
-use http::{Request, StatusCode, Uri, header};
+use http::{Request, Response, StatusCode, Uri, header};
 use serde_json::Value;
-use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
 use zeroize::Zeroizing;
 
 use super::SsoError;
@@ -32,11 +33,10 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const RESPONSE_BYTES_MAX: usize = 256 * 1024;
 const PROVIDERS_MAX: usize = 256;
 
-/// How many logins may wait for the fetch of one provider.
-const WAITERS_MAX: usize = 256;
+const FETCHES_MAX: usize = 32;
 
-/// The most concurrent fetches for all accounts other than the default, whose providers the operator has not chosen.
-const UNTRUSTED_FETCHES_MAX: usize = 32;
+/// How long a login waits for its turn to fetch. It outlasts the two requests of one fetch.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(12);
 
 const BAD_SIGNATURE: SsoError = SsoError::InvalidToken("no key of the provider verifies its signature");
 
@@ -45,19 +45,17 @@ pub(super) struct KeyCache {
     clock: Arc<dyn Clock>,
     /// With the time of the last use.
     providers: Mutex<BTreeMap<EntityId, (Arc<Entry>, MonotonicTime)>>,
-    untrusted_fetches: Arc<Semaphore>,
+    fetches: FairSemaphore,
 }
 
 #[derive(Debug)]
 struct Entry {
     /// The version of the provider's settings that the keys were fetched with.
     changed: LogIndex,
-    /// Whether the provider belongs to the default account.
-    is_trusted: bool,
+    share: Share,
     discovered: Mutex<Option<(Arc<Discovered>, MonotonicTime)>>,
     /// When the last fetch ended, and whether it succeeded. It is locked during a fetch.
     last_fetch: Arc<tokio::sync::Mutex<Option<(MonotonicTime, bool)>>>,
-    waiters: Semaphore,
 }
 
 /// What a provider publishes about itself.
@@ -68,6 +66,8 @@ pub(super) struct Discovered {
     pub authorization_endpoint: Option<Uri>,
     pub token_endpoint: Option<Uri>,
     pub has_groups_scope: bool,
+    /// For the endpoints.
+    pub reach: Reach,
 }
 
 impl Entry {
@@ -83,7 +83,7 @@ impl Entry {
 
 impl KeyCache {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, providers: Mutex::default(), untrusted_fetches: Arc::new(Semaphore::new(UNTRUSTED_FETCHES_MAX)) }
+        Self { clock, providers: Mutex::default(), fetches: FairSemaphore::new(FETCHES_MAX).with_reserve() }
     }
 
     /// Returns the payload of a token that the provider has signed.
@@ -128,14 +128,16 @@ impl KeyCache {
         let entry = entry.map(|(entry, _)| entry).unwrap_or_else(|| {
             Arc::new(Entry {
                 changed: provider.row.changed,
-                is_trusted: provider.account == EntityId::DEFAULT_ACCOUNT,
+                share: Share::new(provider.account.0, provider.id.0),
                 discovered: Mutex::default(),
                 last_fetch: Arc::default(),
-                waiters: Semaphore::new(WAITERS_MAX),
             })
         });
         if providers.len() >= PROVIDERS_MAX {
-            let evicted = providers.iter().min_by_key(|(_, (entry, used))| (entry.is_trusted, *used));
+            let mut held = Holdings::default();
+            providers.values().for_each(|(entry, _)| held.add(entry.share, 1));
+            let evicted =
+                providers.iter().max_by_key(|(_, (entry, used))| (held.of_account(entry.share), now.since(*used)));
             let evicted = evicted.map(|(id, _)| *id).expect("the cache is full");
             providers.remove(&evicted);
         }
@@ -150,17 +152,25 @@ impl KeyCache {
         settings: &OidcProvider,
         bearer_token: Option<Zeroizing<String>>,
     ) -> Result<bool, SsoError> {
-        let (issuer, ca_pem) = (settings.issuer.clone(), settings.ca_pem.clone());
-        let fetch = Fetch { issuer, ca_pem, bearer_token, is_trusted: entry.is_trusted };
-        let _waiter = entry.waiters.try_acquire().map_err(|_| SsoError::Throttled)?;
-        let mut last_fetch = Arc::clone(&entry.last_fetch).lock_owned().await;
+        let is_default_account = entry.share.account == ShareAccount::Id(EntityId::DEFAULT_ACCOUNT.0);
+        let is_named = settings.named_by_administrator.unwrap_or(is_default_account);
+        let fetch = Fetch {
+            issuer: settings.issuer.clone(),
+            ca_pem: settings.ca_pem.clone(),
+            bearer_token,
+            reach: if is_named { Reach::Any } else { Reach::Public },
+            checks_referrals: settings.named_by_administrator.is_some(),
+        };
+        let deadline = Instant::now() + QUEUE_TIMEOUT;
+        let last_fetch = timeout_at(deadline, Arc::clone(&entry.last_fetch).lock_owned()).await;
+        let mut last_fetch = last_fetch.map_err(|_| SsoError::Throttled)?;
         if let Some((ended, succeeded)) = *last_fetch
             && self.clock.elapsed().since(ended) < FETCH_INTERVAL_MIN
         {
             return Ok(succeeded);
         }
-        let permit = (!entry.is_trusted).then(|| Arc::clone(&self.untrusted_fetches).try_acquire_owned());
-        let permit = permit.transpose().map_err(|_| SsoError::Throttled)?;
+        let permit =
+            timeout_at(deadline, self.fetches.acquire(entry.share, 1)).await.map_err(|_| SsoError::Throttled)?;
         let (entry, clock) = (Arc::clone(entry), Arc::clone(&self.clock));
         // A separate task, so that a client cannot cancel the fetch by disconnecting.
         let task = tokio::spawn(async move {
@@ -204,16 +214,19 @@ struct Fetch {
     issuer: String,
     ca_pem: Option<String>,
     bearer_token: Option<Zeroizing<String>>,
-    is_trusted: bool,
+    reach: Reach,
+    /// False for a provider from before version 11, whose endpoints have the reach of its issuer.
+    checks_referrals: bool,
 }
 
 impl Fetch {
     async fn discover(&self) -> Result<Discovered, FetchError> {
         let tls = tls_config(self.ca_pem.as_deref())?;
-        let client = if self.is_trusted { HttpClient::with_tls(tls) } else { HttpClient::public_only(tls) };
         let discovery = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
         let discovery = discovery.parse::<Uri>().ok().filter(is_protected).ok_or(FetchError::Url)?;
-        let document = serde_json::from_slice::<Value>(&self.get(&client, &discovery, true).await?).ok();
+        let response = self.get(&HttpClient::with_tls(tls.clone(), self.reach), &discovery, true).await?;
+        let reach = if self.checks_referrals { Reach::referred_by(&response) } else { self.reach };
+        let document = serde_json::from_slice::<Value>(response.body()).ok();
         let document = document.filter(|document| document["issuer"] == self.issuer).ok_or(FetchError::Discovery)?;
         let url = |name: &str| {
             let url = document[name].as_str()?.parse::<Uri>().ok()?;
@@ -222,21 +235,22 @@ impl Fetch {
         let keys = url("jwks_uri").ok_or(FetchError::Url)?;
         let is_issuer = keys.scheme() == discovery.scheme() && keys.authority() == discovery.authority();
         Ok(Discovered {
-            keys: KeySet::parse(&self.get(&client, &keys, is_issuer).await?)?,
+            keys: KeySet::parse(self.get(&HttpClient::with_tls(tls, reach), &keys, is_issuer).await?.body())?,
+            reach,
             authorization_endpoint: url("authorization_endpoint"),
             token_endpoint: url("token_endpoint"),
             has_groups_scope: document["scopes_supported"].as_array().is_some_and(|all| all.contains(&"groups".into())),
         })
     }
 
-    async fn get(&self, client: &HttpClient, uri: &Uri, is_issuer: bool) -> Result<Bytes, FetchError> {
+    async fn get(&self, client: &HttpClient, uri: &Uri, is_issuer: bool) -> Result<Response<Bytes>, FetchError> {
         let mut request = Request::get(uri).header(header::USER_AGENT, "cairn");
         if let Some(token) = self.bearer_token.as_ref().filter(|_| is_issuer) {
             request = request.header(header::AUTHORIZATION, format!("Bearer {}", token.as_str()));
         }
         let request = request.body(Bytes::new())?;
         match client.send(request, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX).await {
-            Ok(response) if response.status() == StatusCode::OK => Ok(response.into_body()),
+            Ok(response) if response.status() == StatusCode::OK => Ok(response),
             Ok(response) => Err(FetchError::Status(uri.clone(), response.status())),
             Err(error) => Err(FetchError::Http(uri.clone(), error)),
         }

@@ -4,16 +4,18 @@
 //! bind as the lookup entry -> search for the user -> bind as the user -> bind as the lookup entry -> search for the groups
 //! ```
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::Clock;
+use cairn_core::admission::Source;
+use cairn_core::share::{FairSemaphore, Share};
 use cairn_http_client::TrustError;
 use cairn_state_machine::rows::identity::provider::LdapProvider;
 use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, SearchOptions, ldap_escape};
-use tokio::sync::Semaphore;
 
+use super::guesses::Guesses;
 use super::settings::tls_config;
 use super::{SsoError, is_user_name};
 use crate::throttle::Throttle;
@@ -26,7 +28,6 @@ pub(super) const PASSWORD_BYTES_MAX: usize = 1024;
 const GROUPS_MAX: usize = 1000;
 
 /// How many logins may fail at once, and how often one more may fail after that.
-const FAILURES_PER_USER: (u32, Duration) = (10, Duration::from_secs(30));
 const FAILURES_PER_SOURCE: (u32, Duration) = (60, Duration::from_secs(1));
 
 /// The result codes of RFC 4511 that need special handling.
@@ -98,17 +99,16 @@ impl UserEntry {
 #[derive(Debug)]
 pub(super) struct LdapLogins {
     clock: Arc<dyn Clock>,
-    connections: Semaphore,
-    /// By DN, because many spellings of a name find the same entry.
-    users: Throttle,
+    connections: FairSemaphore,
+    guesses: Guesses,
     sources: Throttle,
 }
 
 impl LdapLogins {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        let [users, sources] =
-            [FAILURES_PER_USER, FAILURES_PER_SOURCE].map(|(burst, interval)| Throttle::new(burst, interval));
-        Self { clock, connections: Semaphore::new(CONNECTIONS_MAX), users, sources }
+        let (burst, interval) = FAILURES_PER_SOURCE;
+        let connections = FairSemaphore::new(CONNECTIONS_MAX);
+        Self { clock, connections, guesses: Guesses::new(), sources: Throttle::new(burst, interval) }
     }
 
     pub async fn authenticate(&self, login: Login<'_>, source: Option<IpAddr>) -> Result<UserEntry, SsoError> {
@@ -117,22 +117,27 @@ impl LdapLogins {
         if !is_password || !is_user_name(login.username) {
             return Err(REJECTED);
         }
-        let source = source.map(|address| network(address).to_string()).unwrap_or_default();
-        if !self.sources.charge(&source, self.clock.elapsed()) {
+        let source = source.map(Source::from);
+        let source_key = format!("{source:?}");
+        if !self.sources.charge(&source_key, self.clock.elapsed()) {
             return Err(SsoError::Throttled);
         }
-        let result = tokio::time::timeout(LOGIN_TIMEOUT, Box::pin(self.connect_and_verify(login))).await;
+        let result = tokio::time::timeout(LOGIN_TIMEOUT, Box::pin(self.connect_and_verify(login, source))).await;
         let result = result.unwrap_or(Err(DirectoryError::Timeout)).map_err(|error| {
             tracing::warn!(url = %login.settings.url, %error, "cannot verify an LDAP login");
             SsoError::Communication
         });
         let result = result.transpose().ok_or(REJECTED)?;
-        self.sources.refund(&source);
+        self.sources.refund(&source_key);
         result
     }
 
-    async fn connect_and_verify(&self, login: Login<'_>) -> Result<Option<UserEntry>, DirectoryError> {
-        let _connection = self.connections.acquire().await.expect("the semaphore is never closed");
+    async fn connect_and_verify(
+        &self,
+        login: Login<'_>,
+        source: Option<Source>,
+    ) -> Result<Option<UserEntry>, DirectoryError> {
+        let _connection = self.connections.acquire(Share::ANONYMOUS.at(source), 1).await;
         let LdapProvider { url, start_tls, ca_pem, .. } = login.settings;
         let mut options = LdapConnSettings::new().set_starttls(*start_tls);
         if *start_tls || url.starts_with("ldaps:") {
@@ -142,13 +147,18 @@ impl LdapLogins {
         // The connection is driven here instead of in a task, so that it ends with the login.
         tokio::select! {
             biased;
-            result = self.verify(&mut ldap, login) => result,
+            result = self.verify(&mut ldap, login, source) => result,
             result = connection.drive() => Err(result.map_or_else(failed_to("communicate"), |()| DirectoryError::Closed)),
         }
     }
 
     /// Returns `None` if the login is rejected.
-    async fn verify(&self, ldap: &mut Ldap, login: Login<'_>) -> Result<Option<UserEntry>, DirectoryError> {
+    async fn verify(
+        &self,
+        ldap: &mut Ldap,
+        login: Login<'_>,
+        source: Option<Source>,
+    ) -> Result<Option<UserEntry>, DirectoryError> {
         let settings = login.settings;
         bind_for_lookup(ldap, login).await?;
         let filter = fill(&settings.user_filter, login.username, "");
@@ -159,14 +169,15 @@ impl LdapLogins {
             tracing::warn!(?filter, "an LDAP login was rejected because several entries match the user filter");
         }
         let user = found.and_then(|mut entries| entries.pop());
-        let Some(user) = user.filter(|user| !user.dn.is_empty() && self.users.charge(&user.dn, self.clock.elapsed()))
-        else {
+        let dn = user.as_ref().map(|user| user.dn.clone()).filter(|dn| !dn.is_empty());
+        let guess = dn.as_ref().and_then(|dn| self.guesses.admit(dn, source, self.clock.elapsed()));
+        let Some((user, guess)) = user.zip(guess) else {
             // Takes about as long as the bind with a wrong password.
             return bind_for_lookup(ldap, login).await.map(|()| None);
         };
         let bind = ldap.simple_bind(&user.dn, login.password).await.map_err(failed_to("bind as the user"))?;
         match bind.rc {
-            0 => self.users.refund(&user.dn),
+            0 => self.guesses.record_success(guess),
             BUSY | UNAVAILABLE => return Err(failed_to("bind as the user")(bind.into())),
             _ => return Ok(None),
         }
@@ -220,14 +231,6 @@ fn values<'e>(entry: &'e SearchEntry, attribute: &str) -> &'e [String] {
 pub(super) fn fill(filter: &str, username: &str, dn: &str) -> String {
     let parts = filter.split("{username}").map(|part| part.replace("{dn}", &ldap_escape(dn)));
     parts.collect::<Vec<_>>().join(&*ldap_escape(username))
-}
-
-/// One host usually has a whole /64 of IPv6 addresses.
-fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        address => address,
-    }
 }
 
 #[cfg(test)]

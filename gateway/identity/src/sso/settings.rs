@@ -8,8 +8,11 @@ use cairn_http_client::TrustError;
 use cairn_iam::condition_keys::KeyValues;
 use cairn_iam::entity::{self, Stored};
 use cairn_iam::secrets;
+use cairn_state_machine::Row as _;
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::identity::provider::{GrantRules, LdapProvider, OidcProvider, Provider};
-use cairn_state_machine::rows::identity::{Detail, EntityKind, NAME_BYTES_MAX};
+use cairn_state_machine::rows::identity::{Detail, EntityId, EntityKind, NAME_BYTES_MAX};
 use http::Uri;
 use rustls::ClientConfig;
 use zeroize::Zeroizing;
@@ -54,13 +57,6 @@ impl ProviderCipher {
         })?;
         Ok(Zeroizing::new(String::from_utf8_lossy(&secret).into_owned()))
     }
-}
-
-/// The name and the detail of a provider that the IAM API creates. Its tokens can only be exchanged for roles.
-pub fn oidc_entity(url: &str, client_ids: Vec<String>, thumbprints: Vec<String>) -> Result<(String, Detail)> {
-    let settings = OidcProvider { issuer: url.to_owned(), client_ids, thumbprints, ..OidcProvider::default() };
-    check_oidc(&settings)?;
-    Ok((parse_issuer(url)?.0.to_owned(), Detail::Provider(Box::new(Provider::Oidc(settings)))))
 }
 
 /// Checks the settings that the IAM API can change.
@@ -158,6 +154,32 @@ fn check_ldap(settings: &LdapProvider) -> Result<()> {
     Err(invalid(problem))
 }
 
+impl Access<'_> {
+    /// Creates a provider for the IAM API. Its tokens can only be exchanged for roles.
+    pub(crate) fn create_oidc_provider(
+        &mut self,
+        mut settings: OidcProvider,
+        tags: Vec<(String, String)>,
+    ) -> Result<Stored> {
+        check_oidc(&settings)?;
+        let name = parse_issuer(&settings.issuer)?.0.to_owned();
+        let is_administrator = self.caller().authorize_cluster("cairn:ManageSso").is_ok();
+        let is_recorded = self.can_record_administrator()?;
+        settings.named_by_administrator = is_recorded.then_some(is_administrator);
+        let created = self.create(&name, "/", tags, Detail::Provider(Box::new(Provider::Oidc(settings))))?;
+        // Without the record, a provider of the default account reaches every address.
+        if !is_recorded && !is_administrator && self.account() == EntityId::DEFAULT_ACCOUNT {
+            let rule = "it also requires cairn:ManageSso until the upgrade of the cluster is finalized";
+            return Err(self.deny("iam:CreateOpenIDConnectProvider", &created.arn(), rule));
+        }
+        Ok(created)
+    }
+
+    fn can_record_administrator(&self) -> Result<bool> {
+        Ok(ClusterRow::get(self.view(), &())?.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION))
+    }
+}
+
 /// The settings of these methods can grant any permission and reach any address, so they require `cairn:ManageSso` in addition to
 /// the `iam:` action. Only the default account can have it. A replacement keeps the provider's sessions, but not its secret.
 impl Access<'_> {
@@ -202,6 +224,7 @@ impl Access<'_> {
         }
         settings.encrypted_bearer_token = bearer_token.map(|token| self.encrypt(&settings.issuer, token).into());
         settings.encrypted_client_secret = client_secret.map(|secret| self.encrypt(&settings.issuer, secret).into());
+        settings.named_by_administrator = self.can_record_administrator()?.then_some(true);
         self.put_provider(&name, Provider::Oidc(settings), replace)
     }
 
@@ -242,8 +265,8 @@ mod tests {
 
     #[test]
     fn issuer_is_a_plain_url() {
-        let name = |url| oidc_entity(url, Vec::new(), Vec::new()).map(|(name, _)| name).ok();
-        assert_eq!(name("https://id.example.org:8443/realms/a").as_deref(), Some("id.example.org:8443/realms/a"));
+        let name = |url| parse_issuer(url).map(|(name, _)| name).ok();
+        assert_eq!(name("https://id.example.org:8443/realms/a"), Some("id.example.org:8443/realms/a"));
         for url in ["", "https://", "id.example.org", "ftp://a", "https://a?b", "https://a#b", "https://localhost@a"] {
             assert_eq!(name(url), None, "{url}");
         }

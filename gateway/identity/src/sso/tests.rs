@@ -262,6 +262,26 @@ async fn provider_of_another_account_cannot_reach_loopback() {
 }
 
 #[tokio::test]
+async fn slow_providers_of_one_account_take_neither_all_fetches_nor_the_cached_keys_of_another() {
+    let fixture = Fixture::new().await;
+    assert_eq!(fixture.code_with_key(1).await, "ok");
+    fixture.clock.advance(FETCH_INTERVAL_MIN);
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let issuer = format!("http://{}", silent.local_addr().unwrap());
+    let settings = OidcProvider { issuer, named_by_administrator: Some(true), ..OidcProvider::default() };
+    let mut hostile = fixture.provider.clone();
+    hostile.row.entity.account = EntityId(100_000_000_000);
+    let providers = Vec::from_iter((0..300).map(|id| Stored { id: EntityId(id), ..hostile.clone() }));
+    let mut fetches = Vec::from_iter(providers.iter().map(|it| Box::pin(fixture.cache.discover(it, &settings, None))));
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    assert!(fetches.iter_mut().all(|fetch| fetch.as_mut().poll(&mut context).is_pending()));
+
+    fixture.server.set("keys", json!([public_key(2)]));
+    assert_eq!(fixture.code_with_key(1).await, "ok");
+    assert_eq!(fixture.code_with_key(2).await, "ok");
+}
+
+#[tokio::test]
 async fn claims_cannot_add_values_to_checked_keys() {
     let mut fixture = Fixture::new().await;
     let changes = json!({"SUB": "root", "app_id": "x", "aud": ["x", "cairn"], "email": "a@b", "email_verified": false});

@@ -12,13 +12,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::share::FairSemaphore;
 use cairn_core::{Clock, DataKey, Entropy, MonotonicTime};
 use cairn_state_machine::rows::encryption::WRAPPED_KEY_BYTES_MAX;
 use futures::future::BoxFuture;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::OnceCell;
 use zeroize::Zeroizing;
 
 use crate::encryption::keys::WrappingKey;
+use crate::transfer;
 
 /// The longest that an S3 request waits for one key, including the wait for a free slot.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
@@ -112,7 +114,7 @@ pub struct ExternalKeys {
     lifetime: Duration,
     clock: Arc<dyn Clock>,
     cache: Mutex<BTreeMap<CacheKey, (MonotonicTime, Cell)>>,
-    slots: Semaphore,
+    slots: FairSemaphore,
     requests: AtomicU64,
     failures: AtomicU64,
 }
@@ -125,7 +127,7 @@ impl ExternalKeys {
         lifetime: Duration,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let (cache, slots) = (Mutex::default(), Semaphore::new(CONCURRENT_REQUESTS_MAX));
+        let (cache, slots) = (Mutex::default(), FairSemaphore::new(CONCURRENT_REQUESTS_MAX));
         Self { service, default_key, lifetime, clock, cache, slots, requests: 0.into(), failures: 0.into() }
     }
 
@@ -189,7 +191,7 @@ impl ExternalKeys {
     ) -> Result<Arc<IntermediateKey>, KeyServiceError> {
         let cell = self.cell(key);
         let fetch = cell.get_or_try_init(|| async move {
-            let _slot = self.slots.acquire().await.expect("the semaphore is never closed");
+            let _slot = self.slots.acquire(transfer::share(), 1).await;
             self.requests.fetch_add(1, Ordering::Relaxed);
             request.await
         });

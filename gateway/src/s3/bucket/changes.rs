@@ -9,10 +9,11 @@ use core::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::share::{FairPermit, FairSemaphore};
 use cairn_core::{BucketId, VersionId};
 use cairn_iam::Principal;
 use cairn_metadata::query::{self, ChangesError, ChangesPage, ChangesRequest, Moment, MomentError};
-use cairn_objects::{ObjectError, format_version_id};
+use cairn_objects::{ObjectError, format_version_id, transfer};
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::change::{ChangeRow, Event, VersionSummary, end_of};
 use cairn_state_machine::rows::history::HistoryRow;
@@ -27,7 +28,6 @@ use crate::authz::{AccessRequest, Authorization, Authorizer};
 use crate::http::query_string::{self, Pair};
 use crate::protocol::error::{GatewayError, custom_error, gone};
 use crate::protocol::names;
-use crate::s3::bucket::waiters::{WaiterPermit, Waiters};
 use crate::s3::object::response_headers::format_timestamp;
 
 const PAGE_MAX: u64 = 1000;
@@ -41,7 +41,8 @@ pub const SKIP_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone)]
 pub struct ChangeFeed {
     pub authorizer: Authorizer,
-    pub waiters: Waiters,
+    /// Bounds the long polls and listeners.
+    pub waiters: FairSemaphore,
     /// Ends all waits.
     pub shutdown: CancellationToken,
 }
@@ -109,11 +110,11 @@ impl ChangeFeed {
     }
 
     /// Admits a request that waits for changes. An immediate empty response would make its client poll in a loop.
-    pub fn admit_waiter(&self, principal: &Principal) -> S3Result<WaiterPermit> {
+    pub fn admit_waiter(&self, principal: &Principal) -> S3Result<FairPermit> {
         if self.shutdown.is_cancelled() {
             return Err(s3_error!(ServiceUnavailable, "The server is shutting down."));
         }
-        (self.waiters.admit(principal.account()))
+        (self.waiters.try_acquire(principal.share().at(transfer::share().source)))
             .ok_or_else(|| s3_error!(SlowDown, "Too many requests are waiting for changes on this server."))
     }
 

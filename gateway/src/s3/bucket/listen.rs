@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::share::FairPermit;
 use cairn_core::{BucketId, VersionId, watch};
 use cairn_iam::Principal;
 use cairn_metadata::query::{self, ChangesError, ChangesRequest};
@@ -33,7 +34,6 @@ use crate::http::query_string;
 use crate::protocol::error::GatewayError;
 use crate::s3::bucket::changes::{ChangeFeed, SKIP_INTERVAL, single_value};
 use crate::s3::bucket::notification::check_events;
-use crate::s3::bucket::waiters::WaiterPermit;
 
 pub const OPERATION: &str = "ListenBucketNotification";
 
@@ -54,7 +54,7 @@ struct Listener {
     changes: watch::Receiver<()>,
     /// Whether more changes are known to follow the position.
     is_behind: bool,
-    _permit: WaiterPermit,
+    _permit: FairPermit,
 }
 
 pub async fn listen(

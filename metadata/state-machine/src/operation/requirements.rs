@@ -1,9 +1,17 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
-use super::{Conditions, NewContent, Operation, ProfileChange};
+use super::{Conditions, IdentityChange, NewContent, Operation, ProfileChange};
 use crate::batch::{HISTORY_VERSION, LOCAL_GROUPS_VERSION, RELEASE_0_2_VERSION, TIERS_VERSION, ZONES_VERSION};
 use crate::rows::config::{BucketConfig, ConfigKind};
+use crate::rows::identity::Detail;
+use crate::rows::identity::provider::Provider;
 use crate::rows::session::Lease;
+
+fn records_who_named_an_issuer(change: &IdentityChange) -> bool {
+    let (IdentityChange::Create(_, entity, _) | IdentityChange::Update(_, entity)) = change else { return false };
+    let Detail::Provider(provider) = &entity.detail else { return false };
+    matches!(&**provider, Provider::Oidc(settings) if settings.named_by_administrator.is_some())
+}
 
 impl Operation {
     /// The lowest state machine version that supports this operation. An upgrade requires its target version.
@@ -17,6 +25,7 @@ impl Operation {
             Self::Consumer(_, _, change) => change.min_version(),
             Self::Backup(change) => change.min_version(),
             Self::CorrectTime(_) => RELEASE_0_2_VERSION,
+            Self::Identity(changes) if changes.iter().any(records_who_named_an_issuer) => RELEASE_0_2_VERSION,
             // Every stripe takes its geometry from a profile.
             Self::Profile(ProfileChange::Put { geometry, .. }) if geometry.local_groups() > 0 => LOCAL_GROUPS_VERSION,
             Self::Profile(

@@ -52,6 +52,7 @@ pub(super) fn rows(on: &mut impl Examples) {
         grant_claim: Some("groups".into()),
         grants: grants.clone(),
         encrypted_client_secret: Some(vec![8].into()),
+        named_by_administrator: None,
     };
     let ldap = LdapProvider {
         url: "ldap://l".into(),
@@ -111,5 +112,9 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         IdentityChange::RetireKey(id()),
         IdentityChange::RevokeLogin(LOGIN),
     ];
-    vec![("identity", Operation::Identity(changes))]
+    let oidc = OidcProvider { named_by_administrator: Some(false), ..OidcProvider::default() };
+    let provider = Entity::new(ACCOUNT, "o", Detail::Provider(Box::new(Provider::Oidc(oidc))));
+    let create_provider = Operation::from(IdentityChange::Create(ID, Box::new(provider), created));
+    assert_eq!(create_provider.min_version(), crate::batch::RELEASE_0_2_VERSION);
+    vec![("identity", Operation::Identity(changes)), ("identity_provider_named_by_user", create_provider)]
 }

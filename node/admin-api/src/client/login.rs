@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_http_client::{HttpClient, Trust};
+use cairn_http_client::{HttpClient, Reach, Trust};
 use http::{Request, header};
 use serde::Serialize;
 
@@ -39,7 +39,7 @@ pub async fn login(
         .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
         .body(format!("Version=2011-06-15&{form}").into())
         .map_err(|_| ClientError::InvalidEndpoint(endpoint.to_owned()))?;
-    let response = HttpClient::with_tls(trust.config()?).send(request, TIMEOUT, RESPONSE_BYTES_MAX).await;
+    let response = HttpClient::with_tls(trust.config()?, Reach::Any).send(request, TIMEOUT, RESPONSE_BYTES_MAX).await;
     let response = response
         .map_err(|error| ClientError::Unreachable { endpoint: endpoint.to_owned(), reason: error.to_string() })?;
     parse(&String::from_utf8_lossy(response.body()))

@@ -13,10 +13,10 @@ use std::sync::Arc;
 
 use argon2::Argon2;
 use cairn_core::Entropy;
+use cairn_core::share::{FairSemaphore, Share};
 use cairn_gateway::SecretKey;
 use ring::aead::{AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, MAX_TAG_LEN, Nonce, UnboundKey};
 use ring::pbkdf2;
-use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
 use crate::admin::error::{Result, invalid, unavailable};
@@ -35,13 +35,12 @@ const FRAGMENT_BYTES: usize = 16 * 1024;
 /// Encrypted requests consist of a few names and secrets.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-/// The most requests that derive a key or wait for it. Further ones get 503, which clients retry.
+/// The most requests that wait to derive a key. Beyond that, those of the largest user get 503, which clients retry.
 const QUEUE_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Cipher {
-    queue: Semaphore,
-    running: Arc<Semaphore>,
+    running: FairSemaphore,
     entropy: Arc<dyn Entropy>,
 }
 
@@ -53,11 +52,11 @@ pub(super) struct Key {
 
 impl Cipher {
     pub fn new(entropy: Arc<dyn Entropy>) -> Self {
-        Self { queue: Semaphore::new(QUEUE_MAX), running: Arc::new(Semaphore::new(1)), entropy }
+        Self { running: FairSemaphore::new(1).with_queue(QUEUE_MAX), entropy }
     }
 
     /// Returns the key of a body, and its plaintext.
-    pub async fn decrypt(&self, secret: &SecretKey, body: &[u8]) -> Result<(Key, Zeroizing<Vec<u8>>)> {
+    pub async fn decrypt(&self, share: Share, secret: &SecretKey, body: &[u8]) -> Result<(Key, Zeroizing<Vec<u8>>)> {
         let undecryptable = || invalid("the body is not encrypted with the secret key that signed the request");
         if body.len() > REQUEST_BYTES_MAX {
             return Err(invalid(format_args!("an encrypted body has at most {REQUEST_BYTES_MAX} bytes")));
@@ -67,15 +66,15 @@ impl Cipher {
         };
         let (prefix, fragments) =
             rest.split_first_chunk().filter(|(_, rest)| rest.len() >= MAX_TAG_LEN).ok_or_else(undecryptable)?;
-        let key = self.derive(secret, *salt, *algorithm).await?;
+        let key = self.derive(share, secret, *salt, *algorithm).await?;
         let plaintext = key.open(*prefix, fragments).ok_or_else(undecryptable)?;
         Ok((key, plaintext))
     }
 
-    pub async fn new_key(&self, secret: &SecretKey) -> Result<Key> {
+    pub async fn new_key(&self, share: Share, secret: &SecretKey) -> Result<Key> {
         let mut salt = [0; 32];
         self.entropy.fill(&mut salt);
-        self.derive(secret, salt, ARGON2_AES).await
+        self.derive(share, secret, salt, ARGON2_AES).await
     }
 
     /// `plaintext` must not be empty.
@@ -89,9 +88,12 @@ impl Cipher {
         body
     }
 
-    async fn derive(&self, secret: &SecretKey, salt: [u8; 32], algorithm: u8) -> Result<Key> {
-        let _queued = self.queue.try_acquire().map_err(|_| unavailable("too many encrypted requests; try again"))?;
-        let running = self.running.clone().acquire_owned().await.expect("the semaphore is never closed");
+    async fn derive(&self, share: Share, secret: &SecretKey, salt: [u8; 32], algorithm: u8) -> Result<Key> {
+        let running = self.running.acquire_bounded(share, 1).await.ok_or_else(|| {
+            unavailable(format_args!(
+                "the node's fixed limit of {QUEUE_MAX} waiting encrypted requests is reached; try again"
+            ))
+        })?;
         let secret = secret.clone();
         // The task holds the permit, because it continues if the client disconnects.
         tokio::task::spawn_blocking(move || {
@@ -167,7 +169,10 @@ mod tests {
         let (cipher, secret, key) = setup();
         for length in [1, FRAGMENT_BYTES, FRAGMENT_BYTES + 1, 2 * FRAGMENT_BYTES] {
             let plaintext = vec![b'x'; length];
-            assert_eq!(*cipher.decrypt(&secret, &cipher.encrypt(&key, &plaintext)).await.unwrap().1, plaintext);
+            assert_eq!(
+                *cipher.decrypt(Share::SERVER, &secret, &cipher.encrypt(&key, &plaintext)).await.unwrap().1,
+                plaintext
+            );
         }
     }
 
@@ -176,15 +181,8 @@ mod tests {
         let (cipher, secret, key) = setup();
         let body = cipher.encrypt(&key, &[0; FRAGMENT_BYTES + 1]);
         for length in [0, 32, HEADER_BYTES, HEADER_BYTES + FRAGMENT_BYTES + MAX_TAG_LEN, body.len() - 1] {
-            assert!(cipher.decrypt(&secret, &body[..length]).await.is_err(), "{length}");
+            assert!(cipher.decrypt(Share::SERVER, &secret, &body[..length]).await.is_err(), "{length}");
         }
-        assert!(cipher.decrypt(&"other".into(), &body).await.is_err());
-    }
-
-    #[tokio::test]
-    async fn full_queue_refuses_further_requests() {
-        let (cipher, secret, _) = setup();
-        let _queued = cipher.queue.try_acquire_many(QUEUE_MAX as u32).unwrap();
-        assert!(cipher.new_key(&secret).await.is_err());
+        assert!(cipher.decrypt(Share::SERVER, &"other".into(), &body).await.is_err());
     }
 }

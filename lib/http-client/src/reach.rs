@@ -1,4 +1,4 @@
-//! Name resolution that can be restricted to public addresses, for URLs that an untrusted user has chosen.
+//! The policy for outgoing connections: a node connects to a private address only if an administrator has named it (ADR 0107).
 //!
 //! The addresses are filtered where the connection is made, so a name cannot resolve differently after a check.
 
@@ -7,16 +7,22 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use http::Response;
+use hyper_util::client::legacy::connect::HttpInfo;
 use hyper_util::client::legacy::connect::dns::Name;
 
-pub(crate) const NOT_PUBLIC: &str = "the host has no public address";
+pub(crate) const NOT_PUBLIC: &str = "the host has no public address, and no administrator has named it";
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Resolver {
-    pub public_only: bool,
+/// The addresses to which a client may connect. It is the client's resolver.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// No loopback, link-local, private or reserved address.
+    Public,
+    /// Only for a URL from the configuration of the process, or from a caller with a `cairn:` action. The tidy test lists its uses.
+    Any,
 }
 
-impl tower::Service<Name> for Resolver {
+impl tower::Service<Name> for Reach {
     type Response = std::vec::IntoIter<SocketAddr>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
@@ -26,26 +32,35 @@ impl tower::Service<Name> for Resolver {
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
-        let resolver = *self;
+        let reach = *self;
         Box::pin(async move {
             let addresses = tokio::net::lookup_host((name.as_str(), 0)).await?;
-            let allowed: Vec<_> = addresses.filter(|address| resolver.allows(address.ip())).collect();
+            let allowed: Vec<_> = addresses.filter(|address| reach.allows(address.ip())).collect();
             if allowed.is_empty() { Err(io::Error::other(NOT_PUBLIC)) } else { Ok(allowed.into_iter()) }
         })
     }
 }
 
-impl Resolver {
+impl Reach {
+    /// The reach for a URL that was taken from a response. Only a server that is itself at a private address may refer to one.
+    pub fn referred_by<B>(response: &Response<B>) -> Self {
+        Self::referred_from(response.extensions().get::<HttpInfo>().map(|connection| connection.remote_addr().ip()))
+    }
+
+    fn referred_from(server: Option<IpAddr>) -> Self {
+        if server.is_none_or(is_public) { Self::Public } else { Self::Any }
+    }
+
     /// Checks a host that is an IP address, which the connector does not pass to the resolver.
-    pub fn allows_host(self, host: &str) -> bool {
+    pub(crate) fn allows_host(self, host: &str) -> bool {
         match host.trim_matches(['[', ']']).parse() {
             Ok(address) => self.allows(address),
-            Err(_) => !(self.public_only && host.contains('[')),
+            Err(_) => self == Self::Any || !host.contains('['),
         }
     }
 
     fn allows(self, address: IpAddr) -> bool {
-        !self.public_only || is_public(address)
+        self == Self::Any || is_public(address)
     }
 }
 
@@ -69,6 +84,12 @@ fn is_public(address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn public_server_cannot_refer_to_a_private_address() {
+        let may_refer = |server: &str| Reach::referred_from(server.parse().ok()).allows_host("10.0.0.1");
+        assert_eq!(["1.1.1.1", "unknown", "10.96.0.1"].map(may_refer), [false, false, true]);
+    }
 
     #[test]
     fn internal_addresses_are_not_public() {
