@@ -2,11 +2,16 @@
 
 use std::path::PathBuf;
 
-use super::script;
+use super::{script, script_with};
 
 #[test]
 fn openid_connect() {
     script("sso_oidc.py");
+}
+
+#[test]
+fn provider_from_before_the_upgrade_needs_an_administrator_and_keeps_its_private_address() {
+    script_with("sso_upgrade.py", &["--state-machine-version", "10"]);
 }
 
 #[test]
