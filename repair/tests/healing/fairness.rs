@@ -77,7 +77,11 @@ fn schedules_of_an_account_have_a_bounded_rate() {
         create_buckets(cluster, every_second()).await;
         let daemon = cluster.daemon().await;
         let before = cluster.client.applied_index().0;
-        tokio::time::sleep(Duration::from_secs(10)).await;
+        // Schedules follow the time of the log, which advances only with its entries.
+        for _ in 0..20 {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            propose(cluster, vec![Operation::SetDefaultHistory(None)]).await;
+        }
         let entries = cluster.client.applied_index().0 - before;
         assert!((100..650).contains(&entries), "{entries} log entries in ten simulated seconds");
         daemon.daemon.stop().await;
