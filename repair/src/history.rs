@@ -28,9 +28,9 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::error::RepairError;
 use crate::execute::compact::RewriteContext;
-use crate::fair_queue::{Account, FairQueue};
 use crate::lease;
 use crate::recovery::is_recovering;
+use crate::round_robin::{Account, RoundRobin};
 use crate::scan::scan_table;
 use crate::throttle::headroom::Headroom;
 use schedule::Schedules;
@@ -98,7 +98,7 @@ impl HistoryWorker {
 
     async fn serve(&self, kind: Queue, interval: Duration) {
         let (mut applied, retry_delay) = (self.client().watch_applied(), self.0.config.retry_delay);
-        let mut queue = FairQueue::new();
+        let mut queue = RoundRobin::new();
         let mut postponed = BTreeMap::<Task, Instant>::new();
         let mut schedules = Schedules::default();
         let mut was_low_on_space = false;

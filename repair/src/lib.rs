@@ -18,7 +18,7 @@
 //! - [`gc`]: garbage collection of chunks, manifests and upload parts
 //! - `lifecycle`: expires versions and moves them to other storage classes, by the lifecycle rules of buckets
 //! - `history`: expires bucket history, takes scheduled snapshots, and runs rewinds and forks
-//! - `fair_queue`: lets accounts take turns in the work of `lifecycle` and `history`
+//! - `round_robin`: lets accounts take turns in the work of `lifecycle` and `history`
 //! - [`recovery`]: after a disaster recovery, adopts data that had been moved and salvages newer objects
 //! - [`throttle`]: limits on data rate, memory and disk space
 //! - [`status`]: redundancy, degraded objects and job progress
@@ -32,7 +32,6 @@ mod config;
 pub mod daemon;
 pub mod error;
 pub mod execute;
-mod fair_queue;
 pub mod gc;
 mod history;
 pub mod lease;
@@ -40,6 +39,7 @@ mod lifecycle;
 pub mod margins;
 pub mod plan;
 pub mod recovery;
+mod round_robin;
 pub mod scan;
 pub mod status;
 pub mod stream;

@@ -35,9 +35,9 @@ use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::RepairError;
-use crate::fair_queue::FairQueue;
 use crate::lease;
 use crate::recovery::is_recovering;
+use crate::round_robin::RoundRobin;
 
 /// Number of entries examined, and deleted, at a time. Other requests wait while a log entry is applied.
 const PAGE: usize = 250;
@@ -67,7 +67,7 @@ struct Walk {
 impl LifecycleWorker {
     pub(crate) async fn run(self) {
         let mut walks = BTreeMap::new();
-        let mut queue = FairQueue::new();
+        let mut queue = RoundRobin::new();
         let mut has_more = false;
         while self.sleep(if has_more { Duration::ZERO } else { self.interval }).await {
             has_more = self.pass(&mut walks, &mut queue).await.unwrap_or_else(|error| {
@@ -91,7 +91,7 @@ impl LifecycleWorker {
     async fn pass(
         &self,
         walks: &mut BTreeMap<BucketId, Walk>,
-        queue: &mut FairQueue<BucketId>,
+        queue: &mut RoundRobin<BucketId>,
     ) -> Result<bool, RepairError> {
         // During a recovery, the operator must first be able to repeat the changes to rules and locks that were lost.
         if !lease::is_held(&self.client)? || is_recovering(&self.client)? {

@@ -25,8 +25,8 @@ use super::{ExpiryPolicy, PAGE, PreviousVersion, rules_by_bucket, version_info};
 use crate::error::RepairError;
 use crate::execute::compact::RewriteContext;
 use crate::execute::move_extents::Batch;
-use crate::fair_queue::FairQueue;
 use crate::lease;
+use crate::round_robin::RoundRobin;
 use crate::status::jobs::{Amount, JobKind, PAUSED};
 use crate::throttle::headroom::Headroom;
 
@@ -83,7 +83,7 @@ impl From<RowError> for Interruption {
 impl TransitionWorker {
     pub(crate) async fn run(self) {
         let (mut walks, mut has_more) = (BTreeMap::new(), false);
-        let mut queue = FairQueue::new();
+        let mut queue = RoundRobin::new();
         while self.0.sleep(if has_more { Duration::ZERO } else { self.0.config.lifecycle_interval }).await {
             has_more = self.pass(&mut walks, &mut queue).await.unwrap_or_else(|error| {
                 self.record_failure(&error);
@@ -101,7 +101,7 @@ impl TransitionWorker {
     async fn pass(
         &self,
         walks: &mut BTreeMap<BucketId, Walk>,
-        queue: &mut FairQueue<BucketId>,
+        queue: &mut RoundRobin<BucketId>,
     ) -> Result<bool, RepairError> {
         let (client, jobs) = (&self.0.stripes.client, self.0.status.jobs());
         if !lease::is_held(client)? {

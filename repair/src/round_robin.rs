@@ -14,13 +14,13 @@ use cairn_state_machine::{Row, RowError, RowSource};
 pub(crate) type Account = Option<EntityId>;
 
 #[derive(Debug)]
-pub(crate) struct FairQueue<T> {
+pub(crate) struct RoundRobin<T> {
     /// No queue is empty.
     queues: BTreeMap<Account, VecDeque<T>>,
     last_served: Account,
 }
 
-impl<T: Ord> FairQueue<T> {
+impl<T: Ord> RoundRobin<T> {
     pub(crate) fn new() -> Self {
         Self { queues: BTreeMap::new(), last_served: None }
     }
