@@ -30,7 +30,7 @@ impl From<Option<String>> for ConditionValue {
 }
 
 /// Whether an identity provider asserts the value of this key, which is in lower case.
-pub(crate) fn is_claim(key: &str) -> bool {
+pub(crate) fn is_session_claim(key: &str) -> bool {
     key.starts_with("jwt:") || key.starts_with("ldap:")
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use cairn_state_machine::rows::identity::EntityId;
 
-use crate::condition_keys::{ConditionContext, ConditionValue, is_claim};
+use crate::condition_keys::{ConditionContext, ConditionValue, is_session_claim};
 use crate::matching::StepBudget;
 use crate::policy::{Caller, Effect, Grant, Policy, StatementId};
 use crate::principal::{NamedPolicy, Principal, PrincipalKind};
@@ -179,7 +179,7 @@ impl ConditionContext for OfResource<'_> {
         let Self(principal, request) = self;
         let is_foreign_claim = principal.account() != Some(request.account)
             && principal.session().is_some_and(|session| !session.claims.is_empty())
-            && is_claim(&key.to_ascii_lowercase());
+            && is_session_claim(&key.to_ascii_lowercase());
         if is_foreign_claim { ConditionValue::Unknown } else { request.context.get(key) }
     }
 

@@ -15,7 +15,7 @@ use cairn_state_machine::rows::identity::{Detail, EntityId, EntityKind, EntityRo
 use cairn_state_machine::rows::limit::{LimitRow, LimitScope, RateLimit};
 use cairn_state_machine::{Row, RowError, RowSource};
 
-use crate::condition_keys::{ConditionValue, is_claim};
+use crate::condition_keys::{ConditionValue, is_session_claim};
 use crate::entity::{self, Stored};
 use crate::matching::CostMeter;
 use crate::policy::{Policy, PolicyError, PolicyKind};
@@ -457,7 +457,7 @@ impl Principal {
             }
             "aws:tokenissuetime" => session.map(|session| (session.issued.as_millis() / 1000).to_string()),
             "aws:multifactorauthpresent" => session.map(|_| "false".to_owned()),
-            _ if is_claim(key) => {
+            _ if is_session_claim(key) => {
                 return Some(ConditionValue::find(session.map_or(&[], |session| &session.claims), key));
             }
             _ => {
