@@ -33,7 +33,7 @@ use self::marker::Marker;
 use self::report::Reporter;
 use crate::Deps;
 use crate::error::{TargetError, WorkerError};
-use crate::s3::{Bandwidth, RemoteBucket};
+use crate::s3::RemoteBucket;
 use crate::target::Target;
 
 /// How many keys of one bucket are worked on at a time.
@@ -85,7 +85,7 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
         id,
         configured: row.configured,
         reporter: Reporter::new(row.cursor, row.error.map(|error| error.reason)),
-        marker: Marker::new(client.clone().with_bandwidth(Bandwidth::default()).bucket(name.unwrap_or_default())),
+        marker: Marker::new(row.marker.unwrap_or_default().witnesses),
         turns: Semaphore::new(CONCURRENCY),
         busy_keys: Mutex::default(),
         key_released: Notify::new(),

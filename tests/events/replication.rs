@@ -75,7 +75,6 @@ impl Bucket {
             let Some(next) = page.next else { break };
             token = Some(next);
         }
-        keys.retain(|key| !key.starts_with(".cairn-replica-"));
         let describe = |key: String| async move {
             let download = self.s3.get(ObjectRef::current(&key), None).await.unwrap();
             let hash = blake3::hash(&download.body.try_collect::<Vec<_>>().await.unwrap().concat());

@@ -11,7 +11,6 @@ use cairn_state_machine::operation::{ComparisonStep, ConsumerChange, PROGRESS_KE
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::{Comparison, ComparisonCause, ConsumerRow, Difference, Rules};
-use cairn_state_machine::rows::replica_marker::MARKER_PREFIX;
 use cairn_state_machine::rows::replication::Stamp;
 
 use super::Worker;
@@ -83,7 +82,7 @@ impl Worker<'_> {
         let (local, local_end) = self.list_local(prefix, after)?;
         let end = local_end.into_iter().chain(remote_end).min();
         keys.extend(local);
-        keys.retain(|key| !key.starts_with(MARKER_PREFIX) && end.as_ref().is_none_or(|end| key <= end));
+        keys.retain(|key| end.as_ref().is_none_or(|end| key <= end));
         let bucket = BucketRow::get(&self.deps.client.read_stale(), &self.id.0)?;
         let repair = match pass.cause {
             _ if !pass.repair => Repair::Nothing,

@@ -225,11 +225,15 @@ impl Worker<'_> {
             (Some((row, ..)), Some(remote), Cause::Change(_))
                 if sent.as_ref().is_some_and(|it| it.has_state_of(row)) =>
             {
+                self.offer_witness(key, row.stamp().last_position(), true).await;
                 return self.correct_lock(task, remote, corrected).await;
             }
             (Some((row, attributes, wanted)), Some(remote), Cause::Comparison(..))
                 if self.is_equal((key, row, attributes, wanted), remote, corrected.is_some()).await? =>
             {
+                if let Some(sent) = &sent {
+                    self.offer_witness(key, sent.revision, false).await;
+                }
                 return self.correct_lock(task, remote, corrected).await;
             }
             (Some(_), Some(_), _) => DifferenceKind::Different,
@@ -308,6 +312,7 @@ impl Worker<'_> {
         let result = match object {
             Some((row, attributes, properties)) => self.upload((key, row, attributes), properties, &commit).await,
             None => {
+                self.retire_witness(key).await?;
                 let _slot = self.slots(1).await;
                 commit.send(|headers| self.remote.delete(key.as_str(), headers)).await.map(|()| 0).map_err(Into::into)
             }
@@ -319,6 +324,9 @@ impl Worker<'_> {
             }
         }
         self.reporter.delivered(result?);
+        if let Some(row) = row {
+            self.offer_witness(key, row.stamp().last_position(), true).await;
+        }
         Ok(true)
     }
 

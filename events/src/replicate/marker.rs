@@ -1,30 +1,34 @@
 //! Checks and renews the replica marker, which reveals a rollback of either site and the writes of a clone (ADR 0102).
 //!
 //! ```text
-//! check    HEAD the marker -> an unexpected token starts a comparison
-//! renew    check -> commit a new token -> PUT it with If-Match -> commit that the target has it
+//! check    read the marker -> an unexpected token starts a comparison
+//! renew    check -> commit a new token -> replace the old one at the target -> commit that the target has it
 //! ```
 //! The marker is renewed before a write, so that a copy of this cluster cannot write unnoticed. It is renewed again before the
 //! write is reported, so that a replica with the current token has everything that was reported.
+//!
+//! At a target without markers, both steps instead check a **witness**: the object that was delivered last.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cairn_core::{ObjectKey, VersionId};
 use cairn_metadata::query;
 use cairn_state_machine::Row;
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::ConsumerChange;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::ComparisonCause;
-use cairn_state_machine::rows::replica_marker::{MARKER_PREFIX, MarkerToken};
+use cairn_state_machine::rows::replica_marker::{MarkerToken, WITNESSES_MAX, Witness};
 use http::Method;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::Worker;
 use super::error::AttemptError;
+use super::state::Source;
 use crate::error::WorkerError;
-use crate::s3::{ErrorKind, ObjectHead, ObjectRef, RemoteBucket, S3Error};
+use crate::s3::{ErrorKind, ObjectRef, S3Error};
 
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -40,12 +44,10 @@ pub(super) const FOREIGN_WRITES_DELAY: Duration = Duration::from_secs(3);
 /// The condition of a renewal fails if a response was lost, or another worker was faster.
 const RENEWAL_ATTEMPTS_MAX: u32 = 4;
 
-/// The token is in the metadata, which stays readable in an archive class. The body has it too, so that the ETag changes.
-const TOKEN_HEADER: &str = "x-amz-meta-cairn-token";
+/// How often a target without markers is asked again. It may have been upgraded.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Marker {
-    /// Has no bandwidth limit, so that a renewal does not wait behind uploads.
-    remote: RemoteBucket,
     state: Mutex<State>,
     mismatches: AtomicU64,
 }
@@ -58,16 +60,20 @@ struct State {
     is_renewal_due: bool,
     /// Used again while it is pending, so that a target that keeps failing causes no proposals.
     announced: Option<MarkerToken>,
-    /// The target has refused to delete an old version of the marker.
-    keeps_versions: bool,
+    /// When the target was last found to have no markers.
+    probed: Option<Instant>,
+    /// As in the consumer's row.
+    witnesses: Vec<Witness>,
+    /// It is recorded once the present witness has been checked.
+    next_witness: Option<Witness>,
 }
 
 impl Marker {
-    pub(super) fn new(remote: RemoteBucket) -> Self {
-        Self { remote, state: Mutex::default(), mismatches: AtomicU64::new(0) }
+    pub(super) fn new(witnesses: Vec<Witness>) -> Self {
+        Self { state: Mutex::new(State { witnesses, ..State::default() }), mismatches: AtomicU64::new(0) }
     }
 
-    /// How many unexpected tokens this worker has recorded.
+    /// How many mismatches this worker has recorded.
     pub(super) fn mismatches(&self) -> u64 {
         self.mismatches.load(Ordering::Relaxed)
     }
@@ -75,7 +81,7 @@ impl Marker {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum MarkerError {
-    #[error("cannot reach the replica marker: {0}")]
+    #[error("cannot check the replica: {0}")]
     Target(#[from] S3Error),
     #[error(transparent)]
     Worker(#[from] WorkerError),
@@ -130,16 +136,14 @@ impl Worker<'_> {
         if cluster.is_none_or(|cluster| cluster.machine_version < RELEASE_0_2_VERSION) {
             return Ok(());
         }
-        let key = format!("{MARKER_PREFIX}{}-{}", self.deps.cluster, self.id.1);
+        let key = format!("cairn-replica-{}-{}", self.deps.cluster, self.id.1);
         let mut attempts = 1;
         let refusal = loop {
             match Box::pin(self.try_update_marker(&key, state)).await {
                 Ok(()) => break None,
                 Err(MarkerError::Target(error)) if is_refusal(&error) => {
                     state.renewed = Some(Instant::now());
-                    break Some(format!(
-                        "a rollback would go unnoticed until the target accepts the key {key}: {error}"
-                    ));
+                    break Some(format!("a rollback would go unnoticed while the target refuses the check: {error}"));
                 }
                 Err(MarkerError::Target(error))
                     if error.kind == ErrorKind::Changed && attempts < RENEWAL_ATTEMPTS_MAX =>
@@ -158,12 +162,17 @@ impl Worker<'_> {
     }
 
     async fn try_update_marker(&self, key: &str, state: &mut State) -> Result<(), MarkerError> {
-        let head = match self.marker.remote.head(ObjectRef::current(key)).await {
-            Err(error) if error.kind == ErrorKind::NotFound => None,
-            result => Some(result?),
-        };
-        let found = head.as_ref().and_then(|head| MarkerToken::parse(head.headers.get(TOKEN_HEADER)?.to_str().ok()?));
+        let response = self.get_marker(key, state).await?;
+        let found = response.as_deref().and_then(MarkerToken::parse);
         let pending = self.record_token(found).await?;
+        if found.is_none() {
+            self.check_witness(state).await?;
+        }
+        if response.is_none() {
+            self.record_witness(state).await?;
+            state.renewed = Some(Instant::now());
+            return Ok(());
+        }
         if found.is_some() && !state.is_renewal_due {
             return Ok(());
         }
@@ -176,16 +185,9 @@ impl Worker<'_> {
                 *state.announced.insert(token)
             }
         };
-        self.put_marker(key, token, head.as_ref()).await?;
+        let request = self.remote.object_request(Method::POST, key).query(MarkerToken::PARAMETER, token);
+        self.remote.client().send(request.query_if("expected", found)).await?;
         self.propose(ConsumerChange::FoundMarker { token: Some(token), is_explained: false }).await?;
-        // The null version has been replaced by the new marker.
-        if let Some(version) = head.and_then(|head| head.version).filter(|it| it != "null" && !state.keeps_versions) {
-            let request = self.marker.remote.object_request(Method::DELETE, key).query("versionId", version);
-            if let Err(error) = self.marker.remote.client().send(request).await {
-                tracing::info!(%error, key, "cannot delete an old version of the replica marker");
-                state.keeps_versions = error.kind == ErrorKind::Permanent;
-            }
-        }
         state.renewed = Some(Instant::now());
         state.is_renewal_due = false;
         Ok(())
@@ -213,21 +215,73 @@ impl Worker<'_> {
         Ok(Vec::new())
     }
 
-    async fn put_marker(&self, key: &str, token: MarkerToken, old: Option<&ObjectHead>) -> Result<(), S3Error> {
-        let header = (TOKEN_HEADER.to_owned(), token.to_string());
-        let condition = match old {
-            Some(old) => ("if-match".to_owned(), format!("\"{}\"", old.etag)),
-            None => ("if-none-match".to_owned(), "*".to_owned()),
-        };
-        let put = |headers| self.marker.remote.put(key, headers, token.to_string().into());
-        match put(vec![header.clone(), condition]).await {
-            Err(error) if error.status == 501 => put(vec![header]).await,
-            result => result,
+    /// The header with the token, or `None` if the target has no markers.
+    async fn get_marker(&self, key: &str, state: &mut State) -> Result<Option<String>, MarkerError> {
+        if state.probed.is_some_and(|probed| probed.elapsed() < PROBE_INTERVAL) {
+            return Ok(None);
         }
+        let had_token = self.row(&self.deps.client.read_stale())?.marker.is_some_and(|it| it.current.is_some());
+        let request = self.remote.object_request(Method::GET, key).query(MarkerToken::PARAMETER, "");
+        let header = match self.remote.client().send(request).await {
+            Ok(response) => {
+                response.headers().get(MarkerToken::HEADER).and_then(|it| it.to_str().ok()).map(str::to_owned)
+            }
+            Err(error) if error.kind == ErrorKind::NotFound || error.status == 501 => None,
+            Err(error) if error.kind == ErrorKind::Permanent && !had_token => None,
+            Err(error) => return Err(error.into()),
+        };
+        state.probed = header.is_none().then(Instant::now);
+        Ok(header)
+    }
+
+    async fn check_witness(&self, state: &mut State) -> Result<(), MarkerError> {
+        let Some(witness) = state.witnesses.first() else { return Ok(()) };
+        let is_lost = match self.remote.head(ObjectRef::current(witness.key.as_str())).await {
+            // A delete marker is a later change, as a second active site makes.
+            Err(error) if error.kind == ErrorKind::NotFound => !error.is_delete_marker,
+            head => Source::of(self.deps.cluster, &head?).is_some_and(|sent| sent.revision < witness.revision),
+        };
+        if is_lost {
+            tracing::warn!(
+                target = self.id.1,
+                key = witness.key.as_str(),
+                "the replica has lost an object; comparing it"
+            );
+            self.propose(ConsumerChange::LostWitness).await?;
+            self.marker.mismatches.fetch_add(1, Ordering::Relaxed);
+            state.witnesses.clear();
+            state.next_witness = None;
+        }
+        Ok(())
+    }
+
+    async fn record_witness(&self, state: &mut State) -> Result<(), WorkerError> {
+        let Some(next) = state.next_witness.take() else { return Ok(()) };
+        state.witnesses.retain(|witness| witness.key != next.key);
+        state.witnesses.insert(0, next);
+        state.witnesses.truncate(WITNESSES_MAX);
+        self.propose(ConsumerChange::SetWitnesses(state.witnesses.clone())).await
+    }
+
+    /// Notes an object that the replica has. Unless it `is_new` there, it is used only for lack of another.
+    pub(super) async fn offer_witness(&self, key: &ObjectKey, revision: VersionId, is_new: bool) {
+        let mut state = self.marker.state.lock().await;
+        if is_new || (state.witnesses.is_empty() && state.next_witness.is_none()) {
+            state.next_witness = Some(Witness { key: key.clone(), revision });
+        }
+    }
+
+    /// Must precede the deletion of a replica.
+    pub(super) async fn retire_witness(&self, key: &ObjectKey) -> Result<(), WorkerError> {
+        let mut state = self.marker.state.lock().await;
+        state.next_witness.take_if(|witness| witness.key == *key);
+        let Some(position) = state.witnesses.iter().position(|witness| witness.key == *key) else { return Ok(()) };
+        state.witnesses.remove(position);
+        self.propose(ConsumerChange::SetWitnesses(state.witnesses.clone())).await
     }
 }
 
 /// Replication continues without its marker, because the target may accept other keys, or the deletes that free its space.
 fn is_refusal(error: &S3Error) -> bool {
-    error.kind == ErrorKind::Permanent || error.status == 507 || error.code.ends_with("QuotaExceeded")
+    error.kind == ErrorKind::Permanent || error.status == 507
 }

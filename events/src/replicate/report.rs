@@ -21,7 +21,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// One error replaces another at most this often, so that a target that stays down causes few proposals.
 const ERROR_INTERVAL: Duration = Duration::from_secs(30);
 
-const UNCONFIRMED: &str = "the target failed before the replica marker was renewed; the last changes are checked again";
+const UNCONFIRMED: &str = "the target failed just after it had received changes; they are checked again";
 
 pub(super) struct Reporter {
     state: Mutex<State>,

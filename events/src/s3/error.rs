@@ -30,12 +30,13 @@ pub struct S3Error {
     pub status: u16,
     /// The S3 error code, or empty. A response to HEAD usually has none.
     pub code: String,
+    pub is_delete_marker: bool,
     message: String,
 }
 
 impl S3Error {
     pub fn new(kind: ErrorKind, message: impl Display) -> Self {
-        Self { kind, status: 0, code: String::new(), message: message.to_string() }
+        Self { kind, status: 0, code: String::new(), is_delete_marker: false, message: message.to_string() }
     }
 
     pub(super) fn malformed(what: &str) -> Self {
@@ -49,6 +50,7 @@ impl S3Error {
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
         let code = quote(document.text("Code").or(header("x-minio-error-code")).unwrap_or_default());
         let status = response.status().as_u16();
+        let is_delete_marker = header("x-amz-delete-marker") == Some("true");
         let (kind, advice) = match (status, code.as_str()) {
             (_, "NoSuchBucket") => (Configuration, "; create the bucket first"),
             (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken" | "InvalidToken") => {
@@ -66,13 +68,13 @@ impl S3Error {
             (_, "") if !response.body().is_empty() => (Configuration, "; the response is not from S3"),
             _ if !names_object => (Configuration, ""),
             (404, _) => (NotFound, ""),
-            (405, _) if header("x-amz-delete-marker") == Some("true") => (NotFound, ""),
+            (405, _) if is_delete_marker => (NotFound, ""),
             _ => (Permanent, ""),
         };
         let message = match quote(document.text("Message").unwrap_or_default().trim_end_matches('.')) {
             text if text.is_empty() => format!("{} {code}", response.status()).trim_end().to_owned() + advice,
             text => format!("{status} {code}: {text}{advice}"),
         };
-        Self { kind, status, code, message }
+        Self { kind, status, code, is_delete_marker, message }
     }
 }

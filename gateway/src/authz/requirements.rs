@@ -162,6 +162,7 @@ pub fn for_operation(operation: &str) -> Option<Requirement> {
         "AbortMultipartUpload" => object("s3:AbortMultipartUpload", Initiator),
         "ListParts" => object("s3:ListMultipartUploadParts", Initiator),
         "DeleteObject" | "DeleteObjects" | "RenameObject" => DELETE,
+        "GetReplicaMarker" | "PutReplicaMarker" => REPLICATE_OBJECT,
         "Commit" => bucket(cairn_iam::history::COMMIT, Owner),
         "GetObject" | "HeadObject" => GET,
         "GetObjectAttributes" => versioned("s3:GetObjectAttributes", "s3:GetObjectVersionAttributes", Object(Read)),
@@ -234,7 +235,11 @@ pub fn modifies_existing_object(operation: &str) -> bool {
 /// Whether an operation on an object has the same result whether or not the object exists, unless it has a condition or a version.
 pub fn ignores_existing_object(operation: &str) -> bool {
     let writes = for_operation(operation).is_some_and(|requirement| requirement.action == PUT.action);
-    writes || matches!(operation, "DeleteObject" | "AbortMultipartUpload" | "ListParts")
+    writes
+        || matches!(
+            operation,
+            "DeleteObject" | "AbortMultipartUpload" | "ListParts" | "GetReplicaMarker" | "PutReplicaMarker"
+        )
 }
 
 /// Actions that a policy cannot deny to the root of the owning account, so that a lockout can always be undone.

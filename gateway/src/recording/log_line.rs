@@ -23,6 +23,7 @@ const RESOURCES: &[(&str, &str)] = &[
     ("acl", "ACL"),
     ("attributes", "OBJECT_ATTRIBUTES"),
     ("cairn-commit", "COMMIT"),
+    ("cairn-replica-marker", "REPLICA_MARKER"),
     ("cors", "CORS"),
     ("delete", "MULTI_OBJECT_DELETE"),
     ("encryption", "ENCRYPTION"),

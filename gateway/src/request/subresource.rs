@@ -1,9 +1,10 @@
-//! Routes the bucket subresources of Cairn and MinIO, which s3s cannot dispatch.
+//! Routes the subresources of Cairn and MinIO, which s3s cannot dispatch.
 //!
 //! s3s verifies the signature. The request then passes the same admission as an S3 operation.
 
 use std::sync::Arc;
 
+use cairn_state_machine::rows::replica_marker::MarkerToken;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, Uri};
 use s3s::path::{S3Path, parse_virtual_hosted_style};
@@ -17,13 +18,15 @@ use crate::http::{query_string, url_encoding};
 use crate::request::admission::{self, Admission};
 use crate::s3::atomic::commit;
 use crate::s3::bucket::changes::ChangeFeed;
-use crate::s3::bucket::listen;
+use crate::s3::bucket::{listen, replica_marker};
 
 /// The method, the query parameter and the name of each operation.
-const OPERATIONS: [(Method, &str, &str); 3] = [
+const OPERATIONS: [(Method, &str, &str); 5] = [
     (Method::GET, "cairn-changes", "GetChanges"),
     (Method::POST, "cairn-commit", "Commit"),
     (Method::GET, "events", listen::OPERATION),
+    (Method::GET, MarkerToken::PARAMETER, replica_marker::GET),
+    (Method::POST, MarkerToken::PARAMETER, replica_marker::PUT),
 ];
 
 #[derive(Debug)]
@@ -47,7 +50,10 @@ impl Subresources {
         let S3Request { input: body, method, uri, headers, extensions, credentials, .. } = request;
         let host_bucket = self.admission.authenticator.hosts.bucket_name(&headers, &uri);
         let path = url_encoding::decode(uri.path()).ok_or_else(|| s3_error!(InvalidURI))?;
+        let is_marker = matches!(operation, replica_marker::GET | replica_marker::PUT);
         let path = match parse_virtual_hosted_style(host_bucket.as_deref(), &path) {
+            Ok(path @ S3Path::Object { .. }) if is_marker => path,
+            Ok(_) if is_marker => return Err(s3_error!(InvalidRequest, "{operation} needs the name of a marker.")),
             Ok(path @ S3Path::Bucket { .. }) => path,
             Ok(_) => return Err(s3_error!(InvalidRequest, "{operation} must be sent to a bucket.")),
             Err(_) => return Err(s3_error!(InvalidBucketName)),
@@ -59,6 +65,10 @@ impl Subresources {
         admission::expect_document(spec, &headers, monitor)?;
         let has_condition = headers.keys().any(|name| name.as_str().starts_with("if-"));
         match admitted {
+            Authorization::Read(decision) if is_marker => Ok(replica_marker::get(&self.context, &decision)?),
+            Authorization::Write(authorized) if is_marker => {
+                Ok(Box::pin(replica_marker::put(&self.context, authorized, &uri)).await?)
+            }
             Authorization::Read(decision) if operation == listen::OPERATION => {
                 Ok(Box::pin(listen::listen(&self.feed, self.context.region.as_deref(), decision, request)).await?)
             }

@@ -262,6 +262,9 @@ fn dispatch<S: RowSource + ?Sized>(
             object::set_tags(rows, context, (*bucket, key, *version), tags.as_ref())
         }
         Operation::PutBucketConfig { id, config } => config::put(rows, context, *id, config),
+        Operation::PutReplicaMarker(id, marker, expected) => {
+            config::put_replica_marker(rows, context, *id, *marker, *expected)
+        }
         Operation::RemoveBucketConfig { id, kind } => config::remove(rows, context, *id, *kind),
         Operation::LockBucket { id, lock } => bucket::lock(rows, *id, *lock),
         Operation::SetRetention { bucket, key, version, retention, bypass } => {

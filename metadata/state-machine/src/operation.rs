@@ -44,6 +44,7 @@ use crate::rows::lock::{BucketLock, Bypass, Retention, VersionLock};
 use crate::rows::manifest::ManifestId;
 use crate::rows::object::{Attributes, Checksum, ContentHeaders, Etag};
 use crate::rows::profile::ProfileId;
+use crate::rows::replica_marker::{MarkerToken, StoredMarker};
 use crate::rows::session::{Lease, SessionKind};
 use crate::rows::stripe::PlacedChunk;
 use crate::rows::topology::DriveState;
@@ -650,4 +651,7 @@ pub enum Operation {
     /// Corrects the dates of earlier entries. The leader adds it to an entry itself, and never repeats it.
     #[n(170)]
     CorrectTime(#[n(0)] TimeChange),
+    /// Rejected with `PreconditionFailed` unless the marker has the token in the last field.
+    #[n(230)]
+    PutReplicaMarker(#[n(0)] BucketId, #[n(1)] StoredMarker, #[n(2)] Option<MarkerToken>),
 }

@@ -1,4 +1,4 @@
-//! Rollbacks and clones that leave no trace at the source, and that only the replica marker reveals.
+//! Rollbacks and clones that leave no trace at the source, and that only the replica marker or a witness reveals.
 
 use std::path::Path;
 use std::process::Command;
@@ -35,8 +35,17 @@ impl Site {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolled_back_replica_is_filled_again_while_writes_continue() {
+    roll_back_the_replica(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn witness_reveals_the_rollback_of_a_replica_without_markers() {
+    roll_back_the_replica(false).await;
+}
+
+async fn roll_back_the_replica(is_upgraded: bool) {
     let site = Site::start(false).await;
-    let replica = Site::standalone(true, false).await;
+    let replica = Site::standalone(true, is_upgraded).await;
     let proxy = Proxy::start(replica.server.endpoint()).await;
     site.bucket.put("overwritten", "old", &[]).await;
     site.bucket.put("deleted", "old", &[]).await;
@@ -57,8 +66,6 @@ async fn rolled_back_replica_is_filled_again_while_writes_continue() {
     let mut contents = replica.bucket.contents().await;
     assert!(contents.remove("deleted").is_some());
     assert_eq!(contents, site.bucket.contents().await);
-    let versions = replica.bucket.s3.list_versions(".cairn-replica", None, None).await.unwrap().versions;
-    assert_eq!(versions.len(), 1, "old versions of the marker are removed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,6 +81,21 @@ async fn idle_source_fills_a_recreated_minio_bucket() {
     let replica = replica.create(false).await;
     site.notice(0).await;
     assert_eq!(replica.contents().await, site.bucket.contents().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_source_fills_a_recreated_cairn_bucket() {
+    let site = Site::start(false).await;
+    let replica = Site::start(false).await;
+    site.bucket.put("key", "text", &[]).await;
+    let url = format!("{}/data", replica.server.endpoint().trim_end_matches('/'));
+    site.replicate_to("copy", &url, &replica.bucket, "").await;
+    site.catch_up(0).await;
+    replica.bucket.delete("key").await;
+    replica.bucket.s3.client().send(replica.bucket.s3.request(Method::DELETE)).await.unwrap();
+    let bucket = replica.bucket.create(false).await;
+    site.notice(0).await;
+    assert_eq!(bucket.contents().await, site.bucket.contents().await);
 }
 
 /// To the copy that did not write, this is the same as a rollback of all its drives.
@@ -110,14 +132,15 @@ async fn refused_marker_is_reported_and_stops_no_object() {
     let site = Site::start(false).await;
     let replica = Site::start(false).await;
     let user = serde_json::from_value(replica.cli("user add sender --policy AmazonS3FullAccess", 0).await).unwrap();
-    let deny =
-        json!({"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": "arn:aws:s3:::data/.*"});
+    let deny = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:ReplicateObject", "Resource": "arn:aws:s3:::data/cairn-*"});
     let policy = json!({"Version": "2012-10-17", "Statement": [deny]}).to_string();
-    replica.server.s3().request("PUT", "/data", "policy=", &[], policy.into()).await.ok();
     site.bucket.put("key", "text", &[]).await;
     let url = format!("{}/data", replica.server.endpoint().trim_end_matches('/'));
     site.replicate_to("copy", &url, &Bucket::open(replica.server.endpoint(), user, ""), "").await;
-    assert!(site.catch_up(3).await["last_error"].as_str().unwrap().contains(".cairn-replica-"));
+    site.catch_up(0).await;
+    replica.server.s3().request("PUT", "/data", "policy=", &[], policy.into()).await.ok();
+    site.bucket.put("meanwhile", "text", &[]).await;
+    assert!(site.catch_up(3).await["last_error"].as_str().unwrap().contains("would go unnoticed"));
     assert_eq!(replica.bucket.contents().await, site.bucket.contents().await);
 
     replica.server.s3().request("DELETE", "/data", "policy=", &[], "".into()).await.ok();

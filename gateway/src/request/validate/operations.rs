@@ -340,6 +340,13 @@ const OPERATIONS: &[OperationSpec] = &[
         headers: &["x-amz-bypass-governance-retention", "x-amz-request-payer"],
         body: BodyKind::Xml { bytes_max: DELETE_OBJECTS_BYTES_MAX },
     },
+    OperationSpec { name: "GetReplicaMarker", query: &["cairn-replica-marker"], headers: &[], body: BodyKind::None },
+    OperationSpec {
+        name: "PutReplicaMarker",
+        query: &["cairn-replica-marker", "expected"],
+        headers: &[],
+        body: BodyKind::None,
+    },
     OperationSpec { name: "Commit", query: &["cairn-commit"], headers: &[], body: BodyKind::Xml { bytes_max: MIB } },
     OperationSpec {
         name: "RenameObject",

@@ -49,6 +49,7 @@ pub(crate) fn admit(operation: &Operation) -> Result<(), Stop> {
         Operation::Identity(changes) => changes.iter().any(|change| matches!(change, IdentityChange::Create(..))),
         Operation::CreateBucket { .. }
         | Operation::PutBucketConfig { .. }
+        | Operation::PutReplicaMarker(..)
         | Operation::PutObject { .. }
         | Operation::AddManifestPage { .. }
         | Operation::AddSharedPage { .. }

@@ -12,6 +12,7 @@ use crate::rows::config::{BucketConfig, BucketConfigRow, CONFIG_BYTES_MAX, Confi
 use crate::rows::cors::CORS_RULES_MAX;
 use crate::rows::lifecycle::LIFECYCLE_RULES_MAX;
 use crate::rows::notification::NOTIFICATION_RULES_MAX;
+use crate::rows::replica_marker::{MARKERS_MAX, MarkerToken, StoredMarker};
 use crate::rows::replication::REPLICATION_RULES_MAX;
 use crate::rows::website::ROUTING_RULES_MAX;
 use crate::source::RowSource;
@@ -57,6 +58,26 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     }
     rows.put(&key, row)?;
     Ok(Outcome::Done)
+}
+
+pub(crate) fn put_replica_marker<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    bucket: BucketId,
+    marker: StoredMarker,
+    expected: Option<MarkerToken>,
+) -> Result<Outcome, Stop> {
+    let mut markers = match rows.get::<BucketConfigRow>(&(bucket, ConfigKind::ReplicaMarkers))?.as_deref() {
+        Some(BucketConfigRow { config: BucketConfig::ReplicaMarkers(markers) }) => markers.clone(),
+        _ => Vec::new(),
+    };
+    if markers.iter().find(|it| it.name == marker.name).map(|it| it.token) != expected {
+        return Err(Rejection::PreconditionFailed.into());
+    }
+    markers.retain(|it| it.name != marker.name);
+    markers.insert(0, marker);
+    markers.truncate(MARKERS_MAX);
+    put(rows, context, bucket, &BucketConfig::ReplicaMarkers(markers))
 }
 
 pub(crate) fn remove<S: RowSource + ?Sized>(

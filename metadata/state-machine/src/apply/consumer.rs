@@ -25,7 +25,7 @@ use crate::rows::consumer::{
     DIFFERENCES_MAX, DifferenceKind, FAILURES_MAX, FailureRow, REASON_BYTES_MAX, Rules,
 };
 use crate::rows::history::{HistoryRow, bucket_prefix};
-use crate::rows::replica_marker::ReplicaMarker;
+use crate::rows::replica_marker::{ReplicaMarker, WITNESSES_MAX};
 use crate::rows::session::Lease;
 use crate::rows::target::validate_target_name;
 use crate::source::RowSource;
@@ -194,6 +194,17 @@ pub(crate) fn change<S: RowSource + ?Sized>(
         }
         ConsumerChange::Compare { repair } => start_comparison(&mut row, context, ComparisonCause::Verify, *repair),
         ConsumerChange::CompareLocks => start_comparison(&mut row, context, ComparisonCause::Configured, true),
+        ConsumerChange::SetWitnesses(witnesses) => {
+            session::check_lease(rows, context, Lease::Events)?;
+            row.marker.get_or_insert_default().witnesses = witnesses.iter().take(WITNESSES_MAX).cloned().collect();
+        }
+        ConsumerChange::LostWitness => {
+            session::check_lease(rows, context, Lease::Events)?;
+            let marker = row.marker.get_or_insert_default();
+            marker.witnesses.clear();
+            marker.record_mismatch(None, context.index);
+            record_gap(&mut row, context);
+        }
         ConsumerChange::AnnounceMarker(token) => {
             session::check_lease(rows, context, Lease::Events)?;
             row.marker.get_or_insert_default().announce(*token);

@@ -5,7 +5,7 @@ use minicbor::{Decode, Encode};
 
 use crate::batch::{HISTORY_VERSION, RELEASE_0_2_VERSION};
 use crate::rows::consumer::{ConsumerRow, Difference, FailureRow};
-use crate::rows::replica_marker::MarkerToken;
+use crate::rows::replica_marker::{MarkerToken, Witness};
 use crate::rows::target::TargetRow;
 
 /// The most entries of [`Progress::failed`] and [`Progress::succeeded`] together, and of [`ComparisonStep::differences`].
@@ -57,6 +57,12 @@ pub enum ConsumerChange {
     /// Starts a comparison as for new rules, which extends the locks of the replica after a correction of the time.
     #[n(6)]
     CompareLocks,
+    /// Accepted only from the holder of the events lease.
+    #[n(7)]
+    SetWitnesses(#[n(0)] Vec<Witness>),
+    /// The holder of the events lease has found that the target lacks a witness. It counts as a gap.
+    #[n(8)]
+    LostWitness,
 }
 
 /// What a worker has done since its last report. Counts are increments.
@@ -143,7 +149,11 @@ impl ConsumerChange {
     pub(super) fn min_version(&self) -> u8 {
         match self {
             Self::Advance(_) | Self::Clear | Self::RetryFailures | Self::Compare { .. } => HISTORY_VERSION,
-            Self::AnnounceMarker(_) | Self::FoundMarker { .. } | Self::CompareLocks => RELEASE_0_2_VERSION,
+            Self::AnnounceMarker(_)
+            | Self::FoundMarker { .. }
+            | Self::CompareLocks
+            | Self::SetWitnesses(_)
+            | Self::LostWitness => RELEASE_0_2_VERSION,
         }
     }
 
@@ -160,6 +170,8 @@ impl ConsumerChange {
                 ("FoundReplicaMarker", format!("target={target} token={token}"))
             }
             Self::CompareLocks => ("CompareLocks", format!("target={target}")),
+            Self::SetWitnesses(_) => ("SetWitnesses", format!("target={target}")),
+            Self::LostWitness => ("LostWitness", format!("target={target}")),
             Self::Clear => ("ClearConsumer", format!("target={target}")),
             Self::RetryFailures => ("RetryFailures", format!("target={target}")),
             Self::Compare { repair } => ("StartComparison", format!("target={target} repair={repair}")),

@@ -110,6 +110,9 @@ impl Operation {
             Self::PutBucketConfig { id, config } => {
                 for_bucket("PutBucketConfig", id, format!("kind={}", config_kind(config)))
             }
+            Self::PutReplicaMarker(id, marker, _) => {
+                for_bucket("PutReplicaMarker", id, format!("token={}", marker.token))
+            }
             Self::RemoveBucketConfig { id, kind } => for_bucket("RemoveBucketConfig", id, format!("kind={kind:?}")),
             Self::CreateStripe { id, shape, positions } => {
                 let drives: Vec<String> = positions.iter().map(|placed| placed.drive.to_string()).collect();

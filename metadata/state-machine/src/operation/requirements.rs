@@ -24,7 +24,10 @@ impl Operation {
             Self::SetZone(..) => ZONES_VERSION,
             Self::Consumer(_, _, change) => change.min_version(),
             Self::Backup(change) => change.min_version(),
-            Self::CorrectTime(_) => RELEASE_0_2_VERSION,
+            Self::CorrectTime(_)
+            | Self::PutReplicaMarker(..)
+            | Self::PutBucketConfig { config: BucketConfig::ReplicaMarkers(_), .. }
+            | Self::RemoveBucketConfig { kind: ConfigKind::ReplicaMarkers, .. } => RELEASE_0_2_VERSION,
             Self::Identity(changes) if changes.iter().any(records_who_named_an_issuer) => RELEASE_0_2_VERSION,
             // Every stripe takes its geometry from a profile.
             Self::Profile(ProfileChange::Put { geometry, .. }) if geometry.local_groups() > 0 => LOCAL_GROUPS_VERSION,

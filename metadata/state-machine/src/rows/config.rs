@@ -11,6 +11,7 @@ use crate::rows::lifecycle::LifecycleRule;
 use crate::rows::logging::BucketLogging;
 use crate::rows::notification::NotificationRule;
 use crate::rows::profile::ProfileId;
+use crate::rows::replica_marker::StoredMarker;
 use crate::rows::replication::{Replication, ReplicationRule};
 use crate::rows::website::Website;
 
@@ -47,6 +48,8 @@ pub enum ConfigKind {
     Notification = 13,
     #[n(14)]
     Replication = 14,
+    #[n(15)]
+    ReplicaMarkers = 15,
 }
 
 impl ConfigKind {
@@ -64,6 +67,7 @@ impl ConfigKind {
         Self::Logging,
         Self::Notification,
         Self::Replication,
+        Self::ReplicaMarkers,
     ];
 
     /// The kinds that the gateway reads when it admits a request. It caches them until [`BucketRow::access_changed`]
@@ -153,6 +157,9 @@ pub enum BucketConfig {
     Notification(#[n(0)] Vec<NotificationRule>),
     #[n(14)]
     Replication(#[n(0)] Replication),
+    /// Those of the sources that replicate to this bucket, newest first. Requires version 11.
+    #[n(15)]
+    ReplicaMarkers(#[n(0)] Vec<StoredMarker>),
 }
 
 impl BucketConfig {
@@ -171,6 +178,7 @@ impl BucketConfig {
             Self::Logging(_) => ConfigKind::Logging,
             Self::Notification(_) => ConfigKind::Notification,
             Self::Replication(_) => ConfigKind::Replication,
+            Self::ReplicaMarkers(_) => ConfigKind::ReplicaMarkers,
         }
     }
 }
@@ -212,6 +220,7 @@ impl Row for BucketConfigRow {
             BucketConfig::Replication(Replication { role, rules }) => {
                 16 + role.len() + rules.iter().map(ReplicationRule::weight).sum::<usize>()
             }
+            BucketConfig::ReplicaMarkers(markers) => 16 + 40 * markers.len(),
             BucketConfig::PublicAccess(_) | BucketConfig::Ownership(_) | BucketConfig::Profile(_) => 32,
         }
     }

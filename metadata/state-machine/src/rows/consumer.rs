@@ -15,7 +15,7 @@ use crate::rows::history::bucket_prefix;
 use crate::rows::identity::EntityId;
 use crate::rows::notification::NotificationRule;
 use crate::rows::object::ObjectRow;
-use crate::rows::replica_marker::{MARKER_PREFIX, Mismatch, ReplicaMarker};
+use crate::rows::replica_marker::{Mismatch, ReplicaMarker};
 use crate::rows::replication::ReplicationRule;
 
 /// The most targets of one bucket. One operation reads and writes all their rows.
@@ -197,12 +197,9 @@ impl ConsumerRow {
     }
 
     /// The rule by which the state of a key is sent, given its newest version: the matching one with the highest priority.
-    /// There is none for a replica or a marker, nor for a deleted key or an existing object if that rule excludes them.
+    /// There is none for a replica, nor for a deleted key or an existing object if that rule excludes them.
     pub fn replication_rule(&self, key: &str, newest: Option<&ObjectRow>) -> Option<&ReplicationRule> {
         let Rules::Replication(rules) = &self.rules else { return None };
-        if key.starts_with(MARKER_PREFIX) {
-            return None;
-        }
         let object = newest.and_then(ObjectRow::object).map(|(attributes, _)| attributes);
         let rule = rules.iter().rev().filter(|rule| rule.matches(key, object)).max_by_key(|rule| rule.priority)?;
         let is_excluded = |row: &ObjectRow| {
@@ -235,7 +232,7 @@ impl Row for ConsumerRow {
         let comparison = |it: &Comparison| {
             it.after.as_ref().map_or(0, String::len) + it.differences.iter().map(|it| it.key.len() + 8).sum::<usize>()
         };
-        let marker = self.marker.as_ref().map_or(0, |marker| 48 + 20 * marker.pending.len());
+        let marker = self.marker.as_ref().map_or(0, ReplicaMarker::weight);
         512 + REASON_BYTES_MAX + rules + marker + self.comparison.as_ref().map_or(0, comparison)
     }
 

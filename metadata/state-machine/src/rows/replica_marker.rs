@@ -1,12 +1,15 @@
-//! What a consumer knows about its replica marker: an object at the target whose token changes with the replica (ADR 0102).
+//! Replica markers: tokens that a source and its Cairn target both store, and that change with the replica (ADR 0102).
 
 use std::fmt;
 
-use cairn_core::LogIndex;
+use cairn_core::{LogIndex, ObjectKey, VersionId};
 use minicbor::{Decode, Encode};
 
-/// The keys of markers begin with this. They are not replicated.
-pub const MARKER_PREFIX: &str = ".cairn-replica-";
+/// The most markers of a bucket. Beyond that the oldest is dropped, and its source compares.
+pub const MARKERS_MAX: usize = 1024;
+
+/// Only the newest witness is checked. The others take its place when it is deleted.
+pub const WITNESSES_MAX: usize = 4;
 
 /// Each interrupted worker can leave one pending token. Forgetting one costs at most a needless comparison.
 pub const PENDING_TOKENS_MAX: usize = 8;
@@ -22,6 +25,11 @@ pub struct MarkerToken {
 }
 
 impl MarkerToken {
+    /// The subresource that reads and writes a marker.
+    pub const PARAMETER: &str = "cairn-replica-marker";
+    /// The header of its responses: the token, or `none`.
+    pub const HEADER: &str = "x-cairn-replica-marker";
+
     pub fn parse(text: &str) -> Option<Self> {
         let (sequence, random) = text.split_once('-')?;
         Some(Self { sequence: sequence.parse().ok()?, random: random.parse().ok()? })
@@ -34,7 +42,32 @@ impl fmt::Display for MarkerToken {
     }
 }
 
-/// The target had an unexpected token, and no comparison since has ended without differences.
+/// A marker at the target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct StoredMarker {
+    /// The digest of its name.
+    #[cbor(n(0), with = "minicbor::bytes")]
+    pub name: [u8; 16],
+    #[n(1)]
+    pub token: MarkerToken,
+}
+
+impl StoredMarker {
+    pub fn digest(name: &ObjectKey) -> [u8; 16] {
+        *blake3::hash(name.as_str().as_bytes()).as_bytes().first_chunk().expect("a hash has 32 bytes")
+    }
+}
+
+/// An object that a target without markers has received, and must still have in this or a later revision.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Witness {
+    #[n(0)]
+    pub key: ObjectKey,
+    #[n(1)]
+    pub revision: VersionId,
+}
+
+/// The target had an unexpected token or lacked a witness, and no comparison since has ended without differences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Mismatch {
     /// When the last one was found.
@@ -45,6 +78,7 @@ pub struct Mismatch {
     pub is_foreign: bool,
 }
 
+/// What the source knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ReplicaMarker {
     /// The token that was last seen at the target.
@@ -55,11 +89,18 @@ pub struct ReplicaMarker {
     pub pending: Vec<MarkerToken>,
     #[n(2)]
     pub mismatch: Option<Mismatch>,
+    /// Newest first.
+    #[n(3)]
+    pub witnesses: Vec<Witness>,
 }
 
 impl ReplicaMarker {
     pub fn expects(&self, found: Option<MarkerToken>) -> bool {
         found == self.current || found.is_some_and(|token| self.pending.contains(&token))
+    }
+
+    pub(crate) fn weight(&self) -> usize {
+        48 + 20 * self.pending.len() + self.witnesses.iter().map(|it| 24 + it.key.as_str().len()).sum::<usize>()
     }
 
     pub(crate) fn announce(&mut self, token: MarkerToken) {
@@ -68,7 +109,7 @@ impl ReplicaMarker {
     }
 
     pub(crate) fn record_mismatch(&mut self, found: Option<MarkerToken>, index: LogIndex) {
-        let is_older = found.map(|it| it.sequence) < self.current.map(|it| it.sequence);
+        let is_older = found.is_none() || found.map(|it| it.sequence) < self.current.map(|it| it.sequence);
         let is_foreign = !is_older || self.mismatch.is_some_and(|earlier| earlier.is_foreign);
         self.mismatch = Some(Mismatch { index, is_foreign });
     }

@@ -17,12 +17,13 @@ use crate::rows::identity::EntityId;
 use crate::rows::lifecycle::LifecycleFilter;
 use crate::rows::notification::{NotificationForm, NotificationRule};
 use crate::rows::object::ObjectRow;
-use crate::rows::replica_marker::{MarkerToken, Mismatch, ReplicaMarker};
+use crate::rows::replica_marker::{MarkerToken, Mismatch, ReplicaMarker, StoredMarker, Witness};
 use crate::rows::replication::{Amendment, Origin, Replication, ReplicationRule, Stamp};
 use crate::rows::session::{Lease, LeaseRow};
 use crate::rows::target::{TargetKind, TargetRow};
 
 const TOKEN: MarkerToken = MarkerToken { sequence: 3, random: 4 };
+const MARKER: StoredMarker = StoredMarker { name: [5; 16], token: TOKEN };
 const BUCKET: BucketId = BucketId(9 << 16);
 const TIME: WallTime = WallTime(1_700_000_000_123);
 const LATER: VersionId = VersionId { index: LogIndex(0x1250), ordinal: 7 };
@@ -104,7 +105,12 @@ pub(super) fn rows(on: &mut impl Examples) {
     on.row("target", &"site".to_owned(), target());
     on.row("consumer", &(BUCKET, "site".to_owned()), consumer());
     let mismatch = Some(Mismatch { index: LogIndex(9), is_foreign: true });
-    let marker = Some(ReplicaMarker { current: Some(TOKEN), pending: vec![TOKEN], mismatch });
+    let marker = Some(ReplicaMarker {
+        current: Some(TOKEN),
+        pending: vec![TOKEN],
+        mismatch,
+        witnesses: vec![Witness { key: key(), revision: LATER }],
+    });
     on.row("consumer_with_marker", &(BUCKET, "site".to_owned()), ConsumerRow { marker, ..consumer() });
     on.row("failure", &FailureRow::id(BUCKET, "site", &key()), failure());
     on.row("events_lease", &Lease::Events, LeaseRow { holder: cairn_core::SessionId(5), since: LogIndex(6) });
@@ -121,6 +127,7 @@ pub(super) fn rows(on: &mut impl Examples) {
     on.row("consumer_closed", &(BUCKET, "hook".to_owned()), ConsumerRow { comparison: None, ..closed });
     for (name, config) in [
         ("bucket_config_notification", BucketConfig::Notification(rules)),
+        ("bucket_config_replica_markers", BucketConfig::ReplicaMarkers(vec![MARKER])),
         ("bucket_config_replication", BucketConfig::Replication(replication())),
     ] {
         on.row(name, &(BUCKET, config.kind()), BucketConfigRow { config });
@@ -174,6 +181,9 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("announce_marker", on_consumer(ConsumerChange::AnnounceMarker(TOKEN))),
         ("found_marker", on_consumer(ConsumerChange::FoundMarker { token: Some(TOKEN), is_explained: true })),
         ("compare_locks", on_consumer(ConsumerChange::CompareLocks)),
+        ("set_witnesses", on_consumer(ConsumerChange::SetWitnesses(vec![Witness { key: key(), revision: LATER }]))),
+        ("lost_witness", on_consumer(ConsumerChange::LostWitness)),
+        ("put_replica_marker", Operation::PutReplicaMarker(BUCKET, MARKER, Some(TOKEN))),
         ("listen", Operation::History(BUCKET, HistoryChange::Listen)),
         ("delete_replica", Operation::DeleteObject { bucket: BUCKET, key: key(), version, conditions, bypass: None }),
     ]

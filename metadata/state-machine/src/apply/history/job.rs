@@ -20,6 +20,7 @@ use crate::arithmetic::Arithmetic;
 use crate::batch::RELEASE_0_2_VERSION;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::BucketRow;
+use crate::rows::config::{BucketConfigRow, ConfigKind};
 use crate::rows::history::{SnapshotRow, pin_name};
 use crate::rows::job::{JOB_CURSOR_BYTES_MAX, JOB_EXCEPTIONS_MAX, JobCounts, JobKind, JobRow, JobState};
 use crate::rows::migration::MigrationRow;
@@ -259,6 +260,11 @@ fn end<S: RowSource + ?Sized>(
         let row = rows.require::<BucketRow>(&bucket)?;
         rows.put(&bucket, BucketRow { filling: None, ..(*row).clone() })?;
         start_default(rows, context, bucket)?;
+    }
+    // The sources that replicate to a rewound bucket must compare it.
+    let markers = (bucket, ConfigKind::ReplicaMarkers);
+    if rows.get::<BucketConfigRow>(&markers)?.is_some() {
+        rows.remove::<BucketConfigRow>(&markers)?;
     }
     rows.put(&bucket, JobRow { state, ended: Some(context.time), cursor: Vec::new().into(), ..job })?;
     Ok(Outcome::Done)

@@ -17,7 +17,7 @@ use crate::rows::consumer::{
 use crate::rows::history::{HistoryRow, HistorySettings, LISTEN_SECONDS, UNCONSUMED_SECONDS};
 use crate::rows::notification::NotificationRule;
 use crate::rows::object::{ObjectRow, OlderVersionRow, VersionKind};
-use crate::rows::replica_marker::MarkerToken;
+use crate::rows::replica_marker::{MARKERS_MAX, MarkerToken, StoredMarker};
 use crate::rows::replication::{Replication, ReplicationRule, Stamp};
 use crate::rows::session::Lease;
 use crate::rows::target::{TargetKind, TargetRow};
@@ -297,6 +297,20 @@ fn unexpected_marker_is_a_mismatch_until_a_later_comparison_finds_no_difference(
             assert_eq!(harness.consumer(bucket, "site").mismatch().map(|it| it.is_foreign), expected, "{found:?}");
         }
     }
+}
+
+#[test]
+fn marker_is_replaced_conditionally_and_the_oldest_is_dropped() {
+    let (mut harness, id) = Harness::bootstrapped();
+    let token = MarkerToken { sequence: 1, random: 2 };
+    let marker = |number: usize| StoredMarker { name: (number as u128).to_be_bytes(), token };
+    let put = |number, expected| Operation::PutReplicaMarker(id, marker(number), expected);
+    let config = BucketConfig::ReplicaMarkers((1..=MARKERS_MAX).map(marker).collect());
+    harness.succeed(vec![Operation::PutBucketConfig { id, config }, put(0, None), put(1, Some(token))]);
+    for stale in [put(0, None), put(1, Some(MarkerToken { random: 3, ..token })), put(MARKERS_MAX, Some(token))] {
+        assert_eq!(harness.refusal(stale), Some(Rejection::PreconditionFailed));
+    }
+    harness.succeed(vec![Operation::DeleteBucket { id }]);
 }
 
 proptest! {
