@@ -189,6 +189,18 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn accounts_take_turns_however_many_users_wait() {
+        let budget = MemoryBudget::new(64 * MIB, Duration::from_secs(60));
+        let held = reserve_as(&budget, "a", 40 * MIB).await;
+        let mut waiting = ["ax", "ay", "b"].map(|name| Box::pin(reserve_as(&budget, name, 40 * MIB)));
+        assert!(waiting.iter_mut().all(|request| request.now_or_never().is_none()));
+        drop(held);
+        for next in [0, 2, 1] {
+            drop((&mut waiting[next]).now_or_never().unwrap().unwrap());
+        }
+    }
+
+    #[tokio::test]
     async fn users_of_one_account_share_its_limit_and_do_not_delay_other_accounts() {
         let budget = MemoryBudget::new(64 * MIB, Duration::from_secs(60));
         let _most = reserve_as(&budget, "ax", 40 * MIB).await.unwrap();

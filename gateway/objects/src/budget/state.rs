@@ -59,6 +59,8 @@ pub struct State {
     entries: BTreeMap<u64, Entry>,
     /// By user or role, which is a share without a source.
     waiting: BTreeMap<Share, BTreeMap<Option<Source>, Queue>>,
+    /// When each account was last served from the queue. Without it, an account would have a turn for each of its users and sources.
+    account_turns: BTreeMap<ShareAccount, u64>,
     /// The accounts whose next request waits for the account's limit. No other request of that account may overtake it.
     blocked_accounts: BTreeSet<ShareAccount>,
     /// The next request is within its share and waits for free memory. No other request may overtake it.
@@ -77,6 +79,7 @@ impl State {
             usage: Usage::new(total),
             entries,
             waiting,
+            account_turns: BTreeMap::new(),
             blocked_accounts: BTreeSet::new(),
             blocked: false,
             is_urgent: false,
@@ -154,6 +157,9 @@ impl State {
         if queues.is_empty() {
             self.waiting.remove(&client.at(None));
         }
+        if self.waiting.is_empty() {
+            self.account_turns.clear();
+        }
     }
 
     /// The first waiting request of a user or role at each source.
@@ -180,8 +186,9 @@ impl State {
     fn dispatch(&mut self) {
         loop {
             self.blocked_accounts.clear();
-            let mut next: Option<Rank> = None;
-            for (account, head @ (.., id)) in self.account_heads() {
+            let mut next = None;
+            for (account, ([held, ..], turn, id)) in self.account_heads() {
+                let head = (held, self.account_turns.get(&account).map_or(turn, |last| turn.max(*last)), id);
                 let claim = &self.entries[&id].claim;
                 if claim.bytes > self.usage.account_allowance(claim.client) {
                     self.blocked_accounts.insert(account);
@@ -197,6 +204,7 @@ impl State {
             let granted = entry.granted.take();
             self.usage.take(client, entry.claim.bytes);
             self.sequence += 1;
+            self.account_turns.insert(client.account, self.sequence);
             self.dequeue(client, id, Some(self.sequence));
             // A waiter that has just timed out releases the claim by dropping its reservation.
             granted.expect("a queued claim is waiting").send(()).unwrap_or_default();
