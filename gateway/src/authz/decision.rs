@@ -225,6 +225,11 @@ pub(super) enum ObjectInputs {
     AclAndTags,
 }
 
+/// Whether a name is in use, which every client may learn.
+pub fn bucket_exists(view: &View, name: &str) -> Result<bool, GatewayError> {
+    Ok(query::bucket_by_name(view, &names::bucket(name)?)?.is_some())
+}
+
 fn denied() -> GatewayError {
     s3_error!(AccessDenied).into()
 }

@@ -128,6 +128,9 @@ impl S3Route for AdminRoute {
         let context =
             connection_keys(&request.headers, request.extensions.get().copied(), self.authenticator.clock.wall());
         let caller = self.authorize(Caller { principal, context }, &request.method, &request.uri).await?;
+        if request.uri.path().starts_with(MINIO_ADMIN_PREFIX) {
+            signature::check_unambiguous(&self.client.read_stale(), &request.headers)?;
+        }
         // Administration of the cluster is never limited, but a tenant's changes of its identities are.
         if self.api.permission(&request.method, request.uri.path()) == AdminPermission::Identity {
             self.rate_limits.count(caller.principal.rate_limits().to_vec(), None)?;

@@ -42,7 +42,7 @@ use s3s::s3_error;
 
 use crate::authz::account_access::AccountAccess;
 use crate::authz::authorized_write::DECISIONS_MAX;
-use crate::authz::decision::Decision;
+use crate::authz::decision::{Decision, bucket_exists};
 use crate::context::Context;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::grants;
@@ -63,7 +63,7 @@ pub async fn create(
     let name = names::bucket(&input.bucket)?;
     // Clients repeat CreateBucket for a bucket that exists, and rely on the usual response.
     if let Err(reason) = names::check_not_reserved(&name)
-        && query::bucket_by_name(&context.client.read().await?, &name)?.is_none()
+        && !bucket_exists(&context.client.read().await?, name.as_str())?
     {
         return Err(s3_error!(InvalidBucketName, "The bucket cannot be created: {reason}.").into());
     }

@@ -49,8 +49,13 @@ async fn admin_apis_refuse_unsigned_bodies() {
 #[tokio::test]
 async fn upload_of_an_s3_client_is_no_admin_request() {
     let server = Server::start().await;
-    server.http.request("PUT", MINIO).header("user-agent", MC).send().await.assert_error(403, "AccessDenied");
-    without_region(&server).put(MINIO, "{}").await.assert_error(403, "AccessDenied");
+    for path in [MINIO, CAIRN] {
+        server.http.put(path, "{}").await.ok();
+        server.http.put(&format!("{path}?x-id=PutObject"), "{}").await.assert_error(403, "AccessDenied");
+        for (name, value) in [("amz-sdk-invocation-id", "1"), ("user-agent", "MinIO (linux; amd64) minio-go/v7.0.90")] {
+            server.http.request("PUT", path).header(name, value).send().await.assert_error(403, "AccessDenied");
+        }
+    }
     // Both spellings have the same signature.
     let http = without_region(&server);
     let (request, _) = http.request("PUT", MINIO).header("user-agent", MC).signed();
@@ -95,5 +100,7 @@ async fn name_minio_is_reserved_but_an_existing_bucket_works() {
         http.request("PUT", key).header("host", "minio.localhost").body("data").send().await.ok();
         assert_eq!(http.request("GET", key).header("host", "minio.localhost").send().await.ok().body, "data");
     }
+    http.request("PUT", MINIO).header("user-agent", MC).send().await.assert_error(403, "AccessDenied");
+    without_region(&server).put(MINIO, "{}").await.assert_error(403, "AccessDenied");
     without_region(&server).request("GET", MINIO).header("user-agent", MC).send().await.ok();
 }

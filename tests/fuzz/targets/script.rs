@@ -97,9 +97,7 @@ impl Session<'_> {
         let service = if let b"iam" | b"sts" = mode { str::from_utf8(mode).unwrap() } else { "s3" };
         let now = cairn_admin_api::format::timestamp(SystemClock::start().wall());
         let date = now[..19].replace(['-', ':'], "") + "Z";
-        let is_mc_admin = cut(request, b" ").1.starts_with(b"/minio/admin/");
-        let region = if is_mc_admin { "" } else { "us-east-1" };
-        let signer = Signer { secret_key, scope: format!("{}/{region}/{service}/aws4_request", &date[..8]), date };
+        let signer = Signer { secret_key, scope: format!("{}/us-east-1/{service}/aws4_request", &date[..8]), date };
         let credential = format!("{access_key}/{}", signer.scope);
         let mut request = request.to_vec();
         for (name, value) in self.variables.iter().chain([(&"date", &signer.date), (&"credential", &credential)]) {
@@ -118,9 +116,6 @@ impl Session<'_> {
         let (hash, (path, query)) = (hex::encode(Sha256::digest(body)), cut(target, b"?"));
         let mut add = |name: &str, value| headers.entry(name.into()).or_insert(vec![value])[0];
         add("host", b"localhost");
-        if is_mc_admin {
-            add("user-agent", b"MinIO (linux; amd64) madmin-go/3.0.70");
-        }
         if mode == b"session" {
             add("x-amz-security-token", variable("SessionToken").as_bytes());
         }

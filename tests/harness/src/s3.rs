@@ -114,19 +114,16 @@ impl S3 {
     ) -> Result<hyper::Response<Bytes>, String> {
         let host = self.endpoint.trim_start_matches("http://");
         let path = encode(path);
-        let is_mc_admin = path.starts_with("/minio/admin/");
-        let signs_body = body.is_empty() || is_mc_admin || path.starts_with("/.cairn/");
+        let signs_body = body.is_empty() || path.starts_with("/minio/admin/") || path.starts_with("/.cairn/");
         let to_sign = Request { method, host, path: &path, query, body: signs_body.then_some(&body[..]) };
         let key = &self.credentials;
         let (token, now) = (self.session_token.as_deref(), SystemClock::start().wall());
         let now = cairn_core::WallTime(now.0.saturating_add_signed(self.clock_offset_seconds * 1000));
         let (extra, unsigned): (Vec<_>, Vec<_>) = headers
             .iter()
-            .chain(is_mc_admin.then_some(&("user-agent", "MinIO (linux; amd64) madmin-go/3.0.70")))
             .map(|(name, value)| (*name, (*value).to_owned()))
             .partition(|(name, _)| name.starts_with("x-amz-"));
-        let region = if is_mc_admin { "" } else { signature::REGION };
-        let signed = signature::sign_in_region(to_sign, &extra, (&key.access_key, &key.secret_key), token, now, region);
+        let signed = signature::sign_with_headers(to_sign, &extra, (&key.access_key, &key.secret_key), token, now);
         let separator = if query.is_empty() { "" } else { "?" };
         let mut request =
             hyper::Request::builder().method(method).uri(format!("{}{path}{separator}{query}", self.endpoint));

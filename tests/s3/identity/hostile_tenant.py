@@ -38,11 +38,8 @@ class Signer(S3SigV4Auth):
 def signed(key, method, target, headers, payload="UNSIGNED-PAYLOAD"):
     request = AWSRequest(method, ENDPOINT + target, headers=headers)
     request.context["payload"] = payload
-    is_mc_admin = target.startswith("/minio/admin/")
-    if is_mc_admin:
-        request.headers["user-agent"] = "MinIO (linux; amd64) madmin-go/3.0.70"
     if key:
-        Signer(key.credentials, "s3", "" if is_mc_admin else "us-east-1").add_auth(request)
+        Signer(key.credentials, "s3", "us-east-1").add_auth(request)
     return [(name.lower(), value) for name, value in request.headers.items()]
 
 

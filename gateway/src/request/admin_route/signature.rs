@@ -1,15 +1,24 @@
 //! Keeps signatures that were made for S3 out of the admin APIs, whose clients also sign for the service `s3` (ADR 0109).
 
-use http::{header, request};
+use cairn_metadata::View;
+use http::{HeaderMap, header, request};
 use percent_encoding::percent_decode_str;
 use s3s::{S3Result, s3_error};
 use s3s_sigv4::AuthorizationV4;
 
 use super::{ADMIN_PREFIX, MINIO_ADMIN_PREFIX};
+use crate::authz::decision::bucket_exists;
 use crate::http::headers::text;
 use crate::http::host::Hosts;
 
-/// Refuses a request for an admin API unless it is signed as only a client of that API signs. The signature is verified later.
+/// The prefixes of headers that S3 clients send, and admin clients do not.
+const S3_HEADERS: [&str; 6] =
+    ["amz-sdk-", "x-amz-acl", "x-amz-checksum-", "x-amz-meta-", "x-amz-sdk-", "x-amz-storage-class"];
+
+/// Parts of the `User-Agent` of S3 clients that may send none of those.
+const S3_AGENTS: [&str; 3] = ["aws-sdk-", "Botocore/", "minio-go/"];
+
+/// Refuses a request for an admin API that is presigned, has an unsigned body, or comes from an S3 client. The signature is verified later.
 pub fn check(hosts: &Hosts, head: &request::Parts, bodiless: bool) -> S3Result<()> {
     let path = head.uri.path();
     // A signature covers the decoded path, so another encoding must not take it to S3.
@@ -19,29 +28,51 @@ pub fn check(hosts: &Hosts, head: &request::Parts, bodiless: bool) -> S3Result<(
     if !path.starts_with(prefix) {
         return Err(s3_error!(AccessDenied, "The prefix {prefix} must not be percent-encoded."));
     }
-    let signature = text(&head.headers, header::AUTHORIZATION.as_str()).and_then(|it| AuthorizationV4::parse(it).ok());
     // Without the host, the signature could be that of a virtual-hosted request for a key.
-    let Some(signature) = signature.filter(|it| it.signed_headers.contains(&"host")) else {
+    if !authorization(&head.headers).is_some_and(|it| it.signed_headers.contains(&"host")) {
         return Err(s3_error!(
             AccessDenied,
             "An admin request needs Signature Version 4 in its Authorization header. It cannot be presigned."
         ));
-    };
-    let is_minio = prefix == MINIO_ADMIN_PREFIX;
-    let payload = text(&head.headers, "x-amz-content-sha256").unwrap_or_default();
-    let is_hash = payload.len() == 64 && payload.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if !is_hash && (is_minio || !bodiless) {
+    }
+    if !bodiless && !signs_body(&head.headers) {
         return Err(s3_error!(AccessDenied, "An admin request needs the SHA-256 of its body in x-amz-content-sha256."));
     }
+    if head.headers.keys().any(|name| S3_HEADERS.iter().any(|start| name.as_str().starts_with(start)))
+        || S3_AGENTS.iter().any(|name| user_agent(&head.headers).contains(name))
+        || head.uri.query().is_some_and(|query| query.split('&').any(|pair| pair.starts_with("x-id=")))
+    {
+        return Err(s3_error!(AccessDenied, "The path {prefix} belongs to an admin API, but this is an S3 request."));
+    }
+    Ok(())
+}
+
+/// While a bucket named `minio` exists, applications sign requests for its keys. A request for MinIO's admin API must then be one
+/// that no S3 client sends.
+pub fn check_unambiguous(view: &View, headers: &HeaderMap) -> S3Result<()> {
     // MinIO's admin clients sign without a region, and its S3 clients never do. Other S3 clients may, but have another name.
-    let is_admin_client = signature.credential.aws_region.is_empty()
-        && text(&head.headers, header::USER_AGENT.as_str()).is_some_and(|agent| agent.starts_with("MinIO ("));
-    if is_minio && !is_admin_client {
+    let is_admin_client = authorization(headers).is_some_and(|it| it.credential.aws_region.is_empty())
+        && user_agent(headers).starts_with("MinIO (")
+        && signs_body(headers);
+    if !is_admin_client && bucket_exists(view, "minio")? {
         return Err(s3_error!(
             AccessDenied,
-            "This path belongs to MinIO's admin API, which needs an empty region and the User-Agent of a MinIO client, as mc \
-             admin sends them. For such a key in a bucket named minio, use a virtual-hosted request."
+            "While a bucket named minio exists, MinIO's admin API needs an empty region, a payload hash and the User-Agent of a \
+             MinIO client, as mc admin sends them. For such a key in that bucket, use a virtual-hosted request."
         ));
     }
     Ok(())
+}
+
+fn authorization(headers: &HeaderMap) -> Option<AuthorizationV4<'_>> {
+    AuthorizationV4::parse(text(headers, header::AUTHORIZATION.as_str())?).ok()
+}
+
+fn user_agent(headers: &HeaderMap) -> &str {
+    text(headers, header::USER_AGENT.as_str()).unwrap_or_default()
+}
+
+fn signs_body(headers: &HeaderMap) -> bool {
+    text(headers, "x-amz-content-sha256")
+        .is_some_and(|it| it.len() == 64 && it.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
