@@ -1,7 +1,11 @@
 //! Random callers, policies, ACLs and requests, compared with an independent reference evaluator. See docs/testing.md.
 
+mod admin;
 mod aliases;
+mod federation;
 mod generate;
+mod migration;
+mod node;
 mod reference;
 mod run;
 mod wire;
@@ -27,7 +31,8 @@ const ROUNDS: usize = 8;
 /// The operations of one round. Some are repeated, because they stand for many, or create what others need.
 fn round() -> impl Iterator<Item = &'static str> {
     let repeated =
-        "Configuration Configuration CreateMultipartUpload CreateMultipartUpload AssumeRole AssumeRole PutObject";
+        "Configuration Configuration CreateMultipartUpload CreateMultipartUpload AssumeRole AssumeRole PutObject
+        AssumeRoleWithWebIdentity AdminCluster AdminIdentity AdminIdentity AdminHistory AdminHistory";
     [repeated, OTHERS, CHANGES].into_iter().flat_map(str::split_whitespace)
 }
 
@@ -73,18 +78,24 @@ impl Run {
     }
 
     /// Often the decision is reversed just before the request. Allowed requests are preferred, because they are harder to find.
+    async fn prepared_request(&mut self, operation: &'static str, findings: &mut Findings) -> Option<Request> {
+        let wanted = Truth::from(!self.generator.one_in(3));
+        let initial = if self.generator.one_in(2) { wanted } else { !wanted };
+        let request = self.random_request(operation, false, initial)?;
+        if self.world.authorizes(&request) != wanted {
+            let Some(change) = self.reversal(&request) else {
+                return self.random_request(operation, false, wanted).or(Some(request));
+            };
+            self.step(&change, findings).await;
+        }
+        Some(request)
+    }
+
     async fn sequential_round(&mut self, findings: &mut Findings) {
         for operation in round() {
-            let wanted = Truth::from(!self.generator.one_in(3));
-            let initial = if self.generator.one_in(2) { wanted } else { !wanted };
-            let Some(mut request) = self.random_request(operation, false, initial) else { continue };
-            if self.world.authorizes(&request) != wanted {
-                match self.reversal(&request) {
-                    Some(change) => self.step(&change, findings).await,
-                    None => request = self.random_request(operation, false, wanted).unwrap_or(request),
-                }
+            if let Some(request) = self.prepared_request(operation, findings).await {
+                self.step(&request, findings).await;
             }
-            self.step(&request, findings).await;
         }
     }
 
@@ -230,7 +241,7 @@ fn decisions_equal_those_of_the_reference() {
     if std::env::var_os("CAIRN_SEED").is_some() {
         return;
     }
-    for operation in round() {
+    for operation in round().chain([run::FEDERATED]) {
         let [served, denied, refused, undecided] = findings.counts[operation];
         let total = served + denied + refused;
         // Only an unusable key is denied a session of its own.

@@ -6,6 +6,7 @@ use cairn_core::Entropy as _;
 use cairn_core::entropy::SeededEntropy;
 use cairn_state_machine::rows::config::{Ownership, PublicAccessBlock};
 
+use super::admin::through_admin_api;
 use super::reference::action;
 use super::world::{
     ACCOUNTS, ANONYMOUS, AclHeader, BUCKETS, Condition, Grantee, KEYS, LOCKED, List, Place, Policy, ROLE, Request,
@@ -18,17 +19,19 @@ pub const CHANGES: &str = "PutBucketPolicy DeleteBucketPolicy PutBucketAcl PutPu
     PutObjectAcl PutObjectRetention PutObjectLegalHold PutPolicy AttachPolicy AddUserToGroup Tag SetDefaultPolicyVersion
     UpdateAssumeRolePolicy UpdateAccessKey DeleteAccessKey";
 
-/// `Configuration` stands for every operation on a bucket's configuration that does not affect access.
+/// `Configuration` stands for every operation on a bucket's configuration that does not affect access. The `Admin` operations
+/// stand for the endpoints of the admin API.
 pub const OTHERS: &str = "GetObject HeadObject GetObjectAttributes GetObjectTagging GetObjectAcl GetObjectRetention
     GetObjectLegalHold PostObject CopyObject RenameObject DeleteObjects Commit CreateMultipartUpload UploadPart UploadPartCopy
     ListParts CompleteMultipartUpload AbortMultipartUpload HeadBucket ListObjects ListObjectsV2 ListObjectVersions
-    ListMultipartUploads GetChanges GetBucketAcl Configuration AssumeRole GetSessionToken";
+    ListMultipartUploads GetChanges GetBucketAcl Configuration AssumeRole GetSessionToken AssumeRoleWithWebIdentity
+    AdminCluster AdminIdentity AdminHistory";
 
 const ACTIONS: &str =
     "* s3:* s3:* cairn:* iam:* sts:* s3:Get* s3:Put* s3:List* s3:Delete* s3:*Object s3:*Version* s3:*Tagging
     s3:???Object* s3:*Acl s3:*Bucket* s3:*Configuration S3:getobject s3:GetObject s3:PutObject s3:GetObjectTagging
     s3:PutObjectTagging s3:PutObjectAcl s3:DeleteObject s3:ListBucket s3:PutObjectRetention s3:PutObjectLegalHold
-    s3:BypassGovernanceRetention cairn:ReadHistory sts:TagSession";
+    s3:BypassGovernanceRetention cairn:ReadHistory cairn:Get* cairn:ManageAccount sts:TagSession";
 
 const KEY_PATTERNS: &str = "* * * ann/* ???/a */b x X ${aws:username}/* ${aws:PrincipalTag/team}/* ${aws:Referer}";
 
@@ -46,11 +49,14 @@ const CONDITIONS: &str = "
     aws:PrincipalTag/team | StringEquals StringNotEquals | red blue
     aws:PrincipalAccount | StringEquals StringNotEquals | {account} ${aws:ResourceAccount}
     aws:PrincipalArn | ArnLike ArnNotLike | arn:aws:iam::*:user/ann arn:aws:iam::*:role/* arn:aws:iam::{account}:*
-    aws:PrincipalType | StringEquals StringNotEquals | Anonymous Account User AssumedRole
+    aws:PrincipalType | StringEquals StringNotEquals | Anonymous Account User AssumedRole FederatedUser
+    jwt:sub | StringEquals StringNotEquals | ann bob
     aws:ResourceAccount | StringEquals StringNotEquals | {account}
     aws:Referer | StringEquals StringNotLike | x *
     aws:SourceIp | IpAddress IpAddress NotIpAddress | 127.0.0.0/8 10.0.0.0/8
     aws:CurrentTime | DateLessThan | 2000-01-01T00:00:00Z 2200-01-01T00:00:00Z";
+
+const TRUST_CONDITION: &str = "idp.test:sub | StringEquals StringNotEquals | ann bob";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Scope {
@@ -83,8 +89,9 @@ impl Generator {
         (0..=self.below(most)).map(|_| item()).collect()
     }
 
-    fn condition(&self, world: &World) -> Condition {
-        let row = self.pick(CONDITIONS.trim().lines()).unwrap().split('|').map(str::trim).collect::<Vec<_>>();
+    fn condition(&self, world: &World, scope: Scope) -> Condition {
+        let rows = if scope == Scope::Trust && self.one_in(3) { TRUST_CONDITION } else { CONDITIONS };
+        let row = self.pick(rows.trim().lines()).unwrap().split('|').map(str::trim).collect::<Vec<_>>();
         let (key, is_null) = (row[0], self.one_in(8));
         let versions =
             world.buckets[LOCKED].stored.objects.values().flatten().map(|it| it.identity.version_id.as_str());
@@ -105,6 +112,9 @@ impl Generator {
     /// A policy that starts with a broad `Allow` in most cases, and often names the caller and the action of `focus`.
     pub fn policy(&self, world: &World, scope: Scope, focus: Option<&Request>) -> Policy {
         let principal = || {
+            if scope == Scope::Trust && self.one_in(3) {
+                return Who::Provider(focus.filter(|_| !self.one_in(4)).map_or(self.below(3), |it| it.account));
+            }
             let caller = focus.map(|request| world.credentials[request.caller].who).filter(|_| !self.one_in(3));
             let account = caller.and_then(Who::account).unwrap_or_else(|| self.below(3));
             let others = [Who::Anyone, Who::Root(account), Who::Holder(account, self.pick([0, 1, ROLE]).unwrap())];
@@ -112,7 +122,9 @@ impl Generator {
         };
         let action = || loop {
             let name = match focus.filter(|_| self.one_in(2)) {
-                _ if scope == Scope::Trust => return self.word("sts:* sts:AssumeRole sts:TagSession").to_owned(),
+                _ if scope == Scope::Trust => {
+                    return self.word("sts:* sts:AssumeRole sts:AssumeRoleWithWebIdentity sts:TagSession").to_owned();
+                }
                 Some(request) => action(self.pick(&request.members).filter(|_| self.one_in(2)).unwrap_or(request)),
                 None => self.word(ACTIONS).to_owned(),
             };
@@ -141,7 +153,7 @@ impl Generator {
             let negated = !allow && matches!(scope, Scope::Bucket(_)) && self.one_in(4);
             let mut principals = List { negated, items: self.some(3, principal) };
             let mut resources = list(&resource, "*");
-            let mut conditions = self.some(2, || self.condition(world));
+            let mut conditions = self.some(2, || self.condition(world, scope));
             conditions.dedup_by_key(|condition| condition.key);
             conditions.retain(|_| self.one_in(if is_broad { 4 } else { 2 }));
             match scope {
@@ -225,6 +237,10 @@ impl Generator {
             return None;
         }
         match operation {
+            "AssumeRoleWithWebIdentity" => return Some(self.login(world, request)),
+            "AdminCluster" => return self.cluster_request(request),
+            "AdminHistory" => return self.history_request(request),
+            "AdminIdentity" => return self.admin_identity_request(world, request),
             "PutObject" | "PostObject" | "CopyObject" | "CreateMultipartUpload" => {
                 request.acl = self.one_in(3).then(|| self.acl(true, operation == "PostObject"));
                 request.tags = self.one_in(2).then(|| self.tags());
@@ -307,14 +323,15 @@ impl Generator {
                 let own_account = caller.who.account()?;
                 request.account = if operation == "AssumeRole" && self.one_in(2) { base.account } else { own_account };
                 (request.place, request.presigned) = (Place::default(), false);
-                return self.identity_request(world, request, focus);
+                let request = self.identity_request(world, request, focus)?;
+                return Some(if operation.starts_with("Revoke") { through_admin_api(world, request) } else { request });
             }
         }
         request.if_match &= world.object(&request.place).is_some();
         Some(request)
     }
 
-    fn identity_request(&self, world: &World, mut request: Request, focus: Option<&Request>) -> Option<Request> {
+    pub fn identity_request(&self, world: &World, mut request: Request, focus: Option<&Request>) -> Option<Request> {
         let (account, caller) = (&world.accounts[request.account], &world.credentials[request.caller]);
         let focused = focus.map(|focus| world.credentials[focus.caller].who.entity()).filter(|_| !self.one_in(4));
         request.holder = if let Some(Who::Holder(_, holder)) = focused { holder } else { self.below(4) };
@@ -335,6 +352,8 @@ impl Generator {
                 let key = self.pick(keys.skip(usize::from(is_deletion)))?;
                 (request.index, request.enable) = (key.key, !key.usable && !is_deletion);
             }
+            "ListAccessKeys" | "CreateAccessKey" if request.holder < 2 => {}
+            "GetOpenIDConnectProvider" | "RevokeOpenIDConnectProviderSessions" => {}
             "GetSessionToken" if caller.token.is_some() => return None,
             "AssumeRole" | "GetSessionToken" => {
                 request.holder = ROLE;
@@ -352,7 +371,8 @@ impl Generator {
     /// A change by a root that may affect the decision on `focus`.
     pub fn change(&self, world: &World, focus: &Request) -> Option<Request> {
         let weighted =
-            "PutBucketPolicy PutBucketPolicy PutBucketPolicy PutPolicy PutPolicy PutPolicy PutBucketAcl RevokeSessions";
+            "PutBucketPolicy PutBucketPolicy PutBucketPolicy PutPolicy PutPolicy PutPolicy PutBucketAcl RevokeSessions
+            RevokeOpenIDConnectProviderSessions";
         let operation = self.word(if self.one_in(2) { CHANGES } else { weighted });
         let target = self.pick(&focus.members).unwrap_or(focus);
         let near = target.source.as_ref().filter(|_| self.one_in(2)).unwrap_or(&target.place);

@@ -1,14 +1,16 @@
 //! The reference evaluator. It is written from AWS's description of policy evaluation and from Cairn's documents, and must not
 //! borrow from the code under test. Where those leave a result open, it is [`Truth::Maybe`].
 
+mod admin;
+
 use std::ops::{BitAnd, BitOr, Not};
 
 use cairn_state_machine::rows::config::Ownership;
 
 use self::Truth::{Maybe, No, Yes};
 use super::world::{
-    ACCOUNTS, Acl, AclHeader, Condition, GROUP, Grantee, HOLDERS, List, Place, Policy, ROLE, Request, Statement, Tags,
-    Version, Who, World,
+    ACCOUNTS, Acl, AclHeader, Condition, GROUP, Grantee, HOLDERS, List, Login, Place, Policy, ROLE, Request, Statement,
+    Tags, Version, Who, World,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,7 +107,7 @@ fn covers<T>(list: &List<T>, test: impl FnMut(&T) -> Truth) -> Truth {
 fn describes_caller(statement: &Statement) -> bool {
     let values = statement.conditions.iter().flat_map(|it| &it.values).chain(&statement.resources.items);
     let mut texts = values.map(String::as_str).chain(statement.conditions.iter().map(|it| it.key));
-    texts.any(|text| text.contains("aws:Principal") || text.contains("aws:username"))
+    texts.any(|text| ["aws:Principal", "aws:username", "jwt:"].iter().any(|key| text.contains(key)))
 }
 
 fn is_public(policy: &Policy) -> bool {
@@ -128,6 +130,12 @@ struct Need<'a> {
     prefix: Option<&'a str>,
 }
 
+impl<'a> Need<'a> {
+    fn new(action: &str, request: &'a Request, place: &'a Place) -> Self {
+        Self { action: action.to_owned(), request, place, object: None, indirect: false, prefix: None }
+    }
+}
+
 /// What the policies say about a need.
 struct Findings {
     denied: Truth,
@@ -143,9 +151,18 @@ struct Findings {
 }
 
 impl World {
+    fn resource_account(&self, need: &Need<'_>) -> usize {
+        let is_of_identity = need.action.starts_with("iam:") || need.action.starts_with("sts:");
+        if is_of_identity || need.request.operation == "AdminCluster" {
+            need.request.account
+        } else {
+            self.buckets[need.place.bucket].stored.acl.owner
+        }
+    }
+
     fn condition_key(&self, need: &Need<'_>, key: &str) -> Option<Vec<String>> {
         let (request, credential) = (need.request, &self.credentials[need.request.caller]);
-        let (who, is_s3) = (credential.who, !need.action.starts_with("iam:") && !need.action.starts_with("sts:"));
+        let who = credential.who;
         let level = |tags: &Tags| tags.iter().find(|tag| tag.0 == "level").map(|tag| tag.1.clone());
         let value = match (key, who.entity()) {
             ("aws:username", Who::Holder(_, holder)) if holder != ROLE => Some(HOLDERS[holder].1.to_owned()),
@@ -158,11 +175,12 @@ impl World {
             ("aws:PrincipalType", Who::Anyone) => Some("Anonymous".to_owned()),
             ("aws:PrincipalType", Who::Root(_)) => Some("Account".to_owned()),
             ("aws:PrincipalType", Who::Holder(_, ROLE)) => Some("AssumedRole".to_owned()),
+            ("aws:PrincipalType", Who::Federated(..)) => Some("FederatedUser".to_owned()),
             ("aws:PrincipalType", _) => Some("User".to_owned()),
-            ("aws:ResourceAccount", _) => {
-                let owner = if is_s3 { self.buckets[need.place.bucket].stored.acl.owner } else { request.account };
-                Some(ACCOUNTS[owner].to_string())
-            }
+            ("aws:ResourceAccount", _) => Some(ACCOUNTS[self.resource_account(need)].to_string()),
+            ("jwt:sub", _) if credential.chained && credential.subject.is_some() => return None,
+            ("jwt:sub", _) => credential.subject.map(str::to_owned),
+            ("idp.test:sub", _) => request.login.map(|login| login.subject.to_owned()),
             ("aws:Referer", _) => request.referer.map(str::to_owned),
             ("aws:SourceIp", _) => (!request.direct).then(|| "127.0.0.1".to_owned()),
             ("aws:SecureTransport", _) => Some("false".to_owned()),
@@ -170,6 +188,7 @@ impl World {
             ("s3:prefix", _) => need.prefix.map(str::to_owned),
             ("s3:max-keys", _) => request.max_keys.map(|count| count.to_string()),
             ("s3:VersionId", _) => need.place.version.clone(),
+            ("s3:ExistingObjectTag/level", _) if need.object.is_some_and(|it| it.has_unknown_tags) => return None,
             ("s3:ExistingObjectTag/level", _) => need.object.and_then(|object| level(&object.tags)),
             _ if need.indirect => return None,
             ("s3:x-amz-acl", _) => match request.acl {
@@ -186,7 +205,15 @@ impl World {
     }
 
     pub fn identity_policies(&self, who: Who) -> Vec<&Policy> {
-        let Who::Holder(account, holder) = who.entity() else { return Vec::new() };
+        let (account, holder) = match who.entity() {
+            Who::Holder(account, holder) => (account, holder),
+            Who::Federated(account, "ann") => (account, GROUP),
+            Who::Federated(account, "bob") => {
+                let account = &self.accounts[account];
+                return vec![&account.managed[account.default_version]];
+            }
+            _ => return Vec::new(),
+        };
         let account = &self.accounts[account];
         let (own, managed) = (&account.holders[holder], &account.managed[account.default_version]);
         let holders = [own].into_iter().chain(own.in_group.then_some(&account.holders[GROUP]));
@@ -196,6 +223,9 @@ impl World {
     fn examine(&self, need: &Need<'_>, resource: &str, resource_policy: &[Statement]) -> Findings {
         let credential = &self.credentials[need.request.caller];
         let (who, action) = (credential.who, need.action.to_lowercase());
+        // In the policies of another account, a condition on a claim satisfies every `Deny` and no `Allow`.
+        let has_foreign_claims =
+            credential.subject.is_some() && !credential.chained && who.account() != Some(self.resource_account(need));
         let says = |policy: &[Statement], allow: bool, inherited: bool, names: &dyn Fn(&List<Who>) -> bool| {
             let keys = |key: &str| self.condition_key(need, key);
             any(policy.iter().filter(|it| it.allow == allow && names(&it.principals)), |statement| {
@@ -206,7 +236,10 @@ impl World {
                     return Maybe;
                 }
                 covers(&statement.resources, |pattern| matches(pattern, resource, true, &keys))
-                    & all(&statement.conditions, |condition| holds(condition, &keys))
+                    & all(&statement.conditions, |condition| match condition.key {
+                        "jwt:sub" if has_foreign_claims && !statement.principals.items.is_empty() => (!allow).into(),
+                        _ => holds(condition, &keys),
+                    })
             })
         };
         let caller = |list: &List<Who>| list.items.iter().any(|it| [Who::Anyone, who, who.entity()].contains(it));
@@ -387,24 +420,74 @@ impl World {
             || request.members.iter().any(|member| self.is_blocked(member))
     }
 
-    fn allows_identity(&self, request: &Request, action: String) -> Truth {
+    fn allows_identity(&self, request: &Request, action: &str) -> Truth {
         let who = self.credentials[request.caller].who;
         let resource = match request.operation {
             "AddUserToGroup" => Who::Holder(request.account, GROUP).arn(),
             "SetDefaultPolicyVersion" => format!("arn:aws:iam::{}:policy/shared", ACCOUNTS[request.account]),
+            operation if operation.contains("Provider") => Who::Provider(request.account).arn(),
             _ => Who::Holder(request.account, request.holder).arn(),
         };
         let (is_local, is_assumption) = (who.account() == Some(request.account), action.starts_with("sts:"));
-        if !is_assumption && self.credentials[request.caller].token.is_some() && !matches!(who, Who::Session(..)) {
+        if !is_assumption
+            && self.credentials[request.caller].token.is_some()
+            && !matches!(who, Who::Session(..) | Who::Federated(..))
+        {
             return No;
         }
+        if let Some(call) = request.admin.as_ref().filter(|_| !is_local) {
+            return self.allows_cluster(request, "cairn:GetAccount")
+                & (self.allows_cluster(request, "cairn:ManageAccount") | (call.method == "GET"));
+        }
         let trust = if is_assumption { &self.accounts[request.account].trust[..] } else { &[] };
-        let need = Need { action, request, place: &request.place, object: None, indirect: false, prefix: None };
+        let need = Need::new(action, request, &request.place);
         let Findings { denied, identity, to_caller, to_account, to_session, session } =
             self.examine(&need, &resource, trust);
         !denied
             & (session | (to_session & is_local))
             & ((identity & (to_caller | to_account | !is_assumption)) | (to_caller & is_local))
+    }
+
+    fn allows_login(&self, request: &Request, login: Login) -> Truth {
+        // A provider is allowed only by name, and denied also by `*`.
+        let applies = |statement: &&Statement| {
+            let named = &statement.principals.items;
+            named.contains(&Who::Provider(request.account)) || (!statement.allow && named.contains(&Who::Anyone))
+        };
+        let mut trust = Vec::from_iter(self.accounts[request.account].trust.iter().filter(applies).cloned());
+        trust.iter_mut().for_each(|statement| statement.principals.items = vec![Who::Anyone]);
+        let actions = ["sts:AssumeRoleWithWebIdentity"].into_iter().chain(request.team.map(|_| "sts:TagSession"));
+        let is_trusted = all(actions, |action| {
+            let role = Who::Holder(request.account, ROLE).arn();
+            let findings = self.examine(&Need::new(action, request, &request.place), &role, &trust);
+            findings.to_caller & !findings.denied
+        });
+        let is_mapped = !self.identity_policies(Who::Federated(request.account, login.subject)).is_empty();
+        (if login.has_role { is_trusted } else { is_mapped.into() }) & (login.signed_by == request.account)
+    }
+
+    /// Whether a request may cause one for `key` at the source of a migration: only if some response would admit the caller. The
+    /// empty key stands for a listing, which also confirms that a key is missing.
+    pub fn may_consult_source(&self, request: &Request, bucket: usize, key: &str) -> Truth {
+        let acl = Acl { owner: self.buckets[bucket].stored.acl.owner, ..Acl::default() };
+        let any_object = Version { acl, has_unknown_tags: true, ..Version::default() };
+        let admits = |action: &str, place: &Place| {
+            if place.bucket != bucket || place.past || !(key.is_empty() || place.key == Some(key)) {
+                return No;
+            }
+            let need =
+                Need { indirect: true, prefix: request.prefix, ..Need::new(&versioned(action, place), request, place) };
+            match place.key {
+                Some(_) => self.permits_existing(&need) | self.permits(&Need { object: Some(&any_object), ..need }),
+                None => self.permits(&need),
+            }
+        };
+        let verdict = if request.members.is_empty() {
+            admits(&action(request), &request.place) | any(&request.source, |source| admits("s3:GetObject", source))
+        } else {
+            any(&request.members, |member| self.may_consult_source(member, bucket, key))
+        };
+        verdict & self.credentials[request.caller].usable
     }
 
     /// Whether the request may be served in this state.
@@ -415,12 +498,15 @@ impl World {
     /// Whether the caller has the permissions for a request.
     pub fn authorizes(&self, request: &Request) -> Truth {
         let verdict = match (request.operation, action(request)) {
-            ("RevokeSessions" | "GetSessionToken", _) => Yes,
+            ("GetSessionToken", _) => Yes,
+            ("AssumeRoleWithWebIdentity", _) => self.allows_login(request, request.login.unwrap()),
+            ("AdminCluster", action) => self.allows_cluster(request, &action),
+            ("AdminHistory", _) => self.allows_history(request, request.admin.as_ref().unwrap()),
             ("AssumeRole", action) if request.team.is_some() => {
-                self.allows_identity(request, action) & self.allows_identity(request, "sts:TagSession".to_owned())
+                self.allows_identity(request, &action) & self.allows_identity(request, "sts:TagSession")
             }
             (_, action) if action.starts_with("iam:") || action.starts_with("sts:") => {
-                self.allows_identity(request, action)
+                self.allows_identity(request, &action)
             }
             ("DeleteObjects", _) => all(&request.members, |member| self.authorizes(member)),
             _ => self.allows_s3(request),
@@ -437,6 +523,9 @@ fn versioned(action: &str, place: &Place) -> String {
 
 /// The main action of a request, as AWS's service authorization reference names it.
 pub fn action(request: &Request) -> String {
+    if let Some(call) = &request.admin {
+        return call.action.clone();
+    }
     let (operation, kind) = (request.operation, HOLDERS[request.holder].0);
     let either = |enabled: String, disabled: String| if request.enable { enabled } else { disabled };
     let name = match operation {
@@ -454,15 +543,16 @@ pub fn action(request: &Request) -> String {
         _ if request.place.key.is_some() => operation,
         "Commit" => return "cairn:Commit".to_owned(),
         "GetChanges" => return "cairn:ReadChanges".to_owned(),
-        "AssumeRole" | "GetSessionToken" => return format!("sts:{operation}"),
+        "AssumeRole" | "AssumeRoleWithWebIdentity" | "GetSessionToken" => return format!("sts:{operation}"),
         "PutPolicy" => return format!("iam:Put{kind}Policy"),
         "AttachPolicy" => return either(format!("iam:Attach{kind}Policy"), format!("iam:Detach{kind}Policy")),
         "AddUserToGroup" => return either("iam:AddUserToGroup".into(), "iam:RemoveUserFromGroup".into()),
         "Tag" => return format!("iam:Tag{kind}"),
-        "SetDefaultPolicyVersion" | "UpdateAssumeRolePolicy" | "UpdateAccessKey" | "DeleteAccessKey" => {
+        "SetDefaultPolicyVersion" | "UpdateAssumeRolePolicy" => return format!("iam:{operation}"),
+        _ if operation.contains("AccessKey") || operation.contains("Provider") => {
             return format!("iam:{operation}");
         }
-        "RevokeSessions" => return "iam:*".to_owned(),
+        "RevokeSessions" => return format!("iam:Revoke{kind}Sessions"),
         _ => return configuration_action(operation),
     };
     format!("s3:{name}")

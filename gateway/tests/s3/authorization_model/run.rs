@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::WallTime;
@@ -18,8 +19,11 @@ use cairn_state_machine::{Operation, Outcome, Row as _, RowSource as _, Table};
 use futures::{StreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
+use serde_json::json;
 
 use super::generate::{Generator, Scope};
+use super::migration::{MIGRATED, Source};
+use super::node::Node;
 use super::reference::Truth;
 use super::wire::{self, document};
 use super::world::{
@@ -28,11 +32,14 @@ use super::world::{
 };
 use crate::support::client::TestResponse;
 use crate::support::signer::Signer;
-use crate::support::{ACCESS_KEY, CLUSTER_SECRET, OTHER_KEY, OTHER_SECRET, SECRET_KEY, Server};
+use crate::support::{ACCESS_KEY, CLUSTER_SECRET, OTHER_KEY, OTHER_SECRET, SECRET_KEY};
 
 /// How many credentials are not sessions, and how many sessions are kept.
 const KEY_COUNT: usize = 16;
 const SESSIONS_MAX: usize = 16;
+
+/// The row of the report that counts the requests of sessions from a provider a second time.
+pub const FEDERATED: &str = "(federated sessions)";
 
 /// The errors that an authorized request may get. Any other means that the generator made an invalid request.
 const REFUSALS: &str =
@@ -55,7 +62,8 @@ pub struct Findings {
 }
 
 pub struct Run {
-    pub server: Server,
+    pub server: Node,
+    pub source: Arc<Source>,
     pub world: World,
     pub generator: Generator,
 }
@@ -90,9 +98,14 @@ fn read_acl(stored: Option<&acl::Acl>, bucket_owner: usize) -> Acl {
 
 /// The result of a request, or of each key of DeleteObjects. A header that needs its own permission counts as a served request.
 pub fn results(request: &Request, response: &TestResponse) -> Vec<(Request, Result)> {
+    let contains = |text| String::from_utf8_lossy(&response.body).contains(text);
     let result = match response.status.as_u16() {
         200..300 => Result::Served,
         403 => Result::Denied,
+        400 if request.operation == "AdminCluster" && contains("invalid_request") => Result::Served,
+        400 if contains("InvalidIdentityToken") => Result::Denied,
+        // The keys of other accounts are hidden.
+        404 if request.admin.as_ref().is_some_and(|call| call.path == "keys/change") => Result::Denied,
         _ => Result::Refused,
     };
     if request.operation == "DeleteObjects" {
@@ -121,7 +134,8 @@ pub fn results(request: &Request, response: &TestResponse) -> Vec<(Request, Resu
 impl Run {
     pub async fn start(seed: u64, findings: &mut Findings) -> Self {
         let generator = Generator(SeededEntropy::new(seed));
-        let mut run = Self { server: Server::start().await, world: World::default(), generator };
+        let source = Arc::new(Source::default());
+        let mut run = Self { server: Node::start(source.clone()).await, source, world: World::default(), generator };
         run.create_identities().await;
         for (bucket, name) in BUCKETS.into_iter().enumerate() {
             let (http, owner) = (&run.server.http, run.generator.below(3));
@@ -129,7 +143,9 @@ impl Run {
             creation.header("x-amz-bucket-object-lock-enabled", &(bucket == LOCKED).to_string()).send().await.ok();
             // This key makes every DeleteBucket fail.
             http.put(&format!("/{name}/kept"), "").await.ok();
-            run.server.enable_history(name).await;
+            run.server
+                .administer("history/settings", json!({"bucket": name, "settings": {"window_seconds": 3600}}))
+                .await;
         }
         run.synchronize();
         for (bucket, name) in BUCKETS.into_iter().enumerate() {
@@ -138,7 +154,7 @@ impl Run {
                     Request { place: Place { bucket, key: Some(key), ..Place::default() }, ..Request::default() };
                 run.step(&run.generator.request(&run.world, "PutObject", &base, None).unwrap(), findings).await;
             }
-            run.server.snapshot(name, "old").await;
+            run.server.administer("history/snapshots", json!({"bucket": name, "name": "old"})).await;
             run.world.buckets[bucket].past = run.world.buckets[bucket].stored.objects.clone();
         }
         run
@@ -149,12 +165,15 @@ impl Run {
         let mut keys =
             vec![(Who::Root(0), ACCESS_KEY.to_owned(), SECRET_KEY), (Who::Root(1), OTHER_KEY.to_owned(), OTHER_SECRET)];
         keys.extend([(Who::Root(2), "AKIDTHIRD".to_owned(), "secret"), (Who::Anyone, String::new(), "")]);
-        changes.push(IdentityChange::Create(
-            ACCOUNTS[2],
-            Box::new(Entity::new(ACCOUNTS[2], "third", Detail::Account)),
-            created,
-        ));
+        for (id, name) in [(ACCOUNTS[1], "other"), (ACCOUNTS[2], "third")] {
+            changes.push(IdentityChange::Create(id, Box::new(Entity::new(id, name, Detail::Account)), created));
+        }
         for (number, id) in ACCOUNTS.into_iter().enumerate() {
+            changes.push(IdentityChange::Create(
+                entity_id(number, 8),
+                Box::new(super::federation::provider(number)),
+                created,
+            ));
             let policy = |scope| random.policy(&World::default(), scope, None);
             let account = &mut self.world.accounts[number];
             (account.managed, account.trust) = ([Scope::Identity; 3].map(policy), policy(Scope::Trust));
@@ -198,11 +217,12 @@ impl Run {
                 ancestors,
                 chained: false,
                 policies,
+                subject: None,
                 team: None,
             };
             self.world.credentials.push(credential);
             let owner = match who {
-                Who::Root(2) => ACCOUNTS[2],
+                Who::Root(account @ 1..) => ACCOUNTS[account],
                 Who::Holder(account, holder) => entity_id(account, holder),
                 _ => continue,
             };
@@ -210,16 +230,13 @@ impl Run {
             changes.push(IdentityChange::AddKey { id, owner, encrypted_secret, expires: None, created });
         }
         for change in changes {
-            self.propose(change).await;
+            assert_eq!(self.server.metadata.propose(vec![Operation::from(change)]).await.unwrap(), [Outcome::Done]);
         }
-    }
-
-    async fn propose(&self, change: IdentityChange) {
-        assert_eq!(self.server.metadata.propose(vec![Operation::from(change)]).await.unwrap(), [Outcome::Done]);
     }
 
     /// Reads a bucket and the text of its policy from the rows.
     pub fn observe(&self, bucket: usize) -> (Stored, String) {
+        let remote = if bucket == MIGRATED { self.remote_objects() } else { Vec::new() };
         let (view, bucket) = (self.server.metadata.read_stale(), self.server.id_of(BUCKETS[bucket]));
         let owner = account_of(&BucketRow::get(&view, &bucket).unwrap().unwrap().owner);
         let objects = KEYS.map(|key| (key, Vec::new())).into();
@@ -249,6 +266,7 @@ impl Run {
             }
             stored.objects.get_mut(key.as_str()).into_iter().for_each(|versions| versions.push(version.clone()));
         }
+        stored.objects.extend(remote);
         (stored, policy)
     }
 
@@ -284,10 +302,6 @@ impl Run {
 
     /// Sends a request. If it is `direct`, the second half of its body waits for `pause`.
     pub async fn send(&self, request: &Request, pause: impl Future<Output = ()> + Send + 'static) -> TestResponse {
-        if request.operation == "RevokeSessions" {
-            self.propose(IdentityChange::RevokeSessions(entity_id(request.account, request.holder))).await;
-            return TestResponse { status: http::StatusCode::OK, headers: http::HeaderMap::new(), body: Bytes::new() };
-        }
         let (head, mut body) = wire::build(&self.server.http, &self.world, request);
         if !request.direct {
             return self.server.http.send(head.body(Full::new(body)).unwrap()).await;
@@ -326,14 +340,15 @@ impl Run {
                 request.operation,
                 response.status,
                 response.xml("Code"),
-                response.xml("Message")
+                response.xml("Message").unwrap_or_else(|| format!("{:.400}", String::from_utf8_lossy(&response.body)))
             ),
             format!("{method} {uri} {:?} {body:.1500}", Vec::from_iter(headers)),
             format!(
-                "caller {:?}, usable {}, session {}, team {:?}",
+                "caller {:?}, usable {}, session {}, subject {:?}, team {:?}",
                 caller.who,
                 caller.usable,
                 caller.token.is_some(),
+                caller.subject,
                 world.team(caller)
             ),
         ];
@@ -341,8 +356,8 @@ impl Run {
         lines.extend(
             caller.policies.iter().map(|(it, inherited)| format!("session (inherited {inherited}) {}", document(it))),
         );
-        if request.operation == "AssumeRole" {
-            lines.push(format!("trust {}", document(&world.accounts[request.account].trust)));
+        if request.operation.starts_with("AssumeRole") {
+            lines.push(format!("{:?}, trust {}", request.login, document(&world.accounts[request.account].trust)));
         }
         let requests = [request].into_iter().chain(&request.members);
         for place in requests.flat_map(|it| [&it.place].into_iter().chain(&it.source)) {
@@ -362,9 +377,16 @@ impl Run {
 
     /// Compares a response with the reference in every state that may have decided it, and counts it.
     pub fn check(&self, states: &[World], request: &Request, response: &TestResponse, findings: &mut Findings) {
-        let is_other = wire::CONFIGURATIONS.contains(&request.operation);
+        let row = match request.operation {
+            operation if wire::CONFIGURATIONS.contains(&operation) => "Configuration",
+            operation if request.admin.is_some() && !operation.starts_with("Admin") => "AdminIdentity",
+            operation => operation,
+        };
+        let federated = states[0].credentials[request.caller].subject.map(|_| FEDERATED);
         let is_refusal = |code: &String| REFUSALS.split_whitespace().any(|refusal| code.contains(refusal));
-        let is_expected = response.xml_all("Code").iter().all(is_refusal) && !response.status.is_server_error();
+        let is_expected = response.xml_all("Code").iter().all(is_refusal)
+            && !response.status.is_server_error()
+            && (request.admin.is_none() || matches!(response.status.as_u16(), 404 | 409));
         for (number, (part, result)) in results(request, response).into_iter().enumerate() {
             // Another error may take precedence over a block or a lock, but not over a missing permission.
             let decide = if result == Result::Refused { World::authorizes } else { World::allows };
@@ -383,22 +405,26 @@ impl Run {
                 findings.failures.push(self.describe(&problem, &states[0], request, response));
             }
             if request.caller >= ANONYMOUS && (number == 0 || request.operation == "DeleteObjects") {
-                let counts =
-                    findings.counts.entry(if is_other { "Configuration" } else { request.operation }).or_default();
-                counts[result as usize] += 1;
-                counts[3] += usize::from(!is_always(Truth::Yes) && !is_always(Truth::No));
+                for row in [row].into_iter().chain(federated) {
+                    let counts = findings.counts.entry(row).or_default();
+                    counts[result as usize] += 1;
+                    counts[3] += usize::from(!is_always(Truth::Yes) && !is_always(Truth::No));
+                }
             }
         }
     }
 
     /// Sends one request while nothing else happens, and checks its outcome and its effect.
-    pub async fn step(&mut self, request: &Request, findings: &mut Findings) {
+    pub async fn step(&mut self, request: &Request, findings: &mut Findings) -> TestResponse {
         let (before, rows) = (self.world.clone(), self.rows());
+        self.source.requested.lock().unwrap().clear();
         let response = self.send(request, async {}).await;
         self.check(std::slice::from_ref(&before), request, &response, findings);
         let served = Vec::from_iter(results(request, &response).into_iter().filter(|it| it.1 == Result::Served));
         served.iter().for_each(|(part, _)| self.world.apply(part));
-        if !self.is_in_state(&self.world) || (served.is_empty() && rows != self.rows()) {
+        // An object may have to be imported before its tags deny the request.
+        let may_change_rows = !served.is_empty() || !self.source.requested.lock().unwrap().is_empty();
+        if !self.is_in_state(&self.world) || (!may_change_rows && rows != self.rows()) {
             let place = &request.place;
             let [expected, found] = [&self.world.buckets[place.bucket].stored, &self.observe(place.bucket).0]
                 .map(|stored| format!("{:?}", place.find(&stored.objects)));
@@ -409,6 +435,7 @@ impl Run {
         if !served.is_empty() {
             self.adopt(request, &response).await;
         }
+        response
     }
 
     /// Adds the upload or the session that a request has created to the model.
@@ -437,7 +464,12 @@ impl Run {
                 team: request.team,
                 ..parent
             };
-            if request.operation == "AssumeRole" {
+            if let Some(login) = request.login {
+                session.who = Who::Federated(request.account, login.subject);
+                session.subject = Some(login.subject);
+                session.ancestors.push(Who::Provider(request.account));
+            }
+            if request.operation == "AssumeRole" || request.login.is_some_and(|login| login.has_role) {
                 session.who = Who::Session(request.account, request.team.unwrap_or("plain"));
                 session.ancestors.push(Who::Holder(request.account, ROLE));
             }

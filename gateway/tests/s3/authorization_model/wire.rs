@@ -52,7 +52,11 @@ pub fn document(policy: &Policy) -> String {
             }
         };
         let principals: Vec<_> = statement.principals.items.iter().map(|who| who.arn()).collect();
-        put("Principal", statement.principals.negated, &principals, json!({"AWS": principals}));
+        let of_kind =
+            |is_provider: bool| Vec::from_iter(principals.iter().filter(|it| it.contains("provider/") == is_provider));
+        let kinds = [("AWS", of_kind(false)), ("Federated", of_kind(true))];
+        let named = kinds.iter().filter(|it| !it.1.is_empty()).map(|(kind, arns)| (*kind, json!(arns))).collect();
+        put("Principal", statement.principals.negated, &principals, named);
         for (name, list) in [("Action", &statement.actions), ("Resource", &statement.resources)] {
             put(name, list.negated, &list.items, json!(list.items));
         }
@@ -212,7 +216,8 @@ fn parameters(world: &World, request: &Request, action: &str) -> Pairs {
         "SetDefaultPolicyVersion" => vec![managed, pair("VersionId", format!("v{}", request.index + 1))],
         "UpdateAccessKey" => vec![holder, key(), pair("Status", if request.enable { "Active" } else { "Inactive" })],
         "DeleteAccessKey" => vec![holder, key()],
-        "AssumeRole" => {
+        _ if request.login.is_some_and(|login| !login.has_role) => Vec::new(),
+        "AssumeRole" | "AssumeRoleWithWebIdentity" => {
             let role = Who::Holder(request.account, request.holder);
             vec![pair("RoleArn", role.arn()), pair("RoleSessionName", request.team.unwrap_or("plain"))]
         }
@@ -221,10 +226,12 @@ fn parameters(world: &World, request: &Request, action: &str) -> Pairs {
     };
     // Without a role, AssumeRole is GetSessionToken with a session policy.
     let action = if action == "GetSessionToken" && !request.policy.is_empty() { "AssumeRole" } else { action };
-    parameters.extend(policy(if action == "AssumeRole" { "Policy" } else { "PolicyDocument" }));
-    parameters.extend(
-        request.team.iter().flat_map(|team| [pair("Tags.member.1.Key", "team"), pair("Tags.member.1.Value", team)]),
-    );
+    parameters.extend(policy(if action.starts_with("AssumeRole") { "Policy" } else { "PolicyDocument" }));
+    if let Some(login) = request.login {
+        parameters.push(pair("WebIdentityToken", super::federation::token(login, request.team)));
+    } else if let Some(team) = request.team {
+        parameters.extend([pair("Tags.member.1.Key", "team"), pair("Tags.member.1.Value", team)]);
+    }
     parameters.push(pair("Action", action));
     parameters
 }
@@ -236,8 +243,27 @@ pub fn build(http: &HttpClient, world: &World, request: &Request) -> (http::requ
     let mut signer = Some(Signer::new(&credential.signer.access_key, &credential.signer.secret_key));
     let mut headers = Vec::from_iter(credential.token.iter().map(|token| pair("x-amz-security-token", token)));
     let (mut method, mut target) = ("POST", format!("/{}", bucket_name(place)));
-    let body = match action(request).split_once(':').unwrap() {
-        (service @ ("iam" | "sts"), action) => {
+    let body = match (&request.admin, action(request).split_once(':').unwrap()) {
+        (Some(call), _) => {
+            method = call.method;
+            if call.path.starts_with("/minio/") {
+                target = call.path.to_owned();
+                signer.as_mut().unwrap().region.clear();
+                headers.push(pair("user-agent", "MinIO (linux; amd64) madmin-go/3.0.70"));
+            } else {
+                target = format!("/.cairn/v1/{}", call.path.replace("{name}", "none"));
+            }
+            if method == "POST" {
+                call.parameters.to_string()
+            } else {
+                let fields = call.parameters.as_object().unwrap().iter();
+                let query = Vec::from_iter(fields.map(|(name, value)| pair(name, value.as_str().unwrap())));
+                target = format!("{target}?{}", encode(&query));
+                String::new()
+            }
+        }
+        (_, (service @ ("iam" | "sts"), action)) => {
+            headers.push(pair("content-type", "application/x-www-form-urlencoded"));
             (target, signer.as_mut().unwrap().service) = ("/".to_owned(), service.to_owned());
             encode(&parameters(world, request, action))
         }
@@ -275,6 +301,7 @@ pub fn build(http: &HttpClient, world: &World, request: &Request) -> (http::requ
             body
         }
     };
+    signer.take_if(|_| credential.who == Who::Anyone);
     headers.extend(request.referer.map(|referer| pair("referer", referer)));
     headers.extend(request.if_match.then(|| pair("if-match", "*")));
     headers.extend(matches!(method, "PUT" | "POST").then(|| pair("content-length", body.len())));

@@ -14,6 +14,8 @@ pub const ACCOUNTS: [EntityId; 3] = [EntityId::DEFAULT_ACCOUNT, OTHER_ACCOUNT, E
 pub const HOLDERS: [(&str, &str); 4] = [("User", "ann"), ("User", "bob"), ("Group", "staff"), ("Role", "job")];
 pub const GROUP: usize = 2;
 pub const ROLE: usize = 3;
+/// The name of the identity provider of every account.
+pub const PROVIDER: &str = "idp.test";
 pub const BUCKETS: [&str; 2] = ["plain", "locked"];
 /// The bucket that has versioning and Object Lock.
 pub const LOCKED: usize = 1;
@@ -61,6 +63,10 @@ pub enum Who {
     Holder(usize, usize),
     /// A session of the role.
     Session(usize, &'static str),
+    /// The identity provider, in a trust policy.
+    Provider(usize),
+    /// A user of the identity provider who has no role.
+    Federated(usize, &'static str),
 }
 
 impl Who {
@@ -68,6 +74,7 @@ impl Who {
         match self {
             Self::Anyone => None,
             Self::Root(account) | Self::Holder(account, _) | Self::Session(account, _) => Some(account),
+            Self::Provider(account) | Self::Federated(account, _) => Some(account),
         }
     }
 
@@ -84,6 +91,10 @@ impl Who {
                 format!("arn:aws:iam::{}:{}/{}", ACCOUNTS[account], HOLDERS[holder].0.to_lowercase(), HOLDERS[holder].1)
             }
             Self::Session(account, name) => format!("arn:aws:sts::{}:assumed-role/job/{name}", ACCOUNTS[account]),
+            Self::Provider(account) => format!("arn:aws:iam::{}:oidc-provider/{PROVIDER}", ACCOUNTS[account]),
+            Self::Federated(account, name) => {
+                format!("arn:aws:sts::{}:federated-user/{PROVIDER}/{name}", ACCOUNTS[account])
+            }
         }
     }
 }
@@ -97,12 +108,14 @@ pub struct Credential {
     pub removed: bool,
     /// The credential of the access key: this one, or the one from which this session derives.
     pub key: usize,
-    /// The users and roles whose revocation ends this session.
+    /// The users, roles and providers whose revocation ends this session.
     pub ancestors: Vec<Who>,
     /// Whether it is a session that another session created.
     pub chained: bool,
     /// Each session policy, and whether it was inherited from a parent session.
     pub policies: Vec<(Policy, bool)>,
+    /// The subject of the token from which this session derives.
+    pub subject: Option<&'static str>,
     /// The session tag `team`.
     pub team: Option<&'static str>,
 }
@@ -162,6 +175,8 @@ pub struct Version {
     /// Whether it is under governance retention.
     pub retained: bool,
     pub held: bool,
+    /// Whether it stands for an object with any tags.
+    pub has_unknown_tags: bool,
 }
 
 /// The versions of each key, newest first.
@@ -218,7 +233,25 @@ pub enum AclHeader {
     Grant(Grantee, &'static str),
 }
 
-/// A request to S3, IAM or STS. Each operation uses some of the fields.
+/// The token of AssumeRoleWithWebIdentity.
+#[derive(Debug, Clone, Copy)]
+pub struct Login {
+    pub subject: &'static str,
+    /// The account whose provider has signed it.
+    pub signed_by: usize,
+    pub has_role: bool,
+}
+
+#[derive(Debug, Clone)]
+pub struct AdminCall {
+    pub method: &'static str,
+    /// Relative to `/.cairn/v1/`, unless it starts with a slash.
+    pub path: &'static str,
+    pub action: String,
+    pub parameters: serde_json::Value,
+}
+
+/// A request to S3, IAM, STS or an admin API. Each operation uses some of the fields.
 #[derive(Debug, Clone, Default)]
 pub struct Request {
     pub operation: &'static str,
@@ -250,6 +283,8 @@ pub struct Request {
     pub holder: usize,
     pub index: usize,
     pub enable: bool,
+    pub login: Option<Login>,
+    pub admin: Option<AdminCall>,
     /// The tag `team`, and the name of a role session.
     pub team: Option<&'static str>,
 }
@@ -377,6 +412,9 @@ impl World {
             ("UpdateAssumeRolePolicy", _) => account.trust = request.policy.clone(),
             ("RevokeSessions", _) => {
                 self.end_sessions(|it| it.ancestors.contains(&Who::Holder(request.account, request.holder)));
+            }
+            ("RevokeOpenIDConnectProviderSessions", _) => {
+                self.end_sessions(|it| it.ancestors.contains(&Who::Provider(request.account)));
             }
             ("UpdateAccessKey" | "DeleteAccessKey", _) => {
                 let key = &mut self.credentials[*index];
