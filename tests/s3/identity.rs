@@ -9,6 +9,8 @@ mod tracing;
 
 use std::path::Path;
 
+use cairn_harness::Launch;
+
 use crate::{CAIRN, clients, fresh, run};
 
 /// Runs a Python script of this directory against a new server. See `fixtures.py`.
@@ -18,9 +20,13 @@ fn script(name: &str) {
 
 /// Like [`script`], with further arguments for the server.
 fn script_with(name: &str, args: &[&str]) {
-    let Some(clients) = clients() else { return };
     let home = tempfile::tempdir().unwrap();
-    let server = fresh(&home).args(args).start();
+    script_on(name, &fresh(&home).args(args));
+}
+
+fn script_on(name: &str, launch: &Launch) {
+    let Some(clients) = clients() else { return };
+    let server = launch.start();
     let key = server.credentials();
     let printed = run(clients
         .python()

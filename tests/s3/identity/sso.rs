@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use super::{script, script_with};
+use cairn_harness::Launch;
+
+use super::{script, script_on};
+use crate::CAIRN;
 
 #[test]
 fn openid_connect() {
@@ -11,7 +14,11 @@ fn openid_connect() {
 
 #[test]
 fn provider_from_before_the_upgrade_needs_an_administrator_and_keeps_its_private_address() {
-    script_with("sso_upgrade.py", &["--state-machine-version", "10"]);
+    let home = tempfile::tempdir().unwrap();
+    let drive = home.path().join("drive");
+    std::fs::create_dir(&drive).unwrap();
+    let launch = Launch::server(CAIRN, &home.path().join("state"), &[drive]);
+    script_on("sso_upgrade.py", &launch.args(&["--state-machine-version", "10"]));
 }
 
 #[test]

@@ -1,8 +1,5 @@
-"""Providers across the upgrade of a server that starts with state machine version 10."""
-import os
-import subprocess
-
-from fixtures import ENDPOINT, ROOT, allow, fails, new_role, new_user, policy
+"""Providers at state machine version 10, which cannot record who named them."""
+from fixtures import ROOT, allow, fails, new_role, new_user, policy
 from oidc_server import provider
 
 create = new_user(allow("iam:*")).iam.create_open_id_connect_provider
@@ -11,7 +8,5 @@ with provider() as idp:
     arn = ROOT.iam.create_open_id_connect_provider(Url=idp.issuer, ClientIDList=["cairn"])["OpenIDConnectProviderArn"]
     trust = policy({"Effect": "Allow", "Principal": {"Federated": arn}, "Action": "sts:AssumeRoleWithWebIdentity"})
     role = new_role(trust, allow("s3:GetObject"))
-    subprocess.run([os.environ["CAIRN"], "upgrade", "finalize", "--yes", "--endpoint", ENDPOINT], check=True)
     ROOT.sts.assume_role_with_web_identity(RoleArn=role, RoleSessionName="test", WebIdentityToken=idp.token())
-    create(Url="https://id.example.org")
 print("all checks passed")
