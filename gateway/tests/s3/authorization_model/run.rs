@@ -14,6 +14,7 @@ use cairn_state_machine::operation::IdentityChange;
 use cairn_state_machine::rows::acl::{self, Permission};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::history::{PastRow, bucket_prefix};
 use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityKind, ManagedPolicy, PolicyVersion, Role};
 use cairn_state_machine::{Operation, Outcome, Row as _, RowSource as _, Table};
 use futures::{StreamExt as _, stream};
@@ -283,6 +284,19 @@ impl Run {
     pub fn synchronize(&mut self) {
         for bucket in 0..BUCKETS.len() {
             self.world.buckets[bucket].stored = self.observe(bucket).0;
+            // A change of tags or of an ACL may have raced with the removal of its version.
+            let prefix = bucket_prefix(Table::Past, self.server.id_of(BUCKETS[bucket]));
+            let model = &mut self.world.buckets[bucket];
+            let scanned = PastRow::scan(&self.server.metadata.read_stale(), &prefix, |_, past| {
+                if let Some((attributes, _)) = past.row.object().filter(|_| past.removed)
+                    && let Some(last) = model.last.get_mut(&past.row.version.to_string())
+                {
+                    last.acl = read_acl(attributes.acl.as_ref(), model.stored.acl.owner);
+                    last.tags = attributes.tags.clone().unwrap_or_default();
+                }
+                ControlFlow::Continue(())
+            });
+            scanned.unwrap();
         }
     }
 
