@@ -72,8 +72,6 @@ impl LifecycleWorker {
         while self.sleep(if has_more { Duration::ZERO } else { self.interval }).await {
             has_more = self.pass(&mut walks, &mut queue).await.unwrap_or_else(|error| {
                 tracing::warn!(error = &error as &dyn std::error::Error, "cannot apply lifecycle rules; retrying");
-                // A cursor remembers the newer versions of a key, which may be deleted during the pause.
-                walks.retain(|_, walk| walk.cursor.ended);
                 false
             });
         }
@@ -111,15 +109,18 @@ impl LifecycleWorker {
         let pass_started = self.clock.elapsed();
         while let Some((account, bucket)) = queue.pop() {
             let started = self.clock.elapsed();
-            // The cursor has passed a page that fails, so that walk must start again.
-            let mut walk = walks.remove(&bucket).expect("each queued bucket has a walk");
-            self.process_page(&mut walk, now).await?;
-            if !walk.cursor.ended {
-                queue.push_front(account, bucket);
-            } else if walk.deleted > 0 {
-                tracing::info!(%bucket, gone = walk.deleted, "applied lifecycle rules");
+            let walk = walks.get_mut(&bucket).expect("each queued bucket has a walk");
+            match self.process_page(walk, now).await {
+                Ok(()) if !walk.cursor.ended => queue.push_front(account, bucket),
+                Ok(()) if walk.deleted > 0 => tracing::info!(%bucket, gone = walk.deleted, "applied lifecycle rules"),
+                Ok(()) => {}
+                Err(error) => {
+                    let error = &error as &dyn std::error::Error;
+                    tracing::warn!(%bucket, error, "cannot apply the lifecycle rules of a bucket; retrying");
+                    // The cursor has passed the page, so the next pass starts this walk again.
+                    walks.remove(&bucket);
+                }
             }
-            walks.insert(bucket, walk);
             if !self.sleep(self.clock.elapsed().since(started) * BACKOFF_FACTOR).await
                 || !lease::is_held(&self.client)?
                 || self.clock.elapsed().since(pass_started) >= self.interval
@@ -201,6 +202,8 @@ struct BucketCursor {
     bucket: BucketId,
     versions: Option<VersionStart>,
     previous: Option<PreviousVersion>,
+    /// The last current version that was visited.
+    current: Option<VersionId>,
     uploads: Option<UploadsStart>,
     versions_ended: bool,
     ended: bool,
@@ -208,7 +211,15 @@ struct BucketCursor {
 
 impl BucketCursor {
     fn new(bucket: BucketId) -> Self {
-        Self { bucket, versions: None, previous: None, uploads: None, versions_ended: false, ended: false }
+        Self {
+            bucket,
+            versions: None,
+            previous: None,
+            current: None,
+            uploads: None,
+            versions_ended: false,
+            ended: false,
+        }
     }
 
     fn page(&mut self, rows: &impl RowSource, policy: ExpiryPolicy<'_>) -> Result<Vec<Operation>, RowError> {
@@ -233,10 +244,14 @@ impl BucketCursor {
         let (bucket, start_after) = (self.bucket, self.versions.take());
         let request = VersionRequest { bucket, prefix: policy.prefix(), delimiter: None, start_after, limit: PAGE };
         let page = query::list_versions(rows, &request)?;
+        if let Some(VersionEntry::Version { key, row, latest: false }) = page.entries.first() {
+            self.recount(rows, key, row.version)?;
+        }
         let mut operations = Vec::new();
         for entry in page.entries {
             let VersionEntry::Version { key, row, latest } = entry else { continue };
             let expiry = if latest {
+                self.current = Some(row.version);
                 self.expire_current(rows, policy, versioning, &key, &row)?
             } else {
                 self.is_noncurrent_expired(policy, &key, &row)
@@ -255,6 +270,30 @@ impl BucketCursor {
         self.versions_ended = page.next.is_none();
         self.versions = page.next;
         Ok(operations)
+    }
+
+    /// Corrects what the cursor remembers when a page begins within a key, at `next`. Clients may have deleted its newer versions
+    /// while other accounts had their turns.
+    fn recount(&mut self, rows: &impl RowSource, key: &ObjectKey, next: VersionId) -> Result<(), RowError> {
+        let request = VersionRequest {
+            bucket: self.bucket,
+            prefix: key.as_str(),
+            delimiter: None,
+            start_after: None,
+            limit: PAGE,
+        };
+        let mut remaining = 0u32;
+        for entry in query::list_versions(rows, &request)?.entries {
+            let VersionEntry::Version { key: listed, row, .. } = entry else { continue };
+            remaining += u32::from(listed == *key && row.version > next && Some(row.version) <= self.current);
+        }
+        // If none of the visited versions remains, `next` may have been current since.
+        self.previous = self
+            .previous
+            .take()
+            .filter(|_| remaining > 0)
+            .map(|previous| PreviousVersion { older: remaining - 1, ..previous });
+        Ok(())
     }
 
     /// If the current version of a key has expired, returns how to delete it.
@@ -342,9 +381,62 @@ fn is_only_version(
 
 #[cfg(test)]
 mod tests {
-    use cairn_state_machine::rows::lifecycle::LifecycleFilter;
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::lifecycle::{LifecycleFilter, NoncurrentExpiration};
+    use cairn_state_machine::rows::object::{OlderVersionRow, VersionKind};
 
     use super::*;
+
+    const BUCKET: BucketId = BucketId(1 << 16);
+
+    /// The versions of one key, at these ascending log indexes.
+    fn versions(indexes: &[u64]) -> MapRows {
+        let key = ObjectKey::new("key").unwrap();
+        let encode = |index: &u64| {
+            let version = VersionId { index: LogIndex(*index), ordinal: 0 };
+            let row = ObjectRow {
+                version,
+                null: false,
+                modified: WallTime(1).into(),
+                kind: VersionKind::DeleteMarker,
+                older_null: None,
+                writer: None,
+                since: None,
+                origin: None,
+            };
+            if Some(index) == indexes.last() {
+                (ObjectRow::key(&(BUCKET, key.clone())), row.encode())
+            } else {
+                (OlderVersionRow::key(&(BUCKET, key.clone(), version)), OlderVersionRow(row).encode())
+            }
+        };
+        MapRows(indexes.iter().map(encode).collect())
+    }
+
+    #[test]
+    fn versions_deleted_between_pages_do_not_count_as_kept() {
+        let rules = [LifecycleRule {
+            id: String::new(),
+            enabled: true,
+            filter: LifecycleFilter::default(),
+            expiration: None,
+            noncurrent: Some(NoncurrentExpiration { days: Some(1), newer_versions: Some(2) }),
+            abort_uploads_days: None,
+            transitions: None,
+        }];
+        let policy =
+            ExpiryPolicy { rules: &rules, day: Day::default(), now: WallTime(1 << 40), clock: &ClockRow::default() };
+        let newest = PAGE as u64 + 3;
+        for (newer, expired) in
+            [(vec![newest - 2, newest - 1, newest], 3), (vec![newest], 1), (vec![], 0), (vec![newest + 1], 0)]
+        {
+            let mut cursor = BucketCursor::new(BUCKET);
+            let mut page =
+                |indexes: Vec<u64>| cursor.versions_page(&versions(&indexes), policy, Versioning::Enabled).unwrap();
+            assert_eq!(page((1..=newest).collect()).len(), PAGE - 3);
+            assert_eq!(page([&[1, 2, 3], &newer[..]].concat()).len(), expired, "{newer:?}");
+        }
+    }
 
     #[test]
     fn walk_is_limited_to_common_rule_prefix() {
