@@ -99,28 +99,36 @@ impl<T: Occupant> Table<T> {
     fn victim(&self, incoming: Source) -> Option<(Source, u64)> {
         let newcomer = Share::ANONYMOUS.at(Some(incoming));
         let mut holdings = Holdings::default();
-        let mut candidates = Vec::new();
+        // This runs for every newcomer at the limit, so the holdings are consulted once per share and not once per occupant.
+        let mut groups = Vec::new();
         for (&source, occupants) in &self.sources {
+            let mut by_share: BTreeMap<Share, Vec<(u64, &T)>> = BTreeMap::new();
             for (&id, occupant) in occupants {
-                let share = occupant.share().at(Some(source));
-                holdings.add(share, 1);
-                candidates.push((source, id, share, occupant.activity()));
+                by_share.entry(occupant.share().at(None)).or_default().push((id, occupant));
+            }
+            for (share, members) in by_share {
+                let share = share.at(Some(source));
+                holdings.add(share, members.len() as u64);
+                groups.push((source, share, members));
             }
         }
         let [account_max, entity_max, _] = holdings.rank(holdings.largest()?);
-        let ranked = candidates.into_iter().filter_map(|(source, id, share, activity)| {
+        let ranked = groups.into_iter().flat_map(|(source, share, members)| {
             let [of_account, of_entity, holds] = holdings.rank(share);
             let is_largest = of_account == account_max && of_entity == entity_max;
             let larger = is_largest && holdings.against(share, newcomer) > holdings.against(newcomer, share);
-            let stale_for = match activity {
-                Activity::Idle(time) if time >= IDLE_MIN => Some(time),
-                Activity::Slow(time) if larger || (is_largest && share == newcomer) => Some(time),
-                _ if larger => None,
-                _ => return None,
-            };
-            let weight = stale_for.map(|time| time.as_millis() * u128::from(holds));
-            let order = if source == incoming && stale_for.is_none() { id } else { u64::MAX - id };
-            Some(((weight, holds, activity != Activity::Busy, order), (source, id)))
+            members.into_iter().filter_map(move |(id, occupant)| {
+                let activity = occupant.activity();
+                let stale_for = match activity {
+                    Activity::Idle(time) if time >= IDLE_MIN => Some(time),
+                    Activity::Slow(time) if larger || (is_largest && share == newcomer) => Some(time),
+                    _ if larger => None,
+                    _ => return None,
+                };
+                let weight = stale_for.map(|time| time.as_millis() * u128::from(holds));
+                let order = if source == incoming && stale_for.is_none() { id } else { u64::MAX - id };
+                Some(((weight, holds, activity != Activity::Busy, order), (source, id)))
+            })
         });
         ranked.max().map(|(_, victim)| victim)
     }

@@ -113,6 +113,8 @@ async fn well_behaved_client_succeeds_among_thousands_of_hostile_connections() {
             attack(&server, &user, &referer, number, &mut attackers).await;
             number += 1;
         }
+        // Connections are accepted in order, so after this response none of the above is left in the kernel's queue.
+        HttpClient::new(server.address).get("/honest/tiny").await.ok();
     }
     attackers.start_expensive();
     well_behaved(&HttpClient::new(server.address), "honest").await;
