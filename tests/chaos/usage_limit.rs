@@ -36,7 +36,9 @@ async fn forks_stop_at_the_limit_before_and_after_the_upgrade() {
         return;
     }
     let home = tempfile::tempdir().unwrap();
-    let launch = || Launch::dev(CAIRN, &home.path().join("data"));
+    let drives = ["1", "2", "3"].map(|name| home.path().join(name));
+    drives.iter().for_each(|drive| std::fs::create_dir(drive).unwrap());
+    let launch = || Launch::server(CAIRN, &home.path().join("state"), &drives);
     let server = launch().args(&["--state-machine-version", "10"]).start();
     let credentials = server.s3().add_account("tenant").await;
     let tenant = S3::new(server.endpoint(), credentials.clone());

@@ -8,6 +8,7 @@ use cairn_state_machine::rows::manifest::ManifestId;
 use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::{Conditions, Operation, Outcome, Rejection};
+use futures::TryFutureExt as _;
 use futures::future::join_all;
 
 use super::world::{World, gateway};
@@ -27,6 +28,7 @@ fn concurrent_copies_pass_the_limit_by_at_most_one_entry() {
     let mut world = World::new(104);
     world.config.version_max = 10;
     world.config.flush = crate::FlushPolicy::default();
+    world.segment_bytes = 4 << 20;
     world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
@@ -71,9 +73,9 @@ fn concurrent_copies_pass_the_limit_by_at_most_one_entry() {
 
         let shared = NewContent::Shared { bucket, key: source(), version, range: None, at: None };
         let copies = |number| (0..COPIES).map(|copy| put(&format!("{number}/{copy}"), size, shared.clone())).collect();
-        let results = join_all((0..6).map(|number| client.propose(copies(number)))).await;
+        let results = join_all((0..6).map(|number| client.propose(copies(number)).map_ok(drop))).await;
         let accepted = results.iter().filter(|result| result.is_ok()).count();
-        assert_eq!(accepted as u64, USAGE_BYTES_MAX.div_ceil(COPIES * size));
+        assert_eq!(accepted as u64, USAGE_BYTES_MAX.div_ceil(COPIES * size), "{results:?}");
         assert_eq!(results[5], Err(ProposeError::Overloaded), "only the leader can refuse it");
         let exceeded = Rejection::UsageLimitExceeded { of: "bucket".into() };
         assert_eq!(client.propose(copies(5)).await, Err(ProposeError::Rejected(exceeded)));

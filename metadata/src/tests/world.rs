@@ -50,6 +50,8 @@ pub(super) struct World {
     pub(super) config: MetadataConfig,
     pub(super) sizes: LsmSizes,
     pub(super) drives: u64,
+    /// Of the log. It bounds the size of an entry.
+    pub(super) segment_bytes: u64,
     entropy: Arc<SeededEntropy>,
     starts: u64,
     bootstrapped: bool,
@@ -75,6 +77,7 @@ impl World {
             config,
             sizes: LsmSizes::default(),
             drives: DRIVES,
+            segment_bytes: 256 << 10,
             entropy: SeededEntropy::new(seed),
             starts: 0,
             bootstrapped: false,
@@ -90,7 +93,7 @@ impl World {
         let mut options = Options::new(clock.clone());
         options.initialized = self.bootstrapped;
         options.copies_wanted = 3;
-        options.segment_bytes = 256 << 10;
+        options.segment_bytes = self.segment_bytes;
         let entropy: Arc<dyn Entropy> = self.entropy.clone();
         let (log, recovered) = OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Task)
             .await
