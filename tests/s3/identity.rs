@@ -9,7 +9,7 @@ mod tracing;
 
 use std::path::Path;
 
-use cairn_harness::Launch;
+use cairn_harness::server::Launch;
 
 use crate::{CAIRN, clients, fresh, run};
 

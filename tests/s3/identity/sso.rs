@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use cairn_harness::Launch;
+use cairn_harness::server::Launch;
 
 use super::{script, script_on};
 use crate::CAIRN;
