@@ -287,6 +287,10 @@ impl BucketCursor {
             let VersionEntry::Version { key: listed, row, .. } = entry else { continue };
             remaining += u32::from(listed == *key && row.version > next && Some(row.version) <= self.current);
         }
+        // A page is more than the 100 versions that S3 lets a rule keep. Larger rules rely on the remembered count.
+        if remaining as usize == PAGE {
+            return Ok(());
+        }
         // If none of the visited versions remains, `next` may have been current since.
         self.previous = self
             .previous
