@@ -192,7 +192,10 @@ async fn node_that_halts_alone_is_named_and_rejoins() {
     s3(&testbed, "one").put("films", "poison", "small".into()).await.ok();
     testbed.env.push(BUG);
     testbed.start("three");
-    let command = format!("{} {CONFIG}", advice(&mut testbed, "one"));
+    testbed.run_until_ok("one", "! cairn status >status && grep '10.0.0.3:7000 has halted' status");
+    testbed.run_until_ok("one", "(cairn doctor; true) | grep 'cairn recover rejoin'");
+    let (health, _) = testbed.run("three", "cairn health");
+    let command = format!("{} {CONFIG}", quoted(&health, "cairn recover --before").expect(&health));
     testbed.stop("three");
     assert_refused(&mut testbed, "three", &format!("{command} --accept-loss"), "the cluster has a quorum");
     testbed.stop("two");

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_admin_api::api::drive::{Drive, DriveState};
-use cairn_admin_api::api::node::{DIVERGED_REMEDY, halted_remedy};
+use cairn_admin_api::api::node::DIVERGED_REMEDY;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUnreadable, Safe, Unknown, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
@@ -171,8 +171,12 @@ fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
             continue;
         }
         if let Some(index) = node.halted_at {
-            let message = format!("node {name} has halted, because applying log entry {index} panicked");
-            findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, halted_remedy(index) + ".");
+            let message = format!(
+                "node {name} has halted, because applying log entry {index} panicked; `cairn doctor` has the remedy"
+            );
+            let remedy = "The other nodes have applied the entry: start the halted node with their release. If it has that already, \
+                          stop it, run `cairn recover rejoin` with its settings, and start it.";
+            findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, remedy);
             continue;
         }
         if let Some(error) = &node.metadata_error {
