@@ -148,6 +148,9 @@ async fn log_that_lost_its_end_after_a_shutdown_continues_only_in_a_new_generati
 
 #[tokio::test]
 async fn diverged_member_that_was_replaced_while_it_was_down_keeps_its_log() {
+    if !crate::long() {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
     testbed.form(&MACHINES, "/srv/disk", &[]);

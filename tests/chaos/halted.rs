@@ -103,6 +103,9 @@ async fn standalone_server_continues_before_an_entry_that_panics() {
 
 #[tokio::test]
 async fn dev_server_continues_before_an_entry_that_panics() {
+    if !crate::long() {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     let testbed = testbed_with_bug(home.path());
     let launch = Launch::dev(CAIRN, &testbed.path("one", "/etc/cairn"));
