@@ -282,10 +282,10 @@ impl Run {
 
     /// Takes the buckets from the rows, which have the ids of new versions, and the outcome of a race.
     pub fn synchronize(&mut self) {
-        for bucket in 0..BUCKETS.len() {
+        for (bucket, name) in BUCKETS.into_iter().enumerate() {
             self.world.buckets[bucket].stored = self.observe(bucket).0;
             // A change of tags or of an ACL may have raced with the removal of its version.
-            let prefix = bucket_prefix(Table::Past, self.server.id_of(BUCKETS[bucket]));
+            let prefix = bucket_prefix(Table::Past, self.server.id_of(name));
             let model = &mut self.world.buckets[bucket];
             let scanned = PastRow::scan(&self.server.metadata.read_stale(), &prefix, |_, past| {
                 if let Some((attributes, _)) = past.row.object().filter(|_| past.removed)
