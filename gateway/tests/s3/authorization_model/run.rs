@@ -16,6 +16,7 @@ use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::history::{PastRow, bucket_prefix};
 use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityKind, ManagedPolicy, PolicyVersion, Role};
+use cairn_state_machine::rows::upload::{PartRow, UploadRetirementRow};
 use cairn_state_machine::{Operation, Outcome, Row as _, RowSource as _, Table};
 use futures::{StreamExt as _, stream};
 use http_body::Frame;
@@ -311,6 +312,10 @@ impl Run {
             });
             scanned.unwrap();
         }
+        // The repair daemon removes the parts of aborted uploads at any time.
+        let is_aborted =
+            |key: &[u8]| UploadRetirementRow::get(&view, &PartRow::parse_key(key).unwrap().0).unwrap().is_some();
+        rows.retain(|(key, _)| key[0] != Part as u8 || !is_aborted(key));
         rows
     }
 

@@ -145,6 +145,8 @@ fn s3_body(request: &Request, case: Case) -> String {
             format!("<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>{RETAIN_UNTIL}</RetainUntilDate></Retention>")
         }
         "PutObjectLegalHold" if request.hold => case.body.replace("OFF", "ON"),
+        // The model does not predict what a rule removes.
+        "PutBucketLifecycleConfiguration" => case.body.replace("Enabled", "Disabled"),
         "PutBucketPolicy" => document(&request.policy),
         "PutPublicAccessBlock" => {
             let names = ["BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"];
