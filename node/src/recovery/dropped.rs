@@ -29,7 +29,12 @@ pub struct Dropped {
 
 /// A change is acknowledged only after a member has applied it. `rows` are those before the entry; a member that they lack can
 /// have joined only after another has applied the entry.
-pub(super) fn doubts(attempt: &Attempt, rows: &impl RowSource, index: LogIndex) -> Result<Vec<String>, RowError> {
+pub(super) fn doubts(
+    own: &StoppedNode,
+    attempt: &Attempt,
+    rows: &impl RowSource,
+    index: LogIndex,
+) -> Result<Vec<String>, RowError> {
     let mut doubts = Vec::new();
     for (name, copy) in attempt.copies() {
         if copy.applied_max.is_none_or(|applied| applied >= index) {
@@ -37,8 +42,13 @@ pub(super) fn doubts(attempt: &Attempt, rows: &impl RowSource, index: LogIndex) 
         }
     }
     let nodes = registered_nodes(rows)?;
+    // An admission that failed leaves a row whose id was never used. Ids are log indexes, so these nodes had theirs before the entry.
+    let local = attempt.local.log.copy().map(|copy| (own.locked.node(), copy));
+    let copies = attempt.survey.copies().map(|(node, _, copy)| (node, copy)).chain(local);
+    let earlier_ids = own.record.generation..index.0;
+    let answered: Vec<_> = copies.filter(|(_, copy)| earlier_ids.contains(&copy.member)).collect();
     VoterRow::scan(rows, &[Table::Voter as u8], |member, row| {
-        if attempt.copies().all(|(_, copy)| copy.member != member) {
+        if !answered.iter().any(|(node, copy)| copy.member == member || row.node == Some(*node)) {
             let node = nodes.iter().find(|(id, node)| row.node == Some(*id) || node.voter == Some(member));
             let name = node.and_then(|(_, node)| node.address.clone()).unwrap_or_else(|| format!("member {member}"));
             doubts.push(format!("{name} is down or has lost its log"));

@@ -176,7 +176,7 @@ async fn before_entry(
         }
         let (attempt, restored) =
             from_best_copy(node, attempt, store.as_ref(), Some(index), findings, progress).await?;
-        let doubts = dropped::doubts(&attempt, &restored.rows(), index)?;
+        let doubts = dropped::doubts(node, &attempt, &restored.rows(), index)?;
         anyhow::ensure!(
             accept_loss || doubts.is_empty(),
             Refusal::MayBeApplied { index: index.0, reasons: doubts.join(", ") }
