@@ -79,9 +79,10 @@ impl Session<'_> {
         };
         tokio::select! { biased; () = serve => {}, received = receive => received? }
         let text = String::from_utf8_lossy(&response).trim_start_matches("HTTP/1.1 100 Continue\r\n\r\n").to_owned();
-        for name in VARIABLES {
-            let value = text.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split('<').next());
-            self.variables.extend(value.map(|value| (name, value.replace("&quot;", "\""))));
+        // In reverse, so that the first element with a name takes effect.
+        for (element, value) in text.rsplit('<').filter_map(|rest| rest.split_once('>')) {
+            let name = VARIABLES.into_iter().find(|name| *name == element);
+            self.variables.extend(name.map(|name| (name, value.replace("&quot;", "\""))));
         }
         Some(Response { status: text.get(9..12).map_or(0, |status| status.parse().unwrap()), text })
     }
@@ -101,7 +102,9 @@ impl Session<'_> {
         let credential = format!("{access_key}/{}", signer.scope);
         let mut request = request.to_vec();
         for (name, value) in self.variables.iter().chain([(&"date", &signer.date), (&"credential", &credential)]) {
-            request = replace(&request, format!("${name}").as_bytes(), value.as_bytes());
+            if request.contains(&b'$') {
+                request = replace(&request, format!("${name}").as_bytes(), value.as_bytes());
+            }
         }
         let (before, after) = cut(&request, b"$large");
         let large = vec![b'x'; if before.len() < request.len() { 70_000 } else { 0 }];
