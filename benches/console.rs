@@ -2,7 +2,7 @@
 //! thousand. The two buckets alternate. The browser tests check the weight of every page.
 //!
 //! ```text
-//! cargo bench -p cairn --bench console
+//! cargo measure -p cairn --bench console
 //! ```
 //! `CAIRN_BASELINE` names the program whose idle memory is the baseline. The default is this one with `--console off`, which still
 //! keeps the metrics history.

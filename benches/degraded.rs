@@ -2,8 +2,8 @@
 //! runs, because there is no spare drive. Writes about 14 GiB.
 //!
 //! ```text
-//! cargo bench -p cairn --bench degraded
-//! CAIRN_BENCH_DIR=/mnt/disk cargo bench ...
+//! cargo measure -p cairn --bench degraded
+//! CAIRN_BENCH_DIR=/mnt/disk cargo measure ...
 //! ```
 
 use std::fs;

@@ -2,7 +2,7 @@
 //! the time until the backlog has drained.
 //!
 //! ```text
-//! cargo bench -p cairn --bench events
+//! cargo measure -p cairn --bench events
 //! ```
 
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //! alternating measurements.
 //!
 //! ```text
-//! cargo bench -p cairn --bench history
+//! cargo measure -p cairn --bench history
 //! ```
 //! `CAIRN_BENCH_OBJECTS` sets the size of the large bucket. `CAIRN_BASELINE` names a program from before history, with which PUTs
 //! without history are compared.

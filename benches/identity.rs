@@ -2,7 +2,7 @@
 //! real server with 100,000 users. The three alternate, and each ratio is to root in the same round. Requires curl.
 //!
 //! ```text
-//! cargo bench -p cairn --bench identity
+//! cargo measure -p cairn --bench identity
 //! ```
 
 use std::process::Command;

@@ -2,7 +2,7 @@
 //! sequential and timed to the last byte.
 //!
 //! ```text
-//! cargo bench -p cairn --bench listing
+//! cargo measure -p cairn --bench listing
 //! ```
 
 use std::time::Instant;

@@ -2,7 +2,7 @@
 //! `cairn migrate` include its plan and its verification.
 //!
 //! ```text
-//! cargo bench -p cairn --bench migration [small] [medium] [large]
+//! cargo measure -p cairn --bench migration [small] [medium] [large]
 //! ```
 //! `minio` and `rclone` must be on `PATH`.
 

@@ -9,6 +9,7 @@ use cairn_admin_api::client::signature::{self, Request};
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
+use cairn_dev_deps::criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use cairn_gateway::GatewayConfig;
 use cairn_journal::WriterMode;
 use cairn_journal::files::real::RealFs;
@@ -19,7 +20,6 @@ use cairn_node::environment::Environment;
 use cairn_node::runtime::NodeRuntime;
 use cairn_node::runtime::root_key::RootKeySources;
 use cairn_repair::RepairConfig;
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use http_body_util::{BodyExt, Full};
 
 #[global_allocator]

@@ -2,8 +2,8 @@
 //! `CAIRN_LONG=1`, to a server with six drives.
 //!
 //! ```text
-//! cargo bench -p cairn --bench packing
-//! CAIRN_BENCH_DIR=/mnt/disk CAIRN_LONG=1 cargo bench ...
+//! cargo measure -p cairn --bench packing
+//! CAIRN_BENCH_DIR=/mnt/disk CAIRN_LONG=1 cargo measure ...
 //! ```
 
 use std::time::{Duration, Instant};

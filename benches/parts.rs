@@ -2,8 +2,8 @@
 //! checksums, parity, socket reads and file writes.
 //!
 //! ```text
-//! cargo bench -p cairn --bench parts
-//! CAIRN_BENCH_DIR=/mnt/tmpfs cargo bench ...
+//! cargo measure -p cairn --bench parts
+//! CAIRN_BENCH_DIR=/mnt/tmpfs cargo measure ...
 //! ```
 //!
 //! Runs in `/dev/shm` and needs about 4 GiB of memory. Without `/dev/shm`, the results include disk overhead.

@@ -2,9 +2,9 @@
 //! disk is the baseline.
 //!
 //! ```text
-//! cargo bench -p cairn --bench rebuild
-//! CAIRN_BENCH_DIR=/mnt/disk CAIRN_BENCH_MIB=4096 cargo bench ...
-//! CAIRN_BENCH_DISKS=/mnt/1,/mnt/2,... cargo bench ...    # ten disks, three of them spares
+//! cargo measure -p cairn --bench rebuild
+//! CAIRN_BENCH_DIR=/mnt/disk CAIRN_BENCH_MIB=4096 cargo measure ...
+//! CAIRN_BENCH_DISKS=/mnt/1,/mnt/2,... cargo measure ...    # ten disks, three of them spares
 //! ```
 //!
 //! A rebuild reads from four disks, writes to one and reads that back. On a single device it therefore transfers six

@@ -2,8 +2,8 @@
 //! chunks and packing.
 //!
 //! ```text
-//! cargo bench -p cairn --bench syncs
-//! CAIRN_BENCH_DIR=/mnt/disk cargo bench ...
+//! cargo measure -p cairn --bench syncs
+//! CAIRN_BENCH_DIR=/mnt/disk cargo measure ...
 //! ```
 
 use std::time::Duration;

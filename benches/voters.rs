@@ -2,8 +2,8 @@
 //! two copies of its log.
 //!
 //! ```text
-//! cargo bench -p cairn --bench voters
-//! CAIRN_BENCH_DIR=/mnt/disk cargo bench ...
+//! cargo measure -p cairn --bench voters
+//! CAIRN_BENCH_DIR=/mnt/disk cargo measure ...
 //! ```
 
 #[path = "../metadata/benches/node/mod.rs"]

@@ -2,8 +2,8 @@
 //! device.
 //!
 //! ```text
-//! cargo bench -p cairn-metadata --bench commit            in the system's temporary directory
-//! CAIRN_BENCH_DIR=/mnt/disk cargo bench ...               in another directory
+//! cargo measure -p cairn-metadata --bench commit            in the system's temporary directory
+//! CAIRN_BENCH_DIR=/mnt/disk cargo measure ...               in another directory
 //! ```
 
 mod node;

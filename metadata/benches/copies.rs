@@ -4,8 +4,8 @@
 //! device.
 //!
 //! ```text
-//! cargo bench -p cairn-metadata --bench copies            in the system's temporary directory
-//! CAIRN_BENCH_DIR=/mnt/disk cargo bench ...               in another directory
+//! cargo measure -p cairn-metadata --bench copies            in the system's temporary directory
+//! CAIRN_BENCH_DIR=/mnt/disk cargo measure ...               in another directory
 //! ```
 
 mod node;

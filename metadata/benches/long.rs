@@ -1,8 +1,8 @@
 //! Measures how completing and deleting a very large object affects concurrent small commits. One voter, on real files.
 //!
 //! ```text
-//! cargo bench -p cairn-metadata --bench long              100,000 extents, each in its own stripe
-//! CAIRN_BENCH_PARTS=100 cargo bench ...                   12,800 extents
+//! cargo measure -p cairn-metadata --bench long              100,000 extents, each in its own stripe
+//! CAIRN_BENCH_PARTS=100 cargo measure ...                   12,800 extents
 //! ```
 
 mod node;

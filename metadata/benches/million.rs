@@ -1,8 +1,8 @@
 //! Measures a million objects on real files: space per object, listings, an audit and restart time.
 //!
 //! ```text
-//! cargo bench -p cairn-metadata --bench million           in the system's temporary directory
-//! CAIRN_BENCH_OBJECTS=100000 CAIRN_BENCH_DIR=/mnt/disk cargo bench ...
+//! cargo measure -p cairn-metadata --bench million           in the system's temporary directory
+//! CAIRN_BENCH_OBJECTS=100000 CAIRN_BENCH_DIR=/mnt/disk cargo measure ...
 //! ```
 
 mod node;

@@ -12,10 +12,10 @@ use std::time::Duration;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
+use cairn_dev_deps::criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use cairn_journal::files::real::RealFs;
 use cairn_storage_node::conformance::{name, record, record_with};
 use cairn_storage_node::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use futures::future::join_all;
 use tokio::runtime::Runtime;
 
@@ -65,7 +65,7 @@ fn puts(c: &mut Criterion) {
                     }));
                     done.await.into_iter().for_each(|put| put.expect("joined").expect("stored"));
                 },
-                criterion::BatchSize::SmallInput,
+                BatchSize::SmallInput,
             );
         });
     }

@@ -1,6 +1,6 @@
 //! Compares the two chunk indexes at a million chunks: insert and lookup time, startup time, memory and disk usage.
 //!
-//! This measures a growing structure once, so it does not use criterion. Run one index at a time (`cargo bench --bench
+//! This measures a growing structure once, so it does not use criterion. Run one index at a time (`cargo measure --bench
 //! index -- memory`, `-- scattered` or `-- sled`), so that memory freed by one does not hide the usage of another.
 
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Measures the time and memory to rebuild a drive's index from segment footers, and disk usage after deletes.
 //!
-//! This measures a growing structure once, so it does not use criterion. Select one part with `cargo bench --bench
+//! This measures a growing structure once, so it does not use criterion. Select one part with `cargo measure --bench
 //! whole -- rebuild` or `-- space`. The index has 100,000 chunks, or a million with `CAIRN_LONG=1` (4 GiB in
 //! `CAIRN_BENCH_DIR`).
 

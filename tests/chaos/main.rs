@@ -4,6 +4,7 @@
 
 mod backup;
 mod change_feed;
+mod checked_client;
 mod clocks;
 mod cluster;
 mod data_loss;
@@ -43,7 +44,6 @@ mod revocation;
 mod rollback;
 mod rolling_restart;
 mod scrubbing;
-mod sdk;
 mod secret;
 mod soak;
 mod standalone;

@@ -18,8 +18,8 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::MissedTickBehavior;
 
 use crate::CAIRN;
+use crate::checked_client::{Client, Listed, PART_BYTES, etag};
 use crate::report::{self, Chart, Points, Table};
-use crate::sdk::{Client, Listed, PART_BYTES, etag};
 use crate::timeline::{self, Failure, Timeline, percentile};
 use crate::workload::BUCKET;
 

@@ -1,11 +1,11 @@
-//! `cairn commit`, and RenameObject as the AWS SDK sends it.
+//! `cairn commit` with the example of its guide.
 
 use serde_json::Value;
 
-use crate::{fresh, sdk};
+use crate::fresh;
 
 #[tokio::test]
-async fn example_of_the_guide_commits_once_and_the_sdk_renames_its_result() {
+async fn example_of_the_guide_commits_once() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     let s3 = server.s3();
@@ -21,7 +21,5 @@ async fn example_of_the_guide_commits_once_and_the_sdk_renames_its_result() {
     assert_eq!(commit(&["--token", "release-2", "--json"]).0.parse::<Value>().unwrap()["replayed"], true);
     assert_eq!(commit(&[]).1, 1, "the staged object is gone");
     assert_eq!(s3.get("site", "v2/index.html").await.ok(), "page");
-    let rename = sdk::client(&server).rename_object().bucket("site").key("video.mp4").rename_source("v2/video.mp4");
-    rename.destination_if_none_match("*").send().await.unwrap();
-    assert_eq!(s3.get("site", "video.mp4").await.ok(), "video");
+    assert_eq!(s3.get("site", "v2/video.mp4").await.ok(), "video");
 }

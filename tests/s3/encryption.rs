@@ -4,18 +4,23 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use aws_sdk_s3::Client;
-use aws_sdk_s3::types::ServerSideEncryption;
+use bytes::Bytes;
+use cairn_admin_api::xml::Element;
+use cairn_harness::S3;
 use cairn_harness::server::Launch;
 
 use crate::CAIRN;
-use crate::sdk::{client, status_and_code};
 
 const OLD: &str = "old AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n";
 const NEW: &str = "new //////////////////////////////////////////8=\n";
 
 /// An SSE-C key and its MD5.
 const CUSTOMER_KEY: [&str; 2] = ["pO3upElrwuEXSoFwCfnZPdSsmt/xWeFa0N9KgDijwVs=", "DWygnHRtgiJ77HCm+1rvHw=="];
+const SSE_C: [(&str, &str); 3] = [
+    ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
+    ("x-amz-server-side-encryption-customer-key", CUSTOMER_KEY[0]),
+    ("x-amz-server-side-encryption-customer-key-md5", CUSTOMER_KEY[1]),
+];
 
 const SECRET: &str = "this sentence must not reach a drive. ";
 const PLAINTEXT: &str = "this sentence is stored as plaintext. ";
@@ -30,28 +35,26 @@ fn files_containing(text: &str, dir: &Path) -> Vec<String> {
     String::from_utf8_lossy(&found.stdout).lines().map(str::to_owned).collect()
 }
 
-async fn put(s3: &Client, key: &str, times: usize) {
-    let body = |text: &str| text.repeat(times).into_bytes().into();
-    let sse_s3 = s3.put_object().bucket("films").key(format!("{key}-ours-{times}")).body(body(SECRET));
-    sse_s3.server_side_encryption(ServerSideEncryption::Aes256).send().await.unwrap();
-    let sse_c = s3.put_object().bucket("films").key(format!("{key}-theirs-{times}")).body(body(SECRET));
-    let [sent, md5] = CUSTOMER_KEY;
-    sse_c.sse_customer_algorithm("AES256").sse_customer_key(sent).sse_customer_key_md5(md5).send().await.unwrap();
+async fn put(s3: &S3, key: &str, times: usize) {
+    let body = Bytes::from(SECRET.repeat(times));
+    let sse_s3 = [("x-amz-server-side-encryption", "AES256")];
+    s3.request("PUT", &format!("/films/{key}-ours-{times}"), "", &sse_s3, body.clone()).await.ok();
+    s3.request("PUT", &format!("/films/{key}-theirs-{times}"), "", &SSE_C, body).await.ok();
 }
 
 /// Reads an SSE-S3 object. Returns its bytes, or the error status and code.
-async fn sse_s3(s3: &Client, key: &str, times: usize) -> Result<Vec<u8>, (u16, String)> {
-    match s3.get_object().bucket("films").key(format!("{key}-ours-{times}")).send().await {
-        Ok(got) => Ok(got.body.collect().await.unwrap().to_vec()),
-        Err(error) => Err(status_and_code(error)),
+async fn sse_s3(s3: &S3, key: &str, times: usize) -> Result<Bytes, (u16, String)> {
+    let response = s3.exchange("GET", &format!("/films/{key}-ours-{times}"), "", &[], Bytes::new()).await.unwrap();
+    assert!(response.headers().contains_key("x-amz-request-id"));
+    if response.status().is_success() {
+        return Ok(response.into_body());
     }
+    let error = Element::parse(response.body()).unwrap();
+    Err((response.status().as_u16(), error.text("Code").unwrap().to_owned()))
 }
 
-async fn sse_c(s3: &Client, key: &str, times: usize) -> Vec<u8> {
-    let [sent, md5] = CUSTOMER_KEY;
-    let get = s3.get_object().bucket("films").key(format!("{key}-theirs-{times}"));
-    let got = get.sse_customer_algorithm("AES256").sse_customer_key(sent).sse_customer_key_md5(md5).send().await;
-    got.unwrap().body.collect().await.unwrap().to_vec()
+async fn sse_c(s3: &S3, key: &str, times: usize) -> Bytes {
+    s3.request("GET", &format!("/films/{key}-theirs-{times}"), "", &SSE_C, Bytes::new()).await.ok()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -63,12 +66,12 @@ async fn no_plaintext_is_stored_and_missing_key_loses_no_data() {
     fs::write(at("keys"), OLD).unwrap();
     let launch = Launch::server(CAIRN, &at("state"), &drives).args(&["--master-keys", at("keys").to_str().unwrap()]);
     let server = launch.clone().args(&["--form"]).start();
-    let s3 = client(&server);
-    s3.create_bucket().bucket("films").send().await.unwrap();
+    let s3 = server.s3();
+    s3.make_bucket("films").await.ok();
     for times in TIMES {
         put(&s3, "first", times).await;
         let body = PLAINTEXT.repeat(times).into_bytes().into();
-        s3.put_object().bucket("films").key(format!("open-{times}")).body(body).send().await.unwrap();
+        s3.put("films", &format!("open-{times}"), body).await.ok();
     }
     server.stop();
     assert!(!files_containing(PLAINTEXT, home.path()).is_empty(), "the search must find unencrypted data");
@@ -81,7 +84,7 @@ async fn no_plaintext_is_stored_and_missing_key_loses_no_data() {
     // Rotate: the new key comes first and the old one is kept.
     fs::write(at("keys"), format!("{NEW}{OLD}")).unwrap();
     let server = launch.start();
-    let s3 = client(&server);
+    let s3 = server.s3();
     put(&s3, "second", 3).await;
     for times in TIMES {
         assert!(sse_s3(&s3, "first", times).await.unwrap() == SECRET.repeat(times).as_bytes());
@@ -92,18 +95,18 @@ async fn no_plaintext_is_stored_and_missing_key_loses_no_data() {
     // Without the old key, only the objects that it encrypted fail.
     fs::write(at("keys"), NEW).unwrap();
     let server = launch.start();
-    let s3 = client(&server);
+    let s3 = server.s3();
     for times in TIMES {
         assert_eq!(sse_s3(&s3, "first", times).await.unwrap_err(), (400, "KMS.NotFoundException".to_owned()));
         assert!(sse_c(&s3, "first", times).await == SECRET.repeat(times).as_bytes());
-        s3.head_object().bucket("films").key(format!("first-ours-{times}")).send().await.unwrap();
+        s3.request("HEAD", &format!("/films/first-ours-{times}"), "", &[], Bytes::new()).await.ok();
     }
     assert_eq!(sse_s3(&s3, "second", 3).await.unwrap(), SECRET.repeat(3).as_bytes());
     server.stop();
 
     fs::write(at("keys"), format!("{NEW}{OLD}")).unwrap();
     let server = launch.start();
-    let s3 = client(&server);
+    let s3 = server.s3();
     for times in TIMES {
         assert!(sse_s3(&s3, "first", times).await.unwrap() == SECRET.repeat(times).as_bytes(), "nothing was lost");
     }

@@ -13,10 +13,13 @@ mod identity;
 mod memory;
 mod metrics;
 mod minio;
+#[cfg(feature = "aws-sdk-tests")]
 mod model;
 mod other_clients;
 mod otlp;
+#[cfg(feature = "aws-sdk-tests")]
 mod rust_sdk;
+#[cfg(feature = "aws-sdk-tests")]
 mod sdk;
 mod tls;
 

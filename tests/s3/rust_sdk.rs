@@ -309,3 +309,21 @@ async fn copies_and_versions() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn rename_object() {
+    with_bucket(|s3| async move {
+        s3.put_object()
+            .bucket("daily")
+            .key("v2/video.mp4")
+            .body(ByteStream::from_static(b"video"))
+            .send()
+            .await
+            .unwrap();
+        let rename = s3.rename_object().bucket("daily").key("video.mp4").rename_source("v2/video.mp4");
+        rename.destination_if_none_match("*").send().await.unwrap();
+        let renamed = s3.get_object().bucket("daily").key("video.mp4").send().await.unwrap();
+        assert_eq!(renamed.body.collect().await.unwrap().into_bytes(), "video");
+    })
+    .await;
+}

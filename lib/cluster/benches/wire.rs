@@ -18,7 +18,7 @@ use cairn_core::{
     ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, ClusterId, DriveId, Drives, Geometry,
     NodeId, SessionId, StripeId, WallTime, WriteId,
 };
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use cairn_dev_deps::criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use tokio::runtime::Runtime;

@@ -1,4 +1,4 @@
-//! Benchmarks of encoding, reconstruction, hashing, reading and placement: `cargo bench -p cairn-erasure`.
+//! Benchmarks of encoding, reconstruction, hashing, reading and placement: `cargo measure -p cairn-erasure`.
 
 use std::collections::BTreeSet;
 use std::hint::black_box;
@@ -10,10 +10,10 @@ use cairn_core::{
     BucketId, ChunkHeader, ChunkName, DriveId, ExtentId, Geometry, NodeId, ObjectKey, Ring, RingDrive, SessionId,
     StripeId, WallTime, WriteId,
 };
+use cairn_dev_deps::criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use cairn_erasure::codec::{Survivor, encode, reconstruct};
 use cairn_erasure::testing::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
 use cairn_erasure::{CodingPool, StripeBuilder, StripeExtent, StripePlacement, StripeReader, StripeWriter, Targets};
-use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use futures::executor::block_on;
 
 // Use the server's allocator. The system allocator unmaps large buffers and faults them in again each time.

@@ -1,6 +1,6 @@
 //! Benchmarks of appends and group commit, compared with raw writes and syncs.
 //!
-//! Run `cargo bench -p cairn-journal --bench append`. It measures the disk that holds the target directory.
+//! Run `cargo measure -p cairn-journal --bench append`. It measures the disk that holds the target directory.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -11,12 +11,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
+use cairn_dev_deps::criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use cairn_journal::files::real::RealFs;
 use cairn_journal::{
     Append, BodyReader, Damage, DeleteCandidates, File, FileSystem, Journal, JournalHandle, Options, OwnerKind,
     RecordHeader, RecordInfo, RecordName, RecoveryHandler, WriterMode,
 };
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

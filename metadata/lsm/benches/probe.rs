@@ -1,6 +1,6 @@
 //! Benchmarks lookups and scans over a million rows, and compares the sled and in-memory memtables.
 //!
-//! Run `cargo bench -p cairn-lsm --bench probe`. Each figure is a mean over many operations on deterministic data that
+//! Run `cargo measure -p cairn-lsm --bench probe`. Each figure is a mean over many operations on deterministic data that
 //! is slow to generate, so this is not a statistical benchmark. Reads and writes are measured in CPU time; flush,
 //! compaction and open in elapsed time.
 //!

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ClusterId, DriveId, NodeId};
+use cairn_dev_deps::criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use cairn_journal::files::real::RealFs;
 use cairn_oplog::{LogDrive, LogIdentity, LogRecord, OpLog, Options, VoterId, WriterMode};
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use tokio::runtime::Runtime;
 
 const ENTRY_BYTES: usize = 1024;

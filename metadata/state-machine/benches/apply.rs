@@ -8,6 +8,7 @@ use cairn_core::{
     BucketId, BucketName, ClusterId, DriveId, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, SessionId, StripeId,
     StripeShape, VersionId, WallTime, WriteId,
 };
+use cairn_dev_deps::criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use cairn_state_machine::operation::{CompletedPart, Conditions, NewContent, NewDrive, NewExtent, NewPlace};
 use cairn_state_machine::rows::manifest::ManifestId;
 use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
@@ -16,7 +17,6 @@ use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::rows::upload::UploadId;
 use cairn_state_machine::{Batch, MapRows, Operation, Outcome, Proposal, RequestId, STATE_MACHINE_VERSION, apply};
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
 const PUTS: u64 = 64;
 const OBJECTS: u64 = 20_000;

@@ -25,7 +25,7 @@ use crate::scan::scan_table;
 const STEPS_MAX: usize = 256;
 
 /// Pages per proposal. Applying a page of 128 large extents blocks all writers for a few milliseconds: with eight pages
-/// per entry, the p99 latency of 64 small writers was seven times the baseline (`cargo bench -p cairn-metadata --bench
+/// per entry, the p99 latency of 64 small writers was seven times the baseline (`cargo measure -p cairn-metadata --bench
 /// long`). Upload steps are always proposed alone.
 const PAGES_PER_PROPOSAL: usize = 1;
 

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use super::nodes::{endpoint, root_key};
 use super::round::{ACCOUNT_BYTES, ACCOUNTS, Round};
-use crate::sdk::{Client, Listed, PART_BYTES, etag};
+use crate::checked_client::{Client, Listed, PART_BYTES, etag};
 use crate::timeline::{Failure, Timeline};
 use crate::workload::BUCKET;
 

@@ -7,7 +7,7 @@
 use cairn_harness::History;
 use cairn_harness::history::{OpResult, OperationId, Request};
 
-use crate::sdk::Listed;
+use crate::checked_client::Listed;
 use crate::timeline::Failure;
 
 const REGISTERS: usize = 6;

@@ -1,0 +1,54 @@
+//! Rules that keep the build short (ADR 0110).
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use crate::root;
+
+/// The packages that Cargo builds with these arguments, as `NAME VERSION FEATURES`.
+fn packages(arguments: &[&str]) -> BTreeSet<String> {
+    let mut command = Command::new(env!("CARGO"));
+    command.args(["tree", "--locked", "--color=never", "--prefix=none", "--format={p} {f}"]);
+    let output = command.args(arguments).current_dir(root()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout).unwrap();
+    text.lines().filter(|line| !line.is_empty()).map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+fn name(package: &str) -> &str {
+    package.split(' ').next().unwrap()
+}
+
+#[test]
+fn all_commands_select_the_same_features() {
+    let verify = packages(&[]);
+    let compare = |arguments: &[&str], advice: &str| {
+        let mut wrong = Vec::new();
+        for package in packages(arguments).difference(&verify) {
+            let expected: Vec<_> = verify.iter().filter(|other| name(other) == name(package)).collect();
+            wrong.push(format!("{package}, but `cargo verify` has {expected:?}"));
+        }
+        assert!(wrong.is_empty(), "{advice}: {arguments:?} selects {wrong:#?}");
+    };
+    let aliases = include_str!("../../.cargo/config.toml");
+    let dev = aliases.lines().find(|line| line.starts_with("dev = ")).unwrap();
+    let features = dev.split(' ').skip_while(|word| *word != "--features").nth(1).unwrap();
+    compare(&["--edges=no-dev", "--features", features], "only tests enable a feature; add it to the alias `dev`");
+    for member in packages(&["--depth=0"]) {
+        compare(&["--package", name(&member)], "add the missing features to the dev-dependency cairn-dev-deps");
+    }
+}
+
+#[test]
+fn default_tests_need_neither_the_aws_sdk_nor_criterion() {
+    for package in packages(&[]) {
+        assert!(!["aws-sdk-s3", "criterion"].contains(&name(&package)), "{package}");
+    }
+}
+
+#[test]
+fn released_program_has_no_test_features() {
+    for package in packages(&["--edges=no-dev"]) {
+        assert!(!package.contains("test-util"), "{package}");
+    }
+}
