@@ -245,7 +245,7 @@ impl BucketCursor {
         let request = VersionRequest { bucket, prefix: policy.prefix(), delimiter: None, start_after, limit: PAGE };
         let page = query::list_versions(rows, &request)?;
         if let Some(VersionEntry::Version { key, row, latest: false }) = page.entries.first() {
-            self.recount(rows, key, row.version)?;
+            self.recount(rows, policy.rules, key, row.version)?;
         }
         let mut operations = Vec::new();
         for entry in page.entries {
@@ -274,8 +274,18 @@ impl BucketCursor {
 
     /// Corrects what the cursor remembers when a page begins within a key, at `next`. Clients may have deleted its newer versions
     /// while other accounts had their turns.
-    fn recount(&mut self, rows: &impl RowSource, key: &ObjectKey, next: VersionId) -> Result<(), RowError> {
-        let request = VersionRequest {
+    fn recount(
+        &mut self,
+        rows: &impl RowSource,
+        rules: &[LifecycleRule],
+        key: &ObjectKey,
+        next: VersionId,
+    ) -> Result<(), RowError> {
+        // The remembered count is an upper bound, so a rule that keeps a page more than that deletes nothing from this page.
+        let reachable = self.previous.as_ref().map_or(0, |previous| previous.older).saturating_add(PAGE as u32);
+        let kept = rules.iter().filter_map(|rule| rule.noncurrent.as_ref()?.newer_versions);
+        let kept_max = kept.filter(|kept| *kept <= reachable).max().unwrap_or(0);
+        let mut request = VersionRequest {
             bucket: self.bucket,
             prefix: key.as_str(),
             delimiter: None,
@@ -283,13 +293,21 @@ impl BucketCursor {
             limit: PAGE,
         };
         let mut remaining = 0u32;
-        for entry in query::list_versions(rows, &request)?.entries {
-            let VersionEntry::Version { key: listed, row, .. } = entry else { continue };
-            remaining += u32::from(listed == *key && row.version > next && Some(row.version) <= self.current);
-        }
-        // A page is more than the 100 versions that S3 lets a rule keep. Larger rules rely on the remembered count.
-        if remaining as usize == PAGE {
-            return Ok(());
+        'count: loop {
+            let page = query::list_versions(rows, &request)?;
+            for entry in page.entries {
+                let VersionEntry::Version { key: listed, row, .. } = entry else { continue };
+                if listed != *key || row.version <= next {
+                    break 'count;
+                }
+                remaining += u32::from(Some(row.version) <= self.current);
+            }
+            // Each rule decides the same with the remembered count as with the exact one.
+            if remaining > kept_max {
+                return Ok(());
+            }
+            let Some(start) = page.next else { break };
+            request.start_after = Some(start);
         }
         // If none of the visited versions remains, `next` may have been current since.
         self.previous = self
@@ -417,17 +435,37 @@ mod tests {
         MapRows(indexes.iter().map(encode).collect())
     }
 
-    #[test]
-    fn versions_deleted_between_pages_do_not_count_as_kept() {
-        let rules = [LifecycleRule {
+    fn rule_that_keeps(newer_versions: u32) -> LifecycleRule {
+        LifecycleRule {
             id: String::new(),
             enabled: true,
             filter: LifecycleFilter::default(),
             expiration: None,
-            noncurrent: Some(NoncurrentExpiration { days: Some(1), newer_versions: Some(2) }),
+            noncurrent: Some(NoncurrentExpiration { days: Some(1), newer_versions: Some(newer_versions) }),
             abort_uploads_days: None,
             transitions: None,
-        }];
+        }
+    }
+
+    #[test]
+    fn rule_that_keeps_more_than_a_page_uses_the_present_count() {
+        let rules = [rule_that_keeps(2 * PAGE as u32)];
+        let policy =
+            ExpiryPolicy { rules: &rules, day: Day::default(), now: WallTime(1 << 40), clock: &ClockRow::default() };
+        let newest = 2 * PAGE as u64 + 11;
+        for (deleted, expired) in [(0, 10), (4, 6), (100, 0)] {
+            let mut cursor = BucketCursor::new(BUCKET);
+            let mut page = |newest: u64| {
+                let rows = versions(&(1..=newest).collect::<Vec<_>>());
+                cursor.versions_page(&rows, policy, Versioning::Enabled).unwrap().len()
+            };
+            assert_eq!([page(newest), page(newest), page(newest - deleted)], [0, 0, expired], "{deleted}");
+        }
+    }
+
+    #[test]
+    fn versions_deleted_between_pages_do_not_count_as_kept() {
+        let rules = [rule_that_keeps(2)];
         let policy =
             ExpiryPolicy { rules: &rules, day: Day::default(), now: WallTime(1 << 40), clock: &ClockRow::default() };
         let newest = PAGE as u64 + 3;
