@@ -95,7 +95,7 @@ pub enum ApplyError {
 ///
 /// [`RowError::Busy`] fails the entry, but only after the remaining operations have run. `rows` thus sees as many of the
 /// entry's reads as can be known, and can prepare all of them for the next attempt.
-pub fn apply<S: RowSource + ?Sized>(rows: &S, index: LogIndex, batch: &Batch) -> Result<Applied, ApplyError> {
+pub fn apply(rows: &dyn RowSource, index: LogIndex, batch: &Batch) -> Result<Applied, ApplyError> {
     if batch.machine_version == 0 || batch.machine_version > STATE_MACHINE_VERSION {
         return Err(ApplyError::UnsupportedVersion { index, found: batch.machine_version });
     }
@@ -123,8 +123,8 @@ pub fn apply<S: RowSource + ?Sized>(rows: &S, index: LogIndex, batch: &Batch) ->
 }
 
 /// Applies one operation atomically, rolling it back if it is rejected.
-fn apply_operation<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn apply_operation(
+    rows: &mut Transaction<'_>,
     context: &mut Context<'_>,
     operation: &Operation,
 ) -> Result<Outcome, RowError> {
@@ -151,11 +151,7 @@ fn apply_operation<S: RowSource + ?Sized>(
     }
 }
 
-fn dispatch<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &mut Context<'_>,
-    operation: &Operation,
-) -> Result<Outcome, Stop> {
+fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &Operation) -> Result<Outcome, Stop> {
     if let Operation::Bootstrap { .. } = operation {
         return cluster::bootstrap(rows, context, operation);
     }

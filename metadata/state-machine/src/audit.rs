@@ -205,7 +205,7 @@ impl Default for Audit {
 
 impl Audit {
     /// Reads up to `rows_max` more rows. Returns `true` when the audit is complete.
-    pub fn step(&mut self, rows: &(impl RowSource + ?Sized), rows_max: usize) -> Result<bool, RowError> {
+    pub fn step(&mut self, rows: &dyn RowSource, rows_max: usize) -> Result<bool, RowError> {
         assert!(rows_max > 0, "a step must read at least one row");
         if matches!(self.pass, Pass::Done) {
             return Ok(true);
@@ -261,7 +261,7 @@ impl Audit {
         }
     }
 
-    fn row(&mut self, rows: &(impl RowSource + ?Sized), key: &[u8], value: &[u8]) -> Result<(), RowError> {
+    fn row(&mut self, rows: &dyn RowSource, key: &[u8], value: &[u8]) -> Result<(), RowError> {
         let is = |table: Table| key.first() == Some(&(table as u8));
         if is(Table::Object) {
             let row = ObjectRow::decode(key, value)?;
@@ -451,7 +451,7 @@ impl Audit {
 
     fn version(
         &mut self,
-        rows: &(impl RowSource + ?Sized),
+        rows: &dyn RowSource,
         bucket: BucketId,
         row: &ObjectRow,
         newest: bool,
@@ -467,12 +467,7 @@ impl Audit {
         self.version_content(rows, bucket, row)
     }
 
-    fn version_content(
-        &mut self,
-        rows: &(impl RowSource + ?Sized),
-        bucket: BucketId,
-        row: &ObjectRow,
-    ) -> Result<(), RowError> {
+    fn version_content(&mut self, rows: &dyn RowSource, bucket: BucketId, row: &ObjectRow) -> Result<(), RowError> {
         let Some((attributes, content)) = row.object() else { return Ok(()) };
         self.content(content);
         self.check_size(rows, content, attributes.size, || format!("version {} in bucket {bucket}", row.version))
@@ -504,7 +499,7 @@ impl Audit {
     /// Checks that the recorded size equals the size of the content.
     fn check_size(
         &mut self,
-        rows: &(impl RowSource + ?Sized),
+        rows: &dyn RowSource,
         content: &Content,
         size: u64,
         subject: impl FnOnce() -> String,

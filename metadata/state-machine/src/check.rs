@@ -86,7 +86,7 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "consumers_hold_their_changes", invariant: 26, run: consumers::consumers_hold_their_changes },
 ];
 
-pub fn check(rows: &(impl RowSource + ?Sized)) -> Result<Vec<Violation>, RowError> {
+pub fn check(rows: &dyn RowSource) -> Result<Vec<Violation>, RowError> {
     let loaded = Loaded::read(rows)?;
     let mut violations = Vec::new();
     for checker in CHECKERS {

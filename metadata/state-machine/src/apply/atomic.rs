@@ -13,15 +13,15 @@ use crate::rows::bucket::{BucketRow, Usage};
 use crate::rows::commit_token::{CommitToken, CommitTokenKey, CommitTokenRow};
 use crate::rows::identity::EntityId;
 use crate::rows::limit::LimitScope;
-use crate::source::{RowError, RowSource};
+use crate::source::RowError;
 
 /// An upper bound for removing one token: its row, and the ledgers of its payers.
 const TOKEN_ROWS_MAX: usize = 3;
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
 /// Applies the group at the context's position, and appends the outcomes of the `Atomic` operation and of its members.
-pub(crate) fn apply<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn apply(
+    rows: &mut Transaction<'_>,
     context: &mut Context<'_>,
     atomic: &Atomic,
     outcomes: &mut Vec<Outcome>,
@@ -87,8 +87,8 @@ fn validate(atomic: &Atomic, members: &[Operation]) -> Result<(), Stop> {
 }
 
 /// On failure, the context's position is that of the operation that failed.
-fn run<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn run(
+    rows: &mut Transaction<'_>,
     context: &mut Context<'_>,
     &Atomic { bucket, token, .. }: &Atomic,
     members: &[Operation],
@@ -148,8 +148,8 @@ fn run<S: RowSource + ?Sized>(
 }
 
 /// Removes those of the tokens that have expired, as far as the budget allows.
-pub(crate) fn expire_tokens<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn expire_tokens(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     keys: &[CommitTokenKey],
 ) -> Result<Outcome, Stop> {

@@ -13,10 +13,9 @@ use crate::rows::backup::{
 };
 use crate::rows::profile::ProfileId;
 use crate::rows::session::{Lease, LeaseRow};
-use crate::source::RowSource;
 
-pub(crate) fn change<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn change(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     change: &BackupChange,
 ) -> Result<Outcome, Stop> {
@@ -38,8 +37,8 @@ pub(crate) fn change<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-fn configure<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn configure(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     target: BackupTarget,
     enabled: bool,
@@ -56,8 +55,8 @@ fn configure<S: RowSource + ?Sized>(
     rows.put(&target, BackupRow { configured: context.index, enabled, destination, progress, owner: before.owner })
 }
 
-fn report<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn report(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     target: BackupTarget,
     configured: LogIndex,
@@ -71,8 +70,8 @@ fn report<S: RowSource + ?Sized>(
     rows.put(&target, BackupRow { progress: BackupProgress { hold, ..progress.clone() }, ..before })
 }
 
-fn claim<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn claim(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     configured: LogIndex,
     token: u64,
@@ -90,8 +89,8 @@ fn claim<S: RowSource + ?Sized>(
     rows.put(&BackupTarget::External, row)
 }
 
-fn take_over<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn take_over(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     configured: LogIndex,
     timeline: LogIndex,
@@ -107,8 +106,8 @@ fn take_over<S: RowSource + ?Sized>(
 }
 
 /// Rejects any proposer but the repair leader, and one that does not know the current settings.
-fn row_for_leader<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn row_for_leader(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     target: BackupTarget,
     configured: LogIndex,
@@ -121,18 +120,14 @@ fn row_for_leader<S: RowSource + ?Sized>(
     Ok(row)
 }
 
-fn remove_file<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    name: &String,
-) -> Result<(), Stop> {
+fn remove_file(rows: &mut Transaction<'_>, context: &Context<'_>, name: &String) -> Result<(), Stop> {
     check_length(name.len())?;
     let Some(file) = rows.get::<BackupFileRow>(name)? else { return Ok(()) };
     rows.remove::<BackupFileRow>(name)?;
     extent::release(rows, context, &file.range())
 }
 
-fn row<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, target: BackupTarget) -> Result<BackupRow, Stop> {
+fn row(rows: &mut Transaction<'_>, target: BackupTarget) -> Result<BackupRow, Stop> {
     Ok(rows.get::<BackupRow>(&target)?.map_or_else(|| BackupRow::initial(target), |row| (*row).clone()))
 }
 

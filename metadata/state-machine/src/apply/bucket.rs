@@ -24,10 +24,9 @@ use crate::rows::job::JobRow;
 use crate::rows::lock::BucketLock;
 use crate::rows::migration::{MigrationReportRow, MigrationRow};
 use crate::rows::upload::BucketUploadsRow;
-use crate::source::RowSource;
 
-pub(crate) fn create<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn create(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     name: &BucketName,
     owner: &str,
@@ -60,8 +59,8 @@ pub(crate) fn create<S: RowSource + ?Sized>(
 }
 
 /// Creates the empty bucket of a fork. It has no Object Lock, and grants nothing.
-pub(crate) fn create_fork<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn create_fork(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     source: BucketId,
     name: &BucketName,
@@ -80,8 +79,8 @@ pub(crate) fn create_fork<S: RowSource + ?Sized>(
     )
 }
 
-fn add<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn add(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     row: BucketRow,
     configs: Vec<BucketConfig>,
@@ -94,12 +93,7 @@ fn add<S: RowSource + ?Sized>(
     Ok(id)
 }
 
-fn insert<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    id: BucketId,
-    row: BucketRow,
-    configs: Vec<BucketConfig>,
-) -> Result<(), Stop> {
+fn insert(rows: &mut Transaction<'_>, id: BucketId, row: BucketRow, configs: Vec<BucketConfig>) -> Result<(), Stop> {
     if let Some(existing) = rows.get::<BucketNameRow>(&row.name)? {
         let owner = rows.require::<BucketRow>(&existing.id)?.owner.clone();
         return Err(Rejection::BucketExists { owner }.into());
@@ -111,10 +105,7 @@ fn insert<S: RowSource + ?Sized>(
 }
 
 /// The configurations that a fork or an undeleted bucket gets. None of them grants access or deletes data.
-fn inherited_configs<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    id: BucketId,
-) -> Result<Vec<BucketConfig>, Stop> {
+fn inherited_configs(rows: &mut Transaction<'_>, id: BucketId) -> Result<Vec<BucketConfig>, Stop> {
     let mut configs = Vec::new();
     for kind in [ConfigKind::PublicAccess, ConfigKind::Ownership, ConfigKind::Profile, ConfigKind::Encryption] {
         configs.extend(rows.get::<BucketConfigRow>(&(id, kind))?.map(|row| row.config.clone()));
@@ -123,16 +114,13 @@ fn inherited_configs<S: RowSource + ?Sized>(
 }
 
 /// The row of a bucket that exists and is no incomplete fork.
-pub(crate) fn usable<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    id: BucketId,
-) -> Result<Rc<BucketRow>, Stop> {
+pub(crate) fn usable(rows: &mut Transaction<'_>, id: BucketId) -> Result<Rc<BucketRow>, Stop> {
     let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
     if row.filling.is_some() { Err(Rejection::BucketFilling.into()) } else { Ok(row) }
 }
 
-pub(crate) fn undelete<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn undelete(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: BucketId,
     name: &BucketName,
@@ -148,7 +136,7 @@ pub(crate) fn undelete<S: RowSource + ?Sized>(
 }
 
 /// Removes a deleted bucket whose history is gone.
-pub(crate) fn forget<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: BucketId) -> Result<(), Stop> {
+pub(crate) fn forget(rows: &mut Transaction<'_>, id: BucketId) -> Result<(), Stop> {
     let deleted = rows.require::<DeletedBucketRow>(&id)?;
     quota::remove_bucket(rows, &deleted.row.owner)?;
     rows.remove::<DeletedBucketRow>(&id)
@@ -156,11 +144,7 @@ pub(crate) fn forget<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: B
 
 /// Deletes an empty bucket. Emptiness is read from the ledger (invariant 11), because a scan would visit the tombstones
 /// of every deleted object.
-pub(crate) fn delete<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    id: BucketId,
-) -> Result<Outcome, Stop> {
+pub(crate) fn delete(rows: &mut Transaction<'_>, context: &Context<'_>, id: BucketId) -> Result<Outcome, Stop> {
     let row = usable(rows, id)?;
     history::job::check_idle(rows, id)?;
     if rows.require::<BucketLedgerRow>(&id)?.versions > 0 {
@@ -187,8 +171,8 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn set_versioning<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn set_versioning(
+    rows: &mut Transaction<'_>,
     id: BucketId,
     versioning: Versioning,
 ) -> Result<Outcome, Stop> {
@@ -204,11 +188,7 @@ pub(crate) fn set_versioning<S: RowSource + ?Sized>(
 }
 
 /// Enables Object Lock. Versioning must be enabled, or an overwrite could replace a locked version.
-pub(crate) fn lock<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    id: BucketId,
-    lock: BucketLock,
-) -> Result<Outcome, Stop> {
+pub(crate) fn lock(rows: &mut Transaction<'_>, id: BucketId, lock: BucketLock) -> Result<Outcome, Stop> {
     validate_lock(Some(lock))?;
     let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
     if row.versioning != Versioning::Enabled {

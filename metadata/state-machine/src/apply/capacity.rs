@@ -9,14 +9,9 @@ use crate::operation::{BackupChange, IdentityChange, Operation, TargetChange};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::topology::NodeRow;
-use crate::source::RowSource;
 
 /// Records a node's own report.
-pub(crate) fn report<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    node: NodeId,
-    full: bool,
-) -> Result<Outcome, Stop> {
+pub(crate) fn report(rows: &mut Transaction<'_>, node: NodeId, full: bool) -> Result<Outcome, Stop> {
     if rows.get::<NodeRow>(&node)?.is_none() {
         return Err(unknown("node"));
     }
@@ -24,11 +19,7 @@ pub(crate) fn report<S: RowSource + ?Sized>(
 }
 
 /// Adds a node to the full nodes, or removes it.
-pub(crate) fn set_full<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    node: NodeId,
-    full: bool,
-) -> Result<(), Stop> {
+pub(crate) fn set_full(rows: &mut Transaction<'_>, node: NodeId, full: bool) -> Result<(), Stop> {
     let cluster = rows.require::<ClusterRow>(&())?;
     let mut nodes = cluster.full_nodes().to_vec();
     match (nodes.binary_search(&node), full) {
@@ -68,7 +59,7 @@ pub(crate) fn admit(operation: &Operation) -> Result<(), Stop> {
 }
 
 /// Rejects a new row while a node is full, for operations that do not always add one.
-pub(crate) fn admit_row<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
+pub(crate) fn admit_row(rows: &mut Transaction<'_>) -> Result<(), Stop> {
     match rows.require::<ClusterRow>(&())?.full_nodes() {
         [] => Ok(()),
         _ => Err(Rejection::InsufficientCapacity.into()),

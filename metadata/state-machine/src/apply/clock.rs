@@ -7,13 +7,8 @@ use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::batch::RELEASE_0_2_VERSION;
 use crate::outcome::Outcome;
 use crate::rows::clock::{ClockRow, SHIFTS_MAX, TimeChange};
-use crate::source::RowSource;
 
-pub(crate) fn correct<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    change: &TimeChange,
-) -> Result<Outcome, Stop> {
+pub(crate) fn correct(rows: &mut Transaction<'_>, context: &Context<'_>, change: &TimeChange) -> Result<Outcome, Stop> {
     if change.shifts.len() > SHIFTS_MAX {
         return Err(malformed("too many corrections of the time"));
     }
@@ -23,10 +18,7 @@ pub(crate) fn correct<S: RowSource + ?Sized>(
 }
 
 /// Entries of earlier versions must not read the row, because even an absent one counts against the operation's budget.
-pub(crate) fn read<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-) -> Result<Rc<ClockRow>, Stop> {
+pub(crate) fn read(rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<Rc<ClockRow>, Stop> {
     let row = if context.machine_version < RELEASE_0_2_VERSION { None } else { rows.get(&())? };
     Ok(row.unwrap_or_default())
 }

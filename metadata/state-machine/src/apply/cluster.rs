@@ -8,10 +8,9 @@ use crate::outcome::{Outcome, Rejection};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::profile::{ProfileId, ProfileRow};
 use crate::rows::topology::NodeRow;
-use crate::source::RowSource;
 
-pub(crate) fn bootstrap<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn bootstrap(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     operation: &Operation,
 ) -> Result<Outcome, Stop> {
@@ -50,11 +49,7 @@ pub(crate) fn bootstrap<S: RowSource + ?Sized>(
 
 /// Sets the version of all later entries. The proposer has checked that every member supports it. A member that does
 /// not stops at this entry, which already has the new version.
-pub(crate) fn upgrade<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    to: u8,
-) -> Result<Outcome, Stop> {
+pub(crate) fn upgrade(rows: &mut Transaction<'_>, context: &Context<'_>, to: u8) -> Result<Outcome, Stop> {
     if to > context.machine_version {
         return Err(malformed("the target version is newer than the entry's version"));
     }

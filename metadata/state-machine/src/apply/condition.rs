@@ -6,11 +6,10 @@ use crate::apply::transaction::{Stop, Transaction};
 use crate::operation::{Conditions, EtagCondition};
 use crate::outcome::Rejection;
 use crate::rows::object::{Etag, ObjectRow};
-use crate::source::RowSource;
 
 /// Checks `conditions` against the selected version. A delete marker counts as absent.
-pub(crate) fn check_conditions<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn check_conditions(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     conditions: &Conditions,
     row: Option<&ObjectRow>,

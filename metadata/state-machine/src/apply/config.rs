@@ -15,10 +15,9 @@ use crate::rows::notification::NOTIFICATION_RULES_MAX;
 use crate::rows::replica_marker::{MARKERS_MAX, MarkerToken, StoredMarker};
 use crate::rows::replication::REPLICATION_RULES_MAX;
 use crate::rows::website::ROUTING_RULES_MAX;
-use crate::source::RowSource;
 
-pub(crate) fn put<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn put(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     config: &BucketConfig,
@@ -60,8 +59,8 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn put_replica_marker<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn put_replica_marker(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     marker: StoredMarker,
@@ -80,8 +79,8 @@ pub(crate) fn put_replica_marker<S: RowSource + ?Sized>(
     put(rows, context, bucket, &BucketConfig::ReplicaMarkers(markers))
 }
 
-pub(crate) fn remove<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn remove(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     kind: ConfigKind,
@@ -96,8 +95,8 @@ pub(crate) fn remove<S: RowSource + ?Sized>(
 }
 
 /// Invalidates earlier authorization decisions if the configuration is one that they read.
-fn record_change<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn record_change(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (bucket, kind): (BucketId, ConfigKind),
 ) -> Result<(), Stop> {
@@ -109,11 +108,7 @@ fn record_change<S: RowSource + ?Sized>(
 }
 
 /// Removes all configurations of a bucket that is being deleted.
-pub(crate) fn remove_all<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    bucket: BucketId,
-) -> Result<(), Stop> {
+pub(crate) fn remove_all(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
     for &kind in ConfigKind::ALL {
         remove(rows, context, bucket, kind)?;
     }

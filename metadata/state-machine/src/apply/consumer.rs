@@ -28,14 +28,10 @@ use crate::rows::history::{HistoryRow, bucket_prefix};
 use crate::rows::replica_marker::{ReplicaMarker, WITNESSES_MAX};
 use crate::rows::session::Lease;
 use crate::rows::target::validate_target_name;
-use crate::source::RowSource;
 
 type Id = (BucketId, String);
 
-fn of_bucket<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    bucket: BucketId,
-) -> Result<Vec<(Id, Rc<ConsumerRow>)>, Stop> {
+fn of_bucket(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<Vec<(Id, Rc<ConsumerRow>)>, Stop> {
     let consumers = rows.all::<ConsumerRow>(&bucket_prefix(Table::Consumer, bucket))?;
     consumers.into_iter().map(|(key, row)| Ok((ConsumerRow::parse_key(&key)?, row))).collect()
 }
@@ -59,8 +55,8 @@ fn rules_by_target(config: Option<&BucketConfig>) -> BTreeMap<String, Rules> {
 }
 
 /// Adds, changes and removes consumers for a configuration of this kind. Those that stay keep their cursors.
-pub(crate) fn configure<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn configure(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (bucket, kind): (BucketId, ConfigKind),
     config: Option<&BucketConfig>,
@@ -125,11 +121,7 @@ pub(crate) fn configure<S: RowSource + ?Sized>(
 
 /// Closes the notification consumers that have events left when their bucket is deleted. The others go with their
 /// configuration: replication must not compare a bucket that does not exist.
-pub(crate) fn close<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    bucket: BucketId,
-) -> Result<(), Stop> {
+pub(crate) fn close(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
     for (id, row) in of_bucket(rows, bucket)? {
         let (prefix, from) = (bucket_prefix(Table::Change, bucket), ChangeRow::key_after(bucket, row.cursor));
         let is_behind = row.cursor < rows.require::<HistoryRow>(&bucket)?.feed_start()
@@ -141,22 +133,18 @@ pub(crate) fn close<S: RowSource + ?Sized>(
     Ok(())
 }
 
-fn remove<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &Id) -> Result<(), Stop> {
+fn remove(rows: &mut Transaction<'_>, id: &Id) -> Result<(), Stop> {
     remove_failures(rows, id)?;
     target::release(rows, &id.1)?;
     rows.remove::<ConsumerRow>(id)
 }
 
-fn remove_failures<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, (bucket, target): &Id) -> Result<(), Stop> {
+fn remove_failures(rows: &mut Transaction<'_>, (bucket, target): &Id) -> Result<(), Stop> {
     let keys = rows.keys::<FailureRow>(&FailureRow::prefix(*bucket, target), FAILURES_MAX as usize)?;
     keys.iter().try_for_each(|key| rows.remove_at::<FailureRow>(key))
 }
 
-fn publish_cursor<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    bucket: BucketId,
-) -> Result<(), Stop> {
+fn publish_cursor(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
     let lowest = of_bucket(rows, bucket)?.iter().map(|(_, row)| row.cursor).min();
     if rows.get::<HistoryRow>(&bucket)?.and_then(|history| history.consumed) != lowest {
         history::update(rows, context, bucket, |history| history.consumed = lowest)?;
@@ -164,8 +152,8 @@ fn publish_cursor<S: RowSource + ?Sized>(
     Ok(())
 }
 
-pub(crate) fn change<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn change(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: &Id,
     change: &ConsumerChange,
@@ -223,8 +211,8 @@ pub(crate) fn change<S: RowSource + ?Sized>(
     publish_cursor(rows, context, id.0).map(|()| Outcome::Done)
 }
 
-fn advance<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn advance(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (id, row): (&Id, &mut ConsumerRow),
     progress: &Progress,
@@ -267,8 +255,8 @@ fn truncate(reason: &str) -> String {
     reason[..end.unwrap_or(0)].into()
 }
 
-fn record_failures<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn record_failures(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (id, row): (&Id, &mut ConsumerRow),
     Progress { succeeded, failed, .. }: &Progress,

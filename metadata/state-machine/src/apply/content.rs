@@ -14,7 +14,6 @@ use crate::rows::extent::INLINE_BYTES_MAX;
 use crate::rows::object::{Content, ExtentRange};
 use crate::rows::profile::ProfileId;
 use crate::rows::upload::UploadId;
-use crate::source::RowSource;
 
 /// The maximum inline bytes of one version or part. Releasing it is a single operation, which may have to rewrite all
 /// of those rows.
@@ -24,8 +23,8 @@ const INLINE_TOTAL_MAX: u64 = INLINE_BYTES_MAX as u64;
 ///
 /// A manifest must list the parts of `upload` if that is given, and extents otherwise. This prevents unbounded nesting
 /// of parts.
-pub(crate) fn acquire<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn acquire(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     profile: ProfileId,
     owner: Owner<'_>,
@@ -67,8 +66,8 @@ pub(crate) fn acquire<S: RowSource + ?Sized>(
 pub(crate) type Source<'k> = (BucketId, &'k ObjectKey, VersionId, Option<LogIndex>);
 
 /// The content and size of the source version of a copy.
-pub(crate) fn source<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn source(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (bucket, key, version, at): Source<'_>,
 ) -> Result<(Content, u64), Stop> {
@@ -92,7 +91,7 @@ pub(crate) fn checked_range(range: ByteRange, bytes: u64) -> Result<core::ops::R
     }
 }
 
-pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, content: &Content) -> Result<(), Stop> {
+pub(crate) fn share(rows: &mut Transaction<'_>, content: &Content) -> Result<(), Stop> {
     match content {
         Content::Ranges(ranges) => extent::share(rows, ranges),
         Content::Manifest(id) => manifest::share(rows, *id),
@@ -100,8 +99,8 @@ pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, conten
 }
 
 /// Releases as much of the content as the operation's budget allows, and returns the remainder, if any.
-pub(crate) fn release_some<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn release_some(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     content: &Content,
     spare_bytes: usize,
@@ -124,11 +123,7 @@ pub(crate) fn bytes_left(content: &Content, bytes: u64) -> u64 {
     }
 }
 
-pub(crate) fn release<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    content: &Content,
-) -> Result<(), Stop> {
+pub(crate) fn release(rows: &mut Transaction<'_>, context: &Context<'_>, content: &Content) -> Result<(), Stop> {
     match content {
         Content::Ranges(ranges) => ranges.iter().try_for_each(|range| extent::release(rows, context, range)),
         Content::Manifest(id) => manifest::release(rows, *id),

@@ -18,7 +18,6 @@ use crate::row::Row;
 use crate::rows::extent::{ExtentPlace, ExtentRow, INLINE_BYTES_MAX};
 use crate::rows::object::ExtentRange;
 use crate::rows::profile::ProfileId;
-use crate::source::RowSource;
 
 /// The most rows that releasing one range can touch: the extent, the stripe and its live counters, and for each
 /// position a garbage row, a ledger, a spent write and its session.
@@ -34,8 +33,8 @@ const SPARE_ROWS: usize = 8;
 
 /// Creates the extents of a write with one reference each, and returns their ranges and total size. Inline extents
 /// require an `owner`.
-pub(crate) fn add<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn add(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     extents: &[NewExtent],
     profile: ProfileId,
@@ -85,7 +84,7 @@ fn check_bounds(shape: StripeShape, offset: u64, length: u32) -> Result<(), Stop
 }
 
 /// Adds one reference per range.
-pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, ranges: &[ExtentRange]) -> Result<(), Stop> {
+pub(crate) fn share(rows: &mut Transaction<'_>, ranges: &[ExtentRange]) -> Result<(), Stop> {
     for range in ranges {
         let row = rows.require::<ExtentRow>(&range.extent)?;
         let references = row.references.plus(1)?;
@@ -95,10 +94,7 @@ pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, ranges
 }
 
 /// The total size of the inline extents in `ranges`. Each change of a reference count rewrites these bytes.
-pub(crate) fn inline_bytes<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    ranges: &[ExtentRange],
-) -> Result<u64, Stop> {
+pub(crate) fn inline_bytes(rows: &mut Transaction<'_>, ranges: &[ExtentRange]) -> Result<u64, Stop> {
     let mut bytes = 0u64;
     for range in ranges {
         let row = rows.require::<ExtentRow>(&range.extent)?;
@@ -110,24 +106,20 @@ pub(crate) fn inline_bytes<S: RowSource + ?Sized>(
 }
 
 /// Whether the operation's budget allows one more release, with `spare_bytes` left over.
-pub(crate) fn can_release<S: RowSource + ?Sized>(rows: &Transaction<'_, S>, spare_bytes: usize) -> bool {
+pub(crate) fn can_release(rows: &Transaction<'_>, spare_bytes: usize) -> bool {
     rows.has_budget(RELEASE_ROWS_MAX + SPARE_ROWS, RELEASE_BYTES_MAX + spare_bytes)
 }
 
 /// Whether the operation's budget allows releasing the content of any version, with the given rows and bytes left over.
-pub(crate) fn can_release_version<S: RowSource + ?Sized>(
-    rows: &Transaction<'_, S>,
-    spare_rows: usize,
-    spare_bytes: usize,
-) -> bool {
+pub(crate) fn can_release_version(rows: &Transaction<'_>, spare_rows: usize, spare_bytes: usize) -> bool {
     // The inline extents of a version together are no larger than one can be.
     let bytes = RELEASE_BYTES_MAX + (VERSION_RANGES_MAX - 1) * RELEASE_ROWS_MAX * 192;
     rows.has_budget(VERSION_RANGES_MAX * RELEASE_ROWS_MAX + spare_rows, bytes + spare_bytes)
 }
 
 /// Releases as many ranges as the operation's budget allows, and returns their number.
-pub(crate) fn release_some<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn release_some(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     ranges: &[ExtentRange],
     spare_bytes: usize,
@@ -141,11 +133,7 @@ pub(crate) fn release_some<S: RowSource + ?Sized>(
 }
 
 /// Drops one reference. The last one deletes the extent and removes it from its stripe.
-pub(crate) fn release<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    range: &ExtentRange,
-) -> Result<(), Stop> {
+pub(crate) fn release(rows: &mut Transaction<'_>, context: &Context<'_>, range: &ExtentRange) -> Result<(), Stop> {
     let row: Rc<ExtentRow> = rows.require::<ExtentRow>(&range.extent)?;
     let references = row.references.minus(1)?;
     if references > 0 {
@@ -159,8 +147,8 @@ pub(crate) fn release<S: RowSource + ?Sized>(
 }
 
 /// Commits a rewrite. The extent keeps its id, so the rows that reference it do not change.
-pub(crate) fn move_to<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn move_to(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     extent: ExtentId,
     from: Option<StripeId>,

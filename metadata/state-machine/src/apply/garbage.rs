@@ -35,8 +35,8 @@ use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeRow, VoterRow};
 use crate::source::{RowError, RowSource};
 
 /// Turns a referenced chunk into garbage and updates the drive's ledger.
-pub(crate) fn mark_garbage<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn mark_garbage(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     chunk: ChunkName,
     drive: DriveId,
@@ -53,12 +53,12 @@ pub(crate) fn mark_garbage<S: RowSource + ?Sized>(
 }
 
 /// Prevents a write whose chunks are garbage from being committed again by its session.
-pub(crate) fn mark_spent<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
+pub(crate) fn mark_spent(rows: &mut Transaction<'_>, write: WriteId) -> Result<(), Stop> {
     if can_commit(rows, write)? { rows.put(&write, SpentWriteRow {}) } else { Ok(()) }
 }
 
-pub(crate) fn condemn<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn condemn(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     chunk: ChunkName,
     drive: DriveId,
@@ -86,10 +86,7 @@ pub(crate) fn condemn<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn remove_collected<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    garbage: &[GarbageKey],
-) -> Result<Outcome, Stop> {
+pub(crate) fn remove_collected(rows: &mut Transaction<'_>, garbage: &[GarbageKey]) -> Result<Outcome, Stop> {
     let until = due_in_transaction(rows)?;
     for key in garbage {
         if key.index >= until {
@@ -131,7 +128,7 @@ pub fn due_until(rows: &(impl RowSource + ?Sized)) -> Result<LogIndex, RowError>
 }
 
 /// [`due_until`], including the changes of the current entry.
-fn due_in_transaction<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<LogIndex, Stop> {
+fn due_in_transaction(rows: &mut Transaction<'_>) -> Result<LogIndex, Stop> {
     if recovery::is_unfinished(rows)? {
         return Ok(LogIndex(0));
     }

@@ -8,11 +8,10 @@ use crate::outcome::Rejection;
 use crate::rows::access_key::AccessKeyRow;
 use crate::rows::bucket::BucketRow;
 use crate::rows::identity::EntityRow;
-use crate::source::RowSource;
 
 /// Checks the operation's guard, if it has one, records its writer in `context`, and returns the operation to apply.
-pub(crate) fn check<'o, S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn check<'o>(
+    rows: &mut Transaction<'_>,
     context: &mut Context<'_>,
     operation: &'o Operation,
 ) -> Result<&'o Operation, Stop> {
@@ -21,11 +20,7 @@ pub(crate) fn check<'o, S: RowSource + ?Sized>(
     if holds(rows, context, guard)? { Ok(inner) } else { Err(Rejection::AuthorizationChanged.into()) }
 }
 
-fn holds<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &mut Context<'_>,
-    guard: &Guard,
-) -> Result<bool, Stop> {
+fn holds(rows: &mut Transaction<'_>, context: &mut Context<'_>, guard: &Guard) -> Result<bool, Stop> {
     if let Some(access_key) = &guard.access_key {
         let Some(key) = rows.get::<AccessKeyRow>(access_key)?.filter(|key| key.changed <= guard.decided_at) else {
             return Ok(false);

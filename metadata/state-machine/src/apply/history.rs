@@ -29,10 +29,9 @@ use crate::rows::history::{
 };
 use crate::rows::limit::LimitRow;
 use crate::rows::object::{ObjectRow, OlderVersionRow};
-use crate::source::RowSource;
 
-pub(crate) fn change<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn change(
+    rows: &mut Transaction<'_>,
     context: &mut Context<'_>,
     bucket: BucketId,
     change: &HistoryChange,
@@ -87,8 +86,8 @@ fn needs_administrator(action: &str) -> Stop {
     Rejection::AdministratorRequired { action: action.into() }.into()
 }
 
-fn configure<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn configure(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     (from, to): (Option<HistorySettings>, Option<HistorySettings>),
@@ -133,13 +132,13 @@ fn check_not_weakened(from: &HistorySettings, to: Option<&HistorySettings>) -> R
     }
 }
 
-fn has_quota<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, row: &BucketRow) -> Result<bool, Stop> {
+fn has_quota(rows: &mut Transaction<'_>, row: &BucketRow) -> Result<bool, Stop> {
     let limits = row.charged_account().map(|account| rows.get::<LimitRow>(&account)).transpose()?.flatten();
     Ok(row.quota.is_some() || limits.is_some_and(|limits| limits.quota != Quota::default()))
 }
 
-fn set_feed<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn set_feed(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     retention: Option<u64>,
@@ -152,8 +151,8 @@ fn set_feed<S: RowSource + ?Sized>(
 }
 
 /// Changes the settings, the feed, the consumers or the listener. What is switched on starts at this operation.
-pub(crate) fn update<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn update(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     change: impl FnOnce(&mut HistoryRow),
@@ -172,7 +171,7 @@ pub(crate) fn update<S: RowSource + ?Sized>(
 }
 
 /// Writes the row, or removes it with the deleted bucket if nothing is left.
-fn store<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, bucket: BucketId, row: HistoryRow) -> Result<(), Stop> {
+fn store(rows: &mut Transaction<'_>, bucket: BucketId, row: HistoryRow) -> Result<(), Stop> {
     if !row.is_obsolete() {
         return rows.put(&bucket, row);
     }
@@ -182,8 +181,8 @@ fn store<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, bucket: BucketId,
     rows.remove::<HistoryRow>(&bucket)
 }
 
-pub(crate) fn set_default<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn set_default(
+    rows: &mut Transaction<'_>,
     default_history: Option<HistorySettings>,
 ) -> Result<Outcome, Stop> {
     default_history.as_ref().map(HistorySettings::validate).transpose().map_err(malformed)?;
@@ -192,17 +191,13 @@ pub(crate) fn set_default<S: RowSource + ?Sized>(
 }
 
 /// Gives a new bucket the cluster's default history, if there is one.
-pub(crate) fn start_default<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    bucket: BucketId,
-) -> Result<(), Stop> {
+pub(crate) fn start_default(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
     let Some(settings) = rows.require::<ClusterRow>(&())?.default_history else { return Ok(()) };
     rows.put(&bucket, HistoryRow { settings: Some(settings), ..HistoryRow::new(context.version(), context.time) })
 }
 
 /// Ends the feed of a bucket that is being deleted. Returns whether it has history, and must be kept as a deleted bucket.
-pub(crate) fn close<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, bucket: BucketId) -> Result<bool, Stop> {
+pub(crate) fn close(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<bool, Stop> {
     let Some(history) = rows.get::<HistoryRow>(&bucket)? else { return Ok(false) };
     let history = HistoryRow { feed: None, listened: None, deleted: history.settings.is_some(), ..(*history).clone() };
     let is_kept = history.deleted && !history.is_obsolete();
@@ -211,8 +206,8 @@ pub(crate) fn close<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, bucket
 }
 
 /// Rejects an index that is not readable. `None` stands for the index of this entry.
-pub(crate) fn readable_or_now<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn readable_or_now(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     index: Option<LogIndex>,
@@ -227,8 +222,8 @@ pub(crate) fn readable_or_now<S: RowSource + ?Sized>(
     }
 }
 
-fn has_snapshot<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn has_snapshot(
+    rows: &mut Transaction<'_>,
     (bucket, history): (BucketId, &HistoryRow),
     indexes: Range<LogIndex>,
 ) -> Result<bool, Stop> {
@@ -241,8 +236,8 @@ fn has_snapshot<S: RowSource + ?Sized>(
 }
 
 /// Adds a snapshot or a pin. `privileged` callers can exceed the limit and the quota, so that the owner cannot block them.
-fn add_snapshot<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn add_snapshot(
+    rows: &mut Transaction<'_>,
     (bucket, index, name): (BucketId, LogIndex, &str),
     row: SnapshotRow,
     privileged: bool,
@@ -269,10 +264,7 @@ fn add_snapshot<S: RowSource + ?Sized>(
     rows.put(&bucket, history)
 }
 
-fn remove_snapshot<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    (bucket, index, name): (BucketId, LogIndex, &str),
-) -> Result<(), Stop> {
+fn remove_snapshot(rows: &mut Transaction<'_>, (bucket, index, name): (BucketId, LogIndex, &str)) -> Result<(), Stop> {
     let mut history = (*rows.require::<HistoryRow>(&bucket)?).clone();
     if is_pin(name) {
         history.pins.decrease(1)?;
@@ -294,8 +286,8 @@ fn remove_snapshot<S: RowSource + ?Sized>(
 }
 
 /// The newest version of a key at a readable index.
-pub(crate) fn newest_at<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn newest_at(
+    rows: &mut Transaction<'_>,
     (bucket, index): (BucketId, LogIndex),
     key: &ObjectKey,
 ) -> Result<Option<ObjectRow>, Stop> {
@@ -307,8 +299,8 @@ pub(crate) fn newest_at<S: RowSource + ?Sized>(
 }
 
 /// A current or noncurrent version at a readable index.
-pub(crate) fn version_at<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn version_at(
+    rows: &mut Transaction<'_>,
     (bucket, index): (BucketId, LogIndex),
     key: &ObjectKey,
     version: VersionId,
@@ -324,19 +316,15 @@ pub(crate) fn version_at<S: RowSource + ?Sized>(
     }
 }
 
-fn past_at<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    key: &[u8],
-    index: LogIndex,
-) -> Result<Option<ObjectRow>, Stop> {
+fn past_at(rows: &mut Transaction<'_>, key: &[u8], index: LogIndex) -> Result<Option<ObjectRow>, Stop> {
     let prefix = past_prefix(key);
     let first = rows.first_from::<PastRow>(&prefix, &visible_from(&prefix, index), 1)?.pop();
     Ok(first.filter(|(_, past)| past.until.index > index).map(|(_, past)| past.row.clone()))
 }
 
 /// Rejects a row of a version that had an Object Lock and was removed (invariant 12).
-fn check_not_disposed<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn check_not_disposed(
+    rows: &mut Transaction<'_>,
     (bucket, key): (BucketId, &ObjectKey),
     row: &ObjectRow,
 ) -> Result<(), Stop> {

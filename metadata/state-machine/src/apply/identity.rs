@@ -23,15 +23,14 @@ use crate::rows::identity::{
 use crate::rows::limit::LimitRow;
 use crate::rows::login::{LoginId, REVOKED_LOGIN_RETENTION_MS, RevokedLoginRow};
 use crate::rows::owner::OwnerRow;
-use crate::source::RowSource;
 
 const ROOT: EntityId = EntityId::DEFAULT_ACCOUNT;
 
 /// How many rows of expired logins one revocation deletes.
 const LOGINS_COLLECTED_MAX: usize = 16;
 
-pub(crate) fn apply<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn apply(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     changes: &[IdentityChange],
 ) -> Result<Outcome, Stop> {
@@ -69,11 +68,7 @@ pub(crate) fn apply<S: RowSource + ?Sized>(
 }
 
 /// Also deletes more expired rows than it adds, so the table needs no other garbage collection.
-fn revoke_login<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    id: LoginId,
-) -> Result<(), Stop> {
+fn revoke_login(rows: &mut Transaction<'_>, context: &Context<'_>, id: LoginId) -> Result<(), Stop> {
     let is_obsolete = |id: LoginId| id.expires.0.saturating_add(REVOKED_LOGIN_RETENTION_MS) < context.expiry_time().0;
     if is_obsolete(id) || rows.get::<RevokedLoginRow>(&id)?.is_some() {
         return Err(Rejection::Conflict.into());
@@ -86,14 +81,11 @@ fn revoke_login<S: RowSource + ?Sized>(
     rows.put(&id, RevokedLoginRow)
 }
 
-pub(crate) fn create_default_account<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-) -> Result<(), Stop> {
+pub(crate) fn create_default_account(rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
     insert(rows, context, ROOT, &Entity::new(ROOT, "default", Detail::Account), context.time)
 }
 
-fn existing<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: EntityId) -> Result<Rc<EntityRow>, Stop> {
+fn existing(rows: &mut Transaction<'_>, id: EntityId) -> Result<Rc<EntityRow>, Stop> {
     rows.get::<EntityRow>(&id)?.ok_or_else(|| unknown("user, group, role, policy or account"))
 }
 
@@ -127,8 +119,8 @@ fn validate(entity: &Entity) -> Result<(), Stop> {
     }
 }
 
-fn create<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn create(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: EntityId,
     entity: &Entity,
@@ -144,8 +136,8 @@ fn create<S: RowSource + ?Sized>(
     count(rows, entity, 1)
 }
 
-fn insert<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn insert(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: EntityId,
     entity: &Entity,
@@ -157,7 +149,7 @@ fn insert<S: RowSource + ?Sized>(
     rows.put(&id, EntityRow { entity, created, changed, sessions_revoked: None, counts, bytes: 0 })
 }
 
-fn count<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, entity: &Entity, delta: i64) -> Result<(), Stop> {
+fn count(rows: &mut Transaction<'_>, entity: &Entity, delta: i64) -> Result<(), Stop> {
     let id = entity.name_key().account;
     let account = rows.get::<EntityRow>(&id)?.ok_or_else(|| unknown("account"))?;
     let mut counts = account.counts.ok_or_else(|| unknown("account"))?;
@@ -171,7 +163,7 @@ fn count<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, entity: &Entity, 
 }
 
 /// Adds the size of an entity to its account, or subtracts it.
-fn charge<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, entity: &Entity, sign: i64) -> Result<(), Stop> {
+fn charge(rows: &mut Transaction<'_>, entity: &Entity, sign: i64) -> Result<(), Stop> {
     let Some(id) = entity.charged_account() else { return Ok(()) };
     let account = rows.get::<EntityRow>(&id)?.ok_or_else(|| unknown("account"))?;
     let bytes = account.bytes.checked_add_signed(sign.saturating_mul(entity.encoded_len() as i64));
@@ -184,12 +176,7 @@ fn charge<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, entity: &Entity,
 
 /// Adds the name and the links of an entity. The references that it had `before` are known to be valid, and are not read
 /// again, so that an entity with many large policies stays within the operation's budget.
-fn index<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    id: EntityId,
-    entity: &Entity,
-    before: Option<&Entity>,
-) -> Result<(), Stop> {
+fn index(rows: &mut Transaction<'_>, id: EntityId, entity: &Entity, before: Option<&Entity>) -> Result<(), Stop> {
     validate(entity)?;
     charge(rows, entity, 1)?;
     if rows.get::<EntityNameRow>(&entity.name_key())?.is_some() {
@@ -209,7 +196,7 @@ fn index<S: RowSource + ?Sized>(
     Ok(())
 }
 
-fn unindex<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: EntityId, entity: &Entity) -> Result<(), Stop> {
+fn unindex(rows: &mut Transaction<'_>, id: EntityId, entity: &Entity) -> Result<(), Stop> {
     for (target, _) in entity.references() {
         rows.remove::<LinkRow>(&Link { account: entity.account, target, source: LinkSource::Entity(id) })?;
     }
@@ -217,12 +204,7 @@ fn unindex<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: EntityId, e
     rows.remove::<EntityNameRow>(&entity.name_key())
 }
 
-fn update<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    id: EntityId,
-    entity: &Entity,
-) -> Result<(), Stop> {
+fn update(rows: &mut Transaction<'_>, context: &Context<'_>, id: EntityId, entity: &Entity) -> Result<(), Stop> {
     let row = existing(rows, id)?;
     if (row.entity.account, row.entity.kind()) != (entity.account, entity.kind()) {
         return Err(malformed("the account and the kind of an entity cannot change"));
@@ -233,12 +215,7 @@ fn update<S: RowSource + ?Sized>(
 }
 
 /// Stores a changed row and invalidates the decisions that depend on it.
-fn put_changed<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    id: EntityId,
-    row: EntityRow,
-) -> Result<(), Stop> {
+fn put_changed(rows: &mut Transaction<'_>, context: &Context<'_>, id: EntityId, row: EntityRow) -> Result<(), Stop> {
     let (account, kind) = (row.entity.account, row.entity.kind());
     rows.put(&id, EntityRow { changed: context.index, ..row })?;
     if kind != EntityKind::User {
@@ -248,8 +225,8 @@ fn put_changed<S: RowSource + ?Sized>(
 }
 
 /// Makes the gateways reload every principal that derives from an entity, including the root of an account.
-pub(crate) fn invalidate_principals<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn invalidate_principals(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: EntityId,
 ) -> Result<(), Stop> {
@@ -264,12 +241,7 @@ pub(crate) fn invalidate_principals<S: RowSource + ?Sized>(
     }
 }
 
-fn touch_keys<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    account: EntityId,
-    id: EntityId,
-) -> Result<(), Stop> {
+fn touch_keys(rows: &mut Transaction<'_>, context: &Context<'_>, account: EntityId, id: EntityId) -> Result<(), Stop> {
     for key in keys_of(rows, account, id)? {
         let row = rows.require::<AccessKeyRow>(&key)?;
         rows.put(&key, AccessKeyRow { changed: context.index, ..(*row).clone() })?;
@@ -277,20 +249,12 @@ fn touch_keys<S: RowSource + ?Sized>(
     Ok(())
 }
 
-fn touch_account<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    id: EntityId,
-) -> Result<(), Stop> {
+fn touch_account(rows: &mut Transaction<'_>, context: &Context<'_>, id: EntityId) -> Result<(), Stop> {
     let row = rows.require::<EntityRow>(&id)?;
     rows.put(&id, EntityRow { changed: context.index, ..(*row).clone() })
 }
 
-fn delete<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    id: EntityId,
-) -> Result<(), Stop> {
+fn delete(rows: &mut Transaction<'_>, context: &Context<'_>, id: EntityId) -> Result<(), Stop> {
     let row = existing(rows, id)?;
     let (account, kind) = (row.entity.account, row.entity.kind());
     if id == ROOT {
@@ -322,11 +286,7 @@ fn delete<S: RowSource + ?Sized>(
     rows.remove::<EntityRow>(&id)
 }
 
-fn keys_of<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    account: EntityId,
-    owner: EntityId,
-) -> Result<Vec<String>, Stop> {
+fn keys_of(rows: &mut Transaction<'_>, account: EntityId, owner: EntityId) -> Result<Vec<String>, Stop> {
     let mut keys = Vec::new();
     for (key, _) in rows.all::<LinkRow>(&LinkRow::prefix(account, owner))? {
         if let LinkSource::Key(id) = LinkRow::parse_key(&key)?.source {
@@ -350,7 +310,7 @@ fn new_key(context: &Context<'_>, owner: EntityId, encrypted_secret: &ByteVec) -
     }
 }
 
-fn put_key<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &String, key: AccessKeyRow) -> Result<(), Stop> {
+fn put_key(rows: &mut Transaction<'_>, id: &String, key: AccessKeyRow) -> Result<(), Stop> {
     if id.is_empty() || id.len() > ACCESS_KEY_ID_BYTES_MAX {
         return Err(malformed("the access key id is empty or too long"));
     }
@@ -362,11 +322,11 @@ fn put_key<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &String, ke
     rows.put(id, key)
 }
 
-fn key_link<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &str, owner: EntityId) -> Result<Link, Stop> {
+fn key_link(rows: &mut Transaction<'_>, id: &str, owner: EntityId) -> Result<Link, Stop> {
     Ok(Link { account: existing(rows, owner)?.entity.account, target: owner, source: LinkSource::Key(id.to_owned()) })
 }
 
-fn add_key<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &String, key: AccessKeyRow) -> Result<(), Stop> {
+fn add_key(rows: &mut Transaction<'_>, id: &String, key: AccessKeyRow) -> Result<(), Stop> {
     let owner = existing(rows, key.owner)?;
     if !matches!(owner.entity.kind(), EntityKind::Account | EntityKind::User) {
         return Err(malformed("only users and accounts have access keys"));
@@ -387,8 +347,8 @@ fn add_key<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &String, ke
 
 /// Adds a root key, or replaces its secret and enables it. The number of keys is not limited here, so that an operator can
 /// always regain access.
-pub(crate) fn put_root_key<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn put_root_key(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: &String,
     encrypted_secret: &ByteVec,
@@ -403,15 +363,12 @@ pub(crate) fn put_root_key<S: RowSource + ?Sized>(
     put_key(rows, id, key).map(|()| Outcome::Done)
 }
 
-fn existing_key<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &String) -> Result<Rc<AccessKeyRow>, Stop> {
+fn existing_key(rows: &mut Transaction<'_>, id: &String) -> Result<Rc<AccessKeyRow>, Stop> {
     rows.get::<AccessKeyRow>(id)?.filter(|key| !key.retired).ok_or_else(|| unknown("access key"))
 }
 
 /// Reads a key that is about to be disabled or removed.
-fn dispensable_key<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    id: &String,
-) -> Result<Rc<AccessKeyRow>, Stop> {
+fn dispensable_key(rows: &mut Transaction<'_>, id: &String) -> Result<Rc<AccessKeyRow>, Stop> {
     let key = existing_key(rows, id)?;
     if !key.is_root() {
         return Ok(key);
@@ -424,12 +381,7 @@ fn dispensable_key<S: RowSource + ?Sized>(
     Err(Rejection::LastRootKey.into())
 }
 
-fn set_key_active<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    id: &String,
-    active: bool,
-) -> Result<(), Stop> {
+fn set_key_active(rows: &mut Transaction<'_>, context: &Context<'_>, id: &String, active: bool) -> Result<(), Stop> {
     let key = match active {
         true => existing_key(rows, id)?,
         false => dispensable_key(rows, id)?,
@@ -440,7 +392,7 @@ fn set_key_active<S: RowSource + ?Sized>(
     rows.put(id, AccessKeyRow { active, generation: context.index, changed: context.index, ..(*key).clone() })
 }
 
-fn remove_key<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &String) -> Result<(), Stop> {
+fn remove_key(rows: &mut Transaction<'_>, id: &String) -> Result<(), Stop> {
     let owner = dispensable_key(rows, id)?.owner;
     let link = key_link(rows, id, owner)?;
     rows.remove::<LinkRow>(&link)?;

@@ -5,7 +5,6 @@ use cairn_core::{BucketId, ExtentId, ObjectKey, VersionId};
 use crate::apply::transaction::{Stop, Transaction};
 use crate::arithmetic::Arithmetic;
 use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
-use crate::source::RowSource;
 
 /// The object that creates an extent.
 #[derive(Debug, Clone, Copy)]
@@ -18,12 +17,7 @@ pub(crate) struct Owner<'k> {
     pub(crate) is_encrypted: bool,
 }
 
-pub(crate) fn add<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    extent: ExtentId,
-    length: u32,
-    owner: Owner<'_>,
-) -> Result<(), Stop> {
+pub(crate) fn add(rows: &mut Transaction<'_>, extent: ExtentId, length: u32, owner: Owner<'_>) -> Result<(), Stop> {
     let Owner { bucket, key, version, part, is_encrypted } = owner;
     let encrypted = is_encrypted.then_some(true);
     rows.put(&extent, InlineExtentRow { bucket, key: key.clone(), version, part, encrypted })?;
@@ -32,11 +26,7 @@ pub(crate) fn add<S: RowSource + ?Sized>(
 }
 
 /// Removes an inline extent that was freed or moved into a stripe.
-pub(crate) fn remove<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    extent: ExtentId,
-    length: u32,
-) -> Result<(), Stop> {
+pub(crate) fn remove(rows: &mut Transaction<'_>, extent: ExtentId, length: u32) -> Result<(), Stop> {
     let ledger = *rows.require::<InlineLedgerRow>(&())?;
     let extents = ledger.extents.minus(1)?;
     let bytes = ledger.bytes.minus(u64::from(length))?;

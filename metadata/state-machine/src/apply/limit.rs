@@ -12,10 +12,9 @@ use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::{BucketRow, Quota, Usage};
 use crate::rows::identity::{EntityId, EntityKind, EntityRow};
 use crate::rows::limit::{LimitRow, LimitScope, RateLimit};
-use crate::source::RowSource;
 
-pub(crate) fn set<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn set(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     scope: LimitScope,
     limits: LimitRow,
@@ -45,8 +44,8 @@ pub(crate) fn set<S: RowSource + ?Sized>(
 }
 
 /// Rejects a part from a user with a quota unless it counts against that user.
-pub(crate) fn check_part_writer<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn check_part_writer(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     upload_writer: Option<EntityId>,
 ) -> Result<(), Stop> {
@@ -57,13 +56,13 @@ pub(crate) fn check_part_writer<S: RowSource + ?Sized>(
     }
 }
 
-pub(crate) fn usage<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, payer: EntityId) -> Result<Usage, Stop> {
+pub(crate) fn usage(rows: &mut Transaction<'_>, payer: EntityId) -> Result<Usage, Stop> {
     Ok(rows.get::<Usage>(&payer)?.map_or_else(Usage::default, |usage| *usage))
 }
 
 /// Rejects a change that increases the usage of an account or user beyond its quota.
-pub(crate) fn check<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn check(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     payer: EntityId,
     before: Usage,
@@ -105,11 +104,7 @@ impl Charges {
     }
 
     /// Rejects the operation if it increases a usage beyond its quota.
-    pub(crate) fn check<S: RowSource + ?Sized>(
-        &self,
-        rows: &mut Transaction<'_, S>,
-        context: &Context<'_>,
-    ) -> Result<(), Stop> {
+    pub(crate) fn check(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
         for charge in &self.0 {
             let (before, after) = charge.usage(rows)?;
             check(rows, context, charge.payer, before, after)?;
@@ -117,7 +112,7 @@ impl Charges {
         Ok(())
     }
 
-    pub(crate) fn record<S: RowSource + ?Sized>(self, rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
+    pub(crate) fn record(self, rows: &mut Transaction<'_>) -> Result<(), Stop> {
         for charge in self.0.iter().filter(|charge| charge.added != charge.removed) {
             match charge.usage(rows)? {
                 (_, after) if after == Usage::default() => rows.remove::<Usage>(&charge.payer)?,
@@ -130,7 +125,7 @@ impl Charges {
 
 impl Charge {
     /// The usage before and after the operation.
-    fn usage<S: RowSource + ?Sized>(&self, rows: &mut Transaction<'_, S>) -> Result<(Usage, Usage), Stop> {
+    fn usage(&self, rows: &mut Transaction<'_>) -> Result<(Usage, Usage), Stop> {
         let before = usage(rows, self.payer)?;
         Ok((before, before.plus(self.added)?.minus(self.removed)?))
     }

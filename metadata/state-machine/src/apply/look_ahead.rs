@@ -25,7 +25,7 @@ use crate::source::RowSource;
 /// About as many parts as one operation can release.
 const RETIRED_PARTS_MAX: usize = 256;
 
-pub(crate) fn request_rows<S: RowSource + ?Sized>(source: &S, operation: &Operation) {
+pub(crate) fn request_rows(source: &dyn RowSource, operation: &Operation) {
     let rows = LookAhead(source);
     match operation.unguarded() {
         Operation::CreateStripe { id, .. } => rows.request::<SpentWriteRow>(&id.0),
@@ -65,9 +65,9 @@ fn ranges_of(content: &Content) -> &[ExtentRange] {
     }
 }
 
-struct LookAhead<'a, S: ?Sized>(&'a S);
+struct LookAhead<'a>(&'a dyn RowSource);
 
-impl<S: RowSource + ?Sized> LookAhead<'_, S> {
+impl LookAhead<'_> {
     fn get<R: Row>(&self, key: &R::Key) -> Option<R> {
         R::get(self.0, key).ok().flatten()
     }

@@ -28,10 +28,9 @@ use crate::rows::object::{Content, ExtentRange};
 use crate::rows::profile::ProfileId;
 use crate::rows::session::SessionRow;
 use crate::rows::upload::UploadId;
-use crate::source::RowSource;
 
-pub(crate) fn add_page<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn add_page(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: ManifestId,
     page: u32,
@@ -49,8 +48,8 @@ pub(crate) fn add_page<S: RowSource + ?Sized>(
 }
 
 /// Appends a page that references existing extents.
-pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn add_shared_page(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: ManifestId,
     page: u32,
@@ -67,11 +66,7 @@ pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
 }
 
 /// The header of a pending manifest of extents, provided that `page` is its next page.
-fn pending<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    id: ManifestId,
-    page: u32,
-) -> Result<ManifestRow, Stop> {
+fn pending(rows: &mut Transaction<'_>, id: ManifestId, page: u32) -> Result<ManifestRow, Stop> {
     let state = ManifestState::Pending(id.0.session);
     match rows.get::<ManifestRow>(&id)? {
         None if page == 0 => Ok(ManifestRow { state, pages: 0, bytes: 0, parts: None }),
@@ -81,8 +76,8 @@ fn pending<S: RowSource + ?Sized>(
     }
 }
 
-fn append<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn append(
+    rows: &mut Transaction<'_>,
     id: ManifestId,
     head: ManifestRow,
     ranges: Vec<ExtentRange>,
@@ -100,8 +95,8 @@ fn append<S: RowSource + ?Sized>(
 
 /// Gives a pending manifest its first reference and returns its size. It must list the parts of `upload` if that is
 /// given, and extents otherwise.
-pub(crate) fn adopt<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn adopt(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: ManifestId,
     upload: Option<UploadId>,
@@ -121,7 +116,7 @@ pub(crate) fn adopt<S: RowSource + ?Sized>(
     Ok(head.bytes)
 }
 
-pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: ManifestId) -> Result<(), Stop> {
+pub(crate) fn share(rows: &mut Transaction<'_>, id: ManifestId) -> Result<(), Stop> {
     let head = rows.require::<ManifestRow>(&id)?;
     let ManifestState::Referenced(references) = head.state else {
         panic!("invariant 11: a version refers to a manifest that is {:?}", head.state);
@@ -131,7 +126,7 @@ pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: Ma
 }
 
 /// Drops a reference. The last one starts the manifest's retirement.
-pub(crate) fn release<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: ManifestId) -> Result<(), Stop> {
+pub(crate) fn release(rows: &mut Transaction<'_>, id: ManifestId) -> Result<(), Stop> {
     let head = rows.require::<ManifestRow>(&id)?;
     match head.state {
         ManifestState::Referenced(1) => retire(rows, id, *head),
@@ -142,16 +137,12 @@ pub(crate) fn release<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: 
     }
 }
 
-fn retire<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: ManifestId, head: ManifestRow) -> Result<(), Stop> {
+fn retire(rows: &mut Transaction<'_>, id: ManifestId, head: ManifestRow) -> Result<(), Stop> {
     rows.put(&id, ManifestRow { state: ManifestState::Retiring, ..head })?;
     rows.put(&id, RetirementRow { next_page: 0 })
 }
 
-pub(crate) fn abandon<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    id: ManifestId,
-    session: SessionId,
-) -> Result<Outcome, Stop> {
+pub(crate) fn abandon(rows: &mut Transaction<'_>, id: ManifestId, session: SessionId) -> Result<Outcome, Stop> {
     let head = rows.get::<ManifestRow>(&id)?.ok_or_else(|| unknown("manifest"))?;
     let ManifestState::Pending(owner) = head.state else {
         return Err(Rejection::Conflict.into());
@@ -165,8 +156,8 @@ pub(crate) fn abandon<S: RowSource + ?Sized>(
 
 /// Releases as much of a page as the operation's budget allows. A partly released page remains the next page. Releasing
 /// the last page deletes the manifest.
-pub(crate) fn retire_page<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn retire_page(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: ManifestId,
     page: u32,
@@ -195,12 +186,7 @@ pub(crate) fn retire_page<S: RowSource + ?Sized>(
 }
 
 /// Releases part or all of a page of extents. Returns whether the page was deleted.
-fn release_ranges<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    id: ManifestId,
-    page: u32,
-) -> Result<bool, Stop> {
+fn release_ranges(rows: &mut Transaction<'_>, context: &Context<'_>, id: ManifestId, page: u32) -> Result<bool, Stop> {
     let row = rows.require::<ManifestPageRow>(&(id, page))?;
     let done = extent::release_some(rows, context, &row.ranges, row.weight())?;
     assert!(done > 0, "a page has at least one range, and one range fits in an operation");
@@ -214,12 +200,7 @@ fn release_ranges<S: RowSource + ?Sized>(
 }
 
 /// Releases part or all of a page of parts, possibly stopping inside a part. Returns whether the page was deleted.
-fn release_parts<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    id: ManifestId,
-    page: u32,
-) -> Result<bool, Stop> {
+fn release_parts(rows: &mut Transaction<'_>, context: &Context<'_>, id: ManifestId, page: u32) -> Result<bool, Stop> {
     let row = rows.require::<ManifestPartsRow>(&(id, page))?;
     let end = row.offset.plus(total(row.parts.iter().map(|part| part.size))?)?;
     let mut rest = Vec::new();

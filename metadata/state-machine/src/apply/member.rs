@@ -27,10 +27,9 @@ use crate::operation::NewDrive;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::topology::{DriveRow, DriveState, NodeDriveRow, NodeRow, VoterRow};
-use crate::source::RowSource;
 
-pub(crate) fn register_node<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn register_node(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     node: NodeId,
     zone: &str,
@@ -53,11 +52,7 @@ pub(crate) fn register_node<S: RowSource + ?Sized>(
 }
 
 /// Existing data is not moved. The new zone affects new writes and rebalancing.
-pub(crate) fn set_zone<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    node: NodeId,
-    zone: &str,
-) -> Result<Outcome, Stop> {
+pub(crate) fn set_zone(rows: &mut Transaction<'_>, node: NodeId, zone: &str) -> Result<Outcome, Stop> {
     if zone.len() > NAME_BYTES_MAX {
         return Err(malformed("the zone name is too long"));
     }
@@ -67,8 +62,8 @@ pub(crate) fn set_zone<S: RowSource + ?Sized>(
 }
 
 /// Records the operator's choice. An excluded voter keeps its vote until the leader replaces it.
-pub(crate) fn set_voter_eligibility<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn set_voter_eligibility(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     node: NodeId,
     eligible: bool,
@@ -80,11 +75,7 @@ pub(crate) fn set_voter_eligibility<S: RowSource + ?Sized>(
 }
 
 /// Removes a node. Its drives stay in the `Removed` state so that their ids can never return.
-pub(crate) fn remove_node<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    node: NodeId,
-) -> Result<Outcome, Stop> {
+pub(crate) fn remove_node(rows: &mut Transaction<'_>, context: &Context<'_>, node: NodeId) -> Result<Outcome, Stop> {
     if rows.get::<NodeRow>(&node)?.is_none() {
         return Err(unknown("node"));
     }
@@ -107,11 +98,7 @@ pub(crate) fn remove_node<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn add_member<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    node: NodeId,
-) -> Result<Outcome, Stop> {
+pub(crate) fn add_member(rows: &mut Transaction<'_>, context: &Context<'_>, node: NodeId) -> Result<Outcome, Stop> {
     if rows.get::<NodeRow>(&node)?.is_none() {
         return Err(unknown("node"));
     }
@@ -124,7 +111,7 @@ pub(crate) fn add_member<S: RowSource + ?Sized>(
     Ok(Outcome::MemberAdded { member })
 }
 
-pub(crate) fn promote<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, voter: u64) -> Result<Outcome, Stop> {
+pub(crate) fn promote(rows: &mut Transaction<'_>, voter: u64) -> Result<Outcome, Stop> {
     let row = rows.get::<VoterRow>(&voter)?.ok_or_else(|| unknown("member"))?;
     let Some(node) = row.node else {
         // The bootstrap voter is a voter from the start.
@@ -138,10 +125,7 @@ pub(crate) fn promote<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, vote
     Ok(Outcome::Done)
 }
 
-pub(crate) fn remove_member<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    member: u64,
-) -> Result<Outcome, Stop> {
+pub(crate) fn remove_member(rows: &mut Transaction<'_>, member: u64) -> Result<Outcome, Stop> {
     // A node that is not a member stores no rows. If it still runs under another id, it will report again.
     if let Some(node) = rows.get::<VoterRow>(&member)?.ok_or_else(|| unknown("member"))?.node {
         set_full(rows, node, false)?;

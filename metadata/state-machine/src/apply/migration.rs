@@ -16,7 +16,6 @@ use crate::rows::migration::{
     FINDINGS_MAX, Finding, MESSAGE_BYTES_MAX, MigrationKeyRow, MigrationPeriod, MigrationProgress, MigrationReportRow,
     MigrationRow, MigrationSettings, MigrationState, Verification, Volume,
 };
-use crate::source::RowSource;
 
 /// How many per-key rows one operation removes. With the longest keys, that is half of its budget.
 const CLEANED_KEYS_MAX: usize = 400;
@@ -24,8 +23,8 @@ const CLEANED_KEYS_MAX: usize = 400;
 /// How many earlier migrations a bucket's history tells apart. Beyond that, the oldest two count as one.
 const PERIODS_MAX: usize = 16;
 
-pub(crate) fn change<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn change(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: BucketId,
     change: &MigrationChange,
@@ -90,8 +89,8 @@ pub(crate) fn change<S: RowSource + ?Sized>(
     Ok(if is_unfinished { Outcome::Unfinished } else { Outcome::Done })
 }
 
-fn start<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn start(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     settings: &MigrationSettings,
@@ -121,11 +120,7 @@ fn start<S: RowSource + ?Sized>(
 }
 
 /// Must be called before the row of an ended migration is replaced or removed, because history can outlive it.
-pub(crate) fn keep_period<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    bucket: BucketId,
-) -> Result<(), Stop> {
+pub(crate) fn keep_period(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
     if context.machine_version >= RELEASE_0_2_VERSION
         && let Some(migration) = rows.get::<MigrationRow>(&bucket)?
         && let Some(history) = rows.get::<HistoryRow>(&bucket)?.filter(|history| history.settings.is_some())
@@ -140,8 +135,8 @@ pub(crate) fn keep_period<S: RowSource + ?Sized>(
 }
 
 /// Rejects a readable index at which the bucket was being migrated. Before version 11, only the proposer checks that.
-pub(crate) fn check_outside<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn check_outside(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     index: LogIndex,
@@ -155,8 +150,8 @@ pub(crate) fn check_outside<S: RowSource + ?Sized>(
 }
 
 /// A verification alone cannot find out again why a key was not copied, so without a copy pass the report `keeps_failures`.
-fn restart_verification<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn restart_verification(
+    rows: &mut Transaction<'_>,
     id: BucketId,
     row: &mut MigrationRow,
     keeps_failures: bool,
@@ -179,20 +174,12 @@ fn validate(progress: &MigrationProgress, report: Option<&MigrationReportRow>) -
     if is_valid { Ok(()) } else { Err(malformed("the error message or the report is too long")) }
 }
 
-fn put_report<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    bucket: BucketId,
-    report: MigrationReportRow,
-) -> Result<(), Stop> {
+fn put_report(rows: &mut Transaction<'_>, bucket: BucketId, report: MigrationReportRow) -> Result<(), Stop> {
     if report.findings.is_empty() { rows.remove::<MigrationReportRow>(&bucket) } else { rows.put(&bucket, report) }
 }
 
 /// The cursor keeps each step from scanning the tombstones of the earlier ones.
-fn clean<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    bucket: BucketId,
-    row: &mut MigrationRow,
-) -> Result<(), Stop> {
+fn clean(rows: &mut Transaction<'_>, bucket: BucketId, row: &mut MigrationRow) -> Result<(), Stop> {
     let prefix = bucket_prefix(Table::MigrationKey, bucket);
     let from = row.progress.cursor.take().map_or(prefix.clone(), |key| MigrationKeyRow::lookup_key(&(bucket, key)));
     let page = rows.first_from::<MigrationKeyRow>(&prefix, &from, CLEANED_KEYS_MAX)?;

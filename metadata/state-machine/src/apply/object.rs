@@ -48,15 +48,14 @@ use crate::rows::migration::ranked_version;
 use crate::rows::object::{Attributes, ObjectRow, OlderVersionRow, VersionKind};
 use crate::rows::replication::Origin;
 use crate::rows::upload::{UploadId, UploadRow};
-use crate::source::RowSource;
 
 /// The limit for the headers, metadata and tags of one version; well above the S3 request limits.
 pub(crate) const ATTRIBUTES_BYTES_MAX: usize = 32 * 1024;
 
 /// Creates a version. If it completes `upload`, its content must be a manifest of that upload's parts.
 #[expect(clippy::too_many_arguments, reason = "the fields of one operation, all of distinct types")]
-pub(crate) fn put<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn put(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     key: &ObjectKey,
@@ -100,8 +99,8 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     Ok(Outcome::Put { version: added.version, null: added.null, modified: context.time })
 }
 
-pub(crate) fn check<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn check(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     key: &ObjectKey,
@@ -114,8 +113,8 @@ pub(crate) fn check<S: RowSource + ?Sized>(
 
 /// Makes the key's current object like `wanted` with an ordinary write, change or delete. It never changes a lock, and
 /// restores no public grant that the bucket now blocks.
-pub(crate) fn revert<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn revert(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (bucket, key): (BucketId, &ObjectKey),
     wanted: Option<&ObjectRow>,
@@ -166,8 +165,8 @@ pub(crate) fn revert<S: RowSource + ?Sized>(
 
 /// Adds a version to a fork, with its id and date, below those that the key already has. It is private, because the
 /// policy that restricted its ACL is not copied.
-pub(crate) fn append<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn append(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (bucket, key): (BucketId, &ObjectKey),
     source: &ObjectRow,
@@ -192,8 +191,8 @@ pub(crate) fn append<S: RowSource + ?Sized>(
 }
 
 /// Finds a current or noncurrent version by id.
-pub(crate) fn find<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn find(
+    rows: &mut Transaction<'_>,
     bucket: BucketId,
     key: &ObjectKey,
     version: VersionId,
@@ -209,8 +208,8 @@ pub(crate) fn find<S: RowSource + ?Sized>(
 }
 
 /// The version that a client's choice selects, which may be a delete marker.
-pub(crate) fn select<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn select(
+    rows: &mut Transaction<'_>,
     bucket: BucketId,
     key: &ObjectKey,
     choice: VersionChoice,
@@ -219,8 +218,8 @@ pub(crate) fn select<S: RowSource + ?Sized>(
     object.choose(choice).map_or(Ok(None), |version| object.version(rows, version))
 }
 
-pub(crate) fn delete<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn delete(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     key: &ObjectKey,
@@ -281,8 +280,8 @@ pub(crate) fn validate_attributes(attributes: &Attributes) -> Result<(), Stop> {
 type VersionRef<'k> = (BucketId, &'k ObjectKey, VersionChoice);
 
 /// Changes the attributes of a version. Its content, id and `Last-Modified` are preserved.
-fn update_attributes<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn update_attributes(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (bucket, key, choice): VersionRef<'_>,
     event: Event,
@@ -322,8 +321,8 @@ fn update_attributes<S: RowSource + ?Sized>(
     Ok(Outcome::AttributesUpdated { version: before.version, null: before.null })
 }
 
-pub(crate) fn set_tags<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn set_tags(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     version_ref: VersionRef<'_>,
     tags: Option<&Vec<(String, String)>>,
@@ -335,8 +334,8 @@ pub(crate) fn set_tags<S: RowSource + ?Sized>(
     })
 }
 
-pub(crate) fn set_acl<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn set_acl(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     version_ref: VersionRef<'_>,
     acl: Option<&Acl>,
@@ -347,8 +346,8 @@ pub(crate) fn set_acl<S: RowSource + ?Sized>(
     })
 }
 
-pub(crate) fn set_retention<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn set_retention(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     version_ref: VersionRef<'_>,
     retention: Option<Retention>,
@@ -370,8 +369,8 @@ pub(crate) fn set_retention<S: RowSource + ?Sized>(
     })
 }
 
-pub(crate) fn set_legal_hold<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn set_legal_hold(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     version_ref: VersionRef<'_>,
     held: bool,
@@ -403,20 +402,12 @@ struct ObjectUpdate<'k> {
 }
 
 impl<'k> ObjectUpdate<'k> {
-    fn open<S: RowSource + ?Sized>(
-        rows: &mut Transaction<'_, S>,
-        bucket: BucketId,
-        key: &'k ObjectKey,
-    ) -> Result<Self, Stop> {
+    fn open(rows: &mut Transaction<'_>, bucket: BucketId, key: &'k ObjectKey) -> Result<Self, Stop> {
         let row = bucket::usable(rows, bucket)?;
         Self::of(rows, (bucket, &row), key)
     }
 
-    fn of<S: RowSource + ?Sized>(
-        rows: &mut Transaction<'_, S>,
-        (bucket, row): (BucketId, &BucketRow),
-        key: &'k ObjectKey,
-    ) -> Result<Self, Stop> {
+    fn of(rows: &mut Transaction<'_>, (bucket, row): (BucketId, &BucketRow), key: &'k ObjectKey) -> Result<Self, Stop> {
         let ledger = *rows.require::<BucketLedgerRow>(&bucket)?;
         let newest_key = newest_key(bucket, key);
         let newest = rows.get_at::<ObjectRow>(&newest_key)?;
@@ -458,9 +449,9 @@ impl<'k> ObjectUpdate<'k> {
     }
 
     /// An atomic group checks the quotas itself, after its last member. `upload` is the one that the new version completes.
-    fn check_quotas<S: RowSource + ?Sized>(
+    fn check_quotas(
         &self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         context: &Context<'_>,
         upload: Option<UploadId>,
     ) -> Result<(), Stop> {
@@ -472,18 +463,13 @@ impl<'k> ObjectUpdate<'k> {
         if upload.is_none() { self.charges.check(rows, context) } else { Ok(()) }
     }
 
-    fn totals<S: RowSource + ?Sized>(
-        &self,
-        rows: &mut Transaction<'_, S>,
-        context: &Context<'_>,
-        is_exempt: bool,
-    ) -> Result<Totals, Stop> {
+    fn totals(&self, rows: &mut Transaction<'_>, context: &Context<'_>, is_exempt: bool) -> Result<Totals, Stop> {
         Totals::of(rows, usage::payers(context, self.account, context.writer).filter(|_| !is_exempt))
     }
 
-    fn close<S: RowSource + ?Sized>(
+    fn close(
         self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         context: &Context<'_>,
         event: Event,
         subject: VersionSummary,
@@ -498,9 +484,9 @@ impl<'k> ObjectUpdate<'k> {
         if self.ledger == self.before { Ok(()) } else { rows.put(&self.bucket, self.ledger) }
     }
 
-    fn add<S: RowSource + ?Sized>(
+    fn add(
         &mut self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         context: &Context<'_>,
         kind: VersionKind,
         writer: Option<EntityId>,
@@ -563,9 +549,9 @@ impl<'k> ObjectUpdate<'k> {
     }
 
     /// Replaces the row of a version with another row of the same version and content.
-    fn amend<S: RowSource + ?Sized>(
+    fn amend(
         &mut self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         context: &Context<'_>,
         before: &ObjectRow,
         after: ObjectRow,
@@ -580,21 +566,16 @@ impl<'k> ObjectUpdate<'k> {
     }
 
     /// Moves the newest version to the table of older versions.
-    fn demote<S: RowSource + ?Sized>(
-        &mut self,
-        rows: &mut Transaction<'_, S>,
-        context: &Context<'_>,
-        row: &ObjectRow,
-    ) -> Result<(), Stop> {
+    fn demote(&mut self, rows: &mut Transaction<'_>, context: &Context<'_>, row: &ObjectRow) -> Result<(), Stop> {
         self.recorder.save(rows, context, (row, Place::Newest), Fate::Kept)?;
         let older = OlderVersionRow(ObjectRow { older_null: None, since: context.since(), ..row.clone() });
         rows.put_at(&older_key(self.bucket, self.key, row.version), older)
     }
 
     /// Releases a version's content, or leaves it to history, and updates the ledger. Rejects the operation if the version is locked.
-    fn release_version<S: RowSource + ?Sized>(
+    fn release_version(
         &mut self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         context: &Context<'_>,
         row: &ObjectRow,
         bypass: Option<Bypass>,
@@ -623,18 +604,14 @@ impl<'k> ObjectUpdate<'k> {
         }
     }
 
-    fn version<S: RowSource + ?Sized>(
-        &self,
-        rows: &mut Transaction<'_, S>,
-        version: VersionId,
-    ) -> Result<Option<Rc<ObjectRow>>, Stop> {
+    fn version(&self, rows: &mut Transaction<'_>, version: VersionId) -> Result<Option<Rc<ObjectRow>>, Stop> {
         find(rows, self.bucket, self.key, version)
     }
 
     /// Removes a version permanently. If it was the newest, the next older one replaces it.
-    fn remove<S: RowSource + ?Sized>(
+    fn remove(
         &mut self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         context: &Context<'_>,
         row: &ObjectRow,
         bypass: Option<Bypass>,

@@ -17,15 +17,14 @@ use crate::rows::object::{ObjectRow, OlderVersionRow, VersionKind};
 use crate::rows::profile::{ProfileId, ProfileLedgerRow, ProfileRow};
 use crate::rows::stripe::StripeRow;
 use crate::rows::topology::DriveRow;
-use crate::source::RowSource;
 
 /// Writers and planners keep all profiles in memory.
 const PROFILES_MAX: usize = 64;
 
 const CLASS_BYTES_MAX: usize = 64;
 
-pub(crate) fn change<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn change(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     change: &ProfileChange,
 ) -> Result<Outcome, Stop> {
@@ -46,8 +45,8 @@ pub(crate) fn change<S: RowSource + ?Sized>(
     }
 }
 
-fn put<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn put(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: ProfileId,
     class: &str,
@@ -97,22 +96,14 @@ fn validate_drive_class(name: Option<&str>) -> Result<(), Stop> {
     Ok(())
 }
 
-fn set_drive_class<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    drive: DriveId,
-    class: Option<String>,
-) -> Result<Outcome, Stop> {
+fn set_drive_class(rows: &mut Transaction<'_>, drive: DriveId, class: Option<String>) -> Result<Outcome, Stop> {
     validate_drive_class(class.as_deref())?;
     let row = rows.get::<DriveRow>(&drive)?.ok_or_else(|| unknown("drive"))?;
     rows.put(&drive, DriveRow { class, ..(*row).clone() })?;
     Ok(Outcome::Done)
 }
 
-fn set_drives<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    class: &str,
-    drive_class: Option<String>,
-) -> Result<Outcome, Stop> {
+fn set_drives(rows: &mut Transaction<'_>, class: &str, drive_class: Option<String>) -> Result<Outcome, Stop> {
     validate_drive_class(drive_class.as_deref())?;
     let all = rows.first::<ProfileRow>(&[Table::Profile as u8], PROFILES_MAX)?;
     let (key, row) = all.iter().find(|(_, row)| row.class == class).ok_or_else(|| unknown("profile"))?;
@@ -120,8 +111,8 @@ fn set_drives<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-fn transition<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn transition(
+    rows: &mut Transaction<'_>,
     bucket: BucketId,
     key: &ObjectKey,
     version: VersionId,
@@ -139,12 +130,12 @@ fn transition<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-fn must_exist<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, profile: ProfileId) -> Result<Geometry, Stop> {
+fn must_exist(rows: &mut Transaction<'_>, profile: ProfileId) -> Result<Geometry, Stop> {
     Ok(rows.get::<ProfileRow>(&profile)?.ok_or_else(|| unknown("profile"))?.geometry)
 }
 
-fn set_for_stripe<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn set_for_stripe(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     stripe: StripeId,
     profile: ProfileId,
@@ -160,8 +151,8 @@ fn set_for_stripe<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-fn set_for_extent<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn set_for_extent(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     extent: ExtentId,
     stripe: StripeId,
@@ -180,11 +171,7 @@ fn set_for_extent<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-fn mark_reencoded<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    bucket: BucketId,
-    profile: ProfileId,
-) -> Result<Outcome, Stop> {
+fn mark_reencoded(rows: &mut Transaction<'_>, bucket: BucketId, profile: ProfileId) -> Result<Outcome, Stop> {
     let key = (bucket, ConfigKind::Profile);
     let row = rows.get::<BucketConfigRow>(&key)?.ok_or(Rejection::Conflict)?;
     match row.config {
@@ -201,8 +188,8 @@ fn mark_reencoded<S: RowSource + ?Sized>(
 
 /// A bucket's profile must exist and tolerate as many failures as STANDARD, unless the operator confirms a lower
 /// redundancy. Buckets with Object Lock allow no such exception.
-pub(crate) fn validate_bucket_profile<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn validate_bucket_profile(
+    rows: &mut Transaction<'_>,
     bucket: BucketId,
     config: BucketProfile,
 ) -> Result<(), Stop> {

@@ -10,11 +10,10 @@ use crate::rows::quarantine::{
     ENDED_SESSIONS_MAX, EndedSessionRow, EndedSessionSlotRow, QuarantineRow, first_counter_after_renewal,
 };
 use crate::rows::session::SessionRow;
-use crate::source::RowSource;
 
 /// Records the end of a session. If it ended itself, the metadata has its whole history and nothing of it is in doubt.
-pub(crate) fn record_end<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn record_end(
+    rows: &mut Transaction<'_>,
     id: SessionId,
     session: &SessionRow,
     by_itself: bool,
@@ -29,7 +28,7 @@ pub(crate) fn record_end<S: RowSource + ?Sized>(
 }
 
 /// Rejects a write whose unreferenced chunks are quarantined.
-pub(crate) fn check<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
+pub(crate) fn check(rows: &mut Transaction<'_>, write: WriteId) -> Result<(), Stop> {
     if rows.get::<SessionRow>(&write.session)?.is_some() {
         return Ok(());
     }
@@ -41,26 +40,20 @@ pub(crate) fn check<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write:
 }
 
 /// The proposer's session began after the rollback, so every session that was alive at the rollback point is older.
-pub(crate) fn suspect_rollback<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-) -> Result<Outcome, Stop> {
+pub(crate) fn suspect_rollback(rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<Outcome, Stop> {
     let proposer = context.session.ok_or(Rejection::SessionEnded)?;
     let registered = rows.get::<SessionRow>(&proposer)?.ok_or(Rejection::SessionEnded)?.registered;
     record_rollback(rows, registered).map(|()| Outcome::Done)
 }
 
 /// Records that the sessions registered before this index may have committed writes that the metadata does not have.
-pub(crate) fn record_rollback<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    before: LogIndex,
-) -> Result<(), Stop> {
+pub(crate) fn record_rollback(rows: &mut Transaction<'_>, before: LogIndex) -> Result<(), Stop> {
     let state = state(rows)?;
     rows.put(&(), QuarantineRow { rollback_before: state.rollback_before.max(before), ..state })
 }
 
 /// Turns the quarantined chunks of a session, up to and including a write, into ordinary orphans.
-pub(crate) fn purge<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, last: WriteId) -> Result<Outcome, Stop> {
+pub(crate) fn purge(rows: &mut Transaction<'_>, last: WriteId) -> Result<Outcome, Stop> {
     if rows.get::<SessionRow>(&last.session)?.is_some() {
         return Err(Rejection::Conflict.into());
     }
@@ -72,11 +65,7 @@ pub(crate) fn purge<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, last: 
 }
 
 /// Writes the record of a session. A new record displaces the oldest one when the ring is full.
-fn remember<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    session: SessionId,
-    row: EndedSessionRow,
-) -> Result<(), Stop> {
+fn remember(rows: &mut Transaction<'_>, session: SessionId, row: EndedSessionRow) -> Result<(), Stop> {
     if rows.get::<EndedSessionRow>(&session)?.is_none() {
         let state = state(rows)?;
         if let Some(oldest) = rows.get::<EndedSessionSlotRow>(&state.next_slot)? {
@@ -88,6 +77,6 @@ fn remember<S: RowSource + ?Sized>(
     rows.put(&session, row)
 }
 
-fn state<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<QuarantineRow, Stop> {
+fn state(rows: &mut Transaction<'_>) -> Result<QuarantineRow, Stop> {
     Ok(rows.get::<QuarantineRow>(&())?.map_or_else(QuarantineRow::default, |row| *row))
 }

@@ -24,20 +24,15 @@ use crate::rows::bucket::{BucketLedgerRow, BucketRow, Quota, USAGE_BYTES_MAX, Us
 use crate::rows::limit::LimitScope;
 use crate::rows::owner::{DEFAULT_OWNER, EVERY_OWNER, OwnerRow};
 use crate::rows::upload::{BucketUploadsRow, UploadId, UploadLedgerRow};
-use crate::source::RowSource;
 
-pub(crate) fn set<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    id: BucketId,
-    quota: Quota,
-) -> Result<Outcome, Stop> {
+pub(crate) fn set(rows: &mut Transaction<'_>, id: BucketId, quota: Quota) -> Result<Outcome, Stop> {
     let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
     let quota = (quota != Quota::default()).then_some(quota);
     rows.put(&id, BucketRow { quota, ..(*row).clone() })?;
     Ok(Outcome::Done)
 }
 
-pub(crate) fn usage<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, bucket: BucketId) -> Result<Usage, Stop> {
+pub(crate) fn usage(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<Usage, Stop> {
     let uploads = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |row| *row);
     Ok(Usage::checked_of(&*rows.require::<BucketLedgerRow>(&bucket)?, &uploads)?)
 }
@@ -60,8 +55,8 @@ pub(crate) fn check(
 }
 
 /// Checks the quota after a version or delete marker was counted. `upload_id` is the upload that it completes, if any.
-pub(crate) fn check_version<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn check_version(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     quota: Option<Quota>,
@@ -83,8 +78,8 @@ pub(crate) fn check_version<S: RowSource + ?Sized>(
 }
 
 /// Checks the quota after an upload or part was counted.
-pub(crate) fn check_uploads<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn check_uploads(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     before: &BucketUploadsRow,
@@ -101,8 +96,8 @@ pub(crate) fn check_uploads<S: RowSource + ?Sized>(
 }
 
 /// Sets or removes the bucket limit of one owner, or of [`EVERY_OWNER`]. Existing buckets stay.
-pub(crate) fn set_bucket_limit<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn set_bucket_limit(
+    rows: &mut Transaction<'_>,
     owner: &str,
     bucket_limit: Option<u64>,
 ) -> Result<Outcome, Stop> {
@@ -114,7 +109,7 @@ pub(crate) fn set_bucket_limit<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn add_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str) -> Result<(), Stop> {
+pub(crate) fn add_bucket(rows: &mut Transaction<'_>, owner: &str) -> Result<(), Stop> {
     let row = owner_row(rows, owner)?;
     let limit = row.effective_limit(&owner_row(rows, EVERY_OWNER)?);
     if row.buckets >= limit && owner != DEFAULT_OWNER {
@@ -123,17 +118,17 @@ pub(crate) fn add_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, o
     put_owner_row(rows, owner, OwnerRow { buckets: row.buckets.plus(1)?, ..row })
 }
 
-pub(crate) fn remove_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str) -> Result<(), Stop> {
+pub(crate) fn remove_bucket(rows: &mut Transaction<'_>, owner: &str) -> Result<(), Stop> {
     let row = owner_row(rows, owner)?;
     let buckets = row.buckets.minus(1)?;
     put_owner_row(rows, owner, OwnerRow { buckets, ..row })
 }
 
-fn owner_row<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str) -> Result<OwnerRow, Stop> {
+fn owner_row(rows: &mut Transaction<'_>, owner: &str) -> Result<OwnerRow, Stop> {
     Ok(rows.get::<OwnerRow>(&owner.to_owned())?.map_or_else(OwnerRow::default, |row| *row))
 }
 
-fn put_owner_row<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str, row: OwnerRow) -> Result<(), Stop> {
+fn put_owner_row(rows: &mut Transaction<'_>, owner: &str, row: OwnerRow) -> Result<(), Stop> {
     let owner = owner.to_owned();
     if row == OwnerRow::default() { rows.remove::<OwnerRow>(&owner) } else { rows.put(&owner, row) }
 }

@@ -20,14 +20,9 @@ use crate::rows::backup::{BACKUP_TEXT_BYTES_MAX, BackupProgress, BackupRow, Back
 use crate::rows::cluster::ClusterRow;
 use crate::rows::recovery::RecoveryRow;
 use crate::rows::topology::{NodeRow, VoterRow};
-use crate::source::RowSource;
 
 /// The caller then ends all sessions.
-pub(crate) fn begin<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    start: &RecoveryStart,
-) -> Result<Outcome, Stop> {
+pub(crate) fn begin(rows: &mut Transaction<'_>, context: &Context<'_>, start: &RecoveryStart) -> Result<Outcome, Stop> {
     if context.session.is_some() || start.source.len() > BACKUP_TEXT_BYTES_MAX {
         return Err(malformed("a recovery begins offline, with a short description"));
     }
@@ -62,16 +57,12 @@ pub(crate) fn begin<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn finish<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    generation: LogIndex,
-) -> Result<Outcome, Stop> {
+pub(crate) fn finish(rows: &mut Transaction<'_>, context: &Context<'_>, generation: LogIndex) -> Result<Outcome, Stop> {
     let row = rows.get::<RecoveryRow>(&())?.filter(|row| row.generation == generation).ok_or(Rejection::Conflict)?;
     rows.put(&(), RecoveryRow { finished: row.finished.or(Some(context.time)), ..(*row).clone() })?;
     Ok(Outcome::Done)
 }
 
-pub(crate) fn is_unfinished<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<bool, Stop> {
+pub(crate) fn is_unfinished(rows: &mut Transaction<'_>) -> Result<bool, Stop> {
     Ok(rows.get::<RecoveryRow>(&())?.is_some_and(|row| row.finished.is_none()))
 }

@@ -5,10 +5,9 @@ use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::operation::RepairCommand;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::repair::RepairSettingsRow;
-use crate::source::RowSource;
 
-pub(crate) fn apply_command<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn apply_command(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     command: RepairCommand,
 ) -> Result<Outcome, Stop> {

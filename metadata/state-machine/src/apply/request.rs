@@ -21,15 +21,15 @@ use crate::operation::{OPERATION_BYTES_MAX, Operation};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, read_cbor, write_cbor};
 use crate::rows::session::{SESSION_SLOTS, SessionRow, SlotRow};
-use crate::source::{RowError, RowSource};
+use crate::source::RowError;
 
 pub(crate) fn reject_all(proposal: &Proposal, rejection: &Rejection) -> Vec<Outcome> {
     proposal.operations.iter().map(|_| Outcome::Rejected(rejection.clone())).collect()
 }
 
 /// Applies a proposal, or returns its stored outcomes if it is a duplicate.
-pub(crate) fn apply_proposal<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn apply_proposal(
+    rows: &mut Transaction<'_>,
     context: &mut Context<'_>,
     proposal: &Proposal,
 ) -> Result<Vec<Outcome>, RowError> {
@@ -60,8 +60,8 @@ pub(crate) fn apply_proposal<S: RowSource + ?Sized>(
     Ok(outcomes)
 }
 
-fn apply_all<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn apply_all(
+    rows: &mut Transaction<'_>,
     context: &mut Context<'_>,
     proposal: &Proposal,
 ) -> Result<Vec<Outcome>, RowError> {
@@ -81,10 +81,7 @@ fn apply_all<S: RowSource + ?Sized>(
 }
 
 /// Returns the stored outcomes of a duplicate, or `None` for a new request. Rejects a request outside the window.
-fn admit<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    request: RequestId,
-) -> Result<Option<Vec<Outcome>>, Stop> {
+fn admit(rows: &mut Transaction<'_>, request: RequestId) -> Result<Option<Vec<Outcome>>, Stop> {
     let RequestId { session, number, lowest_pending } = request;
     let row = rows.get::<SessionRow>(&session)?.ok_or(Rejection::SessionEnded)?;
     if number < lowest_pending {
@@ -110,11 +107,7 @@ fn admit<S: RowSource + ?Sized>(
 /// Stores the outcomes, unless the request ended its own session.
 ///
 /// An outcome has about 20 bytes, but a rejection can quote names. If the row would be too large, the rejections lose their reasons.
-fn store<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    request: RequestId,
-    outcomes: &mut [Outcome],
-) -> Result<(), Stop> {
+fn store(rows: &mut Transaction<'_>, request: RequestId, outcomes: &mut [Outcome]) -> Result<(), Stop> {
     if rows.get::<SessionRow>(&request.session)?.is_none() {
         return Ok(());
     }

@@ -11,9 +11,8 @@ use crate::rows::bucket::BucketRow;
 use crate::rows::encryption::Encryption;
 use crate::rows::history::PastRow;
 use crate::rows::object::{ObjectRow, OlderVersionRow, VersionKind};
-use crate::source::RowSource;
 
-pub(crate) fn apply<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, rewrap: &Rewrap) -> Result<Outcome, Stop> {
+pub(crate) fn apply(rows: &mut Transaction<'_>, rewrap: &Rewrap) -> Result<Outcome, Stop> {
     let Rewrap { bucket, key, target, from, to } = rewrap;
     if !to.is_valid() || to.master.is_none() || to.holder != from.holder {
         return Err(malformed("a rewrap must name a master key and keep the encryption mode"));

@@ -20,13 +20,12 @@ use crate::row::{Row, Table};
 use crate::rows::session::{Lease, LeaseRow, SESSION_SLOTS, SessionKind, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::topology::NodeRow;
-use crate::source::RowSource;
 
 /// Spent-write rows deleted per operation. A session usually has a handful; the next renewal deletes any remainder.
 const SPENT_BATCH_MAX: usize = 1024;
 
-pub(crate) fn register<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn register(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: SessionId,
     kind: SessionKind,
@@ -56,8 +55,8 @@ pub(crate) fn register<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn renew<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn renew(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: SessionId,
     write_watermark: u64,
@@ -74,8 +73,8 @@ pub(crate) fn renew<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn end<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn end(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: SessionId,
     last_renewal: Option<LogIndex>,
@@ -104,8 +103,8 @@ pub(crate) fn end<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn take_lease<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn take_lease(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     lease: Lease,
     session: SessionId,
@@ -122,38 +121,29 @@ pub(crate) fn take_lease<S: RowSource + ?Sized>(
 }
 
 /// Rejects the operation unless its proposer holds the lease.
-pub(crate) fn check_lease<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    lease: Lease,
-) -> Result<(), Stop> {
+pub(crate) fn check_lease(rows: &mut Transaction<'_>, context: &Context<'_>, lease: Lease) -> Result<(), Stop> {
     let is_held = rows.get::<LeaseRow>(&lease)?.is_some_and(|row| Some(row.holder) == context.session);
     if is_held { Ok(()) } else { Err(Rejection::LeaseHeld.into()) }
 }
 
 /// Rejects the operation if the session has ended.
-pub(crate) fn check_alive<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: SessionId) -> Result<(), Stop> {
+pub(crate) fn check_alive(rows: &mut Transaction<'_>, id: SessionId) -> Result<(), Stop> {
     rows.get::<SessionRow>(&id)?.map(|_| ()).ok_or_else(|| Rejection::SessionEnded.into())
 }
 
 /// Rejects a write that its session can no longer commit (invariant 6).
-pub(crate) fn check_write<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
+pub(crate) fn check_write(rows: &mut Transaction<'_>, write: WriteId) -> Result<(), Stop> {
     let row = rows.get::<SessionRow>(&write.session)?.ok_or(Rejection::SessionEnded)?;
     if write.counter < row.write_watermark { Err(Rejection::StaleWrite.into()) } else { Ok(()) }
 }
 
 /// Whether a session could still commit the write. If so, its chunks must not be condemned (invariant 7).
-pub(crate) fn can_commit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<bool, Stop> {
+pub(crate) fn can_commit(rows: &mut Transaction<'_>, write: WriteId) -> Result<bool, Stop> {
     let row = rows.get::<SessionRow>(&write.session)?;
     Ok(row.is_some_and(|row| write.counter >= row.write_watermark))
 }
 
-fn drop_spent<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    id: SessionId,
-    below: u64,
-    step: usize,
-) -> Result<(), Stop> {
+fn drop_spent(rows: &mut Transaction<'_>, id: SessionId, below: u64, step: usize) -> Result<(), Stop> {
     for (key, _) in rows.first::<SpentWriteRow>(&prefix(Table::SpentWrite, id), step)? {
         let write = SpentWriteRow::parse_key(&key)?;
         if write.counter >= below {

@@ -9,11 +9,10 @@ use crate::arithmetic::Arithmetic;
 use crate::outcome::Rejection;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow};
 use crate::rows::object::{Content, ExtentRange};
-use crate::source::RowSource;
 
 /// Returns the extent ranges in order. More than `limit` are rejected as too large; the caller must copy in steps.
-pub(crate) fn resolve<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn resolve(
+    rows: &mut Transaction<'_>,
     content: &Content,
     range: Range<u64>,
     limit: usize,
@@ -34,12 +33,7 @@ struct RangeCollector {
 
 impl RangeCollector {
     /// Collects the overlap with content that starts at object offset `at`.
-    fn in_content<S: RowSource + ?Sized>(
-        &mut self,
-        rows: &mut Transaction<'_, S>,
-        content: &Content,
-        at: u64,
-    ) -> Result<(), Stop> {
+    fn in_content(&mut self, rows: &mut Transaction<'_>, content: &Content, at: u64) -> Result<(), Stop> {
         match content {
             Content::Ranges(ranges) => self.in_ranges(ranges, at),
             Content::Manifest(id) => {
@@ -54,9 +48,9 @@ impl RangeCollector {
         }
     }
 
-    fn in_pages<S: RowSource + ?Sized>(
+    fn in_pages(
         &mut self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         id: ManifestId,
         pages: u32,
         wanted: u64,
@@ -73,9 +67,9 @@ impl RangeCollector {
         Ok(())
     }
 
-    fn in_parts<S: RowSource + ?Sized>(
+    fn in_parts(
         &mut self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         id: ManifestId,
         pages: u32,
         wanted: u64,
@@ -120,8 +114,8 @@ impl RangeCollector {
 }
 
 /// Finds the last page that starts at or before offset `at`.
-fn find_page<R: Tabled<Key = (ManifestId, u32)>, S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn find_page<R: Tabled<Key = (ManifestId, u32)>>(
+    rows: &mut Transaction<'_>,
     id: ManifestId,
     pages: u32,
     at: u64,

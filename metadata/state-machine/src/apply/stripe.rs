@@ -31,10 +31,9 @@ use crate::rows::profile::ProfileLedgerRow;
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{PlacedChunk, StripeLiveRow, StripeRow};
 use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
-use crate::source::RowSource;
 
-pub(crate) fn create<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn create(
+    rows: &mut Transaction<'_>,
     context: &mut Context<'_>,
     id: StripeId,
     shape: StripeShape,
@@ -60,10 +59,7 @@ pub(crate) fn create<S: RowSource + ?Sized>(
 }
 
 /// Whether the remaining stripes of the proposal are valid. Computed once, for the first stripe.
-fn all_stripes_valid<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &mut Context<'_>,
-) -> Result<bool, Stop> {
+fn all_stripes_valid(rows: &mut Transaction<'_>, context: &mut Context<'_>) -> Result<bool, Stop> {
     if let Some(valid) = context.stripes_valid {
         return Ok(valid);
     }
@@ -85,8 +81,8 @@ fn all_stripes_valid<S: RowSource + ?Sized>(
 }
 
 /// Invariant 6: chunks are committed only on active drives, and only by a session that may still commit their writes.
-fn validate<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn validate(
+    rows: &mut Transaction<'_>,
     id: StripeId,
     shape: StripeShape,
     positions: &[PlacedChunk],
@@ -127,7 +123,7 @@ fn validate<S: RowSource + ?Sized>(
 }
 
 /// Checks that the write's session may commit it and that it is not spent.
-fn check_unspent<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
+fn check_unspent(rows: &mut Transaction<'_>, write: WriteId) -> Result<(), Stop> {
     check_write(rows, write)?;
     match rows.get::<SpentWriteRow>(&write)? {
         Some(_) => Err(Rejection::StaleWrite.into()),
@@ -135,15 +131,11 @@ fn check_unspent<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: Wr
     }
 }
 
-fn is_active<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, drive: DriveId) -> Result<bool, Stop> {
+fn is_active(rows: &mut Transaction<'_>, drive: DriveId) -> Result<bool, Stop> {
     Ok(rows.get::<DriveRow>(&drive)?.is_some_and(|row| row.state == DriveState::Active))
 }
 
-pub(crate) fn finalize<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    id: StripeId,
-) -> Result<Outcome, Stop> {
+pub(crate) fn finalize(rows: &mut Transaction<'_>, context: &Context<'_>, id: StripeId) -> Result<Outcome, Stop> {
     context.open_stripe(id)?;
     if rows.require::<StripeLiveRow>(&id)?.extents == 0 {
         drop_stripe(rows, context, id)?;
@@ -152,11 +144,7 @@ pub(crate) fn finalize<S: RowSource + ?Sized>(
 }
 
 /// Deletes the stripe and turns its chunks into garbage.
-fn drop_stripe<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    id: StripeId,
-) -> Result<(), Stop> {
+fn drop_stripe(rows: &mut Transaction<'_>, context: &Context<'_>, id: StripeId) -> Result<(), Stop> {
     let row = rows.require::<StripeRow>(&id)?;
     rows.remove::<StripeRow>(&id)?;
     rows.remove::<StripeLiveRow>(&id)?;
@@ -169,11 +157,7 @@ fn drop_stripe<S: RowSource + ?Sized>(
 }
 
 /// Counts a new live extent in an open stripe.
-pub(crate) fn add_extent<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    id: StripeId,
-    length: u32,
-) -> Result<(), Stop> {
+pub(crate) fn add_extent(rows: &mut Transaction<'_>, id: StripeId, length: u32) -> Result<(), Stop> {
     let live = rows.require::<StripeLiveRow>(&id)?;
     if live.extents as usize >= STRIPE_EXTENTS_MAX {
         return Err(malformed("too many extents in one stripe"));
@@ -182,8 +166,8 @@ pub(crate) fn add_extent<S: RowSource + ?Sized>(
 }
 
 /// Removes a live extent. The last one drops the stripe, unless the stripe is still open.
-pub(crate) fn release_extent<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn release_extent(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: StripeId,
     length: u32,
@@ -198,8 +182,8 @@ pub(crate) fn release_extent<S: RowSource + ?Sized>(
     rows.put(&id, StripeLiveRow { extents, bytes })
 }
 
-pub(crate) fn change_ledger<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn change_ledger(
+    rows: &mut Transaction<'_>,
     drive: DriveId,
     change: impl FnOnce(&mut DriveLedgerRow) -> Result<(), OutOfRange>,
 ) -> Result<(), Stop> {
@@ -209,8 +193,8 @@ pub(crate) fn change_ledger<S: RowSource + ?Sized>(
 }
 
 /// Adds a stripe to the ledger of its profile or removes it, if the profile has a ledger.
-pub(crate) fn change_profile_ledger<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn change_profile_ledger(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     stripe: &StripeRow,
     change: fn(&mut ProfileLedgerRow, StripeShape) -> Result<(), OutOfRange>,
@@ -222,8 +206,8 @@ pub(crate) fn change_profile_ledger<S: RowSource + ?Sized>(
     rows.put(&profile, ledger)
 }
 
-pub(crate) fn move_position<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn move_position(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: StripeId,
     position: u8,

@@ -12,10 +12,9 @@ use crate::rows::target::{
     TARGET_ADDRESS_BYTES_MAX, TARGET_BUCKETS_MAX, TARGET_SETTINGS_BYTES_MAX, TARGET_USERS_MAX, TARGETS_MAX, TargetKind,
     TargetRow, validate_target_name,
 };
-use crate::source::RowSource;
 
-pub(crate) fn change<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn change(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     name: &String,
     change: &TargetChange,
@@ -64,12 +63,7 @@ pub(crate) fn change<S: RowSource + ?Sized>(
 }
 
 /// Counts a bucket as a user of a target. The rejection does not reveal whether the target exists.
-pub(crate) fn acquire<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    name: &String,
-    bucket: &BucketRow,
-    is_s3: bool,
-) -> Result<(), Stop> {
+pub(crate) fn acquire(rows: &mut Transaction<'_>, name: &String, bucket: &BucketRow, is_s3: bool) -> Result<(), Stop> {
     let is_usable = |row: &TargetRow| (row.kind == TargetKind::S3) == is_s3 && row.admits_bucket(bucket);
     let Some(row) = rows.get::<TargetRow>(name)?.filter(|row| is_usable(row)) else {
         return Err(Rejection::TargetUnavailable { name: name.clone() }.into());
@@ -83,11 +77,7 @@ pub(crate) fn acquire<S: RowSource + ?Sized>(
 }
 
 /// Reserves an acquired S3 target for a bucket's replica.
-pub(crate) fn reserve<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    name: &String,
-    bucket: &BucketRow,
-) -> Result<(), Stop> {
+pub(crate) fn reserve(rows: &mut Transaction<'_>, name: &String, bucket: &BucketRow) -> Result<(), Stop> {
     let row = rows.require::<TargetRow>(name)?;
     let unsuitable =
         |reason: &str| Err(Rejection::TargetUnsuitable { name: name.clone(), reason: reason.into() }.into());
@@ -100,7 +90,7 @@ pub(crate) fn reserve<S: RowSource + ?Sized>(
     rows.put(name, TargetRow { replica_of: Some(bucket.name.clone()), ..(*row).clone() })
 }
 
-pub(crate) fn release<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, name: &String) -> Result<(), Stop> {
+pub(crate) fn release(rows: &mut Transaction<'_>, name: &String) -> Result<(), Stop> {
     let row = rows.require::<TargetRow>(name)?;
     let users = row.users.minus(1)?;
     rows.put(name, TargetRow { users, ..(*row).clone() })

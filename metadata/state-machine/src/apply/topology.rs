@@ -27,7 +27,6 @@ use crate::row::{Row, Table};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::profile::{ProfileId, ProfileRow};
 use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow, NodeRow, VoterRow};
-use crate::source::RowSource;
 
 /// The maximum number of drives in one operation, and the most that are counted when STANDARD is adapted.
 pub(crate) const DRIVES_MAX: usize = 1024;
@@ -36,8 +35,8 @@ pub(crate) const DRIVES_MAX: usize = 1024;
 pub(crate) const NAME_BYTES_MAX: usize = 512;
 
 /// Adds active, empty drives. A drive that is already active on the same node is skipped.
-pub(crate) fn add_drives<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn add_drives(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     node: NodeId,
     drives: &[NewDrive],
@@ -71,8 +70,8 @@ pub(crate) fn add_drives<S: RowSource + ?Sized>(
     Ok(())
 }
 
-pub(crate) fn register_drives<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn register_drives(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     node: NodeId,
     drives: &[NewDrive],
@@ -85,9 +84,9 @@ pub(crate) fn register_drives<S: RowSource + ?Sized>(
 }
 
 /// Runs `change`, which adds drives, and then adapts STANDARD to the new drive count if it is still adaptive.
-pub(crate) fn adapting_standard<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    change: impl FnOnce(&mut Transaction<'_, S>) -> Result<(), Stop>,
+pub(crate) fn adapting_standard(
+    rows: &mut Transaction<'_>,
+    change: impl FnOnce(&mut Transaction<'_>) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
     let adaptive = adaptive_standard(rows)?;
     change(rows)?;
@@ -99,7 +98,7 @@ pub(crate) fn adapting_standard<S: RowSource + ?Sized>(
 }
 
 /// Returns STANDARD if it is still adaptive: no bucket was ever created, and no other geometry was chosen.
-fn adaptive_standard<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<Option<Rc<ProfileRow>>, Stop> {
+fn adaptive_standard(rows: &mut Transaction<'_>) -> Result<Option<Rc<ProfileRow>>, Stop> {
     if rows.require::<ClusterRow>(&())?.buckets_created > 0 {
         return Ok(None);
     }
@@ -108,13 +107,13 @@ fn adaptive_standard<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Re
     Ok((!chosen).then_some(profile))
 }
 
-fn active_drives<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<usize, Stop> {
+fn active_drives(rows: &mut Transaction<'_>) -> Result<usize, Stop> {
     let drives = rows.first::<DriveRow>(&[Table::Drive as u8], DRIVES_MAX)?;
     Ok(drives.iter().filter(|(_, row)| row.state == DriveState::Active).count())
 }
 
-pub(crate) fn set_drive_state<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn set_drive_state(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     drive: DriveId,
     from: DriveState,
@@ -142,8 +141,8 @@ pub(crate) fn set_drive_state<S: RowSource + ?Sized>(
 }
 
 /// Changes only the drive's node. Its ledger and the stripes on it are unaffected.
-pub(crate) fn move_drive<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn move_drive(
+    rows: &mut Transaction<'_>,
     DriveMove { drive, from, to }: DriveMove,
 ) -> Result<Outcome, Stop> {
     if rows.get::<NodeRow>(&to)?.is_none() {
@@ -161,8 +160,8 @@ pub(crate) fn move_drive<S: RowSource + ?Sized>(
 }
 
 /// Changes names only: nothing that placement or repair depends on.
-pub(crate) fn set_location<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn set_location(
+    rows: &mut Transaction<'_>,
     Location { node, address, drives }: &Location,
 ) -> Result<Outcome, Stop> {
     let mut names = address.iter().chain(drives.iter().map(|(_, path)| path));
@@ -183,8 +182,8 @@ pub(crate) fn set_location<S: RowSource + ?Sized>(
 
 pub(crate) const NO_CHECKPOINT: VoterRow = VoterRow { checkpoint_index: LogIndex(0), node: None };
 
-pub(crate) fn report_checkpoint<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn report_checkpoint(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     voter: u64,
     index: LogIndex,

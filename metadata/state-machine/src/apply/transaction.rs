@@ -201,8 +201,8 @@ tables! {
     profile_ledgers: ProfileLedgerRow,
 }
 
-pub(crate) struct Transaction<'a, S: RowSource + ?Sized> {
-    base: &'a S,
+pub(crate) struct Transaction<'a> {
+    base: &'a dyn RowSource,
     tables: Tables,
     operation: u64,
     rows: usize,
@@ -213,12 +213,12 @@ pub(crate) struct Transaction<'a, S: RowSource + ?Sized> {
     busy: Option<RowError>,
 }
 
-impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
-    pub(crate) fn new(base: &'a S) -> Self {
+impl<'a> Transaction<'a> {
+    pub(crate) fn new(base: &'a dyn RowSource) -> Self {
         Self { base, tables: Tables::default(), operation: 1, rows: 0, bytes: 0, key: Vec::new(), busy: None }
     }
 
-    pub(crate) fn base(&self) -> &'a S {
+    pub(crate) fn base(&self) -> &'a dyn RowSource {
         self.base
     }
 

@@ -31,13 +31,12 @@ use crate::rows::object::{Attributes, Checksum, ChecksumKind, DIGEST_BYTES_MAX, 
 use crate::rows::upload::{
     BucketUploadsRow, PartRow, ReplacingPart, UploadId, UploadLedgerRow, UploadRetirementRow, UploadRow,
 };
-use crate::source::RowSource;
 
 /// An upper bound for a part row plus the retirement row, reserved from the budget of each retirement step.
 const PART_ROW_BYTES_MAX: usize = 2048;
 
-pub(crate) fn create<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn create(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     key: &ObjectKey,
@@ -80,8 +79,8 @@ pub(crate) fn check_completable(row: &UploadRow, upload: UploadId) -> Result<(),
 }
 
 #[expect(clippy::too_many_arguments, reason = "the fields of one operation, all of distinct types")]
-pub(crate) fn put_part<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn put_part(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (bucket, key, upload): (BucketId, &ObjectKey, UploadId),
     number: u16,
@@ -144,8 +143,8 @@ pub(crate) fn put_part<S: RowSource + ?Sized>(
     Ok(Outcome::PartPut { modified })
 }
 
-pub(crate) fn abort<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn abort(
+    rows: &mut Transaction<'_>,
     bucket: BucketId,
     key: &ObjectKey,
     upload: UploadId,
@@ -155,8 +154,8 @@ pub(crate) fn abort<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn add_parts_page<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn add_parts_page(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: ManifestId,
     page: u32,
@@ -207,8 +206,8 @@ pub(crate) fn add_parts_page<S: RowSource + ?Sized>(
 }
 
 #[expect(clippy::too_many_arguments, reason = "the fields of one operation, all of distinct types")]
-pub(crate) fn complete<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn complete(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (bucket, key, upload): (BucketId, &ObjectKey, UploadId),
     id: ManifestId,
@@ -239,11 +238,7 @@ pub(crate) fn complete<S: RowSource + ?Sized>(
 
 /// Releases as many parts as the operation's budget allows, possibly stopping inside a part. Deletes the retirement row
 /// when no part is left.
-pub(crate) fn retire<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    context: &Context<'_>,
-    upload: UploadId,
-) -> Result<Outcome, Stop> {
+pub(crate) fn retire(rows: &mut Transaction<'_>, context: &Context<'_>, upload: UploadId) -> Result<Outcome, Stop> {
     let before = *rows.get::<UploadRetirementRow>(&upload)?.ok_or_else(|| unknown("retirement"))?;
     let (mut next, mut progress) = (before.next_part, false);
     let prefix = PartRow::upload_prefix(upload);
@@ -272,8 +267,8 @@ pub(crate) fn retire<S: RowSource + ?Sized>(
 }
 
 /// Appends a page that references a range of an existing version.
-pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn add_shared_page(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: ManifestId,
     page: u32,
@@ -284,8 +279,8 @@ pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
     manifest::add_shared_page(rows, context, id, page, &source, content::checked_range(range, bytes)?)
 }
 
-pub(crate) fn get_open<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(crate) fn get_open(
+    rows: &mut Transaction<'_>,
     bucket: BucketId,
     key: &ObjectKey,
     upload: UploadId,
@@ -296,12 +291,7 @@ pub(crate) fn get_open<S: RowSource + ?Sized>(
 }
 
 /// Deletes the upload and queues its parts for retirement.
-fn end<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    bucket: BucketId,
-    key: &ObjectKey,
-    upload: UploadId,
-) -> Result<(), Stop> {
+fn end(rows: &mut Transaction<'_>, bucket: BucketId, key: &ObjectKey, upload: UploadId) -> Result<(), Stop> {
     let ledger = *rows.require::<UploadLedgerRow>(&upload)?;
     let bucket_uploads = rows.require::<BucketUploadsRow>(&bucket)?.without(&ledger)?;
     let name = (bucket, key.clone(), upload);

@@ -101,7 +101,7 @@ pub struct Loaded {
 }
 
 impl Loaded {
-    pub fn read(rows: &(impl RowSource + ?Sized)) -> Result<Self, RowError> {
+    pub fn read(rows: &dyn RowSource) -> Result<Self, RowError> {
         let mut leases = Vec::new();
         LeaseRow::scan(rows, &[LeaseRow::TABLE as u8], |_, row| {
             leases.push(row);
@@ -200,7 +200,7 @@ impl Loaded {
     }
 }
 
-fn table<R: Row>(rows: &(impl RowSource + ?Sized)) -> Result<BTreeMap<R::Key, R>, RowError>
+fn table<R: Row>(rows: &dyn RowSource) -> Result<BTreeMap<R::Key, R>, RowError>
 where
     R::Key: Ord,
 {

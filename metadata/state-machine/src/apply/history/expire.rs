@@ -22,7 +22,6 @@ use crate::row::{Row, Table};
 use crate::rows::change::ChangeRow;
 use crate::rows::cluster::ClusterRow;
 use crate::rows::history::{HistoryRow, PastRow, Sweep, bucket_prefix};
-use crate::source::RowSource;
 
 /// Rows are read in pages, because each scan has to open every level of the tree.
 const CHANGES_PER_PAGE: usize = 32;
@@ -35,15 +34,15 @@ const SPARE_BYTES: usize = 256 * 1024;
 /// The most changes that one operation expires, and the most that it trims. Other requests wait while it is applied.
 pub(crate) const CHANGES_MAX: usize = 512;
 
-struct Expiry<'t, 'r, 'c, S: RowSource + ?Sized> {
-    rows: &'t mut Transaction<'r, S>,
+struct Expiry<'t, 'r, 'c> {
+    rows: &'t mut Transaction<'r>,
     context: &'t Context<'c>,
     bucket: BucketId,
     history: HistoryRow,
 }
 
-pub(super) fn step<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(super) fn step(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     low_on_space: bool,
@@ -60,8 +59,8 @@ pub(super) fn step<S: RowSource + ?Sized>(
     expiry.finish(finished)
 }
 
-pub(super) fn purge_key<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(super) fn purge_key(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     key: &ObjectKey,
@@ -73,7 +72,7 @@ pub(super) fn purge_key<S: RowSource + ?Sized>(
     expiry.finish(next.is_none())
 }
 
-impl<S: RowSource + ?Sized> Expiry<'_, '_, '_, S> {
+impl Expiry<'_, '_, '_> {
     fn finish(self, finished: bool) -> Result<Outcome, Stop> {
         store(self.rows, self.bucket, self.history)?;
         Ok(if finished { Outcome::Done } else { Outcome::Unfinished })

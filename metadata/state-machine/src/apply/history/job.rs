@@ -25,10 +25,9 @@ use crate::rows::history::{SnapshotRow, pin_name};
 use crate::rows::job::{JOB_CURSOR_BYTES_MAX, JOB_EXCEPTIONS_MAX, JobCounts, JobKind, JobRow, JobState};
 use crate::rows::migration::MigrationRow;
 use crate::rows::object::{ObjectRow, is_same_object};
-use crate::source::RowSource;
 
-pub(super) fn start_rewind<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(super) fn start_rewind(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     (index, prefix): (LogIndex, &str),
@@ -43,8 +42,8 @@ pub(super) fn start_rewind<S: RowSource + ?Sized>(
     start(rows, context, bucket, (JobKind::Rewind { prefix: prefix.into() }, index), administrator)
 }
 
-pub(super) fn start_fork<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(super) fn start_fork(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (source, index): (BucketId, Option<LogIndex>),
     name: &BucketName,
@@ -56,7 +55,7 @@ pub(super) fn start_fork<S: RowSource + ?Sized>(
 }
 
 /// Rejects the operation while a job or a migration writes to the bucket.
-pub(crate) fn check_idle<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, bucket: BucketId) -> Result<(), Stop> {
+pub(crate) fn check_idle(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<(), Stop> {
     if rows.get::<MigrationRow>(&bucket)?.is_some_and(|migration| !migration.state.has_ended()) {
         return Err(Rejection::Migrating.into());
     }
@@ -64,8 +63,8 @@ pub(crate) fn check_idle<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, b
     if is_running { Err(Rejection::JobRunning.into()) } else { Ok(()) }
 }
 
-fn start<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn start(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     (kind, index): (JobKind, LogIndex),
@@ -101,14 +100,14 @@ fn start<S: RowSource + ?Sized>(
 }
 
 /// An administrator's rewind is the way out of an attack that has filled the drives.
-fn admit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, job: &JobRow) -> Result<(), Stop> {
+fn admit(rows: &mut Transaction<'_>, job: &JobRow) -> Result<(), Stop> {
     let is_exempt = job.administrator && matches!(job.kind, JobKind::Rewind { .. });
     if is_exempt { Ok(()) } else { capacity::admit_row(rows) }
 }
 
 /// The job of a bucket, if it is running and at this step. The operation then acts for the job's writer.
-fn at_step<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn at_step(
+    rows: &mut Transaction<'_>,
     context: &mut Context<'_>,
     (bucket, step): (BucketId, VersionId),
 ) -> Result<JobRow, Stop> {
@@ -128,8 +127,8 @@ enum Action {
 }
 
 /// Counts an action in the job. If it was rejected, undoes what it has written.
-fn record<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn record(
+    rows: &mut Transaction<'_>,
     (bucket, key): (BucketId, &ObjectKey),
     mut job: JobRow,
     action: Result<Action, Stop>,
@@ -161,8 +160,8 @@ fn record<S: RowSource + ?Sized>(
     rows.put(&bucket, job).map(|()| Outcome::Done)
 }
 
-pub(super) fn revert_key<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(super) fn revert_key(
+    rows: &mut Transaction<'_>,
     context: &mut Context<'_>,
     (bucket, step): (BucketId, VersionId),
     key: &ObjectKey,
@@ -191,8 +190,8 @@ pub(super) fn revert_key<S: RowSource + ?Sized>(
     record(rows, (bucket, key), job, action)
 }
 
-pub(super) fn copy_version<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(super) fn copy_version(
+    rows: &mut Transaction<'_>,
     context: &mut Context<'_>,
     (bucket, step): (BucketId, VersionId),
     key: &ObjectKey,
@@ -215,8 +214,8 @@ pub(super) fn copy_version<S: RowSource + ?Sized>(
     record(rows, (bucket, key), job, action)
 }
 
-pub(super) fn advance<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(super) fn advance(
+    rows: &mut Transaction<'_>,
     context: &mut Context<'_>,
     (bucket, step): (BucketId, VersionId),
     cursor: Option<&ByteVec>,
@@ -231,8 +230,8 @@ pub(super) fn advance<S: RowSource + ?Sized>(
     }
 }
 
-pub(super) fn cancel<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+pub(super) fn cancel(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     id: VersionId,
@@ -246,8 +245,8 @@ pub(super) fn cancel<S: RowSource + ?Sized>(
     end(rows, context, bucket, (*job).clone(), JobState::Cancelled)
 }
 
-fn end<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
+fn end(
+    rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     job: JobRow,

@@ -14,7 +14,6 @@ use crate::rows::history::{HistoryRow, PastId, PastRow};
 use crate::rows::identity::EntityId;
 use crate::rows::object::ObjectRow;
 use crate::rows::replication::Stamp;
-use crate::source::RowSource;
 
 /// The version table that a row is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,8 +43,8 @@ pub(crate) struct Recorder<'k> {
 }
 
 impl<'k> Recorder<'k> {
-    pub(crate) fn open<S: RowSource + ?Sized>(
-        rows: &mut Transaction<'_, S>,
+    pub(crate) fn open(
+        rows: &mut Transaction<'_>,
         bucket: BucketId,
         account: Option<EntityId>,
         key: &'k ObjectKey,
@@ -59,11 +58,7 @@ impl<'k> Recorder<'k> {
     }
 
     /// Rejects any change but a removal once history has reached its limit or a quota. Must be called before any row is saved.
-    pub(crate) fn admit<S: RowSource + ?Sized>(
-        &self,
-        rows: &mut Transaction<'_, S>,
-        context: &Context<'_>,
-    ) -> Result<(), Stop> {
+    pub(crate) fn admit(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
         // This leaves room in the ledger for the removal of every version.
         if context.limits_usage() && self.history.as_ref().is_some_and(|history| history.bytes() >= USAGE_BYTES_MAX) {
             return Err(Rejection::UsageLimitExceeded { of: "history of the bucket".into() }.into());
@@ -76,9 +71,9 @@ impl<'k> Recorder<'k> {
     }
 
     /// Must be called for each row that is overwritten or removed. Keeps it as a past row, or releases a removed version's content.
-    pub(crate) fn save<S: RowSource + ?Sized>(
+    pub(crate) fn save(
         &mut self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         context: &Context<'_>,
         (row, place): (&ObjectRow, Place),
         fate: Fate,
@@ -104,9 +99,9 @@ impl<'k> Recorder<'k> {
     }
 
     /// Writes the change row. The version tables must already have been changed.
-    pub(crate) fn close<S: RowSource + ?Sized>(
+    pub(crate) fn close(
         self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         context: &Context<'_>,
         (event, subject, by_rewind): (Event, VersionSummary, bool),
         newest_key: &[u8],

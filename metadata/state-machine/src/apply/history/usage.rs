@@ -18,7 +18,6 @@ use crate::outcome::Rejection;
 use crate::rows::bucket::USAGE_BYTES_MAX;
 use crate::rows::identity::EntityId;
 use crate::rows::limit::{HistoryPayers, HistoryUsageRow, LimitRow};
-use crate::source::RowSource;
 
 /// The payers of a row that this operation adds.
 pub(crate) fn payers(
@@ -30,11 +29,11 @@ pub(crate) fn payers(
     is_counted.then_some(HistoryPayers { account, user })
 }
 
-fn held<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, payer: EntityId) -> Result<u64, Stop> {
+fn held(rows: &mut Transaction<'_>, payer: EntityId) -> Result<u64, Stop> {
     Ok(rows.get::<HistoryUsageRow>(&payer)?.map_or(0, |row| row.bytes))
 }
 
-fn quota<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, payer: EntityId) -> Result<Option<u64>, Stop> {
+fn quota(rows: &mut Transaction<'_>, payer: EntityId) -> Result<Option<u64>, Stop> {
     Ok(rows.get::<LimitRow>(&payer)?.and_then(|limits| limits.quota.bytes))
 }
 
@@ -42,11 +41,7 @@ fn exceeded(payer: EntityId, limit: u64) -> Stop {
     Rejection::HistoryQuotaExceeded { account: payer.is_account(), limit }.into()
 }
 
-pub(crate) fn charge<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    payers: Option<HistoryPayers>,
-    bytes: u64,
-) -> Result<(), Stop> {
+pub(crate) fn charge(rows: &mut Transaction<'_>, payers: Option<HistoryPayers>, bytes: u64) -> Result<(), Stop> {
     for payer in HistoryPayers::ids(payers) {
         let bytes = held(rows, payer)?.plus(bytes)?;
         rows.put(&payer, HistoryUsageRow { bytes })?;
@@ -54,11 +49,7 @@ pub(crate) fn charge<S: RowSource + ?Sized>(
     Ok(())
 }
 
-pub(crate) fn refund<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    payers: Option<HistoryPayers>,
-    bytes: u64,
-) -> Result<(), Stop> {
+pub(crate) fn refund(rows: &mut Transaction<'_>, payers: Option<HistoryPayers>, bytes: u64) -> Result<(), Stop> {
     for payer in HistoryPayers::ids(payers) {
         match held(rows, payer)?.minus(bytes)? {
             0 => rows.remove::<HistoryUsageRow>(&payer)?,
@@ -69,10 +60,7 @@ pub(crate) fn refund<S: RowSource + ?Sized>(
 }
 
 /// Live data is ignored here, so that a payer at its quota can still add a delete marker, lift a legal hold or make an object private.
-pub(crate) fn admit<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    payers: Option<HistoryPayers>,
-) -> Result<(), Stop> {
+pub(crate) fn admit(rows: &mut Transaction<'_>, payers: Option<HistoryPayers>) -> Result<(), Stop> {
     for payer in HistoryPayers::ids(payers) {
         let held = held(rows, payer)?;
         if held > USAGE_BYTES_MAX {
@@ -92,20 +80,13 @@ pub(crate) fn admit<S: RowSource + ?Sized>(
 pub(crate) struct Totals(BTreeMap<EntityId, u64>);
 
 impl Totals {
-    pub(crate) fn of<S: RowSource + ?Sized>(
-        rows: &mut Transaction<'_, S>,
-        payers: Option<HistoryPayers>,
-    ) -> Result<Self, Stop> {
+    pub(crate) fn of(rows: &mut Transaction<'_>, payers: Option<HistoryPayers>) -> Result<Self, Stop> {
         let mut totals = Self::default();
         totals.include(rows, payers).map(|()| totals)
     }
 
     /// Adds the payers that are not yet included.
-    pub(crate) fn include<S: RowSource + ?Sized>(
-        &mut self,
-        rows: &mut Transaction<'_, S>,
-        payers: Option<HistoryPayers>,
-    ) -> Result<(), Stop> {
+    pub(crate) fn include(&mut self, rows: &mut Transaction<'_>, payers: Option<HistoryPayers>) -> Result<(), Stop> {
         for payer in HistoryPayers::ids(payers) {
             if quota(rows, payer)?.is_some() {
                 self.0.entry(payer).or_insert(total(rows, payer)?);
@@ -115,7 +96,7 @@ impl Totals {
     }
 
     /// Rejects the operation if a total has grown and exceeds its quota. Both ledgers must have been written.
-    pub(crate) fn check<S: RowSource + ?Sized>(self, rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
+    pub(crate) fn check(self, rows: &mut Transaction<'_>) -> Result<(), Stop> {
         for (payer, before) in self.0 {
             let after = total(rows, payer)?;
             if let Some(limit) = quota(rows, payer)?.filter(|limit| after > *limit && after > before) {
@@ -126,6 +107,6 @@ impl Totals {
     }
 }
 
-fn total<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, payer: EntityId) -> Result<u64, Stop> {
+fn total(rows: &mut Transaction<'_>, payer: EntityId) -> Result<u64, Stop> {
     Ok(limit::usage(rows, payer)?.bytes.saturating_add(held(rows, payer)?))
 }

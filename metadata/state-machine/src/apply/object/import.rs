@@ -19,14 +19,9 @@ use crate::rows::bucket::Versioning;
 use crate::rows::change::VersionSummary;
 use crate::rows::migration::{MigrationKeyRow, RANKS_MAX, rank_of, ranked_version};
 use crate::rows::object::{ObjectRow, OlderVersionRow};
-use crate::source::RowSource;
 
 /// Checks that `operation` may be applied as this import.
-pub(crate) fn check<S: RowSource + ?Sized>(
-    rows: &mut Transaction<'_, S>,
-    import: &Import,
-    operation: &Operation,
-) -> Result<(), Stop> {
+pub(crate) fn check(rows: &mut Transaction<'_>, import: &Import, operation: &Operation) -> Result<(), Stop> {
     let (bucket, key, deleted) = match operation {
         Operation::PutObject { bucket, key, .. } | Operation::CompleteUpload { bucket, key, .. } => {
             (*bucket, key, None)
@@ -58,9 +53,9 @@ pub(crate) fn check<S: RowSource + ?Sized>(
 
 impl ObjectUpdate<'_> {
     /// Adds a version that has its own id and date, and that is older than the key's newest one, if there is one.
-    pub(super) fn add_beneath<S: RowSource + ?Sized>(
+    pub(super) fn add_beneath(
         &mut self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         context: &Context<'_>,
         row: ObjectRow,
     ) -> Result<VersionSummary, Stop> {
@@ -87,8 +82,8 @@ pub(super) struct KeyChanges {
 }
 
 impl KeyChanges {
-    pub(super) fn open<S: RowSource + ?Sized>(
-        rows: &mut Transaction<'_, S>,
+    pub(super) fn open(
+        rows: &mut Transaction<'_>,
         (bucket, key): (BucketId, &ObjectKey),
         migration: VersionId,
         versioning: Versioning,
@@ -102,9 +97,9 @@ impl KeyChanges {
     }
 
     /// `replaces_null` says whether the operation wrote or deleted the null version.
-    pub(super) fn close<S: RowSource + ?Sized>(
+    pub(super) fn close(
         self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         context: &Context<'_>,
         (bucket, key): (BucketId, &ObjectKey),
         replaces_null: bool,

@@ -10,13 +10,12 @@ use crate::batch::RELEASE_0_2_VERSION;
 use crate::rows::clock::ClockRow;
 use crate::rows::object::ObjectRow;
 use crate::rows::replication::{Amendment, Origin, Stamp};
-use crate::source::RowSource;
 
 impl ObjectUpdate<'_> {
     /// The origin of a row that a client changes. Its stamp exceeds that of the key, even if another site's clock is ahead.
-    pub(super) fn changed_now<S: RowSource + ?Sized>(
+    pub(super) fn changed_now(
         &self,
-        rows: &mut Transaction<'_, S>,
+        rows: &mut Transaction<'_>,
         context: &Context<'_>,
     ) -> Result<Option<Origin>, Stop> {
         if self.newest.as_ref().is_none_or(|newest| newest.origin.is_none()) {
