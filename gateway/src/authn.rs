@@ -11,12 +11,12 @@
 pub mod access_keys;
 pub mod key_use;
 pub mod post_policy;
-mod post_signature;
+pub mod post_signature;
 pub mod query_signature;
 pub mod s3s_config;
-mod scheme;
+pub mod scheme;
 pub mod session_token;
-mod sigv2;
+pub mod sigv2;
 pub mod sigv4;
 
 use std::sync::Arc;

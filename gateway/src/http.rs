@@ -11,7 +11,7 @@ pub mod query_string;
 pub mod rate_limit;
 pub mod request_id;
 pub mod request_notes;
-mod response_batching;
+pub mod response_batching;
 pub mod server;
 pub mod shutdown;
 pub mod tls;

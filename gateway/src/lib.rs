@@ -18,17 +18,25 @@
 //!
 //! `docs/s3-compatibility.md` lists the supported operations.
 
-mod authn;
-mod authz;
+#[doc(hidden)]
+pub mod authn;
+#[doc(hidden)]
+pub mod authz;
 mod context;
 pub mod frontend;
 mod gateway;
-mod http;
-mod protocol;
-mod recording;
-mod request;
-mod s3;
-mod web;
+#[doc(hidden)]
+pub mod http;
+#[doc(hidden)]
+pub mod protocol;
+#[doc(hidden)]
+pub mod recording;
+#[doc(hidden)]
+pub mod request;
+#[doc(hidden)]
+pub mod s3;
+#[doc(hidden)]
+pub mod web;
 
 pub use s3s::auth::SecretKey;
 

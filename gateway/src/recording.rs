@@ -10,7 +10,7 @@
 
 pub mod bucket_logs;
 mod delivery;
-mod log_line;
+pub mod log_line;
 pub mod record;
 pub mod recorder;
 pub mod sampler;

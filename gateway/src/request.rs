@@ -7,7 +7,7 @@ pub mod admission;
 pub mod dispatch;
 pub mod fast_path;
 pub mod health;
-mod normalize;
+pub mod normalize;
 pub mod query_route;
 pub mod rate_limits;
 pub mod route;

@@ -7,13 +7,13 @@
 //! others. A panic stops it too, but not the process (ADR 0105).
 
 pub(crate) mod change_watchers;
-pub(crate) mod evaluate;
-pub(crate) mod hash_history;
+pub mod evaluate;
+pub mod hash_history;
 pub(crate) mod prefetch;
-pub(crate) mod rejections;
-pub(crate) mod row_cache;
+pub mod rejections;
+pub mod row_cache;
 pub(crate) mod speculate;
-pub(crate) mod state;
+pub mod state;
 pub(crate) mod stripe_observers;
 
 use std::panic::AssertUnwindSafe;
@@ -35,7 +35,7 @@ use crate::error::{ApplyPanic, NodeFailure};
 use crate::raft::{ENTRY_HEADER_BYTES, MembershipRecord, Position};
 
 #[derive(Debug)]
-pub(crate) enum EntryContent<'a> {
+pub enum EntryContent<'a> {
     Blank,
     Batch(&'a [u8]),
     Membership(MembershipRecord),
@@ -49,7 +49,7 @@ pub(crate) fn active_version(rows: &dyn RowSource, config: &MetadataConfig) -> R
 }
 
 #[derive(Debug)]
-pub(crate) struct Applier {
+pub struct Applier {
     evaluator: Evaluator,
     speculator: Arc<Speculator>,
     /// The last entry whose rows were prefetched together with those of an earlier one.
@@ -58,22 +58,22 @@ pub(crate) struct Applier {
 
 impl Applier {
     /// `rows` must be at the index recorded in `applied`.
-    pub(crate) fn new(rows: cairn_lsm::LsmStore, applied: Arc<Applied>, config: Arc<MetadataConfig>) -> Self {
+    pub fn new(rows: cairn_lsm::LsmStore, applied: Arc<Applied>, config: Arc<MetadataConfig>) -> Self {
         let evaluator = Evaluator { rows, applied, config };
         Self { speculator: Arc::new(Speculator::new(evaluator.clone())), evaluator, prefetched: LogIndex(0) }
     }
 
-    pub(crate) fn applied(&self) -> &Applied {
+    pub fn applied(&self) -> &Applied {
         &self.evaluator.applied
     }
 
-    pub(crate) fn speculator(&self) -> &Arc<Speculator> {
+    pub fn speculator(&self) -> &Arc<Speculator> {
         &self.speculator
     }
 
     /// Applies the next entry. All of its effects are visible when this returns. `committed` has the encoded batches of
     /// other entries in log order; those that follow this one may be prefetched with it.
-    pub(crate) async fn apply(
+    pub async fn apply(
         &mut self,
         position: Position,
         content: EntryContent<'_>,

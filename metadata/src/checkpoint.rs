@@ -12,13 +12,13 @@
 //! Flushes and compactions run in separate tasks, [`Checkpointer`] and [`Compactor`], which share a [`RunStore`]. A
 //! flush waits for a compaction only when the tree has reached its limit of levels.
 
-mod backoff;
+pub mod backoff;
 mod compactor;
 pub(crate) mod corruption_marker;
 pub(crate) mod relocation;
-pub(crate) mod retention;
+pub mod retention;
 pub(crate) mod scrub;
-pub(crate) mod space;
+pub mod space;
 mod store;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -2,12 +2,12 @@
 //! key is stored, so that one Raft group can later become several.
 
 pub(crate) mod membership;
-pub(crate) mod propose;
+pub mod propose;
 mod reads;
-mod renewal;
-pub(crate) mod session;
+pub mod renewal;
+pub mod session;
 mod upgrade;
-pub(crate) mod view;
+pub mod view;
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
@@ -177,12 +177,11 @@ impl Client {
         WriteTicket::begin(self.inner.current())
     }
 
-    pub(crate) fn node(&self) -> &Node {
+    pub fn node(&self) -> &Node {
         &self.inner.node
     }
 
-    #[cfg(test)]
-    pub(crate) fn current(&self) -> Arc<Session> {
+    pub fn current(&self) -> Arc<Session> {
         self.inner.current()
     }
 

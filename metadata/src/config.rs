@@ -128,7 +128,7 @@ pub struct RunLocations {
 
 impl RunLocations {
     /// Every directory that may hold a durable copy.
-    pub(crate) fn all(&self) -> Vec<PathBuf> {
+    pub fn all(&self) -> Vec<PathBuf> {
         [&self.directories[..], &self.former].concat()
     }
 }
@@ -155,7 +155,7 @@ pub enum BlockingMode {
 }
 
 impl BlockingMode {
-    pub(crate) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
+    pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
         match self {
             Self::Inline => work(),
             Self::Threads => match tokio::task::spawn_blocking(work).await {

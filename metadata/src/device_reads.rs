@@ -22,7 +22,7 @@ pub struct DeviceReadStats {
 }
 
 #[derive(Debug)]
-pub(crate) struct DeviceReads {
+pub struct DeviceReads {
     blocking: BlockingMode,
     client_slots: Semaphore,
     started: AtomicU64,
@@ -33,7 +33,7 @@ pub(crate) struct DeviceReads {
 }
 
 impl DeviceReads {
-    pub(crate) fn new(config: &MetadataConfig) -> Self {
+    pub fn new(config: &MetadataConfig) -> Self {
         Self {
             blocking: config.blocking,
             client_slots: Semaphore::new(config.client_device_reads_max),
@@ -44,7 +44,7 @@ impl DeviceReads {
         }
     }
 
-    pub(crate) fn stats(&self) -> DeviceReadStats {
+    pub fn stats(&self) -> DeviceReadStats {
         DeviceReadStats {
             started: self.started.load(Ordering::Relaxed),
             rejected: self.rejected.load(Ordering::Relaxed),
@@ -52,7 +52,7 @@ impl DeviceReads {
     }
 
     /// Waits until reads have failed in every copy of some runs, and returns those.
-    pub(crate) async fn take_unreadable(&self) -> BTreeSet<RunId> {
+    pub async fn take_unreadable(&self) -> BTreeSet<RunId> {
         loop {
             let runs = std::mem::take(&mut *self.unreadable());
             if !runs.is_empty() {

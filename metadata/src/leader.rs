@@ -3,9 +3,9 @@
 //!
 //! The submodules hold the leader's own duties: timestamps, member probes and session expiry.
 
-pub(crate) mod clock;
-pub(crate) mod probe;
-pub(crate) mod session_expiry;
+pub mod clock;
+pub mod probe;
+pub mod session_expiry;
 pub(crate) mod session_reaper;
 
 use std::sync::Arc;
@@ -28,7 +28,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
 /// Sends requests to the current leader. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct LeaderClient {
+pub struct LeaderClient {
     pub(crate) raft: Raft,
     pub(crate) histories: Arc<HistoryComparer>,
     pub(crate) entropy: Arc<dyn Entropy>,
@@ -45,9 +45,9 @@ pub(crate) enum LeaderLocation {
 
 /// Requests an index that covers every write acknowledged before the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ReadIndexRequest {
+pub struct ReadIndexRequest {
     #[n(0)]
-    pub(crate) to: u64,
+    pub to: u64,
 }
 
 impl Message for ReadIndexRequest {
@@ -55,7 +55,7 @@ impl Message for ReadIndexRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum ReadIndexResponse {
+pub enum ReadIndexResponse {
     #[n(0)]
     Index(#[n(0)] LogIndex),
     #[n(1)]
@@ -70,11 +70,11 @@ impl Message for ReadIndexResponse {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct MembershipRequest {
+pub struct MembershipRequest {
     #[n(0)]
-    pub(crate) to: u64,
+    pub to: u64,
     #[n(1)]
-    pub(crate) change: MemberChange,
+    pub change: MemberChange,
 }
 
 impl Message for MembershipRequest {
@@ -82,10 +82,10 @@ impl Message for MembershipRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct MembershipResponse {
+pub struct MembershipResponse {
     /// `None` on success.
     #[n(0)]
-    pub(crate) error: Option<ChangeFailure>,
+    pub error: Option<ChangeFailure>,
 }
 
 impl Message for MembershipResponse {
@@ -124,7 +124,7 @@ impl LeaderClient {
     }
 
     /// Makes one attempt to get a read index from the leader.
-    pub(crate) async fn read_index(&self) -> Result<LogIndex, ReadIndexError> {
+    pub async fn read_index(&self) -> Result<LogIndex, ReadIndexError> {
         match self.locate() {
             LeaderLocation::Local => self.raft.read_index().await,
             LeaderLocation::Unknown => Err(ReadIndexError::NotLeader),
@@ -220,36 +220,5 @@ impl LeaderBackoff {
         }
         self.leadership.wait_for(|known| known.leader.is_some()).await.ok()?;
         Some(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn messages_round_trip() {
-        let read_index_request = ReadIndexRequest { to: 7 };
-        assert_eq!(ReadIndexRequest::from_body(&read_index_request.to_body()).unwrap(), read_index_request);
-        for response in [
-            ReadIndexResponse::Index(LogIndex(1 << 40)),
-            ReadIndexResponse::NotLeader,
-            ReadIndexResponse::Unavailable("no quorum".into()),
-        ] {
-            assert_eq!(ReadIndexResponse::from_body(&response.to_body()).unwrap(), response);
-        }
-        for change in [
-            MemberChange::AddLearner { member: 9, node: NodeId(4) },
-            MemberChange::Promote { member: 9 },
-            MemberChange::Remove { member: 9 },
-            MemberChange::Demote { member: 9 },
-        ] {
-            let request = MembershipRequest { to: 7, change };
-            assert_eq!(MembershipRequest::from_body(&request.to_body()).unwrap(), request);
-        }
-        for error in [None, Some(ChangeFailure::NotLeader), Some(ChangeFailure::Rejected("no".into()))] {
-            let response = MembershipResponse { error };
-            assert_eq!(MembershipResponse::from_body(&response.to_body()).unwrap(), response);
-        }
     }
 }

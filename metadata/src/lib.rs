@@ -40,29 +40,33 @@
 //!
 //! This crate does not manage connections (the caller supplies [`Peers`]) and does not decide when to replace a member.
 
-mod apply;
-mod checkpoint;
-mod client;
+#[doc(hidden)]
+pub mod apply;
+#[doc(hidden)]
+pub mod checkpoint;
+#[doc(hidden)]
+pub mod client;
 mod config;
-mod device_reads;
+#[doc(hidden)]
+pub mod device_reads;
 mod divergence;
 mod error;
 pub mod export;
 mod failure;
-mod leader;
+#[doc(hidden)]
+pub mod leader;
 mod node;
 mod peers;
 pub mod principal;
 pub mod query;
-mod raft;
+#[doc(hidden)]
+pub mod raft;
 mod read_log;
 pub mod restore;
 mod status;
 mod tasks;
-mod wire;
-
-#[cfg(test)]
-mod tests;
+#[doc(hidden)]
+pub mod wire;
 
 pub use apply::rejections::RejectedOperations;
 pub use apply::stripe_observers::StripeObserver;

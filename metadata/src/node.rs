@@ -45,21 +45,21 @@ use crate::tasks::Tasks;
 /// A running voter or learner. Cheap to clone; close it only once.
 #[derive(Debug, Clone)]
 pub struct MetadataNode {
-    pub(crate) inner: Arc<Inner>,
+    pub inner: Arc<Inner>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Inner {
-    pub(crate) config: Arc<MetadataConfig>,
-    pub(crate) raft: Raft,
-    pub(crate) leader: LeaderClient,
-    pub(crate) rows: LsmStore,
+pub struct Inner {
+    pub config: Arc<MetadataConfig>,
+    pub raft: Raft,
+    pub leader: LeaderClient,
+    pub rows: LsmStore,
     device_reads: Arc<DeviceReads>,
-    pub(crate) applied: Arc<Applied>,
-    pub(crate) proposer: Proposer,
+    pub applied: Arc<Applied>,
+    pub proposer: Proposer,
     pub(crate) transfers: Arc<Transfers>,
     pub(crate) failure: FailureSignal,
-    pub(crate) tasks: Tasks,
+    pub tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) clock_readings: Readings,
     pub(crate) entropy: Arc<dyn Entropy>,
@@ -79,12 +79,12 @@ pub(crate) struct Inner {
 impl Inner {
     /// Records that a session belongs to this process, so that the startup sweep skips it. Call this before registering
     /// it.
-    pub(crate) fn add_own_session(&self, id: SessionId) {
+    pub fn add_own_session(&self, id: SessionId) {
         self.own_sessions.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
     }
 
     /// Waits until `index` is applied locally. Returns false if the node fails or the request timeout passes first.
-    pub(crate) async fn has_applied(&self, index: LogIndex) -> bool {
+    pub async fn has_applied(&self, index: LogIndex) -> bool {
         let mut applied = self.applied.watch();
         tokio::select! {
             biased;

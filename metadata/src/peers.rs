@@ -109,16 +109,3 @@ impl Peers for NoPeers {
         Box::pin(std::future::ready(Err(PeerError::Unreachable(format!("no route to node {to}")))))
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn method_names_round_trip() {
-        for call in PeerCall::ALL {
-            assert_eq!(PeerCall::from_name(call.name()), Some(call));
-        }
-        assert_eq!(PeerCall::from_name("steal"), None);
-    }
-}

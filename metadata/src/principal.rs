@@ -75,7 +75,7 @@ pub fn batch_scope<F: Future>(authors: Vec<Option<Arc<str>>>, work: F) -> impl F
 }
 
 /// The authors to record for a proposal from the current task.
-pub(crate) fn authors_of(operations: &[Operation]) -> Option<Vec<Author>> {
+pub fn authors_of(operations: &[Operation]) -> Option<Vec<Author>> {
     let found = AUTHORSHIP.try_with(|principals| match principals {
         Principals::Request(cell) => {
             cell.get().map(|key| vec![Author { first: 0, key: Some(key.as_ref().to_owned()) }])
@@ -104,62 +104,4 @@ fn authors_per_operation(operations: &[Operation], each: &[Option<Arc<str>>]) ->
         }
     }
     authors.iter().any(|author| author.key.is_some()).then_some(authors)
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::{SessionId, StripeId, WriteId};
-    use cairn_state_machine::operation::IdentityChange;
-    use cairn_state_machine::rows::profile::ProfileId;
-
-    use super::*;
-
-    fn settle() -> Operation {
-        Operation::FinalizeStripe { id: StripeId(WriteId { session: SessionId(1), counter: 1 }) }
-    }
-
-    fn remove(id: &str) -> Operation {
-        Operation::from(IdentityChange::RemoveKey(id.into()))
-    }
-
-    fn from(first: u16, key: Option<&str>) -> Author {
-        Author { first, key: key.map(str::to_owned) }
-    }
-
-    #[tokio::test]
-    async fn principal_is_set_once_and_propagates_to_spawned_tasks() {
-        assert_eq!(authors_of(&[remove("x")]), None, "a daemon's own");
-        set("outside any request");
-        let found = request_scope(async {
-            let before = authors_of(&[remove("x")]);
-            set("key");
-            set("another");
-            let spawned = tokio::spawn(propagate(async { authors_of(&[remove("x")]) })).await.unwrap();
-            let unpropagated = tokio::spawn(async { current() }).await.unwrap();
-            (before, spawned, unpropagated, current())
-        });
-        let (before, spawned, unpropagated, known) = found.await;
-        assert_eq!((before, unpropagated), (None, None));
-        assert_eq!(spawned, Some(vec![from(0, Some("key"))]));
-        assert_eq!(known.as_deref(), Some("key"));
-    }
-
-    #[tokio::test]
-    async fn batch_scope_assigns_principals_per_operation() {
-        let of = |authors: &[Option<&str>], operations: Vec<Operation>| {
-            let authors = authors.iter().map(|key| key.map(Arc::from)).collect();
-            batch_scope(authors, async move { authors_of(&operations) })
-        };
-        let three = || vec![settle(), remove("1"), remove("2"), remove("3"), settle()];
-        let found = of(&[Some("a"), Some("a"), Some("b")], three()).await;
-        assert_eq!(found, Some(vec![from(1, Some("a")), from(3, Some("b"))]));
-        let found = of(&[None, Some(""), None], three()).await;
-        assert_eq!(found, Some(vec![from(1, None), from(2, Some("")), from(3, None)]));
-        assert_eq!(of(&[None, None, None], three()).await, None);
-        // Setting a stripe's profile is an internal operation too.
-        let stripe = StripeId(WriteId { session: SessionId(1), counter: 1 });
-        let profile = Operation::Profile(ProfileChange::SetForStripe { stripe, profile: ProfileId(1) });
-        let found = of(&[Some("a"), Some("b")], vec![profile, remove("1"), remove("2"), settle()]).await;
-        assert_eq!(found, Some(vec![from(1, Some("a")), from(2, Some("b"))]));
-    }
 }

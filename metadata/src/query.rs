@@ -15,7 +15,8 @@
 mod buckets;
 mod changes;
 mod consumers;
-mod cursor;
+#[doc(hidden)]
+pub mod cursor;
 mod deleted;
 mod diff;
 mod listing;
@@ -53,6 +54,3 @@ pub use uploads::{
     upload, upload_part, upload_parts,
 };
 pub use versions::{VersionEntry, VersionPage, VersionRequest, VersionStart, list_versions};
-
-#[cfg(test)]
-mod tests;

@@ -9,22 +9,22 @@
 //! ```
 
 mod commit_guard;
-mod format;
+pub mod format;
 mod handlers;
-mod install;
-mod log_store;
-mod members;
+pub mod install;
+pub mod log_store;
+pub mod members;
 mod membership;
-mod message;
+pub mod message;
 mod network;
-pub(crate) mod pieces;
+pub mod pieces;
 mod runtime;
 mod snapshot;
 pub(crate) mod snapshot_transfer;
-mod sole_member;
+pub mod sole_member;
 mod state_machine;
-mod type_config;
-mod volatile;
+pub mod type_config;
+pub mod volatile;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -76,11 +76,11 @@ const SNAPSHOT_TRIGGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Called once with the result of a write, in the applying task. If Raft stops, it is dropped without being called and
 /// the outcome is unknown.
-pub(crate) type WriteCallback = Box<dyn FnOnce(Result<(LogIndex, Vec<Vec<Outcome>>), WriteError>) + Send>;
+pub type WriteCallback = Box<dyn FnOnce(Result<(LogIndex, Vec<Vec<Outcome>>), WriteError>) + Send>;
 
 /// Why a write has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum WriteError {
+pub enum WriteError {
     /// This voter is not the leader. A request can safely be retried with the same number.
     #[error("this member is not the leader")]
     NotLeader,
@@ -93,7 +93,7 @@ pub(crate) enum WriteError {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ReadIndexError {
+pub enum ReadIndexError {
     /// Retry when there is a leader.
     #[error("this member is not the leader")]
     NotLeader,
@@ -135,7 +135,7 @@ pub(crate) struct RaftArgs<'a> {
 
 /// This member's handle to the Raft group. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Raft {
+pub struct Raft {
     voter: Voter,
     id: u64,
     raft: openraft::Raft<TypeConfig, StateMachine>,
@@ -251,7 +251,7 @@ impl Raft {
     }
 
     /// Proposes an entry and calls `done` with the result.
-    pub(crate) async fn write(&self, entry: Bytes, done: WriteCallback) {
+    pub async fn write(&self, entry: Bytes, done: WriteCallback) {
         let reply = Reply(Box::new(move |result: ClientWriteResult<TypeConfig>| {
             done(match result {
                 Ok(response) => Ok((LogIndex(response.log_id.index), response.data.0)),
@@ -351,7 +351,7 @@ impl Raft {
     }
 
     /// Stops Raft. Records that it has already queued are still written.
-    pub(crate) async fn shutdown(&self) -> Result<(), String> {
+    pub async fn shutdown(&self) -> Result<(), String> {
         self.raft.shutdown().await.map_err(|error| error.to_string())
     }
 }

@@ -34,13 +34,13 @@ use crate::raft::{
 };
 
 /// A generation begins at least this many indexes after the last one that is known to have been used.
-const GENERATION_GAP: u64 = 1 << 36;
+pub const GENERATION_GAP: u64 = 1 << 36;
 
 /// More entries per millisecond than any cluster commits on average.
 const INDEXES_PER_MS: u64 = 32;
 
 /// 2026-01-01. Bucket ids have room for 48 bits of index; half of them last until 2165.
-const GENERATION_EPOCH: WallTime = WallTime(1_767_225_600_000);
+pub const GENERATION_EPOCH: WallTime = WallTime(1_767_225_600_000);
 const CLOCK_INDEX_MAX: u64 = 1 << 47;
 
 /// The number of a new generation, which is also its first log index and the member id of its first voter. Version ids, bucket
@@ -276,20 +276,5 @@ impl Restored {
         let run_set = self.rows.pin().set().encode().into();
         let checkpoint = CheckpointRecord { run_set, applied, purge_points: vec![start] };
         Ok(log.append(checkpoint.initial_records(generation))?.await?)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn generation_is_above_known_indexes_and_unknown_earlier_generations() {
-        let day = |days: u64| WallTime(GENERATION_EPOCH.0 + days * 86_400_000);
-        let first = next_generation(LogIndex(1000), day(400));
-        assert!(next_generation(first, WallTime(0)).0 >= first.0 + GENERATION_GAP, "even with a wrong clock");
-        let entries_in_a_day = 86_400 * 10_000;
-        assert!(next_generation(LogIndex(1000), day(401)).0 > first.0 + entries_in_a_day);
-        assert!(next_generation(LogIndex(0), WallTime(u64::MAX)).0 < 3 << 46, "bucket ids have 48 bits of index");
     }
 }

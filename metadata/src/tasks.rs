@@ -9,10 +9,10 @@ use tokio_util::task::TaskTracker;
 
 /// The tasks of one node. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Tasks {
+pub struct Tasks {
     runtime: Handle,
     tracker: TaskTracker,
-    stopping: CancellationToken,
+    pub stopping: CancellationToken,
 }
 
 impl Tasks {
@@ -22,11 +22,11 @@ impl Tasks {
     }
 
     /// Spawns a task from any thread. The task must exit when [`Self::stopping`] is cancelled. Its panic ends the process.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tracker.spawn_on(essential("metadata", task), &self.runtime);
     }
 
-    pub(crate) fn stopping(&self) -> CancellationToken {
+    pub fn stopping(&self) -> CancellationToken {
         self.stopping.clone()
     }
 
@@ -36,7 +36,7 @@ impl Tasks {
     }
 
     /// Cancels all tasks and waits for them to exit.
-    pub(crate) async fn stop(&self) {
+    pub async fn stop(&self) {
         self.stopping.cancel();
         self.tracker.close();
         self.tracker.wait().await;

@@ -23,7 +23,7 @@ const FRAME_BYTES: usize = 5;
 
 /// A message from another node cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum WireError {
+pub enum WireError {
     /// A newer release sent it. Upgrade this node.
     #[error("{what} has wire version {found}, but this release reads only up to {VERSION}; upgrade this node")]
     Newer { what: &'static str, found: u8 },
@@ -32,7 +32,7 @@ pub(crate) enum WireError {
     Malformed { what: &'static str, reason: String },
 }
 
-pub(crate) trait Message: Encode<()> + for<'b> Decode<'b, ()> {
+pub trait Message: Encode<()> + for<'b> Decode<'b, ()> {
     /// The name used in error messages.
     const WHAT: &'static str;
 
@@ -85,7 +85,7 @@ pub(crate) trait Message: Encode<()> + for<'b> Decode<'b, ()> {
 }
 
 /// Splits a payload into pieces of the given lengths, which must cover it exactly.
-pub(crate) fn split_payload<M: Message>(
+pub fn split_payload<M: Message>(
     payload: &Bytes,
     lengths: impl IntoIterator<Item = u32>,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -103,48 +103,6 @@ pub(crate) fn split_payload<M: Message>(
 }
 
 /// The length of a payload piece, as stored in a header.
-pub(crate) fn length(piece: &Bytes) -> u32 {
+pub fn length(piece: &Bytes) -> u32 {
     u32::try_from(piece.len()).expect("piece sizes are bounded")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[derive(Debug, PartialEq, Encode, Decode)]
-    struct Sample {
-        #[n(0)]
-        number: u64,
-        #[n(1)]
-        lengths: Vec<u32>,
-    }
-
-    impl Message for Sample {
-        const WHAT: &'static str = "sample";
-    }
-
-    #[test]
-    fn message_round_trips_and_malformed_input_is_rejected() {
-        let pieces = [Bytes::from_static(b"abc"), Bytes::new(), Bytes::from_static(b"de")];
-        let sample = Sample { number: 7, lengths: pieces.iter().map(length).collect() };
-        let body = sample.to_body_with(&pieces);
-        let (header, payload) = Sample::from_body_with(&body).unwrap();
-        assert_eq!(split_payload::<Sample>(&payload, header.lengths.clone()).unwrap(), pieces);
-        assert_eq!(header, sample);
-        assert!(Sample::from_body(&body).is_err(), "unexpected payload");
-        for end in 0..body.len() {
-            let short = body.slice(..end);
-            let read = Sample::from_body_with(&short)
-                .and_then(|(header, rest)| split_payload::<Sample>(&rest, header.lengths));
-            assert!(read.is_err(), "{end} bytes");
-        }
-        let mut newer = body.to_vec();
-        newer[0] = 2;
-        assert_eq!(Sample::from_body_with(&newer.into()).unwrap_err(), WireError::Newer { what: "sample", found: 2 });
-        let mut endless = body.to_vec();
-        endless[1..5].copy_from_slice(&u32::MAX.to_be_bytes());
-        assert!(Sample::from_body_with(&endless.into()).is_err());
-        assert!(Sample::from_body_with(&vec![1; BODY_BYTES_MAX + 1].into()).is_err());
-        assert!(split_payload::<Sample>(&payload, [3, 1]).is_err());
-    }
 }

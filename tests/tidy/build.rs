@@ -1,9 +1,10 @@
 //! Rules that keep the build short (ADR 0110).
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::process::Command;
 
-use crate::root;
+use crate::{files, relative, root};
 
 /// The packages that Cargo builds with these arguments, as `NAME VERSION FEATURES`.
 fn packages(arguments: &[&str]) -> BTreeSet<String> {
@@ -50,5 +51,25 @@ fn default_tests_need_neither_the_aws_sdk_nor_criterion() {
 fn released_program_has_no_test_features() {
     for package in packages(&["--edges=no-dev"]) {
         assert!(!package.contains("test-util"), "{package}");
+    }
+}
+
+/// With `test = false`, a test in `src` would never run. Without it, a crate without unit tests is compiled twice for nothing.
+#[test]
+fn unit_tests_are_built_exactly_where_they_exist() {
+    let sources = files(".rs");
+    for path in files("Cargo.toml") {
+        let manifest: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
+        let Some(library) = manifest.get("lib") else { continue };
+        let is_off = |target: &str| library.get(target).and_then(toml::Value::as_bool) == Some(false);
+        let in_crate = sources.iter().filter(|source| source.starts_with(path.with_file_name("src")));
+        let has_tests = |text: String| ["#[test]", "#[tokio::test", "cfg(test)"].iter().any(|mark| text.contains(mark));
+        let with_tests: Vec<_> = in_crate.filter(|source| has_tests(fs::read_to_string(source).unwrap())).collect();
+        if is_off("test") {
+            assert!(with_tests.is_empty(), "move the tests of these files to the crate's `tests`: {with_tests:#?}");
+        } else {
+            assert!(!with_tests.is_empty(), "{} needs `test = false`", relative(&path));
+        }
+        assert!(is_off("doctest"), "{} needs `doctest = false`", relative(&path));
     }
 }

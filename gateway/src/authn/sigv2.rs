@@ -25,7 +25,7 @@ use crate::protocol::names;
 const SKEW_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The parameters that are signed.
-const SIGNED: &[&str] = &[
+pub const SIGNED: &[&str] = &[
     "accelerate",
     "acl",
     "analytics",
@@ -64,7 +64,7 @@ const SIGNED: &[&str] = &[
 ];
 
 /// Unsigned parameters that are allowed, because they only filter a listing or, like `x-id`, have no effect.
-const UNSIGNED_ALLOWED: &[&str] = &[
+pub const UNSIGNED_ALLOWED: &[&str] = &[
     "bucket-region",
     "continuation-token",
     "delimiter",
@@ -103,7 +103,7 @@ pub struct SigV2Signature {
     pub access_key: String,
     signature: Vec<u8>,
     /// The candidates: some clients append a slash to a path-style bucket name when they sign.
-    strings_to_sign: Vec<String>,
+    pub strings_to_sign: Vec<String>,
     /// Headers that the client moved into the query when it presigned the URL.
     hoisted: Vec<(HeaderName, HeaderValue)>,
     /// The query without the signature and without those headers.
@@ -278,7 +278,7 @@ fn validate_date(headers: &HeaderMap, now: WallTime) -> S3Result<&str> {
 }
 
 /// Parses an HTTP date, optionally with a numeric zone, or a SigV4 timestamp.
-fn parse_date(text: &str) -> Option<WallTime> {
+pub fn parse_date(text: &str) -> Option<WallTime> {
     let compact = time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
     if let Ok(time) = time::PrimitiveDateTime::parse(text, compact) {
         let millis = time.assume_utc().unix_timestamp().checked_mul(1000)?;
@@ -310,6 +310,3 @@ fn amz_headers(headers: &HeaderMap, hoisted: &[(HeaderName, HeaderValue)]) -> S3
     }
     Ok(lines.into_iter().map(|(name, values)| format!("{name}:{}\n", values.join(","))).collect())
 }
-
-#[cfg(test)]
-mod tests;

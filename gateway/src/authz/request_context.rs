@@ -184,6 +184,3 @@ impl ConditionContext for RequestContext<'_> {
         self.provisional
     }
 }
-
-#[cfg(test)]
-mod tests;

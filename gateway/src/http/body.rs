@@ -373,6 +373,3 @@ where
         self.inner.size_hint()
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -19,7 +19,7 @@ use s3s::{Body, HttpResponse};
 use crate::http::body::BodyMonitor;
 
 /// The longest response that needs no reservation. Like the connection's own buffers, it is bounded by the number of requests.
-const UNRESERVED_BYTES_MAX: u64 = 64 * KIB;
+pub const UNRESERVED_BYTES_MAX: u64 = 64 * KIB;
 
 /// A body, and the memory that is released when its last byte has been sent.
 struct Held<M> {
@@ -71,29 +71,4 @@ pub fn account(
     };
     *response.body_mut() = Body::from(held);
     Ok(response)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use cairn_core::units::MIB;
-
-    use super::*;
-
-    #[test]
-    fn a_full_budget_drops_only_the_large_result_of_a_get() {
-        let (budget, monitor) = (MemoryBudget::new(32 * MIB, Duration::ZERO), Arc::default());
-        let respond = |method, length: u64| {
-            account(HttpResponse::new(Body::from(vec![0; length as usize])), &method, &monitor, &budget, None)
-        };
-        let unsent = respond(Method::GET, 24 * MIB).unwrap();
-        assert_eq!(respond(Method::GET, MIB).unwrap_err(), MIB);
-        respond(Method::GET, UNRESERVED_BYTES_MAX).unwrap();
-        let written = respond(Method::POST, MIB).unwrap();
-        assert_eq!(written.body().bytes().unwrap().len() as u64, MIB);
-        assert_eq!(Arc::strong_count(&monitor), 2, "the result of a write keeps the memory of its request");
-        drop(unsent);
-        assert_eq!(budget.reserved(), 0);
-    }
 }

@@ -15,10 +15,10 @@ use cairn_core::{Clock, MonotonicTime, NodeId};
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 
 /// The most scopes that one gateway tracks; a report of that many fits in one message. Requests of further scopes are refused.
-const SCOPES_MAX: usize = 25_000;
+pub const SCOPES_MAX: usize = 25_000;
 
 /// How long the token buckets of an unused scope are kept.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a peer's report applies. A peer without demand sends none.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -178,7 +178,7 @@ impl State {
 }
 
 impl RateLimiter {
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
         let state = State { reported: clock.elapsed(), ..State::default() };
         Self { clock, state: Mutex::new(state) }
     }
@@ -190,7 +190,7 @@ impl RateLimiter {
     }
 
     /// Counts a request against all of its limits. A refused request counts against none.
-    pub(crate) fn admit(self: &Arc<Self>, limits: Vec<(LimitScope, RateLimit)>) -> Result<Pacer, Throttled> {
+    pub fn admit(self: &Arc<Self>, limits: Vec<(LimitScope, RateLimit)>) -> Result<Pacer, Throttled> {
         let (mut state, now) = self.lock();
         state.sweep(now);
         for &(id, limit) in &limits {
@@ -270,6 +270,3 @@ impl Pacer {
         (length, wait)
     }
 }
-
-#[cfg(test)]
-mod tests;

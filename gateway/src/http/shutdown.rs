@@ -15,7 +15,7 @@ use cairn_core::{Clock, MonotonicTime};
 use tokio_util::sync::CancellationToken;
 
 /// If the last readiness probe is older than this, assume that there is no load balancer.
-const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+pub const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub struct Shutdown {
@@ -64,39 +64,5 @@ impl Shutdown {
             let waited = tokio::time::timeout(self.drain_delay, self.delay_skipped.cancelled()).await;
             waited.unwrap_or_default();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::WallTime;
-    use cairn_core::clock::ManualClock;
-    use tokio::time::Instant;
-
-    use super::*;
-
-    const DRAIN_DELAY: Duration = Duration::from_secs(10);
-
-    async fn waited(shutdown: &Shutdown) -> Duration {
-        let started = Instant::now();
-        shutdown.drained().await;
-        assert!(shutdown.is_draining());
-        started.elapsed()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn drain_delay_applies_only_after_recent_probe() {
-        let clock = ManualClock::at(WallTime(0));
-        let shutdown = Shutdown::new(DRAIN_DELAY, clock.clone());
-        assert!(!shutdown.is_draining());
-        assert_eq!(waited(&shutdown).await, Duration::ZERO, "never probed");
-        shutdown.record_probe();
-        clock.advance(PROBE_INTERVAL_MAX / 2);
-        assert!(waited(&shutdown).await >= DRAIN_DELAY);
-        clock.advance(PROBE_INTERVAL_MAX / 2);
-        assert_eq!(waited(&shutdown).await, Duration::ZERO, "the last probe is too old");
-        shutdown.record_probe();
-        shutdown.skip_delay();
-        assert_eq!(waited(&shutdown).await, Duration::ZERO, "the delay was skipped");
     }
 }

@@ -3,7 +3,7 @@
 //! The files are polled every 10 seconds, so a certificate is renewed by replacing them. If the new files are unusable,
 //! a warning is logged and the previous certificate stays in use. Open connections are not affected.
 
-mod validity;
+pub mod validity;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -60,7 +60,7 @@ pub struct Certificate {
 }
 
 #[derive(Debug)]
-struct Current(RwLock<Certificate>);
+pub struct Current(RwLock<Certificate>);
 
 impl ResolvesServerCert for Current {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
@@ -71,7 +71,7 @@ impl ResolvesServerCert for Current {
 pub struct Tls {
     files: TlsFiles,
     provider: Arc<CryptoProvider>,
-    current: Arc<Current>,
+    pub current: Arc<Current>,
     acceptor: TlsAcceptor,
 }
 
@@ -206,46 +206,4 @@ fn parse(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsEr
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
     let found = found.map_err(|error| malformed(error.to_string()))?;
     if found.is_empty() { Err(malformed("file contains no certificate".to_owned())) } else { Ok(found) }
-}
-
-#[cfg(test)]
-mod tests {
-    use rcgen::{CertifiedKey as Generated, generate_simple_self_signed};
-
-    use super::*;
-
-    fn write(files: &TlsFiles, generated: &Generated<rcgen::KeyPair>) {
-        fs::write(&files.certificate, generated.cert.pem()).unwrap();
-        fs::write(&files.key, generated.signing_key.serialize_pem()).unwrap();
-        fs::set_permissions(&files.key, fs::Permissions::from_mode(0o600)).unwrap();
-    }
-
-    fn generate() -> Generated<rcgen::KeyPair> {
-        generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap()
-    }
-
-    #[test]
-    fn reload_accepts_new_certificate_and_keeps_old_on_error() {
-        let home = tempfile::tempdir().unwrap();
-        let files = TlsFiles { certificate: home.path().join("tls.crt"), key: home.path().join("tls.key") };
-        assert!(matches!(Tls::open(files.clone()), Err(TlsError::File { .. })));
-        let (first, second) = (generate(), generate());
-        write(&files, &first);
-        let tls = Tls::open(files.clone()).unwrap();
-        let in_use = || tls.current.0.read().unwrap().certified.cert[0].clone();
-        assert_eq!(in_use(), *first.cert.der());
-        assert!(!tls.reload().unwrap());
-        // A partial renewal: new certificate, old key.
-        fs::write(&files.certificate, second.cert.pem()).unwrap();
-        assert!(matches!(tls.reload(), Err(TlsError::Malformed { .. })));
-        assert_eq!(in_use(), *first.cert.der());
-        write(&files, &second);
-        assert!(tls.reload().unwrap());
-        assert_eq!(in_use(), *second.cert.der());
-        fs::set_permissions(&files.key, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(matches!(tls.reload(), Err(TlsError::KeyWorldReadable(_))));
-        fs::write(&files.certificate, "").unwrap();
-        assert!(tls.reload().is_err());
-        assert!(!format!("{tls:?}").contains("PRIVATE"));
-    }
 }

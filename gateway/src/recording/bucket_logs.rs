@@ -20,13 +20,13 @@ use crate::http::request_notes::LoggedBucket;
 pub use crate::recording::delivery::Delivery;
 
 /// The size of a log object.
-const BATCH_BYTES_MAX: usize = 1 << 20;
+pub const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// The memory of all lines that are not being delivered yet.
-const BUFFERED_BYTES_MAX: usize = 32 << 20;
+pub const BUFFERED_BYTES_MAX: usize = 32 << 20;
 
 /// The estimated memory of a line without its text.
-const LINE_BYTES: usize = 256;
+pub const LINE_BYTES: usize = 256;
 
 /// Replaces a longer interval while the buffer is more than half full.
 const EARLY_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ const LOSSES_MAX: usize = 10_000;
 /// How long the last batches may take to be delivered at shutdown. Without a quorum they never are.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
-const DAY_MILLIS: u64 = 86_400_000;
+pub const DAY_MILLIS: u64 = 86_400_000;
 
 #[derive(Debug)]
 pub struct Batch {
@@ -47,15 +47,15 @@ pub struct Batch {
     /// The time of the first request. All requests of a batch are from the same day, which partitioned keys name.
     pub first: WallTime,
     pub text: String,
-    lines: u64,
+    pub lines: u64,
 }
 
 #[derive(Debug)]
-struct Line {
-    bucket: Arc<LoggedBucket>,
-    time: WallTime,
-    added: Instant,
-    text: String,
+pub struct Line {
+    pub bucket: Arc<LoggedBucket>,
+    pub time: WallTime,
+    pub added: Instant,
+    pub text: String,
 }
 
 impl Line {
@@ -66,24 +66,24 @@ impl Line {
 
 /// The lines of one bucket. The bucket is either in [`Buffers::open`], or it is due until [`Buffers::take`] is called for it.
 #[derive(Debug)]
-struct Backlog {
+pub struct Backlog {
     account: EntityId,
-    lines: BTreeSet<Ticket>,
+    pub lines: BTreeSet<Ticket>,
     bytes: usize,
     opened: Instant,
 }
 
 #[derive(Debug)]
-struct Buffers {
-    lines: FairQueue<Line>,
-    backlogs: BTreeMap<BucketId, Backlog>,
+pub struct Buffers {
+    pub lines: FairQueue<Line>,
+    pub backlogs: BTreeMap<BucketId, Backlog>,
     /// The buckets that are not due, the oldest first.
     open: BTreeSet<(Instant, BucketId)>,
     /// The buckets that have become due before their time.
     full: Vec<BucketId>,
     /// The lines that each bucket has lost since its last log object.
-    losses: BTreeMap<EntityId, BTreeMap<BucketId, u64>>,
-    dropped: u64,
+    pub losses: BTreeMap<EntityId, BTreeMap<BucketId, u64>>,
+    pub dropped: u64,
 }
 
 /// A line is charged to the owner of the log, so that a caller cannot hide a request by flooding other logs. Within that account,
@@ -97,7 +97,7 @@ fn charged_share(owner: EntityId, caller: Share) -> Share {
 }
 
 impl Buffers {
-    fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             lines: FairQueue::new(BUFFERED_BYTES_MAX),
             backlogs: BTreeMap::new(),
@@ -113,7 +113,7 @@ impl Buffers {
     }
 
     /// Returns whether a delivery may be due earlier than before.
-    fn append(&mut self, caller: Share, line: Line) -> bool {
+    pub fn append(&mut self, caller: Share, line: Line) -> bool {
         let LoggedBucket { id, account, .. } = *line.bucket;
         let was_idle = self.open.is_empty();
         let was_under_pressure = self.is_under_pressure();
@@ -159,7 +159,7 @@ impl Buffers {
     }
 
     /// The buckets that have become due since the last call.
-    fn take_due(&mut self, interval: Duration, now: Instant) -> Vec<BucketId> {
+    pub fn take_due(&mut self, interval: Duration, now: Instant) -> Vec<BucketId> {
         let mut due = std::mem::take(&mut self.full);
         while self.next_due(interval).is_some_and(|time| time <= now) {
             due.extend(self.open.pop_first().map(|(_, id)| id));
@@ -168,7 +168,7 @@ impl Buffers {
     }
 
     /// Takes the oldest lines of a bucket that is due. Returns `None` if all of them have been dropped.
-    fn take(&mut self, id: BucketId) -> Option<Batch> {
+    pub fn take(&mut self, id: BucketId) -> Option<Batch> {
         let mut backlog = self.backlogs.remove(&id)?;
         let first = self.lines.get(*backlog.lines.first()?)?;
         let text = String::with_capacity(backlog.bytes.min(BATCH_BYTES_MAX));
@@ -277,81 +277,5 @@ impl BucketLogs {
             buffers.dropped += lines;
             buffers.remember_loss(&bucket, lost + lines);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::BucketName;
-    use cairn_state_machine::rows::logging::{BucketLogging, LogKeyFormat};
-
-    use super::*;
-
-    const HOUR: Duration = Duration::from_secs(3600);
-
-    /// A line for the bucket whose id is that of its account.
-    fn line(account: u64, prefix: &str, bytes: usize) -> Line {
-        let id = BucketId(account);
-        let name = BucketName::new("photos").unwrap();
-        let config = BucketLogging {
-            target: id,
-            target_name: name.clone(),
-            prefix: prefix.into(),
-            key_format: LogKeyFormat::Simple,
-        };
-        let bucket = Arc::new(LoggedBucket { id, name, account: EntityId(account), config });
-        Line { bucket, time: WallTime(0), added: Instant::now(), text: "x".repeat(bytes) }
-    }
-
-    /// The number of lines in each batch that is due.
-    fn drain(buffers: &mut Buffers, interval: Duration) -> Vec<u64> {
-        let mut counts = Vec::new();
-        loop {
-            let due = buffers.take_due(interval, Instant::now());
-            if due.is_empty() {
-                return counts;
-            }
-            counts.extend(due.into_iter().filter_map(|id| buffers.take(id)).map(|batch| batch.lines));
-        }
-    }
-
-    /// 32 users of account 1 fill the buffer with the log of this account.
-    fn flooded(account: u64) -> Buffers {
-        let mut buffers = Buffers::new();
-        for user in 0..32 {
-            buffers.append(Share::new(1, user), line(account, "", BATCH_BYTES_MAX - LINE_BYTES));
-        }
-        assert_eq!(buffers.lines.weight(), BUFFERED_BYTES_MAX);
-        buffers
-    }
-
-    #[test]
-    fn flooding_its_own_log_does_not_hide_a_caller_from_the_log_of_another_account() {
-        let mut buffers = flooded(1);
-        buffers.append(Share::new(1, 0), line(2, "", 10));
-        assert_eq!(buffers.losses, BTreeMap::from([(EntityId(1), BTreeMap::from([(BucketId(1), 1)]))]));
-        assert_eq!(drain(&mut buffers, Duration::ZERO), [1; 32]);
-        assert!(buffers.lines.is_empty() && buffers.backlogs.is_empty());
-    }
-
-    #[test]
-    fn flooding_the_log_of_another_account_displaces_only_the_flood() {
-        let mut buffers = flooded(2);
-        let owner = Share::of_account(2);
-        for _ in 0..3 {
-            buffers.append(owner, line(2, "", BATCH_BYTES_MAX - LINE_BYTES));
-        }
-        assert_eq!(buffers.dropped, 3);
-        assert_eq!(buffers.backlogs[&BucketId(2)].lines.iter().filter(|ticket| ticket.share == owner).count(), 3);
-    }
-
-    #[test]
-    fn a_new_day_or_configuration_seals_the_batch() {
-        let mut buffers = Buffers::new();
-        for (prefix, time) in [("a", 0), ("a", 1), ("a", DAY_MILLIS), ("b", DAY_MILLIS)] {
-            buffers.append(Share::ANONYMOUS, Line { time: WallTime(time), ..line(1, prefix, 5) });
-        }
-        assert_eq!(drain(&mut buffers, HOUR), [2, 1]);
-        assert_eq!(drain(&mut buffers, Duration::ZERO), [1]);
     }
 }

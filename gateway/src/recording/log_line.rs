@@ -117,7 +117,7 @@ fn operation(record: &RequestRecord, details: &LogDetails, pairs: &[Pair<'_>]) -
 }
 
 /// Signatures, tokens and SSE-C keys can all be passed in the query.
-fn may_be_secret(parameter: &str) -> bool {
+pub fn may_be_secret(parameter: &str) -> bool {
     let name = parameter.to_ascii_lowercase();
     name.starts_with("x-amz-")
         || ["signature", "accesskey", "token", "password", "secret"].iter().any(|word| name.contains(word))
@@ -129,11 +129,11 @@ fn request_line(record: &RequestRecord, details: &LogDetails, pairs: &[Pair<'_>]
     format!("{} {}{separator}{query} {:?}", record.method, record.path, details.version)
 }
 
-fn plain(value: Option<&str>) -> String {
+pub fn plain(value: Option<&str>) -> String {
     value.filter(|value| !value.is_empty()).map_or("-".into(), |value| utf8_percent_encode(value, UNQUOTED).collect())
 }
 
-fn quoted(value: Option<&str>) -> String {
+pub fn quoted(value: Option<&str>) -> String {
     format!("\"{}\"", utf8_percent_encode(value.unwrap_or("-"), QUOTED))
 }
 
@@ -188,23 +188,4 @@ fn line(
         format!("- - {}\n", if details.acl_required { "Yes" } else { "-" }),
     ];
     fields.join(" ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_value_cannot_end_its_field_or_its_line() {
-        assert_eq!(quoted(Some("a \"b\"\n")), "\"a %22b%22%0A\"");
-        assert_eq!([plain(Some("a b\n")), plain(Some(""))], ["a%20b%0A", "-"]);
-    }
-
-    #[test]
-    fn credential_parameters_are_recognized() {
-        for name in ["X-Amz-Credential", "x-amz-server-side-encryption-customer-key", "Signature", "AWSAccessKeyId"] {
-            assert!(may_be_secret(name), "{name}");
-        }
-        assert!(!may_be_secret("versionId") && !may_be_secret("prefix"));
-    }
 }

@@ -6,4 +6,4 @@ pub mod commit;
 mod document;
 mod group;
 pub mod rename;
-mod sources;
+pub mod sources;

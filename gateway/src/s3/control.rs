@@ -30,7 +30,7 @@ use crate::protocol::error::signature_required;
 use crate::protocol::{error_document, names, response};
 
 /// The path prefix before the resource ARN.
-const TAGS: &str = "/v20180820/tags/";
+pub const TAGS: &str = "/v20180820/tags/";
 
 const NAMESPACE: &str = "http://awss3control.amazonaws.com/doc/2018-08-20/";
 
@@ -106,7 +106,7 @@ fn operation(method: &Method) -> S3Result<&'static str> {
 }
 
 /// Extracts the bucket from the ARN in the path. Other resource types are not supported.
-fn bucket_name(uri: &Uri) -> S3Result<String> {
+pub fn bucket_name(uri: &Uri) -> S3Result<String> {
     let named = uri.path().strip_prefix(TAGS).and_then(url_encoding::decode).unwrap_or_default();
     let pieces: Vec<&str> = named.split(':').collect();
     match pieces[..] {
@@ -223,27 +223,4 @@ fn element(name: &str, text: &str, document: &mut Vec<u8>) {
     document.extend_from_slice(format!("<{name}>").as_bytes());
     error_document::escape(text, document);
     document.extend_from_slice(format!("</{name}>").as_bytes());
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_bucket_arns_are_supported() {
-        let bucket = |resource: &str| {
-            let uri: Uri = format!("{TAGS}{resource}").parse().unwrap();
-            bucket_name(&uri).map_err(|error| error.code().as_str().to_owned())
-        };
-        for named in ["arn:aws:s3:::photos", "arn%3Aaws%3As3%3A%3A%3Aphotos", "arn:aws-cn:s3:::photos"] {
-            assert_eq!(bucket(named).as_deref(), Ok("photos"), "{named}");
-        }
-        for (other, code) in [
-            ("arn:aws:s3:::photos/key", "InvalidBucketName"),
-            ("arn:aws:s3:us-east-1:1:accesspoint/a", "NotImplemented"),
-            ("photos", "NotImplemented"),
-        ] {
-            assert_eq!(bucket(other).unwrap_err(), code, "{other}");
-        }
-    }
 }

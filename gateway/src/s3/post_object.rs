@@ -11,7 +11,7 @@
 //! The file's length is unknown until it ends, because more fields may follow it. They are ignored, as in S3. The
 //! request's length is an upper bound.
 
-mod success;
+pub mod success;
 
 use bytes::{Bytes, BytesMut};
 use cairn_core::units::PUT_BYTES_MAX;

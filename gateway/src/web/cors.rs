@@ -27,11 +27,11 @@ const VARY_VALUE: HeaderValue =
 /// A cross-origin request, or the request that a preflight describes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CorsRequest {
-    bucket: String,
-    origin: String,
-    method: String,
+    pub bucket: String,
+    pub origin: String,
+    pub method: String,
     /// Names in lower case.
-    headers: Vec<String>,
+    pub headers: Vec<String>,
 }
 
 impl CorsRequest {
@@ -53,7 +53,7 @@ impl CorsRequest {
 
     /// The first matching rule, and the value for `Access-Control-Allow-Origin`. Every requested header is compared
     /// with every pattern, so that work has a step budget; once it is exhausted, no header is allowed.
-    fn allowed_by<'r>(&self, rules: &'r [CorsRule]) -> Option<(&'r CorsRule, &str)> {
+    pub fn allowed_by<'r>(&self, rules: &'r [CorsRule]) -> Option<(&'r CorsRule, &str)> {
         let mut steps = StepBudget::new(transfer::charge);
         rules.iter().find_map(|rule| {
             let pattern = rule.origins.iter().find(|pattern| matches(pattern, &self.origin))?;
@@ -79,7 +79,7 @@ impl CorsRequest {
 }
 
 /// Matches a pattern with at most one `*`.
-fn matches(pattern: &str, text: &str) -> bool {
+pub fn matches(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,
         Some((begin, end)) => text.len() >= begin.len() + end.len() && text.starts_with(begin) && text.ends_with(end),
@@ -164,59 +164,5 @@ fn add_cors_headers(rule: &CorsRule, origin: &str, headers: &mut HeaderMap) {
 fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::try_from(value) {
         headers.insert(name, value);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn rule(origins: &[&str], methods: &[&str], headers: &[&str]) -> CorsRule {
-        let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
-        CorsRule { origins: texts(origins), methods: texts(methods), headers: texts(headers), ..CorsRule::default() }
-    }
-
-    fn request(origin: &str, method: &str, headers: &[&str]) -> CorsRequest {
-        let headers = headers.iter().map(|name| (*name).to_owned()).collect();
-        CorsRequest { bucket: "b".into(), origin: origin.into(), method: method.into(), headers }
-    }
-
-    #[test]
-    fn wildcard_matches_any_substring() {
-        for (pattern, text, fits) in [
-            ("*", "", true),
-            ("*", "http://x", true),
-            ("http://x", "http://x", true),
-            ("http://x", "http://X", false),
-            ("*suffix", "foo.suffix", true),
-            ("*suffix", "foo.suffix.get", false),
-            ("start*end", "startend", true),
-            ("start*end", "start12end", true),
-            ("start*end", "0start12end", false),
-            ("aba*aba", "ababa", false),
-        ] {
-            assert_eq!(matches(pattern, text), fits, "{pattern} {text}");
-        }
-    }
-
-    #[test]
-    fn first_fully_matching_rule_applies() {
-        let rules = [
-            rule(&["http://a", "*.example.org"], &["GET"], &[]),
-            rule(&["*"], &["GET", "PUT"], &["X-Amz-*", "content-type"]),
-        ];
-        for (input, expected) in [
-            (request("http://a", "GET", &[]), Some((0, "http://a"))),
-            (request("x.example.org", "GET", &[]), Some((0, "x.example.org"))),
-            (request("http://a", "GET", &["x-amz-date", "content-type"]), Some((1, "*"))),
-            (request("http://a", "PUT", &[]), Some((1, "*"))),
-            (request("http://a", "PUT", &["authorization"]), None),
-            (request("http://a", "DELETE", &[]), None),
-        ] {
-            let found = input.allowed_by(&rules);
-            let found = found.map(|(found, origin)| (usize::from(found == &rules[1]), origin));
-            assert_eq!(found, expected, "{input:?}");
-        }
-        assert_eq!(request("http://a", "GET", &[]).allowed_by(&[]), None);
     }
 }

@@ -67,14 +67,14 @@ fn key_of(path: &str) -> Option<String> {
 }
 
 /// The first rule that matches a key. `failed` is the error status if the object has already been requested.
-fn find_rule<'w>(rules: &'w [RoutingRule], key: &str, failed: Option<StatusCode>) -> Option<&'w RoutingRule> {
+pub fn find_rule<'w>(rules: &'w [RoutingRule], key: &str, failed: Option<StatusCode>) -> Option<&'w RoutingRule> {
     rules.iter().find(|rule| {
         rule.error_status == failed.map(|status| status.as_u16())
             && rule.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix.as_str()))
     })
 }
 
-fn replace_key(rule: &RoutingRule, key: &str) -> String {
+pub fn replace_key(rule: &RoutingRule, key: &str) -> String {
     match (&rule.replace_key_with, &rule.replace_prefix_with) {
         (Some(with), _) => with.clone(),
         (None, Some(with)) => {
@@ -204,30 +204,4 @@ fn redirection(status: StatusCode, to: Option<HeaderValue>) -> HttpResponse {
         response.headers_mut().insert(LOCATION, to);
     }
     response
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn routing_rules_match_prefix_and_error_code() {
-        let rule = |prefix: Option<&str>, failed, with: &str| RoutingRule {
-            prefix: prefix.map(str::to_owned),
-            error_status: failed,
-            replace_prefix_with: Some(with.to_owned()),
-            ..RoutingRule::default()
-        };
-        let rules =
-            [rule(Some("old/"), None, "new/"), rule(Some("old/"), Some(404), "x/"), rule(None, Some(404), "404/")];
-        let to = |key: &str, failed| find_rule(&rules, key, failed).map(|rule| replace_key(rule, key));
-        assert_eq!(to("old/a", None).as_deref(), Some("new/a"));
-        assert_eq!(to("a", None), None);
-        assert_eq!(to("old/a", Some(StatusCode::NOT_FOUND)).as_deref(), Some("x/a"));
-        assert_eq!(to("a", Some(StatusCode::NOT_FOUND)).as_deref(), Some("404/a"));
-        assert_eq!(to("a", Some(StatusCode::FORBIDDEN)), None);
-        let whole = RoutingRule { replace_key_with: Some("sorry.html".into()), ..RoutingRule::default() };
-        assert_eq!(replace_key(&whole, "a"), "sorry.html");
-        assert_eq!(replace_key(&RoutingRule::default(), "a"), "a");
-    }
 }

@@ -37,6 +37,7 @@ mod signatures;
 mod size_boundaries;
 mod support;
 mod tagging;
+mod unit;
 mod unsupported_configurations;
 mod versioning;
 mod websites;

@@ -28,7 +28,7 @@ const STALLED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of evaluating an entry. Empty for an entry without operations.
 #[derive(Debug, Default)]
-pub(crate) struct Evaluation {
+pub struct Evaluation {
     pub(crate) effects: Vec<Effect>,
     pub(crate) outcomes: Vec<Vec<Outcome>>,
     pub(crate) times: Option<Timestamps>,
@@ -40,16 +40,16 @@ pub(crate) struct Evaluation {
 
 /// Evaluates entries. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Evaluator {
-    pub(crate) rows: LsmStore,
-    pub(crate) applied: Arc<Applied>,
-    pub(crate) config: Arc<MetadataConfig>,
+pub struct Evaluator {
+    pub rows: LsmStore,
+    pub applied: Arc<Applied>,
+    pub config: Arc<MetadataConfig>,
 }
 
 impl Evaluator {
     /// Evaluates an encoded batch against the rows at the preceding index, if it needs no read from a device. Any error or panic is left
     /// for [`Self::evaluate`], because it stops the node only once the entry is committed.
-    pub(crate) fn evaluate_from_memory(&self, rows: View, index: LogIndex, bytes: &[u8]) -> Option<Evaluation> {
+    pub fn evaluate_from_memory(&self, rows: View, index: LogIndex, bytes: &[u8]) -> Option<Evaluation> {
         let attempt = || self.attempt(&EntryRows::new(rows), index, &self.decode(index, bytes).ok()?).ok()?.ok();
         catch_unwind(AssertUnwindSafe(attempt)).ok()?
     }

@@ -8,17 +8,17 @@ use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 
 /// The hash is sampled at every multiple of this index.
-const SAMPLE_INTERVAL: u64 = 64;
+pub const SAMPLE_INTERVAL: u64 = 64;
 
 /// Number of samples retained: enough to compare a member that lags by tens of thousands of entries.
-const SAMPLES_MAX: usize = 1024;
+pub const SAMPLES_MAX: usize = 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct HashSample {
+pub struct HashSample {
     #[n(0)]
-    index: LogIndex,
+    pub index: LogIndex,
     #[n(1)]
-    effects: ByteArray<32>,
+    pub effects: ByteArray<32>,
 }
 
 /// The last index up to `index` at which the hash is sampled.
@@ -28,15 +28,15 @@ pub(crate) fn sample_index(index: LogIndex) -> LogIndex {
 
 /// Both lists are oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct HashHistory {
-    samples: VecDeque<HashSample>,
+pub struct HashHistory {
+    pub samples: VecDeque<HashSample>,
     /// The hash after each of the latest entries.
     recent: VecDeque<HashSample>,
 }
 
 impl HashHistory {
     /// Called for each applied entry, in ascending order.
-    pub(crate) fn record(&mut self, index: LogIndex, effects: [u8; 32]) {
+    pub fn record(&mut self, index: LogIndex, effects: [u8; 32]) {
         let samples = (sample_index(index) == index).then_some(&mut self.samples);
         for list in samples.into_iter().chain([&mut self.recent]) {
             if list.len() == SAMPLES_MAX {
@@ -46,7 +46,7 @@ impl HashHistory {
         }
     }
 
-    pub(crate) fn newest(&self) -> Option<HashSample> {
+    pub fn newest(&self) -> Option<HashSample> {
         self.samples.back().copied()
     }
 
@@ -58,33 +58,7 @@ impl HashHistory {
     }
 
     /// Compares another member's sample with ours. Returns `None` if there is no sample at that index.
-    pub(crate) fn matches(&self, other: &HashSample) -> Option<bool> {
+    pub fn matches(&self, other: &HashSample) -> Option<bool> {
         Some(self.get(other.index)? == *other.effects)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn members_are_compared_at_common_samples() {
-        let (mut ahead, mut behind, mut diverged) =
-            (HashHistory::default(), HashHistory::default(), HashHistory::default());
-        assert_eq!(ahead.newest(), None);
-        let entries = SAMPLE_INTERVAL * (SAMPLES_MAX as u64 + 2);
-        for index in 1..=entries {
-            ahead.record(LogIndex(index), [7; 32]);
-        }
-        for index in 1..entries - SAMPLE_INTERVAL {
-            behind.record(LogIndex(index), [7; 32]);
-            diverged.record(LogIndex(index), [8; 32]);
-        }
-        assert_eq!(ahead.matches(&behind.newest().unwrap()), Some(true));
-        assert_eq!(ahead.matches(&diverged.newest().unwrap()), Some(false));
-        assert_eq!(behind.matches(&ahead.newest().unwrap()), None, "the lagging member has no such sample");
-        assert_eq!(ahead.samples.len(), SAMPLES_MAX);
-        let first = HashSample { index: LogIndex(SAMPLE_INTERVAL), effects: [7; 32].into() };
-        assert_eq!(ahead.matches(&first), None, "forgotten");
     }
 }

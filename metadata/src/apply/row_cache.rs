@@ -26,10 +26,10 @@ const LAYOUT_TABLES: [Table; 3] = [Table::Profile, Table::Node, Table::Drive];
 
 /// Limits on the number of cached rows and the size of each value: about 4 MiB in total, since the keys are short.
 const ROWS_MAX: usize = 4096;
-const VALUE_BYTES_MAX: usize = 1024;
+pub const VALUE_BYTES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
-pub(crate) struct RowCache {
+pub struct RowCache {
     /// The index of the last change to a cached table.
     changed: AtomicU64,
     /// The index of the last change to a layout table.
@@ -51,7 +51,7 @@ fn is_in_tables(tables: &[Table], key: &[u8]) -> bool {
 
 impl RowCache {
     /// Invalidates whatever an entry changes. Must be called before any view can include the entry.
-    pub(crate) fn invalidate_changed(&self, index: LogIndex, effects: &[Effect]) {
+    pub fn invalidate_changed(&self, index: LogIndex, effects: &[Effect]) {
         let changes = |tables: &[Table]| effects.iter().any(|(key, _)| is_in_tables(tables, key));
         if changes(&CACHED_TABLES) {
             self.changed.fetch_max(index.0, Ordering::Release);
@@ -62,19 +62,19 @@ impl RowCache {
     }
 
     /// Invalidates everything as of `index`. Must be called before any view is at that index.
-    pub(crate) fn invalidate_all(&self, index: LogIndex) {
+    pub fn invalidate_all(&self, index: LogIndex) {
         self.changed.fetch_max(index.0, Ordering::Release);
         self.layout_changed.fetch_max(index.0, Ordering::Release);
     }
 
     /// The index of the last layout change, or `None` if that is newer than a view at `at`.
-    pub(crate) fn layout_since(&self, at: LogIndex) -> Option<LogIndex> {
+    pub fn layout_since(&self, at: LogIndex) -> Option<LogIndex> {
         let changed = self.layout_changed.load(Ordering::Acquire);
         (at.0 >= changed).then_some(LogIndex(changed))
     }
 
     /// Returns a row as of index `at`, calling `find` on a miss.
-    pub(crate) fn get<E>(
+    pub fn get<E>(
         &self,
         at: LogIndex,
         key: &[u8],
@@ -99,7 +99,7 @@ impl RowCache {
         if cached.since == changed { cached.rows.get(key).cloned() } else { None }
     }
 
-    fn insert(&self, changed: u64, key: &[u8], row: Option<&[u8]>) {
+    pub fn insert(&self, changed: u64, key: &[u8], row: Option<&[u8]>) {
         if row.is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
             return;
         }
@@ -113,81 +113,5 @@ impl RowCache {
         }
         // Copy the value: it may be a slice that would keep a whole block in memory.
         cached.rows.insert(Box::from(key), row.map(Bytes::copy_from_slice));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::convert::Infallible;
-
-    use super::*;
-
-    const KEY: &[u8] = &[Table::Bucket as u8, 1];
-    const OTHER: &[u8] = &[Table::Object as u8, 1];
-    const DRIVE: &[u8] = &[Table::Drive as u8, 1];
-
-    fn row(value: &'static str) -> Option<Bytes> {
-        Some(Bytes::from_static(value.as_bytes()))
-    }
-
-    /// Reads through the cache from a store that holds `stored`. Also returns whether the store was read.
-    fn read(cache: &RowCache, at: u64, key: &[u8], stored: Option<Bytes>) -> (Option<Bytes>, bool) {
-        let mut missed = false;
-        let find = || {
-            missed = true;
-            Ok::<_, Infallible>(stored)
-        };
-        let cached = cache.get(LogIndex(at), key, find).unwrap();
-        (cached, missed)
-    }
-
-    #[test]
-    fn row_is_cached_until_it_changes() {
-        let cache = RowCache::default();
-        assert_eq!(read(&cache, 3, KEY, None), (None, true));
-        assert_eq!(read(&cache, 4, KEY, row("not read")), (None, false));
-        cache.invalidate_changed(LogIndex(5), &[(Bytes::from_static(OTHER), row("x"))]);
-        assert_eq!(read(&cache, 5, KEY, row("not read")), (None, false), "other tables do not invalidate the cache");
-        cache.invalidate_changed(LogIndex(6), &[(Bytes::from_static(KEY), row("new"))]);
-        assert_eq!(read(&cache, 5, KEY, None), (None, true), "an older view");
-        assert_eq!(read(&cache, 6, KEY, row("new")), (row("new"), true));
-        assert_eq!(read(&cache, 7, KEY, None), (row("new"), false));
-    }
-
-    #[test]
-    fn row_invalidated_during_lookup_is_not_cached() {
-        let cache = RowCache::default();
-        let find = || {
-            cache.invalidate_all(LogIndex(6));
-            Ok::<_, Infallible>(row("old"))
-        };
-        assert_eq!(cache.get(LogIndex(5), KEY, find).unwrap(), row("old"));
-        assert_eq!(read(&cache, 6, KEY, row("new")), (row("new"), true));
-        cache.insert(0, KEY, Some(b"old"));
-        assert_eq!(read(&cache, 6, KEY, None), (row("new"), false), "a late insert of a stale value is ignored");
-    }
-
-    #[test]
-    fn layout_index_changes_only_with_layout_tables() {
-        let cache = RowCache::default();
-        cache
-            .invalidate_changed(LogIndex(3), &[(Bytes::from_static(KEY), row("x")), (Bytes::from_static(OTHER), None)]);
-        assert_eq!(cache.layout_since(LogIndex(3)), Some(LogIndex(0)));
-        cache.invalidate_changed(LogIndex(4), &[(Bytes::from_static(DRIVE), row("x"))]);
-        assert_eq!(cache.layout_since(LogIndex(3)), None, "an older view");
-        assert_eq!(cache.layout_since(LogIndex(9)), Some(LogIndex(4)));
-        cache.invalidate_all(LogIndex(10));
-        assert_eq!(cache.layout_since(LogIndex(10)), Some(LogIndex(10)));
-    }
-
-    #[test]
-    fn other_tables_and_large_values_are_not_cached() {
-        let cache = RowCache::default();
-        let long = Some(Bytes::from(vec![0; VALUE_BYTES_MAX + 1]));
-        for (key, stored) in [(KEY, long), (OTHER, row("object")), (&[][..], None)] {
-            for _ in 0..2 {
-                assert_eq!(read(&cache, 3, key, stored.clone()), (stored.clone(), true), "{key:?}");
-            }
-        }
     }
 }

@@ -21,7 +21,7 @@ use crate::raft::{Position, SoleMember, StoredEntry, decode_entry};
 
 /// Evaluates entries before they are committed.
 #[derive(Debug)]
-pub(crate) struct Speculator {
+pub struct Speculator {
     evaluator: Evaluator,
     /// Held during evaluation, which never waits for a device. The applier waits for it, which is faster than starting over.
     next: Mutex<NextEntry>,

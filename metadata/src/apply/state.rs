@@ -38,7 +38,7 @@ const TERM_STARTS_MAX: usize = 64;
 
 /// The node's applied state. It has one writer task and any number of readers.
 #[derive(Debug)]
-pub(crate) struct Applied {
+pub struct Applied {
     inner: Mutex<Inner>,
     index: Sender<LogIndex>,
     row_cache: Arc<RowCache>,
@@ -81,7 +81,7 @@ pub(crate) struct FlushPressure {
 }
 
 /// A changed row: its key and new value, or `None` for a deletion.
-pub(crate) type Effect = (Bytes, Option<Bytes>);
+pub type Effect = (Bytes, Option<Bytes>);
 
 /// One link of the state hash chain: BLAKE3 over the previous hash, the entry's index and its effects.
 #[derive(Debug, Clone, Copy)]
@@ -130,7 +130,7 @@ pub(crate) struct AppliedEntry<'a> {
 
 impl Applied {
     /// Starts from the state in the latest checkpoint.
-    pub(crate) fn new(state: AppliedState, policy: FlushPolicy, version: u8) -> Self {
+    pub fn new(state: AppliedState, policy: FlushPolicy, version: u8) -> Self {
         let index = state.last.map_or(LogIndex(0), |last| LogIndex(last.index));
         let (pressure, rejections) = (FlushPressure::default(), RejectionHistory::starting_after(index));
         let inner = Inner {
@@ -164,7 +164,7 @@ impl Applied {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn state(&self) -> AppliedState {
+    pub fn state(&self) -> AppliedState {
         self.inner().state.clone()
     }
 
@@ -180,7 +180,7 @@ impl Applied {
         Timestamps { date: inner.state.time, confirmed: inner.state.confirmed_time() }
     }
 
-    pub(crate) fn effects_hash(&self) -> [u8; 32] {
+    pub fn effects_hash(&self) -> [u8; 32] {
         self.inner().state.effects_hash
     }
 
@@ -193,7 +193,7 @@ impl Applied {
         self.version.store(version, Ordering::Release);
     }
 
-    pub(crate) fn index(&self) -> LogIndex {
+    pub fn index(&self) -> LogIndex {
         *self.index.borrow()
     }
 
@@ -239,8 +239,7 @@ impl Applied {
     }
 
     /// Corrupts the state hash to simulate a diverged member.
-    #[cfg(test)]
-    pub(crate) fn corrupt_state_hash(&self) {
+    pub fn corrupt_state_hash(&self) {
         self.inner().state.effects_hash[0] ^= 1;
     }
 
@@ -302,7 +301,7 @@ impl Applied {
         Ok(())
     }
 
-    pub(crate) fn snapshots_installed(&self) -> u64 {
+    pub fn snapshots_installed(&self) -> u64 {
         self.inner().snapshots_installed
     }
 

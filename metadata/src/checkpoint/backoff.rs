@@ -14,7 +14,7 @@ const DELAY_FACTOR: u32 = 4;
 
 /// The limits that failed compactions have set.
 #[derive(Debug, Default)]
-pub(super) struct Backoff {
+pub struct Backoff {
     /// Pairs of input size and expiry. Each size is at most half of the one before, so there are at most 64.
     limits: Vec<(u64, Instant)>,
     consecutive_failures: u32,
@@ -22,7 +22,7 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// Records that a compaction of `input_bytes` ran from `started` until `now` and failed. Returns the delay.
-    pub(super) fn failed(&mut self, input_bytes: u64, started: Instant, now: Instant) -> Duration {
+    pub fn failed(&mut self, input_bytes: u64, started: Instant, now: Instant) -> Duration {
         let doubled = DELAY_MIN.saturating_mul(2u32.saturating_pow(self.consecutive_failures));
         let delay = doubled.min(DELAY_MAX).max((now - started) * DELAY_FACTOR);
         self.consecutive_failures = self.consecutive_failures.saturating_add(1);
@@ -31,37 +31,12 @@ impl Backoff {
     }
 
     /// The most bytes that a compaction may read now; `None` if there is no limit.
-    pub(super) fn limit(&mut self, now: Instant) -> Option<u64> {
+    pub fn limit(&mut self, now: Instant) -> Option<u64> {
         self.limits.retain(|&(_, expiry)| expiry > now);
         self.limits.iter().map(|&(bytes, _)| bytes).min()
     }
 
-    pub(super) fn next_expiry(&self) -> Option<Instant> {
+    pub fn next_expiry(&self) -> Option<Instant> {
         self.limits.iter().map(|&(_, expiry)| expiry).min()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn delay_doubles_up_to_its_maximum() {
-        let (mut backoff, now) = (Backoff::default(), Instant::now());
-        let delays: Vec<_> = (0..40).map(|_| backoff.failed(100, now, now).as_secs()).collect();
-        assert_eq!(delays[..7], [10, 20, 40, 80, 160, 300, 300]);
-        assert_eq!(delays[39], 300);
-    }
-
-    #[test]
-    fn small_compactions_resume_before_a_slow_large_one() {
-        let (mut backoff, started) = (Backoff::default(), Instant::now());
-        let after = |seconds| started + Duration::from_secs(seconds);
-        backoff.failed(1000, started, after(3600));
-        backoff.failed(100, after(3600), after(3600));
-        assert_eq!(backoff.limit(after(3601)), Some(50));
-        assert_eq!(backoff.limit(after(3620)), Some(500));
-        assert_eq!(backoff.next_expiry(), Some(after(5 * 3600)));
-        assert_eq!(backoff.limit(after(5 * 3600)), None);
     }
 }

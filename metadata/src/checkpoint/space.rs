@@ -100,13 +100,13 @@ impl SpaceState {
 
 /// One drive after its reserve was resized.
 #[derive(Debug, Clone, Copy)]
-struct Measured {
+pub struct Measured {
     /// The filesystem's free space, adjusted for the difference between the reserve's actual and target size.
     spare_bytes: u64,
     low: bool,
 }
 
-fn measure(reserve: &Reserve, target: u64) -> std::io::Result<Measured> {
+pub fn measure(reserve: &Reserve, target: u64) -> std::io::Result<Measured> {
     // The memtable grows and is flushed constantly. If there is enough space, do not shrink the reserve each time.
     let mut space = reserve.resize(target, target.saturating_mul(3))?;
     if space.available_bytes < LOW_BELOW_BYTES {
@@ -201,27 +201,4 @@ async fn report(node: &Node) -> Result<(), RowError> {
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_journal::FileSystem;
-    use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
-
-    use super::*;
-
-    #[test]
-    fn oversized_reserve_shrinks_only_when_space_is_tight() {
-        for (capacity_mib, expected_mib) in [(113, 44), (300, 44), (1024, 80)] {
-            let disk = FaultyFs::new(1, FaultPlan { capacity_bytes: capacity_mib * MIB, ..FaultPlan::default() });
-            disk.create_dir_all(Path::new("/drive")).unwrap();
-            let reserve = Reserve::load(disk.shared(), Path::new("/drive")).unwrap();
-            let size_mib_for = |target_mib: u64| {
-                measure(&reserve, target_mib * MIB).unwrap();
-                reserve.usage().size_bytes / MIB
-            };
-            assert_eq!(size_mib_for(80), 80);
-            assert_eq!([44, 40, 44, 40].map(size_mib_for), [expected_mib; 4], "on {capacity_mib} MiB");
-        }
-    }
 }

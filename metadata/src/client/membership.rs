@@ -72,7 +72,7 @@ impl Client {
         })
     }
 
-    pub(crate) async fn propose_one(&self, operation: Operation) -> Result<Outcome, ProposeError> {
+    pub async fn propose_one(&self, operation: Operation) -> Result<Outcome, ProposeError> {
         let mut outcomes = self.propose(vec![operation]).await?;
         assert_eq!(outcomes.len(), 1, "one outcome per operation");
         Ok(outcomes.remove(0))

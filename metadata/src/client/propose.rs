@@ -11,9 +11,9 @@
 //! A single proposal is never delayed. The number of entries in flight is bounded ([`ENTRIES_IN_FLIGHT_MAX`]), so under
 //! load proposals form a few large entries instead of many small ones. See also [`BatchBuilder::fill`].
 
-mod batch;
-mod encoded;
-mod forward;
+pub mod batch;
+pub mod encoded;
+pub mod forward;
 mod timestamps;
 
 use std::sync::Arc;
@@ -54,27 +54,27 @@ const FORWARDS_IN_FLIGHT_MAX: u32 = 4;
 /// limit, it bounds memory use.
 const QUEUE_MAX: usize = 4096;
 
-type ProposalResult = Result<ProposalResponse, WriteError>;
+pub type ProposalResult = Result<ProposalResponse, WriteError>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ProposalResponse {
+pub struct ProposalResponse {
     /// The entry that carried it.
     #[n(0)]
-    pub(crate) index: LogIndex,
+    pub index: LogIndex,
     /// One per operation. A repeated request returns its original outcomes.
     #[n(1)]
-    pub(crate) outcomes: Vec<Outcome>,
+    pub outcomes: Vec<Outcome>,
 }
 
 #[derive(Debug)]
-struct QueuedProposal {
-    origin: Origin,
-    operations: Arc<EncodedOperations>,
-    reply: oneshot::Sender<ProposalResult>,
+pub struct QueuedProposal {
+    pub origin: Origin,
+    pub operations: Arc<EncodedOperations>,
+    pub reply: oneshot::Sender<ProposalResult>,
 }
 
 #[derive(Debug)]
-enum Origin {
+pub enum Origin {
     NoSession,
     Session(Arc<Session>, u64),
     /// Forwarded by a follower. It is never forwarded again: this node either proposes it or responds that it is not
@@ -99,7 +99,7 @@ impl Origin {
 
 /// Submits proposals and waits for their outcomes. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Proposer {
+pub struct Proposer {
     queue: mpsc::Sender<QueuedProposal>,
     leader: LeaderClient,
     read_only: Option<Arc<NoWriteQuorum>>,
@@ -126,7 +126,7 @@ impl Proposer {
     }
 
     /// Proposes idempotent operations, which need no session.
-    pub(crate) async fn without_session(&self, operations: &[Operation]) -> Result<ProposalResponse, ProposeError> {
+    pub async fn without_session(&self, operations: &[Operation]) -> Result<ProposalResponse, ProposeError> {
         let operations = Arc::new(EncodedOperations::encode(operations)?);
         self.propose_with_timeout(None, operations).await
     }
@@ -157,8 +157,7 @@ impl Proposer {
     }
 
     /// Proposes with a given request number, like a retry after a lost response.
-    #[cfg(test)]
-    pub(crate) async fn as_request(
+    pub async fn as_request(
         &self,
         session: &Arc<Session>,
         number: u64,

@@ -19,9 +19,9 @@ use crate::node::Inner as Node;
 
 /// The last published watermarks and when they were published.
 #[derive(Debug, Clone, Copy)]
-struct LastRenewal {
-    published: Watermarks,
-    at: Instant,
+pub struct LastRenewal {
+    pub published: Watermarks,
+    pub at: Instant,
 }
 
 /// Renews the session until the client is closed. Holds only a weak reference, so dropping the last client ends the
@@ -74,7 +74,7 @@ fn initial(session: &Session) -> LastRenewal {
 
 /// Whether to renew: the interval has passed, or a watermark has advanced in a way that unblocks garbage collection. A
 /// read watermark that passes no garbage does not count, so an idle node writes as little as possible.
-fn is_due(
+pub fn is_due(
     last: LastRenewal,
     publishable: Watermarks,
     interval_max: Duration,
@@ -152,25 +152,5 @@ async fn end(node: &Node, session: &Arc<Session>) {
         Err(error) => {
             tracing::info!(%error, session = %session.id(), "cannot end the metadata session; it will expire")
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn renewal_is_due_only_on_timeout_or_useful_progress() {
-        let published = Watermarks { write_watermark: 4, read_watermark: LogIndex(10) };
-        let last = LastRenewal { published, at: Instant::now() };
-        let interval_max = Duration::from_secs(10);
-        assert!(!is_due(last, published, interval_max, || panic!("garbage must not be scanned")));
-        let wrote = Watermarks { write_watermark: 5, ..published };
-        assert!(is_due(last, wrote, interval_max, || false));
-        let read = Watermarks { read_watermark: LogIndex(11), ..published };
-        assert!(!is_due(last, read, interval_max, || false));
-        assert!(is_due(last, read, interval_max, || true));
-        tokio::time::advance(interval_max).await;
-        assert!(is_due(last, published, interval_max, || false));
     }
 }

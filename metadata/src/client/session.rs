@@ -1,7 +1,7 @@
 //! The local state of a session: its request numbers, and its outstanding writes and views.
 
-pub(crate) mod watermarks;
-pub(crate) mod window;
+pub mod watermarks;
+pub mod window;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -13,7 +13,7 @@ use window::Window;
 
 /// A session, shared by its requests, tickets and views.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub struct Session {
     id: SessionId,
     kind: SessionKind,
     window: Window,
@@ -39,7 +39,7 @@ impl Session {
         self.kind
     }
 
-    pub(crate) fn window(&self) -> &Window {
+    pub fn window(&self) -> &Window {
         &self.window
     }
 

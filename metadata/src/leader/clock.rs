@@ -12,7 +12,7 @@
 //! confirmed time jumps only with a majority or at an operator's request, and the same entry then corrects the dates that were early.
 
 pub(crate) mod confirm;
-pub(crate) mod reading;
+pub mod reading;
 
 use cairn_core::WallTime;
 use cairn_state_machine::rows::clock::{ClockRow, Provisional, Shift, TimeChange};
@@ -33,11 +33,11 @@ const SYNCHRONIZATION_MS: u64 = 3_600_000;
 const FORMATION_MS: u64 = 3_600_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Timestamps {
+pub struct Timestamps {
     /// The time shown to users.
-    pub(crate) date: WallTime,
+    pub date: WallTime,
     /// A lower bound on the true time. Never later than `date`.
-    pub(crate) confirmed: WallTime,
+    pub confirmed: WallTime,
 }
 
 /// The rows that corrections depend on. A log without them cannot record corrections yet.

@@ -26,9 +26,9 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-struct ProbeRequest {
+pub struct ProbeRequest {
     #[n(0)]
-    to: u64,
+    pub to: u64,
 }
 
 impl Message for ProbeRequest {
@@ -36,18 +36,18 @@ impl Message for ProbeRequest {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-struct ProbeResponse {
+pub struct ProbeResponse {
     /// The newest state machine version that the member supports.
     #[n(0)]
-    version_max: u8,
+    pub version_max: u8,
     #[n(1)]
-    wall: WallTime,
+    pub wall: WallTime,
     /// Its latest state hash sample. `None` if it has not reached a sample point since startup.
     #[n(2)]
-    hash_sample: Option<HashSample>,
+    pub hash_sample: Option<HashSample>,
     /// How far its wall clock has stepped forward since it started. Release 0.1.0 does not send it.
     #[n(3)]
-    stepped_ms: Option<u64>,
+    pub stepped_ms: Option<u64>,
 }
 
 impl Message for ProbeResponse {
@@ -147,27 +147,5 @@ async fn probe(node: &Node, member: &MemberStatus) -> Option<ProbeResponse> {
     match tokio::time::timeout(PROBE_TIMEOUT, call).await {
         Ok(Ok(body)) => ProbeResponse::from_body(&body).ok(),
         Ok(Err(_)) | Err(_) => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::LogIndex;
-
-    use super::*;
-    use crate::apply::hash_history::HashHistory;
-
-    #[test]
-    fn probe_messages_round_trip() {
-        let request = ProbeRequest { to: 7 };
-        assert_eq!(ProbeRequest::from_body(&request.to_body()).unwrap(), request);
-        let mut history = HashHistory::default();
-        history.record(LogIndex(0), [7; 32]);
-        for hash_sample in [None, history.newest()] {
-            let response =
-                ProbeResponse { version_max: 5, wall: WallTime(1_700_000_000_000), hash_sample, stepped_ms: Some(9) };
-            assert_eq!(ProbeResponse::from_body(&response.to_body()).unwrap(), response);
-        }
-        assert!(ProbeResponse::from_body(&request.to_body()).is_err());
     }
 }

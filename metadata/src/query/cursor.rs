@@ -19,7 +19,7 @@ pub(super) fn common_prefix<'k>(key: &'k str, prefix: &str, delimiter: Option<&s
 
 /// Bounds the rows scanned for one listing page. A bucket may have millions of consecutive delete markers, which are
 /// not listed.
-pub(super) const SCANNED_ROWS_MAX: usize = 16 * 1024;
+pub const SCANNED_ROWS_MAX: usize = 16 * 1024;
 
 /// The encoded table byte and bucket id, followed by `key`.
 pub(super) fn bucket_key(table: Table, bucket: cairn_core::BucketId, key: &str) -> Vec<u8> {

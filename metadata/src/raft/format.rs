@@ -12,14 +12,14 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 /// The version that this release writes, and the newest that it reads.
-const VERSION: u8 = 1;
+pub const VERSION: u8 = 1;
 
-pub(crate) const ENTRY_HEADER_BYTES: usize = 18;
+pub const ENTRY_HEADER_BYTES: usize = 18;
 
 /// Maximum number of voters and learners in a group.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
-pub(crate) const PURGE_POINTS_MAX: usize = 256;
+pub const PURGE_POINTS_MAX: usize = 256;
 
 /// A log record cannot be decoded. Records are never skipped, so the node stops.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,11 +38,11 @@ fn malformed(what: &'static str, reason: impl ToString) -> FormatError {
 
 /// The term and index of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct Position {
+pub struct Position {
     #[cbor(n(0), decode_with = "decode_counter")]
-    pub(crate) term: u64,
+    pub term: u64,
     #[cbor(n(1), decode_with = "decode_counter")]
-    pub(crate) index: u64,
+    pub index: u64,
 }
 
 /// openraft increments terms and indexes without a check. No cluster can reach this value.
@@ -55,7 +55,7 @@ fn decode_counter<C>(decoder: &mut minicbor::Decoder<'_>, _: &mut C) -> Result<u
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum EntryKind {
+pub enum EntryKind {
     /// A new leader's first entry.
     Blank = 0,
     Batch = 1,
@@ -64,7 +64,7 @@ pub(crate) enum EntryKind {
 
 /// Returns a buffer with space for the header. Append the payload; the header is filled in when the entry gets its
 /// position.
-pub(crate) fn begin_entry(capacity: usize) -> Vec<u8> {
+pub fn begin_entry(capacity: usize) -> Vec<u8> {
     let mut frame = Vec::with_capacity(ENTRY_HEADER_BYTES + capacity);
     frame.resize(ENTRY_HEADER_BYTES, 0);
     frame
@@ -76,7 +76,7 @@ pub(super) fn has_header(frame: &[u8]) -> bool {
 }
 
 /// Fills in an entry's header, in place unless the buffer is shared. Does nothing if the header is already correct.
-pub(crate) fn finish_entry(frame: Bytes, kind: EntryKind, position: Position) -> Bytes {
+pub fn finish_entry(frame: Bytes, kind: EntryKind, position: Position) -> Bytes {
     assert!(frame.len() >= ENTRY_HEADER_BYTES, "an entry must have space for its header");
     if read_entry_header(&frame).is_ok_and(|found| found == (kind, position)) {
         return frame;
@@ -90,7 +90,7 @@ pub(crate) fn finish_entry(frame: Bytes, kind: EntryKind, position: Position) ->
     frame.freeze()
 }
 
-pub(crate) fn read_entry_header(frame: &[u8]) -> Result<(EntryKind, Position), FormatError> {
+pub fn read_entry_header(frame: &[u8]) -> Result<(EntryKind, Position), FormatError> {
     let what = "log entry";
     let head = frame.first_chunk::<ENTRY_HEADER_BYTES>().ok_or_else(|| malformed(what, "truncated header"))?;
     let [version, kind, t0, t1, t2, t3, t4, t5, t6, t7, i0, i1, i2, i3, i4, i5, i6, i7] = *head;
@@ -177,14 +177,14 @@ pub(crate) trait StoredRecord: Encode<()> + for<'b> Decode<'b, ()> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct StoredVote {
+pub struct StoredVote {
     #[cbor(n(0), decode_with = "decode_counter")]
-    pub(crate) term: u64,
+    pub term: u64,
     #[n(1)]
-    pub(crate) voted_for: u64,
+    pub voted_for: u64,
     /// Whether the candidate is known to have won.
     #[n(2)]
-    pub(crate) committed: bool,
+    pub committed: bool,
 }
 
 impl StoredRecord for StoredVote {
@@ -203,13 +203,13 @@ impl StoredRecord for StoredPosition {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct MembershipRecord {
+pub struct MembershipRecord {
     /// One set of voters, or two during joint consensus. A quorum is a majority of each.
     #[n(0)]
-    pub(crate) voters: Vec<Vec<u64>>,
+    pub voters: Vec<Vec<u64>>,
     /// All members, including learners.
     #[n(1)]
-    pub(crate) members: Vec<Member>,
+    pub members: Vec<Member>,
 }
 
 impl MembershipRecord {
@@ -221,11 +221,11 @@ impl MembershipRecord {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Member {
+pub struct Member {
     #[n(0)]
-    pub(crate) id: u64,
+    pub id: u64,
     #[n(1)]
-    pub(crate) node: NodeId,
+    pub node: NodeId,
 }
 
 impl StoredRecord for MembershipRecord {
@@ -248,45 +248,45 @@ impl StoredRecord for MembershipRecord {
 
 /// The position of an earlier flush, up to which the log can be purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct PurgePoint {
+pub struct PurgePoint {
     /// The last entry included in that flush.
     #[n(0)]
-    pub(crate) last: Position,
+    pub last: Position,
     /// The date of that entry.
     #[n(1)]
-    pub(crate) time: WallTime,
+    pub time: WallTime,
     /// Total bytes of entries since the log was created.
     #[n(2)]
-    pub(crate) log_bytes: u64,
+    pub log_bytes: u64,
 }
 
 /// The state, other than the rows, that a restart needs to resume from a set of runs.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub(crate) struct AppliedState {
+pub struct AppliedState {
     #[n(0)]
-    pub(crate) last: Option<Position>,
+    pub last: Option<Position>,
     #[n(1)]
-    pub(crate) membership: Option<(Position, MembershipRecord)>,
+    pub membership: Option<(Position, MembershipRecord)>,
     /// The state hash: a BLAKE3 chain over the index and effects of every entry. Compared between members, and between
     /// runs of a simulation.
     #[cbor(n(2), with = "minicbor::bytes")]
-    pub(crate) effects_hash: [u8; 32],
+    pub effects_hash: [u8; 32],
     /// The time of the last batch. Only a correction sets it back.
     #[n(3)]
-    pub(crate) time: WallTime,
+    pub time: WallTime,
     /// Total bytes of entries since the log was created.
     #[n(4)]
-    pub(crate) log_bytes: u64,
+    pub log_bytes: u64,
     /// The highest confirmed time since a retain-until date was last set, if it is before `time`.
     #[n(5)]
-    pub(crate) confirmed: Option<WallTime>,
+    pub confirmed: Option<WallTime>,
     /// The index of the last entry that a backup needs.
     #[n(6)]
-    pub(crate) last_change: Option<u64>,
+    pub last_change: Option<u64>,
     /// From version 11 on, the first entry of each of the latest terms, oldest first. It identifies a history whose log is purged.
     #[n(10)]
-    pub(crate) term_starts: Option<Vec<Position>>,
+    pub term_starts: Option<Vec<Position>>,
 }
 
 impl Default for AppliedState {
@@ -313,14 +313,14 @@ impl AppliedState {
 /// A checkpoint: the current set of runs and the applied state at their index.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub(crate) struct CheckpointRecord {
+pub struct CheckpointRecord {
     #[n(0)]
-    pub(crate) run_set: ByteVec,
+    pub run_set: ByteVec,
     #[n(1)]
-    pub(crate) applied: AppliedState,
+    pub applied: AppliedState,
     /// The purge points within the retained log, oldest first.
     #[n(2)]
-    pub(crate) purge_points: Vec<PurgePoint>,
+    pub purge_points: Vec<PurgePoint>,
 }
 
 impl StoredRecord for CheckpointRecord {
@@ -357,6 +357,3 @@ impl MembershipRecord {
         Self { voters: vec![vec![id]], members: vec![Member { id, node }] }
     }
 }
-
-#[cfg(test)]
-mod tests;

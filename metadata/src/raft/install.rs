@@ -31,7 +31,7 @@ use crate::wire::{Message, WireError};
 
 /// The leader's offer of its latest checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct SnapshotOffer {
+pub struct SnapshotOffer {
     #[n(0)]
     pub(crate) to: u64,
     #[n(1)]
@@ -50,11 +50,11 @@ impl Message for SnapshotOffer {
 }
 
 impl SnapshotOffer {
-    pub(super) fn new(to: u64, (from, node): (u64, NodeId), vote: StoredVote, checkpoint: &Bytes) -> Self {
+    pub fn new(to: u64, (from, node): (u64, NodeId), vote: StoredVote, checkpoint: &Bytes) -> Self {
         Self { to, from, node, vote, checkpoint: checkpoint.to_vec().into() }
     }
 
-    pub(crate) fn decode(&self) -> Result<(CheckpointRecord, RunSet), WireError> {
+    pub fn decode(&self) -> Result<(CheckpointRecord, RunSet), WireError> {
         let checkpoint = CheckpointRecord::from_bytes(&self.checkpoint).map_err(Self::malformed)?;
         let set = RunSet::decode(&checkpoint.run_set).map_err(Self::malformed)?;
         if checkpoint.applied.last.map(|last| last.index) != Some(set.index().0) {
@@ -65,7 +65,7 @@ impl SnapshotOffer {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum SnapshotOfferResponse {
+pub enum SnapshotOfferResponse {
     /// The transfer is in progress.
     #[n(0)]
     Fetching(#[n(0)] SnapshotProgress),
@@ -143,45 +143,11 @@ impl SnapshotInstaller {
 
 impl CheckpointRecord {
     /// Drops all purge points except the checkpoint's own.
-    fn without_history(mut self) -> Self {
+    pub fn without_history(mut self) -> Self {
         let own = |last: Position| move |point: &super::format::PurgePoint| point.last == last;
         if let Some(last) = self.applied.last {
             self.purge_points.retain(own(last));
         }
         self
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::raft::{AppliedState, PurgePoint};
-
-    fn checkpoint(index: u64) -> CheckpointRecord {
-        let last = Position { term: 2, index };
-        let point = |last| PurgePoint { last, time: cairn_core::WallTime(1), log_bytes: 9 };
-        CheckpointRecord {
-            run_set: RunSet::empty().encode().into(),
-            applied: AppliedState { last: Some(last), ..AppliedState::default() },
-            purge_points: vec![point(Position { term: 0, index: 0 }), point(last)],
-        }
-    }
-
-    #[test]
-    fn offer_round_trips_and_is_validated() {
-        let vote = StoredVote { term: 2, voted_for: 1, committed: true };
-        let offer = |record: &CheckpointRecord| SnapshotOffer::new(9, (1, NodeId(4)), vote, &record.to_bytes());
-        let decoded = SnapshotOffer::from_body(&offer(&checkpoint(7)).to_body()).unwrap();
-        assert_eq!(decoded, offer(&checkpoint(7)));
-        // The run set is at index 0, but the checkpoint is at 7.
-        assert!(decoded.decode().is_err());
-        for reply in [
-            SnapshotOfferResponse::Fetching(SnapshotProgress { bytes_done: 7, ..SnapshotProgress::default() }),
-            SnapshotOfferResponse::Installed(vote),
-            SnapshotOfferResponse::Failed("gone".into()),
-        ] {
-            assert_eq!(SnapshotOfferResponse::from_body(&reply.to_body()).unwrap(), reply);
-        }
-        assert_eq!(checkpoint(7).without_history().purge_points.len(), 1);
     }
 }

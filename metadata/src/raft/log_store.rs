@@ -138,7 +138,7 @@ impl LogStore {
 
 /// Encodes an entry for storage. An entry that was read from a log, here or on another member, is passed through
 /// unchanged.
-pub(super) fn frame(entry: Entry) -> (Position, Bytes) {
+pub fn frame(entry: Entry) -> (Position, Bytes) {
     let position = Position::from(entry.log_id);
     let (kind, frame) = match entry.payload {
         EntryPayload::Blank => (EntryKind::Blank, begin_entry(0).into()),

@@ -60,7 +60,7 @@ pub struct MemberStatus {
 
 /// Why a membership change did not complete.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, thiserror::Error)]
-pub(crate) enum ChangeFailure {
+pub enum ChangeFailure {
     /// Retry on the leader.
     #[n(0)]
     #[error("this member is not the leader")]

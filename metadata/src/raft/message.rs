@@ -50,7 +50,7 @@ impl Message for AppendMessage {
     const WHAT: &'static str = "append request";
 }
 
-pub(super) fn encode_append(to: u64, request: AppendEntriesRequest<TypeConfig>) -> Bytes {
+pub fn encode_append(to: u64, request: AppendEntriesRequest<TypeConfig>) -> Bytes {
     let entries: Vec<Bytes> = request.entries.into_iter().map(|entry| frame(entry).1).collect();
     let append = AppendMessage {
         to,
@@ -63,7 +63,7 @@ pub(super) fn encode_append(to: u64, request: AppendEntriesRequest<TypeConfig>) 
 }
 
 /// Decodes an append request and checks that its entries are consecutive. Batches are validated when they are applied.
-pub(super) fn decode_append(body: &Bytes) -> Result<(u64, AppendEntriesRequest<TypeConfig>), WireError> {
+pub fn decode_append(body: &Bytes) -> Result<(u64, AppendEntriesRequest<TypeConfig>), WireError> {
     let (append, payload) = AppendMessage::from_body_with(body)?;
     if append.lengths.len() > ENTRIES_MAX {
         return Err(AppendMessage::malformed("too many entries"));
@@ -91,7 +91,7 @@ pub(super) fn decode_append(body: &Bytes) -> Result<(u64, AppendEntriesRequest<T
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(super) enum AppendReply {
+pub enum AppendReply {
     /// All entries are durable on the follower.
     #[n(0)]
     Done,
@@ -132,12 +132,12 @@ impl From<AppendReply> for AppendEntriesResponse<TypeConfig> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(super) struct VoteMessage {
+pub struct VoteMessage {
     /// See [`AppendMessage::to`].
     #[n(0)]
-    pub(super) to: u64,
+    pub to: u64,
     #[n(1)]
-    vote: StoredVote,
+    pub vote: StoredVote,
     #[n(2)]
     last: Option<Position>,
     /// Whether this election is part of a leadership transfer.
@@ -150,12 +150,12 @@ impl Message for VoteMessage {
 }
 
 impl VoteMessage {
-    pub(super) fn new(to: u64, request: &VoteRequest<TypeConfig>) -> Self {
+    pub fn new(to: u64, request: &VoteRequest<TypeConfig>) -> Self {
         let last = request.last_log_id.map(Position::from);
         Self { to, vote: StoredVote::from(&request.vote), last, transfer: request.leadership_transfer }
     }
 
-    pub(super) fn request(self) -> VoteRequest<TypeConfig> {
+    pub fn request(self) -> VoteRequest<TypeConfig> {
         let mut request = VoteRequest::new(self.vote.into(), self.last.map(LogId::from));
         request.leadership_transfer = self.transfer;
         request
@@ -163,10 +163,10 @@ impl VoteMessage {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(super) struct VoteReply {
+pub struct VoteReply {
     /// The responder's vote after handling the request.
     #[n(0)]
-    vote: StoredVote,
+    pub vote: StoredVote,
     #[n(1)]
     last: Option<Position>,
     #[n(2)]
@@ -191,10 +191,10 @@ impl From<VoteReply> for VoteResponse<TypeConfig> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(super) struct TransferMessage {
+pub struct TransferMessage {
     /// See [`AppendMessage::to`].
     #[n(0)]
-    pub(super) to: u64,
+    pub to: u64,
     #[n(1)]
     from: StoredVote,
     /// The member that should become the leader.
@@ -210,12 +210,12 @@ impl Message for TransferMessage {
 }
 
 impl TransferMessage {
-    pub(super) fn new(to: u64, request: &TransferLeaderRequest<TypeConfig>) -> Self {
+    pub fn new(to: u64, request: &TransferLeaderRequest<TypeConfig>) -> Self {
         let last = request.last_log_id().map(|last| Position::from(*last));
         Self { to, from: StoredVote::from(request.from_leader()), successor: *request.to_node_id(), last }
     }
 
-    pub(super) fn request(self) -> TransferLeaderRequest<TypeConfig> {
+    pub fn request(self) -> TransferLeaderRequest<TypeConfig> {
         TransferLeaderRequest::new(self.from.into(), self.successor, self.last.map(LogId::from))
     }
 }
@@ -230,6 +230,3 @@ pub(super) struct TransferReply {
 impl Message for TransferReply {
     const WHAT: &'static str = "leadership transfer response";
 }
-
-#[cfg(test)]
-mod tests;

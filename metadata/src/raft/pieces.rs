@@ -20,15 +20,15 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(160);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-struct PieceRequest {
+pub struct PieceRequest {
     #[n(0)]
-    to: u64,
+    pub to: u64,
     #[n(1)]
-    run: RunId,
+    pub run: RunId,
     #[n(2)]
-    block: u32,
+    pub block: u32,
     #[n(3)]
-    bytes: u32,
+    pub bytes: u32,
 }
 
 impl Message for PieceRequest {
@@ -37,10 +37,10 @@ impl Message for PieceRequest {
 
 /// The payload is the piece.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-struct PieceResponse {
+pub struct PieceResponse {
     /// Whether the sender has the run and the block.
     #[n(0)]
-    found: bool,
+    pub found: bool,
     /// The first block of the next piece, or `None` after the last.
     #[n(1)]
     next: Option<u32>,
@@ -54,16 +54,16 @@ impl Message for PieceResponse {
 }
 
 impl PieceResponse {
-    fn new(piece: &Bytes, next: Option<u32>) -> Self {
+    pub fn new(piece: &Bytes, next: Option<u32>) -> Self {
         Self { found: true, next, hash: (*blake3::hash(piece).as_bytes()).into() }
     }
 
-    fn not_found() -> Self {
+    pub fn not_found() -> Self {
         Self { found: false, next: None, hash: [0; 32].into() }
     }
 
     /// Decodes and verifies the response to a request for the piece starting at `block`.
-    fn decode(body: &Bytes, block: u32) -> Result<(Self, Bytes), PeerError> {
+    pub fn decode(body: &Bytes, block: u32) -> Result<(Self, Bytes), PeerError> {
         let (response, piece) = Self::from_body_with(body).map_err(rejected)?;
         if response.found
             && (Self::new(&piece, response.next) != response || response.next.is_some_and(|next| next <= block))
@@ -117,27 +117,4 @@ pub(crate) async fn handle_piece_request(node: &Arc<Node>, body: &Bytes) -> Resu
 
 pub(super) fn rejected(error: impl std::fmt::Display) -> PeerError {
     PeerError::Rejected(error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn piece_messages_round_trip_and_detect_corruption() {
-        let request = PieceRequest { to: 7, run: RunId(9), block: 3, bytes: 512 };
-        assert_eq!(PieceRequest::from_body(&request.to_body()).unwrap(), request);
-        let piece = Bytes::from_static(b"blocks");
-        for next in [None, Some(4)] {
-            let body = PieceResponse::new(&piece, next).to_body_with(std::slice::from_ref(&piece));
-            assert_eq!(PieceResponse::decode(&body, 3).unwrap(), (PieceResponse::new(&piece, next), piece.clone()));
-            let mut changed = body.to_vec();
-            *changed.last_mut().unwrap() ^= 1;
-            assert!(PieceResponse::decode(&changed.into(), 3).is_err());
-            assert!(PieceResponse::decode(&body.slice(..body.len() - 1), 3).is_err());
-        }
-        let looping = PieceResponse::new(&piece, Some(3)).to_body_with(&[piece]);
-        assert!(PieceResponse::decode(&looping, 3).is_err(), "the next block must advance");
-        assert!(!PieceResponse::decode(&PieceResponse::not_found().to_body(), 3).unwrap().0.found);
-    }
 }

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The state of the proof. Clones share state.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SoleMember(Arc<State>);
+pub struct SoleMember(Arc<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -29,44 +29,25 @@ struct State {
 
 /// The value of `written` when a proof started.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Generation(u64);
+pub struct Generation(u64);
 
 impl SoleMember {
     /// Call before writing a vote or a membership.
-    pub(super) fn invalidate(&self) {
+    pub fn invalidate(&self) {
         self.0.written.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Call before checking any condition of the proof.
-    pub(crate) fn generation(&self) -> Generation {
+    pub fn generation(&self) -> Generation {
         Generation(self.0.written.load(Ordering::SeqCst))
     }
 
     /// Records a proof. It is void if anything was written since `generation` was called.
-    pub(crate) fn prove(&self, Generation(written): Generation) {
+    pub fn prove(&self, Generation(written): Generation) {
         self.0.proven.store(written + 1, Ordering::SeqCst);
     }
 
-    pub(crate) fn is_proven(&self) -> bool {
+    pub fn is_proven(&self) -> bool {
         self.0.proven.load(Ordering::SeqCst) == self.0.written.load(Ordering::SeqCst) + 1
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn write_invalidates_current_and_pending_proof() {
-        let sole_member = SoleMember::default();
-        assert!(!sole_member.is_proven());
-        let generation = sole_member.generation();
-        sole_member.invalidate();
-        sole_member.prove(generation);
-        assert!(!sole_member.is_proven(), "a write happened during the proof");
-        sole_member.prove(sole_member.generation());
-        assert!(sole_member.is_proven());
-        sole_member.invalidate();
-        assert!(!sole_member.is_proven());
     }
 }

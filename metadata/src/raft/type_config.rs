@@ -47,12 +47,12 @@ impl RaftTypeConfig for TypeConfig {
 type Leader = <LeaderId<u64, u64> as RaftLeaderId>::Committed;
 
 pub(super) type LogId = openraft::LogId<Leader>;
-pub(super) type Membership = openraft::Membership<u64, Voter>;
+pub type Membership = openraft::Membership<u64, Voter>;
 pub(super) type StoredMembership = openraft::StoredMembership<Leader, u64, Voter>;
 pub(super) type SnapshotMeta = openraft::SnapshotMeta<Leader, u64, Voter>;
 pub(super) type Snapshot = openraft::Snapshot<Leader, u64, Voter, RunSetSnapshot>;
-pub(super) type Entry = <TypeConfig as RaftTypeConfig>::Entry;
-pub(super) type Vote = <TypeConfig as RaftTypeConfig>::Vote;
+pub type Entry = <TypeConfig as RaftTypeConfig>::Entry;
+pub type Vote = <TypeConfig as RaftTypeConfig>::Vote;
 
 impl From<LogId> for Position {
     fn from(id: LogId) -> Self {

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use cairn_oplog::LogRecord;
 
 /// Entries by index, following those in the operation log.
-pub(super) type VolatileEntries = Arc<Mutex<BTreeMap<u64, Bytes>>>;
+pub type VolatileEntries = Arc<Mutex<BTreeMap<u64, Bytes>>>;
 
 fn lock(volatile: &VolatileEntries) -> MutexGuard<'_, BTreeMap<u64, Bytes>> {
     volatile.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Accepts records in memory. Records that would modify the operation log itself are rejected.
-pub(super) fn append(volatile: &VolatileEntries, records: Vec<LogRecord>) -> Result<(), io::Error> {
+pub fn append(volatile: &VolatileEntries, records: Vec<LogRecord>) -> Result<(), io::Error> {
     let mut in_memory = lock(volatile);
     for record in records {
         match record {
@@ -33,7 +33,7 @@ pub(super) fn append(volatile: &VolatileEntries, records: Vec<LogRecord>) -> Res
 
 /// Returns the index at which a read of the operation log must stop, and the in-memory entries starting at `index`, if
 /// any.
-pub(super) fn read_from(volatile: &VolatileEntries, index: u64, end: u64) -> (u64, Vec<Bytes>) {
+pub fn read_from(volatile: &VolatileEntries, index: u64, end: u64) -> (u64, Vec<Bytes>) {
     let in_memory = lock(volatile);
     let entries: Vec<Bytes> = match in_memory.contains_key(&index) {
         true => in_memory.range(index..end).map(|(_, entry)| entry.clone()).collect(),
@@ -44,23 +44,6 @@ pub(super) fn read_from(volatile: &VolatileEntries, index: u64, end: u64) -> (u6
 }
 
 /// The index after the last in-memory entry.
-pub(super) fn end(volatile: &VolatileEntries) -> Option<u64> {
+pub fn end(volatile: &VolatileEntries) -> Option<u64> {
     lock(volatile).keys().next_back().map(|last| last + 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn volatile_entries_follow_log_and_truncation_is_rejected() {
-        let volatile = VolatileEntries::default();
-        assert_eq!((read_from(&volatile, 3, 9), end(&volatile)), ((9, vec![]), None));
-        let entry = Bytes::from_static(b"empty");
-        append(&volatile, vec![LogRecord::Append { first_index: 7, entries: vec![entry.clone()] }]).unwrap();
-        assert_eq!(read_from(&volatile, 3, 8), (7, vec![]));
-        assert_eq!(read_from(&volatile, 7, 8), (8, vec![entry]));
-        assert_eq!(end(&volatile), Some(8));
-        assert!(append(&volatile, vec![LogRecord::Truncate { from_index: 3 }]).is_err());
-    }
 }

@@ -36,7 +36,8 @@ mod quarantine;
 mod quota;
 mod recovery;
 mod repair;
-mod request;
+#[doc(hidden)]
+pub mod request;
 mod rewrap;
 mod session;
 mod slice;
@@ -44,7 +45,8 @@ mod stripe;
 mod table;
 mod target;
 mod topology;
-mod transaction;
+#[doc(hidden)]
+pub mod transaction;
 mod upload;
 
 use bytes::Bytes;
@@ -120,6 +122,21 @@ pub fn apply(rows: &dyn RowSource, index: LogIndex, batch: &Batch) -> Result<App
         return Err(ApplyError::Rows { index, source });
     }
     Ok(Applied { effects: transaction.into_effects(), outcomes })
+}
+
+/// For tests of the budget: applies only the first operation of an entry, and also returns the rows and bytes that it touched.
+#[doc(hidden)]
+pub fn measure_first_operation(
+    rows: &dyn RowSource,
+    index: LogIndex,
+    batch: &Batch,
+) -> Result<(Applied, (usize, usize)), RowError> {
+    let proposal = &batch.proposals[0];
+    let mut transaction = Transaction::new(rows);
+    let mut context = Context::new(index, batch, proposal, 0);
+    let outcome = apply_operation(&mut transaction, &mut context, &proposal.operations[0])?;
+    let touched = transaction.touched();
+    Ok((Applied { effects: transaction.into_effects(), outcomes: vec![vec![outcome]] }, touched))
 }
 
 /// Applies one operation atomically, rolling it back if it is rejected.
@@ -302,6 +319,3 @@ fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &O
         Operation::GarbageCollected { garbage } => garbage::remove_collected(rows, garbage),
     }
 }
-
-#[cfg(test)]
-mod tests;

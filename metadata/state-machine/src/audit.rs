@@ -609,6 +609,3 @@ fn differences<K: Ord, L: PartialEq + fmt::Debug>(
     ids.retain(|id| counted.get(id) != recorded.get(id));
     ids.into_iter().map(|id| (subject(id), describe(recorded.get(id)), describe(counted.get(id)))).collect()
 }
-
-#[cfg(test)]
-pub(crate) mod tests;

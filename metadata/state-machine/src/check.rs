@@ -97,6 +97,3 @@ pub fn check(rows: &dyn RowSource) -> Result<Vec<Violation>, RowError> {
     }
     Ok(violations)
 }
-
-#[cfg(test)]
-pub(crate) mod tests;

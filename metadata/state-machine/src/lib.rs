@@ -23,7 +23,7 @@
 //!
 //! Policy belongs to the proposers: this crate does not decide when to upgrade or which uploads to abort.
 
-#![cfg_attr(not(test), warn(clippy::arithmetic_side_effects))]
+#![warn(clippy::arithmetic_side_effects)]
 
 pub mod admission;
 pub mod apply;
@@ -47,6 +47,3 @@ pub use operation::{Conditions, Operation};
 pub use outcome::{Outcome, Rejection};
 pub use row::{Row, Table};
 pub use source::{MapRows, RowError, RowSource};
-
-#[cfg(test)]
-mod tests;

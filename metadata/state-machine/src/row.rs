@@ -260,11 +260,11 @@ pub fn read_terminated(bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     }
 }
 
-pub(crate) fn write_cbor<T: Encode<()>>(value: &T, out: &mut Vec<u8>) {
+pub fn write_cbor<T: Encode<()>>(value: &T, out: &mut Vec<u8>) {
     minicbor::encode(value, out).expect("encoding into a Vec cannot fail");
 }
 
-pub(crate) fn read_cbor<'b, T: Decode<'b, ()>>(bytes: &'b [u8]) -> Result<T, String> {
+pub fn read_cbor<'b, T: Decode<'b, ()>>(bytes: &'b [u8]) -> Result<T, String> {
     let mut decoder = minicbor::Decoder::new(bytes);
     let value = decoder.decode().map_err(|error| error.to_string())?;
     if decoder.position() != bytes.len() {

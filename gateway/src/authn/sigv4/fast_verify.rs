@@ -23,7 +23,7 @@ use crate::http::query_string::Pair;
 
 const PAYLOAD: HeaderName = HeaderName::from_static("x-amz-content-sha256");
 
-const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+pub const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 /// The inputs to verification other than the request head.
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +41,7 @@ pub struct SigV4Signature<'r> {
     pub access_key: &'r str,
     pub day: &'r str,
     pub region: &'r str,
-    signed: Vec<u8>,
+    pub signed: Vec<u8>,
     signature: [u8; 32],
 }
 
@@ -269,6 +269,3 @@ fn unix_seconds(stamp: &str) -> Option<i64> {
     let date = Date::from_calendar_date(year, Month::try_from(two(4)?).ok()?, two(6)?).ok()?;
     Some(date.with_hms(two(9)?, two(11)?, two(13)?).ok()?.assume_utc().unix_timestamp())
 }
-
-#[cfg(test)]
-mod tests;

@@ -124,7 +124,7 @@ const DOCUMENT: BodyKind = BodyKind::Xml { bytes_max: 64 * KIB };
 const COMPLETE_BYTES_MAX: u64 = 3 * MIB;
 
 /// s3s needs 280 bytes per part, in a `Vec` that doubles as it grows. The shortest part element has seven bytes.
-const COMPLETE_MEMORY_FACTOR: u64 = 2 * 280 / 7;
+pub const COMPLETE_MEMORY_FACTOR: u64 = 2 * 280 / 7;
 
 const CREATE_UPLOAD_HEADERS: &[&str] = &[
     "x-amz-acl",
@@ -497,38 +497,3 @@ macro_rules! specs {
 }
 
 unsupported::table!(specs);
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::authz::requirements;
-
-    #[test]
-    fn unsupported_operation_is_not_implemented() {
-        assert_eq!(find("GetObject").unwrap().name, "GetObject");
-        for name in ["CreateSession", "RestoreObject", "PutBucketInventoryConfiguration", ""] {
-            assert_eq!(find(name).unwrap_err().code().as_str(), "NotImplemented", "{name}");
-        }
-    }
-
-    #[test]
-    fn memory_factor_covers_parsed_parts() {
-        let part = size_of::<s3s::dto::CompletedPart>() as u64;
-        assert!(2 * part <= COMPLETE_MEMORY_FACTOR * "<Part/>".len() as u64, "{part} bytes");
-    }
-
-    #[test]
-    fn every_supported_operation_has_a_requirement() {
-        for name in names() {
-            assert!(requirements::for_operation(name).is_some(), "{name} would be restricted to root");
-        }
-        assert_eq!(requirements::for_operation("MadeUp"), None);
-    }
-
-    #[test]
-    fn operation_names_are_unique() {
-        let all: Vec<_> = names().collect();
-        for (at, name) in all.iter().enumerate() {
-            assert!(!all[..at].contains(name), "{name}");
-        }
-    }
-}

@@ -47,7 +47,7 @@ impl CheckedSources {
     }
 
     /// Counts a source, and returns whether it is new.
-    fn admit(&mut self, content: &Content, profile: ProfileId, size: u64) -> S3Result<bool> {
+    pub fn admit(&mut self, content: &Content, profile: ProfileId, size: u64) -> S3Result<bool> {
         let source = (content.clone(), profile);
         if self.checked.contains(&source) {
             return Ok(false);
@@ -59,19 +59,5 @@ impl CheckedSources {
         }
         self.checked.push(source);
         Ok(true)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_commit_checks_no_more_extents_than_the_largest_object_has() {
-        let mut sources = CheckedSources::default();
-        let content = Content::Ranges(Vec::new());
-        assert!(sources.admit(&content, ProfileId(0), OBJECT_BYTES_MAX).unwrap());
-        assert!(!sources.admit(&content, ProfileId(0), OBJECT_BYTES_MAX).unwrap());
-        assert_eq!(sources.admit(&content, ProfileId(1), 1).unwrap_err().code().as_str(), "CommitTooLarge");
     }
 }

@@ -12,7 +12,7 @@ use cairn_metadata::query::ListStart;
 use s3s::{S3Result, s3_error};
 
 const VERSION: u8 = 1;
-const KEY: u8 = b'k';
+pub const KEY: u8 = b'k';
 const PREFIX: u8 = b'p';
 const BUCKET: u8 = b'b';
 
@@ -69,23 +69,4 @@ fn read(token: &str) -> S3Result<(u8, String)> {
 
 fn invalid_token() -> s3s::S3Error {
     s3_error!(InvalidArgument, "The continuation token provided is incorrect")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn tokens_round_trip_and_invalid_ones_are_rejected() {
-        for start in [ListStart::Key("a/ä b".into()), ListStart::CommonPrefix("a/".into())] {
-            let token = encode(&start, None);
-            assert!(token.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_'), "{token}");
-            assert_eq!(encode(&decode(&token, None).unwrap(), None), token);
-        }
-        let name = BucketName::new("photos").unwrap();
-        assert_eq!(decode_bucket(&encode_bucket(&name)).unwrap(), name);
-        for bad in ["", "!", "AA", &encode_bucket(&name), &BASE64.encode([9, KEY, b'a']), &"A".repeat(3000)] {
-            assert!(decode(bad, None).is_err(), "{bad}");
-        }
-    }
 }

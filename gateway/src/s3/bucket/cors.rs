@@ -40,7 +40,7 @@ pub(super) fn parse(rules: Vec<CORSRule>) -> S3Result<Vec<CorsRule>> {
     Ok(rules)
 }
 
-pub(super) fn to_s3(rule: CorsRule) -> CORSRule {
+pub fn to_s3(rule: CorsRule) -> CORSRule {
     let some = |texts: Vec<String>| (!texts.is_empty()).then_some(texts);
     CORSRule {
         allowed_headers: some(rule.headers),
@@ -53,7 +53,7 @@ pub(super) fn to_s3(rule: CorsRule) -> CORSRule {
 }
 
 /// Validates a rule, including that all of its values can later be sent in response headers.
-fn from_s3(rule: CORSRule) -> S3Result<CorsRule> {
+pub fn from_s3(rule: CORSRule) -> S3Result<CorsRule> {
     let CORSRule { allowed_headers, allowed_methods, allowed_origins, expose_headers, id, max_age_seconds } = rule;
     let (headers, exposed) = (allowed_headers.unwrap_or_default(), expose_headers.unwrap_or_default());
     if allowed_methods.is_empty() || allowed_origins.is_empty() || id.as_ref().is_some_and(|id| id.len() > ID_BYTES_MAX)
@@ -82,42 +82,4 @@ fn from_s3(rule: CORSRule) -> S3Result<CorsRule> {
     }
     let max_age_seconds = max_age_seconds.map(u32::try_from).transpose().map_err(|_| s3_error!(MalformedXML))?;
     Ok(CorsRule { id, origins: allowed_origins, methods: allowed_methods, headers, exposed, max_age_seconds })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn rule(origin: &str, method: &str, header: &str, exposed: &str) -> CORSRule {
-        let some = |text: &str| (!text.is_empty()).then(|| vec![text.to_owned()]);
-        CORSRule {
-            allowed_headers: some(header),
-            allowed_methods: vec![method.to_owned()],
-            allowed_origins: vec![origin.to_owned()],
-            expose_headers: some(exposed),
-            id: Some("one".into()),
-            max_age_seconds: Some(60),
-        }
-    }
-
-    #[test]
-    fn valid_rules_round_trip_and_invalid_ones_are_rejected() {
-        let valid = rule("https://*.example.org", "PUT", "x-amz-*", "ETag");
-        assert_eq!(to_s3(from_s3(valid.clone()).unwrap()), valid);
-        for (rejected, code) in [
-            (rule("*", "OPTIONS", "", ""), "InvalidRequest"),
-            (rule("*", "get", "", ""), "InvalidRequest"),
-            (rule("*.*", "GET", "", ""), "InvalidRequest"),
-            (rule("*", "GET", "*-*", ""), "InvalidRequest"),
-            (rule("*", "GET", "a b", ""), "InvalidRequest"),
-            (rule("*", "GET", "", "*\n"), "InvalidRequest"),
-            (rule("a\nb", "GET", "", ""), "InvalidRequest"),
-            (CORSRule { allowed_origins: vec![], ..valid.clone() }, "MalformedXML"),
-            (CORSRule { allowed_methods: vec![], ..valid.clone() }, "MalformedXML"),
-            (CORSRule { id: Some("x".repeat(256)), ..valid.clone() }, "MalformedXML"),
-            (CORSRule { max_age_seconds: Some(-1), ..valid }, "MalformedXML"),
-        ] {
-            assert_eq!(from_s3(rejected.clone()).unwrap_err().code().as_str(), code, "{rejected:?}");
-        }
-    }
 }

@@ -42,7 +42,7 @@ pub async fn put(
     authorized.put_config(BucketConfig::Encryption(encryption)).await
 }
 
-pub(super) fn from_s3(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryption> {
+pub fn from_s3(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryption> {
     let [rule] = <[ServerSideEncryptionRule; 1]>::try_from(sent.rules).map_err(|_| s3_error!(MalformedXML))?;
     // Blocking no type is the default behavior.
     let blocked = rule.blocked_encryption_types.and_then(|blocked| blocked.encryption_type).unwrap_or_default();
@@ -68,7 +68,7 @@ pub(super) fn from_s3(sent: ServerSideEncryptionConfiguration) -> S3Result<Defau
     Ok(DefaultEncryption { holder, key, bucket_key: rule.bucket_key_enabled.unwrap_or(false) })
 }
 
-pub(super) fn to_s3(DefaultEncryption { holder, key, bucket_key }: DefaultEncryption) -> ServerSideEncryptionRule {
+pub fn to_s3(DefaultEncryption { holder, key, bucket_key }: DefaultEncryption) -> ServerSideEncryptionRule {
     let method = match holder {
         KeyHolder::Named => KMS,
         KeyHolder::Server | KeyHolder::Customer => AES256,
@@ -80,51 +80,5 @@ pub(super) fn to_s3(DefaultEncryption { holder, key, bucket_key }: DefaultEncryp
         }),
         blocked_encryption_types: None,
         bucket_key_enabled: Some(bucket_key),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use s3s::dto::{BlockedEncryptionTypes, EncryptionType};
-
-    use super::*;
-
-    fn rule(method: &'static str, key: Option<&str>) -> ServerSideEncryptionRule {
-        ServerSideEncryptionRule {
-            apply_server_side_encryption_by_default: Some(ServerSideEncryptionByDefault {
-                kms_master_key_id: key.map(str::to_owned),
-                sse_algorithm: ServerSideEncryption::from_static(method),
-            }),
-            blocked_encryption_types: None,
-            bucket_key_enabled: Some(true),
-        }
-    }
-
-    #[test]
-    fn valid_configuration_round_trips() {
-        for sent in [rule(AES256, None), rule(KMS, None), rule(KMS, Some("alias/mine"))] {
-            let parsed = from_s3(ServerSideEncryptionConfiguration { rules: vec![sent.clone()] }).unwrap();
-            assert!(parsed.is_valid());
-            assert_eq!(to_s3(parsed), sent);
-        }
-        let blocking = |kind| ServerSideEncryptionRule {
-            blocked_encryption_types: Some(BlockedEncryptionTypes {
-                encryption_type: Some(vec![EncryptionType::from_static(kind)]),
-            }),
-            ..rule(AES256, None)
-        };
-        assert!(from_s3(ServerSideEncryptionConfiguration { rules: vec![blocking("NONE")] }).is_ok());
-        for (rules, code) in [
-            (vec![blocking("SSE-C")], "NotImplemented"),
-            (vec![], "MalformedXML"),
-            (vec![rule(AES256, None), rule(KMS, None)], "MalformedXML"),
-            (vec![rule("aes256", None)], "MalformedXML"),
-            (vec![rule(AES256, Some("mine"))], "InvalidArgument"),
-            (vec![rule("aws:kms:dsse", None)], "NotImplemented"),
-            (vec![ServerSideEncryptionRule::default()], "MalformedXML"),
-        ] {
-            let rejected = from_s3(ServerSideEncryptionConfiguration { rules }).unwrap_err();
-            assert_eq!(rejected.code().as_str(), code);
-        }
     }
 }

@@ -34,7 +34,7 @@ use crate::protocol::names;
 /// The S3 limit for a rule id.
 const ID_CHARS_MAX: usize = 255;
 
-const DAY_MILLIS: u64 = 24 * 3600 * 1000;
+pub const DAY_MILLIS: u64 = 24 * 3600 * 1000;
 
 /// The longest period of a rule: about 2,700 years, so that every due date has a year of four digits.
 const DAYS_MAX: u32 = 1_000_000;
@@ -165,7 +165,7 @@ pub(super) fn parse_id(id: Option<String>) -> S3Result<String> {
 }
 
 /// Checks that rule ids are unique, and generates the missing ones.
-pub(super) fn assign_ids(ids: Vec<&mut String>) -> S3Result<()> {
+pub fn assign_ids(ids: Vec<&mut String>) -> S3Result<()> {
     let mut taken: BTreeSet<String> = BTreeSet::new();
     for id in ids.iter().filter(|id| !id.is_empty()) {
         if !taken.insert(id.to_string()) {
@@ -189,7 +189,7 @@ fn period(days: i32, what: &str) -> S3Result<u32> {
     days.ok_or_else(|| s3_error!(InvalidArgument, "{what} must not exceed {DAYS_MAX}"))
 }
 
-fn from_s3(rule: S3Rule) -> S3Result<LifecycleRule> {
+pub fn from_s3(rule: S3Rule) -> S3Result<LifecycleRule> {
     let S3Rule {
         abort_incomplete_multipart_upload,
         expiration,
@@ -336,7 +336,7 @@ fn parse_filter(sent: LifecycleRuleFilter) -> S3Result<LifecycleFilter> {
     })
 }
 
-pub(super) fn to_s3(rule: LifecycleRule) -> S3Rule {
+pub fn to_s3(rule: LifecycleRule) -> S3Rule {
     let days = |days: u32| i32::try_from(days).expect("the value was parsed from this type");
     let expiration = rule.expiration.map(|expiration| match expiration {
         Expiration::Days(sent) => LifecycleExpiration { days: Some(days(sent)), ..LifecycleExpiration::default() },
@@ -389,107 +389,5 @@ pub(super) fn filter_to_s3(filter: LifecycleFilter) -> Option<LifecycleRuleFilte
             let and = LifecycleRuleAndOperator { object_size_greater_than, object_size_less_than, prefix, tags };
             Some(LifecycleRuleFilter { and: Some(and), ..LifecycleRuleFilter::default() })
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn sent() -> S3Rule {
-        S3Rule {
-            abort_incomplete_multipart_upload: None,
-            expiration: Some(LifecycleExpiration { days: Some(7), ..LifecycleExpiration::default() }),
-            filter: Some(LifecycleRuleFilter::default()),
-            id: Some("rule".into()),
-            noncurrent_version_expiration: None,
-            noncurrent_version_transitions: None,
-            prefix: None,
-            status: ExpirationStatus::from_static(ExpirationStatus::ENABLED),
-            transitions: None,
-        }
-    }
-
-    fn tag(name: &str) -> Tag {
-        Tag { key: Some(name.into()), value: Some("v".into()) }
-    }
-
-    fn and(tags: Vec<Tag>) -> Option<LifecycleRuleFilter> {
-        let and = LifecycleRuleAndOperator { prefix: Some("p".into()), tags: Some(tags), ..Default::default() };
-        Some(LifecycleRuleFilter { and: Some(and), ..LifecycleRuleFilter::default() })
-    }
-
-    fn expiring(expiration: LifecycleExpiration) -> S3Rule {
-        S3Rule { expiration: Some(expiration), ..sent() }
-    }
-
-    #[test]
-    fn rules_round_trip() {
-        let prefix = LifecycleRuleFilter { prefix: Some("a/".into()), ..LifecycleRuleFilter::default() };
-        let noncurrent = NoncurrentVersionExpiration { newer_noncurrent_versions: Some(3), noncurrent_days: Some(5) };
-        let midnight = names::timestamp(WallTime(20_000 * DAY_MILLIS));
-        for rule in [
-            sent(),
-            S3Rule { filter: Some(prefix), ..sent() },
-            S3Rule { filter: and(vec![tag("a"), tag("b")]), ..sent() },
-            S3Rule { filter: None, prefix: Some(String::new()), ..sent() },
-            S3Rule { expiration: None, noncurrent_version_expiration: Some(noncurrent), ..sent() },
-            expiring(LifecycleExpiration { date: Some(midnight), ..LifecycleExpiration::default() }),
-            expiring(LifecycleExpiration { expired_object_delete_marker: Some(true), ..Default::default() }),
-            expiring(LifecycleExpiration { expired_object_delete_marker: Some(false), ..Default::default() }),
-            S3Rule {
-                abort_incomplete_multipart_upload: Some(AbortIncompleteMultipartUpload {
-                    days_after_initiation: Some(1),
-                }),
-                status: ExpirationStatus::from_static(ExpirationStatus::DISABLED),
-                ..sent()
-            },
-        ] {
-            assert_eq!(to_s3(from_s3(rule.clone()).unwrap()), rule);
-        }
-    }
-
-    /// The expected codes were recorded from AWS.
-    #[test]
-    fn invalid_rules_are_rejected() {
-        let noon = names::timestamp(WallTime(20_000 * DAY_MILLIS + DAY_MILLIS / 2));
-        let both = LifecycleRuleFilter { prefix: Some(String::new()), ..and(vec![]).unwrap() };
-        let empty = NoncurrentVersionExpiration::default();
-        let transition = s3s::dto::Transition::default();
-        for (rule, code) in [
-            (S3Rule { filter: None, ..sent() }, "MalformedXML"),
-            (S3Rule { filter: Some(both), ..sent() }, "MalformedXML"),
-            (S3Rule { noncurrent_version_expiration: Some(empty), ..sent() }, "MalformedXML"),
-            (S3Rule { status: ExpirationStatus::from("on".to_owned()), ..sent() }, "MalformedXML"),
-            (expiring(LifecycleExpiration::default()), "MalformedXML"),
-            (
-                expiring(LifecycleExpiration {
-                    days: Some(1),
-                    expired_object_delete_marker: Some(true),
-                    ..Default::default()
-                }),
-                "MalformedXML",
-            ),
-            (expiring(LifecycleExpiration { days: Some(0), ..Default::default() }), "InvalidArgument"),
-            (expiring(LifecycleExpiration { date: Some(noon), ..Default::default() }), "InvalidArgument"),
-            (S3Rule { id: Some("x".repeat(256)), ..sent() }, "InvalidArgument"),
-            (S3Rule { filter: and(vec![tag("a"), tag("a")]), ..sent() }, "InvalidRequest"),
-            (S3Rule { expiration: None, ..sent() }, "InvalidRequest"),
-            (S3Rule { transitions: Some(vec![transition]), ..sent() }, "MalformedXML"),
-        ] {
-            assert_eq!(from_s3(rule.clone()).unwrap_err().code().as_str(), code, "{rule:?}");
-        }
-    }
-
-    #[test]
-    fn rule_ids_are_unique() {
-        let named = |ids: &[&str]| {
-            let rules = ids.iter().map(|id| from_s3(S3Rule { id: Some((*id).into()), ..sent() }).unwrap());
-            let mut rules: Vec<_> = rules.collect();
-            assign_ids(rules.iter_mut().map(|rule| &mut rule.id).collect())
-                .map(|()| rules.into_iter().map(|rule| rule.id).collect::<Vec<_>>())
-        };
-        assert_eq!(named(&["", "rule-1", ""]).unwrap(), ["rule-2", "rule-1", "rule-3"]);
-        assert_eq!(named(&["a", "a"]).unwrap_err().code().as_str(), "InvalidArgument");
     }
 }

@@ -1,7 +1,7 @@
 //! ListObjects and ListObjectsV2.
 
 pub mod merge;
-mod xml_writer;
+pub mod xml_writer;
 
 use cairn_core::BucketId;
 use cairn_metadata::View;
@@ -120,14 +120,14 @@ impl Page {
     }
 }
 
-pub(crate) fn checksum(attributes: &Attributes) -> (Option<Vec<ChecksumAlgorithm>>, Option<ChecksumType>) {
+pub fn checksum(attributes: &Attributes) -> (Option<Vec<ChecksumAlgorithm>>, Option<ChecksumType>) {
     let Some(checksum) = &attributes.checksum else { return (None, None) };
     let name = checksum::name_and_length(checksum.kind).0.to_ascii_uppercase();
     let kind = names::checksum_type(checksum.parts.is_some());
     (Some(vec![ChecksumAlgorithm::from(name)]), Some(ChecksumType::from_static(kind)))
 }
 
-pub(crate) fn encoded(text: &str, url_encoded: bool) -> String {
+pub fn encoded(text: &str, url_encoded: bool) -> String {
     if url_encoded { url_encoding::encode(text) } else { text.to_owned() }
 }
 
@@ -135,14 +135,14 @@ pub(crate) fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
     (!list.is_empty()).then_some(list)
 }
 
-pub(crate) fn page_size(max_keys: Option<i32>) -> S3Result<usize> {
+pub fn page_size(max_keys: Option<i32>) -> S3Result<usize> {
     let Some(max_keys) = max_keys else { return Ok(PAGE_MAX) };
     let params = usize::try_from(max_keys)
         .map_err(|_| s3_error!(InvalidArgument, "Argument max-keys must be an integer between 0 and 2147483647"))?;
     Ok(params.min(PAGE_MAX))
 }
 
-fn is_url(encoding: Option<&EncodingType>) -> S3Result<bool> {
+pub fn is_url(encoding: Option<&EncodingType>) -> S3Result<bool> {
     match encoding.map(EncodingType::as_str) {
         None => Ok(false),
         Some("url") => Ok(true),
@@ -157,7 +157,7 @@ pub(crate) fn non_empty_parameter(text: Option<&str>) -> Option<&str> {
 /// The common prefix into which this listing would roll up `text`, if any. A marker under a common prefix skips that
 /// whole prefix, which sorts before the marker and has already been returned. The last entry of any page is therefore a
 /// valid marker.
-pub(crate) fn common_prefix_of<'t>(text: &'t str, prefix: &str, delimiter: Option<&str>) -> Option<&'t str> {
+pub fn common_prefix_of<'t>(text: &'t str, prefix: &str, delimiter: Option<&str>) -> Option<&'t str> {
     let delimiter = delimiter?;
     let at = text.strip_prefix(prefix)?.find(delimiter)?;
     Some(&text[..prefix.len() + at + delimiter.len()])
@@ -168,7 +168,7 @@ pub(crate) fn is_encoded(encoding: Option<&EncodingType>, sent: &[Option<&str>])
     Ok(is_url(encoding)? || !sent.iter().flatten().all(|text| names::fits_xml(text)))
 }
 
-pub(crate) fn encoding(url_encoded: bool) -> Option<EncodingType> {
+pub fn encoding(url_encoded: bool) -> Option<EncodingType> {
     url_encoded.then(|| EncodingType::from_static(EncodingType::URL))
 }
 
@@ -241,31 +241,4 @@ pub async fn list_v2(
     document.encoding();
     document.key("StartAfter", non_empty_parameter(input.start_after.as_deref()));
     Ok(document.end())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn marker_under_common_prefix_skips_the_prefix() {
-        let common = common_prefix_of;
-        assert_eq!(common("a/", "", Some("/")), Some("a/"));
-        assert_eq!(common("a/b/", "a/", Some("/")), Some("a/b/"));
-        assert_eq!(common("xyxy", "", Some("xyxy")), Some("xyxy"));
-        assert_eq!(common("a/b", "", Some("/")), Some("a/"));
-        assert_eq!(common("a/b/", "", Some("/")), Some("a/"), "the common prefix of this listing is a/");
-        assert_eq!(common("a/b", "a/", Some("/")), None);
-        assert_eq!(common("a/", "", None), None);
-        assert_eq!(common("a/", "b", Some("/")), None);
-    }
-
-    #[test]
-    fn sizes_and_encodings_are_checked() {
-        assert_eq!(page_size(None).unwrap(), 1000);
-        assert_eq!(page_size(Some(0)).unwrap(), 0);
-        assert_eq!(page_size(Some(5000)).unwrap(), 1000);
-        assert!(page_size(Some(-1)).is_err());
-        assert!(is_url(Some(&EncodingType::from("utf".to_owned()))).is_err());
-    }
 }

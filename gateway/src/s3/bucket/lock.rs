@@ -30,7 +30,7 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutObjectLockConfigurat
     authorized.change_bucket(|decision| Ok(Operation::LockBucket { id: decision.bucket(), lock })).await
 }
 
-pub(super) fn to_s3(lock: &BucketLock) -> ObjectLockConfiguration {
+pub fn to_s3(lock: &BucketLock) -> ObjectLockConfiguration {
     let rule = lock.default.map(|default| {
         let (days, years) = match default.period {
             Period::Days(days) => (Some(days), None),
@@ -44,7 +44,7 @@ pub(super) fn to_s3(lock: &BucketLock) -> ObjectLockConfiguration {
     ObjectLockConfiguration { object_lock_enabled: Some(enabled), rule }
 }
 
-pub(super) fn from_s3(configuration: Option<ObjectLockConfiguration>) -> S3Result<BucketLock> {
+pub fn from_s3(configuration: Option<ObjectLockConfiguration>) -> S3Result<BucketLock> {
     let configuration = configuration.ok_or_else(|| s3_error!(MissingRequestBodyError))?;
     let enabled = configuration.object_lock_enabled.as_ref().map(ObjectLockEnabled::as_str);
     if enabled != Some(ObjectLockEnabled::ENABLED) {
@@ -68,41 +68,4 @@ fn invalid_period() -> S3Error {
     let mut error = S3Error::with_message(S3ErrorCode::Custom("InvalidRetentionPeriod".into()), message);
     error.set_status_code(http::StatusCode::BAD_REQUEST);
     error
-}
-
-#[cfg(test)]
-mod tests {
-    use s3s::dto::ObjectLockRetentionMode;
-
-    use super::*;
-
-    fn configuration(enabled: &str, mode: &str, days: Option<i32>, years: Option<i32>) -> ObjectLockConfiguration {
-        let mode = Some(ObjectLockRetentionMode::from(mode.to_owned()));
-        ObjectLockConfiguration {
-            object_lock_enabled: Some(ObjectLockEnabled::from(enabled.to_owned())),
-            rule: Some(ObjectLockRule { default_retention: Some(S3Retention { days, mode, years }) }),
-        }
-    }
-
-    #[test]
-    fn valid_configuration_round_trips() {
-        for valid in [
-            configuration("Enabled", "GOVERNANCE", Some(1), None),
-            configuration("Enabled", "COMPLIANCE", None, Some(100)),
-            ObjectLockConfiguration { rule: None, ..configuration("Enabled", "", None, None) },
-        ] {
-            assert_eq!(to_s3(&from_s3(Some(valid.clone())).unwrap()), valid);
-        }
-        for (rejected, code) in [
-            (configuration("Disabled", "GOVERNANCE", Some(1), None), "MalformedXML"),
-            (configuration("Enabled", "governance", Some(1), None), "MalformedXML"),
-            (configuration("Enabled", "GOVERNANCE", Some(1), Some(1)), "MalformedXML"),
-            (configuration("Enabled", "GOVERNANCE", None, None), "MalformedXML"),
-            (configuration("Enabled", "GOVERNANCE", Some(0), None), "InvalidRetentionPeriod"),
-            (configuration("Enabled", "GOVERNANCE", None, Some(-1)), "InvalidRetentionPeriod"),
-            (configuration("Enabled", "GOVERNANCE", None, Some(101)), "InvalidRetentionPeriod"),
-        ] {
-            assert_eq!(from_s3(Some(rejected.clone())).unwrap_err().code().as_str(), code, "{rejected:?}");
-        }
-    }
 }

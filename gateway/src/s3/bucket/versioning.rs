@@ -27,7 +27,7 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketVersioningInpu
 }
 
 /// MFA delete is rejected and not ignored, because a client that enables it relies on the protection.
-fn from_s3(configuration: &VersioningConfiguration) -> S3Result<Versioning> {
+pub fn from_s3(configuration: &VersioningConfiguration) -> S3Result<Versioning> {
     if configuration.mfa_delete.as_ref().is_some_and(|mfa| mfa.as_str() != MFADelete::DISABLED) {
         return Err(s3_error!(NotImplemented, "MfaDelete is not implemented."));
     }
@@ -48,26 +48,4 @@ pub fn get(decision: &Decision) -> Result<GetBucketVersioningOutput, GatewayErro
         Versioning::Suspended => Some(BucketVersioningStatus::SUSPENDED),
     };
     Ok(GetBucketVersioningOutput { status: status.map(BucketVersioningStatus::from_static), mfa_delete: None })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unsupported_versioning_settings_are_rejected() {
-        let configuration = |status: Option<&str>, mfa: Option<&str>| VersioningConfiguration {
-            status: status.map(|status| BucketVersioningStatus::from(status.to_owned())),
-            mfa_delete: mfa.map(|mfa| MFADelete::from(mfa.to_owned())),
-        };
-        assert_eq!(from_s3(&configuration(Some("Enabled"), None)).unwrap(), Versioning::Enabled);
-        assert_eq!(from_s3(&configuration(Some("Suspended"), Some("Disabled"))).unwrap(), Versioning::Suspended);
-        for (status, mfa, code) in [
-            (Some("Enabled"), Some("Enabled"), "NotImplemented"),
-            (Some("Off"), None, "MalformedXML"),
-            (None, None, "IllegalVersioningConfigurationException"),
-        ] {
-            assert_eq!(from_s3(&configuration(status, mfa)).unwrap_err().code().as_str(), code);
-        }
-    }
 }

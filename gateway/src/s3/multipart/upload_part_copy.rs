@@ -96,7 +96,7 @@ pub async fn copy(
 }
 
 /// Parses `x-amz-copy-source-range`. Unlike `Range`, it needs both ends, and a malformed value is an error.
-fn parse_range(sent: &str) -> S3Result<Range<u64>> {
+pub fn parse_range(sent: &str) -> S3Result<Range<u64>> {
     let number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse::<u64>().ok());
     let ends = sent.strip_prefix("bytes=").and_then(|ends| ends.split_once('-'));
     let ends = ends.and_then(|(first, last)| Some((number(first)??, number(last)??)));
@@ -307,34 +307,5 @@ impl Part {
         let end =
             end.ok_or_else(|| RowError::Corrupt { key: String::new(), reason: "no extent covers the range".into() })?;
         Ok((places.len(), end))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn copy_range_needs_both_ends() {
-        assert_eq!(parse_range("bytes=0-0").unwrap(), 0..1);
-        assert_eq!(parse_range("bytes=5-9").unwrap(), 5..10);
-        for none in [
-            "",
-            "0-2",
-            "bytes=0",
-            "bytes=-3",
-            "bytes=3-",
-            "bytes=hello-world",
-            "bytes=0-bar",
-            "bytes=0-2,3-5",
-            "bytes=4-3",
-            "bytes=+1-2",
-            "bytes= 1-2",
-            "lines=0-1",
-            "bytes=0-18446744073709551615",
-            "bytes=0-99999999999999999999",
-        ] {
-            assert_eq!(parse_range(none).unwrap_err().code().as_str(), "InvalidArgument", "{none}");
-        }
     }
 }

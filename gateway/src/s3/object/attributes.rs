@@ -39,8 +39,8 @@ pub struct ObjectHeaders {
 #[derive(Debug)]
 pub struct RawObjectHeaders {
     headers: ContentHeaders,
-    metadata: Option<HashMap<String, String>>,
-    tagging: Option<String>,
+    pub metadata: Option<HashMap<String, String>>,
+    pub tagging: Option<String>,
     class: Option<StorageClass>,
     mode: Option<ObjectLockMode>,
     until: Option<Timestamp>,
@@ -159,55 +159,11 @@ fn sorted(metadata: HashMap<String, String>) -> Vec<(String, String)> {
 }
 
 /// Removes `aws-chunked`, which describes the transfer and not the object.
-fn without_aws_chunked(value: &str) -> Option<String> {
+pub fn without_aws_chunked(value: &str) -> Option<String> {
     let kept: Vec<_> = value
         .split(',')
         .map(str::trim)
         .filter(|coding| !coding.is_empty() && !coding.eq_ignore_ascii_case("aws-chunked"))
         .collect();
     (!kept.is_empty()).then(|| kept.join(", "))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn aws_chunked_encoding_is_not_stored() {
-        for (sent, kept) in [
-            ("aws-chunked", None),
-            ("aws-chunked,gzip", Some("gzip")),
-            ("gzip, aws-chunked", Some("gzip")),
-            ("gzip", Some("gzip")),
-            ("deflate,aws-chunked ,gzip", Some("deflate, gzip")),
-            ("", None),
-        ] {
-            assert_eq!(without_aws_chunked(sent).as_deref(), kept, "{sent}");
-        }
-    }
-
-    #[test]
-    fn metadata_is_bounded_and_sorted() {
-        let metadata = Some(HashMap::from([("b".into(), "2".into()), ("a".into(), "1".into())]));
-        let mut input = PutObjectInput { metadata, ..PutObjectInput::default() };
-        let object_headers = ObjectHeaders::take(&mut input).unwrap();
-        assert_eq!(object_headers.metadata, [("a".into(), "1".into()), ("b".to_owned(), "2".to_owned())]);
-        for (value, code) in [(2047, None), (2048, Some("MetadataTooLarge"))] {
-            input.metadata = Some(HashMap::from([("a".into(), "x".repeat(value))]));
-            let error = ObjectHeaders::take(&mut input).err();
-            assert_eq!(error.map(|error| error.code().as_str().to_owned()).as_deref(), code);
-        }
-    }
-
-    #[test]
-    fn tags_are_validated_and_add_weight() {
-        let mut input = PutObjectInput { tagging: Some("b=2&a=1".into()), ..PutObjectInput::default() };
-        let tagged = ObjectHeaders::take(&mut input).unwrap();
-        assert_eq!(tagged.tags, Some(vec![("a".into(), "1".into()), ("b".to_owned(), "2".to_owned())]));
-        assert!(tagged.weight() > ObjectHeaders::default().weight());
-        input.tagging = Some("a=1&a=2".into());
-        assert_eq!(ObjectHeaders::take(&mut input).unwrap_err().code().as_str(), "InvalidArgument");
-        input.tagging = Some(String::new());
-        assert_eq!(ObjectHeaders::take(&mut input).unwrap().tags, None);
-    }
 }

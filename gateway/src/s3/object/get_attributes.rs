@@ -20,17 +20,17 @@ use crate::s3::sse;
 use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct RequestedAttributes {
-    etag: bool,
-    checksum: bool,
-    parts: bool,
-    class: bool,
-    size: bool,
+pub struct RequestedAttributes {
+    pub etag: bool,
+    pub checksum: bool,
+    pub parts: bool,
+    pub class: bool,
+    pub size: bool,
 }
 
 impl RequestedAttributes {
     /// Parses `x-amz-object-attributes`. s3s does not split its comma-separated values.
-    fn from_headers(headers: &HeaderMap) -> Result<Self, GatewayError> {
+    pub fn from_headers(headers: &HeaderMap) -> Result<Self, GatewayError> {
         let mut requested = Self::default();
         let mut any = false;
         for value in headers.get_all("x-amz-object-attributes") {
@@ -148,35 +148,4 @@ fn checksum_to_s3(checksum: &Checksum) -> S3Checksum {
     names::set_attributes_checksum(&Checksum { parts: None, ..checksum.clone() }, &mut output);
     output.checksum_type = Some(ChecksumType::from_static(names::checksum_type(checksum.parts.is_some())));
     output
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn requested(values: &[&'static str]) -> Result<RequestedAttributes, String> {
-        let mut headers = HeaderMap::new();
-        for value in values {
-            headers.append("x-amz-object-attributes", http::HeaderValue::from_static(value));
-        }
-        RequestedAttributes::from_headers(&headers)
-            .map_err(|error| s3s::S3Error::from(error).code().as_str().to_owned())
-    }
-
-    #[test]
-    fn attribute_lists_may_span_headers() {
-        let both = RequestedAttributes { etag: true, size: true, ..RequestedAttributes::default() };
-        for values in [&["ETag,ObjectSize"][..], &["ETag", "ObjectSize"], &[" ObjectSize , ETag,"]] {
-            assert_eq!(requested(values), Ok(both), "{values:?}");
-        }
-        for (values, code) in [
-            (&[][..], "InvalidRequest"),
-            (&[""], "InvalidRequest"),
-            (&[" , "], "InvalidRequest"),
-            (&["ETag,Colour"], "InvalidArgument"),
-            (&["etag"], "InvalidArgument"),
-        ] {
-            assert_eq!(requested(values), Err(code.to_owned()), "{values:?}");
-        }
-    }
 }

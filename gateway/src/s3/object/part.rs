@@ -55,16 +55,3 @@ pub fn not_satisfiable() -> S3Error {
     error.set_status_code(http::StatusCode::RANGE_NOT_SATISFIABLE);
     error
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn part_number_must_be_in_range() {
-        for (sent, expected) in [(1, Some(1)), (10_000, Some(10_000)), (0, None), (10_001, None), (-1, None)] {
-            assert_eq!(parse_number(sent).ok(), expected, "{sent}");
-        }
-        assert_eq!(S3Error::from(parse_number(0).unwrap_err()).code().as_str(), "InvalidArgument");
-    }
-}

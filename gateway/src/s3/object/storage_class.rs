@@ -40,7 +40,7 @@ pub fn choose<S: RowSource + ?Sized>(
 }
 
 /// The profile for a storage class, or the bucket's default profile if there is none.
-fn profile<S: RowSource + ?Sized>(
+pub fn profile<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,
     class: Option<&StorageClass>,
@@ -63,7 +63,7 @@ fn bucket_default<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<P
     }
 }
 
-fn name<S: RowSource + ?Sized>(rows: &S, profile: ProfileId) -> Result<String, RowError> {
+pub fn name<S: RowSource + ?Sized>(rows: &S, profile: ProfileId) -> Result<String, RowError> {
     if profile == ProfileId::STANDARD {
         return Ok(StorageClass::STANDARD.to_owned());
     }
@@ -88,54 +88,4 @@ pub fn header_value<S: RowSource + ?Sized>(
 ) -> Result<Option<StorageClass>, RowError> {
     let class = display_name(rows, profile, headers)?;
     Ok((class != StorageClass::STANDARD).then(|| class.into()))
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::Geometry;
-    use cairn_state_machine::MapRows;
-    use cairn_state_machine::rows::config::BucketProfile;
-
-    use super::*;
-
-    #[test]
-    fn class_selects_profile_of_the_same_name() {
-        let mut rows = MapRows::default();
-        let cold = ProfileId(7);
-        let row = ProfileRow { class: "COLD".into(), geometry: Geometry::standard_for(6), drive_class: None };
-        rows.0.insert(ProfileRow::key(&cold), row.encode());
-        let class = |name: &str| StorageClass::from(name.to_owned());
-        let bucket = BucketId(1);
-        assert_eq!(profile(&rows, bucket, None).unwrap(), ProfileId::STANDARD);
-        assert_eq!(profile(&rows, bucket, Some(&class("COLD"))).unwrap(), cold);
-        let chosen =
-            BucketConfig::Profile(BucketProfile { profile: cold, reencoded: true, allow_lower_redundancy: false });
-        let row = BucketConfigRow { config: chosen };
-        rows.0.insert(BucketConfigRow::key(&(bucket, ConfigKind::Profile)), row.encode());
-        assert_eq!(profile(&rows, bucket, None).unwrap(), cold, "the bucket's default");
-        assert_eq!(profile(&rows, bucket, Some(&class("STANDARD"))).unwrap(), ProfileId::STANDARD);
-        assert_eq!(
-            profile(&rows, bucket, Some(&class("STANDARD_IA"))).unwrap(),
-            cold,
-            "falls back to the bucket's default"
-        );
-        assert_eq!(profile(&rows, BucketId(2), Some(&class("STANDARD_IA"))).unwrap(), ProfileId::STANDARD);
-        let error = s3s::S3Error::from(profile(&rows, bucket, Some(&class("GLACIER"))).unwrap_err());
-        assert_eq!(error.code().as_str(), "InvalidStorageClass");
-        assert_eq!(name(&rows, cold).unwrap(), "COLD");
-        let unnamed = ContentHeaders::default();
-        assert_eq!(header_value(&rows, cold, &unnamed).unwrap(), Some(class("COLD")));
-        assert_eq!(header_value(&rows, ProfileId::STANDARD, &unnamed).unwrap(), None);
-        for (requested, stored, reported) in [
-            ("COLD", None, "COLD"),
-            ("STANDARD", None, "STANDARD"),
-            ("STANDARD_IA", Some("STANDARD_IA"), "STANDARD_IA"),
-        ] {
-            let mut object_headers = ObjectHeaders { class: Some(class(requested)), ..ObjectHeaders::default() };
-            let chosen = choose(&rows, bucket, &mut object_headers).unwrap();
-            assert_eq!(object_headers.headers.class.as_deref(), stored, "{requested}");
-            assert_eq!(display_name(&rows, chosen, &object_headers.headers).unwrap(), reported);
-        }
-        assert!(name(&rows, ProfileId(8)).is_err(), "a missing profile is an error");
-    }
 }

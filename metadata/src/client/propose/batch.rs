@@ -16,7 +16,7 @@ use crate::raft::WriteError;
 
 /// After a batch of at least this size, yield to let its callers submit again. On a busy thread a yield costs about 60
 /// task polls.
-const LINGER_BATCH_MIN: usize = 16;
+pub const LINGER_BATCH_MIN: usize = 16;
 
 /// Maximum number of yields per batch: enough for a session's 1,024 outstanding requests.
 const YIELDS_MAX: usize = 16;
@@ -31,14 +31,14 @@ pub(super) struct Versions {
 
 /// A batch under construction. It has the same limits on operations and bytes as a single proposal.
 #[derive(Debug, Default)]
-pub(super) struct BatchBuilder {
+pub struct BatchBuilder {
     proposals: Vec<QueuedProposal>,
     operations: usize,
     bytes: usize,
 }
 
 impl BatchBuilder {
-    pub(super) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.proposals.len()
     }
 
@@ -48,7 +48,7 @@ impl BatchBuilder {
     /// proposals one by one, and proposing the first alone would make the rest wait for an extra entry. So after a
     /// large batch this yields to the runtime while new proposals keep arriving, until most callers are back. No timer
     /// is involved.
-    pub(super) async fn fill(
+    pub async fn fill(
         &mut self,
         queue: &mut mpsc::Receiver<QueuedProposal>,
         last_batch_len: usize,
@@ -79,7 +79,7 @@ impl BatchBuilder {
     }
 
     /// Adds a proposal. The first always fits.
-    pub(super) fn add(&mut self, waiting: QueuedProposal) {
+    pub fn add(&mut self, waiting: QueuedProposal) {
         self.operations += waiting.operations.count();
         self.bytes += waiting.operations.bytes();
         self.proposals.push(waiting);
@@ -211,48 +211,5 @@ impl Replies {
 
     pub(super) fn count(&self) -> usize {
         self.0.len()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use cairn_core::SessionId;
-    use cairn_state_machine::Operation;
-    use futures::FutureExt;
-
-    use super::*;
-
-    fn waiting() -> QueuedProposal {
-        let renewal = Operation::RenewSession { id: SessionId(7), write_watermark: 1, read_watermark: LogIndex(2) };
-        let operations = Arc::new(EncodedOperations::encode(&[renewal]).unwrap());
-        QueuedProposal { origin: Origin::NoSession, operations, reply: oneshot::channel().0 }
-    }
-
-    /// Returns the size of a batch that starts with one proposal while `callers` other tasks are about to submit.
-    async fn batch_len(callers: usize, last_batch_len: usize) -> usize {
-        let (sender, mut queue) = mpsc::channel(callers.max(1));
-        for _ in 0..callers {
-            let sender = sender.clone();
-            tokio::spawn(async move { drop(sender.send(waiting()).await) });
-        }
-        let mut batch = BatchBuilder::default();
-        batch.add(waiting());
-        assert!(batch.fill(&mut queue, last_batch_len).await.is_none());
-        batch.count()
-    }
-
-    #[tokio::test]
-    async fn batch_lingers_after_large_batch() {
-        assert_eq!(batch_len(40, 41).await, 41);
-        assert_eq!(batch_len(3, 64).await, 4, "the batch does not wait for callers that never return");
-    }
-
-    #[tokio::test]
-    async fn batch_does_not_linger_after_small_batch() {
-        for last_batch_len in [0, 1, LINGER_BATCH_MIN - 1] {
-            assert_eq!(batch_len(5, last_batch_len).now_or_never(), Some(1));
-        }
     }
 }

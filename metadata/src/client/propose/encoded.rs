@@ -13,7 +13,7 @@ use crate::leader::clock::Timestamps;
 use crate::raft::begin_entry;
 
 /// Maximum size of one proposal, and of all proposals in one entry.
-pub(super) const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
+pub const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
 
 /// Upper bound on the per-proposal overhead in an entry.
 const PROPOSAL_FRAME_BYTES: usize = 40;
@@ -23,19 +23,19 @@ const AUTHOR_FRAME_BYTES: usize = 8;
 
 /// A proposal's CBOR-encoded operations and their authors.
 #[derive(Debug)]
-pub(super) struct EncodedOperations {
-    bytes: Bytes,
-    count: usize,
-    authors: Option<Vec<Author>>,
-    required_version: u8,
-    is_upgrade: bool,
-    is_session_upkeep: bool,
-    shares_data: bool,
+pub struct EncodedOperations {
+    pub bytes: Bytes,
+    pub count: usize,
+    pub authors: Option<Vec<Author>>,
+    pub required_version: u8,
+    pub is_upgrade: bool,
+    pub is_session_upkeep: bool,
+    pub shares_data: bool,
 }
 
 impl EncodedOperations {
     /// Fails if the proposal is too large.
-    pub(super) fn encode(operations: &[Operation]) -> Result<Self, ProposeError> {
+    pub fn encode(operations: &[Operation]) -> Result<Self, ProposeError> {
         let mut bytes = Vec::with_capacity(256);
         minicbor::encode(operations, &mut bytes).expect("writing to a Vec cannot fail");
         let (count, length) = (operations.len(), bytes.len());
@@ -50,7 +50,7 @@ impl EncodedOperations {
     }
 
     /// Validates operations encoded by another node, so that the log never contains an entry that cannot be applied.
-    pub(super) fn from_peer(bytes: Bytes, authors: Option<Vec<Author>>) -> Result<Self, String> {
+    pub fn from_peer(bytes: Bytes, authors: Option<Vec<Author>>) -> Result<Self, String> {
         if bytes.len() > PROPOSAL_BYTES_MAX {
             return Err(format!("operations are too large: {} bytes", bytes.len()));
         }
@@ -73,11 +73,11 @@ impl EncodedOperations {
         }
     }
 
-    pub(super) fn encoded(&self) -> &Bytes {
+    pub fn encoded(&self) -> &Bytes {
         &self.bytes
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.count
     }
 
@@ -126,7 +126,7 @@ fn is_session_upkeep(operations: &[Operation]) -> bool {
 
 /// Builds an entry from encoded proposals without decoding them. The result is identical to an encoded
 /// [`cairn_state_machine::Batch`].
-pub(super) fn batch_entry<'a>(
+pub fn batch_entry<'a>(
     version: u8,
     times: Timestamps,
     proposals: impl ExactSizeIterator<Item = (Option<RequestId>, &'a EncodedOperations)>,
@@ -153,85 +153,4 @@ pub(super) fn batch_entry<'a>(
     })();
     done.expect("writing to a Vec cannot fail");
     encoder.into_writer().into()
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::{LogIndex, SessionId, WallTime};
-    use cairn_state_machine::batch::AUTHOR_BYTES_MAX;
-    use cairn_state_machine::{Batch, Proposal, STATE_MACHINE_VERSION};
-
-    use super::*;
-    use crate::raft::ENTRY_HEADER_BYTES;
-
-    fn renewals(count: u64) -> Vec<Operation> {
-        let renewal =
-            |n| Operation::RenewSession { id: SessionId(n), write_watermark: n, read_watermark: LogIndex(n << 20) };
-        (0..count).map(renewal).collect()
-    }
-
-    #[test]
-    fn entry_matches_encoded_batch() {
-        let requests = [None, Some(RequestId { session: SessionId(7), number: 70_000, lowest_pending: 3 })];
-        let author = |n: usize| Author { first: 0, key: [None, Some("key".to_owned())][n % 2].clone() };
-        for count in [0, 1, 2, 30] {
-            let proposals: Vec<_> = (0..count)
-                .map(|n| Proposal {
-                    request: requests[n % 2],
-                    operations: renewals(n as u64 * 3),
-                    authors: (n % 3 == 1).then(|| vec![author(n)]),
-                })
-                .collect();
-            let encode = |p: &Proposal| {
-                let encoded = EncodedOperations::encode(&p.operations).unwrap();
-                EncodedOperations { authors: p.authors.clone(), ..encoded }
-            };
-            let encoded: Vec<_> = proposals.iter().map(encode).collect();
-            let date = WallTime(1_700_000_000_000);
-            let confirmed = [date, WallTime(1_600_000_000_000)][count % 2];
-            let pairs = proposals.iter().map(|p| p.request).zip(&encoded);
-            let entry = batch_entry(STATE_MACHINE_VERSION, Timestamps { date, confirmed }, pairs, 0);
-            let confirmed = (confirmed != date).then_some(confirmed);
-            let batch =
-                Batch { machine_version: STATE_MACHINE_VERSION, time: date, proposals, confirmed_time: confirmed };
-            assert_eq!(&entry[ENTRY_HEADER_BYTES..], minicbor::to_vec(&batch).unwrap());
-            assert_eq!(minicbor::decode::<Batch>(&entry[ENTRY_HEADER_BYTES..]).unwrap(), batch);
-        }
-    }
-
-    #[test]
-    fn forwarded_operations_are_validated() {
-        let sent = EncodedOperations::encode(&renewals(3)).unwrap();
-        let read = |bytes: Bytes| EncodedOperations::from_peer(bytes, None);
-        let decoded = read(sent.encoded().clone()).unwrap();
-        assert_eq!((decoded.bytes, decoded.count), (sent.bytes.clone(), 3));
-        for end in 0..sent.bytes.len() {
-            assert!(read(sent.bytes.slice(..end)).is_err(), "{end} bytes");
-        }
-        let more = [&sent.bytes[..], &[0]].concat();
-        assert!(read(more.into()).is_err());
-        assert!(read(Bytes::from_static(&[0x80])).is_err(), "no operations");
-        assert!(read(vec![0; PROPOSAL_BYTES_MAX + 1].into()).is_err());
-        let author = |first, length| Author { first, key: Some("k".repeat(length)) };
-        for (authors, valid) in [
-            (vec![author(0, 20)], true),
-            (vec![author(0, AUTHOR_BYTES_MAX), author(2, 0)], true),
-            (vec![], false),
-            (vec![author(3, 1)], false),
-            (vec![author(0, AUTHOR_BYTES_MAX + 1)], false),
-            (vec![author(1, 1), author(1, 1)], false),
-        ] {
-            let read = EncodedOperations::from_peer(sent.encoded().clone(), Some(authors.clone()));
-            assert_eq!(read.is_ok(), valid, "{authors:?}");
-        }
-    }
-
-    #[test]
-    fn oversized_proposal_is_rejected() {
-        let many = renewals(PROPOSAL_OPERATIONS_MAX as u64 + 1);
-        assert!(EncodedOperations::encode(&many[1..]).is_ok());
-        assert!(matches!(EncodedOperations::encode(&many), Err(ProposeError::TooLarge { .. })));
-        let long = Operation::PutRootKey { id: "x".repeat(PROPOSAL_BYTES_MAX), encrypted_secret: vec![].into() };
-        assert!(matches!(EncodedOperations::encode(&[long]), Err(ProposeError::TooLarge { .. })));
-    }
 }

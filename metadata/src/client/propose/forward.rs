@@ -26,20 +26,20 @@ use crate::wire::{Message, length, split_payload};
 
 /// Forwarded proposals. The payload holds their operations in the log encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-struct ForwardRequest {
+pub struct ForwardRequest {
     #[n(0)]
-    to: u64,
+    pub to: u64,
     #[n(1)]
-    proposals: Vec<ForwardedProposal>,
+    pub proposals: Vec<ForwardedProposal>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-struct ForwardedProposal {
+pub struct ForwardedProposal {
     /// `None` for a proposal without a session.
     #[n(0)]
-    request: Option<RequestId>,
+    pub request: Option<RequestId>,
     #[n(1)]
-    bytes: u32,
+    pub bytes: u32,
     #[n(2)]
     authors: Option<Vec<Author>>,
 }
@@ -50,13 +50,13 @@ impl Message for ForwardRequest {
 
 /// One result per forwarded proposal, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-struct ForwardResponse {
+pub struct ForwardResponse {
     #[n(0)]
-    results: Vec<ForwardResult>,
+    pub results: Vec<ForwardResult>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-enum ForwardResult {
+pub enum ForwardResult {
     #[n(0)]
     Applied(#[n(0)] ProposalResponse),
     /// The node is not, or is no longer, the leader. The proposal may still commit.
@@ -96,10 +96,7 @@ impl From<ForwardResult> for ProposalResult {
     }
 }
 
-pub(super) fn body<'a>(
-    leader: u64,
-    proposals: impl Iterator<Item = (Option<RequestId>, &'a EncodedOperations)>,
-) -> Bytes {
+pub fn body<'a>(leader: u64, proposals: impl Iterator<Item = (Option<RequestId>, &'a EncodedOperations)>) -> Bytes {
     let mut payload = Vec::new();
     let items = proposals.map(|(request, operations)| {
         payload.push(operations.encoded().clone());
@@ -171,34 +168,4 @@ pub(super) async fn handle(proposer: &Proposer, body: &Bytes) -> Result<Bytes, P
         });
     }
     Ok(ForwardResponse { results }.to_body())
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::{LogIndex, SessionId};
-    use cairn_state_machine::{Operation, Outcome};
-
-    use super::*;
-
-    #[test]
-    fn requests_and_responses_round_trip() {
-        let renewal = Operation::RenewSession { id: SessionId(7), write_watermark: 1, read_watermark: LogIndex(2) };
-        let operations = EncodedOperations::encode(&[renewal]).unwrap();
-        let request = RequestId { session: SessionId(7), number: 70_000, lowest_pending: 3 };
-        let sent = body(5, [(None, &operations), (Some(request), &operations)].into_iter());
-        let (forwarded, payload) = ForwardRequest::from_body_with(&sent).unwrap();
-        assert_eq!(forwarded.to, 5);
-        assert_eq!(forwarded.proposals.iter().map(|item| item.request).collect::<Vec<_>>(), [None, Some(request)]);
-        let pieces =
-            split_payload::<ForwardRequest>(&payload, forwarded.proposals.iter().map(|item| item.bytes)).unwrap();
-        assert_eq!(pieces, [operations.encoded().clone(), operations.encoded().clone()]);
-        let response = ProposalResponse { index: LogIndex(9), outcomes: vec![Outcome::Done] };
-        for result in
-            [Ok(response), Err(WriteError::NotLeader), Err(WriteError::Busy), Err(WriteError::UnsupportedVersion(5))]
-        {
-            let results = ForwardResponse { results: vec![result.clone().into()] };
-            let read = ForwardResponse::from_body(&results.to_body()).unwrap().results.remove(0);
-            assert_eq!(ProposalResult::from(read), result);
-        }
-    }
 }

@@ -14,16 +14,16 @@ use cairn_state_machine::rows::quarantine::first_counter_after_renewal;
 const PRESERVED_BITS: u64 = 0xFFFF;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Watermarks {
+pub struct Watermarks {
     /// The session will commit no write with a lower counter.
-    pub(crate) write_watermark: u64,
+    pub write_watermark: u64,
     /// The session will read at no lower index.
-    pub(crate) read_watermark: LogIndex,
+    pub read_watermark: LogIndex,
 }
 
 /// A session's outstanding tickets and views.
 #[derive(Debug)]
-pub(crate) struct WatermarkTracker {
+pub struct WatermarkTracker {
     registered: LogIndex,
     next_counter: u64,
     /// The next write jumps to this counter. Jumping earlier would give an idle session a new watermark to publish
@@ -36,7 +36,7 @@ pub(crate) struct WatermarkTracker {
 }
 
 impl WatermarkTracker {
-    pub(crate) fn new(registered: LogIndex) -> Self {
+    pub fn new(registered: LogIndex) -> Self {
         Self {
             registered,
             next_counter: 1,
@@ -49,13 +49,13 @@ impl WatermarkTracker {
 
     /// Records that a renewal was committed at `index` or later. Subsequent counters encode this, so metadata that is
     /// rolled back to before the renewal can recognize their chunks.
-    pub(crate) fn renewed(&mut self, index: LogIndex) {
+    pub fn renewed(&mut self, index: LogIndex) {
         self.counter_min = first_counter_after_renewal(self.registered, index).unwrap_or(self.counter_min);
     }
 
     /// Allocates a counter. Even with the jumps half of the range remains, which cannot be exhausted at a million per
     /// second.
-    pub(crate) fn next_counter(&mut self) -> u64 {
+    pub fn next_counter(&mut self) -> u64 {
         if self.next_counter < self.counter_min {
             self.next_counter = self.counter_min | (self.next_counter & PRESERVED_BITS);
         }
@@ -64,22 +64,22 @@ impl WatermarkTracker {
         counter
     }
 
-    pub(crate) fn begin_write(&mut self) -> u64 {
+    pub fn begin_write(&mut self) -> u64 {
         let counter = self.next_counter();
         self.tickets.insert(counter);
         counter
     }
 
-    pub(crate) fn end_write(&mut self, counter: u64) {
+    pub fn end_write(&mut self, counter: u64) {
         assert!(self.tickets.remove(&counter), "a ticket must end exactly once");
     }
 
-    pub(crate) fn open_view(&mut self, index: LogIndex) {
+    pub fn open_view(&mut self, index: LogIndex) {
         assert!(index >= self.floor, "view at {index} is below the published watermark {}", self.floor);
         *self.views.entry(index).or_default() += 1;
     }
 
-    pub(crate) fn close_view(&mut self, index: LogIndex) {
+    pub fn close_view(&mut self, index: LogIndex) {
         let count = self.views.get_mut(&index).expect("a view must be closed exactly once");
         *count -= 1;
         if *count == 0 {
@@ -88,7 +88,7 @@ impl WatermarkTracker {
     }
 
     /// The watermarks that could be published when the rows are at `applied`.
-    pub(crate) fn publishable(&self, applied: LogIndex) -> Watermarks {
+    pub fn publishable(&self, applied: LogIndex) -> Watermarks {
         Watermarks {
             write_watermark: self.tickets.first().copied().unwrap_or(self.next_counter),
             read_watermark: self.views.first_key_value().map_or(applied.max(self.floor), |(&oldest, _)| oldest),
@@ -96,59 +96,14 @@ impl WatermarkTracker {
     }
 
     /// Call before proposing the watermarks. They are binding from now on.
-    pub(crate) fn commit_to(&mut self, published: Watermarks) {
+    pub fn commit_to(&mut self, published: Watermarks) {
         assert!(self.tickets.first().is_none_or(|&oldest| oldest >= published.write_watermark));
         assert!(self.views.first_key_value().is_none_or(|(&oldest, _)| oldest >= published.read_watermark));
         self.floor = self.floor.max(published.read_watermark);
     }
 
     /// The numbers of outstanding tickets and views.
-    pub(crate) fn outstanding(&self) -> (usize, usize) {
+    pub fn outstanding(&self) -> (usize, usize) {
         (self.tickets.len(), self.views.values().map(|&count| count as usize).sum())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn outstanding_tickets_and_views_hold_watermarks_back() {
-        let mut tracker = WatermarkTracker::new(LogIndex(10));
-        let at = |tracker: &WatermarkTracker| tracker.publishable(LogIndex(60));
-        assert_eq!(at(&tracker), Watermarks { write_watermark: 1, read_watermark: LogIndex(60) });
-        let first = tracker.begin_write();
-        tracker.next_counter();
-        let second = tracker.begin_write();
-        tracker.open_view(LogIndex(52));
-        tracker.open_view(LogIndex(40));
-        tracker.open_view(LogIndex(40));
-        assert_eq!(at(&tracker), Watermarks { write_watermark: first, read_watermark: LogIndex(40) });
-        tracker.end_write(first);
-        tracker.close_view(LogIndex(40));
-        assert_eq!(at(&tracker), Watermarks { write_watermark: second, read_watermark: LogIndex(40) });
-        tracker.close_view(LogIndex(40));
-        tracker.close_view(LogIndex(52));
-        tracker.end_write(second);
-        assert_eq!(at(&tracker), Watermarks { write_watermark: second + 1, read_watermark: LogIndex(60) });
-        assert_eq!(tracker.outstanding(), (0, 0));
-    }
-
-    #[test]
-    fn counter_jumps_with_the_first_write_after_a_renewal() {
-        let mut tracker = WatermarkTracker::new(LogIndex(10));
-        tracker.renewed(LogIndex(13));
-        assert_eq!(tracker.publishable(LogIndex(60)).write_watermark, 1);
-        let floor = |index| first_counter_after_renewal(LogIndex(10), LogIndex(index)).unwrap();
-        assert!((floor(13)..floor(14)).contains(&tracker.next_counter()));
-    }
-
-    #[test]
-    #[should_panic(expected = "below the published watermark")]
-    fn view_below_published_watermark_panics() {
-        let mut tracker = WatermarkTracker::new(LogIndex(10));
-        let published = tracker.publishable(LogIndex(60));
-        tracker.commit_to(published);
-        tracker.open_view(LogIndex(59));
     }
 }

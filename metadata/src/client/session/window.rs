@@ -41,11 +41,11 @@ impl Numbers {
 }
 
 /// Maximum number of requests waiting for a number: four windows. Any more would wait too long.
-const WAITING_MAX: usize = 4096;
+pub const WAITING_MAX: usize = 4096;
 
 /// A thread-safe window of request numbers.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub struct Window {
     numbers: Mutex<Numbers>,
     /// One permit per free slot.
     free: Semaphore,
@@ -54,7 +54,7 @@ pub(crate) struct Window {
 
 /// Too many requests are waiting for a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct WindowFull;
+pub struct WindowFull;
 
 /// Counts a waiter until dropped.
 struct WaiterGuard<'a>(&'a AtomicUsize);
@@ -78,7 +78,7 @@ impl Window {
     }
 
     /// Allocates the next number when a slot is free, in FIFO order.
-    pub(crate) async fn begin(&self) -> Result<u64, WindowFull> {
+    pub async fn begin(&self) -> Result<u64, WindowFull> {
         let before = self.waiting.fetch_add(1, Ordering::Relaxed);
         let waiter = WaiterGuard(&self.waiting);
         if before >= WAITING_MAX {
@@ -92,49 +92,12 @@ impl Window {
 
     /// Releases a number because its request completed or was cancelled. A cancelled request may still be in flight. It
     /// is then applied before a later request reports it complete, or not at all.
-    pub(crate) fn end(&self, number: u64) {
+    pub fn end(&self, number: u64) {
         let freed = self.numbers().end(number);
         self.free.add_permits(freed);
     }
 
-    pub(crate) fn lowest_outstanding(&self) -> u64 {
+    pub fn lowest_outstanding(&self) -> u64 {
         self.numbers().lowest
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures::FutureExt;
-
-    use super::*;
-
-    #[test]
-    fn window_advances_with_lowest_outstanding_number() {
-        let window = Window::default();
-        for expected in 0..SESSION_SLOTS {
-            assert_eq!(window.begin().now_or_never(), Some(Ok(expected)));
-        }
-        assert_eq!(window.begin().now_or_never(), None);
-        window.end(1);
-        assert_eq!(window.begin().now_or_never(), None, "0 is still outstanding");
-        assert_eq!(window.lowest_outstanding(), 0);
-        window.end(0);
-        assert_eq!(window.lowest_outstanding(), 2);
-        assert_eq!(window.begin().now_or_never(), Some(Ok(SESSION_SLOTS)));
-        assert_eq!(window.begin().now_or_never(), Some(Ok(SESSION_SLOTS + 1)));
-        assert_eq!(window.begin().now_or_never(), None);
-    }
-
-    #[test]
-    fn waiting_is_bounded() {
-        let window = Window::default();
-        let slots = usize::try_from(SESSION_SLOTS).unwrap();
-        let mut waiting: Vec<_> = (0..slots + WAITING_MAX).map(|_| Box::pin(window.begin())).collect();
-        for (position, begin) in waiting.iter_mut().enumerate() {
-            assert_eq!(begin.as_mut().now_or_never().is_some(), position < slots);
-        }
-        assert_eq!(window.begin().now_or_never(), Some(Err(WindowFull)));
-        waiting.pop();
-        assert_eq!(window.begin().now_or_never(), None);
     }
 }

@@ -94,7 +94,7 @@ impl Reading {
 }
 
 /// The highest offset that a majority of `clocks` has reached, and the lowest that a majority has not passed.
-fn majority_bounds(offsets: &mut [i128], clocks: usize) -> Option<(i128, i128)> {
+pub fn majority_bounds(offsets: &mut [i128], clocks: usize) -> Option<(i128, i128)> {
     offsets.sort_unstable();
     let high = *offsets.get(clocks / 2)?;
     Some((offsets[offsets.len() - 1 - clocks / 2], high))
@@ -195,19 +195,4 @@ pub(crate) async fn refresh_while_leader(node: std::sync::Arc<Node>) {
         }
     };
     node.tasks.stopping().run_until_cancelled(refreshing).await;
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_minority_of_wrong_clocks_leaves_the_true_time_within_the_bounds() {
-        assert_eq!(majority_bounds(&mut [900, 0, 0], 3), Some((0, 0)));
-        assert_eq!(majority_bounds(&mut [900, 0], 3), Some((0, 900)), "one voter did not respond");
-        assert_eq!(majority_bounds(&mut [0, -900], 3), Some((-900, 0)));
-        assert_eq!(majority_bounds(&mut [900], 3), None);
-        assert_eq!(majority_bounds(&mut [900, 900, 0, 0], 5), Some((0, 900)));
-        assert_eq!(majority_bounds(&mut [900, -900, 0, 0], 5), Some((0, 0)));
-    }
 }

@@ -81,7 +81,7 @@ fn apply_all(
 }
 
 /// Returns the stored outcomes of a duplicate, or `None` for a new request. Rejects a request outside the window.
-fn admit(rows: &mut Transaction<'_>, request: RequestId) -> Result<Option<Vec<Outcome>>, Stop> {
+pub fn admit(rows: &mut Transaction<'_>, request: RequestId) -> Result<Option<Vec<Outcome>>, Stop> {
     let RequestId { session, number, lowest_pending } = request;
     let row = rows.get::<SessionRow>(&session)?.ok_or(Rejection::SessionEnded)?;
     if number < lowest_pending {
@@ -107,7 +107,7 @@ fn admit(rows: &mut Transaction<'_>, request: RequestId) -> Result<Option<Vec<Ou
 /// Stores the outcomes, unless the request ended its own session.
 ///
 /// An outcome has about 20 bytes, but a rejection can quote names. If the row would be too large, the rejections lose their reasons.
-fn store(rows: &mut Transaction<'_>, request: RequestId, outcomes: &mut [Outcome]) -> Result<(), Stop> {
+pub fn store(rows: &mut Transaction<'_>, request: RequestId, outcomes: &mut [Outcome]) -> Result<(), Stop> {
     if rows.get::<SessionRow>(&request.session)?.is_none() {
         return Ok(());
     }
@@ -130,22 +130,4 @@ fn read_outcomes(key: &[u8], row: &SlotRow) -> Result<Vec<Outcome>, RowError> {
 
 fn slot(number: u64) -> u16 {
     u16::try_from(number % SESSION_SLOTS).expect("1,024 slots fit 16 bits")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::apply::tests::{GATEWAY, Harness};
-
-    #[test]
-    fn rejections_that_exceed_a_row_lose_their_reasons() {
-        let (mut harness, _) = Harness::bootstrapped();
-        let request = harness.request(GATEWAY);
-        let long = Rejection::TargetUnavailable { name: "n".repeat(OPERATION_BYTES_MAX) };
-        let mut outcomes = [Outcome::Done, Outcome::Rejected(long)];
-        let mut rows = Transaction::new(&harness.rows);
-        store(&mut rows, request, &mut outcomes).unwrap();
-        assert_eq!(outcomes, [Outcome::Done, Outcome::Rejected(Rejection::TooLarge)]);
-        assert_eq!(admit(&mut rows, request).unwrap().unwrap(), outcomes);
-    }
 }

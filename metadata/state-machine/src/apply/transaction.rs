@@ -55,7 +55,7 @@ use crate::source::{RowError, RowSource};
 
 /// Why an operation is aborted.
 #[derive(Debug)]
-pub(crate) enum Stop {
+pub enum Stop {
     /// The operation is rolled back and its proposer gets the rejection.
     Rejected(Rejection),
     /// The entry fails.
@@ -201,7 +201,8 @@ tables! {
     profile_ledgers: ProfileLedgerRow,
 }
 
-pub(crate) struct Transaction<'a> {
+#[allow(missing_debug_implementations, reason = "public only for tests")]
+pub struct Transaction<'a> {
     base: &'a dyn RowSource,
     tables: Tables,
     operation: u64,
@@ -214,7 +215,7 @@ pub(crate) struct Transaction<'a> {
 }
 
 impl<'a> Transaction<'a> {
-    pub(crate) fn new(base: &'a dyn RowSource) -> Self {
+    pub fn new(base: &'a dyn RowSource) -> Self {
         Self { base, tables: Tables::default(), operation: 1, rows: 0, bytes: 0, key: Vec::new(), busy: None }
     }
 
@@ -253,7 +254,6 @@ impl<'a> Transaction<'a> {
         self.rows + rows <= OPERATION_ROWS_MAX && self.bytes + bytes <= OPERATION_BYTES_MAX
     }
 
-    #[cfg(test)]
     pub(crate) fn touched(&self) -> (usize, usize) {
         (self.rows, self.bytes)
     }

@@ -294,30 +294,3 @@ fn content_kind(content: &NewContent) -> &'static str {
 fn config_kind(config: &BucketConfig) -> String {
     format!("{:?}", config.kind())
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn description_omits_secret() {
-        let encrypted_secret = b"sealed".to_vec().into();
-        let key = Operation::PutRootKey { id: "someone".into(), encrypted_secret };
-        let description = key.describe();
-        assert_eq!((description.name, description.detail.as_str()), ("PutRootKey", "id=someone"));
-    }
-
-    #[test]
-    fn description_shows_bucket_key_and_version() {
-        let bucket = BucketId(0x1234);
-        let key = ObjectKey::new("a/b").unwrap();
-        let version = VersionChoice::Null;
-        let conditions = super::super::Conditions::default();
-        let delete = Operation::DeleteObject { bucket, key: key.clone(), version, conditions, bypass: None };
-        let detail = "version=null".to_owned();
-        assert_eq!(
-            delete.describe(),
-            Description { name: "DeleteObject", bucket: Some(bucket), key: Some(&key), detail }
-        );
-    }
-}

@@ -1,0 +1,57 @@
+//! Tests of `http::metrics`.
+
+use std::time::Duration;
+
+use cairn_gateway::CompletedRequest;
+use cairn_gateway::http::metrics::RequestMetrics;
+use prometheus_client::registry::Registry;
+
+fn encoded(request_metrics: &RequestMetrics) -> String {
+    let mut registry = Registry::with_prefix("cairn");
+    request_metrics.register(&mut registry);
+    let mut text = String::new();
+    prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+    text
+}
+
+#[test]
+fn requests_are_counted_by_operation_and_status() {
+    let request_metrics = RequestMetrics::default();
+    let completed = CompletedRequest {
+        operation: Some("PutObject"),
+        status: 200,
+        latency: Duration::from_millis(3),
+        received_bytes: 5,
+        sent_bytes: 0,
+    };
+    request_metrics.record(completed);
+    request_metrics.record(completed);
+    request_metrics.record(CompletedRequest { operation: None, status: 403, sent_bytes: 7, ..completed });
+    request_metrics.record(CompletedRequest { received_bytes: 2 << 20, ..completed });
+    request_metrics.record(CompletedRequest { status: 503, received_bytes: 0, ..completed });
+    assert_eq!(
+        request_metrics.client_latency().writes.take().quantiles().count,
+        2,
+        "large writes are excluded from client latency"
+    );
+    let text = encoded(&request_metrics);
+    for line in [
+        "cairn_requests_total{operation=\"PutObject\",status=\"200\"} 3",
+        "cairn_requests_total{operation=\"none\",status=\"403\"} 1",
+        "cairn_request_seconds_bucket{le=\"0.005\",operation=\"PutObject\"} 4",
+        "cairn_request_seconds_bucket{le=\"0.0025\",operation=\"PutObject\"} 0",
+        "cairn_received_bytes_total 2097167",
+        "cairn_sent_bytes_total 7",
+    ] {
+        assert!(text.lines().any(|actual| actual == line), "{line} in\n{text}");
+    }
+}
+
+#[test]
+fn request_is_in_flight_until_guard_is_dropped() {
+    let request_metrics = RequestMetrics::default();
+    let (one, other) = (request_metrics.begin(), request_metrics.clone().begin());
+    assert!(encoded(&request_metrics).contains("cairn_requests_in_flight 2"));
+    drop((one, other));
+    assert!(encoded(&request_metrics).contains("cairn_requests_in_flight 0"));
+}

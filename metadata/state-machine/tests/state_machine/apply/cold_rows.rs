@@ -1,0 +1,114 @@
+//! A source that cannot supply rows at once learns many of them from each attempt, and the result does not change.
+
+use core::ops::ControlFlow;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use super::*;
+
+/// After this many attempts all rows are supplied, which bounds the time for large entries.
+const ATTEMPTS_MAX: usize = 20;
+
+/// Supplies a row only if an earlier attempt has requested it. A scan fetches its whole range, as blocks do.
+struct ColdRows<'a> {
+    rows: &'a MapRows,
+    fetched: BTreeSet<Vec<u8>>,
+    missed: RefCell<BTreeSet<Vec<u8>>>,
+}
+
+impl ColdRows<'_> {
+    fn check(&self, key: &[u8]) -> Result<(), RowError> {
+        if self.fetched.contains(key) {
+            return Ok(());
+        }
+        self.missed.borrow_mut().insert(key.to_vec());
+        Err(RowError::Busy("not fetched".into()))
+    }
+}
+
+impl RowSource for ColdRows<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError> {
+        self.check(key).and_then(|()| self.rows.get(key))
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), RowError> {
+        // A range is identified by its end, so that the scans that continue it are served too.
+        self.check(&[b"scan to ", to.unwrap_or_default()].concat()).and_then(|()| self.rows.scan(from, to, visit))
+    }
+}
+
+/// Applies an entry with no row fetched at first. Also returns the number of attempts that failed.
+pub(super) fn apply_cold(rows: &MapRows, index: LogIndex, batch: &Batch) -> (Applied, usize) {
+    let mut cold = ColdRows { rows, fetched: BTreeSet::new(), missed: RefCell::default() };
+    for failed in 0..ATTEMPTS_MAX {
+        match apply(&cold as &dyn RowSource, index, batch) {
+            Ok(applied) => return (applied, failed),
+            Err(ApplyError::Rows { source: RowError::Busy(_), .. }) => cold.fetched.extend(cold.missed.take()),
+            Err(error) => panic!("{error:?}"),
+        }
+    }
+    (apply(rows, index, batch).unwrap(), ATTEMPTS_MAX)
+}
+
+fn batch(proposals: Vec<Proposal>) -> Batch {
+    Batch { machine_version: STATE_MACHINE_VERSION, time: WallTime(1 << 41), proposals, confirmed_time: None }
+}
+
+/// Checks that the operations succeed, in far fewer attempts than they read rows.
+fn assert_few_attempts(harness: &mut Harness, operations: Vec<Operation>) {
+    let request = Some(harness.request(GATEWAY));
+    let batch = batch(vec![Proposal { request, operations, authors: None }]);
+    let (applied, failed) = apply_cold(&harness.rows, LogIndex(harness.index.0 + 1), &batch);
+    assert!(applied.outcomes[0].iter().all(|outcome| rejection(outcome).is_none()), "{:?}", applied.outcomes);
+    assert!(applied.effects.len() > 100);
+    assert!((1..ATTEMPTS_MAX).contains(&failed), "{failed} attempts");
+}
+
+#[test]
+fn rows_of_many_operations_are_requested_together() {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    let names: Vec<_> = (0..50).map(|number| number.to_string()).collect();
+    for name in &names {
+        harness.put(bucket, name);
+    }
+    assert_few_attempts(&mut harness, names.iter().map(|name| delete(bucket, name)).collect());
+}
+
+#[test]
+fn rows_of_one_large_operation_are_requested_together() {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    let upload = harness.upload(bucket, "a");
+    for number in 1..=50 {
+        harness.part(bucket, "a", upload, number);
+    }
+    assert_eq!(harness.one(GATEWAY, Operation::AbortUpload { bucket, key: key("a"), upload }), Outcome::Done);
+    assert_few_attempts(&mut harness, vec![Operation::RetireUpload { upload }]);
+}
+
+#[test]
+fn rows_of_expired_history_are_requested_together() {
+    let (mut harness, bucket) = super::history::with_history(0, 0);
+    for number in 0..100 {
+        harness.put(bucket, &(number % 50).to_string());
+    }
+    let expire = cairn_state_machine::operation::HistoryChange::Expire { low_on_space: false };
+    assert_few_attempts(&mut harness, vec![Operation::History(bucket, expire)]);
+}
+
+#[test]
+fn late_duplicate_is_rejected_when_its_slot_was_cold() {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    let proposal = |number, lowest_pending| Proposal {
+        request: Some(RequestId { session: GATEWAY, number, lowest_pending }),
+        operations: vec![delete(bucket, "a")],
+        authors: None,
+    };
+    // Both use the same slot.
+    let outcomes = harness.entry(vec![proposal(1030, 10), proposal(6, 5)]);
+    assert_eq!(rejection(&outcomes[1][0]), Some(&Rejection::OutsideWindow));
+}

@@ -1,0 +1,433 @@
+//! Invariants 26 and 27: targets, consumers and replicas. The harness's clock advances one second per index.
+
+use cairn_state_machine::operation::{
+    ComparisonStep, ConsumerChange, HistoryChange, PROGRESS_KEYS_MAX, Progress, TargetChange,
+};
+use cairn_state_machine::rows::acl::Acl;
+use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
+use cairn_state_machine::rows::change::{ChangeRow, end_of};
+use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
+use cairn_state_machine::rows::consumer::{
+    BUCKET_FAILURES_MAX, CONSUMERS_MAX, ConsumerRow, DIFFERENCES_MAX, Difference, DifferenceKind, FAILURES_MAX,
+    FailureRow,
+};
+use cairn_state_machine::rows::history::{HistoryRow, HistorySettings, LISTEN_SECONDS, UNCONSUMED_SECONDS};
+use cairn_state_machine::rows::notification::NotificationRule;
+use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow, VersionKind};
+use cairn_state_machine::rows::replica_marker::{MARKERS_MAX, MarkerToken, StoredMarker};
+use cairn_state_machine::rows::replication::{Replication, ReplicationRule, Stamp};
+use cairn_state_machine::rows::session::Lease;
+use cairn_state_machine::rows::target::{TargetKind, TargetRow};
+use proptest::prelude::*;
+
+use super::history::{put_empty, tag};
+use super::model::all;
+use super::*;
+
+const HOOKS: [&str; 2] = ["hook-0", "hook-1"];
+
+fn add(name: &str, kind: TargetKind) -> Operation {
+    Operation::Target(name.into(), TargetChange::Add(TargetRow::new(kind, "http://host/path".into(), vec![1])))
+}
+
+fn notify(id: BucketId, targets: &[&str]) -> Operation {
+    let rule = |target: &&str| NotificationRule { target: (*target).into(), ..NotificationRule::default() };
+    Operation::PutBucketConfig { id, config: BucketConfig::Notification(targets.iter().map(rule).collect()) }
+}
+
+fn replicate(id: BucketId, target: &str) -> Operation {
+    let rules = vec![ReplicationRule { enabled: true, target: target.into(), ..ReplicationRule::default() }];
+    Operation::PutBucketConfig { id, config: BucketConfig::Replication(Replication { role: String::new(), rules }) }
+}
+
+fn expire(bucket: BucketId) -> Operation {
+    Operation::History(bucket, HistoryChange::Expire { low_on_space: false })
+}
+
+/// Two webhooks and the S3 target `site`. The gateway holds the lease.
+fn with_targets() -> (Harness, BucketId) {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    let lease = Operation::TakeLease { lease: Lease::Events, session: GATEWAY };
+    let [first, second] = HOOKS.map(|name| add(name, TargetKind::Webhook));
+    harness.succeed(vec![first, second, add("site", TargetKind::S3), lease]);
+    (harness, bucket)
+}
+
+impl Harness {
+    #[track_caller]
+    pub(super) fn succeed(&mut self, operations: Vec<Operation>) {
+        assert_eq!(self.propose(GATEWAY, operations).iter().find_map(rejection), None);
+    }
+
+    fn refusal(&mut self, operation: Operation) -> Option<Rejection> {
+        rejection(&self.one(GATEWAY, operation)).cloned()
+    }
+
+    fn consumer(&self, bucket: BucketId, target: &str) -> ConsumerRow {
+        self.get(&(bucket, target.to_owned())).unwrap()
+    }
+
+    /// A report that moves the cursor to the present.
+    fn advance(&self, bucket: BucketId, target: &str, change: impl FnOnce(&mut Progress)) -> Operation {
+        let mut progress = Progress { to: end_of(self.index), ..Progress::new(&self.consumer(bucket, target)) };
+        change(&mut progress);
+        Operation::Consumer(bucket, target.into(), ConsumerChange::Advance(Box::new(progress)))
+    }
+
+    fn changes(&self) -> usize {
+        all::<ChangeRow>(&self.rows).len()
+    }
+}
+
+#[test]
+fn missing_foreign_and_unsuitable_targets_are_refused_alike() {
+    let (mut harness, bucket) = with_targets();
+    let name = "hook-1".to_owned();
+    let row = harness.get::<TargetRow>(&name).unwrap();
+    let narrowed = TargetRow { buckets: vec![BucketName::new("other").unwrap()], ..row };
+    let replace = Operation::Target(name, TargetChange::Replace(narrowed.changed, narrowed));
+    harness.succeed(vec![replace.clone()]);
+    assert_eq!(harness.refusal(replace), Some(Rejection::Conflict));
+    let (name, owner) =
+        (BucketName::new("foreign").unwrap(), cairn_state_machine::rows::identity::EntityId(77).to_string());
+    let create = Operation::CreateBucket { name, owner, lock: None, acl: None };
+    let (Outcome::BucketCreated(foreign), _) = harness.measured(GATEWAY, create) else { panic!("not created") };
+    for (operation, name) in [
+        (notify(bucket, &["hook-0", "none"]), "none"),
+        (notify(bucket, &["hook-1"]), "hook-1"),
+        (notify(bucket, &["site"]), "site"),
+        (replicate(bucket, "hook-0"), "hook-0"),
+        (notify(foreign, &["hook-0"]), "hook-0"),
+    ] {
+        let unavailable = Rejection::TargetUnavailable { name: name.into() };
+        assert_eq!(harness.measured(GATEWAY, operation).0, Outcome::Rejected(unavailable));
+    }
+    assert_eq!(all::<ConsumerRow>(&harness.rows), []);
+}
+
+#[test]
+fn target_holds_the_replica_of_one_bucket_until_its_address_changes() {
+    let (mut harness, first) = with_targets();
+    let (name, owner) = (BucketName::new("second").unwrap(), harness.get::<BucketRow>(&first).unwrap().owner);
+    let create = Operation::CreateBucket { name, owner, lock: None, acl: None };
+    let Outcome::BucketCreated(second) = harness.one(GATEWAY, create) else { panic!("not created") };
+    let move_to = |harness: &mut Harness, address: &str| {
+        let changed = harness.get::<TargetRow>(&"site".to_owned()).unwrap().changed;
+        let row = TargetRow::new(TargetKind::S3, address.into(), vec![2]);
+        harness.refusal(Operation::Target("site".into(), TargetChange::Replace(changed, row)))
+    };
+    let assert_refused = |harness: &mut Harness, reason: &str| {
+        let expected = Rejection::TargetUnsuitable { name: "site".into(), reason: reason.into() };
+        assert_eq!(harness.refusal(replicate(second, "site")), Some(expected));
+    };
+    harness.succeed(vec![replicate(first, "site")]);
+    assert_refused(&mut harness, "it holds the replica of another bucket");
+    assert!(matches!(move_to(&mut harness, "http://host"), Some(Rejection::Malformed { .. })));
+    assert_eq!(move_to(&mut harness, "http://host/moved"), None);
+    harness.succeed(vec![Operation::RemoveBucketConfig { id: first, kind: ConfigKind::Replication }]);
+    assert_eq!(move_to(&mut harness, "http://host/moved"), None);
+    assert_refused(&mut harness, "it holds the replica of another bucket");
+    assert_eq!(move_to(&mut harness, "http://host/"), None);
+    assert_refused(&mut harness, "its URL names no bucket");
+    assert_eq!(move_to(&mut harness, "http://host/other"), None);
+    harness.succeed(vec![replicate(second, "site")]);
+}
+
+#[test]
+fn target_in_use_can_be_replaced_but_not_removed() {
+    let (mut harness, bucket) = with_targets();
+    harness.succeed(vec![notify(bucket, &["hook-0"])]);
+    let (name, changed) = ("hook-0".to_owned(), harness.get::<TargetRow>(&"hook-0".to_owned()).unwrap().changed);
+    let replace = |kind| TargetChange::Replace(changed, TargetRow::new(kind, "http://other".into(), vec![2]));
+    for change in [TargetChange::Remove, replace(TargetKind::S3)] {
+        assert!(matches!(
+            harness.refusal(Operation::Target(name.clone(), change)),
+            Some(Rejection::EntityInUse { .. })
+        ));
+    }
+    assert_eq!(harness.refusal(add(&name, TargetKind::Webhook)), Some(Rejection::NameTaken));
+    harness.succeed(vec![Operation::Target(name.clone(), replace(TargetKind::Webhook))]);
+    harness.succeed(vec![notify(bucket, &[]), Operation::Target(name, TargetChange::Remove)]);
+}
+
+#[test]
+fn only_the_lease_holder_advances_a_cursor_and_only_from_where_it_is() {
+    let (mut harness, bucket) = with_targets();
+    harness.succeed(vec![notify(bucket, &["hook-0"]), put_empty(bucket, "a")]);
+    let advance = harness.advance(bucket, "hook-0", |_| {});
+    assert_eq!(harness.one(REPAIR, advance.clone()), Outcome::Rejected(Rejection::LeaseHeld));
+    let ahead = harness.advance(bucket, "hook-0", |progress| progress.to.index.0 += 1);
+    assert!(is_malformed(&harness.one(GATEWAY, ahead)));
+    harness.succeed(vec![advance.clone()]);
+    assert_eq!(harness.refusal(advance), Some(Rejection::Conflict));
+    harness.succeed(vec![Operation::EndSession { id: GATEWAY, last_renewal: None }]);
+    assert_eq!(harness.one(REPAIR, Operation::TakeLease { lease: Lease::Events, session: REPAIR }), Outcome::Done);
+}
+
+#[test]
+fn unconsumed_changes_yield_to_the_history_limit() {
+    let (mut harness, bucket) = with_targets();
+    let to = Some(HistorySettings { limit: Some(1000), ..HistorySettings::default() });
+    let configure = Operation::History(bucket, HistoryChange::Configure { from: None, to, administrator: true });
+    harness.succeed(vec![notify(bucket, &["hook-0"]), configure]);
+    for number in 0..20 {
+        harness.succeed(vec![put_empty(bucket, &number.to_string()), expire(bucket)]);
+    }
+    assert!(harness.consumer(bucket, "hook-0").cursor < harness.get::<HistoryRow>(&bucket).unwrap().feed_start());
+}
+
+#[test]
+fn listener_mark_records_changes_until_it_lapses() {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    harness.succeed(vec![Operation::History(bucket, HistoryChange::Listen), put_empty(bucket, "a"), expire(bucket)]);
+    assert_eq!(harness.changes(), 1);
+    harness.index.0 += LISTEN_SECONDS;
+    harness.succeed(vec![expire(bucket), put_empty(bucket, "b")]);
+    assert_eq!((harness.changes(), harness.get::<HistoryRow>(&bucket)), (0, None));
+}
+
+#[test]
+fn failures_are_bounded_and_removed_with_their_bucket() {
+    let (mut harness, bucket) = with_targets();
+    let names: Vec<_> = (0..=CONSUMERS_MAX).map(|number| format!("{number:063}")).collect();
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    harness.succeed(names.iter().map(|name| add(name, TargetKind::Nats)).collect());
+    assert!(matches!(harness.refusal(notify(bucket, &names)), Some(Rejection::LimitExceeded { .. })));
+    harness.succeed(vec![notify(bucket, &names[1..])]);
+    let failure = |number| FailureRow::new(key(&format!("{number:01024}")), end_of(LogIndex(1)), "é".repeat(999));
+    for name in &names[1..5] {
+        for first in (0..4).map(|page| page * PROGRESS_KEYS_MAX) {
+            let failed = (first..first + PROGRESS_KEYS_MAX).map(failure).collect();
+            let advance = harness.advance(bucket, name, |progress| progress.failed = failed);
+            assert_eq!(harness.measured(GATEWAY, advance).0, Outcome::Done);
+        }
+    }
+    let counts = |row: ConsumerRow| (row.failures, row.unlisted_failures);
+    assert_eq!(counts(harness.consumer(bucket, names[1])), (FAILURES_MAX, 24));
+    assert_eq!(all::<FailureRow>(&harness.rows).len(), BUCKET_FAILURES_MAX as usize);
+    harness.succeed(vec![harness.advance(bucket, names[1], |progress| progress.succeeded = vec![failure(0).key])]);
+    assert_eq!(counts(harness.consumer(bucket, names[1])), (FAILURES_MAX - 1, 24));
+    assert_eq!(harness.measured(GATEWAY, Operation::DeleteBucket { id: bucket }).0, Outcome::Done);
+    harness.check();
+    assert_eq!(all::<FailureRow>(&harness.rows), []);
+}
+
+#[test]
+fn gap_during_a_repairing_comparison_repeats_it() {
+    let (mut harness, bucket) = with_targets();
+    harness.succeed(vec![replicate(bucket, "site")]);
+    let pass = |harness: &Harness| harness.consumer(bucket, "site").comparison.unwrap();
+    let report = |harness: &mut Harness, id, after: Option<&str>, gap| {
+        let differences = vec![Difference { key: "a".into(), kind: DifferenceKind::Missing, repaired: false }; 101];
+        let comparison = Some(ComparisonStep { id, after: after.map(Into::into), compared: 200, differences });
+        harness.succeed(vec![harness.advance(bucket, "site", |it| (it.comparison, it.gap) = (comparison, gap))]);
+    };
+    let (first, verify) =
+        (pass(&harness).id, Operation::Consumer(bucket, "site".into(), ConsumerChange::Compare { repair: false }));
+    report(&mut harness, first, Some("m"), true);
+    assert_eq!((pass(&harness).id, pass(&harness).missing), (first, 101));
+    assert_eq!(pass(&harness).differences.len(), DIFFERENCES_MAX);
+    assert_eq!(harness.refusal(verify.clone()), Some(Rejection::ComparisonRunning));
+    // The second of these reports concerns a pass that is over.
+    (0..2).for_each(|_| report(&mut harness, first, None, false));
+    let second = pass(&harness);
+    assert_eq!((second.id > first, second.repair, second.finished, second.compared), (true, true, None, 0));
+    assert!(harness.consumer(bucket, "site").last_gap.is_some());
+    report(&mut harness, second.id, None, false);
+    assert_eq!(harness.consumer(bucket, "site").last_gap, None);
+    harness.succeed(vec![verify]);
+}
+
+/// Sends a version as a replication worker does.
+fn replica_of(bucket: BucketId, row: &ObjectRow) -> Operation {
+    let (key, conditions) = (key("a"), Conditions { replica: Some(row.stamp()), ..Conditions::default() });
+    match row.kind.clone() {
+        VersionKind::Object { attributes, .. } => {
+            let content = NewContent::Extents(Vec::new());
+            Operation::PutObject { bucket, key, attributes, content, conditions, session: GATEWAY }
+        }
+        VersionKind::DeleteMarker => {
+            Operation::DeleteObject { bucket, key, version: VersionChoice::Newest, conditions, bypass: None }
+        }
+    }
+}
+
+#[test]
+fn completed_upload_is_a_replica_unless_it_is_superseded() {
+    let (mut harness, bucket) = with_targets();
+    harness.succeed(vec![replicate(bucket, "site"), put_empty(bucket, "a")]);
+    let local = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap().stamp();
+    let (upload, manifest) = (harness.upload(bucket, "a"), ManifestId(harness.write(GATEWAY)));
+    let part = harness.part(bucket, "a", upload, 1);
+    harness.succeed(vec![parts_page(bucket, "a", upload, manifest, 0, &[part])]);
+    let at = |millis| Some(Stamp { time: WallTime(millis), ..local });
+    let sent = |replica| complete(bucket, "a", upload, manifest, Conditions { replica, ..Conditions::default() });
+    assert_eq!(harness.refusal(sent(at(local.time.0 - 1))), Some(Rejection::Superseded));
+    harness.succeed(vec![sent(at(local.time.0 + 1))]);
+    let row = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap();
+    assert_eq!(harness.get::<ChangeRow>(&(bucket, row.version)).unwrap().replica, Some(row.stamp()));
+    assert_eq!(harness.consumer(bucket, "site").replication_rule("a", Some(&row)), None, "it would be sent back");
+}
+
+fn found_marker(bucket: BucketId, token: Option<MarkerToken>) -> Operation {
+    Operation::Consumer(bucket, "site".into(), ConsumerChange::FoundMarker { token, is_explained: false })
+}
+
+fn announce_marker(bucket: BucketId, token: MarkerToken) -> Operation {
+    Operation::Consumer(bucket, "site".into(), ConsumerChange::AnnounceMarker(token))
+}
+
+#[test]
+fn unexpected_marker_is_a_mismatch_until_a_later_comparison_finds_no_difference() {
+    let token = |sequence, random| MarkerToken { sequence, random };
+    for (found, is_foreign) in [
+        (Some(token(5, 0)), None),
+        (Some(token(6, 0)), None),
+        (None, Some(false)),
+        (Some(token(4, 0)), Some(false)),
+        (Some(token(5, 1)), Some(true)),
+        (Some(token(6, 1)), Some(true)),
+    ] {
+        let (mut harness, bucket) = with_targets();
+        harness.succeed(vec![replicate(bucket, "site"), announce_marker(bucket, token(5, 0))]);
+        harness.succeed(vec![found_marker(bucket, Some(token(5, 0))), announce_marker(bucket, token(6, 0))]);
+        harness.succeed(vec![found_marker(bucket, found)]);
+        // The first comparison began before the token was found.
+        for expected in [is_foreign, None] {
+            let id = harness.consumer(bucket, "site").comparison.unwrap().id;
+            let end = ComparisonStep { id, after: None, compared: 0, differences: Vec::new() };
+            harness.succeed(vec![harness.advance(bucket, "site", |progress| progress.comparison = Some(end))]);
+            assert_eq!(harness.consumer(bucket, "site").mismatch().map(|it| it.is_foreign), expected, "{found:?}");
+        }
+    }
+}
+
+#[test]
+fn marker_is_replaced_conditionally_and_the_oldest_is_dropped() {
+    let (mut harness, id) = Harness::bootstrapped();
+    let token = MarkerToken { sequence: 1, random: 2 };
+    let marker = |number: usize| StoredMarker { name: (number as u128).to_be_bytes(), token };
+    let put = |number, expected| Operation::PutReplicaMarker(id, marker(number), expected);
+    let config = BucketConfig::ReplicaMarkers((1..=MARKERS_MAX).map(marker).collect());
+    harness.succeed(vec![Operation::PutBucketConfig { id, config }, put(0, None), put(1, Some(token))]);
+    for stale in [put(0, None), put(1, Some(MarkerToken { random: 3, ..token })), put(MARKERS_MAX, Some(token))] {
+        assert_eq!(harness.refusal(stale), Some(Rejection::PreconditionFailed));
+    }
+    harness.succeed(vec![Operation::DeleteBucket { id }]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(if std::env::var_os("CAIRN_LONG").is_some() { 2000 } else { 50 }))]
+
+    /// Every change that a consumer has not passed has its row, unless it is seven days old or the metadata was full, and
+    /// then the cursor is before the feed's start. In the end nothing remains.
+    #[test]
+    fn consumers_miss_no_change_without_a_gap(steps in prop::collection::vec((0..20, 0usize..12), 1..50)) {
+        let (mut harness, bucket) = with_targets();
+        let (mut written, mut may_be_lost) = (Vec::new(), LogIndex(0));
+        let on_history = |change| Operation::History(bucket, change);
+        for (kind, number) in steps {
+            let (name, target) = (["a", "b"][number % 2], ["hook-0", "hook-1", "site"][number % 3]);
+            let history = harness.get::<HistoryRow>(&bucket);
+            let operations = match kind {
+                0..5 => vec![put_empty(bucket, name), delete(bucket, "b")],
+                5..8 => vec![notify(bucket, &HOOKS[number % 2..(number / 2).clamp(1, 2)])],
+                8 if number < 8 => vec![replicate(bucket, "site")],
+                8 => vec![Operation::RemoveBucketConfig { id: bucket, kind: ConfigKind::Replication }],
+                9..12 if harness.get::<ConsumerRow>(&(bucket, target.into())).is_some() => {
+                    let failed = vec![FailureRow::new(key(name), end_of(harness.index), String::new())];
+                    vec![harness.advance(bucket, target, |progress| progress.failed = failed)]
+                }
+                12 => {
+                    let to = (number < 8).then_some(HistorySettings { window: 9, ..HistorySettings::default() });
+                    let from = history.and_then(|history| history.settings);
+                    vec![on_history(HistoryChange::Configure { from, to, administrator: true })]
+                }
+                13 => vec![on_history([HistoryChange::Listen, HistoryChange::SetFeed(None)][number % 2].clone())],
+                14 if number < 4 => vec![delete(bucket, "a"), delete(bucket, "b"), Operation::DeleteBucket { id: bucket }],
+                14 => vec![on_history(HistoryChange::Undelete(BucketName::new("photos").unwrap()))],
+                15 if number < 6 => {
+                    may_be_lost = harness.index;
+                    harness.index.0 += if number < 3 { 0 } else { UNCONSUMED_SECONDS };
+                    vec![Operation::ReportFull(NODE, number < 3), expire(bucket), Operation::ReportFull(NODE, false)]
+                }
+                16 if number < 8 => vec![announce_marker(bucket, MarkerToken { sequence: 1, random: 1 }); number + 1],
+                16 => vec![found_marker(bucket, Some(MarkerToken { sequence: 1, random: number as u64 % 2 }))],
+                _ => vec![expire(bucket)],
+            };
+            let before = all::<ConsumerRow>(&harness.rows);
+            for (ordinal, outcome) in (0..).zip(harness.propose(GATEWAY, operations)) {
+                let is_change = matches!(outcome, Outcome::Put { .. } | Outcome::Deleted { version: Some(_), .. });
+                written.extend(is_change.then_some(VersionId { index: harness.index, ordinal }));
+            }
+            for (id, row) in before.into_iter().filter(|(id, _)| kind == 14 && id.1 != "site") {
+                let is_behind = written.last().is_some_and(|last| *last > row.cursor);
+                prop_assert!(!is_behind || harness.get::<ConsumerRow>(&id).is_some(), "events went with the bucket");
+            }
+            for (_, row) in all::<ConsumerRow>(&harness.rows) {
+                let lost: Vec<_> = written
+                    .iter()
+                    .filter(|at| **at > row.cursor && harness.get::<ChangeRow>(&(bucket, **at)).is_none())
+                    .collect();
+                prop_assert!(lost.iter().all(|at| at.index <= may_be_lost), "{lost:?} were trimmed too early");
+                prop_assert_eq!(row.cursor < harness.get::<HistoryRow>(&bucket).unwrap().feed_start(), !lost.is_empty());
+            }
+        }
+        harness.propose(GATEWAY, vec![delete(bucket, "a"), delete(bucket, "b"), Operation::DeleteBucket { id: bucket }]);
+        for ((_, target), _) in all::<ConsumerRow>(&harness.rows) {
+            harness.succeed(vec![Operation::Consumer(bucket, target, ConsumerChange::Clear)]);
+        }
+        harness.index.0 += 10;
+        harness.succeed(vec![expire(bucket)]);
+        let is_left = |table: &u8| (Table::History as u8..=Table::Failure as u8).contains(table) && *table != Table::Target as u8;
+        prop_assert!(!harness.rows.0.keys().map(|key| key[0]).any(|table| is_left(&table)));
+    }
+
+    /// Two sites write one key, with clocks that differ, and their replicas arrive in any order, also twice. Only a change that
+    /// raises the stamp is sent, and the newest content wins.
+    #[test]
+    fn two_sites_converge(skew in 0u64..8, steps in prop::collection::vec((0usize..2, 0..9, 0usize..12), 1..25)) {
+        let (mut first, bucket) = Harness::bootstrapped();
+        first.succeed(vec![Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled }]);
+        let mut sites = [first.clone(), first];
+        // The positions of two sites must differ for one time, as they do unless by coincidence.
+        let padding = [vec![], vec![Operation::ExpireCommitTokens(Vec::new())]];
+        sites[1].index.0 += skew;
+        let newest = |site: &Harness| site.get::<ObjectRow>(&(bucket, key("a")));
+        let mut sent: [Vec<ObjectRow>; 2] = Default::default();
+        let content = |row: &ObjectRow| Stamp { amended: None, ..row.stamp() };
+        let mut newest_content = None;
+        for (step, (at, kind, number)) in steps.into_iter().enumerate() {
+            let (site, value) = (&mut sites[at], step.to_string());
+            let before = newest(site);
+            let operation = match (kind, &before) {
+                (0 | 1, _) => put_with(bucket, "a", 0, NewContent::Extents(Vec::new()), Conditions::default()),
+                (2, _) => delete(bucket, "a"),
+                (3, _) => tag(bucket, "a", VersionChoice::Newest, &value),
+                (4, Some(row)) if !all::<OlderVersionRow>(&site.rows).is_empty() => {
+                    delete_version(bucket, "a", VersionChoice::Exactly(row.version))
+                }
+                (5, _) => {
+                    let acl = Some(Acl { owner: Some(value), grants: Vec::new() });
+                    Operation::SetObjectAcl { bucket, key: key("a"), version: VersionChoice::Newest, acl }
+                }
+                _ if sent[1 - at].is_empty() => continue,
+                _ => replica_of(bucket, &sent[1 - at][number % sent[1 - at].len()]),
+            };
+            site.propose(GATEWAY, [padding[at].clone(), vec![operation]].concat());
+            let after = newest(site);
+            prop_assert!(after.as_ref().map(ObjectRow::stamp) >= before.as_ref().map(ObjectRow::stamp));
+            let is_raised = after.as_ref().map(ObjectRow::stamp) != before.as_ref().map(ObjectRow::stamp);
+            prop_assert!(kind != 5 || !is_raised);
+            newest_content = newest_content.max(after.as_ref().filter(|_| matches!(kind, 0..=2 | 4)).map(content));
+            sent[at].extend(after.filter(|row| is_raised && !row.is_replica()));
+        }
+        for (at, site) in sites.iter_mut().enumerate() {
+            site.propose(GATEWAY, sent[1 - at].iter().rev().map(|row| replica_of(bucket, row)).collect());
+        }
+        prop_assert_eq!(newest(&sites[0]).as_ref().map(content), newest_content);
+        let replicated = |row: ObjectRow| (row.stamp(), row.object().map(|(it, _)| Attributes { acl: None, ..it.clone() }));
+        let [one, other] = sites.map(|site| newest(&site).map(replicated));
+        prop_assert_eq!(one, other);
+    }
+}

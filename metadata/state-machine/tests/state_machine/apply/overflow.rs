@@ -1,0 +1,215 @@
+//! The implicit limit of the ledgers, and their overflow in entries that predate it.
+
+use cairn_state_machine::admission::refusal;
+use cairn_state_machine::operation::{Atomic, ByteRange, HistoryChange};
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, USAGE_BYTES_MAX, Usage};
+use cairn_state_machine::rows::history::{HistoryRow, HistorySettings};
+use cairn_state_machine::rows::identity::EntityId;
+use cairn_state_machine::rows::job::{JobRow, JobState};
+use cairn_state_machine::rows::limit::LimitScope;
+use proptest::prelude::*;
+
+use super::limits::{ANN, create, signed};
+use super::*;
+
+const TENANT: EntityId = EntityId(100_000_000_001);
+const LEDGERS: [&str; 3] = ["bucket", "account", "user"];
+
+/// A tenant's bucket with history and one object, which a user copies. The ledgers are raised, so no invariant is checked.
+struct Tenant {
+    harness: Harness,
+    machine_version: u8,
+    bucket: BucketId,
+    source: VersionId,
+}
+
+impl Tenant {
+    fn new(machine_version: u8) -> Self {
+        let (mut harness, _) = Harness::bootstrapped();
+        create(&mut harness, ANN);
+        create(&mut harness, TENANT);
+        let name = BucketName::new("tenant").unwrap();
+        let create = Operation::CreateBucket { name, owner: TENANT.to_string(), lock: None, acl: None };
+        let Outcome::BucketCreated(bucket) = harness.one(GATEWAY, create) else { panic!() };
+        harness.put(bucket, "source");
+        let source = VersionId { index: harness.index, ordinal: 1 };
+        let to = Some(HistorySettings { window: 3600, ..HistorySettings::default() });
+        let mut tenant = Self { harness, machine_version, bucket, source };
+        tenant.accept(Operation::History(bucket, HistoryChange::Configure { from: None, to, administrator: true }));
+        tenant
+    }
+
+    fn raise(&mut self, ledger: &str, bytes: u64) {
+        let scope = match ledger {
+            "bucket" => LimitScope::Bucket(self.bucket),
+            "account" => LimitScope::Entity(TENANT),
+            _ => LimitScope::Entity(ANN),
+        };
+        match scope {
+            LimitScope::Bucket(id) => self.store(&id, BucketLedgerRow { bytes, ..self.harness.get(&id).unwrap() }),
+            LimitScope::Entity(id) => self.store(&id, Usage { bytes, ..self.harness.get(&id).unwrap_or_default() }),
+        }
+    }
+
+    fn store<R: Row>(&mut self, key: &R::Key, row: R) {
+        self.harness.rows.0.insert(R::key(key), row.encode());
+    }
+
+    fn content(&self, length: u64) -> NewContent {
+        let range = Some(ByteRange { from: 0, length });
+        NewContent::Shared { bucket: self.bucket, key: key("source"), version: self.source, range, at: None }
+    }
+
+    fn copy(&self, name: &str, length: u64) -> Operation {
+        signed(&self.harness, ANN, put_with(self.bucket, name, length, self.content(length), Conditions::default()))
+    }
+
+    /// Returns the first outcome, and asserts that a rejection has no effect.
+    fn run(&mut self, operations: Vec<Operation>) -> Outcome {
+        let Self { harness, machine_version, .. } = self;
+        harness.index.0 += 1;
+        let proposals = vec![Proposal { request: Some(harness.request(GATEWAY)), operations, authors: None }];
+        let batch = Batch { machine_version: *machine_version, time: harness.time(), proposals, confirmed_time: None };
+        let Applied { effects, outcomes } = apply(&harness.rows, harness.index, &batch).unwrap();
+        let outcome = outcomes[0][0].clone();
+        assert!(rejection(&outcome).is_none() || effects.iter().all(|(key, _)| key[0] < Table::Lease as u8));
+        harness.rows.apply(effects);
+        outcome
+    }
+
+    #[track_caller]
+    fn accept(&mut self, operation: Operation) -> Outcome {
+        let outcome = self.run(vec![operation]);
+        assert_eq!(rejection(&outcome), None);
+        outcome
+    }
+
+    fn proposer_refuses(&self, operation: Operation) -> Option<Rejection> {
+        refusal(&self.harness.rows, &[operation]).unwrap()
+    }
+}
+
+fn exceeded(ledger: &str) -> Rejection {
+    Rejection::UsageLimitExceeded { of: ledger.into() }
+}
+
+#[test]
+fn copy_that_overflows_a_ledger_is_rejected() {
+    for machine_version in [10, 11] {
+        for ledger in LEDGERS {
+            let mut tenant = Tenant::new(machine_version);
+            tenant.accept(tenant.copy("a", 1));
+            tenant.raise(ledger, u64::MAX);
+            assert_eq!(tenant.run(vec![tenant.copy("b", 1)]), Outcome::Rejected(Rejection::TooLarge));
+            tenant.accept(delete(tenant.bucket, "a"));
+        }
+    }
+}
+
+#[test]
+fn at_version_10_only_the_proposer_applies_the_limit() {
+    for ledger in LEDGERS {
+        let mut tenant = Tenant::new(10);
+        let create = signed(&tenant.harness, ANN, create_upload(tenant.bucket, "a"));
+        let Outcome::UploadCreated(upload) = tenant.accept(create) else { panic!() };
+        for operation in [tenant.copy("a", 1), put_part(tenant.bucket, "a", upload, 1, 1, tenant.content(1))] {
+            tenant.raise(ledger, USAGE_BYTES_MAX - 1);
+            assert_eq!(tenant.proposer_refuses(operation.clone()), None);
+            tenant.raise(ledger, USAGE_BYTES_MAX);
+            assert_eq!(tenant.proposer_refuses(operation.clone()), Some(exceeded(ledger)));
+            tenant.accept(operation);
+        }
+    }
+}
+
+#[test]
+fn fork_at_the_limit_ends_and_lists_the_refused_versions() {
+    for (machine_version, bytes, reason) in [(10, u64::MAX, "too large"), (11, USAGE_BYTES_MAX, "16 PiB")] {
+        let mut tenant = Tenant::new(machine_version);
+        tenant.raise("account", bytes);
+        let fork = HistoryChange::Fork { name: BucketName::new("fork").unwrap(), index: None, administrator: true };
+        let Outcome::JobStarted { bucket, id } = tenant.accept(Operation::History(tenant.bucket, fork)) else {
+            panic!()
+        };
+        let copy = HistoryChange::CopyVersion { step: id, key: key("source"), version: tenant.source };
+        assert_eq!(tenant.proposer_refuses(Operation::History(bucket, copy.clone())), Some(exceeded("account")));
+        tenant.accept(Operation::History(bucket, copy));
+        tenant.accept(Operation::History(bucket, HistoryChange::AdvanceJob { step: id, cursor: None }));
+        let job = tenant.harness.get::<JobRow>(&bucket).unwrap();
+        assert!(job.state == JobState::Finished && job.exceptions[0].1.contains(reason), "{job:?}");
+        assert_eq!(tenant.harness.get(&bucket), Some(BucketLedgerRow::default()));
+    }
+}
+
+#[test]
+fn rewind_over_the_limit_can_only_shrink() {
+    let mut tenant = Tenant::new(11);
+    let bucket = tenant.bucket;
+    tenant.run(vec![tenant.copy("shrinks", 1), tenant.copy("grows", 9)]);
+    let index = tenant.harness.index;
+    tenant.run(["shrinks", "grows", "disappears"].map(|name| tenant.copy(name, 5)).to_vec());
+    tenant.raise("bucket", 2 * USAGE_BYTES_MAX);
+    let rewind = HistoryChange::StartRewind { index, prefix: String::new(), administrator: false };
+    let Outcome::JobStarted { id, .. } = tenant.accept(Operation::History(bucket, rewind)) else { panic!() };
+    for name in ["shrinks", "grows", "disappears"] {
+        let revert = Operation::History(bucket, HistoryChange::RevertKey { step: id, key: key(name) });
+        assert_eq!(tenant.proposer_refuses(revert.clone()).is_some(), name == "grows");
+        tenant.accept(revert);
+    }
+    let job = tenant.harness.get::<JobRow>(&bucket).unwrap();
+    assert_eq!(job.exceptions, [(key("grows"), exceeded("bucket").to_string())]);
+}
+
+#[test]
+fn history_at_the_limit_accepts_only_removals() {
+    let mut tenant = Tenant::new(11);
+    let bucket = tenant.bucket;
+    tenant.store(&bucket, HistoryRow { past_bytes: USAGE_BYTES_MAX, ..tenant.harness.get(&bucket).unwrap() });
+    assert_eq!(tenant.run(vec![tenant.copy("a", 1)]), Outcome::Rejected(exceeded("history of the bucket")));
+    tenant.accept(delete(bucket, "source"));
+}
+
+#[test]
+fn ledger_that_would_become_negative_rejects_the_operation() {
+    let mut tenant = Tenant::new(11);
+    tenant.raise("bucket", 0);
+    assert!(is_malformed(&tenant.run(vec![delete(tenant.bucket, "source")])));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn limit_refuses_exactly_the_growth_beyond_it(
+        ledger in prop::sample::select(&LEDGERS[..]),
+        start in USAGE_BYTES_MAX - 8..USAGE_BYTES_MAX + 8,
+        steps in prop::collection::vec((0..4, 0..2usize, 1..8u64), 1..30),
+    ) {
+        let mut tenant = Tenant::new(11);
+        let bucket = tenant.bucket;
+        let create = signed(&tenant.harness, ANN, create_upload(bucket, "a"));
+        let Outcome::UploadCreated(upload) = tenant.accept(create) else { panic!() };
+        tenant.run(vec![tenant.copy("a", 4), tenant.copy("b", 4)]);
+        tenant.raise(ledger, start);
+        let mut used = start;
+        // Of the two objects and of the part.
+        let mut sizes = [4, 4, 0];
+        for (kind, at, size) in steps {
+            let name = ["a", "b"][at];
+            let group = Operation::Atomic(Atomic { bucket, members: 1, token: None });
+            let (at, size, operations) = match kind {
+                0 => (at, size, vec![tenant.copy(name, size)]),
+                1 => (at, size, vec![group, tenant.copy(name, size)]),
+                2 => (2, size, vec![put_part(bucket, "a", upload, 1, size, tenant.content(size))]),
+                _ => (at, 0, vec![delete(bucket, name)]),
+            };
+            let after = used + size - sizes[at];
+            let is_refused = after > used && after > USAGE_BYTES_MAX;
+            prop_assert_eq!(rejection(&tenant.run(operations)).cloned(), is_refused.then(|| exceeded(ledger)));
+            if !is_refused {
+                used = after;
+                sizes[at] = size;
+            }
+        }
+    }
+}

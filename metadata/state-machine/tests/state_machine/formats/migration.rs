@@ -1,0 +1,78 @@
+//! Examples of the rows and operations of a migration.
+
+use cairn_core::{BucketId, WallTime};
+use cairn_state_machine::Conditions;
+use cairn_state_machine::operation::{Import, ImportPlace, MigrationChange, Operation, VersionChoice};
+use cairn_state_machine::rows::change::ChangeRow;
+use cairn_state_machine::rows::history::HistoryRow;
+use cairn_state_machine::rows::migration::{
+    Finding, MigrationKeyRow, MigrationPeriod, MigrationProgress, MigrationReportRow, MigrationRow, MigrationSettings,
+    MigrationState, Settled, Verification, Volume,
+};
+
+use super::{Examples, key, version};
+
+const BUCKET: BucketId = BucketId(9 << 16);
+const TIME: WallTime = WallTime(1_700_000_000_123);
+
+pub(crate) fn migration() -> MigrationRow {
+    let volume = Volume { versions: 7, bytes: 8 };
+    let (target, source_bucket, expected) = ("old".into(), "photos".into(), Some(volume));
+    let settings = MigrationSettings {
+        target,
+        source_bucket,
+        all_versions: true,
+        read_through: false,
+        expected,
+        unversioned: None,
+    };
+    let progress = MigrationProgress {
+        cursor: Some(key()),
+        settled: Settled::Through(key()),
+        done: volume,
+        failed: 6,
+        verification: Verification { equal: 1, changed: 2, missing: 3, extra: 4, different: 5 },
+        error: Some("down".into()),
+    };
+    let (id, state, step) = (version(), MigrationState::Verifying, version());
+    let (deletes, finishes) = (true, None);
+    MigrationRow { id, settings, state, pass: 2, step, started: TIME, updated: TIME, progress, deletes, finishes }
+}
+
+fn report() -> MigrationReportRow {
+    let findings = [Finding::Missing, Finding::Extra, Finding::Different, Finding::Failed("why".into())];
+    MigrationReportRow { findings: findings.map(|finding| ("a".into(), finding)).into() }
+}
+
+pub(super) fn rows(on: &mut impl Examples) {
+    on.row("migration", &BUCKET, migration());
+    let changed = MigrationKeyRow { changed: true, null_replaced: false, next_rank: 3, changed_at: None };
+    on.row("migration_key", &(BUCKET, key()), changed);
+    on.row("migration_key_changed_at", &(BUCKET, key()), MigrationKeyRow { changed_at: Some(version()), ..changed });
+    let mut unversioned = migration();
+    unversioned.settings.unversioned = Some(true);
+    on.row("migration_unversioned", &BUCKET, unversioned);
+    let migrations = Some(vec![MigrationPeriod::of(&MigrationRow { state: MigrationState::Finished, ..migration() })]);
+    on.row("history_with_migrations", &BUCKET, HistoryRow { migrations, ..HistoryRow::new(version(), TIME) });
+    on.row("migration_report", &BUCKET, report());
+    on.row("change_imported", &(BUCKET, version()), ChangeRow { imported: Some(true), ..super::history::change() });
+}
+
+pub(super) fn operations() -> Vec<(&'static str, Operation)> {
+    let MigrationRow { settings, progress, step, .. } = migration();
+    let changes = [
+        ("start_migration", MigrationChange::Start(settings)),
+        ("advance_migration", MigrationChange::Advance { step, progress, report: Some(report()), is_complete: true }),
+        ("repeat_migration", MigrationChange::Repeat { copy: true, delete: false }),
+        ("finish_migration", MigrationChange::Finish { force: true }),
+        ("cancel_migration", MigrationChange::Cancel),
+        ("clean_migration", MigrationChange::Clean),
+    ];
+    let import = |(name, place)| {
+        let (version, conditions) = (VersionChoice::Newest, Conditions::default());
+        let delete = Operation::DeleteObject { bucket: BUCKET, key: key(), version, conditions, bypass: None };
+        (name, Import { migration: step, place, null: true, modified: TIME }.of(delete))
+    };
+    let imports = [("import_at_rank", ImportPlace::Rank(2)), ("import_after", ImportPlace::After(step))].map(import);
+    changes.map(|(name, change)| (name, Operation::Migration(BUCKET, change))).into_iter().chain(imports).collect()
+}

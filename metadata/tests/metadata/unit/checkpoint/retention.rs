@@ -1,0 +1,60 @@
+//! Tests of `checkpoint::retention`.
+
+use std::time::Duration;
+
+use cairn_core::WallTime;
+use cairn_metadata::RetentionPolicy;
+use cairn_metadata::checkpoint::retention::{GENESIS, plan};
+use cairn_metadata::raft::format::{AppliedState, PURGE_POINTS_MAX, Position, PurgePoint};
+use cairn_state_machine::rows::clock::ClockRow;
+
+fn purge_point(index: u64, seconds: u64, log_bytes: u64) -> PurgePoint {
+    PurgePoint { last: Position { term: 1, index }, time: WallTime(seconds * 1000), log_bytes }
+}
+
+fn applied(index: u64, seconds: u64, log_bytes: u64) -> AppliedState {
+    let PurgePoint { last, time, log_bytes } = purge_point(index, seconds, log_bytes);
+    AppliedState { last: Some(last), time, log_bytes, ..AppliedState::default() }
+}
+
+const POLICY: RetentionPolicy = RetentionPolicy { age: Duration::from_secs(100), bytes: 1000 };
+
+#[test]
+fn first_flush_retains_whole_log() {
+    let planned = plan(&[], &applied(40, 1_000_000, 900), POLICY, &ClockRow::default());
+    assert_eq!(planned.purge_points, [GENESIS, purge_point(40, 1_000_000, 900)]);
+    assert_eq!(planned.purge_up_to(), None);
+}
+
+#[test]
+fn history_beyond_age_or_size_limit_is_purged() {
+    let before = [purge_point(10, 5, 100), purge_point(20, 50, 200), purge_point(30, 90, 900)];
+    let kept = plan(&before, &applied(40, 100, 1000), POLICY, &ClockRow::default());
+    assert_eq!(kept.purge_points.len(), 4);
+    assert_eq!(kept.purge_up_to(), Some(before[0].last), "the log already starts there");
+    let old = plan(&before, &applied(40, 160, 1000), POLICY, &ClockRow::default());
+    assert_eq!(
+        old.purge_points,
+        [before[1], before[2], purge_point(40, 160, 1000)],
+        "some entries after 20 are within the age limit"
+    );
+    let large = plan(&before, &applied(40, 100, 1300), POLICY, &ClockRow::default());
+    assert_eq!(large.purge_points, [before[2], purge_point(40, 100, 1300)]);
+    assert_eq!(large.purge_up_to(), Some(before[2].last));
+}
+
+#[test]
+fn zero_retention_purges_all_flushed_entries() {
+    let none = RetentionPolicy { age: Duration::ZERO, bytes: 0 };
+    let planned = plan(&[purge_point(10, 5, 100)], &applied(20, 6, 101), none, &ClockRow::default());
+    assert_eq!(planned.purge_points, [purge_point(20, 6, 101)]);
+    assert_eq!(planned.purge_up_to(), Some(Position { term: 1, index: 20 }));
+}
+
+#[test]
+fn purge_points_are_bounded() {
+    let before: Vec<_> = (1..=PURGE_POINTS_MAX as u64).map(|n| purge_point(n, 50, 50)).collect();
+    let planned = plan(&before, &applied(1000, 50, 50), POLICY, &ClockRow::default());
+    assert_eq!(planned.purge_points.len(), PURGE_POINTS_MAX);
+    assert_eq!(planned.purge_up_to(), Some(before[1].last));
+}
