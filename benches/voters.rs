@@ -18,14 +18,11 @@ use std::time::{Duration, Instant};
 
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::{ConnectionKey, Listener, ListenerOptions, Pool, ServiceId, Services};
-use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, ClusterId, DriveId, ExtentId, NodeId};
 use cairn_journal::files::real::RealFs;
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
-use cairn_metadata::{Client, MetadataConfig, MetadataNode, StartError, StartMode};
+use cairn_metadata::{Client, MetadataNode, StartError, StartMode};
 use cairn_node::peers::raft_transport::{RaftClient, RaftServer};
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::operation::{NewDrive, NewExtent, NewPlace};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{Operation, Outcome};
@@ -117,27 +114,11 @@ async fn form(dir: &Path) -> (Vec<Voter>, Vec<Client>) {
 }
 
 async fn start(dir: &Path, number: u64, member: u64, peers: Arc<RaftClient>) -> MetadataNode {
-    let clock = SystemClock::start();
-    let (entropy, files) = (SystemEntropy::shared(), RealFs::shared());
-    let dirs: Vec<_> = (0..COPIES).map(|n| dir.join(format!("d{n}"))).collect();
-    for dir in &dirs {
-        std::fs::create_dir_all(dir.join("runs")).expect("a directory");
-    }
-    let drives = (0..).zip(&dirs);
-    let drives = drives.map(|(n, dir)| LogDrive { id: DriveId(n), dir: dir.clone(), files: files.clone() }).collect();
-    let identity = LogIdentity { cluster: ClusterId(1), node: NodeId(number), voter: VoterId(member) };
-    let mut options = Options::new(clock.clone());
-    options.copies_wanted = COPIES as u8;
-    let opened = OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Thread).await;
-    let (log, recovered) = opened.expect("the log opens");
-    let memtables = Arc::new(BTreeMemtableFactory);
-    let rows = LsmOptions { files, memtable_factory: memtables, entropy: entropy.clone(), sizes: LsmSizes::default() };
-    let runs = dirs.iter().map(|dir| dir.join("runs")).collect();
-    let mut config = MetadataConfig::new(NodeId(number), member, runs, COPIES);
-    config.flush.memtable_bytes = node::MEMTABLE_BYTES;
-    config.peers = peers;
-    config.start_mode = if number == 1 { StartMode::Bootstrap } else { StartMode::Join };
-    MetadataNode::start(config, log, recovered, rows, clock, entropy).await.expect("the node starts")
+    let mut fixture = node::fixture(RealFs::shared(), dir, NodeId(number), member, COPIES);
+    fixture.config.flush.memtable_bytes = node::MEMTABLE_BYTES;
+    fixture.config.peers = peers;
+    fixture.config.start_mode = if number == 1 { StartMode::Bootstrap } else { StartMode::Join };
+    fixture.start().await.expect("the node starts").0
 }
 
 async fn put(client: &Client, bucket: BucketId, key: &str) {

@@ -25,6 +25,7 @@
 //! - [`export`], [`restore`]: copying the metadata out of a node, and rebuilding it offline for a disaster recovery
 //! - `peers`, `wire`: the transport trait and the message framing
 //! - `read_log`, [`principal`]: the log as an audit trail
+//! - [`fixture`]: a voter for tests and benchmarks
 //!
 //! Decisions are pure functions in files of their own. All background tasks are started through `tasks`. A failure of
 //! the log or the LSM store stops the node (`failure`): it acknowledges nothing further, and the next startup recovers
@@ -53,6 +54,7 @@ mod divergence;
 mod error;
 pub mod export;
 mod failure;
+pub mod fixture;
 #[doc(hidden)]
 pub mod leader;
 mod node;

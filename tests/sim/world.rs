@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::clock::SimulatedClock;
 use cairn_core::entropy::SeededEntropy;
-use cairn_core::{Clock, Entropy, MonotonicTime, WallTime};
+use cairn_core::{Clock, Entropy, WallTime};
 use cairn_gateway::GatewayConfig;
 use cairn_harness::seed;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
@@ -46,22 +47,6 @@ const PART_BYTES: usize = 5 << 20;
 
 /// Simulated time allowed to restore full redundancy.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
-
-#[derive(Debug)]
-struct SimulatedClock {
-    start: tokio::time::Instant,
-    wall: WallTime,
-}
-
-impl Clock for SimulatedClock {
-    fn wall(&self) -> WallTime {
-        WallTime(self.wall.0 + self.start.elapsed().as_millis() as u64)
-    }
-
-    fn elapsed(&self) -> MonotonicTime {
-        MonotonicTime(self.start.elapsed())
-    }
-}
 
 /// State that persists across server restarts.
 pub struct World {
@@ -106,7 +91,7 @@ impl World {
     pub fn boot(&mut self, faults: bool) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
-            let clock = Arc::new(SimulatedClock { start: tokio::time::Instant::now(), wall: self.wall });
+            let clock = SimulatedClock::at(self.wall);
             match self.start(clock.clone()).await {
                 Ok(node_runtime) => self.run_workload(node_runtime, faults).await,
                 // Power was cut during startup. The next start must recover from that.

@@ -74,6 +74,29 @@ impl Clock for SystemClock {
     }
 }
 
+/// A clock that follows tokio's timer, which tests and simulations pause.
+#[derive(Debug)]
+pub struct SimulatedClock {
+    start: tokio::time::Instant,
+    wall_at_start: WallTime,
+}
+
+impl SimulatedClock {
+    pub fn at(wall: WallTime) -> Arc<Self> {
+        Arc::new(Self { start: tokio::time::Instant::now(), wall_at_start: wall })
+    }
+}
+
+impl Clock for SimulatedClock {
+    fn wall(&self) -> WallTime {
+        WallTime(self.wall_at_start.0 + self.start.elapsed().as_millis() as u64)
+    }
+
+    fn elapsed(&self) -> MonotonicTime {
+        MonotonicTime(self.start.elapsed())
+    }
+}
+
 /// A clock that tests and simulations advance explicitly.
 #[derive(Debug)]
 pub struct ManualClock {

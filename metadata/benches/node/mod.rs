@@ -8,9 +8,10 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, BucketName, ClusterId, DriveId, Geometry, NodeId, ObjectKey, SessionId};
 use cairn_journal::files::FileSystem;
 use cairn_journal::files::real::RealFs;
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
+use cairn_lsm::LsmOptions;
+use cairn_metadata::fixture::VoterFixture;
 use cairn_metadata::{Client, MetadataConfig, MetadataNode, StartError};
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
+use cairn_oplog::{LogIdentity, OpLog, VoterId, WriterMode};
 use cairn_state_machine::operation::{Conditions, NewContent, NewDrive, NewExtent};
 use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::{Operation, Outcome};
@@ -36,38 +37,25 @@ pub async fn start_on(
     copies: usize,
     configure: impl FnOnce(&mut MetadataConfig, &mut LsmOptions),
 ) -> (MetadataNode, OpLog) {
-    let clock = SystemClock::start();
-    let entropy = SystemEntropy::shared();
-    let mut drives = Vec::new();
-    let mut run_directories = Vec::new();
-    for n in 0..copies as u64 {
-        let dir = dir.join(format!("d{n}"));
-        let runs = dir.join("runs");
-        files.create_dir_all(&runs).expect("a directory");
-        run_directories.push(runs);
-        drives.push(LogDrive { id: DriveId(n), dir, files: files.clone() });
-    }
     let node = NodeId(1);
-    let identity = LogIdentity { cluster: ClusterId(1), node, voter: VoterId(1) };
-    let mut options = Options::new(clock.clone());
-    options.copies_wanted = copies as u8;
-    let (log, recovered) =
-        OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Thread).await.expect("the log opens");
-    let mut rows = LsmOptions {
-        files,
-        memtable_factory: Arc::new(BTreeMemtableFactory),
-        entropy: entropy.clone(),
-        sizes: LsmSizes::default(),
-    };
-    let mut config = MetadataConfig::new(node, 1, run_directories, copies);
-    configure(&mut config, &mut rows);
-    let metadata =
-        MetadataNode::start(config, log.clone(), recovered, rows, clock, entropy).await.expect("the node starts");
+    let mut fixture = fixture(files, dir, node, 1, copies);
+    configure(&mut fixture.config, &mut fixture.rows);
+    let (metadata, log) = fixture.start().await.expect("the node starts");
     if let Err(StartError::NotBootstrapped) = metadata.ready().await {
         metadata.bootstrap(bootstrap(node, 1)).await.expect("bootstrap succeeds");
         metadata.ready().await.expect("the node is ready");
     }
     (metadata, log)
+}
+
+/// A member with one drive for each copy.
+pub fn fixture(files: Arc<dyn FileSystem>, dir: &Path, node: NodeId, member: u64, copies: usize) -> VoterFixture {
+    let identity = LogIdentity { cluster: ClusterId(1), node, voter: VoterId(member) };
+    let clock = SystemClock::start();
+    let mut fixture = VoterFixture::new(identity, files, dir, copies as u64, copies, clock, SystemEntropy::shared());
+    fixture.log_writer = WriterMode::Thread;
+    fixture.create_directories().expect("the directory is writable");
+    fixture
 }
 
 /// A cluster of six drives and one voter.

@@ -1,21 +1,21 @@
 //! A simulated cluster with seeded message delay, message loss, partitions and power failures.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::entropy::SeededEntropy;
-use cairn_core::{ClusterId, DriveId, Entropy, NodeId};
+use cairn_core::{ClusterId, DriveId, NodeId};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
+use cairn_lsm::LsmSizes;
+use cairn_metadata::fixture::VoterFixture;
 use cairn_metadata::{
-    BlockingMode, Client, FlushPolicy, MetadataConfig, MetadataNode, PeerCall, PeerError, Peers, RetentionPolicy,
-    StartError, StartMode,
+    BlockingMode, Client, FlushPolicy, MetadataNode, PeerCall, PeerError, Peers, RetentionPolicy, StartError, StartMode,
 };
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
+use cairn_oplog::{LogIdentity, VoterId};
 use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{Operation, Outcome, STATE_MACHINE_VERSION};
@@ -256,24 +256,13 @@ impl Cluster {
         let wall = 1_000_000 + machine.starts * 1_000_000 + number as u64 * 77_000;
         let (start, wall) = self.synchronized.unwrap_or((Instant::now(), wall));
         let clock = Arc::new(PausedClock { start, wall, ahead: machine.clock_ahead.clone() });
-        let drives = (0..DRIVES).map(|n| LogDrive { id: DriveId(n), dir: dir(n), files: files.clone() }).collect();
         let identity = LogIdentity { cluster: ClusterId(7), node, voter: VoterId(machine.member) };
-        let mut options = Options::new(clock.clone());
-        options.initialized = machine.start_mode == StartMode::Restart && !expect_empty_log;
-        options.copies_wanted = COPIES as u8;
-        options.segment_bytes = 8 << 20;
-        let entropy: Arc<dyn Entropy> = self.entropy.clone();
-        let (log, recovered) = OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Task)
-            .await
-            .map_err(|error| StartError::Log(error.into()))?;
-        let rows = LsmOptions {
-            files,
-            memtable_factory: Arc::new(BTreeMemtableFactory),
-            entropy: entropy.clone(),
-            sizes: self.sizes,
-        };
-        let directories = (0..DRIVES).map(|drive| dir(drive).join("runs")).collect();
-        let mut config = MetadataConfig::new(node, machine.member, directories, COPIES);
+        let mut fixture =
+            VoterFixture::new(identity, files, Path::new("/"), DRIVES, COPIES, clock, self.entropy.clone());
+        fixture.log.initialized = machine.start_mode == StartMode::Restart && !expect_empty_log;
+        fixture.log.segment_bytes = 8 << 20;
+        fixture.rows.sizes = self.sizes;
+        let config = &mut fixture.config;
         config.blocking = BlockingMode::Inline;
         config.start_mode = machine.start_mode;
         config.peers = Arc::new(Endpoint { from: node, net: self.net.clone() });
@@ -284,7 +273,7 @@ impl Cluster {
         (config.piece_bytes, config.runs_in_flight) = (1, self.runs_in_flight);
         config.version_max = machine.machine_version;
         config.scrub_interval = scrub_interval;
-        let started = MetadataNode::start(config, log, recovered, rows, clock, entropy).await?;
+        let (started, _) = fixture.start().await?;
         machine.running = Some(started.clone());
         self.net.0.lock().unwrap().nodes.insert(node, started.clone());
         Ok(started)

@@ -1,17 +1,18 @@
 //! A simulated machine with four drives, on which a node can be started and crashed repeatedly.
 
 use std::future::Future;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use cairn_core::entropy::SeededEntropy;
-use cairn_core::{Clock, ClusterId, DriveId, Entropy, Geometry, LogIndex, MonotonicTime, NodeId, WallTime};
+use cairn_core::{Clock, ClusterId, DriveId, Geometry, LogIndex, MonotonicTime, NodeId, WallTime};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
+use cairn_lsm::LsmSizes;
+use cairn_metadata::fixture::VoterFixture;
 use cairn_metadata::{BlockingMode, Client, FlushPolicy, MetadataConfig, MetadataNode, RetentionPolicy, StartError};
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
+use cairn_oplog::{LogIdentity, VoterId};
 use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::session::SessionKind;
@@ -87,23 +88,14 @@ impl World {
         let files = self.files.shared();
         let (wall, ahead) = (1_000_000 + self.starts * 1_000_000_000, Arc::default());
         let clock = Arc::new(PausedClock { start: Instant::now(), wall, ahead });
-        let drives = (0..self.drives).map(|n| LogDrive { id: DriveId(n), dir: dir(n), files: files.clone() }).collect();
         let identity = LogIdentity { cluster: ClusterId(7), node: NODE, voter: VoterId(VOTER) };
-        let mut options = Options::new(clock.clone());
-        options.initialized = self.bootstrapped;
-        options.copies_wanted = 3;
-        options.segment_bytes = self.segment_bytes;
-        let entropy: Arc<dyn Entropy> = self.entropy.clone();
-        let (log, recovered) = OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Task)
-            .await
-            .map_err(|error| StartError::Log(error.into()))?;
-        let rows = LsmOptions {
-            files,
-            memtable_factory: Arc::new(BTreeMemtableFactory),
-            entropy: entropy.clone(),
-            sizes: self.sizes,
-        };
-        let node = MetadataNode::start(self.config.clone(), log, recovered, rows, clock, entropy).await?;
+        let mut fixture =
+            VoterFixture::new(identity, files, Path::new("/"), self.drives, 3, clock, self.entropy.clone());
+        fixture.config = self.config.clone();
+        fixture.log.initialized = self.bootstrapped;
+        fixture.log.segment_bytes = self.segment_bytes;
+        fixture.rows.sizes = self.sizes;
+        let (node, _) = fixture.start().await?;
         if let Err(StartError::NotBootstrapped) = node.ready().await {
             node.bootstrap(bootstrap()).await.map_err(|error| StartError::Raft(error.to_string()))?;
             self.bootstrapped = true;

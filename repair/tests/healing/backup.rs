@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_backup::store::{BackupStore, DirectoryStore, DriveStore, ScannedDrives, StoreContext};
 use cairn_backup::{BackupConfig, BackupDaemon, BackupDeps, BackupKey, Repository, hold_limit};
-use cairn_core::clock::ManualClock;
+use cairn_core::clock::{ManualClock, SimulatedClock};
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::KIB;
 use cairn_core::{LogIndex, ObjectKey, WallTime};
@@ -28,7 +28,7 @@ use cairn_state_machine::rows::session::Lease;
 use cairn_state_machine::{Conditions, MapRows, Operation, Outcome, RowSource};
 use tokio::time::sleep;
 
-use crate::cluster::{CLUSTER, MetadataDrives, TestCluster, attributes, run};
+use crate::cluster::{CLUSTER, TestCluster, attributes, metadata_drives, run};
 use crate::history;
 
 const SECRET: [u8; 32] = *b"the cluster secret, 32 bytes....";
@@ -152,8 +152,8 @@ fn all_rows(rows: &impl RowSource) -> MapRows {
 
 async fn try_restore(repository: &Repository, target: RestoreTarget) -> Result<Restored, Box<dyn std::error::Error>> {
     let point = repository.restore_point(repository.catalog().await?, target).await?;
-    let MetadataDrives { config, rows, .. } = MetadataDrives::new(1 << 40, LsmSizes::default(), 1);
-    Ok(restore(&point, target, config, rows, &|_| ()).await?)
+    let (drives, _) = metadata_drives(1 << 40, LsmSizes::default(), 1, SimulatedClock::at(WallTime(0)));
+    Ok(restore(&point, target, drives.config, drives.rows, &|_| ()).await?)
 }
 
 async fn recover(cluster: &mut TestCluster, repository: &Repository, target: RestoreTarget) {

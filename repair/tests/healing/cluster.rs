@@ -1,27 +1,33 @@
 //! The test cluster: six nodes with one in-memory drive each, of which only the first runs, on simulated time.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::clock::SimulatedClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{
-    BucketId, BucketName, Clock, ClusterId, DriveId, Geometry, MonotonicTime, NodeId, ObjectKey, StripeId, WallTime,
-    watch,
+    BucketId, BucketName, Clock, ClusterId, DriveId, Geometry, NodeId, ObjectKey, StripeId, WallTime, watch,
 };
 use cairn_erasure::testing::{DriveFault, MemoryDrive, MemoryDrives, seeded_bytes};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_lsm::LsmSizes;
 use cairn_metadata::export::MetadataSource;
-use cairn_metadata::query::{self, LocatedPlace};
+use cairn_metadata::fixture::VoterFixture;
+use cairn_metadata::query::LocatedPlace;
 use cairn_metadata::restore::{RestoreError, RestoreTarget, next_generation, restore};
-use cairn_metadata::{BlockingMode, Client, MetadataConfig, MetadataNode, StartError, View};
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Recovered, VoterId, WriterMode};
+use cairn_metadata::{BlockingMode, Client, MetadataNode, StartError, View, query};
+use cairn_oplog::{LogIdentity, VoterId};
 use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
 use cairn_repair::daemon::RepairDeps;
+use cairn_repair::{
+    FaultQueue, LivenessMap, MoveWorker, NodeLiveness, RateLimiter, Redundancy, RepairConfig, RepairDaemon,
+    StatusTracker,
+};
 use cairn_state_machine::operation::{NewContent, NewDrive, VersionChoice};
 use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::rows::profile::ProfileId;
@@ -29,12 +35,6 @@ use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveState;
 use cairn_state_machine::{Conditions, Operation, Outcome, Row, RowSource, Table};
-
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
-use cairn_repair::{
-    FaultQueue, LivenessMap, MoveWorker, NodeLiveness, RateLimiter, Redundancy, RepairConfig, RepairDaemon,
-    StatusTracker,
-};
 use tokio::time::Instant;
 
 pub const NODE: NodeId = NodeId(1);
@@ -47,19 +47,6 @@ const LOG_DRIVES: u64 = 4;
 
 /// Timeout for repair, in simulated time.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
-
-#[derive(Debug)]
-pub struct PausedClock(Instant);
-
-impl Clock for PausedClock {
-    fn wall(&self) -> WallTime {
-        WallTime(1_700_000_000_000 + u64::try_from(self.0.elapsed().as_millis()).unwrap())
-    }
-
-    fn elapsed(&self) -> MonotonicTime {
-        MonotonicTime(self.0.elapsed())
-    }
-}
 
 pub struct TestCluster {
     pub drives: MemoryDrives,
@@ -95,13 +82,9 @@ pub fn run_with(sizes: LsmSizes, run_copies: usize, body: impl AsyncFnOnce(&mut 
     });
 }
 
-fn dir(drive: u64) -> PathBuf {
-    PathBuf::from(format!("/d{drive}"))
-}
-
 impl TestCluster {
     async fn new(sizes: LsmSizes, run_copies: usize) -> Self {
-        let clock: Arc<dyn Clock> = Arc::new(PausedClock(Instant::now()));
+        let clock: Arc<dyn Clock> = SimulatedClock::at(WallTime(1_700_000_000_000));
         let drives = MemoryDrives::new(NODES as usize);
         let (node, files) = voter(clock.clone(), sizes, run_copies).await;
         let client = node.client(SessionKind::Gateway).await.unwrap();
@@ -315,40 +298,25 @@ fn drive_of(node: u64) -> Vec<NewDrive> {
     vec![NewDrive { id: DriveId(node), weight: 1, label: String::new() }]
 }
 
-/// The four simulated drives of a metadata node, which hold no object data.
-pub struct MetadataDrives {
-    pub files: FaultyFs,
-    pub config: MetadataConfig,
-    pub rows: LsmOptions,
-}
-
-impl MetadataDrives {
-    pub fn new(voter: u64, sizes: LsmSizes, run_copies: usize) -> Self {
-        let files = FaultyFs::new(1, FaultPlan::default());
-        let runs: Vec<PathBuf> = (0..LOG_DRIVES).map(|drive| dir(drive).join("runs")).collect();
-        runs.iter().for_each(|runs| files.shared().create_dir_all(runs).unwrap());
-        let (memtable_factory, entropy) = (Arc::new(BTreeMemtableFactory), SeededEntropy::new(voter + 1));
-        let rows = LsmOptions { files: files.shared(), memtable_factory, entropy, sizes };
-        let mut config = MetadataConfig::new(NODE, voter, runs, run_copies);
-        config.flush.memtable_bytes = sizes.memtable_bytes;
-        config.blocking = BlockingMode::Inline;
-        config.retention.bytes = 0;
-        Self { files, config, rows }
-    }
-
-    /// Opens the log, which is on three of the drives.
-    pub async fn open_log(&self, clock: &Arc<dyn Clock>) -> (OpLog, Recovered) {
-        let drive = |n| LogDrive { id: DriveId(100 + n), dir: dir(n), files: self.files.shared() };
-        let identity = LogIdentity { cluster: CLUSTER, node: NODE, voter: VoterId(self.config.voter) };
-        let options = Options { copies_wanted: 3, segment_bytes: 4 * MIB, ..Options::new(clock.clone()) };
-        let (drives, entropy) = ((0..LOG_DRIVES).map(drive).collect(), self.rows.entropy.clone());
-        OpLog::open(drives, identity, options, entropy, WriterMode::Task).await.unwrap()
-    }
-
-    async fn start(self, clock: Arc<dyn Clock>) -> (MetadataNode, FaultyFs) {
-        let ((log, recovered), entropy) = (self.open_log(&clock).await, self.rows.entropy.clone());
-        (MetadataNode::start(self.config, log, recovered, self.rows, clock, entropy).await.unwrap(), self.files)
-    }
+/// A metadata node on four simulated drives, which hold no object data. Its log is on three of them.
+pub fn metadata_drives(
+    voter: u64,
+    sizes: LsmSizes,
+    run_copies: usize,
+    clock: Arc<dyn Clock>,
+) -> (VoterFixture, FaultyFs) {
+    let files = FaultyFs::new(1, FaultPlan::default());
+    let identity = LogIdentity { cluster: CLUSTER, node: NODE, voter: VoterId(voter) };
+    let entropy = SeededEntropy::new(voter + 1);
+    let mut fixture = VoterFixture::new(identity, files.shared(), Path::new("/"), LOG_DRIVES, 3, clock, entropy);
+    fixture.log.segment_bytes = 4 * MIB;
+    fixture.rows.sizes = sizes;
+    fixture.config.run_copies = run_copies;
+    fixture.config.flush.memtable_bytes = sizes.memtable_bytes;
+    fixture.config.blocking = BlockingMode::Inline;
+    fixture.config.retention.bytes = 0;
+    fixture.create_directories().unwrap();
+    (fixture, files)
 }
 
 impl TestCluster {
@@ -356,13 +324,14 @@ impl TestCluster {
     /// sets `objects` to those that it expects.
     pub async fn recover(&mut self, source: &dyn MetadataSource, target: RestoreTarget) -> Result<(), RestoreError> {
         let generation = next_generation(self.client.applied_index(), self.clock.wall());
-        let drives = MetadataDrives::new(generation.0, LsmSizes::default(), 3);
+        let (drives, files) = metadata_drives(generation.0, LsmSizes::default(), 3, self.clock.clone());
         let restored = restore(source, target, drives.config.clone(), drives.rows.clone(), &|_| ()).await?;
-        let (log, _) = drives.open_log(&self.clock).await;
+        let (log, _) = drives.open_log().await.unwrap();
         restored.begin_generation(&log, "a test".into(), self.clock.wall()).await?;
         log.close().await.unwrap();
         self.node.clone().close().await.unwrap();
-        (self.node, self.files) = drives.start(self.clock.clone()).await;
+        (self.node, _) = drives.start().await.unwrap();
+        self.files = files;
         self.node.ready().await.unwrap();
         self.client = self.node.client(SessionKind::Gateway).await.unwrap();
         self.stripes = self.placer(self.client.clone());
@@ -377,7 +346,8 @@ impl TestCluster {
 
 /// Starts a real metadata node and bootstraps the cluster.
 async fn voter(clock: Arc<dyn Clock>, sizes: LsmSizes, run_copies: usize) -> (MetadataNode, FaultyFs) {
-    let (voter, faulty) = MetadataDrives::new(1, sizes, run_copies).start(clock).await;
+    let (drives, faulty) = metadata_drives(1, sizes, run_copies, clock);
+    let (voter, _) = drives.start().await.unwrap();
     assert!(matches!(voter.ready().await, Err(StartError::NotBootstrapped)));
     let form = Operation::Bootstrap {
         cluster: CLUSTER,

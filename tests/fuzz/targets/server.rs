@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_cluster::DetectorConfig;
 use cairn_cluster::network::simulated::SimulatedNetwork;
-use cairn_core::clock::SystemClock;
+use cairn_core::clock::{SimulatedClock, SystemClock};
 use cairn_core::entropy::SeededEntropy;
-use cairn_core::{BucketId, BucketName, Clock, ClusterId, DriveId, LogIndex, MonotonicTime, NodeId, WallTime};
+use cairn_core::{BucketId, BucketName, Clock, ClusterId, DriveId, LogIndex, NodeId};
 use cairn_events::{TargetError, WebhookSink};
 use cairn_gateway::GatewayConfig;
 use cairn_journal::WriterMode;
@@ -31,7 +31,7 @@ use cairn_state_machine::rows::bucket::BucketNameRow;
 use cairn_state_machine::{Batch, Row};
 use futures::future::BoxFuture;
 use tokio::runtime::Runtime;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::script::{ROOT, Session, Variables};
 
@@ -136,7 +136,7 @@ pub fn with_server<T>(input: impl AsyncFnOnce(&Server) -> T) -> T {
 impl Server {
     async fn start(disk: &FaultyFs, form: bool) -> Box<Self> {
         let (network, entropy) = (SimulatedNetwork::new(0), SeededEntropy::new(form.into()));
-        let clock: Arc<dyn Clock> = Arc::new(SimulatedClock(Instant::now(), SystemClock::start().wall()));
+        let clock: Arc<dyn Clock> = SimulatedClock::at(SystemClock::start().wall());
         let env = Environment {
             state_dir: None,
             files: disk.shared(),
@@ -196,19 +196,6 @@ impl Server {
 
 fn position(node: &NodeRuntime) -> (u64, LogIndex) {
     (node.metadata().status().term, node.metadata().applied_point().last_change)
-}
-
-#[derive(Debug)]
-struct SimulatedClock(Instant, WallTime);
-
-impl Clock for SimulatedClock {
-    fn wall(&self) -> WallTime {
-        WallTime(self.1.0 + self.0.elapsed().as_millis() as u64)
-    }
-
-    fn elapsed(&self) -> MonotonicTime {
-        MonotonicTime(self.0.elapsed())
-    }
 }
 
 #[derive(Debug)]

@@ -1,17 +1,17 @@
 //! Simulation of a full disk. Clients fill it, and then another program takes every block that is freed.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::clock::SimulatedClock;
 use cairn_harness::seed;
 use cairn_journal::files::faulty::FaultPlan;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
 use cairn_node::runtime::NodeRuntime;
 use futures::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::{BUCKET, Client, SimulatedClock, World};
+use super::{BUCKET, Client, World};
 
 /// Shared by all six drives.
 const CAPACITY: u64 = 1 << 30;
@@ -39,7 +39,7 @@ impl World {
     fn until_power_cut<T>(&mut self, work: impl AsyncFnOnce(&mut Self, &NodeRuntime) -> T) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let done = runtime.block_on(async {
-            let clock = Arc::new(SimulatedClock { start: Instant::now(), wall: self.wall });
+            let clock = SimulatedClock::at(self.wall);
             let node_runtime = self.start(clock).await.expect("the server starts on a full disk");
             work(self, &node_runtime).await
         });

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_admin_api::api::drive::DriveState::{self, Active, Lost};
+use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::drive::DriveState::{Active, Lost};
 use cairn_admin_api::api::durability::Healing;
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_core::clock::SimulatedClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_gateway::GatewayConfig;
 use cairn_harness::seed;
@@ -22,7 +24,7 @@ use cairn_repair::RepairConfig;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{BUCKET, Client, SimulatedClock, World};
+use super::{BUCKET, Client, World};
 use crate::cluster::disks::Disks;
 use crate::cluster::latency::Latency;
 use crate::cluster::power::{Power, PoweredFiles};
@@ -58,7 +60,7 @@ impl Machine {
     fn boot(&mut self, work: impl AsyncFnOnce(&mut Self, &Client)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
-            let clock = Arc::new(SimulatedClock { start: Instant::now(), wall: self.world.wall });
+            let clock = SimulatedClock::at(self.world.wall);
             let files = PoweredFiles {
                 files: self.world.files.clone(),
                 disks: self.disks.clone(),
