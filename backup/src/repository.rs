@@ -1,10 +1,11 @@
 //! Reads, writes and verifies the files of one backup in a store.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, Entropy, LogIndex};
 use cairn_metadata::export::{Base, Entries, MetadataSource, RunPiece, RunRef, SourceError};
 use cairn_metadata::restore::RestoreTarget;
@@ -279,7 +280,7 @@ impl RestorePoint {
 
     async fn entries_of(&self, name: SegmentName, from: LogIndex) -> Result<Entries, BackupError> {
         let mut segment = self.repository.read_segment(name).await?;
-        self.chain.lock().unwrap_or_else(PoisonError::into_inner).add(name, &segment)?;
+        self.chain.lock().add(name, &segment)?;
         segment.frames.drain(..from.0.saturating_sub(name.first.0) as usize);
         Ok(segment.into())
     }

@@ -4,9 +4,10 @@ mod cookies;
 mod origin;
 
 use core::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cairn_core::Clock;
+use cairn_core::lock::Mutex;
 use cairn_gateway::frontend::{Body, Client};
 use cairn_identity::login::Logins;
 use http::{HeaderValue, Method, Request, StatusCode, header, request};
@@ -96,7 +97,7 @@ impl Visit {
 
     /// The body of a PUT request.
     pub fn take_body(&self) -> Body {
-        std::mem::take(&mut self.body.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.body.lock())
     }
 
     /// The path below the console's own. A reverse proxy may or may not have removed the prefix.

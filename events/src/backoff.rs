@@ -1,10 +1,11 @@
 //! Retry delays: exponential backoff with jitter, and a circuit breaker that all workers of a target share.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_core::Entropy;
+use cairn_core::lock::Mutex;
 use tokio::time::Instant;
 
 const DELAY_MIN: Duration = Duration::from_millis(100);
@@ -68,8 +69,8 @@ impl Breaker {
         self.consecutive_failures.load(Relaxed) >= FAILURES_TO_OPEN
     }
 
-    fn schedule(&self) -> std::sync::MutexGuard<'_, (Backoff, Instant)> {
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+    fn schedule(&self) -> cairn_core::lock::MutexGuard<'_, (Backoff, Instant)> {
+        self.schedule.lock()
     }
 
     /// Waits until a request may be sent.

@@ -4,9 +4,10 @@ mod kafka;
 mod nats;
 mod webhook;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::lock::Mutex;
 use cairn_core::{Clock, Entropy};
 use cairn_http_client::{HttpClient, Reach};
 use futures::future::BoxFuture;
@@ -113,7 +114,7 @@ impl<C> Pool<C> {
 
     async fn take(&self, connect: impl Future<Output = Result<C, TargetError>>) -> Result<C, TargetError> {
         let idle = {
-            let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut idle = self.0.lock();
             idle.retain(|(_, since)| since.elapsed() < IDLE_TIMEOUT);
             idle.pop()
         };
@@ -124,6 +125,6 @@ impl<C> Pool<C> {
     }
 
     fn put(&self, connection: C) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((connection, Instant::now()));
+        self.0.lock().push((connection, Instant::now()));
     }
 }

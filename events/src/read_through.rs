@@ -1,8 +1,9 @@
 //! Serves a gateway's requests for the keys that a migration has not copied yet. It runs on every gateway, without the lease.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use cairn_core::lock::Mutex;
 use cairn_core::share::FairSemaphore;
 use cairn_core::{BucketId, ObjectKey};
 use cairn_objects::remote::{
@@ -49,10 +50,6 @@ cairn_core::opaque_debug!(ReadThrough);
 
 fn failed(error: impl ToString) -> RemoteError {
     RemoteError(error.to_string())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// An ETag in a format that S3 does not use is replaced by its hash until the object is imported.
@@ -113,14 +110,14 @@ impl ReadThrough {
         }
         let name = &migration.settings.target;
         let row = TargetRow::get(&view, name).map_err(failed)?.ok_or_else(ended)?;
-        let open = lock(&self.targets).get(name).filter(|(old, _)| old.changed == row.changed).map(|it| it.1.clone());
+        let open = self.targets.lock().get(name).filter(|(old, _)| old.changed == row.changed).map(|it| it.1.clone());
         let target = match open {
             Some(target) => target,
             None => {
                 // The bandwidth limit is for the job. Clients must not wait for it.
                 let unlimited = TargetRow { bandwidth: None, ..row.clone() };
                 let target = Arc::new(self.deps.targets.open(name, &unlimited).map_err(failed)?);
-                let mut targets = lock(&self.targets);
+                let mut targets = self.targets.lock();
                 targets.retain(|name, _| matches!(TargetRow::get(&view, name), Ok(Some(_))));
                 targets.insert(name.clone(), (row, target.clone()));
                 target
@@ -136,7 +133,7 @@ impl ReadThrough {
         let share = transfer::share();
         let importer = Importer::new(&self.deps, target, share, bucket, migration).map_err(failed)?;
         let permit = self.permits.acquire(share, 1).await;
-        let mut imports = lock(&self.imports);
+        let mut imports = self.imports.lock();
         imports.retain(|_, running| running.has_changed().is_ok() && running.borrow().is_none());
         let spawn = || {
             let (result, running) = watch::channel(None);
@@ -198,7 +195,7 @@ impl MigrationSource for ReadThrough {
             }
             // The mutex only makes the stream `Sync`.
             let body = Mutex::new(body.map_err(|error: S3Error| error.into()));
-            Ok(RemoteBody { range, bytes: Box::pin(stream::poll_fn(move |cx| lock(&body).poll_next_unpin(cx))) })
+            Ok(RemoteBody { range, bytes: Box::pin(stream::poll_fn(move |cx| body.lock().poll_next_unpin(cx))) })
         })
     }
 

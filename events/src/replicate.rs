@@ -15,9 +15,9 @@ mod state;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::share::Share;
 use cairn_core::{BucketId, ObjectKey, VersionId};
 use cairn_metadata::query::{self, Pending};
@@ -208,7 +208,7 @@ impl Worker<'_> {
     }
 
     fn busy_keys(&self) -> MutexGuard<'_, BTreeSet<ObjectKey>> {
-        self.busy_keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.busy_keys.lock()
     }
 
     /// Waits until no other task works on the key.

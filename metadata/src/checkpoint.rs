@@ -21,10 +21,11 @@ pub(crate) mod scrub;
 pub mod space;
 mod store;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::LogIndex;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_lsm::LsmError;
 use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::topology::VoterRow;
@@ -86,21 +87,21 @@ pub(crate) struct MaintenanceReport {
 impl MaintenanceReport {
     /// The most recent error that has not been resolved.
     pub(crate) fn last_error(&self) -> Option<String> {
-        let of = |error: &Mutex<Option<String>>| error.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let of = |error: &Mutex<Option<String>>| error.lock().clone();
         of(&self.damage).or_else(|| of(&self.last_error))
     }
 
     /// Records the unrepairable corruption found by the last scrub, if any.
     pub(crate) fn set_damage(&self, damage: Option<String>) {
-        *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = damage;
+        *self.damage.lock() = damage;
     }
 
     pub(crate) fn failures(&self) -> MutexGuard<'_, MaintenanceFailures> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failures.lock()
     }
 
     fn set(&self, error: Option<String>) {
-        *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = error;
+        *self.last_error.lock() = error;
     }
 }
 

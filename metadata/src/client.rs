@@ -9,8 +9,9 @@ pub mod session;
 mod upgrade;
 pub mod view;
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use cairn_core::lock::Mutex;
 use cairn_core::spans::{self, Step};
 use cairn_core::{BucketId, LogIndex, SessionId, WallTime, watch};
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
@@ -190,7 +191,7 @@ impl Client {
     pub fn close(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.inner.shutdown.cancel();
-            let ended = self.inner.ended.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let ended = self.inner.ended.lock().take();
             if let Some(ended) = ended {
                 // An error also means that the task has ended.
                 ended.await.unwrap_or_default();
@@ -201,7 +202,7 @@ impl Client {
 
 impl Inner {
     fn current(&self) -> Arc<Session> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.lock().clone()
     }
 
     async fn propose(&self, operations: &[Operation]) -> Result<Vec<Outcome>, ProposeError> {
@@ -253,7 +254,7 @@ impl Inner {
         }
         tracing::warn!(session = %ended.id(), "metadata session expired; starting a new one");
         let session = register(&self.node, ended.kind()).await?;
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = session;
+        *self.current.lock() = session;
         Ok(())
     }
 }

@@ -10,10 +10,11 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{LogIndex, NodeId};
 use cairn_oplog::OpLog;
 use futures::future::join_all;
@@ -120,7 +121,7 @@ impl HistoryComparer {
     }
 
     fn relations(&self) -> MutexGuard<'_, BTreeMap<u64, (Relation, Instant)>> {
-        self.relations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.relations.lock()
     }
 
     /// The members that differed at their last comparison.

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_core::watch::{self, channel};
 use cairn_core::{Clock, Entropy, LogIndex, NodeId, SessionId};
 use cairn_lsm::{CacheStatus, LsmOptions, LsmStore, ReadClass, RunSet};
@@ -80,7 +81,7 @@ impl Inner {
     /// Records that a session belongs to this process, so that the startup sweep skips it. Call this before registering
     /// it.
     pub fn add_own_session(&self, id: SessionId) {
-        self.own_sessions.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
+        self.own_sessions.lock().insert(id);
     }
 
     /// Waits until `index` is applied locally. Returns false if the node fails or the request timeout passes first.
@@ -95,7 +96,7 @@ impl Inner {
     }
 
     pub(crate) fn own_sessions(&self) -> BTreeSet<SessionId> {
-        self.own_sessions.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.own_sessions.lock().clone()
     }
 }
 
@@ -394,7 +395,7 @@ impl MetadataNode {
         let state = inner.applied.state();
         let index = |index: Option<u64>| LogIndex(index.unwrap_or(0));
         let diverged = match leadership.leader == Some(inner.config.voter) {
-            true => &inner.histories.differing() | &*inner.diverged.lock().unwrap_or_else(PoisonError::into_inner),
+            true => &inner.histories.differing() | &*inner.diverged.lock(),
             false => BTreeSet::new(),
         };
         let maintenance = inner.maintenance_report.failures().clone();

@@ -28,10 +28,11 @@ pub mod volatile;
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_core::watch::{Receiver, channel};
 use cairn_core::{Entropy, LogIndex, NodeId};
 use cairn_oplog::{LogRecord, OpLog, OpLogError, Recovered};

@@ -2,10 +2,11 @@
 //!
 //! The row of the external backup holds its key and credentials, encrypted with a key that is derived from the cluster secret.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cairn_backup::store::{DriveStore, Location, LocationError, RedundancyScan, S3Access, StoreContext, StoreError};
 use cairn_backup::{BackupDaemon, BackupDeps, BackupError, BackupKey, Repository};
+use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, Entropy, StripeId};
 use cairn_iam::secrets;
 use cairn_metadata::MetadataNode;
@@ -123,7 +124,7 @@ impl BackupAccess {
     }
 
     pub fn external(&self, destination: &BackupDestination) -> Result<Repository, BackupError> {
-        let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = self.opened.lock();
         if let Some((_, repository)) = opened.as_ref().filter(|(known, _)| known == destination) {
             return Ok(repository.clone());
         }

@@ -11,9 +11,10 @@
 //! orphans of failed attempts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
 use cairn_core::{
     BucketId, ChunkError, ChunkName, Clock, DataKey, DriveId, Drives, ExtentId, Geometry, ObjectKey, Ring, StripeId,
@@ -111,7 +112,7 @@ impl StripePlacer {
     ///
     /// Too few drives is not an error here. [`Self::place`] decides that, and inline extents need no drives.
     pub fn memory_footprint(&self, profile: ProfileId, bytes: u64) -> Result<u64, RowError> {
-        let known = || self.last_geometry.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || self.last_geometry.lock();
         let last = known().get(&profile).copied();
         let geometry = match last {
             Some(geometry) => geometry,
@@ -155,7 +156,7 @@ impl StripePlacer {
             let usable = layout.without_if_safe(usable, &self.writer.stragglers().pending_or_cooling_down(), requested);
             let geometry = fit_geometry(requested, usable.count())
                 .map_err(|few| if full.is_empty() { few } else { PlaceError::Full })?;
-            self.last_geometry.lock().unwrap_or_else(PoisonError::into_inner).insert(profile, geometry);
+            self.last_geometry.lock().insert(profile, geometry);
             match self.write_stripe(&self.writer, (profile, geometry), packing, pending, ring, &usable).await {
                 Ok(placed) => return Ok(placed),
                 Err(error) => {

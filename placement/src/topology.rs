@@ -7,9 +7,10 @@
 
 use core::ops::ControlFlow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_core::ring::RingDrive;
 use cairn_core::{DriveId, Drives, Geometry, LogIndex, NodeId, Ring};
 use cairn_metadata::Client;
@@ -76,7 +77,7 @@ impl Topology {
     pub fn layout(&self) -> Result<Arc<Layout>, RowError> {
         let view = self.client.read_stale();
         let since = view.layout_since();
-        let lock = || self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.cached.lock();
         let current = |cached: &Option<CachedLayout>| {
             cached.as_ref().filter(|cached| Some(cached.since) == since).map(|cached| Arc::clone(&cached.layout))
         };

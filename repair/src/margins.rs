@@ -14,10 +14,11 @@ mod summary;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_metadata::{Client, StripeObserver};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Row, RowError};
@@ -119,7 +120,7 @@ impl State {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     async fn walk(self: Arc<Self>, client: Client, conditions: Conditions) -> Result<(), RowError> {

@@ -4,9 +4,10 @@ pub mod health;
 pub mod jobs;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::lock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use cairn_core::{Geometry, LogIndex, WallTime, watch};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -258,11 +259,11 @@ impl StatusTracker {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.inner.read().unwrap_or_else(PoisonError::into_inner)
+        self.inner.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, State> {
-        self.inner.write().unwrap_or_else(PoisonError::into_inner)
+        self.inner.write()
     }
 }
 

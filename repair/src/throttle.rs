@@ -12,10 +12,11 @@ pub mod headroom;
 pub mod memory;
 pub mod peers;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_core::latency::{ClientLatency, ClientLatencyReport};
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{Clock, MonotonicTime};
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 
@@ -221,7 +222,7 @@ impl RateLimiter {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

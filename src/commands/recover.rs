@@ -4,11 +4,11 @@ mod online;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::Context as _;
 use cairn_backup::BackupError;
 use cairn_core::LogIndex;
+use cairn_core::lock::Mutex;
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::ranges;
 use cairn_node::config::sources::Settings;
@@ -208,7 +208,7 @@ async fn rebuild<'a>(
         // Scripts read standard output and standard error together.
         let show = |step: recovery::Progress| {
             if !args.json {
-                bar.lock().unwrap_or_else(PoisonError::into_inner).message(&step.to_string());
+                bar.lock().message(&step.to_string());
             }
         };
         let prepared = recovery::prepare(env, options, source(point), &show).await;

@@ -16,11 +16,12 @@ mod write;
 
 use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::latency::{Histogram, Latencies};
+use cairn_core::lock::Mutex;
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, Clock, DriveId, Entropy};
 use cairn_journal::{
     IndexFileOptions, JournalError, JournalHandle, Options, OwnerKind, Reader, RecordLocation, WriterMode,
@@ -166,13 +167,13 @@ impl Drive {
 
     /// Chunks found damaged since the drive was opened, whether repaired or not. After a restart, those of the latest scrub pass.
     pub fn damaged_chunks(&self) -> u64 {
-        let scrub = *self.inner.scrub.lock().unwrap_or_else(PoisonError::into_inner);
+        let scrub = *self.inner.scrub.lock();
         self.inner.faults.damaged().max(scrub.damaged)
     }
 
     pub fn stats(&self) -> DriveStats {
         let inner = &*self.inner;
-        let scrub = *inner.scrub.lock().unwrap_or_else(PoisonError::into_inner);
+        let scrub = *inner.scrub.lock();
         let queued_blocks = (inner.write_queue_blocks as usize).saturating_sub(inner.write_queue.available());
         DriveStats {
             chunks: inner.totals().chunks,
@@ -305,8 +306,8 @@ impl DriveInner {
         result
     }
 
-    fn totals(&self) -> std::sync::MutexGuard<'_, Totals> {
-        self.totals.lock().unwrap_or_else(PoisonError::into_inner)
+    fn totals(&self) -> cairn_core::lock::MutexGuard<'_, Totals> {
+        self.totals.lock()
     }
 }
 

@@ -14,11 +14,12 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use cairn_core::chunk_store::REPLACED_MARKER;
+use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, DriveId, NodeId};
 use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
@@ -298,7 +299,7 @@ impl DriveDir {
 
     /// Durably records that the cluster has been initialized. Idempotent.
     pub fn mark_formed(&self) -> Result<(), DirError> {
-        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut identity = self.identity.lock();
         if identity.state == Formation::Formed {
             return Ok(());
         }
@@ -314,7 +315,7 @@ impl DriveDir {
         // Write this first, so that the new node can never adopt the old node's member id.
         self.set_member_record(member_record)?;
         self.forget_metadata_drives()?;
-        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut identity = self.identity.lock();
         let moved = DriveIdentity { node, ..*identity };
         write_atomically(&*self.files, &self.path, IDENTITY, moved.encode())?;
         *identity = moved;
@@ -342,7 +343,7 @@ impl DriveDir {
 
     /// Changes the member record atomically, also with respect to other callers of this method.
     pub fn update_member_record(&self, change: impl FnOnce(&mut MemberRecord)) -> Result<(), DirError> {
-        let _changing = self.record_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.record_lock.lock();
         let mut record = self.member_record()?;
         change(&mut record);
         self.set_member_record(record)
@@ -388,7 +389,7 @@ impl DriveDir {
     }
 
     pub fn identity(&self) -> DriveIdentity {
-        *self.identity.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.identity.lock()
     }
 
     pub fn files(&self) -> &Arc<dyn FileSystem> {

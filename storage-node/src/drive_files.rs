@@ -16,10 +16,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use cairn_core::DriveId;
 use cairn_core::chunk_store::{DETACHED, REPLACED_MARKER};
+use cairn_core::lock::Mutex;
 use cairn_journal::files::reserve::RESERVE_FILE;
 use cairn_journal::files::{Detached, DirEntry, File, FileIdentity, FileSystem, SimulatedDelay, Space};
 
@@ -78,10 +79,6 @@ enum Cause {
     Overwritten,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// An open file's inode number is not used again, so the creation time need not be trusted here.
 fn is_same(found: Option<FileIdentity>, open: FileIdentity) -> bool {
     found.is_some_and(|found| (found.device, found.inode) == (open.device, open.inode))
@@ -108,7 +105,7 @@ impl DriveFiles {
         let root = Directory::read(root, path)?;
         let writes = WriteCounter::new(lock_file)?;
         let lock_file = Arc::new(lock_file.identity()?);
-        lock(&root.names).insert(path.join(LOCK), Arc::downgrade(&lock_file));
+        root.names.lock().insert(path.join(LOCK), Arc::downgrade(&lock_file));
         Ok(Arc::new_cyclic(|this| Self {
             this: this.clone(),
             by_path,
@@ -128,7 +125,7 @@ impl DriveFiles {
 
     /// Checks every directory, and the next files of each. Also useful on a detached drive, whose copy may appear later.
     pub fn check(&self) {
-        let subdirs: Vec<_> = lock(&self.subdirs).values().cloned().collect();
+        let subdirs: Vec<_> = self.subdirs.lock().values().cloned().collect();
         for dir in [&self.root].into_iter().chain(&subdirs) {
             if let Err(error) = self.verify_in_turn(dir) {
                 // Either the drive is detached, or reads and writes will report the error.
@@ -221,7 +218,7 @@ impl DriveFiles {
     fn verify_directory(&self, dir: &Directory) -> io::Result<()> {
         for dir in [&*self.root, dir] {
             let found = self.look_up(&dir.path)?;
-            let is_in_use = || dir.path == self.root.path || lock(&self.subdirs).contains_key(&dir.path);
+            let is_in_use = || dir.path == self.root.path || self.subdirs.lock().contains_key(&dir.path);
             if !is_same(found, dir.identity) && is_in_use() {
                 self.detach(&dir.path, Some(dir.identity), found);
             }
@@ -243,16 +240,16 @@ impl DriveFiles {
     fn verify_in_turn(&self, dir: &Directory) -> io::Result<()> {
         self.ensure_attached(io::ErrorKind::NotFound)?;
         self.verify_directory(dir)?;
-        let last = lock(&dir.checked).clone();
+        let last = dir.checked.lock().clone();
         let paths: Vec<PathBuf> = {
-            let names = lock(&dir.names);
+            let names = dir.names.lock();
             let later = names.range::<Path, _>((Bound::Excluded(&*last), Bound::Unbounded));
             later.chain(names.iter()).take(FILES_PER_CHECK.min(names.len())).map(|(path, _)| path.clone()).collect()
         };
         for path in paths {
             self.ensure_attached(io::ErrorKind::NotFound)?;
-            lock(&dir.checked).clone_from(&path);
-            let mut names = lock(&dir.names);
+            dir.checked.lock().clone_from(&path);
+            let mut names = dir.names.lock();
             self.observe(&mut names, &path, self.look_up(&path)?);
         }
         self.ensure_attached(io::ErrorKind::NotFound)
@@ -266,7 +263,7 @@ impl DriveFiles {
         }
         self.verify_directory(dir)?;
         // This process may have renamed it.
-        let mut names = lock(&dir.names);
+        let mut names = dir.names.lock();
         let current =
             names.iter().find(|(_, known)| known.upgrade().as_deref() == Some(&identity)).map(|(path, _)| path.clone());
         let is_found = match current {
@@ -289,11 +286,11 @@ impl DriveFiles {
         if path == self.root.path || self.is_disposable(path) {
             return Ok(self.root.clone());
         }
-        if let Some(dir) = lock(&self.subdirs).get(path) {
+        if let Some(dir) = self.subdirs.lock().get(path) {
             return Ok(dir.clone());
         }
         let dir = Directory::read(self.root.files.open_dir(path)?, path)?;
-        Ok(lock(&self.subdirs).entry(path.to_owned()).or_insert(dir).clone())
+        Ok(self.subdirs.lock().entry(path.to_owned()).or_insert(dir).clone())
     }
 
     fn parent(&self, path: &Path) -> io::Result<Arc<Directory>> {
@@ -327,7 +324,7 @@ impl FileSystem for DriveFiles {
             return self.root.files.create(path);
         }
         let dir = self.parent(path)?;
-        let mut names = lock(&dir.names);
+        let mut names = dir.names.lock();
         let file = dir.files.create(path)?;
         let identity = Arc::new(file.identity()?);
         names.insert(path.to_owned(), Arc::downgrade(&identity));
@@ -340,7 +337,7 @@ impl FileSystem for DriveFiles {
             return self.root.files.open(path);
         }
         let dir = self.parent(path)?;
-        let mut names = lock(&dir.names);
+        let mut names = dir.names.lock();
         let file = dir.files.open(path).inspect_err(|error| {
             if error.kind() == io::ErrorKind::NotFound {
                 self.observe(&mut names, path, None);
@@ -368,7 +365,7 @@ impl FileSystem for DriveFiles {
         assert_eq!(from.parent(), to.parent(), "a file stays in its directory");
         self.ensure_attached(io::ErrorKind::Other)?;
         let dir = self.parent(from)?;
-        let mut names = lock(&dir.names);
+        let mut names = dir.names.lock();
         // A call that fails may still have taken effect.
         let known = names.remove(from);
         names.remove(to);
@@ -380,9 +377,9 @@ impl FileSystem for DriveFiles {
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.ensure_attached(io::ErrorKind::Other)?;
         let dir = self.parent(path)?;
-        let mut names = lock(&dir.names);
+        let mut names = dir.names.lock();
         names.remove(path);
-        lock(&self.subdirs).remove(path);
+        self.subdirs.lock().remove(path);
         dir.files.remove(path)
     }
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use cairn_core::lock::Mutex;
 use cairn_core::{ChunkName, DriveId};
 
 /// The number of damaged chunks whose names are kept so that each is counted once.
@@ -61,7 +62,7 @@ impl FaultTracker {
 
     /// Records a fault and returns the number of distinct faults.
     fn count(&self, chunk: Option<ChunkName>) -> u64 {
-        let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut faults = self.faults.lock();
         match chunk {
             None => faults.others += 1,
             Some(chunk) if (faults.chunks.len() as u64) < self.faults_max => {
@@ -74,7 +75,7 @@ impl FaultTracker {
 
     /// Counts a chunk that was read back from the device and found damaged.
     pub(crate) fn record_damaged(&self, chunk: ChunkName) {
-        let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut faults = self.faults.lock();
         if faults.damaged.insert(chunk) {
             faults.damaged_count += 1;
         }
@@ -84,7 +85,7 @@ impl FaultTracker {
     }
 
     pub(crate) fn damaged(&self) -> u64 {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner).damaged_count
+        self.faults.lock().damaged_count
     }
 
     /// Records a failed write, sync or index operation, which makes the drive read-only.

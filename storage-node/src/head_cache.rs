@@ -4,8 +4,9 @@
 //! generation is full, it replaces the old one.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use cairn_core::lock::Mutex;
 use cairn_core::{ChunkHeader, ChunkName};
 use cairn_journal::RecordLocation;
 
@@ -64,10 +65,10 @@ impl HeadCache {
         shard.old.remove(name);
     }
 
-    fn shard(&self, name: &ChunkName) -> std::sync::MutexGuard<'_, Shard> {
+    fn shard(&self, name: &ChunkName) -> cairn_core::lock::MutexGuard<'_, Shard> {
         // Counters are dense, so this distributes evenly. A seeded hasher would make simulations nondeterministic.
         let at = (name.write.counter ^ name.stripe.0.counter.rotate_left(32)) % SHARDS as u64;
-        self.shards[at as usize].lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards[at as usize].lock()
     }
 }
 
@@ -128,7 +129,7 @@ mod tests {
         let bytes: usize = cache
             .shards
             .iter()
-            .map(|shard| shard.lock().unwrap())
+            .map(|shard| shard.lock())
             .map(|shard| shard.young.values().chain(shard.old.values()).map(CachedHead::bytes).sum::<usize>())
             .sum();
         assert!(bytes <= 64 * 1024, "{bytes}");

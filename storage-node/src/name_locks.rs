@@ -5,9 +5,10 @@
 //! the message and passes to the following one, so a lock is never leaked.
 
 use std::collections::hash_map::{Entry, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cairn_core::ChunkName;
+use cairn_core::lock::Mutex;
 use tokio::sync::oneshot;
 
 type Waiters = std::collections::VecDeque<oneshot::Sender<NameGuard>>;
@@ -26,7 +27,7 @@ pub(crate) struct NameGuard {
 impl NameLocks {
     /// Locks without waiting, for callers that already hold other locks (invariant 14).
     pub(crate) fn try_lock(&self, name: ChunkName) -> Option<NameGuard> {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.0.lock();
         let Entry::Vacant(free) = held.entry(name) else { return None };
         free.insert(Waiters::new());
         Some(NameGuard { locks: self.clone(), name })
@@ -35,7 +36,7 @@ impl NameLocks {
     /// Waiters are served in FIFO order.
     pub(crate) async fn lock(&self, name: ChunkName) -> NameGuard {
         let handoff = {
-            let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut held = self.0.lock();
             match held.entry(name) {
                 Entry::Vacant(free) => {
                     free.insert(Waiters::new());
@@ -58,7 +59,7 @@ impl NameLocks {
 impl Drop for NameGuard {
     fn drop(&mut self) {
         let next = {
-            let mut held = self.locks.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut held = self.locks.0.lock();
             let waiters = held.get_mut(&self.name).expect("a held name has an entry");
             let next = waiters.pop_front();
             if next.is_none() {
@@ -98,7 +99,7 @@ mod tests {
         drop(first);
         let second = waiting.now_or_never().expect("the cancelled waiter is skipped");
         drop(second);
-        assert!(locks.0.lock().unwrap().is_empty(), "no entry remains");
+        assert!(locks.0.lock().is_empty(), "no entry remains");
     }
 
     #[test]

@@ -8,8 +8,7 @@
 //!
 //! Nothing in an existing index is trusted: missing entries are inserted, and stale ones are revealed by the count.
 
-use std::sync::{Mutex, PoisonError};
-
+use cairn_core::lock::Mutex;
 use cairn_core::{ChunkName, DriveId};
 use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::{
@@ -49,7 +48,7 @@ impl OpenProgress {
     /// The completed steps and all steps. Both are zero until the first segment is inspected, and the count restarts if
     /// the chunk index must be rebuilt.
     pub fn steps(&self) -> (u64, u64) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 
@@ -322,7 +321,7 @@ impl RecoveryHandler for Reconciler<'_> {
     }
 
     fn progress(&mut self, done: u64, total: u64) {
-        *self.progress.0.lock().unwrap_or_else(PoisonError::into_inner) = (done, total);
+        *self.progress.0.lock() = (done, total);
     }
 
     fn damaged(&mut self, damage: &Damage) {

@@ -1,10 +1,10 @@
 //! Checks that client operations are linearizable while nodes are killed and paused.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_harness::cluster::Node;
 use cairn_harness::history::{History, OpResult as Seen, Request};
 use cairn_harness::s3::Response;
@@ -36,12 +36,12 @@ struct Shared {
 
 impl Shared {
     fn any(&self, generator: &mut StdRng) -> S3 {
-        let available = self.available.lock().unwrap_or_else(PoisonError::into_inner);
+        let available = self.available.lock();
         available.choose(generator).unwrap().clone()
     }
 
     fn set_available(&self, nodes: Vec<S3>) {
-        *self.available.lock().unwrap_or_else(PoisonError::into_inner) = nodes;
+        *self.available.lock() = nodes;
     }
 }
 

@@ -1,8 +1,9 @@
 //! Collects the latencies, errors and faults of a long run for its report.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use cairn_core::lock::{Mutex, MutexGuard};
 
 use crate::report::{Chart, Points, Report, Span, Table};
 
@@ -68,7 +69,7 @@ impl Timeline {
 
     /// Locks the records, and first closes the intervals that have ended.
     fn recorded(&self) -> MutexGuard<'_, Recorded> {
-        let mut guard = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.recorded.lock();
         let (recorded, length) = (&mut *guard, self.interval.as_secs_f64());
         while self.started.elapsed() >= self.interval * (recorded.intervals + 1) {
             let middle = (f64::from(recorded.intervals) + 0.5) * length;

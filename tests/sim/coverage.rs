@@ -9,8 +9,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::{LazyLock, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{LazyLock, Once};
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_metadata::{LogContent, LogEntry};
 use cairn_state_machine::Outcome;
 use tracing_subscriber::filter::{Targets, filter_fn};
@@ -43,7 +44,7 @@ thread_local! {
 
 fn coverage() -> MutexGuard<'static, Coverage> {
     static COVERAGE: LazyLock<Mutex<Coverage>> = LazyLock::new(Mutex::default);
-    COVERAGE.lock().unwrap_or_else(PoisonError::into_inner)
+    COVERAGE.lock()
 }
 
 /// Begins a simulation on this thread. Also prints the nodes' logs if `RUST_LOG` is set.

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_core::units::{GIB, MIB};
 use cairn_core::{Clock, Entropy};
 use cairn_journal::{FileSystem, WriterMode};
@@ -65,7 +66,7 @@ impl StoreContext {
     }
 
     fn threads_of(&self, dir: &Path) -> Result<Arc<Semaphore>, StoreError> {
-        let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut threads = self.threads.lock();
         threads.retain(|_, permits| permits.strong_count() > 0);
         if let Some(permits) = threads.get(dir).and_then(Weak::upgrade) {
             return Ok(permits);

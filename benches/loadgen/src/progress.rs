@@ -1,6 +1,5 @@
 //! Progress output. It goes to standard error, so that programs can parse the report on standard output.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use cairn_core::clock::MonotonicTime;
@@ -44,7 +43,7 @@ impl Progress {
             tick.tick().await;
             let now = shared.clock.elapsed();
             let (current, errors) = {
-                let stats = shared.stats.lock().unwrap_or_else(PoisonError::into_inner);
+                let stats = shared.stats.lock();
                 (stats.running_totals(), stats.errors)
             };
             let seconds = now.since(previous_time).as_secs_f64().max(f64::MIN_POSITIVE);

@@ -1,9 +1,10 @@
 //! Runs a plan from bucket creation to cleanup.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::clock::MonotonicTime;
+use cairn_core::lock::Mutex;
 use cairn_core::{Clock, Entropy};
 use rustls::ClientConfig;
 use tokio::task::JoinSet;
@@ -96,7 +97,7 @@ pub async fn run(
     }
     let elapsed = clock.elapsed().since(start);
     let report = {
-        let stats = shared.stats.lock().unwrap_or_else(PoisonError::into_inner);
+        let stats = shared.stats.lock();
         Report::of(&shared.plan, endpoint, &stats, elapsed, shared.stop.is_cancelled())
     };
     let cleanup_error = clear(&shared, &mut setup_client, progress).await.err();

@@ -3,11 +3,12 @@
 //! Objects are numbered. Worker `i` of `n` owns the numbers congruent to `i` modulo `n`, so workers never overwrite or
 //! delete each other's objects and need no lock.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::Clock;
 use cairn_core::clock::MonotonicTime;
+use cairn_core::lock::Mutex;
 use http::Method;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -123,7 +124,7 @@ impl Worker {
             let outcome = self.timed(step).await;
             let elapsed = shared.clock.elapsed().since(start);
             let count = |change: &dyn Fn(&mut Stats)| {
-                change(&mut shared.stats.lock().unwrap_or_else(PoisonError::into_inner));
+                change(&mut shared.stats.lock());
             };
             match outcome {
                 Ok(done) => {

@@ -1,7 +1,5 @@
 //! Reads and sets cookies. A long value, such as the login of a user with many groups, is split over several cookies.
 
-use std::sync::PoisonError;
-
 use cairn_identity::login::{CODE_FLOW_LIFETIME, IDLE_TIMEOUT};
 use http::{HeaderMap, header};
 
@@ -68,7 +66,7 @@ impl Visit {
                 let (name, age) = (self.cookie_name(kind, part), if piece.is_empty() { 0 } else { lifetime.as_secs() });
                 let line = format!("{name}={piece}; Max-Age={age}; Path=/; HttpOnly; SameSite=Lax{secure}");
                 let line = line.try_into().map_err(Error::internal)?;
-                self.new_cookies.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+                self.new_cookies.lock().push(line);
             }
         }
         Ok(())
@@ -76,7 +74,7 @@ impl Visit {
 
     /// Adds the cookies that were set to a response.
     pub fn write_cookies(&self, headers: &mut HeaderMap) {
-        for line in self.new_cookies.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+        for line in self.new_cookies.lock().drain(..) {
             headers.append(header::SET_COOKIE, line);
         }
     }

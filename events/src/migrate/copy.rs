@@ -4,9 +4,9 @@
 //! and retried one by one.
 
 use core::ops::Range;
-use std::sync::Mutex;
 use std::task::Poll;
 
+use cairn_core::lock::Mutex;
 use cairn_core::share::FairPermit;
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, PARTS_MAX, PUT_BYTES_MAX};
 use cairn_core::{BucketId, LogIndex, ObjectKey};

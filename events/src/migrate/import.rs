@@ -1,8 +1,9 @@
 //! Brings one key up to date with the source. Any number of importers may race: the state machine admits each version once.
 
 use core::ops::ControlFlow;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use cairn_core::lock::Mutex;
 use cairn_core::share::Share;
 use cairn_core::{BucketId, Entropy, ObjectKey, VersionId};
 use cairn_metadata::{Client, View};
@@ -60,12 +61,12 @@ impl Importer {
     }
 
     pub(super) fn outage(&self) -> Option<String> {
-        self.outage.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.outage.as_ref()?.lock().clone()
     }
 
     fn set_outage(&self, reason: Option<&ImportError>) {
         if let Some(outage) = &self.outage {
-            *outage.lock().unwrap_or_else(PoisonError::into_inner) = reason.map(ToString::to_string);
+            *outage.lock() = reason.map(ToString::to_string);
         }
     }
 

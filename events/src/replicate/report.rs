@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::mem::take;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{ObjectKey, VersionId};
 use cairn_metadata::query;
 use cairn_state_machine::operation::{ConsumerChange, PROGRESS_KEYS_MAX, Progress};
@@ -70,7 +70,7 @@ impl Reporter {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {

@@ -2,10 +2,10 @@
 //! if it did not fail.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_core::clock::MonotonicTime;
+use cairn_core::lock::Mutex;
 
 /// Beyond this, the key with the fewest recent failures is forgotten.
 const KEYS_MAX: usize = 10_000;
@@ -27,7 +27,7 @@ impl Throttle {
 
     /// Returns whether an attempt is allowed.
     pub fn charge(&self, key: &str, MonotonicTime(now): MonotonicTime) -> bool {
-        let mut buckets = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.full_at.lock();
         let full_at = buckets.get(key).map_or(now, |full_at| now.max(*full_at)) + self.interval;
         if full_at > now + self.interval * self.burst {
             return false;
@@ -41,7 +41,7 @@ impl Throttle {
     }
 
     pub fn refund(&self, key: &str) {
-        if let Some(full_at) = self.full_at.lock().unwrap_or_else(PoisonError::into_inner).get_mut(key) {
+        if let Some(full_at) = self.full_at.lock().get_mut(key) {
             *full_at = full_at.saturating_sub(self.interval);
         }
     }
@@ -72,6 +72,6 @@ mod tests {
         assert!(throttle.charge("alice", at(0)) && throttle.charge("alice", at(0)));
         assert!((0..2 * KEYS_MAX).all(|key| throttle.charge(&key.to_string(), at(0))));
         assert!(!throttle.charge("alice", at(0)));
-        assert!(throttle.full_at.lock().unwrap().len() <= KEYS_MAX);
+        assert!(throttle.full_at.lock().len() <= KEYS_MAX);
     }
 }

@@ -13,9 +13,10 @@ mod eviction;
 mod state;
 mod usage;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::share::{Share, ShareAccount};
 use cairn_core::units::MIB;
 use tokio::sync::oneshot;
@@ -69,7 +70,7 @@ pub struct OutOfMemory;
 pub const BUDGET_BYTES_MIN: u64 = 32 * MIB;
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+    state.lock()
 }
 
 /// A claim on behalf of the request that this task is handling.

@@ -4,8 +4,8 @@
 //! uploads that never finish could fill the drives. With it, each node holds at most one quota of uncommitted bytes for each.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_state_machine::outcome::QuotaUnit;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::bucket::BucketRow;
@@ -29,7 +29,7 @@ pub struct InFlightClaim<'a> {
 
 impl InFlight {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<LimitScope, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Counts an upload against the quotas of its bucket, of the bucket's account and of its writer.

@@ -19,10 +19,11 @@
 mod linger;
 
 use core::ops::ControlFlow;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::ExtentId;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::spans::{self, Step, Traces};
 use cairn_core::task::essential;
 use cairn_core::units::{KIB, MIB, STRIPE_EXTENTS_MAX};
@@ -127,7 +128,7 @@ struct Shared {
 
 impl Shared {
     fn linger(&self) -> MutexGuard<'_, AdaptiveLinger> {
-        self.linger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.linger.lock()
     }
 
     /// Whether another flush is in flight. The caller must hold a flush permit.

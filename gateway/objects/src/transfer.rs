@@ -9,11 +9,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
 
 use cairn_core::admission::{Activity, Occupant, Source};
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::share::Share;
 use cairn_core::units::KIB;
 use futures::future::AbortHandle;
@@ -178,7 +179,7 @@ impl Transfer {
     }
 
     fn memory(&self) -> MutexGuard<'_, Vec<Arc<Reservation>>> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 
     pub fn set_waiting(&self, waiting: bool) {
@@ -256,7 +257,7 @@ impl Transfer {
     }
 
     fn sampled(&self) -> MutexGuard<'_, Sampled> {
-        self.sampled.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sampled.lock()
     }
 }
 

@@ -7,9 +7,10 @@
 //! linearizable read. If the next such read fails, no key is accepted.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{Clock, LogIndex, MonotonicTime};
 use cairn_iam::session::SessionCipher;
 use cairn_iam::{CredentialError, Principal, SecretCipher};
@@ -92,12 +93,12 @@ impl AccessKeyCache {
     }
 
     fn cached(&self) -> MutexGuard<'_, Entries> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cached.lock()
     }
 
     /// Whether the local rows are recent enough for authentication.
     fn is_fresh(&self) -> bool {
-        let last_sync = *self.last_sync.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_sync = *self.last_sync.lock();
         last_sync.is_some_and(|last_sync| self.clock.elapsed().since(last_sync) < KEY_CACHE_TTL)
     }
 
@@ -105,7 +106,7 @@ impl AccessKeyCache {
     async fn read_linearizable(&self) -> S3Result<View> {
         let now = self.clock.elapsed();
         let view = self.client.read().await.map_err(|error| s3_error!(ServiceUnavailable, "{error}"))?;
-        let mut last_sync = self.last_sync.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_sync = self.last_sync.lock();
         *last_sync = (*last_sync).max(Some(now));
         Ok(view)
     }

@@ -1,10 +1,11 @@
 //! Records when access keys were last used: at most once an hour for each key, in batches, outside the request.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::WallTime;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_iam::Principal;
 use cairn_metadata::Client;
 use cairn_state_machine::operation::IdentityChange;
@@ -45,7 +46,7 @@ impl KeyUse {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Notes an authenticated request. The use of a session counts for the key that created it, because removing that key ends it.

@@ -1,8 +1,9 @@
 //! Evaluates a request against the access configuration of a bucket (owner, policy, ACL, public access block) in one metadata view.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use cairn_core::lock::Mutex;
 use cairn_core::{BucketId, LogIndex};
 use cairn_iam::policy::{Caller, Policy, PolicyKind, S3_ARN_PREFIX};
 use cairn_iam::{ANONYMOUS, Denial, Principal, PrincipalKind, Reason, Request, ResourceGrant, Verdict, acl};
@@ -62,7 +63,7 @@ impl AccessConfigCache {
     }
 
     pub fn get(&self, view: &View, id: BucketId, row: &BucketRow) -> Result<BucketAccess, GatewayError> {
-        let (key, lock) = ((id, row.access_changed), || self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let (key, lock) = ((id, row.access_changed), || self.0.lock());
         let cached = lock().configs.get(&key).cloned();
         let config = match cached {
             Some(config) => config,

@@ -16,9 +16,10 @@ use core::pin::Pin;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use core::task::{Context, Poll};
 use std::error::Error;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_objects::budget::Reservation;
 use cairn_objects::checksum::{BodyHasher, ChecksumError, ExpectedDigests};
 use cairn_objects::transfer::Transfer;
@@ -146,7 +147,7 @@ impl BodyMonitor {
     /// Sets the digests and the maximum length that the body must satisfy.
     pub fn expect(&self, expected_digests: ExpectedDigests, sha256: Option<[u8; 32]>, length_max: u64) {
         let expected = Expected { expected_digests, sha256, length_max };
-        *self.expected.lock().unwrap_or_else(PoisonError::into_inner) = Some(expected);
+        *self.expected.lock() = Some(expected);
     }
 
     /// Declares that the body is parsed as a whole. Memory is reserved for it as it arrives.
@@ -274,7 +275,7 @@ impl<B: Body<Data = Bytes>> MonitoredBody<B> {
 
     fn begin(&mut self) -> Result<(), BodyError> {
         self.has_started = true;
-        let expected = self.monitor.expected.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let expected = self.monitor.expected.lock().take();
         let Some(expected) = expected else { return Ok(()) };
         if self.declared.is_some_and(|declared| declared > expected.length_max) {
             return Err(BodyError::TooLarge);

@@ -8,9 +8,10 @@
 //! its max-min fair share: the rate that it would get if it wanted the whole limit.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{Clock, MonotonicTime, NodeId};
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 
@@ -185,7 +186,7 @@ impl RateLimiter {
 
     /// The clock is read under the lock, so that the state never sees time go backward.
     fn lock(&self) -> (MutexGuard<'_, State>, MonotonicTime) {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         (state, self.clock.elapsed())
     }
 

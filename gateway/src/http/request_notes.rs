@@ -4,9 +4,10 @@
 
 use core::fmt::Display;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_core::{BucketId, BucketName, LogIndex};
 use cairn_iam::Principal;
 use cairn_state_machine::rows::identity::EntityId;
@@ -74,7 +75,7 @@ pub fn scope<F: Future>(notes: Arc<Mutex<Notes>>, request: F) -> impl Future<Out
 }
 
 fn note(change: impl FnOnce(&mut Notes)) {
-    CURRENT.try_with(|notes| change(&mut notes.lock().unwrap_or_else(PoisonError::into_inner))).unwrap_or_default();
+    CURRENT.try_with(|notes| change(&mut notes.lock())).unwrap_or_default();
 }
 
 pub fn principal(principal: &Principal) {

@@ -8,9 +8,10 @@
 //! A load balancer keeps sending requests until several probes have failed. A gateway that is not being probed skips
 //! the delay.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::lock::Mutex;
 use cairn_core::{Clock, MonotonicTime};
 use tokio_util::sync::CancellationToken;
 
@@ -34,7 +35,7 @@ impl Shutdown {
     }
 
     pub fn record_probe(&self) {
-        *self.last_probe.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.clock.elapsed());
+        *self.last_probe.lock() = Some(self.clock.elapsed());
     }
 
     /// Makes readiness probes fail from now on.
@@ -59,7 +60,7 @@ impl Shutdown {
     /// Begins the shutdown, and waits for the drain delay if readiness was probed recently.
     pub async fn drained(&self) {
         self.begin();
-        let last_probe = *self.last_probe.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_probe = *self.last_probe.lock();
         if last_probe.is_some_and(|last_probe| self.clock.elapsed().since(last_probe) < PROBE_INTERVAL_MAX) {
             let waited = tokio::time::timeout(self.drain_delay, self.delay_skipped.cancelled()).await;
             waited.unwrap_or_default();

@@ -7,11 +7,12 @@ pub mod validity;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
 use cairn_core::WallTime;
+use cairn_core::lock::RwLock;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -64,7 +65,7 @@ pub struct Current(RwLock<Certificate>);
 
 impl ResolvesServerCert for Current {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.read().unwrap_or_else(PoisonError::into_inner).certified.clone())
+        Some(self.0.read().certified.clone())
     }
 }
 
@@ -107,7 +108,7 @@ impl Tls {
 
     /// When the current certificate expires.
     pub fn valid_until(&self) -> Option<WallTime> {
-        self.current.0.read().unwrap_or_else(PoisonError::into_inner).valid_until
+        self.current.0.read().valid_until
     }
 
     /// Performs the server side of the handshake.
@@ -121,7 +122,7 @@ impl Tls {
     /// Reloads the files. Returns whether the certificate changed.
     pub fn reload(&self) -> Result<bool, TlsError> {
         let found = self.files.read(&self.provider)?;
-        let mut current = self.current.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.0.write();
         let changed = found.hash != current.hash;
         if changed {
             *current = found;

@@ -4,9 +4,10 @@
 //! oldest lines become one log object.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::share::{FairQueue, FairSemaphore, Share, ShareAccount, Ticket};
 use cairn_core::{BucketId, WallTime};
 use cairn_state_machine::rows::identity::EntityId;
@@ -210,7 +211,7 @@ impl BucketLogs {
     }
 
     fn buffers(&self) -> MutexGuard<'_, Buffers> {
-        self.buffers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffers.lock()
     }
 
     pub fn append(&self, bucket: &Arc<LoggedBucket>, caller: Share, time: WallTime, text: &str) {

@@ -2,10 +2,11 @@
 
 use core::pin::Pin;
 use core::task::{Context, Poll};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_core::share::Share;
 use cairn_core::spans::Traces;
 use cairn_core::{BucketName, Clock, MonotonicTime, WallTime};
@@ -145,7 +146,7 @@ impl Recording<'_> {
     /// Builds the record, unless no consumer wants it.
     fn end(&mut self, status: u16) -> Option<PendingRecord> {
         let (head, recorder) = (self.head.take()?, self.recorder);
-        let mut notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notes = self.notes.lock();
         let label = self.monitor.operation();
         if label == Some(metrics::HEALTH) {
             return None;

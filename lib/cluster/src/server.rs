@@ -132,13 +132,12 @@ struct Shared {
     stopping: CancellationToken,
     closed: CancellationToken,
     metrics: ListenerMetrics,
-    last_rejection_logged: std::sync::Mutex<Option<Instant>>,
+    last_rejection_logged: cairn_core::lock::Mutex<Option<Instant>>,
 }
 
 impl Shared {
     fn should_log_rejection(&self) -> bool {
-        let (mut last_rejection_logged, now) =
-            (self.last_rejection_logged.lock().unwrap_or_else(std::sync::PoisonError::into_inner), Instant::now());
+        let (mut last_rejection_logged, now) = (self.last_rejection_logged.lock(), Instant::now());
         let allowed = last_rejection_logged
             .is_none_or(|last_rejection_logged| now - last_rejection_logged >= REJECTION_LOG_INTERVAL);
         if allowed {
@@ -170,7 +169,7 @@ impl Listener {
                 stopping: CancellationToken::new(),
                 closed: CancellationToken::new(),
                 metrics: ListenerMetrics::default(),
-                last_rejection_logged: std::sync::Mutex::default(),
+                last_rejection_logged: cairn_core::lock::Mutex::default(),
             });
             let tasks = TaskTracker::new();
             tasks.spawn(essential("peer listener", accept(acceptor, shared.clone(), tasks.clone())));
@@ -275,7 +274,7 @@ async fn connection(
         peer,
         class,
         write_gate: write_gate.clone(),
-        macs: std::sync::Mutex::new((MessageMac::first(keys.initiator), MessageMac::first(keys.responder))),
+        macs: cairn_core::lock::Mutex::new((MessageMac::first(keys.initiator), MessageMac::first(keys.responder))),
         shared: shared.clone(),
     });
     let handle = service_fn(move |request| state.clone().handle(request));
@@ -308,7 +307,7 @@ struct Connection {
     class: Class,
     write_gate: Arc<WriteGate>,
     /// For requests and for responses.
-    macs: std::sync::Mutex<(MessageMac, MessageMac)>,
+    macs: cairn_core::lock::Mutex<(MessageMac, MessageMac)>,
     shared: Arc<Shared>,
 }
 
@@ -347,7 +346,7 @@ impl Connection {
             return Err(RequestError::NotRpc);
         }
         let (request_mac, response_mac) = {
-            let mut macs = self.macs.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let mut macs = self.macs.lock();
             (macs.0.advance(), macs.1.advance())
         };
         let class = self.class;

@@ -13,11 +13,12 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{AbortHandle, Abortable};
 
+use crate::lock::Mutex;
 use crate::share::{Holdings, Share};
 
 /// An occupant that has been idle for less than this is probably about to be used again.
@@ -79,10 +80,6 @@ pub struct Slot<T> {
     pub displaced: bool,
 }
 
-fn lock<T>(table: &Mutex<Table<T>>) -> MutexGuard<'_, Table<T>> {
-    table.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl<T> Table<T> {
     fn remove(&mut self, source: Source, id: u64) -> Option<T> {
         let occupants = self.sources.get_mut(&source)?;
@@ -142,7 +139,7 @@ impl<T: Occupant> Slots<T> {
 
     /// Takes a slot, evicting another occupant if necessary. Returns `None` if the newcomer is rejected.
     pub fn admit(&self, source: Source, occupant: T) -> Option<Slot<T>> {
-        let mut table = lock(&self.0);
+        let mut table = self.0.lock();
         let displaced = table.free == 0;
         if displaced {
             let (source, id) = table.victim(source)?;
@@ -159,13 +156,13 @@ impl<T: Occupant> Slots<T> {
     where
         T: Clone,
     {
-        lock(&self.0).sources.values().flat_map(BTreeMap::values).cloned().collect()
+        self.0.lock().sources.values().flat_map(BTreeMap::values).cloned().collect()
     }
 }
 
 impl<T> Drop for Slot<T> {
     fn drop(&mut self) {
-        let _dropped_after_unlocking = lock(&self.table).remove(self.source, self.id);
+        let _dropped_after_unlocking = self.table.lock().remove(self.source, self.id);
     }
 }
 
@@ -233,7 +230,7 @@ mod tests {
         assert_eq!(slot.is_some(), evicted.is_some());
         assert_eq!(slots.occupants().len(), occupants.len());
         drop((held, slot));
-        assert_eq!(lock(&slots.0).free, occupants.len());
+        assert_eq!(slots.0.lock().free, occupants.len());
         evicted
     }
 

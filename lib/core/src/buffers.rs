@@ -6,9 +6,11 @@
 
 use core::fmt;
 use std::collections::VecDeque;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
+
+use crate::lock::{Mutex, MutexGuard};
 
 const LENGTH_MIN: usize = 64 * 1024;
 
@@ -75,7 +77,7 @@ impl Buffers {
     }
 
     fn free_list(&self) -> MutexGuard<'_, FreeList> {
-        self.free_list.lock().unwrap_or_else(PoisonError::into_inner)
+        self.free_list.lock()
     }
 }
 

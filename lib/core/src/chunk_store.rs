@@ -5,13 +5,14 @@
 use core::fmt::Debug;
 use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
 use crate::chunk::{ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, CorruptBlock};
 use crate::ids::DriveId;
 use crate::latency::Latencies;
+use crate::lock::RwLock;
 
 /// A failed drive operation. Each variant says how the caller should react.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -221,39 +222,39 @@ impl Drives {
 
     /// Returns the drive's store, or `Unavailable` if it is not connected.
     pub fn get(&self, drive: DriveId) -> Result<Arc<dyn ChunkStore>, ChunkError> {
-        let stores = self.stores.read().unwrap_or_else(PoisonError::into_inner);
+        let stores = self.stores.read();
         stores.get(&drive).cloned().ok_or_else(|| ChunkError::Unavailable(drive, Arc::from("not connected")))
     }
 
     pub fn insert(&self, store: Arc<dyn ChunkStore>) {
-        self.stores.write().unwrap_or_else(PoisonError::into_inner).insert(store.drive(), store);
+        self.stores.write().insert(store.drive(), store);
     }
 
     pub fn remove(&self, drive: DriveId) -> Option<Arc<dyn ChunkStore>> {
-        self.stores.write().unwrap_or_else(PoisonError::into_inner).remove(&drive)
+        self.stores.write().remove(&drive)
     }
 
     /// Removes this store, unless another one has replaced it.
     pub fn remove_if_same(&self, store: &Arc<dyn ChunkStore>) {
-        let mut stores = self.stores.write().unwrap_or_else(PoisonError::into_inner);
+        let mut stores = self.stores.write();
         if stores.get(&store.drive()).is_some_and(|known| Arc::ptr_eq(known, store)) {
             stores.remove(&store.drive());
         }
     }
 
     pub fn ids(&self) -> Vec<DriveId> {
-        self.stores.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+        self.stores.read().keys().copied().collect()
     }
 
     /// See [`ChunkStore::is_detached`].
     pub fn detached(&self) -> BTreeSet<DriveId> {
-        let stores = self.stores.read().unwrap_or_else(PoisonError::into_inner);
+        let stores = self.stores.read();
         stores.iter().filter(|(_, store)| store.is_detached()).map(|(drive, _)| *drive).collect()
     }
 
     /// The drives that currently accept writes from this process.
     pub fn writable(&self) -> BTreeSet<DriveId> {
-        let stores = self.stores.read().unwrap_or_else(PoisonError::into_inner);
+        let stores = self.stores.read();
         stores.iter().filter(|(_, store)| store.writable().is_ok()).map(|(drive, _)| *drive).collect()
     }
 }

@@ -2,10 +2,11 @@
 
 use core::fmt;
 use std::sync::Arc;
-use std::sync::Mutex;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+
+use crate::lock::Mutex;
 
 pub trait Entropy: Send + Sync + fmt::Debug + 'static {
     /// Fills a buffer with bits suitable for secrets and unique ids.
@@ -54,6 +55,6 @@ crate::opaque_debug!(SeededEntropy);
 
 impl Entropy for SeededEntropy {
     fn fill(&self, buffer: &mut [u8]) {
-        self.generator.lock().unwrap_or_else(std::sync::PoisonError::into_inner).fill_bytes(buffer);
+        self.generator.lock().fill_bytes(buffer);
     }
 }

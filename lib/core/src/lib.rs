@@ -12,6 +12,7 @@
 //! - `cipher`: encryption at rest
 //! - [`clock`], [`entropy`]: the interfaces to time and randomness
 //! - [`watch`]: a deterministic watch channel
+//! - [`lock`]: locks that stay usable after a panic
 //! - [`task`]: what happens when a long-lived task panics
 //! - [`latency`]: latency histograms
 //! - [`spans`]: the timed steps of a traced request
@@ -31,6 +32,7 @@ pub mod entropy;
 pub mod geometry;
 mod ids;
 pub mod latency;
+pub mod lock;
 pub mod names;
 pub mod ring;
 pub mod share;

@@ -9,13 +9,14 @@
 //! request, a span costs one task-local lookup: it reads no clock and allocates nothing.
 
 use core::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::chunk::ChunkName;
 use crate::ids::DriveId;
+use crate::lock::{Mutex, MutexGuard};
 
 /// The most spans in one log. Further ones are only counted.
 pub const SPANS_MAX: usize = 512;
@@ -100,7 +101,7 @@ impl SpanLog {
     }
 
     fn spans(&self) -> MutexGuard<'_, Option<Spans>> {
-        self.spans.lock().unwrap_or_else(PoisonError::into_inner)
+        self.spans.lock()
     }
 
     /// Returns the index of the new span, if it fits.

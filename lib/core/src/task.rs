@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use minicbor::{Decode, Encode};
+
+use crate::lock::Mutex;
 
 const RESTART_DELAY_MIN: Duration = Duration::from_secs(1);
 
@@ -43,7 +44,7 @@ pub struct TaskPanic {
 
 /// The tasks of this process that have panicked within the last hour.
 pub fn recent_panics() -> Vec<TaskPanic> {
-    let panics = PANICS.lock().unwrap_or_else(PoisonError::into_inner);
+    let panics = PANICS.lock();
     panics.values().filter(|(time, _)| time.elapsed() < REPORTED_FOR).map(|(_, panic)| panic.clone()).collect()
 }
 
@@ -57,7 +58,7 @@ pub fn message_of(panic: &(dyn Any + Send)) -> &str {
 fn record(task: &'static str, panic: &(dyn Any + Send)) {
     let message = message_of(panic).replace(char::is_control, " ");
     tracing::error!(task, panic = message, "a background task panicked and will be restarted");
-    let mut panics = PANICS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut panics = PANICS.lock();
     let count = panics.get(task).map_or(0, |(_, earlier)| earlier.count) + 1;
     panics.insert(task, (Instant::now(), TaskPanic { task: task.to_owned(), count, message }));
 }

@@ -3,10 +3,12 @@
 
 use std::fmt;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use tokio::sync::Notify;
+
+use crate::lock::{RwLock, RwLockReadGuard};
 
 pub fn channel<T>(current: T) -> (Sender<T>, Receiver<T>) {
     let sender = Sender::new(current);
@@ -32,7 +34,7 @@ struct Value<T> {
 
 impl<T> Shared<T> {
     fn read(&self) -> RwLockReadGuard<'_, Value<T>> {
-        self.value.read().unwrap_or_else(PoisonError::into_inner)
+        self.value.read()
     }
 }
 
@@ -116,7 +118,7 @@ impl<T> Sender<T> {
 
     /// Modifies the value in place, and notifies receivers if the closure returns true.
     pub fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
-        let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
+        let mut value = self.0.value.write();
         let changed = modify(&mut value.current);
         if changed {
             value.version += 1;
@@ -209,10 +211,10 @@ impl<T> Receiver<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
     use std::time::Duration;
 
     use super::*;
+    use crate::lock::Mutex;
 
     #[tokio::test]
     async fn receiver_sees_latest_value_once() {
@@ -243,7 +245,7 @@ mod tests {
             let (mut receiver, order) = (sender.subscribe(), order.clone());
             tasks.push(tokio::spawn(async move {
                 receiver.wait_for(|value| *value == 2).await.unwrap();
-                order.lock().unwrap().push(number);
+                order.lock().push(number);
             }));
         }
         assert!(sender.has_receivers());
@@ -255,7 +257,7 @@ mod tests {
         for task in tasks {
             task.await.unwrap();
         }
-        assert_eq!(*order.lock().unwrap(), (0..100).collect::<Vec<_>>());
+        assert_eq!(*order.lock(), (0..100).collect::<Vec<_>>());
         assert!(!sender.has_receivers());
     }
 }

@@ -5,10 +5,11 @@
 
 mod memory_drive;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_core::{ChunkError, ChunkStore, DriveId, Drives, NodeId, Ring, RingDrive, SessionId, StripeId, WriteId};
 
 pub use memory_drive::{DriveFault, MemoryDrive};
@@ -55,13 +56,13 @@ pub struct FaultLog {
 impl FaultLog {
     /// Returns and clears the reports.
     pub fn take(&self) -> Vec<(StripeId, u8, DriveId, ChunkError)> {
-        std::mem::take(&mut *self.reports.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.reports.lock())
     }
 }
 
 impl FaultReporter for FaultLog {
     fn report(&self, stripe: StripeId, position: u8, drive: DriveId, error: &ChunkError) {
-        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reports = self.reports.lock();
         reports.push((stripe, position, drive, error.clone()));
     }
 }

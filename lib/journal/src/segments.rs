@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{Add, Sub};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
+
+use cairn_core::lock::{Mutex, MutexGuard, RwLock};
 
 use crate::error::JournalError;
 use crate::files::{File, FileSystem};
@@ -22,10 +24,6 @@ pub(crate) struct SegmentUsage {
     pub damaged_bytes: u64,
     /// A sealed segment receives no more appends and is removed with its last record.
     pub sealed: bool,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl SegmentUsage {
@@ -66,7 +64,7 @@ impl Segment {
     }
 
     pub fn counts(&self) -> SegmentUsage {
-        *lock(&self.counts)
+        *self.counts.lock()
     }
 }
 
@@ -92,36 +90,36 @@ impl Segments {
     }
 
     pub fn get(&self, ordinal: u32) -> Option<Arc<Segment>> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner).get(&ordinal).cloned()
+        self.table.read().get(&ordinal).cloned()
     }
 
     pub fn insert(&self, segment: Arc<Segment>) {
-        segment.counts().account(&mut lock(&self.totals), u64::add);
-        let before = self.table.write().unwrap_or_else(PoisonError::into_inner).insert(segment.key.ordinal, segment);
+        segment.counts().account(&mut self.totals.lock(), u64::add);
+        let before = self.table.write().insert(segment.key.ordinal, segment);
         assert!(before.is_none(), "ordinals are not reused");
     }
 
     /// Removes a segment from the table. Reads that already hold its file can finish.
     pub fn remove(&self, ordinal: u32) -> Option<Arc<Segment>> {
-        let segment = self.table.write().unwrap_or_else(PoisonError::into_inner).remove(&ordinal);
+        let segment = self.table.write().remove(&ordinal);
         if let Some(segment) = &segment {
-            segment.counts().account(&mut lock(&self.totals), u64::sub);
+            segment.counts().account(&mut self.totals.lock(), u64::sub);
         }
         self.open_files().files.remove(&ordinal);
         segment
     }
 
     pub fn ordinals(&self) -> Vec<u32> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+        self.table.read().keys().copied().collect()
     }
 
     /// Changes a segment's counts and returns them. Only the writer changes counts and the table.
     pub fn update(&self, segment: &Segment, change: impl FnOnce(&mut SegmentUsage)) -> SegmentUsage {
         let (before, mut after) = (segment.counts(), segment.counts());
         change(&mut after);
-        *lock(&segment.counts) = after;
+        *segment.counts.lock() = after;
         if self.get(segment.key.ordinal).is_some() {
-            let mut totals = lock(&self.totals);
+            let mut totals = self.totals.lock();
             before.account(&mut totals, u64::sub);
             after.account(&mut totals, u64::add);
         }
@@ -129,7 +127,7 @@ impl Segments {
     }
 
     pub fn usage(&self) -> Usage {
-        *lock(&self.totals)
+        *self.totals.lock()
     }
 
     /// Returns a location's segment and file, opening the file if necessary.
@@ -166,7 +164,7 @@ impl Segments {
     }
 
     fn open_files(&self) -> MutexGuard<'_, OpenFiles> {
-        lock(&self.open)
+        self.open.lock()
     }
 }
 

@@ -8,7 +8,7 @@ use crate::error::LsmError;
 use crate::merge;
 use crate::purge::{self, Purge, dense_range};
 use crate::run_set::Merge;
-use crate::store::{LsmStore, lock};
+use crate::store::LsmStore;
 
 /// The next step of a compaction. Any plan is safe to execute at any time: one that is out of date only wastes work.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl LsmStore {
             return merge;
         }
         let tombstones_min = self.shared.options.sizes.purge_tombstones();
-        let due = lock(&self.shared.purges).due(tombstones_min);
+        let due = self.shared.purges.lock().due(tombstones_min);
         let purge = due.or_else(|| dense_range(&tree, tombstones_min).map(Purge::of));
         purge.map(|purge| CompactionPlan { work: CompactionWork::Purge(purge), input_bytes }).or(merge)
     }
@@ -47,7 +47,7 @@ impl LsmStore {
     /// On error nothing has changed. [`LsmStore::remove_obsolete_runs`] removes any partial files.
     pub fn compact(&self, work: &CompactionWork, directories: &[PathBuf]) -> Result<bool, LsmError> {
         let shared = &self.shared;
-        let _compacting = lock(&shared.compacting);
+        let _compacting = shared.compacting.lock();
         let tree = shared.tree();
         match work {
             CompactionWork::Merge(merge) => {
@@ -68,7 +68,7 @@ impl LsmStore {
                 if let Some(level) = step.changed {
                     shared.commit(directories, |draft| draft.replace(vec![level]))?;
                 }
-                lock(&shared.purges).advance(purge, step.next);
+                shared.purges.lock().advance(purge, step.next);
                 Ok(has_changed)
             }
         }

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use crate::run::build::copy_run;
 use crate::run::reader::Run;
 use crate::run_set::RunId;
-use crate::store::{LsmStore, Shared, lock};
+use crate::store::{LsmStore, Shared};
 
 /// The most runs that one refill writes, so that obsolete copies are removed in between.
 const REFILL_RUNS_MAX: usize = 8;
@@ -36,7 +36,7 @@ impl LsmStore {
     /// Sets the directories for disposable copies, and uses the copies that new ones already hold. Blocks if there is a new one.
     pub fn set_cache_directories(&self, directories: &[PathBuf]) {
         let added: Vec<&PathBuf> = {
-            let mut current = lock(&self.shared.cache_directories);
+            let mut current = self.shared.cache_directories.lock();
             current.retain(|directory, _| directories.contains(directory));
             directories.iter().filter(|directory| !current.contains_key(*directory)).collect()
         };
@@ -49,7 +49,7 @@ impl LsmStore {
             for run in listed.iter().flatten().filter_map(|id| self.shared.context.run(*id)) {
                 run.set_disposable_copy(Some(directory.join(run.name().id.file_name())));
             }
-            lock(&self.shared.cache_directories).insert(directory.clone(), listed.err().map(|error| error.to_string()));
+            self.shared.cache_directories.lock().insert(directory.clone(), listed.err().map(|error| error.to_string()));
         }
     }
 
@@ -59,7 +59,7 @@ impl LsmStore {
         let (shared, tree) = (&self.shared, self.shared.tree());
         // Taken before the directories are listed, so that a copy that is written meanwhile is not considered missing.
         let cached: Vec<_> = tree.runs().filter_map(|run| Some((run, run.disposable_copy()?))).collect();
-        let mut directories = lock(&shared.cache_directories).clone();
+        let mut directories = shared.cache_directories.lock().clone();
         let mut found = BTreeSet::new();
         for (directory, problem) in &mut directories {
             let kept = remove_obsolete(shared, directory);
@@ -76,11 +76,11 @@ impl LsmStore {
     }
 
     pub fn has_cache(&self) -> bool {
-        !lock(&self.shared.cache_directories).is_empty()
+        !self.shared.cache_directories.lock().is_empty()
     }
 
     pub fn cache_status(&self) -> CacheStatus {
-        let (directories, tree) = (lock(&self.shared.cache_directories).clone(), self.shared.tree());
+        let (directories, tree) = (self.shared.cache_directories.lock().clone(), self.shared.tree());
         let cached_runs = tree.runs().filter(|run| run.disposable_copy().is_some()).count();
         CacheStatus { directories, runs: tree.runs().count(), cached_runs }
     }
@@ -88,14 +88,14 @@ impl LsmStore {
 
 /// Gives a new run its disposable copy, unless every cache directory has a problem. Only a refill retries those.
 pub(crate) fn write_through(shared: &Shared, run: &Run) {
-    let mut directories = lock(&shared.cache_directories).clone();
+    let mut directories = shared.cache_directories.lock().clone();
     write_to_any(shared, &mut directories, run);
     directories.retain(|_, problem| problem.is_some());
     record_problems(shared, directories);
 }
 
 fn record_problems(shared: &Shared, found: CacheDirectories) {
-    let mut current = lock(&shared.cache_directories);
+    let mut current = shared.cache_directories.lock();
     for (directory, problem) in found {
         let Some(known) = current.get_mut(&directory) else { continue };
         if let (None, Some(problem)) = (&known, &problem) {

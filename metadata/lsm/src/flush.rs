@@ -17,7 +17,7 @@ use crate::level::{Level, LevelRun};
 use crate::memtable::Version;
 use crate::run_set::LEVELS_MAX;
 use crate::run_writer::RunWriter;
-use crate::store::{LsmStore, Shared, lock};
+use crate::store::{LsmStore, Shared};
 use crate::tree::{Tree, may_contain};
 use crate::view::{FrozenMemtable, Sources};
 
@@ -38,7 +38,7 @@ impl LsmStore {
     ///
     /// On error, readers and the run set are unaffected. [`LsmStore::remove_obsolete_runs`] removes any partial files.
     pub fn flush(&self, directories: &[PathBuf]) -> Result<Option<LogIndex>, LsmError> {
-        let _maintenance = lock(&self.shared.maintenance);
+        let _maintenance = self.shared.maintenance.lock();
         self.shared.drop_queue.drain();
         if self.shared.is_stopped() {
             return Err(LsmError::Stopped);
@@ -68,13 +68,13 @@ fn freeze(shared: &Shared) -> Result<Option<FrozenMemtable>, LsmError> {
     if sources.frozen.is_some() {
         return Ok(sources.frozen.clone());
     }
-    if lock(&shared.published).index == sources.tree.index() {
+    if shared.published.lock().index == sources.tree.index() {
         return Ok(None);
     }
     // Create it before blocking the writer.
     let fresh = shared.new_memtable()?;
     // The lock prevents one log index from being split across two memtables.
-    let _writer = lock(&shared.writer);
+    let _writer = shared.writer.lock();
     shared.publish(|published| {
         let frozen = FrozenMemtable { memtable: published.sources.active.clone(), index: published.index };
         Sources { active: fresh, frozen: Some(frozen), ..Sources::clone(&published.sources) }

@@ -15,7 +15,7 @@ use crate::run::format::RunFileError;
 use crate::run::reader::{Run, open_copy};
 use crate::run_set::RunId;
 use crate::scrub::check_readable;
-use crate::store::{LsmStore, lock};
+use crate::store::LsmStore;
 use crate::tree::PinnedRuns;
 
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ impl LsmStore {
             .iter()
             .filter_map(|entry| RunId::from_file_name(&entry.name))
             .collect();
-        let pending_runs: BTreeSet<RunId> = lock(&self.shared.pending_runs).clone();
+        let pending_runs: BTreeSet<RunId> = self.shared.pending_runs.lock().clone();
         let in_use = self.shared.context.runs_in_use();
         let before = result.removed;
         for id in listed.into_iter().filter(|id| !named.contains(id) && !pending_runs.contains(id)) {
@@ -120,12 +120,12 @@ impl LsmStore {
     /// Removes from `former` directories the runs that are not in use, and those that [`Self::repair_run`] has moved to
     /// `copies` of the current `directories`. The caller must hold the pin of the latest durable checkpoint. Blocks.
     pub fn vacate(&self, former: &[PathBuf], copies: usize, directories: &[PathBuf]) {
-        let _maintenance = lock(&self.shared.maintenance);
+        let _maintenance = self.shared.maintenance.lock();
         let files = self.shared.options.files.as_ref();
         let is_moved = |run: Arc<Run>| run.copies_in(former) == 0 && run.copies_in(directories) >= copies;
         // As in `remove_obsolete_in`: first the listing, then the pending runs, then those in use.
         let is_unneeded = |id: &RunId| {
-            let is_pending = lock(&self.shared.pending_runs).contains(id);
+            let is_pending = self.shared.pending_runs.lock().contains(id);
             !is_pending && self.shared.context.run(*id).is_none_or(is_moved)
         };
         for directory in former {
@@ -144,7 +144,7 @@ impl LsmStore {
     ///
     /// Does nothing if the run is no longer in use.
     pub fn repair_run(&self, run: RunId, directories: &[PathBuf]) -> Result<RepairedRun, LsmError> {
-        let _maintenance = lock(&self.shared.maintenance);
+        let _maintenance = self.shared.maintenance.lock();
         let Some(run) = &self.shared.context.run(run) else { return Ok(RepairedRun::default()) };
         // A bad copy may have the only intact version of a block, so it must stay readable after it is removed.
         let _old_copies = run.open_copies();

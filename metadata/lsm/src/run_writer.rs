@@ -12,7 +12,7 @@ use crate::run::build::RunBuilder;
 use crate::run::format::Header;
 use crate::run::reader::Run;
 use crate::run_set::{RunId, malformed};
-use crate::store::{Shared, lock};
+use crate::store::Shared;
 
 /// Protects a run's files from removal while it is written.
 struct PendingRun<'a> {
@@ -23,14 +23,14 @@ struct PendingRun<'a> {
 impl<'a> PendingRun<'a> {
     fn begin(shared: &'a Shared) -> Self {
         let id = RunId(shared.options.entropy.next_u64());
-        assert!(lock(&shared.pending_runs).insert(id), "random run ids are unique");
+        assert!(shared.pending_runs.lock().insert(id), "random run ids are unique");
         Self { shared, id }
     }
 }
 
 impl Drop for PendingRun<'_> {
     fn drop(&mut self) {
-        lock(&self.shared.pending_runs).remove(&self.id);
+        self.shared.pending_runs.lock().remove(&self.id);
     }
 }
 

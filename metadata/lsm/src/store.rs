@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use cairn_core::lock::Mutex;
 use cairn_core::{Entropy, LogIndex};
 use cairn_journal::files::FileSystem;
 
@@ -91,11 +92,6 @@ pub(crate) struct Shared {
 
 cairn_core::opaque_debug!(Shared, published);
 
-/// Ignores poisoning, because the guarded data is consistent even after a panic.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Shared {
     pub fn new_memtable(&self) -> Result<Arc<TrackedMemtable>, LsmError> {
         let memtable = self.options.memtable_factory.create()?;
@@ -103,11 +99,11 @@ impl Shared {
     }
 
     pub fn sources(&self) -> Arc<Sources> {
-        lock(&self.published).sources.clone()
+        self.published.lock().sources.clone()
     }
 
     pub fn tree(&self) -> Arc<Tree> {
-        lock(&self.published).sources.tree.clone()
+        self.published.lock().sources.tree.clone()
     }
 
     /// Marks the memtable as corrupt.
@@ -117,12 +113,12 @@ impl Shared {
 
     /// Whether the memtable is corrupt or partly applied. Waits for the writer.
     pub fn is_stopped(&self) -> bool {
-        lock(&self.writer).partly_applied || self.memtable_corrupt.load(Ordering::SeqCst)
+        self.writer.lock().partly_applied || self.memtable_corrupt.load(Ordering::SeqCst)
     }
 
     /// Replaces the published sources. The old ones are dropped outside the lock, because that may close files.
     pub fn publish(&self, change: impl FnOnce(&Published) -> Sources) {
-        let mut published = lock(&self.published);
+        let mut published = self.published.lock();
         let sources = Arc::new(change(&published));
         let replaced = std::mem::replace(&mut published.sources, sources);
         drop(published);
@@ -132,7 +128,7 @@ impl Shared {
     /// Changes the tree, and drops the frozen memtable once the tree contains it. A new manifest is written first, so the
     /// published tree can always be checkpointed. On error nothing has changed.
     pub fn commit(&self, directories: &[PathBuf], change: impl FnOnce(&mut Draft)) -> Result<(), LsmError> {
-        let _committing = lock(&self.committing);
+        let _committing = self.committing.lock();
         let old = self.tree();
         let mut draft = old.draft();
         change(&mut draft);
@@ -187,12 +183,12 @@ impl LsmStore {
     /// changes may be skipped.
     pub fn apply(&self, index: LogIndex, effects: &[Row]) -> Result<(), LsmError> {
         assert!(effects.len() <= EFFECTS_MAX, "{} effects of one log index", effects.len());
-        let mut writer = lock(&self.shared.writer);
+        let mut writer = self.shared.writer.lock();
         if writer.partly_applied || self.shared.memtable_corrupt.load(Ordering::SeqCst) {
             return Err(LsmError::Stopped);
         }
         let active = {
-            let published = lock(&self.shared.published);
+            let published = self.shared.published.lock();
             assert!(index > published.index, "index {index} is applied after {}", published.index);
             published.sources.active.clone()
         };
@@ -202,17 +198,17 @@ impl LsmStore {
         writer.partly_applied = true;
         active.apply(index, effects)?;
         writer.partly_applied = false;
-        lock(&self.shared.published).index = index;
+        self.shared.published.lock().index = index;
         Ok(())
     }
 
     pub fn applied(&self) -> LogIndex {
-        lock(&self.shared.published).index
+        self.shared.published.lock().index
     }
 
     /// Returns a snapshot at the last applied index.
     pub fn view(&self) -> View {
-        let published = lock(&self.shared.published);
+        let published = self.shared.published.lock();
         View::new(published.index, published.sources.clone())
     }
 
@@ -239,7 +235,7 @@ impl LsmStore {
 
     pub fn stats(&self) -> LsmStats {
         let (applied, sources) = {
-            let published = lock(&self.shared.published);
+            let published = self.shared.published.lock();
             (published.index, published.sources.clone())
         };
         let (stats, levels) = (sources.active.stats(), &sources.tree.levels);

@@ -1,9 +1,10 @@
 //! A memtable together with its size, the digest of its expected contents and a Bloom filter.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
+use cairn_core::lock::Mutex;
 
 use crate::bloom::{ConcurrentBloomFilter, KeyHash};
 use crate::digest::EntryDigest;
@@ -30,7 +31,7 @@ pub struct DropQueue {
 
 impl DropQueue {
     pub fn drain(&self) {
-        let queued = std::mem::take(&mut *self.queued.lock().unwrap_or_else(PoisonError::into_inner));
+        let queued = std::mem::take(&mut *self.queued.lock());
         // Drop them after the lock is released.
         drop(queued);
     }
@@ -47,7 +48,7 @@ pub struct TrackedMemtable {
 
 impl Drop for TrackedMemtable {
     fn drop(&mut self) {
-        let mut queued = self.drop_queue.queued.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queued = self.drop_queue.queued.lock();
         queued.push(self.inner.clone());
     }
 }
@@ -68,12 +69,12 @@ impl TrackedMemtable {
             stats.content_bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64 + ROW_OVERHEAD_BYTES;
         }
         self.inner.write(index, effects)?;
-        *self.stats.lock().unwrap_or_else(PoisonError::into_inner) = stats;
+        *self.stats.lock() = stats;
         Ok(())
     }
 
     pub fn stats(&self) -> MemtableStats {
-        *self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.stats.lock()
     }
 
     /// The newest version of a row at or before an index.

@@ -15,10 +15,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use cairn_core::LogIndex;
+use cairn_core::lock::Mutex;
 
 use crate::error::{BadCopy, LsmError};
 use crate::manifest;
@@ -27,7 +28,7 @@ use crate::run::copies::RunCopy;
 use crate::run::format::RunFileError;
 use crate::run::reader::{BlockReader, CacheMode, open_copy};
 use crate::run_set::{RunId, RunRef, RunSet};
-use crate::store::{LsmStore, Shared, lock};
+use crate::store::{LsmStore, Shared};
 use crate::tracked_memtable::TrackedMemtable;
 use crate::tree::Tree;
 use crate::view::Sources;
@@ -84,7 +85,7 @@ impl LsmStore {
         if index.is_some() {
             names().filter_map(RunId::from_file_name).for_each(|id| receiver.protect(id));
         }
-        *lock(&receiver.index) = index;
+        *receiver.index.lock() = index;
         receiver
     }
 
@@ -100,15 +101,15 @@ impl LsmStore {
     /// Waits for a flush or compaction step. On error, nothing has changed.
     pub fn install(&self, set: OpenSet) -> Result<(), LsmError> {
         let shared = &self.shared;
-        let _compacting = lock(&shared.compacting);
-        let _maintenance = lock(&shared.maintenance);
+        let _compacting = shared.compacting.lock();
+        let _maintenance = shared.maintenance.lock();
         if shared.is_stopped() {
             return Err(LsmError::Stopped);
         }
         let OpenSet { tree, active } = set;
         let index = tree.index();
-        let _writer = lock(&shared.writer);
-        let mut published = lock(&shared.published);
+        let _writer = shared.writer.lock();
+        let mut published = shared.published.lock();
         assert!(index > published.index, "cannot install index {index} over the newer index {}", published.index);
         published.index = index;
         let sources = Sources { active, frozen: None, tree, purges: shared.purges.clone() };
@@ -143,14 +144,14 @@ pub struct RunReceiver {
 impl RunReceiver {
     /// The index of the set for which files are protected. Once the store has reached it, call [`Self::release`].
     pub fn expected_index(&self) -> Option<LogIndex> {
-        *lock(&self.index)
+        *self.index.lock()
     }
 
     /// Prepares to receive a set into `targets`, protects its manifest, and removes the partial files of earlier attempts
     /// from `directories`. No [`IncomingRun`] may exist. Blocks.
     pub fn expect(&self, set: &RunSet, targets: &[PathBuf], directories: &[PathBuf]) -> Result<(), LsmError> {
         let files = self.shared.options.files.as_ref();
-        *lock(&self.index) = Some(set.index());
+        *self.index.lock() = Some(set.index());
         set.manifest.iter().for_each(|manifest| self.protect(manifest.id));
         for directory in targets {
             let path = directory.join(format!("{MARKER_PREFIX}{}", set.index().0));
@@ -166,20 +167,20 @@ impl RunReceiver {
 
     /// Ends the protection of all files. Blocks.
     pub fn release(&self, directories: &[PathBuf]) {
-        *lock(&self.index) = None;
+        *self.index.lock() = None;
         self.retain(&BTreeSet::new());
         self.remove_leftovers(directories);
     }
 
     fn protect(&self, id: RunId) {
-        if lock(&self.shared.pending_runs).insert(id) {
-            lock(&self.runs).insert(id, None);
+        if self.shared.pending_runs.lock().insert(id) {
+            self.runs.lock().insert(id, None);
         }
     }
 
     fn retain(&self, wanted: &BTreeSet<RunId>) {
-        let released: Vec<_> = lock(&self.runs).extract_if(.., |id, _| !wanted.contains(id)).collect();
-        let mut pending_runs = lock(&self.shared.pending_runs);
+        let released: Vec<_> = self.runs.lock().extract_if(.., |id, _| !wanted.contains(id)).collect();
+        let mut pending_runs = self.shared.pending_runs.lock();
         for (id, _) in &released {
             pending_runs.remove(id);
         }
@@ -224,12 +225,12 @@ impl RunReceiver {
 
     /// Whether the run is in use, or is known to have been received. Reads no file.
     pub fn is_verified(&self, name: &RunRef) -> bool {
-        let received = lock(&self.runs).get(&name.id) == Some(&Some(*name));
+        let received = self.runs.lock().get(&name.id) == Some(&Some(*name));
         received || manifest::in_use(&self.shared.context, name).is_some()
     }
 
     fn set_verified(&self, name: &RunRef) {
-        lock(&self.runs).entry(name.id).and_modify(|known| *known = Some(*name));
+        self.runs.lock().entry(name.id).and_modify(|known| *known = Some(*name));
     }
 
     /// Whether the run is verified, or some directory has a copy with its hash. One copy is enough, so that a failed drive

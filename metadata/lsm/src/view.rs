@@ -1,10 +1,11 @@
 //! Snapshot reads.
 
 use core::ops::ControlFlow;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
+use cairn_core::lock::Mutex;
 
 use crate::bloom::KeyHash;
 use crate::error::LsmError;
@@ -14,7 +15,6 @@ use crate::merge_iterator::{MergeIterator, Source};
 use crate::purge::{KeyRange, Purges};
 use crate::run::blocking::ReadClass;
 use crate::run::reader::CacheMode;
-use crate::store::lock;
 use crate::tracked_memtable::TrackedMemtable;
 use crate::tree::Tree;
 
@@ -137,7 +137,7 @@ impl Cursor {
         if let Some(KeyRange { first, last }) = skipped.filter(|_| tombstones >= REPORTED_TOMBSTONES_MIN) {
             // Copied, because the keys share the memory of their blocks.
             let range = KeyRange { first: Bytes::copy_from_slice(&first), last: Bytes::copy_from_slice(&last) };
-            lock(&self.purges).record_scan(range, tombstones);
+            self.purges.lock().record_scan(range, tombstones);
         }
         Ok(found)
     }

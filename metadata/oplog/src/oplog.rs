@@ -6,11 +6,12 @@ use std::future::Future;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::lock::{Mutex, MutexGuard, RwLock};
 use cairn_core::task::essential;
 use cairn_core::{Clock, DriveId, Entropy};
 use cairn_journal::{JournalHandle, Reader, WriterMode};
@@ -391,20 +392,20 @@ impl fmt::Debug for OpLog {
 
 impl Shared {
     pub fn pipeline(&self) -> MutexGuard<'_, Pipeline> {
-        self.pipeline.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pipeline.lock()
     }
 
     /// All drives, indexed by position.
     pub fn drives(&self) -> Vec<Arc<OpenDrive>> {
-        self.drives.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.drives.read().clone()
     }
 
     pub fn drives_len(&self) -> usize {
-        self.drives.read().unwrap_or_else(PoisonError::into_inner).len()
+        self.drives.read().len()
     }
 
     pub fn drive(&self, position: usize) -> Arc<OpenDrive> {
-        self.drives.read().unwrap_or_else(PoisonError::into_inner)[position].clone()
+        self.drives.read()[position].clone()
     }
 
     pub fn find(&self, id: DriveId) -> Option<(usize, Arc<OpenDrive>)> {
@@ -413,7 +414,7 @@ impl Shared {
 
     /// Adds or reopens a drive and returns its position. Groups are written to it only after it joins the drive set.
     pub fn admit(&self, drive: OpenDrive, dir: PathBuf, segments: SegmentUsage) -> usize {
-        let mut drives = self.drives.write().unwrap_or_else(PoisonError::into_inner);
+        let mut drives = self.drives.write();
         let position = self.pipeline().admit(drive.id, dir, segments);
         let drive = Arc::new(drive);
         match drives.get_mut(position) {
@@ -425,7 +426,7 @@ impl Shared {
 
     /// Stops using a drive for both reads and writes.
     pub fn release(&self, position: usize) {
-        let mut drives = self.drives.write().unwrap_or_else(PoisonError::into_inner);
+        let mut drives = self.drives.write();
         let id = drives[position].id;
         drives[position] = Arc::new(OpenDrive::new(id, None, None));
     }

@@ -1,10 +1,10 @@
 //! Wakes the readers that wait for a change in one bucket. Changes in other buckets do not wake them.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use cairn_core::BucketId;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::watch::{Receiver, Sender};
 use cairn_state_machine::rows::change::ChangeRow;
 use cairn_state_machine::{Row, Table};
@@ -14,7 +14,7 @@ pub(crate) struct ChangeWatchers(Mutex<BTreeMap<BucketId, Sender<()>>>);
 
 impl ChangeWatchers {
     fn senders(&self) -> MutexGuard<'_, BTreeMap<BucketId, Sender<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Also forgets the buckets that are no longer watched, so the number of readers bounds the map.

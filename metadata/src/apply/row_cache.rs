@@ -11,10 +11,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
+use cairn_core::lock::RwLock;
 use cairn_state_machine::Table;
 
 use crate::apply::state::Effect;
@@ -95,7 +95,7 @@ impl RowCache {
     }
 
     fn lookup(&self, changed: u64, key: &[u8]) -> Option<Option<Bytes>> {
-        let cached = self.cached.read().unwrap_or_else(PoisonError::into_inner);
+        let cached = self.cached.read();
         if cached.since == changed { cached.rows.get(key).cloned() } else { None }
     }
 
@@ -103,7 +103,7 @@ impl RowCache {
         if row.is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
             return;
         }
-        let mut cached = self.cached.write().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.write();
         if cached.since > changed {
             return;
         }

@@ -9,10 +9,11 @@
 //! term and index and computed from the rows at the preceding index. Neither can change before the entry is applied, so
 //! evaluating it then would give the same result. If another leader's entry replaces it, the result is never used.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
+use cairn_core::lock::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -44,13 +45,13 @@ impl Speculator {
     }
 
     fn lock(&self) -> MutexGuard<'_, NextEntry> {
-        self.next.lock().unwrap_or_else(PoisonError::into_inner)
+        self.next.lock()
     }
 
     /// Submits an entry that is being written. Never blocks: if another entry is being evaluated or awaits its commit,
     /// this one is not next.
     pub(crate) fn submit(&self, entry: Bytes) {
-        let Ok(mut next) = self.next.try_lock() else { return };
+        let Some(mut next) = self.next.try_lock() else { return };
         if !matches!(*next, NextEntry::Evaluated(..)) {
             *next = NextEntry::Written(entry);
             drop(next);

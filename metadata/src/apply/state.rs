@@ -1,11 +1,12 @@
 //! The applied state: the metadata that a restart needs in addition to the rows, and the counters that trigger a flush.
 //! The rows and this state change under one lock, so a flush sees both at the same index.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::watch::{Receiver, Sender};
 use cairn_core::{LogIndex, WallTime};
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
@@ -161,7 +162,7 @@ impl Applied {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     pub fn state(&self) -> AppliedState {

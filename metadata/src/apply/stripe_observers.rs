@@ -1,8 +1,9 @@
 //! Reports every change of a stripe's row to observers in this process.
 
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::Weak;
 
 use bytes::Bytes;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_state_machine::Table;
 
 /// Follows the stripe rows of one member. The methods delay the applying of entries, so they must not wait.
@@ -20,7 +21,7 @@ pub(crate) struct StripeObservers(Mutex<Vec<Weak<dyn StripeObserver>>>);
 
 impl StripeObservers {
     fn observers(&self) -> MutexGuard<'_, Vec<Weak<dyn StripeObserver>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn add(&self, observer: Weak<dyn StripeObserver>) {

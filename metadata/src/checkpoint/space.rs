@@ -10,10 +10,11 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cairn_core::lock::Mutex;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::watch::Receiver;
 use cairn_journal::files::reserve::{LOG_SHARE_BYTES, Reserve, Reserves};
@@ -94,7 +95,7 @@ impl SpaceState {
     }
 
     pub(crate) fn is_directory_full(&self, directory: &Path) -> bool {
-        self.full_directories.lock().unwrap_or_else(PoisonError::into_inner).contains(directory)
+        self.full_directories.lock().contains(directory)
     }
 }
 
@@ -180,7 +181,7 @@ async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations) {
     if full {
         state.cluster_full.store(true, Ordering::Relaxed);
     }
-    *state.full_directories.lock().unwrap_or_else(PoisonError::into_inner) = full_directories;
+    *state.full_directories.lock() = full_directories;
     node.applied.set_low_space(drives.iter().any(|(_, measured)| measured.low));
 }
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::watch::Receiver;
 use cairn_lsm::{LsmError, LsmStore, RunId};
 use cairn_oplog::{LogRecord, OpLog};
@@ -128,7 +129,7 @@ impl RunStore {
     /// The directories of the node's current drives in order of preference, and the number of copies of a run.
     fn directories(&self) -> (MutexGuard<'_, Vec<PathBuf>>, usize) {
         let locations = self.locations.borrow().clone();
-        let mut directories = self.directories.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut directories = self.directories.lock();
         directories.retain(|directory| locations.directories.contains(directory));
         let fresh: Vec<_> =
             locations.directories.into_iter().filter(|location| !directories.contains(location)).collect();

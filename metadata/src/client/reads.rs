@@ -1,8 +1,9 @@
 //! Coalesces linearizable reads. Readers that arrive while a ReadIndex request is in flight all share the next one; a
 //! reader never uses a request sent before it arrived. A sole member needs no request and opens a view immediately.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -30,7 +31,7 @@ struct State {
 
 impl ReadQueue {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -3,8 +3,9 @@
 pub mod watermarks;
 pub mod window;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{LogIndex, SessionId, WriteId};
 use cairn_state_machine::rows::session::SessionKind;
 
@@ -45,7 +46,7 @@ impl Session {
 
     /// Locks the watermarks. Hold the guard only briefly.
     pub(crate) fn watermarks(&self) -> MutexGuard<'_, WatermarkTracker> {
-        self.watermarks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watermarks.lock()
     }
 
     /// The watermarks that could be published now. `applied` is called under the lock, so any view opened afterwards is

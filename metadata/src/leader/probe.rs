@@ -6,7 +6,7 @@
 //! any member, on request      all support a version?        the upgrade to it can be finalized
 //! ```
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -121,7 +121,7 @@ pub(crate) async fn nodes_without_version(node: &Node, version: u8) -> Vec<NodeI
 /// Updates the set of diverged members. A member leaves the set once its hash matches again, for example after a
 /// snapshot.
 fn check_divergence(node: &Node, members: &[MemberStatus], responses: &[Option<ProbeResponse>]) {
-    let mut diverged = node.diverged.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut diverged = node.diverged.lock();
     diverged.retain(|known| members.iter().any(|member| member.member == *known));
     for (MemberStatus { member, node: place, .. }, response) in members.iter().zip(responses) {
         let hash_sample = response.as_ref().and_then(|response| response.hash_sample);

@@ -3,7 +3,9 @@
 //! Every later leader has every committed entry, unless a majority of the voters was rolled back. openraft relies on that, and does
 //! not compare entries up to its commit index, so messages are checked before they reach it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use cairn_core::lock::{Mutex, MutexGuard};
 
 use super::format::Position;
 use crate::apply::state::Applied;
@@ -32,7 +34,7 @@ impl CommitGuard {
     }
 
     pub(super) fn bounds(&self) -> MutexGuard<'_, LogBounds> {
-        self.bounds.lock().unwrap_or_else(PoisonError::into_inner)
+        self.bounds.lock()
     }
 
     /// A checkpoint or a snapshot can be ahead of the saved commit position.

@@ -1,8 +1,6 @@
 //! Handlers for incoming Raft RPCs. Each request names its target member. A request for another id is rejected,
 //! including the id that this node had before it lost its log.
 
-use std::sync::PoisonError;
-
 use bytes::Bytes;
 use openraft::errors::RaftError;
 use tokio::time::Instant;
@@ -30,7 +28,7 @@ impl Raft {
         let response = self.raft.append_entries(request).await.map_err(stopped)?;
         let reply = AppendReply::from(response);
         if !matches!(reply, AppendReply::HigherVote(_)) {
-            *self.last_leader_contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *self.last_leader_contact.lock() = Some(Instant::now());
         }
         Ok(reply.to_body())
     }

@@ -12,10 +12,11 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_oplog::{LogRecord, OpLog, OpLogError, Recovered};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -190,7 +191,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         acknowledged
             .await
             .map_err(|_| io::Error::other("the operation log closed before acknowledging the vote"))??;
-        *self.reader.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(stored);
+        *self.reader.vote.lock() = Some(stored);
         Ok(())
     }
 
@@ -363,7 +364,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        let stored = *self.vote.lock().unwrap_or_else(PoisonError::into_inner);
+        let stored = *self.vote.lock();
         Ok(stored.map(Vote::from))
     }
 }

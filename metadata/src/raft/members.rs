@@ -7,7 +7,6 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use cairn_core::{LogIndex, NodeId};
@@ -96,7 +95,7 @@ impl Raft {
 
     /// On a follower, the time since the last message from the leader.
     pub(crate) fn leader_contact_age(&self) -> Option<Duration> {
-        let contact = *self.last_leader_contact.lock().unwrap_or_else(PoisonError::into_inner);
+        let contact = *self.last_leader_contact.lock();
         contact.filter(|_| !self.is_leader()).map(|contact| contact.elapsed())
     }
 

@@ -2,9 +2,10 @@
 //! Raft only reads them to learn how much of the log may be purged.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_lsm::PinnedRuns;
 use openraft::RaftSnapshotBuilder;
 
@@ -37,7 +38,7 @@ impl LatestCheckpoint {
     }
 
     fn latest(&self) -> MutexGuard<'_, Latest> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn get(&self) -> Option<Arc<CheckpointRecord>> {

@@ -8,10 +8,11 @@
 //! only the runs that have changed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_lsm::{LsmError, RunId, RunReceiver, RunRef, RunSet};
 use futures::StreamExt as _;
 use tokio::sync::Notify;
@@ -58,30 +59,26 @@ struct TransferState {
     outcome: Option<SnapshotOfferResponse>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Transfers {
     /// The progress of the transfer to this node, if one is running.
     pub(crate) fn incoming(&self) -> Option<SnapshotProgress> {
-        self.unfinished().map(|transfer| lock(&transfer.state).progress)
+        self.unfinished().map(|transfer| transfer.state.lock().progress)
     }
 
     pub(crate) fn outgoing(&self) -> MutexGuard<'_, BTreeMap<u64, SnapshotProgress>> {
-        lock(&self.outgoing)
+        self.outgoing.lock()
     }
 
     fn unfinished(&self) -> Option<Arc<Transfer>> {
-        lock(&self.incoming).clone().filter(|transfer| lock(&transfer.state).outcome.is_none())
+        self.incoming.lock().clone().filter(|transfer| transfer.state.lock().outcome.is_none())
     }
 
     /// Reports on the transfer of an offer, or starts it in place of any other.
     fn respond(&self, new: Transfer) -> SnapshotOfferResponse {
-        let mut incoming = lock(&self.incoming);
+        let mut incoming = self.incoming.lock();
         match incoming.clone() {
             Some(current) if current.offer == new.offer => {
-                let mut state = lock(&current.state);
+                let mut state = current.state.lock();
                 state.offered_at = Instant::now();
                 let Some(outcome) = state.outcome.clone() else {
                     return SnapshotOfferResponse::Fetching(state.progress);
@@ -152,7 +149,7 @@ impl SnapshotReceiver {
                 () = self.node.transfers.offered.notified() => {
                     if let Some(transfer) = self.node.transfers.unfinished() {
                         let outcome = self.receive(&transfer).await;
-                        lock(&transfer.state).outcome = Some(outcome);
+                        transfer.state.lock().outcome = Some(outcome);
                     }
                 }
             }
@@ -205,16 +202,16 @@ impl SnapshotReceiver {
             let failure = &failure;
             async move {
                 match self.fetch_run(transfer, name, true).await {
-                    Ok(()) => lock(&transfer.state).progress.runs_done += 1,
+                    Ok(()) => transfer.state.lock().progress.runs_done += 1,
                     Err(error) => {
-                        lock(failure).get_or_insert(error);
+                        failure.lock().get_or_insert(error);
                         transfer.cancel.cancel();
                     }
                 }
             }
         };
         futures::stream::iter(missing).for_each_concurrent(self.node.config.runs_in_flight, fetch).await;
-        failure.into_inner().unwrap_or_else(PoisonError::into_inner).map_or(Ok(()), Err)
+        failure.into_inner().map_or(Ok(()), Err)
     }
 
     /// Protects the runs of the offer, deletes those of earlier offers that it lacks, and returns those not yet verified.
@@ -239,7 +236,7 @@ impl SnapshotReceiver {
             runs_done: present.len() as u64,
             runs_total: (present.len() + missing.len()) as u64,
         };
-        lock(&transfer.state).progress = progress;
+        transfer.state.lock().progress = progress;
         log_progress(transfer, progress);
         Ok(missing)
     }
@@ -259,7 +256,7 @@ impl SnapshotReceiver {
         if transfer.cancel.is_cancelled() {
             return Err(FetchError::Cancelled);
         }
-        let advance = |bytes: u64| lock(&transfer.state).progress.bytes_done += if counts { bytes } else { 0 };
+        let advance = |bytes: u64| transfer.state.lock().progress.bytes_done += if counts { bytes } else { 0 };
         let (blocking, runs, targets) = (self.node.config.blocking, self.runs.clone(), self.store.target_directories());
         let directories = self.node.run_locations.borrow().all();
         let begin = move || (!runs.has_run(&name, &directories)).then(|| runs.begin(&name, &targets));
@@ -286,7 +283,7 @@ impl SnapshotReceiver {
 async fn supervise(transfer: &Transfer) -> std::convert::Infallible {
     loop {
         tokio::time::sleep(LOG_INTERVAL).await;
-        let state = lock(&transfer.state);
+        let state = transfer.state.lock();
         log_progress(transfer, state.progress);
         if state.offered_at.elapsed() >= OFFER_TIMEOUT {
             transfer.cancel.cancel();

@@ -4,16 +4,17 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_oplog::LogRecord;
 
 /// Entries by index, following those in the operation log.
 pub type VolatileEntries = Arc<Mutex<BTreeMap<u64, Bytes>>>;
 
 fn lock(volatile: &VolatileEntries) -> MutexGuard<'_, BTreeMap<u64, Bytes>> {
-    volatile.lock().unwrap_or_else(PoisonError::into_inner)
+    volatile.lock()
 }
 
 /// Accepts records in memory. Records that would modify the operation log itself are rejected.

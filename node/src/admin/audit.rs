@@ -1,6 +1,6 @@
 //! Starts and polls audits. A process runs at most one at a time; `cairn_repair::scan::audit` does the work.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::WAIT_SECONDS_MAX;
@@ -8,6 +8,7 @@ use cairn_admin_api::api::audit::{
     Audit, AuditProgress, AuditReport, AuditRequest, AuditedBucket, AuditedDrive, Inventory, Mismatch,
     StartAuditRequest,
 };
+use cairn_core::lock::Mutex;
 use cairn_core::{Clock, Drives};
 use cairn_metadata::Client;
 use cairn_repair::scan::audit::{self, Comparison, inventory};
@@ -48,7 +49,7 @@ impl Handle {
 
 /// Starts an audit, or joins the running one if it covers the request.
 pub(super) async fn start(audits: Arc<Audits>, StartAuditRequest { physical }: StartAuditRequest) -> Result<Audit> {
-    let mut latest = audits.latest.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut latest = audits.latest.lock();
     if let Some(running) = latest.as_ref().filter(|handle| !handle.poll().progress.is_finished()) {
         if physical && !running.physical {
             return Err(conflict("a metadata-only audit is running: retry when it has finished"));
@@ -68,7 +69,7 @@ pub(super) async fn start(audits: Arc<Audits>, StartAuditRequest { physical }: S
 }
 
 pub(super) async fn get(audits: Arc<Audits>, AuditRequest { id, wait }: AuditRequest) -> Result<Audit> {
-    let latest = audits.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let latest = audits.latest.lock().clone();
     let unknown = || not_found("no such audit: the node has restarted, or a later audit has replaced it");
     let mut handle = latest.filter(|handle| handle.id == id).ok_or_else(unknown)?;
     let wait = Duration::from_secs(wait.min(WAIT_SECONDS_MAX));

@@ -19,7 +19,7 @@ mod report;
 pub(super) mod transfers;
 mod verdict;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::Empty;
@@ -28,6 +28,7 @@ use cairn_admin_api::api::drive::EngineStats;
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::repair::RestartedTask;
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
+use cairn_core::lock::Mutex;
 use cairn_core::task::{TaskPanic, recent_panics};
 use cairn_core::{Clock, DriveId, Drives};
 use cairn_iam::SecretCipher;

@@ -1,11 +1,12 @@
 //! Mutual TLS between nodes: configuration and reloading of replaced certificate files.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cairn_cluster::Network;
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::network::tls::{TlsCredentials, TlsNetwork};
+use cairn_core::lock::Mutex;
 use cairn_gateway::tls::{TlsError, TlsFiles, load_roots, provider, reload_periodically};
 use rustls::RootCertStore;
 use serde::{Deserialize, Serialize};
@@ -75,7 +76,7 @@ impl NodeTls {
     /// Reloads the files and returns whether they had changed.
     pub fn reload(&self) -> Result<bool, TlsError> {
         let (identity, current) = self.config.read()?;
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         let changed = current.certificate != loaded.certificate || current.roots.roots != loaded.roots.roots;
         if changed {
             self.network.renew(identity);

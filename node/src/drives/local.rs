@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::metadata::MetadataDrive;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::task::essential;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex};
 use cairn_journal::WriterMode;
@@ -140,7 +141,7 @@ impl LocalDrives {
     pub fn record_disks(&self, dir: &DriveDir, env: &Environment) {
         if env.writer_mode == WriterMode::Thread {
             let names = disk_names(dir);
-            self.disks.lock().unwrap_or_else(PoisonError::into_inner).insert(dir.identity().drive, names);
+            self.disks.lock().insert(dir.identity().drive, names);
         }
     }
 
@@ -149,7 +150,7 @@ impl LocalDrives {
         let problem = |store: &dyn ChunkStore| Some((store.drive(), store.writable().err()?.to_string()));
         let mut problems: BTreeMap<_, _> = self.failed.iter().filter_map(|drive| problem(&**drive)).collect();
         problems.extend(self.entries().iter().filter_map(|entry| problem(&*entry.published)));
-        let disks = self.disks.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let disks = self.disks.lock().clone();
         let mut log = metadata.map(|node| LogReport::new(node, &problems));
         // The log leaves a detached drive before the runs do, and a restart would lose those that have not moved.
         if let Some((log, location)) = log.as_mut().zip(self.metadata.location())
@@ -166,11 +167,11 @@ impl LocalDrives {
     }
 
     fn entries(&self) -> MutexGuard<'_, Vec<OpenDrive>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 
     fn sets(&self) -> MutexGuard<'_, Vec<Arc<Drives>>> {
-        self.sets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sets.lock()
     }
 
     /// Returns a new set of the local drives, including placeholders. Drives that are added or closed later are

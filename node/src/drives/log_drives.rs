@@ -8,11 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::metadata::{MetadataLayout, MetadataLocation};
 use cairn_admin_api::format::{advice, bytes};
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_journal::files::reserve::Reserves;
 use cairn_journal::{FileSystem as _, WriterMode};
@@ -165,7 +166,7 @@ impl LogDrives {
         let is_hard_disk = |disk: &device::Disk| disk.rotational && disk.name.starts_with("sd");
         if self.writer_mode == WriterMode::Thread && device::locate(local.id, dir.path()).disks.iter().any(is_hard_disk)
         {
-            self.rotational.lock().unwrap_or_else(PoisonError::into_inner).insert(local.id);
+            self.rotational.lock().insert(local.id);
         }
         self.reserves.insert(local.reserve.clone());
         self.local().insert(local.id, local);
@@ -198,7 +199,7 @@ impl LogDrives {
     }
 
     fn local(&self) -> MutexGuard<'_, BTreeMap<DriveId, LogLocation>> {
-        self.local.lock().unwrap_or_else(PoisonError::into_inner)
+        self.local.lock()
     }
 
     fn usable_metadata_drives(&self) -> Vec<LogLocation> {
@@ -363,7 +364,7 @@ impl LogDrives {
         }
         let is_marked = progress.marked.as_ref().is_some_and(|(_, is_elsewhere)| *is_elsewhere);
         let members = drives.iter().filter(|drive| epoch.quorum.contains(drive.id));
-        let rotational = self.rotational.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let rotational = self.rotational.lock().clone();
         let needed = progress.metadata_drives_needed.filter(|_| !self.metadata_drives.is_cache_only());
         self.metadata_drives.set_location(MetadataLocation {
             layout,

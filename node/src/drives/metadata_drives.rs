@@ -13,9 +13,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use cairn_admin_api::api::metadata::{MetadataDrive, MetadataLocation};
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{ClusterId, DriveId, NodeId};
 use cairn_journal::FileSystem;
 use cairn_lsm::RunId;
@@ -125,7 +126,7 @@ impl MetadataDrives {
     }
 
     fn slots(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Slot>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock()
     }
 
     pub fn is_cache_only(&self) -> bool {
@@ -197,11 +198,11 @@ impl MetadataDrives {
 
     /// `None` until the log is open.
     pub fn location(&self) -> Option<MetadataLocation> {
-        self.location.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.location.lock().clone()
     }
 
     pub fn set_location(&self, location: MetadataLocation) {
-        *self.location.lock().unwrap_or_else(PoisonError::into_inner) = Some(location);
+        *self.location.lock() = Some(location);
     }
 }
 

@@ -1,9 +1,9 @@
 //! The bounded queue of finished traces, between the requests and the exporter.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::share::FairQueue;
 use cairn_core::spans::Spans;
 use cairn_core::{DriveId, WallTime};
@@ -76,7 +76,7 @@ pub struct Queue {
 
 impl Queue {
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     pub fn push(&self, trace: Trace) {

@@ -4,13 +4,14 @@
 //! connections, so that a large batch does not delay them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Lane, Method, Payload, Pool, Service, ServiceId};
 use cairn_core::NodeId;
+use cairn_core::lock::{Mutex, RwLock};
 use cairn_metadata::{MetadataNode, PeerCall, PeerError, Peers, SnapshotProgress};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -36,7 +37,7 @@ impl RaftClient {
     }
 
     fn lane(&self, to: NodeId) -> Arc<Lane> {
-        let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lanes = self.lanes.lock();
         lanes.entry(to).or_insert_with(|| Arc::new(self.pool.lane(to, Class::Raft))).clone()
     }
 }
@@ -92,12 +93,12 @@ pub struct RaftServer(RwLock<Option<MetadataNode>>);
 impl RaftServer {
     /// Directs requests to this Raft member.
     pub fn serve(&self, node: MetadataNode) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(node);
+        *self.0.write() = Some(node);
     }
 
     /// Declines requests until the next call of `serve`.
     pub fn close(&self) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.write() = None;
     }
 
     /// The progress of the snapshot that the member is receiving, if any.
@@ -106,7 +107,7 @@ impl RaftServer {
     }
 
     pub(crate) fn node(&self) -> Result<MetadataNode, Declined> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone().ok_or(Declined::NotReady)
+        self.0.read().clone().ok_or(Declined::NotReady)
     }
 
     async fn respond(&self, request: Request) -> Result<Reply, ServiceError> {

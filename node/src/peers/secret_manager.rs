@@ -4,10 +4,11 @@
 //! with a secret that its peers accept.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cairn_cluster::service::{Declined, Reply, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Keyring, Pool, ServiceId};
+use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, Entropy, NodeId};
 use cairn_iam::SecretCipher;
 use minicbor::bytes::ByteVec;
@@ -77,7 +78,7 @@ impl PeerSecretManager {
     }
 
     pub fn state(&self) -> SecretState {
-        let secrets = self.secrets.lock().unwrap_or_else(PoisonError::into_inner);
+        let secrets = self.secrets.lock();
         let newest = secrets.previous().map(|previous| {
             let text = zeroize::Zeroizing::new(hex::encode(secrets.newest().expose()));
             let encrypted = SecretCipher::new(previous.expose()).encrypt(ASSOCIATED_DATA, &text, &*self.entropy);
@@ -88,7 +89,7 @@ impl PeerSecretManager {
 
     /// Applies a change to the file, and then in memory.
     fn update(&self, modify: impl FnOnce(&mut PeerSecrets)) -> Result<(), ClusterFileError> {
-        let mut secrets = self.secrets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut secrets = self.secrets.lock();
         match &self.file {
             // Several nodes on one machine may share the file, and another one may have changed it already.
             Some(file) => *secrets = ClusterFile::update(file, |file| modify(&mut file.peer_secrets))?.peer_secrets,
@@ -131,7 +132,7 @@ impl PeerSecretManager {
     }
 
     fn decrypt(&self, encrypted: &[u8]) -> Option<ClusterSecret> {
-        let secrets = self.secrets.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let secrets = self.secrets.lock().clone();
         let decrypt_with =
             |secret: &ClusterSecret| SecretCipher::new(secret.expose()).decrypt(ASSOCIATED_DATA, encrypted).ok();
         let text = secrets.accepted().iter().find_map(decrypt_with)?;

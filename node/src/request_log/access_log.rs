@@ -8,9 +8,10 @@ use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, PoisonError};
 use std::time::Duration;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::share::FairQueue;
 use cairn_core::task::restarting_thread;
 use cairn_gateway::{RequestObserver, RequestRecord};
@@ -53,7 +54,7 @@ struct Queue {
 
 impl Queue {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn wait_while(&self, timeout: Duration, condition: fn(&mut State) -> bool) -> MutexGuard<'_, State> {
@@ -232,7 +233,7 @@ mod tests {
         let share = cairn_core::share::Share::of_account(1);
         queue.observe(&Arc::new(RequestRecord { share, ..(*record).clone() }));
         assert_eq!(queue.dropped(), 4);
-        assert_eq!(queue.state.into_inner().unwrap().records.into_items().last().unwrap().share, share);
+        assert_eq!(queue.state.into_inner().records.into_items().last().unwrap().share, share);
     }
 
     #[test]

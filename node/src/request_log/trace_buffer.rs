@@ -4,12 +4,13 @@
 //! how many records it has missed.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_admin_api::endpoints::GET_TRACE;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{Clock, Entropy, MonotonicTime};
 use cairn_gateway::{RequestObserver, RequestRecord};
 use serde::{Deserialize, Serialize};
@@ -64,7 +65,7 @@ impl TraceBuffer {
     }
 
     fn ring(&self) -> MutexGuard<'_, Option<Ring>> {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ring.lock()
     }
 
     /// Starts or prolongs the recording. A reader without a position starts at the end.

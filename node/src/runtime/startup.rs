@@ -1,10 +1,11 @@
 //! How far a node is in its start: for the log, for clients that connect early, and for diagnostics without a quorum.
 
 use std::borrow::Cow;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::node::halted_remedy;
+use cairn_core::lock::Mutex;
 use cairn_core::{Clock, Drives, LogIndex, NodeId};
 use cairn_iam::SecretCipher;
 use tokio::sync::Notify;
@@ -99,12 +100,12 @@ impl Phase {
 
 impl Startup {
     pub fn phase(&self) -> Phase {
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.phase.lock().clone()
     }
 
     pub fn enter(&self, phase: Phase) {
         service_manager::status(phase.message());
-        *self.phase.lock().unwrap_or_else(PoisonError::into_inner) = phase;
+        *self.phase.lock() = phase;
         self.changed.notify_waiters();
     }
 

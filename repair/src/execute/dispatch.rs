@@ -2,10 +2,11 @@
 //! node delays only its own tasks.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::NodeId;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::task::restarting;
 use futures::future::join_all;
 use tokio::sync::oneshot;
@@ -136,6 +137,6 @@ impl Dispatcher {
     }
 
     fn queues(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeQueue>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queues.lock()
     }
 }

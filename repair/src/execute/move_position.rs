@@ -2,9 +2,10 @@
 //! and read it back (`worker`), and only then proposes it. The move is complete when the log commits it (invariant 10).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{DriveId, NodeId, Ring, StripeId};
 use cairn_erasure::StripePlacement;
 use cairn_placement::{Layout, StripePlacer, placement_of};
@@ -253,6 +254,6 @@ impl Mover {
     }
 
     fn excluded_until(&self) -> MutexGuard<'_, BTreeMap<DriveId, Instant>> {
-        self.excluded_until.lock().unwrap_or_else(PoisonError::into_inner)
+        self.excluded_until.lock()
     }
 }

@@ -9,8 +9,8 @@
 //! free.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{ChunkName, DriveId, LogIndex, StripeId, WriteId};
 use cairn_metadata::View;
 use cairn_state_machine::rows::stripe::StripeRow;
@@ -102,7 +102,7 @@ impl DamageSet {
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<Position, DamageRecord>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 }
 

@@ -4,8 +4,8 @@
 //! repeated by a later read or scrub.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
+use cairn_core::lock::Mutex;
 use cairn_core::{ChunkError, DriveId, StripeId};
 use cairn_erasure::FaultReporter;
 use tokio::sync::Notify;
@@ -24,7 +24,7 @@ pub struct FaultQueue {
 
 impl FaultQueue {
     pub(crate) fn add(&self, position: Position) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         if waiting.len() < WAITING_MAX && waiting.insert(position) {
             drop(waiting);
             self.arrived.notify_one();
@@ -32,11 +32,11 @@ impl FaultQueue {
     }
 
     pub fn take(&self) -> BTreeSet<Position> {
-        std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.waiting.lock())
     }
 
     pub fn waiting(&self) -> usize {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.waiting.lock().len()
     }
 
     /// Waits until a report has arrived since the last call.

@@ -5,10 +5,11 @@
 //! and is omitted if nothing has moved in that time.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::MonotonicTime;
+use cairn_core::lock::{Mutex, MutexGuard};
 
 const RATE_WINDOW: Duration = Duration::from_secs(60);
 
@@ -219,7 +220,7 @@ impl Jobs {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<JobKind, Progress>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,8 +5,9 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use cairn_core::lock::Mutex;
 use cairn_journal::files::File;
 
 /// The count wraps around, so that the file stays small in a copy that does not preserve holes.
@@ -34,7 +35,7 @@ impl WriteCounter {
     /// Whether another program has changed the count.
     pub fn is_overwritten(&self) -> io::Result<bool> {
         let Some(file) = self.lock_file.upgrade() else { return Ok(false) };
-        let count = super::lock(&self.count);
+        let count = self.count.lock();
         let found = file.len()?;
         Ok(count.is_some_and(|count| count != found))
     }
@@ -42,7 +43,7 @@ impl WriteCounter {
     /// Changes nothing on an idle drive, so that its disk can sleep.
     pub fn advance(&self) -> io::Result<()> {
         let Some(file) = self.lock_file.upgrade() else { return Ok(()) };
-        let mut count = super::lock(&self.count);
+        let mut count = self.count.lock();
         let found = file.len()?;
         if count.is_none_or(|count| count == found) && self.was_written.swap(false, Ordering::Relaxed) {
             let next = found % COUNT_MAX + 1;

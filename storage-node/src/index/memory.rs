@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
+use cairn_core::lock::{RwLock, RwLockReadGuard};
 use cairn_core::{ChunkName, SessionId, StripeId, WriteId};
 use cairn_journal::RecordLocation;
 
@@ -83,7 +83,7 @@ impl fmt::Debug for MemoryIndex {
 
 impl MemoryIndex {
     fn read(&self) -> RwLockReadGuard<'_, Tree> {
-        self.tree.read().unwrap_or_else(PoisonError::into_inner)
+        self.tree.read()
     }
 }
 
@@ -95,11 +95,11 @@ impl ChunkIndex for MemoryIndex {
     }
 
     fn insert(&self, name: &ChunkName, at: RecordLocation) -> Result<Option<RecordLocation>, IndexError> {
-        Ok(self.tree.write().unwrap_or_else(PoisonError::into_inner).set(name, Some(at)))
+        Ok(self.tree.write().set(name, Some(at)))
     }
 
     fn remove(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError> {
-        Ok(self.tree.write().unwrap_or_else(PoisonError::into_inner).set(name, None))
+        Ok(self.tree.write().set(name, None))
     }
 
     fn page(&self, after: Option<&ChunkName>, limit: usize) -> Result<Vec<Entry>, IndexError> {

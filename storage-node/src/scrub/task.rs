@@ -1,9 +1,10 @@
 //! The scrubber's loop: waits until a pass is due, verifies each chunk at a limited rate and reports damage.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::chunk_store::ChunkStat;
+use cairn_core::lock::Mutex;
 use cairn_core::task::restarting;
 use cairn_core::{ChunkError, ChunkStore as _, Clock};
 use tokio::sync::watch;
@@ -224,6 +225,6 @@ impl ScrubTask {
     }
 
     fn publish(&self, position: &Position) {
-        *self.progress.lock().unwrap_or_else(PoisonError::into_inner) = *position;
+        *self.progress.lock() = *position;
     }
 }

@@ -10,8 +10,8 @@ mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use search::{Outcome, Step};
 
 /// Limit on the states visited per key. A thousand operations by ten clients need a few thousand.
@@ -80,7 +80,7 @@ impl History {
     }
 
     fn recorded(&self) -> MutexGuard<'_, Recorded> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records an invocation. A client may have several operations in flight.

@@ -3,9 +3,10 @@
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use cairn_core::lock::Mutex;
 use cairn_node::config::credentials::Credentials;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -159,7 +160,7 @@ impl Server {
     }
 
     fn next_address(&self, time_limit: Duration) -> Result<String, mpsc::RecvTimeoutError> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).recv_timeout(time_limit)
+        self.addresses.lock().recv_timeout(time_limit)
     }
 
     /// The metrics URL. Requires `--metrics`, and can be called only once.

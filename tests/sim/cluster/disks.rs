@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_journal::FileSystem as _;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 
@@ -20,7 +21,7 @@ pub struct Disks(Arc<Mutex<BTreeMap<PathBuf, Disk>>>);
 
 impl Disks {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Disk>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn mount(&self, at: &Path, seed: u64) {

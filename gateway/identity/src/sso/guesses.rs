@@ -4,11 +4,11 @@
 //! cannot exhaust. Users are named by DN, because many spellings of a name find the same entry.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::admission::Source;
 use cairn_core::clock::MonotonicTime;
+use cairn_core::lock::{Mutex, MutexGuard};
 
 use crate::throttle::Throttle;
 
@@ -43,7 +43,7 @@ impl Guesses {
     }
 
     fn known(&self) -> MutexGuard<'_, KnownSources> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Returns `None` if the password must not be tried.

@@ -4,11 +4,12 @@
 //! token, so each provider has one fetch at a time and a minimum interval. Tokens that the cached keys verify never wait for a fetch.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::clock::MonotonicTime;
+use cairn_core::lock::Mutex;
 use cairn_core::share::{FairSemaphore, Holdings, Share, ShareAccount};
 use cairn_core::{Clock, LogIndex};
 use cairn_http_client::{HttpClient, HttpError, Reach, TrustError};
@@ -72,7 +73,7 @@ pub(super) struct Discovered {
 
 impl Entry {
     fn fresh(&self, now: MonotonicTime) -> Option<Arc<Discovered>> {
-        let (discovered, fetched) = lock(&self.discovered).clone()?;
+        let (discovered, fetched) = self.discovered.lock().clone()?;
         (now.since(fetched) < KEY_LIFETIME).then_some(discovered)
     }
 
@@ -123,7 +124,7 @@ impl KeyCache {
     }
 
     fn entry(&self, provider: &Stored) -> Arc<Entry> {
-        let (mut providers, now) = (lock(&self.providers), self.clock.elapsed());
+        let (mut providers, now) = (self.providers.lock(), self.clock.elapsed());
         let entry = providers.remove(&provider.id).filter(|(entry, _)| entry.changed == provider.row.changed);
         let entry = entry.map(|(entry, _)| entry).unwrap_or_else(|| {
             Arc::new(Entry {
@@ -177,7 +178,7 @@ impl KeyCache {
             let (result, issuer) = (fetch.discover().await, &fetch.issuer);
             let (now, succeeded) = (clock.elapsed(), result.is_ok());
             match result {
-                Ok(discovered) => *lock(&entry.discovered) = Some((Arc::new(discovered), now)),
+                Ok(discovered) => *entry.discovered.lock() = Some((Arc::new(discovered), now)),
                 Err(error) => tracing::warn!(%issuer, %error, "cannot fetch the keys of an OpenID Connect provider"),
             }
             *last_fetch = Some((now, succeeded));
@@ -186,10 +187,6 @@ impl KeyCache {
         });
         task.await.map_err(|_| SsoError::Communication)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Debug, thiserror::Error)]

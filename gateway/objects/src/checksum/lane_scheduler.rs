@@ -14,9 +14,10 @@
 
 use std::collections::VecDeque;
 use std::panic::catch_unwind;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_erasure::CodingPool;
 use cairn_md5::{BLOCK_BYTES, Block, Md5, advance, lanes};
 use tokio::sync::oneshot;
@@ -145,7 +146,7 @@ impl Drop for ScheduledStream {
 }
 
 fn lock(shared: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+    shared.lock()
 }
 
 /// Runs a worker, restarting it after a panic. This terminates because each panic removes at least one job.

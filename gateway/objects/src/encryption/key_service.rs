@@ -8,10 +8,11 @@
 
 use core::fmt::Debug;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::share::FairSemaphore;
 use cairn_core::{Clock, DataKey, Entropy, MonotonicTime};
 use cairn_state_machine::rows::encryption::WRAPPED_KEY_BYTES_MAX;
@@ -223,7 +224,7 @@ impl ExternalKeys {
     }
 
     fn cache(&self) -> MutexGuard<'_, BTreeMap<CacheKey, (MonotonicTime, Cell)>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 }
 

@@ -7,10 +7,11 @@
 
 use core::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use cairn_core::lock::RwLock;
 use cairn_core::{DataKey, Entropy};
 use cairn_iam::secrets;
 use cairn_state_machine::rows::encryption::MASTER_KEY_NAME_BYTES_MAX;
@@ -122,7 +123,7 @@ impl MasterKeys {
     /// Replaces the keys from the key file with those of `reloaded`.
     pub fn replace(&self, reloaded: &Self) -> Result<(), KeyChanged> {
         let new = reloaded.local();
-        let mut loaded = self.local.write().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.local.write();
         for key in new.iter() {
             if loaded.iter().any(|old| old.name == key.name && old.wrapping.0 != key.wrapping.0) {
                 return Err(KeyChanged(key.name.clone()));
@@ -142,7 +143,7 @@ impl MasterKeys {
 
     /// The keys from the key file, in its order.
     pub fn local(&self) -> Arc<[MasterKey]> {
-        self.local.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.local.read().clone()
     }
 
     /// The name of the key for requests that name none.

@@ -1,9 +1,10 @@
 //! One client connection: the requests in progress on it, and its timeouts.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_core::admission::{Activity, Occupant, Source};
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::share::{Share, ShareAccount};
 use cairn_objects::throttle::{SourceThrottle, Throttle};
 use cairn_objects::transfer::{Transfer, Verdict};
@@ -100,7 +101,7 @@ impl Connection {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }
 

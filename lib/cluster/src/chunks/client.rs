@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest};
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{
     Buffers, ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, NodeId, watch,
 };
@@ -92,7 +93,7 @@ impl RemoteDrive {
     }
 
     fn health_cache(&self) -> MutexGuard<'_, HealthCache> {
-        self.health_cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.health_cache.lock()
     }
 
     fn unavailable(&self, reason: impl Into<Arc<str>>) -> ChunkError {

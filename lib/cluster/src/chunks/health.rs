@@ -1,10 +1,11 @@
 //! Drive health reports. The serving node numbers them, and the client keeps the newest.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::chunk_store::DriveHealth;
+use cairn_core::lock::Mutex;
 use cairn_core::{ChunkStore, DriveId};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
@@ -43,14 +44,10 @@ struct DriveReports {
     reading: Mutex<Option<(HealthRead, Instant)>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl DriveReports {
     /// Reads the health under the lock, so that a higher sequence number never describes an older state.
     fn report(&self, process: u64, drive: &dyn ChunkStore) -> HealthReport {
-        let mut number = lock(&self.number);
+        let mut number = self.number.lock();
         *number += 1;
         HealthReport { process, number: *number, health: drive.health() }
     }
@@ -63,7 +60,7 @@ impl Reporter {
     }
 
     fn reports(&self, drive: DriveId) -> Arc<DriveReports> {
-        lock(&self.drives).entry(drive).or_default().clone()
+        self.drives.lock().entry(drive).or_default().clone()
     }
 
     pub(super) fn report(&self, drive: &dyn ChunkStore) -> HealthReport {
@@ -80,12 +77,12 @@ impl Reporter {
             let reports = reports.clone();
             let read = tokio::task::spawn_blocking(move || {
                 let report = reports.report(process, &*drive);
-                *lock(&reports.reading) = None;
+                *reports.reading.lock() = None;
                 report
             });
             (read.map(Result::ok).boxed().shared(), Instant::now() + READ_TIMEOUT)
         };
-        let (read, deadline) = lock(&reports.reading).get_or_insert_with(start).clone();
+        let (read, deadline) = reports.reading.lock().get_or_insert_with(start).clone();
         timeout_at(deadline, read).await.ok()?
     }
 }

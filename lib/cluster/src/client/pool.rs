@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_core::lock::Mutex;
 use cairn_core::{Entropy, NodeId, WallTime};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -49,10 +50,6 @@ struct Connections {
     idle: Mutex<Vec<Connection>>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Peer {
     fn new(address: SocketAddr) -> Arc<Self> {
         let classes = Class::ALL
@@ -88,9 +85,9 @@ impl Pool {
     /// Sets a node's address. A new address discards the node's connections. An unchanged address only resets the
     /// backoff, since the caller has evidence that the node is alive.
     pub fn set_address(&self, node: NodeId, address: SocketAddr) {
-        let mut peers = locked(&self.peers);
+        let mut peers = self.peers.lock();
         match peers.get(&Target::Node(node)) {
-            Some(peer) if peer.address == address => locked(&peer.backoff).reset(),
+            Some(peer) if peer.address == address => peer.backoff.lock().reset(),
             _ => {
                 peers.insert(Target::Node(node), Peer::new(address));
             }
@@ -98,12 +95,12 @@ impl Pool {
     }
 
     pub fn address(&self, node: NodeId) -> Option<SocketAddr> {
-        locked(&self.peers).get(&Target::Node(node)).map(|peer| peer.address)
+        self.peers.lock().get(&Target::Node(node)).map(|peer| peer.address)
     }
 
     /// Removes a node that has left the cluster. Calls in progress are not interrupted.
     pub fn forget(&self, node: NodeId) {
-        locked(&self.peers).remove(&Target::Node(node));
+        self.peers.lock().remove(&Target::Node(node));
     }
 
     /// Creates a dedicated connection for calls that must arrive in order.
@@ -148,7 +145,7 @@ impl Pool {
         let mut call = call;
         loop {
             // A separate statement, so that the lock is released before the next await.
-            let idle = locked(&connections.idle).pop();
+            let idle = connections.idle.lock().pop();
             let connection = match idle {
                 Some(connection) if !connection.is_usable() => continue,
                 Some(connection) => connection,
@@ -157,11 +154,11 @@ impl Pool {
             let outcome = connection.call(call, deadline).await;
             if outcome.as_ref().is_err_and(CallError::may_have_happened) {
                 // The idle connections may be dead too, and each would cost another call a full timeout.
-                locked(&connections.idle).clear();
+                connections.idle.lock().clear();
             }
             match outcome? {
                 CallOutcome::Completed(response, connection) => {
-                    locked(&connections.idle).extend(connection);
+                    connections.idle.lock().extend(connection);
                     return Ok(match response.body {
                         // Hold the permit until the stream is dropped.
                         Payload::Frames(frames) => {
@@ -200,11 +197,11 @@ impl Pool {
         class: Class,
         deadline: Instant,
     ) -> Result<Connection, CallError> {
-        if let Some(remaining) = locked(&peer.backoff).remaining(Instant::now()) {
+        if let Some(remaining) = peer.backoff.lock().remaining(Instant::now()) {
             return Err(CallError::BackingOff(target, remaining));
         }
         let opened = Connection::open(&self.identity, target, peer.address, class, deadline).await;
-        let mut backoff = locked(&peer.backoff);
+        let mut backoff = peer.backoff.lock();
         if let Err(CallError::Rejected(_, rejection @ HandshakeRejection::Version { .. })) = &opened
             && !peer.version_mismatch_logged.swap(true, Ordering::Relaxed)
         {
@@ -218,7 +215,7 @@ impl Pool {
     }
 
     fn peer(&self, target: Target) -> Result<Arc<Peer>, CallError> {
-        let mut peers = locked(&self.peers);
+        let mut peers = self.peers.lock();
         if let Some(peer) = peers.get(&target) {
             return Ok(peer.clone());
         }

@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::task::essential;
 use cairn_core::{Clock, NodeId, watch};
 use futures::FutureExt as _;
@@ -88,7 +89,7 @@ impl fmt::Debug for HeartbeatService {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn next_heartbeat(&self) -> Vec<u8> {

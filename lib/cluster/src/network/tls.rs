@@ -13,10 +13,11 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use cairn_core::WallTime;
+use cairn_core::lock::RwLock;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -144,7 +145,7 @@ pub struct TlsNetwork {
 }
 
 fn current(credentials: &RwLock<TlsCredentials>) -> TlsCredentials {
-    credentials.read().unwrap_or_else(PoisonError::into_inner).clone()
+    credentials.read().clone()
 }
 
 impl TlsNetwork {
@@ -154,7 +155,7 @@ impl TlsNetwork {
 
     /// Sets the credentials for new connections. Open connections are not affected.
     pub fn renew(&self, credentials: TlsCredentials) {
-        *self.credentials.write().unwrap_or_else(PoisonError::into_inner) = credentials;
+        *self.credentials.write() = credentials;
     }
 
     async fn connect_tls(&self, to: SocketAddr) -> io::Result<BoxStream> {

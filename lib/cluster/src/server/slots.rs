@@ -1,9 +1,10 @@
 //! Limits the number of accepted connections per peer and class.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cairn_core::NodeId;
+use cairn_core::lock::Mutex;
 
 use crate::class::Class;
 
@@ -21,13 +22,13 @@ pub(super) struct Slot {
 
 impl Slots {
     pub(super) fn is_full(&self, peer: NodeId, class: Class) -> bool {
-        let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = self.0.lock();
         counts.get(&(peer, class)).is_some_and(|count| *count >= class.accepted_max())
     }
 
     /// Returns `None` if the peer has reached its limit.
     pub(super) fn acquire(&self, peer: NodeId, class: Class) -> Option<Slot> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         let count = counts.entry((peer, class)).or_default();
         if *count >= class.accepted_max() {
             return None;
@@ -39,7 +40,7 @@ impl Slots {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         let count = counts.get_mut(&self.key).expect("a slot was counted when it was taken");
         *count -= 1;
         if *count == 0 {
@@ -63,6 +64,6 @@ mod tests {
         held.pop();
         assert!(slots.acquire(NodeId(1), Class::Raft).is_some());
         held.clear();
-        assert!(slots.0.lock().unwrap().is_empty(), "empty entries are removed");
+        assert!(slots.0.lock().is_empty(), "empty entries are removed");
     }
 }

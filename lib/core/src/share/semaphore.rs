@@ -1,12 +1,13 @@
 //! A semaphore whose waiters are in a [`FairQueue`]. A free permit goes to the account, and then the user, that holds the fewest.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 
 use super::{FairQueue, Holdings, Share, Ticket};
+use crate::lock::{Mutex, MutexGuard};
 
 /// With a reserve, how many permits an account, a user and a source may hold for each free one. Alone they get 5/6, 4/5 and 3/4 of
 /// all, and the next gets the same part of the rest.
@@ -85,7 +86,7 @@ impl FairSemaphore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

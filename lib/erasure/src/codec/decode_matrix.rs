@@ -8,9 +8,10 @@
 //! unit, element n has its low byte at n and its high byte at n + 32.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use cairn_core::Geometry;
+use cairn_core::lock::{Mutex, MutexGuard};
 use reed_solomon_simd::engine::tables::{self, ExpLog};
 use reed_solomon_simd::engine::{GF_MODULUS, GfElement};
 
@@ -54,7 +55,7 @@ pub(super) fn decode_row(geometry: Geometry, survivors: &[u8], wanted: u8) -> Ar
 }
 
 fn row_cache() -> MutexGuard<'static, Option<HashMap<ErasurePattern, Arc<DecodeRow>>>> {
-    ROW_CACHE.lock().unwrap_or_else(PoisonError::into_inner)
+    ROW_CACHE.lock()
 }
 
 fn compute_row(geometry: Geometry, survivors: &[u8], wanted: u8) -> DecodeRow {

@@ -1,8 +1,7 @@
 //! Computes parity chunks from data chunks.
 
-use std::sync::{Mutex, PoisonError};
-
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_core::stripe::CHUNK_ALIGNMENT;
 use cairn_core::{Buffer, Buffers, Geometry};
 use reed_solomon_simd::ReedSolomonEncoder;
@@ -107,11 +106,11 @@ fn weighted_sums(geometry: Geometry, chunk_bytes: usize, data: &[Vec<Bytes>], vi
 }
 
 fn pop() -> Option<ReedSolomonEncoder> {
-    ENCODERS.lock().unwrap_or_else(PoisonError::into_inner).pop()
+    ENCODERS.lock().pop()
 }
 
 fn push(encoder: ReedSolomonEncoder) {
-    let mut encoders = ENCODERS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut encoders = ENCODERS.lock();
     if encoders.len() < ENCODERS_MAX {
         encoders.push(encoder);
     }

@@ -12,12 +12,13 @@
 //! late, while drives that are all slow because they share a busy device are not.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use cairn_core::DriveId;
 use cairn_core::latency::Histogram;
+use cairn_core::lock::{Mutex, MutexGuard, RwLock};
 use tokio::time::Instant;
 
 use crate::stripe_placement::StripePlacement;
@@ -97,7 +98,7 @@ fn size_class(bytes: usize) -> usize {
 
 impl DriveLatency {
     fn state(&self) -> MutexGuard<'_, SlowState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Whether to bypass the drive now. After the period ends, the first read that needs the drive probes it.
@@ -179,16 +180,15 @@ impl HedgePolicy {
     }
 
     fn of(&self, drive: DriveId) -> Arc<DriveLatency> {
-        let known = self.drives.read().unwrap_or_else(PoisonError::into_inner).get(&drive).cloned();
+        let known = self.drives.read().get(&drive).cloned();
         known.unwrap_or_else(|| {
-            let mut drives = self.drives.write().unwrap_or_else(PoisonError::into_inner);
+            let mut drives = self.drives.write();
             drives.entry(drive).or_default().clone()
         })
     }
 
     fn update_delay(&self) {
-        let drives: Vec<Arc<DriveLatency>> =
-            self.drives.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+        let drives: Vec<Arc<DriveLatency>> = self.drives.read().values().cloned().collect();
         for (size_class, hedge_delay) in self.hedge_delay.iter().enumerate() {
             let known =
                 drives.iter().map(|stats| stats.latency[size_class].quantiles()).filter(|known| known.count > 0);

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{PoisonError, RwLock};
 
+use cairn_core::lock::RwLock;
 use cairn_core::{ChunkError, DriveId};
 
 use crate::stripe_placement::StripePlacement;
@@ -25,7 +25,7 @@ impl UnavailableDrives {
         if is_unavailable == self.contains(drive) {
             return;
         }
-        let mut drives = self.drives.write().unwrap_or_else(PoisonError::into_inner);
+        let mut drives = self.drives.write();
         if is_unavailable {
             drives.insert(drive);
         } else {
@@ -35,8 +35,7 @@ impl UnavailableDrives {
     }
 
     fn contains(&self, drive: DriveId) -> bool {
-        self.count.load(Ordering::Relaxed) > 0
-            && self.drives.read().unwrap_or_else(PoisonError::into_inner).contains(&drive)
+        self.count.load(Ordering::Relaxed) > 0 && self.drives.read().contains(&drive)
     }
 
     /// The bitmask of a stripe's positions that are on unavailable drives.

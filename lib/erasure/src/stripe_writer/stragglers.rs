@@ -10,10 +10,10 @@
 //! delay every other write. See ADR 0048.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::DriveId;
+use cairn_core::lock::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// Ten times the minimum put timeout.
@@ -57,6 +57,6 @@ impl Stragglers {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<DriveId, Straggler>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

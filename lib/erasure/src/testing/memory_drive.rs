@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
@@ -128,7 +129,7 @@ impl MemoryDrive {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Locks the state, unless the fault prevents reads.

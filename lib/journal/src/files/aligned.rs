@@ -4,8 +4,8 @@
 //! pass to the device. See ADR 0046.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use memmap2::{Advice, MmapMut};
 
 /// Alignment of offsets, lengths and memory: the largest common sector size.
@@ -42,7 +42,7 @@ impl Pool {
     }
 
     fn buffers(&self) -> MutexGuard<'_, Vec<&'static mut [u8]>> {
-        self.buffers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffers.lock()
     }
 }
 

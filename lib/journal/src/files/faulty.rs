@@ -21,9 +21,10 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::lock::{Mutex, MutexGuard};
 
 use super::{DirEntry, File, FileIdentity, FileSystem, Space, relative_to};
 
@@ -171,7 +172,7 @@ impl FaultyFs {
     }
 
     fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disk.lock()
     }
 
     fn handle(&self, id: FileId, path: &Path) -> Arc<dyn File> {
@@ -254,7 +255,7 @@ impl FaultyFile {
     }
 
     fn locked(&self) -> MutexGuard<'_, bool> {
-        self.locked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.locked.lock()
     }
 }
 

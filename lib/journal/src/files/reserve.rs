@@ -18,8 +18,9 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use cairn_core::lock::Mutex;
 use cairn_core::units::MIB;
 
 use super::{DirEntry, File, FileSystem, Space, is_full};
@@ -79,7 +80,7 @@ impl Reserve {
     ///
     /// Lack of space is not an error: compare [`Self::usage`]. Fails with `WouldBlock` while another call is running.
     pub fn resize(&self, bytes_min: u64, bytes_max: u64) -> io::Result<Space> {
-        let _resizing = self.resizing.try_lock().map_err(|_| io::ErrorKind::WouldBlock)?;
+        let _resizing = self.resizing.try_lock().ok_or(io::ErrorKind::WouldBlock)?;
         let (size, space) = (self.usage().size_bytes, self.files.space(&self.root)?);
         if size < bytes_min {
             match self.store.grow(bytes_min.min(size.saturating_add(space.available_bytes))) {

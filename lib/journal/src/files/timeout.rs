@@ -12,12 +12,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::lock::{Mutex, MutexGuard};
 
 use super::{DirEntry, File, FileSystem, Space};
 
@@ -107,11 +108,11 @@ impl Calls {
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Worker>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock()
     }
 
     fn timed_out(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Vec<JoinHandle<()>>>> {
-        let mut timed_out = self.timed_out.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut timed_out = self.timed_out.lock();
         timed_out.retain(|_, threads| !threads.iter().all(JoinHandle::is_finished));
         timed_out
     }
@@ -258,7 +259,7 @@ mod tests {
             files.create(&Path::new(dir).join("file")).unwrap()
         });
         let gate = Arc::new(Mutex::new(()));
-        let (closed, passing) = (gate.lock().unwrap(), Arc::clone(&gate));
+        let (closed, passing) = (gate.lock(), Arc::clone(&gate));
         disk.before_each(move |operation: FileOperation, path: &Path| {
             if operation == FileOperation::Sync && path.starts_with("/sick") {
                 drop(passing.lock());

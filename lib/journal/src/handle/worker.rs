@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_core::clock::MonotonicTime;
+use cairn_core::lock::{Mutex, MutexGuard};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -95,7 +96,7 @@ pub(super) struct Busy(Mutex<Option<MonotonicTime>>);
 
 impl Busy {
     pub fn since(&self) -> MutexGuard<'_, Option<MonotonicTime>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

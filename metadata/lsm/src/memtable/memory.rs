@@ -5,10 +5,11 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Bound;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
+use cairn_core::lock::RwLock;
 
 use super::{Memtable, MemtableError, MemtableFactory, Row, Version};
 
@@ -57,7 +58,7 @@ pub struct BTreeMemtable {
 
 impl Memtable for BTreeMemtable {
     fn write(&self, index: LogIndex, effects: &[Row]) -> Result<(), MemtableError> {
-        let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
+        let mut rows = self.rows.write();
         for (key, value) in effects {
             let version = (index, value.as_deref().map(Bytes::copy_from_slice));
             match rows.entry(Bytes::copy_from_slice(key)) {
@@ -69,7 +70,7 @@ impl Memtable for BTreeMemtable {
     }
 
     fn get(&self, key: &[u8], at: LogIndex) -> Result<Option<Option<Bytes>>, MemtableError> {
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.read();
         Ok(rows.get(key).and_then(|versions| versions.at(at)).cloned())
     }
 
@@ -81,7 +82,7 @@ impl Memtable for BTreeMemtable {
         limit: usize,
         out: &mut Vec<Row>,
     ) -> Result<(), MemtableError> {
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.read();
         // Most pages are short, and searching for the end of the range would cost as much as reading them.
         let onward = rows.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
         let range = onward.take_while(|(key, _)| to.is_none_or(|to| key[..] < *to));
@@ -96,7 +97,7 @@ impl Memtable for BTreeMemtable {
         limit: usize,
         out: &mut Vec<Version>,
     ) -> Result<(), MemtableError> {
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.read();
         let from = after.map_or(&[][..], |(key, _)| key);
         let all = rows.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)).flat_map(|(key, versions)| {
             let versions = versions.all().iter().rev();

@@ -8,11 +8,12 @@ use std::fs;
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
+use cairn_core::lock::RwLock;
 use sled::IVec;
 
 use super::{Memtable, MemtableError, MemtableFactory, Row, Version, versioned_key};
@@ -80,7 +81,7 @@ impl SledMemtable {
             stored.extend_from_slice(value);
             return stored;
         }
-        let mut external_values = self.external_values.write().unwrap_or_else(PoisonError::into_inner);
+        let mut external_values = self.external_values.write();
         let slot = external_values.len() as u64;
         // Copy the value, because a slice would keep its whole log entry in memory.
         external_values.push(Bytes::copy_from_slice(value));
@@ -97,7 +98,7 @@ impl SledMemtable {
             Some((&EXTERNAL, slot)) => {
                 let slot = slot.try_into().map_err(|_| MemtableError::Corrupt("invalid value reference"))?;
                 let slot = u64::from_be_bytes(slot) as usize;
-                let external_values = self.external_values.read().unwrap_or_else(PoisonError::into_inner);
+                let external_values = self.external_values.read();
                 external_values
                     .get(slot)
                     .cloned()

@@ -5,10 +5,10 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::Mutex;
+
+use cairn_core::lock::Mutex;
 
 use crate::run_set::RunId;
-use crate::store::lock;
 
 const SHARDS_MAX: usize = 16;
 
@@ -106,7 +106,7 @@ impl<T: Clone> Cache<T> {
 
     /// Looks up a block and marks it as referenced.
     pub fn get(&self, run: RunId, number: usize) -> Option<T> {
-        let mut shard = lock(self.shard((run, number)));
+        let mut shard = self.shard((run, number)).lock();
         let slot_index = *shard.index.get(&(run, number))?;
         let slot = shard.slots[slot_index].as_mut().expect("the map refers only to occupied slots");
         slot.referenced = true;
@@ -120,7 +120,7 @@ impl<T: Clone> Cache<T> {
             return;
         }
         let key = (run, number);
-        let mut shard = lock(self.shard(key));
+        let mut shard = self.shard(key).lock();
         if shard.index.contains_key(&key) {
             return;
         }
@@ -141,11 +141,11 @@ impl<T: Clone> Cache<T> {
     }
 
     pub fn remove(&self, run: RunId, number: usize) {
-        lock(self.shard((run, number))).remove((run, number));
+        self.shard((run, number)).lock().remove((run, number));
     }
 
     pub fn cached_bytes(&self) -> usize {
-        self.shards.iter().map(|shard| lock(shard).bytes).sum()
+        self.shards.iter().map(|shard| shard.lock().bytes).sum()
     }
 }
 

@@ -1,9 +1,10 @@
 //! What all runs of a store share: the caches, the open files and the list of runs that are in use.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_journal::files::FileSystem;
 
 use super::block::Block;
@@ -14,7 +15,6 @@ use super::format::BlockIndex;
 use super::reader::Run;
 use crate::run_set::RunId;
 use crate::sizes::LsmSizes;
-use crate::store::lock;
 
 /// An entry of the index cache.
 #[derive(Debug, Clone)]
@@ -51,11 +51,11 @@ impl RunContext {
     }
 
     pub(crate) fn run(&self, id: RunId) -> Option<Arc<Run>> {
-        lock(&self.in_use).get(&id)?.upgrade()
+        self.in_use.lock().get(&id)?.upgrade()
     }
 
     pub(crate) fn runs_in_use(&self) -> BTreeSet<RunId> {
-        lock(&self.in_use).keys().copied().collect()
+        self.in_use.lock().keys().copied().collect()
     }
 
     pub(crate) fn cached_block_bytes(&self) -> usize {

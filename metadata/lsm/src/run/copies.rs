@@ -4,15 +4,15 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 
+use cairn_core::lock::{Mutex, RwLock};
 use cairn_journal::files::{File, FileSystem};
 
 use super::context::RunContext;
 use super::format::RunFileError;
 use crate::error::BadCopy;
 use crate::run_set::{RunId, RunRef};
-use crate::store::lock;
 
 /// A bad copy usually fails many reads, so a few reports are enough.
 const REPORTS_MAX: usize = 64;
@@ -45,7 +45,7 @@ impl DamageReports {
     /// Logs and queues a report, dropping the oldest if the queue is full.
     pub fn report(&self, damage: RunDamage) {
         tracing::warn!(run = %damage.run, block = ?damage.block, copy = %damage.copy, "a copy of a run is damaged");
-        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reports = self.reports.lock();
         if reports.len() == REPORTS_MAX {
             reports.pop_front();
         }
@@ -53,7 +53,7 @@ impl DamageReports {
     }
 
     pub fn take(&self) -> Vec<RunDamage> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner).drain(..).collect()
+        self.reports.lock().drain(..).collect()
     }
 }
 
@@ -77,7 +77,7 @@ impl OpenFiles {
     }
 
     fn keep(&self, run: RunId, file: Arc<dyn File>) {
-        let mut files = lock(&self.files);
+        let mut files = self.files.lock();
         files.push_back((run, file));
         let oldest = if files.len() > self.files_max { files.pop_front() } else { None };
         drop(files);
@@ -85,7 +85,7 @@ impl OpenFiles {
     }
 
     pub fn close(&self, run: RunId) {
-        let mut files = lock(&self.files);
+        let mut files = self.files.lock();
         let closed: VecDeque<_>;
         (closed, *files) = files.drain(..).partition(|(id, _)| *id == run);
         drop(files);
@@ -107,7 +107,7 @@ impl Location {
         }
         // Opening can wait for the device, so the lock is not held. All readers share the file that was opened first.
         let opened = open_file(context.files.as_ref(), &self.path);
-        let mut slot = lock(&self.file);
+        let mut slot = self.file.lock();
         if let Some(file) = slot.as_ref().and_then(Weak::upgrade) {
             return Ok(file);
         }
@@ -119,7 +119,7 @@ impl Location {
     }
 
     fn if_open(&self) -> Option<Arc<dyn File>> {
-        lock(&self.file).as_ref().and_then(Weak::upgrade)
+        self.file.lock().as_ref().and_then(Weak::upgrade)
     }
 
     fn bad(&self, reason: RunFileError) -> BadCopy {
@@ -147,7 +147,7 @@ impl RunCopies {
     }
 
     fn disposable(&self) -> Option<Arc<Location>> {
-        self.disposable.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.disposable.read().clone()
     }
 
     pub fn disposable_path(&self) -> Option<PathBuf> {
@@ -156,12 +156,12 @@ impl RunCopies {
 
     pub fn set_disposable(&self, context: &RunContext, run: RunId, path: Option<PathBuf>) {
         let copy = path.map(|path| Arc::new(Location { path, file: Mutex::default() }));
-        *self.disposable.write().unwrap_or_else(PoisonError::into_inner) = copy;
+        *self.disposable.write() = copy;
         context.open_files.close(run);
     }
 
     fn all(&self) -> Arc<[Location]> {
-        self.all.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.all.read().clone()
     }
 
     pub fn count_in(&self, directories: &[PathBuf]) -> usize {
@@ -181,7 +181,7 @@ impl RunCopies {
         assert!(!copies.is_empty(), "a run that is in use has a copy");
         let location =
             |copy: &RunCopy| Location { path: copy.path.clone(), file: Mutex::new(Some(Arc::downgrade(&copy.file))) };
-        *self.all.write().unwrap_or_else(PoisonError::into_inner) = copies.iter().map(location).collect();
+        *self.all.write() = copies.iter().map(location).collect();
         self.preferred.store(self.spread, Ordering::Relaxed);
         context.open_files.close(run);
         for copy in copies {

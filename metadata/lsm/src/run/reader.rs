@@ -18,7 +18,6 @@ use super::format::{
 use crate::bloom::{FilterProbe, KeyHash};
 use crate::error::{BadCopy, LsmError};
 use crate::run_set::RunRef;
-use crate::store::lock;
 
 /// The footer's number in the index cache.
 const FOOTER: usize = u32::MAX as usize;
@@ -108,7 +107,7 @@ impl Run {
     /// A run with copies at these paths, which are not read yet.
     pub fn at(context: &Arc<RunContext>, name: RunRef, paths: Vec<PathBuf>) -> Arc<Self> {
         let run = Arc::new(Self { name, copies: RunCopies::new(&name, paths), context: context.clone() });
-        lock(&context.in_use).insert(name.id, Arc::downgrade(&run));
+        context.in_use.lock().insert(name.id, Arc::downgrade(&run));
         run
     }
 
@@ -313,7 +312,7 @@ impl Drop for Run {
         for number in (self.name.first_index_block()..self.name.blocks()).chain([FOOTER]) {
             context.index_cache.remove(id, number);
         }
-        let mut in_use = lock(&context.in_use);
+        let mut in_use = context.in_use.lock();
         // A snapshot may have opened the same run again meanwhile.
         if in_use.get(&id).is_some_and(|run| run.strong_count() == 0) {
             in_use.remove(&id);

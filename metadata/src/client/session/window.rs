@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_state_machine::rows::session::SESSION_SLOTS;
 use tokio::sync::Semaphore;
 
@@ -74,7 +74,7 @@ impl Default for Window {
 
 impl Window {
     fn numbers(&self) -> MutexGuard<'_, Numbers> {
-        self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.numbers.lock()
     }
 
     /// Allocates the next number when a slot is free, in FIFO order.

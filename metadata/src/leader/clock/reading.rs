@@ -1,8 +1,8 @@
 //! Reads the members' clocks, and finds the times between which a majority of them places the present.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use cairn_core::lock::Mutex;
 use cairn_core::{Clock, WallTime};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -120,7 +120,7 @@ impl Readings {
 
     fn valid(&self, node: &Node, now: Now) -> Option<Reading> {
         let leadership = *node.raft.leadership().borrow();
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner).filter(|reading| reading.is_valid(now, leadership))
+        self.latest.lock().filter(|reading| reading.is_valid(now, leadership))
     }
 }
 
@@ -170,7 +170,7 @@ pub(crate) async fn refresh(node: &Node) -> Duration {
     let known = node.clock_readings.valid(node, Now::read(&*node.clock));
     if bounds.is_some() || members.len() == 1 || known.is_none() {
         let reading = Reading { agreement, low_ms, high_ms, stepped_ms, own, leadership };
-        *node.clock_readings.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(reading);
+        *node.clock_readings.latest.lock() = Some(reading);
     }
     let is_settled = bounds.is_some() && offsets.iter().all(|offset| offset.abs() <= CLOCK_TOLERANCE_MS.into());
     if is_settled || members.len() == 1 { INTERVAL } else { UNSETTLED_INTERVAL }

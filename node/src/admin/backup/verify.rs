@@ -1,7 +1,7 @@
 //! Starts and polls the verification of a backup, which can take hours. A process runs at most one for each backup.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::WAIT_SECONDS_MAX;
@@ -10,6 +10,7 @@ use cairn_admin_api::api::backup::{
 };
 use cairn_backup::{Repository, Verification};
 use cairn_core::LogIndex;
+use cairn_core::lock::Mutex;
 use cairn_state_machine::rows::backup::BackupRow;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -43,7 +44,7 @@ pub async fn start(service: Arc<BackupService>, BackupRequest { target }: Backup
     let (repository, BackupRow { configured, progress, .. }) = service.open(target).await?;
     // The files may be intact, but they are not this cluster's backup.
     let displaced = progress.failure.as_ref().filter(|_| progress.is_displaced()).map(|failure| failure.reason.clone());
-    let mut jobs = service.verifications.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut jobs = service.verifications.lock();
     let latest = jobs.get(&target).filter(|job| job.configured == configured).map(|job| poll(&job.state));
     if let Some(running) = latest.filter(|latest| !latest.finished) {
         return Ok(running);
@@ -63,7 +64,7 @@ pub async fn get(
     VerificationRequest { id, wait }: VerificationRequest,
 ) -> Result<BackupVerification> {
     let state = {
-        let jobs = service.verifications.lock().unwrap_or_else(PoisonError::into_inner);
+        let jobs = service.verifications.lock();
         jobs.values().map(|job| job.state.clone()).find(|state| state.borrow().id == id)
     };
     let unknown = || not_found("no such verification: the node has restarted, or a later one has replaced it");

@@ -9,11 +9,12 @@
 //! or a copy moves behind it; the next count finds that key. The rows are the only state, so a new run resumes an interrupted one.
 
 use std::num::NonZeroU32;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::kms::{PlanRewrapRequest, Rewrap, RewrapPlan, RewrapRequest, StartRewrapRequest};
+use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_metadata::principal::propagate;
 use cairn_objects::ObjectError;
 use cairn_objects::encryption::key_service::KeyServiceError;
@@ -61,7 +62,7 @@ impl Handle {
 
 impl LatestRewrap {
     fn lock(&self) -> MutexGuard<'_, Option<Handle>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn progress(&self) -> Option<Rewrap> {

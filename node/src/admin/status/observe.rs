@@ -1,7 +1,6 @@
 //! Gathers the observations for the verdict: from the repair leader, from every node, and from the local rows.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::drive::DriveState;
@@ -129,7 +128,7 @@ impl StatusService {
 
     /// Keeps the known damage until another scan has finished, so that it outlasts the repair leader.
     fn remember(&self, damage: Damage, is_from_scan: bool) -> Damage {
-        let mut known = self.known_damage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known_damage.lock();
         if is_from_scan {
             *known = damage;
         } else {

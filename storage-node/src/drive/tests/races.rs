@@ -100,7 +100,7 @@ impl Gated {
     fn stop_next_read(&self, point: PausePoint) -> (tokio::sync::oneshot::Receiver<()>, mpsc::Sender<()>) {
         let (reached, is_reached) = tokio::sync::oneshot::channel();
         let (release, resume) = mpsc::channel();
-        *self.stop.lock().unwrap() = Some(Stop { point, reached, resume });
+        *self.stop.lock() = Some(Stop { point, reached, resume });
         (is_reached, release)
     }
 
@@ -151,7 +151,7 @@ struct GatedFile {
 
 impl GatedFile {
     fn read_with_pause(&self, mut read: impl FnMut() -> io::Result<()>) -> io::Result<()> {
-        let Some(Stop { point, reached, resume }) = self.stop.lock().unwrap().take() else { return read() };
+        let Some(Stop { point, reached, resume }) = self.stop.lock().take() else { return read() };
         let early = (point == PausePoint::AfterReading).then(&mut read);
         reached.send(()).unwrap();
         resume.recv().unwrap();

@@ -18,12 +18,12 @@ struct Hold {
 
 impl Hold {
     fn set(&self, held: bool) {
-        *self.held.lock().unwrap() = held;
+        *self.held.lock() = held;
         self.changed.notify_all();
     }
 
     fn pass(&self) {
-        drop(self.changed.wait_while(self.held.lock().unwrap(), |held| *held).unwrap());
+        drop(self.changed.wait_while(self.held.lock(), |held| *held).unwrap());
     }
 }
 

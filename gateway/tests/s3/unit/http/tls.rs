@@ -25,7 +25,7 @@ fn reload_accepts_new_certificate_and_keeps_old_on_error() {
     let (first, second) = (generate(), generate());
     write(&files, &first);
     let tls = Tls::open(files.clone()).unwrap();
-    let in_use = || tls.current.0.read().unwrap().certified.cert[0].clone();
+    let in_use = || tls.current.0.read().certified.cert[0].clone();
     assert_eq!(in_use(), *first.cert.der());
     assert!(!tls.reload().unwrap());
     // A partial renewal: new certificate, old key.

@@ -5,12 +5,13 @@
 //! sending never blocks: a message that cannot be sent immediately is dropped.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use async_trait::async_trait;
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable as _, Serializable as _};
 use futures::FutureExt as _;
@@ -93,7 +94,7 @@ impl PoolTransport {
 #[async_trait]
 impl Transport for PoolTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        let inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let inbox = self.inbox.lock().take();
         Ok(Box::new(PoolSocket {
             pool: self.pool.clone(),
             from: Bytes::from(self.address.to_string()),

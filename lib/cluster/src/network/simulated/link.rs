@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf as _, Bytes};
 use cairn_core::Entropy as _;
+use cairn_core::lock::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -62,7 +63,7 @@ impl Link {
     }
 
     fn pipe(&self, index: usize) -> MutexGuard<'_, Pipe> {
-        self.pipes[index].lock().unwrap_or_else(PoisonError::into_inner)
+        self.pipes[index].lock()
     }
 
     pub(super) fn touches(&self, machine: IpAddr) -> bool {

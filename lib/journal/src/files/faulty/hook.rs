@@ -3,7 +3,9 @@
 //! The hook may advance a simulated clock, block or count calls. No disk lock is held while it runs.
 
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use cairn_core::lock::RwLock;
 
 use super::FileOperation;
 
@@ -15,16 +17,16 @@ pub(super) struct Hook(Arc<RwLock<Option<Arc<Before>>>>);
 
 impl Hook {
     pub fn set(&self, before: Arc<Before>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(before);
+        *self.0.write() = Some(before);
     }
 
     pub fn clear(&self) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.write() = None;
     }
 
     pub fn run(&self, operation: FileOperation, path: &Path) {
         // Release the lock first, because the hook may block indefinitely.
-        let before = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let before = self.0.read().clone();
         if let Some(before) = before {
             before(operation, path);
         }

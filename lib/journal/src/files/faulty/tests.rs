@@ -247,12 +247,12 @@ fn hook_runs_before_each_operation() {
     let (recorded, other) = (seen.clone(), files.clone());
     files.before_each(move |operation, path| {
         assert!(other.list(Path::new(DIR)).is_ok(), "no lock is held during the hook");
-        recorded.lock().unwrap().push((operation, path.to_owned()));
+        recorded.lock().push((operation, path.to_owned()));
     });
     let file = durable_file(&files, "f", 4096);
     file.write_all_vectored_at(&[Bytes::from_static(b"x")], 0).unwrap();
     file.read_exact_at(&mut [0], 0).unwrap();
     assert!(file.read_exact_at_cached(&mut [0], 0).unwrap());
-    let operations: Vec<FileOperation> = seen.lock().unwrap().iter().map(|(operation, _)| *operation).collect();
+    let operations: Vec<FileOperation> = seen.lock().iter().map(|(operation, _)| *operation).collect();
     assert_eq!(operations, [FileOperation::Write, FileOperation::Sync, FileOperation::Write, FileOperation::Read]);
 }

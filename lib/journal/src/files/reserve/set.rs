@@ -2,7 +2,9 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use cairn_core::lock::RwLock;
 
 use super::Reserve;
 use crate::files::{DirEntry, File, FileSystem, Space};
@@ -14,25 +16,25 @@ pub struct Reserves(RwLock<Vec<Arc<Reserve>>>);
 impl Reserves {
     /// Adds a drive's reserve, in place of an earlier one in the same directory.
     pub fn insert(&self, reserve: Arc<Reserve>) {
-        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.write();
         all.retain(|known| known.root() != reserve.root());
         all.push(reserve);
     }
 
     /// Drops a reserve, so that its disk can be unmounted.
     pub fn forget(&self, reserve: &Arc<Reserve>) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).retain(|known| !Arc::ptr_eq(known, reserve));
+        self.0.write().retain(|known| !Arc::ptr_eq(known, reserve));
     }
 
     pub fn of(&self, path: &Path) -> io::Result<Arc<Reserve>> {
-        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.read();
         let above = all.iter().filter(|reserve| path.starts_with(reserve.root()));
         above.max_by_key(|reserve| reserve.root()).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     /// The most that the operation log uses of any reserve. Does not wait for a disk.
     pub fn log_bytes_max(&self) -> u64 {
-        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.read();
         all.iter().map(|reserve| reserve.usage().log_bytes).max().unwrap_or(0)
     }
 }

@@ -14,9 +14,10 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use cairn_core::lock::Mutex;
 use cairn_core::units::MIB;
 
 use super::allocator::{Allocator, Class, UNIT_BYTES, first_bytes, locate, total_bytes};
@@ -66,10 +67,6 @@ struct Layout {
     extents: Vec<Range<u64>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn damaged(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{RESERVE_FILE} is damaged: {reason}"))
 }
@@ -81,14 +78,14 @@ fn exhausted() -> io::Error {
 impl Stored {
     /// How many bytes follow the prefix.
     pub fn bytes(&self) -> u64 {
-        lock(&self.layout).bytes
+        self.layout.lock().bytes
     }
 }
 
 impl Drop for Stored {
     fn drop(&mut self) {
-        let layout = self.layout.get_mut().unwrap_or_else(PoisonError::into_inner);
-        lock(&self.allocator).trim(self.class, &mut layout.extents, 0);
+        let layout = self.layout.get_mut();
+        self.allocator.lock().trim(self.class, &mut layout.extents, 0);
     }
 }
 
@@ -113,7 +110,7 @@ impl Store {
 
     fn load(&self, file: &dyn File) -> io::Result<()> {
         let length = file.len()?;
-        if lock(&self.allocator).set_size(length) < DATA_START {
+        if self.allocator.lock().set_size(length) < DATA_START {
             return Ok(());
         }
         let (slot, table, differ) = match (Table::read(file, 0)?, Table::read(file, 1)?) {
@@ -122,7 +119,7 @@ impl Store {
             (None, Some(second)) => (1, second, true),
             (None, None) => return Err(damaged("neither copy of its table is valid")),
         };
-        *lock(&self.writer) = Writer { sequence: table.sequence, first_slot: 1 - slot, failure: None };
+        *self.writer.lock() = Writer { sequence: table.sequence, first_slot: 1 - slot, failure: None };
         self.dirty.store(differ, Ordering::SeqCst);
         let mut orphans = false;
         for Entry { name, prefix_bytes, stored_bytes, extents } in table.entries {
@@ -133,32 +130,32 @@ impl Store {
                 continue;
             }
             let class = Class::of(&name);
-            let claimed = extents.iter().all(|extent| lock(&self.allocator).claim(class, extent));
+            let claimed = extents.iter().all(|extent| self.allocator.lock().claim(class, extent));
             if !claimed || total_bytes(&extents) < stored_bytes || prefix_bytes > i64::MAX as u64 {
                 return Err(damaged("its table lists extents that it does not have"));
             }
             let layout = Mutex::new(Layout { bytes: stored_bytes, extents });
             let stored = Stored { prefix_bytes, class, layout, allocator: self.allocator.clone() };
-            lock(&self.names).insert(name, Arc::new(stored));
+            self.names.lock().insert(name, Arc::new(stored));
         }
         // The old table must not be paired with a new ordinary file of the same name.
         if orphans { self.change(|writer| self.commit(writer)) } else { Ok(()) }
     }
 
     pub fn usage(&self) -> ReserveUsage {
-        lock(&self.allocator).usage()
+        self.allocator.lock().usage()
     }
 
     pub fn free_bytes(&self) -> u64 {
-        lock(&self.allocator).free_bytes()
+        self.allocator.lock().free_bytes()
     }
 
     pub fn get(&self, name: &str) -> Option<Arc<Stored>> {
-        lock(&self.names).get(name).cloned()
+        self.names.lock().get(name).cloned()
     }
 
     pub fn names_in(&self, directory: &Path) -> Vec<String> {
-        let names = lock(&self.names);
+        let names = self.names.lock();
         let inside = names.keys().map(Path::new).filter(|name| name.parent() == Some(directory));
         inside.filter_map(|name| Some(name.file_name()?.to_str()?.to_owned())).collect()
     }
@@ -183,21 +180,21 @@ impl Store {
         };
         file.allocate_range(size, bytes - size)?;
         self.change(|writer| writer.check(file.sync_data()))?;
-        lock(&self.allocator).set_size(bytes);
+        self.allocator.lock().set_size(bytes);
         Ok(())
     }
 
     pub fn shrink(&self, bytes: u64) -> io::Result<()> {
-        let _writer = lock(&self.writer);
+        let _writer = self.writer.lock();
         let before = self.usage().size_bytes;
-        let size = lock(&self.allocator).set_size(bytes.max(DATA_START));
+        let size = self.allocator.lock().set_size(bytes.max(DATA_START));
         if size < before { self.backing()?.truncate(size) } else { Ok(()) }
     }
 
     /// Adds an empty file behind a prefix. Durable with the next sync.
     pub fn add(&self, name: &str, prefix_bytes: u64) -> io::Result<Arc<Stored>> {
         self.change(|_| {
-            let mut names = lock(&self.names);
+            let mut names = self.names.lock();
             if self.free_bytes() == 0 || names.len() >= FILES_MAX || name.len() > NAME_BYTES_MAX {
                 return Err(exhausted());
             }
@@ -211,7 +208,7 @@ impl Store {
 
     pub fn remove(&self, name: &str) -> io::Result<()> {
         self.change(|writer| {
-            let _until_committed = lock(&self.names).remove(name);
+            let _until_committed = self.names.lock().remove(name);
             self.commit(writer)
         })
     }
@@ -221,7 +218,7 @@ impl Store {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         self.change(|writer| {
-            let mut names = lock(&self.names);
+            let mut names = self.names.lock();
             let stored = names.remove(from).ok_or(io::ErrorKind::NotFound)?;
             let _until_committed = names.insert(to.to_owned(), stored);
             drop(names);
@@ -234,11 +231,11 @@ impl Store {
         self.change(|writer| {
             let (file, end) = (self.backing()?, offset + bytes.len() as u64);
             let (gap, targets) = {
-                let mut layout = lock(&stored.layout);
+                let mut layout = stored.layout.lock();
                 let missing = end.saturating_sub(total_bytes(&layout.extents));
                 let too_long = stored.class == Class::Log && end > LOG_FILE_BYTES_MAX;
                 if missing > 0
-                    && (too_long || !lock(&self.allocator).extend(stored.class, &mut layout.extents, missing))
+                    && (too_long || !self.allocator.lock().extend(stored.class, &mut layout.extents, missing))
                 {
                     return Err(exhausted());
                 }
@@ -254,7 +251,7 @@ impl Store {
                 let part = rest.split_to((range.end - range.start) as usize);
                 writer.check(file.write_all_vectored_at(&[part], range.start))?;
             }
-            let mut layout = lock(&stored.layout);
+            let mut layout = stored.layout.lock();
             if end > layout.bytes {
                 layout.bytes = end;
                 self.dirty.store(true, Ordering::SeqCst);
@@ -266,17 +263,17 @@ impl Store {
     /// Shortens a file to `bytes` behind its prefix, durably.
     pub fn truncate(&self, stored: &Stored, bytes: u64) -> io::Result<()> {
         self.change(|writer| {
-            lock(&stored.layout).bytes = bytes;
+            stored.layout.lock().bytes = bytes;
             self.commit(writer)?;
-            let mut layout = lock(&stored.layout);
-            lock(&self.allocator).trim(stored.class, &mut layout.extents, bytes);
+            let mut layout = stored.layout.lock();
+            self.allocator.lock().trim(stored.class, &mut layout.extents, bytes);
             Ok(())
         })
     }
 
     /// The reserve file, and the ranges of it that hold a range behind a file's prefix.
     pub fn locate(&self, stored: &Stored, range: Range<u64>) -> io::Result<(&dyn File, Vec<Range<u64>>)> {
-        let layout = lock(&stored.layout);
+        let layout = stored.layout.lock();
         if range.end > layout.bytes {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -300,7 +297,7 @@ impl Store {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Writer) -> io::Result<T>) -> io::Result<T> {
-        let mut writer = lock(&self.writer);
+        let mut writer = self.writer.lock();
         match &writer.failure {
             Some(reason) => Err(io::Error::other(format!("an earlier write to {RESERVE_FILE} failed: {reason}"))),
             None => change(&mut writer),
@@ -310,12 +307,12 @@ impl Store {
     fn commit(&self, writer: &mut Writer) -> io::Result<()> {
         let file = self.backing()?;
         let entry = |(name, stored): (&String, &Arc<Stored>)| {
-            let layout = lock(&stored.layout);
+            let layout = stored.layout.lock();
             let extents = first_bytes(&layout.extents, layout.bytes);
             Entry { name: name.clone(), prefix_bytes: stored.prefix_bytes, stored_bytes: layout.bytes, extents }
         };
         writer.sequence = writer.sequence.saturating_add(1);
-        let table = Table { sequence: writer.sequence, entries: lock(&self.names).iter().map(entry).collect() };
+        let table = Table { sequence: writer.sequence, entries: self.names.lock().iter().map(entry).collect() };
         let bytes = [Bytes::from(table.encode())];
         writer.check(file.sync_data())?;
         for slot in [writer.first_slot, 1 - writer.first_slot] {
