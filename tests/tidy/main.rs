@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// The crates that each crate may depend on. Dev-dependencies are not restricted.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 27] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 28] = [
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core"]),
     ("cairn-journal", &["cairn-core"]),
@@ -118,6 +118,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 27] = [
     ),
     ("cairn-dev-deps", &[]),
     ("cairn-fuzz", &[]),
+    ("cairn-gateway-tests", &[]),
     ("cairn-harness", &["cairn", "cairn-admin-api", "cairn-core", "cairn-journal", "cairn-node"]),
 ];
 

@@ -131,7 +131,7 @@ async fn metadata_contains_neither_plaintext_nor_key() {
     }
     // The first bytes of the customer's key.
     let (mut texts, mut keys) = (0, 0);
-    let has = |value: &[u8], wanted: &[u8]| value.windows(wanted.len()).any(|window| window == wanted);
+    let has = |value: &[u8], wanted: &[u8]| memchr::memmem::find(value, wanted).is_some();
     let scanned = server.metadata.read_stale().scan(&[0], None, &mut |_, value| {
         texts += usize::from(has(value, text.as_bytes()));
         keys += usize::from(has(value, &[0xA4, 0xED, 0xEE, 0xA4, 0x49, 0x6B, 0xC2, 0xE1]));
