@@ -241,6 +241,10 @@ impl Worker<'_> {
         let is_contested = remote.as_ref().is_some_and(state::is_being_replicated);
         let (mut stamp, repair) = match cause {
             Cause::Change(stamp) => (stamp, None),
+            // A rollback can bring back a repair that was running. Its administrator knew nothing of the lost changes.
+            Cause::Comparison(stamp, Repair::All) if rollback.is_some_and(|it| it.is_after(stamp.position)) => {
+                (stamp, Some(Repair::Objects))
+            }
             Cause::Comparison(stamp, repair) => (stamp, Some(repair)),
         };
         if repair == Some(Repair::Nothing) && self.has_pending_change(key, newest.as_ref())? {
@@ -270,7 +274,10 @@ impl Worker<'_> {
         if (is_only_copy && repair != Some(Repair::All)) || (undone.is_some() && is_replica_later == Some(true)) {
             return Err(AttemptError::Permanent(NEWER_THAN_ROLLBACK.to_owned()));
         }
-        if has_rival && undone.is_some() && repair == Some(Repair::Objects) && !is_contested {
+        let is_unrequested_repair = undone.is_some() && repair == Some(Repair::Objects);
+        // Both histories use the same positions, so any replica may be newer than the object that a client has deleted.
+        let is_client_delete = repair.is_none() && object.is_none() && remote.is_some();
+        if has_rival && (is_unrequested_repair || is_client_delete) && !is_contested {
             return Err(AttemptError::Permanent(CHANGED_BY_COPY.to_owned()));
         }
         if newest.is_none() && remote.as_ref().is_some_and(state::is_in_transit) {

@@ -120,11 +120,39 @@ async fn changes_by_another_copy_of_the_source_are_reported_and_kept() {
     let site = Site::start_in(home);
     assert_eq!(site.notice(3).await["comparison"]["different"], 3);
     assert_eq!([site.bucket.status("deleted").await, site.bucket.status("untouched").await], ["FAILED", "COMPLETED"]);
+    site.bucket.delete("overwritten").await;
+    site.catch_up(3).await;
     assert_eq!(replica.bucket.contents().await, clone.bucket.contents().await);
     clone.server.kill();
     site.verify(" --repair", 0).await;
     site.catch_up(0).await;
     assert_eq!(replica.bucket.contents().await, site.bucket.contents().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repair_that_a_rollback_brings_back_discards_nothing() {
+    let site = Site::standalone(false, true).await;
+    let replica = Site::start(false).await;
+    let proxy = Proxy::start(replica.server.endpoint()).await;
+    site.bucket.put("overwritten", "old", &[]).await;
+    site.replicate_to("copy", &format!("{}/data", proxy.endpoint), &replica.bucket, "").await;
+    site.catch_up(0).await;
+    // The repair cannot end while the replica is unreachable.
+    proxy.redirect("127.0.0.1:1");
+    site.cli("replication verify data copy --repair", 0).await;
+    let snapshot = tempfile::tempdir().unwrap();
+    let home = site.stop_and_copy(snapshot.path());
+    proxy.redirect(replica.server.endpoint());
+    let site = Site::start_in(home);
+    site.catch_up(0).await;
+    site.bucket.put("overwritten", "new", &[]).await;
+    site.bucket.put("created", "new", &[]).await;
+    site.catch_up(0).await;
+    let lost = site.bucket.contents().await;
+    site.server.kill();
+
+    Site::start_in(snapshot).notice(3).await;
+    assert_eq!(replica.bucket.contents().await, lost);
 }
 
 #[tokio::test(flavor = "multi_thread")]
