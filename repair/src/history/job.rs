@@ -25,11 +25,14 @@ const KEYS_PER_STEP: usize = 500;
 /// The operations for a page, and the cursor after it unless it is the last.
 type Page = (Vec<HistoryChange>, Option<String>);
 
-/// The next proposal of the job that writes to a bucket. Empty if it has ended or must wait for space.
+/// The next proposal of the job that writes to a bucket. Empty if it has ended or must wait for space or a recovery.
 pub(super) fn next_step(view: &View, bucket: BucketId) -> Result<Vec<HistoryChange>, RowError> {
     let Some(job) = JobRow::get(view, &bucket)?.filter(|job| job.state == JobState::Running) else {
         return Ok(Vec::new());
     };
+    if job.awaits_recovery(view)? {
+        return Ok(Vec::new());
+    }
     let is_full = ClusterRow::get(view, &())?.is_some_and(|cluster| !cluster.full_nodes().is_empty());
     let cursor = str::from_utf8(&job.cursor).map_err(|_| invalid_cursor(bucket))?;
     let (mut changes, cursor) = match &job.kind {

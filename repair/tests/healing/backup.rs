@@ -224,7 +224,7 @@ fn k_drives_alone_recover_every_shipped_object() {
 }
 
 #[test]
-fn history_and_a_running_fork_survive_a_restore_and_nothing_expires_until_it_is_finished() {
+fn history_and_a_running_fork_survive_a_restore_and_wait_until_it_is_finished() {
     run(async |cluster| {
         let external = External::enable(cluster, 0).await;
         history::configure(cluster, HistorySettings { window: 60, ..HistorySettings::default() }).await;
@@ -245,10 +245,12 @@ fn history_and_a_running_fork_survive_a_restore_and_nothing_expires_until_it_is_
         let daemon = cluster.daemon().await;
         sleep(Duration::from_secs(120)).await;
         recent.verify(cluster).await;
-        snapshot.verify_present(cluster, fork).await;
+        assert_eq!(history::job(cluster, fork).counts.written, 0, "its next step may have halted the cluster");
         let generation = RecoveryRow::unfinished(&cluster.client.read_stale()).unwrap().unwrap().generation;
         history::propose(cluster, vec![Operation::FinishRecovery(generation)]).await;
         history::until(cluster, "history expires", || !recent.is_readable(cluster)).await;
+        history::until(cluster, "the fork ends", || history::job(cluster, fork).ended.is_some()).await;
+        snapshot.verify_present(cluster, fork).await;
         snapshot.verify(cluster).await;
         daemon.daemon.stop().await;
     });

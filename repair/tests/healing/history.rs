@@ -107,7 +107,7 @@ async fn start_rewind(cluster: &TestCluster, index: LogIndex) {
     change(cluster, HistoryChange::StartRewind { index, prefix: String::new(), administrator: false }).await;
 }
 
-fn job(cluster: &TestCluster, bucket: BucketId) -> JobRow {
+pub fn job(cluster: &TestCluster, bucket: BucketId) -> JobRow {
     JobRow::get(&cluster.client.read_stale(), &bucket).unwrap().unwrap()
 }
 

@@ -184,5 +184,8 @@ pub fn describe(job: &HistoryJob) -> String {
     for (count, what) in [(skipped, "skipped because of newer writes"), (refused, "refused")] {
         text.extend((*count > 0).then(|| format!(", {count} {what}")));
     }
+    if job.awaits_recovery {
+        text.push_str("; it continues after `cairn recover finish`");
+    }
     text
 }

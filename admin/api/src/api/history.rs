@@ -397,6 +397,9 @@ pub struct HistoryJob {
     pub kind: HistoryJobKind,
     /// Whether it has ended.
     pub state: HistoryJobState,
+    /// Whether it began before a recovery, and waits until that is finished.
+    #[serde(default)]
+    pub awaits_recovery: bool,
     /// The log index that it reads.
     pub source_index: u64,
     /// The prefix of a rewind.

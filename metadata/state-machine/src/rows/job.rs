@@ -7,6 +7,8 @@ use minicbor::{Decode, Encode};
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::history::{UNDO_PREFIX, bucket_key};
 use crate::rows::identity::EntityId;
+use crate::rows::recovery::RecoveryRow;
+use crate::source::{RowError, RowSource};
 
 /// Large enough for a key and a version.
 pub const JOB_CURSOR_BYTES_MAX: usize = 2048;
@@ -95,6 +97,13 @@ pub struct JobRow {
 }
 
 impl JobRow {
+    /// Whether the job began before an unfinished recovery, and so waits. The operator must be able to cancel it first: its next step
+    /// may be the entry that halted the cluster (ADR 0105), or its cancellation may have been lost.
+    pub fn awaits_recovery(&self, rows: &impl RowSource) -> Result<bool, RowError> {
+        Ok(self.state == JobState::Running
+            && RecoveryRow::unfinished(rows)?.is_some_and(|recovery| self.id.index < recovery.generation))
+    }
+
     /// The bucket that it reads, given the one that it writes.
     pub fn source(&self, bucket: BucketId) -> BucketId {
         match self.kind {

@@ -40,10 +40,12 @@ pub(super) fn describe(scope: &Scope, bucket: BucketId) -> Result<Option<History
     let undo_row = undo.clone().map(|name| SnapshotNameRow::get(&scope.view, &(bucket, name))).transpose()?.flatten();
     let shows_keys = scope.caller.authorize_bucket(action::READ_HISTORY, &row).is_ok()
         && scope.authorize_listing(&row, &prefix).is_ok();
+    let awaits_recovery = job.awaits_recovery(&scope.view)?;
     let exceptions = job.exceptions.into_iter();
     Ok(Some(HistoryJob {
         kind,
         state,
+        awaits_recovery,
         source_index: job.index.0,
         prefix,
         undo: undo.filter(|_| undo_row.is_some()),
