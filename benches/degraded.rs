@@ -17,8 +17,8 @@ use cairn_harness::measure::{on_six_drives, spread};
 use cairn_harness::server::Server;
 use cairn_loadgen::client::{S3Client, S3Request};
 use cairn_loadgen::endpoint::Endpoint;
-use cairn_loadgen::signature::Key;
-use cairn_loadgen::xml;
+use cairn_s3_client::signature::cached::Key;
+use cairn_s3_client::xml;
 use futures::future::join_all;
 use http::Method;
 use http_body_util::BodyExt;
@@ -78,7 +78,7 @@ async fn reads(server: &Server) -> f64 {
     let root = server.credentials();
     let key = Key { access_key: root.access_key.clone(), secret_key: root.secret_key.clone() };
     let clock: Arc<dyn Clock> = SystemClock::start();
-    let client = || S3Client::new(&endpoint, (key.clone(), Trust::plaintext()), "us-east-1", clock.clone());
+    let client = || S3Client::new(&endpoint, key.clone(), Trust::plaintext(), "us-east-1", clock.clone());
     let mut clients: Vec<S3Client> = (0..CLIENTS).map(|_| client()).collect();
     let listed = clients[0]
         .send_buffered(S3Request::new(Method::GET, "/kept", "list-type=2&max-keys=1000"))

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_admin_api::client::signature::{self, Request};
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
@@ -20,6 +19,7 @@ use cairn_node::environment::Environment;
 use cairn_node::runtime::NodeRuntime;
 use cairn_node::runtime::root_key::RootKeySources;
 use cairn_repair::RepairConfig;
+use cairn_s3_client::signature::{Request, Signer};
 use http_body_util::{BodyExt, Full};
 
 #[global_allocator]
@@ -59,11 +59,10 @@ async fn start(dir: &Path) -> NodeRuntime {
 async fn send(node: &NodeRuntime, clock: &dyn Clock, method: &str, path: &str, body: Bytes) -> usize {
     let host = "127.0.0.1:9000";
     let to_sign = Request { method, host, path, query: "", body: body.is_empty().then_some(&[]) };
-    let mut request = http::Request::builder().method(method).uri(path).header("content-length", body.len());
     let key = node.credentials();
-    for (name, value) in signature::sign(to_sign, &key.access_key, &key.secret_key, clock.wall()) {
-        request = request.header(name, value);
-    }
+    let request = Signer::new(&key.access_key, &key.secret_key)
+        .build("", to_sign, &[], clock.wall())
+        .header("content-length", body.len());
     let request = request.body(Full::new(body)).expect("a well-formed request");
     let response = node.gateway().handle(request).await;
     assert!(response.status().is_success(), "{method} {path}: {}", response.status());

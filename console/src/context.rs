@@ -7,11 +7,12 @@ mod s3;
 use core::ops::Deref;
 
 use bytes::Bytes;
-use cairn_admin_api::client::{ClientError, HttpRequest, signature};
+use cairn_admin_api::client::{ClientError, HttpRequest};
 use cairn_admin_api::endpoints::Endpoint;
 use cairn_gateway::frontend::Body;
 use cairn_identity::Caller;
 use cairn_identity::login::Login;
+use cairn_s3_client::signature::{self, Signer};
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, header};
 use serde::Serialize;
@@ -94,16 +95,17 @@ impl<'a> Context<'a> {
             query: &query,
             body: bytes.as_deref(),
         };
-        let (key, token, now) = (self.login.key(), self.login.session_token(), self.site.clock.wall());
-        let headers = if is_anonymous {
-            vec![("host", signed.host.to_owned())]
+        let request = if is_anonymous {
+            signed.unsigned("").header(header::HOST, signed.host)
         } else {
-            signature::sign_with_headers(signed, &headers, key, token, now)
+            self.signer().build("", signed, &headers, self.site.clock.wall())
         };
-        let uri = if query.is_empty() { path.clone() } else { format!("{path}?{query}") };
-        let request = Request::builder().method(&method).uri(uri).header(header::USER_AGENT, "cairn-console");
-        let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
-        request.body(body).map_err(Error::invalid)
+        request.header(header::USER_AGENT, "cairn-console").body(body).map_err(Error::invalid)
+    }
+
+    fn signer(&self) -> Signer<'_> {
+        let (access_key, secret_key) = self.login.key();
+        Signer::new(access_key, secret_key).with_token(self.login.session_token())
     }
 }
 

@@ -1,7 +1,7 @@
 //! The XML of S3. Requests are written with `maud::html!`.
 
-pub use cairn_admin_api::xml::Element;
-use cairn_admin_api::xml::escape;
+pub use cairn_s3_client::xml::Element;
+use cairn_s3_client::xml::escape;
 use maud::Render;
 
 /// Text in a request.

@@ -5,22 +5,6 @@ use cairn_metadata::{ProposeError, ReadError};
 use cairn_objects::ObjectError;
 use cairn_state_machine::{Rejection, RowError};
 
-const QUOTED_CHARS_MAX: usize = 300;
-
-/// Shortens a server's message, and makes it safe to show.
-pub(crate) fn quote(text: &str, secrets: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    redact(text, secrets).chars().take(QUOTED_CHARS_MAX).collect()
-}
-
-/// Removes control characters, and credentials that the server has repeated.
-pub(crate) fn redact(text: &str, secrets: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    let mut text: String = text.chars().filter(|it| !it.is_control()).collect();
-    for secret in secrets.into_iter().filter(|secret| !secret.as_ref().is_empty()) {
-        text = text.replace(secret.as_ref(), "[redacted]");
-    }
-    text
-}
-
 /// The messages are shown to administrators, and hold no credentials.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TargetError {

@@ -12,10 +12,10 @@ mod daemon;
 mod error;
 pub mod migrate;
 mod notify;
+mod properties;
 mod publish;
 mod read_through;
 mod replicate;
-pub mod s3;
 mod settings;
 mod target;
 
@@ -26,6 +26,7 @@ use cairn_metadata::Client;
 use cairn_objects::ObjectStore;
 
 pub use self::daemon::EventsDaemon;
+pub use self::properties::Properties;
 pub use self::publish::WebhookSink;
 pub use self::read_through::ReadThrough;
 pub use self::target::{Target, TargetError, TargetSettings, Targets};

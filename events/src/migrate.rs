@@ -21,6 +21,7 @@ use std::time::Duration;
 use cairn_core::share::Share;
 use cairn_core::units::OBJECT_KEY_BYTES_MAX;
 use cairn_core::{BucketId, ObjectKey};
+use cairn_s3_client::Listed;
 use cairn_state_machine::operation::{MigrationChange, Operation};
 use cairn_state_machine::row::{Table, prefix_end};
 use cairn_state_machine::rows::bucket::BucketRow;
@@ -42,7 +43,6 @@ pub use self::import::Importer;
 use self::source::SourceKeys;
 use crate::Deps;
 use crate::error::{TargetError, WorkerError};
-use crate::s3::Listed;
 use crate::target::Target;
 
 /// The keys of one bucket that are copied or compared at a time.

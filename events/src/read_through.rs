@@ -11,6 +11,9 @@ use cairn_objects::remote::{
     RemoteSelection,
 };
 use cairn_objects::transfer;
+use cairn_s3_client::{
+    Download, ErrorKind, ListQuery, ObjectHead, ObjectPage, ObjectRef, RemoteBucket, S3Error, is_ambiguous,
+};
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::migration::MigrationRow;
 use cairn_state_machine::rows::object::{Attributes, Etag};
@@ -24,9 +27,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::Deps;
 use crate::migrate::Importer;
 use crate::migrate::source::{attributes, parse_etag};
-use crate::s3::{
-    Download, ErrorKind, ListQuery, ObjectHead, ObjectPage, ObjectRef, RemoteBucket, S3Error, is_ambiguous,
-};
 use crate::target::Target;
 
 /// How many keys a gateway imports at a time for its clients.

@@ -21,6 +21,7 @@ use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::share::Share;
 use cairn_core::{BucketId, ObjectKey, VersionId};
 use cairn_metadata::query::{self, Pending};
+use cairn_s3_client::RemoteBucket;
 use cairn_state_machine::rows::change::{ChangeRow, Event};
 use cairn_state_machine::rows::consumer::ConsumerRow;
 use cairn_state_machine::rows::replication::Stamp;
@@ -33,7 +34,6 @@ use self::marker::Marker;
 use self::report::Reporter;
 use crate::Deps;
 use crate::error::{TargetError, WorkerError};
-use crate::s3::RemoteBucket;
 use crate::target::Target;
 
 /// How many keys of one bucket are worked on at a time.

@@ -4,8 +4,9 @@ use std::sync::{Arc, OnceLock};
 
 use cairn_core::share::FairSemaphore;
 use cairn_core::{Clock, Entropy};
-use cairn_http_client::{Trust, tls_config};
+use cairn_http_client::{Reach, Trust, tls_config};
 use cairn_iam::secrets;
+use cairn_s3_client::{Bandwidth, S3Access, S3Client, S3Transport};
 use cairn_state_machine::rows::target::{TargetKind, TargetRow};
 use rustls::ClientConfig;
 use zeroize::Zeroizing;
@@ -13,7 +14,6 @@ use zeroize::Zeroizing;
 use crate::backoff::Breaker;
 pub use crate::error::TargetError;
 use crate::publish::{Publisher, WebhookSink, in_time};
-use crate::s3::{Bandwidth, S3Access, S3Client, S3Transport};
 pub use crate::settings::TargetSettings;
 
 /// The number of concurrent requests to one target.
@@ -131,7 +131,7 @@ impl Targets {
                 let TargetSettings { url, user, secret, token, region, ca_pem, .. } = settings.clone();
                 let (access_key, secret_key) = (user.unwrap_or_default(), secret.unwrap_or_default().into());
                 let access = S3Access { access_key, secret_key, session_token: token.map(Into::into), region, ca_pem };
-                let client = S3Client::new(&url, access, clock).map_err(TargetError::invalid)?;
+                let client = S3Client::new(&url, access, Reach::Any, clock).map_err(TargetError::invalid)?;
                 let client = client.with_transport(self.s3_transport.clone());
                 TargetClient::S3(client.with_bandwidth(Bandwidth::new(row.bandwidth)))
             }

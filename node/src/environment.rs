@@ -41,7 +41,7 @@ pub struct Environment {
     /// `None` reaches webhooks over the network.
     pub webhooks: Option<Arc<dyn cairn_events::WebhookSink>>,
     /// `None` reaches S3 targets over the network.
-    pub s3_transport: Option<Arc<dyn cairn_events::s3::S3Transport>>,
+    pub s3_transport: Option<Arc<dyn cairn_s3_client::S3Transport>>,
 }
 
 impl Environment {

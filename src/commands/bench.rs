@@ -10,8 +10,8 @@ use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_loadgen::progress::Progress;
 use cairn_loadgen::quantity::{parse_duration, parse_size};
-use cairn_loadgen::signature::Key;
 use cairn_loadgen::{Mix, Plan, Server, Workload};
+use cairn_s3_client::signature::cached::Key;
 use clap::{Args, ValueEnum};
 use tokio_util::sync::CancellationToken;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use cairn_admin_api::client::signature::REGION;
+use cairn_s3_client::signature::REGION;
 
 use crate::connection::ConnectionArgs;
 use crate::output;

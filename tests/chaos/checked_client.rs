@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use cairn_admin_api::xml::Element;
 use cairn_harness::S3;
 use cairn_harness::history::Request;
 use cairn_node::config::credentials::Credentials;
+use cairn_s3_client::xml::Element;
 use md5::{Digest, Md5};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 

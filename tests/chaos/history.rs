@@ -249,7 +249,7 @@ async fn attack(owner: &S3) {
         owner.put("photos", &number.to_string(), "encrypted".into()).await.ok();
     }
     let versions = owner.request("GET", "/photos", "versions=", &[], Bytes::new()).await.ok();
-    let versions = cairn_admin_api::xml::Element::parse(&versions).unwrap();
+    let versions = cairn_s3_client::xml::Element::parse(&versions).unwrap();
     for version in versions.all("Version") {
         let [key, id] = ["Key", "VersionId"].map(|name| version.text(name).unwrap());
         owner.request("DELETE", &format!("/photos/{key}"), &format!("versionId={id}"), &[], Bytes::new()).await.ok();

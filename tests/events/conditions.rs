@@ -1,7 +1,7 @@
 //! Conditions that would not protect an object are refused, in every request that writes.
 
-use cairn_admin_api::xml::Element;
 use cairn_harness::server::Launch;
+use cairn_s3_client::xml::Element;
 use serde_json::json;
 
 use crate::CAIRN;

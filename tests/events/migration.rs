@@ -3,11 +3,11 @@
 use std::process::Command;
 
 use bytes::Bytes;
-use cairn_admin_api::xml::Element;
 use cairn_core::Clock as _;
 use cairn_harness::server::Launch;
 use cairn_harness::{Minio, S3, Server};
 use cairn_node::config::credentials::Credentials;
+use cairn_s3_client::xml::Element;
 use md5::{Digest as _, Md5};
 use serde_json::{Value, json};
 

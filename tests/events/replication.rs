@@ -8,10 +8,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cairn_core::clock::SystemClock;
-use cairn_events::s3::{ListQuery, ObjectHead, ObjectRef, RemoteBucket, S3Access, S3Client};
+use cairn_events::Properties;
 use cairn_harness::server::{Launch, Server};
 use cairn_harness::{Cluster, Minio, Seed, seed};
+use cairn_http_client::Reach;
 use cairn_node::config::credentials::Credentials;
+use cairn_s3_client::{ListQuery, ObjectHead, ObjectRef, RemoteBucket, S3Access, S3Client};
 use futures::{StreamExt, TryStreamExt, stream};
 use http::Method;
 use rand::RngExt;
@@ -33,7 +35,7 @@ impl Bucket {
         let (access_key, secret_key) = (credentials.access_key.clone(), credentials.secret_key.clone().into());
         let access = S3Access { access_key, secret_key, ..S3Access::default() };
         let url = format!("{}/data/{prefix}", endpoint.trim_end_matches('/'));
-        Self { s3: S3Client::new(&url, access, SystemClock::start()).unwrap().bucket("data"), credentials }
+        Self { s3: S3Client::new(&url, access, Reach::Any, SystemClock::start()).unwrap().bucket("data"), credentials }
     }
 
     async fn create(self, is_locked: bool) -> Self {
@@ -78,7 +80,7 @@ impl Bucket {
         let describe = |key: String| async move {
             let download = self.s3.get(ObjectRef::current(&key), None).await.unwrap();
             let hash = blake3::hash(&download.body.try_collect::<Vec<_>>().await.unwrap().concat());
-            let (mut metadata, mut tags) = (download.head.properties.metadata, Vec::new());
+            let (mut metadata, mut tags) = (download.head.metadata, Vec::new());
             metadata.retain(|(name, _)| name != "cairn-source");
             if download.head.tag_count.is_some() {
                 tags = self.s3.tags(ObjectRef::current(&key)).await.unwrap();
@@ -180,7 +182,10 @@ async fn replicate_and_verify(site: &Site, replica: &Bucket, (proxy, path): (&Pr
     assert!(copied.remove("unrelated").is_some(), "the first comparison deletes nothing");
     assert_eq!(copied, source.contents().await);
     assert_eq!(source.status("large").await, "COMPLETED");
-    assert_eq!(replica.head("described").await.properties.headers, source.head("described").await.properties.headers);
+    assert_eq!(
+        Properties::of(&replica.head("described").await).headers,
+        Properties::of(&source.head("described").await).headers
+    );
 
     source.put("delayed", "fresh contents", &[]).await;
     source.set_tag("empty", "changed").await;
@@ -238,7 +243,7 @@ async fn cairn_becomes_an_equal_replica_with_locks_and_encryption() {
     site.bucket.put("a//../encrypted", "text", &[("x-amz-server-side-encryption", "AES256")]).await;
     replicate_and_verify(&site, &other.bucket, (&proxy, "data"), 409).await;
     assert_eq!(other.bucket.head("a//../encrypted").await.headers["x-amz-server-side-encryption"], "AES256");
-    assert_eq!(other.bucket.head("described").await.properties.lock.retention.unwrap().until.0, 4_102_444_800_000);
+    assert_eq!(other.bucket.head("described").await.retention.unwrap().until.0, 4_102_444_800_000);
     assert_eq!(other.bucket.status("large").await, "REPLICA");
 }
 

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use bytes::Bytes;
-use cairn_admin_api::client::ESCAPED;
-use cairn_admin_api::xml::Element;
 use cairn_harness::server::Launch;
 use cairn_harness::{Minio, Response, S3, Server};
+use cairn_s3_client::ESCAPED;
+use cairn_s3_client::xml::Element;
 use md5::{Digest as _, Md5};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};

@@ -37,7 +37,7 @@ fn text_in_a_cdata_section_is_never_dropped() {
         |key| format!("POST /data?delete\ncontent-md5: $md5\n\n<Delete><Object><Key>{key}</Key></Object></Delete>");
     assert_eq!(s3.check(delete("inline.tmp").as_bytes()), Ok(true));
     assert_eq!(s3.check(delete("inline<![CDATA[.tmp]]>").as_bytes()), Ok(false));
-    assert_eq!(cairn_admin_api::xml::Element::parse(b"<Key>a<![CDATA[&b]]></Key>").unwrap().content, "a&b");
+    assert_eq!(cairn_s3_client::xml::Element::parse(b"<Key>a<![CDATA[&b]]></Key>").unwrap().content, "a&b");
 }
 
 #[test]

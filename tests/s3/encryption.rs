@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::Bytes;
-use cairn_admin_api::xml::Element;
 use cairn_harness::S3;
 use cairn_harness::server::Launch;
+use cairn_s3_client::xml::Element;
 
 use crate::CAIRN;
 

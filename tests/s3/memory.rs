@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use cairn_admin_api::client::signature::{self, Request};
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
+use cairn_s3_client::signature::{Request, Signer};
 use futures::future::join_all;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -44,7 +44,7 @@ async fn abandoned_large_uploads_use_less_than_one_gib() {
         let (host, path) = (&host, format!("/stones/{number}"));
         let to_sign = Request { method: "PUT", host, path: &path, query: "", body: None };
         let key = server.credentials();
-        let signed = signature::sign(to_sign, &key.access_key, &key.secret_key, SystemClock::start().wall());
+        let signed = Signer::new(&key.access_key, &key.secret_key).sign(to_sign, &[], SystemClock::start().wall());
         let mut head = format!("PUT {path} HTTP/1.1\r\ncontent-length: {DECLARED_BYTES}\r\n");
         signed.iter().for_each(|(name, value)| head.push_str(&format!("{name}: {value}\r\n")));
         head.push_str("\r\n");

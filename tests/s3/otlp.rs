@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_admin_api::client::signature;
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
 use cairn_harness::s3::unsigned;
 use cairn_harness::server::Launch;
 use cairn_harness::{Cluster, S3};
 use cairn_http_client::{HttpClient, Reach, Trust};
+use cairn_s3_client::signature;
 use futures::future::join_all;
 
 use self::collector::{Collector, Span};
@@ -134,7 +134,7 @@ async fn only_signed_requests_force_sampling_and_no_secret_is_exported() {
     server.s3().make_bucket("photos").await.ok();
     let presign = |secret: &str| {
         let request = signature::Request { method: "GET", host, path: "/photos", query: "", body: None };
-        signature::presign(request, (&key.access_key, secret), None, SystemClock::start().wall(), 3600)
+        signature::Signer::new(&key.access_key, secret).presign(request, SystemClock::start().wall(), 3600)
     };
     let (client, valid) = (HttpClient::with_tls(Trust::plaintext(), Reach::Any), presign(&key.secret_key));
     let mut last = String::new();

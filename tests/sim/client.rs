@@ -1,12 +1,12 @@
 //! An in-process S3 client. It signs requests and passes them to a gateway without a socket.
 
 use bytes::Bytes;
-use cairn_admin_api::client::signature::{self, Request};
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_gateway::Gateway;
 use cairn_harness::object_mix::{MixClient, MixRequest};
 use cairn_node::config::credentials::Credentials;
+use cairn_s3_client::signature::{Request, Signer};
 use http_body_util::{BodyExt, Full};
 
 /// How a multipart upload ends if no step fails.
@@ -78,13 +78,8 @@ impl Client {
         // Signatures are validated against the real wall clock. They are not stored, so the run stays deterministic.
         let (key, now) = (key.unwrap_or(&self.credentials), SystemClock::start().wall());
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
-        let signed = signature::sign_with_headers(to_sign, &headers, (&key.access_key, &key.secret_key), None, now);
-        let separator = if query.is_empty() { "" } else { "?" };
-        let mut request = http::Request::builder().method(method).uri(format!("{path}{separator}{query}"));
-        for (name, value) in signed {
-            request = request.header(name, value);
-        }
-        request = request.header("content-length", body.len());
+        let request = Signer::new(&key.access_key, &key.secret_key).build("", to_sign, &headers, now);
+        let request = request.header("content-length", body.len());
         let response = self.gateway.handle(request.body(Full::new(body)).unwrap()).await;
         let (head, body) = response.into_parts();
         match body.collect().await {

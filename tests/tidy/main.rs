@@ -12,10 +12,31 @@ use std::path::{Path, PathBuf};
 /// A longer file should be split.
 const LINES_MAX: usize = 700;
 
+/// The top-level folders, from the lowest layer to the highest. A crate depends only on its own folder and on earlier ones.
+const FOLDER_ORDER: &[&str] = &[
+    "lib",
+    "storage-node",
+    "metadata",
+    "placement",
+    "gateway",
+    "admin",
+    "backup",
+    "repair",
+    "lifecycle",
+    "history",
+    "events",
+    "migration",
+    "console",
+    "node",
+    "benches",
+    "src",
+    "tests",
+];
+
 /// The crates that each crate may depend on. Dev-dependencies are not restricted.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 28] = [
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cairn-core", &[]),
-    ("cairn-loadgen", &["cairn-core"]),
+    ("cairn-loadgen", &["cairn-core", "cairn-s3-client"]),
     ("cairn-journal", &["cairn-core"]),
     ("cairn-cluster", &["cairn-core"]),
     ("cairn-erasure", &["cairn-core"]),
@@ -27,6 +48,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 28] = [
     ("cairn-placement", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata"]),
     ("cairn-md5", &[]),
     ("cairn-http-client", &[]),
+    ("cairn-s3-client", &["cairn-core", "cairn-http-client", "cairn-md5"]),
     ("cairn-iam", &["cairn-core", "cairn-state-machine"]),
     ("cairn-identity", &["cairn-core", "cairn-state-machine", "cairn-metadata", "cairn-iam", "cairn-http-client"]),
     (
@@ -66,12 +88,12 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 28] = [
             "cairn-state-machine",
             "cairn-metadata",
             "cairn-placement",
+            "cairn-s3-client",
         ],
     ),
     (
         "cairn-events",
         &[
-            "cairn-admin-api",
             "cairn-core",
             "cairn-http-client",
             "cairn-iam",
@@ -79,16 +101,33 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 28] = [
             "cairn-metadata",
             "cairn-objects",
             "cairn-state-machine",
+            "cairn-s3-client",
         ],
     ),
-    ("cairn-admin-api", &["cairn-core", "cairn-http-client"]),
+    ("cairn-admin-api", &["cairn-core", "cairn-http-client", "cairn-s3-client"]),
     (
         "cairn-apply",
-        &["cairn-admin-api", "cairn-core", "cairn-gateway", "cairn-iam", "cairn-identity", "cairn-state-machine"],
+        &[
+            "cairn-admin-api",
+            "cairn-core",
+            "cairn-gateway",
+            "cairn-iam",
+            "cairn-identity",
+            "cairn-state-machine",
+            "cairn-s3-client",
+        ],
     ),
     (
         "cairn-console",
-        &["cairn-admin-api", "cairn-apply", "cairn-core", "cairn-gateway", "cairn-iam", "cairn-identity"],
+        &[
+            "cairn-admin-api",
+            "cairn-apply",
+            "cairn-core",
+            "cairn-gateway",
+            "cairn-iam",
+            "cairn-identity",
+            "cairn-s3-client",
+        ],
     ),
     (
         "cairn-node",
@@ -114,12 +153,13 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 28] = [
             "cairn-repair",
             "cairn-state-machine",
             "cairn-storage-node",
+            "cairn-s3-client",
         ],
     ),
     ("cairn-dev-deps", &[]),
     ("cairn-fuzz", &[]),
     ("cairn-gateway-tests", &[]),
-    ("cairn-harness", &["cairn", "cairn-admin-api", "cairn-core", "cairn-journal", "cairn-node"]),
+    ("cairn-harness", &["cairn", "cairn-core", "cairn-journal", "cairn-node", "cairn-s3-client", "cairn-http-client"]),
 ];
 
 fn root() -> &'static Path {
@@ -152,26 +192,53 @@ fn relative(path: &Path) -> String {
     path.strip_prefix(root()).unwrap().display().to_string()
 }
 
-#[test]
-fn crate_dependencies_follow_the_layering() {
-    let allowed: BTreeMap<_, _> = ALLOWED_DEPENDENCIES.into_iter().collect();
-    let mut seen = 0;
+struct Crate {
+    folder: String,
+    /// Those of this workspace, without dev-dependencies.
+    dependencies: Vec<String>,
+}
+
+fn crates() -> BTreeMap<String, Crate> {
+    let mut crates = BTreeMap::new();
     for manifest in files("Cargo.toml") {
         let text = fs::read_to_string(&manifest).unwrap();
         let name = text.lines().find_map(|line| line.strip_prefix("name = \"")?.strip_suffix('"')).unwrap();
-        if name == "cairn" {
-            continue;
-        }
-        let allowed = allowed.get(name).unwrap_or_else(|| panic!("{name} has no entry in ALLOWED_DEPENDENCIES"));
+        let folder = relative(&manifest).split_once('/').map_or("src", |(folder, _)| folder).to_owned();
         let section = text.split("[dependencies]").nth(1).unwrap_or_default().split("\n[").next().unwrap_or_default();
-        for dependency in section.lines().filter_map(|line| line.split(['.', ' ']).next()) {
-            if dependency == "cairn" || dependency.starts_with("cairn-") {
-                assert!(allowed.contains(&dependency), "{name} must not depend on {dependency}");
-            }
-        }
-        seen += 1;
+        let names = section.lines().filter_map(|line| line.split(['.', ' ']).next());
+        let dependencies = names.filter(|name| name.starts_with("cairn")).map(str::to_owned).collect();
+        crates.insert(name.to_owned(), Crate { folder, dependencies });
     }
-    assert_eq!(seen, ALLOWED_DEPENDENCIES.len());
+    crates
+}
+
+#[test]
+fn crate_dependencies_follow_the_layering() {
+    let allowed: BTreeMap<_, _> = ALLOWED_DEPENDENCIES.iter().copied().collect();
+    let mut crates = crates();
+    crates.remove("cairn");
+    for (name, Crate { dependencies, .. }) in &crates {
+        let allowed =
+            allowed.get(name.as_str()).unwrap_or_else(|| panic!("{name} has no entry in ALLOWED_DEPENDENCIES"));
+        for dependency in dependencies {
+            assert!(allowed.contains(&dependency.as_str()), "{name} must not depend on {dependency}");
+        }
+    }
+    assert_eq!(crates.len(), ALLOWED_DEPENDENCIES.len());
+}
+
+#[test]
+fn folders_follow_the_layering() {
+    let crates = crates();
+    let layer = |folder: &str| {
+        FOLDER_ORDER.iter().position(|it| *it == folder).unwrap_or_else(|| panic!("{folder} is not in FOLDER_ORDER"))
+    };
+    for (name, Crate { folder, dependencies }) in &crates {
+        for dependency in dependencies {
+            let other = &crates[dependency].folder;
+            assert!(layer(other) <= layer(folder), "{name} in {folder}/ must not depend on {dependency} in {other}/");
+        }
+    }
 }
 
 #[test]

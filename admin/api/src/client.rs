@@ -3,7 +3,6 @@
 mod failover;
 mod health;
 mod login;
-pub mod signature;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +11,10 @@ use bytes::Bytes;
 use cairn_core::{Clock, WallTime};
 use cairn_http_client::{HttpClient, Reach};
 pub use cairn_http_client::{Trust, TrustError};
+use cairn_s3_client::signature::{self, Signer};
+use cairn_s3_client::{encode_path, xml};
 use http::{Method, StatusCode, Uri, header};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -29,9 +30,6 @@ use crate::{ApiError, ErrorCode};
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 const S3_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The characters that SigV4 percent-encodes in a path.
-pub const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 /// A node and the credentials for it.
 #[derive(Clone)]
@@ -125,13 +123,8 @@ impl ClientError {
             Ok(error) => Self::Api(error),
             Err(_) => {
                 let text = String::from_utf8_lossy(&body[..body.len().min(4096)]);
-                let between = |start, end| Some(text.split_once::<&str>(start)?.1.split_once::<&str>(end)?.0);
-                let message = between("<Message>", "</Message>");
-                let entities = [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&apos;", "'"), ("&amp;", "&")];
-                let unescape =
-                    |text: &str| entities.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to));
-                let message = message.map_or_else(|| text.chars().take(512).collect(), unescape);
-                let code = between("<Code>", "</Code>").unwrap_or_default().to_owned();
+                let message = xml::text(&text, "Message").unwrap_or_else(|| text.chars().take(512).collect());
+                let code = xml::text(&text, "Code").unwrap_or_default();
                 let endpoint = endpoint.trim_end_matches('/').to_owned();
                 Self::Http { endpoint, status: status.as_u16(), code, message }
             }
@@ -242,7 +235,7 @@ impl HttpRequest {
         let mut request = Self { method: route.method.clone(), path, timeout: route.timeout, ..Self::default() };
         match route.input() {
             Input::Path { prefix, name } => {
-                request.path = format!("{PREFIX}{prefix}{}", utf8_percent_encode(&text(&fields[name]), ESCAPED));
+                request.path = format!("{PREFIX}{prefix}{}", encode_path(&text(&fields[name])));
             }
             Input::Query => {
                 let fields = fields.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
@@ -265,8 +258,7 @@ impl HttpRequest {
         let Self { method, path, query, body, timeout } = self;
         let endpoint = target.endpoint.trim_end_matches('/');
         let invalid = || ClientError::InvalidEndpoint(endpoint.to_owned());
-        let separator = if query.is_empty() { "" } else { "?" };
-        let uri: Uri = format!("{endpoint}{path}{separator}{query}").parse().map_err(|_| invalid())?;
+        let uri: Uri = endpoint.parse().map_err(|_| invalid())?;
         let tls = match uri.scheme_str() {
             Some("https") => target.trust.config()?,
             // Loading the system's root certificates takes longer than a plaintext request.
@@ -274,18 +266,12 @@ impl HttpRequest {
             _ => return Err(invalid()),
         };
         let host = uri.authority().ok_or_else(invalid)?.as_str();
-        let mut request = http::Request::builder().method(method).uri(&uri);
-        if let Some(now) = signed_at {
-            let signed = signature::Request { method: method.as_str(), host, path, query, body: Some(body) };
-            for (name, value) in signature::sign_with_token(
-                signed,
-                (&target.access_key, &target.secret_key),
-                target.session_token.as_deref(),
-                now,
-            ) {
-                request = request.header(name, value);
-            }
-        }
+        let parts = signature::Request { method: method.as_str(), host, path, query, body: Some(body) };
+        let signer = Signer::new(&target.access_key, &target.secret_key).with_token(target.session_token.as_deref());
+        let mut request = match signed_at {
+            Some(now) => signer.build(endpoint, parts, &[], now),
+            None => parts.unsigned(endpoint),
+        };
         if !body.is_empty() && path.starts_with(PREFIX) {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }

@@ -7,7 +7,6 @@ mod error;
 pub mod format;
 pub mod grant;
 pub mod openapi;
-pub mod xml;
 
 pub use api::Empty;
 pub use error::{ApiError, ErrorCode};

@@ -1,9 +1,9 @@
 //! Copies the configuration of a bucket from the source of a migration.
 
-use cairn_admin_api::xml::Element;
 use cairn_core::BucketName;
 use cairn_gateway::normalize_bucket_configuration;
 use cairn_iam::policy::{Policy, PolicyKind, S3_ARN_PREFIX};
+use cairn_s3_client::xml::Element;
 use cairn_state_machine::rows::identity::EntityId;
 use http::Method;
 
@@ -118,7 +118,7 @@ impl BucketCopy {
                 self.omitted.push("encryption: KMS keys stay at the source, so the default becomes SSE-S3".to_owned());
                 let rule =
                     serde_json::json!({"Rule": {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}});
-                root = cairn_admin_api::xml::to_xml(&root.name, &rule);
+                root = cairn_s3_client::xml::to_xml(&root.name, &rule);
             }
             _ => {}
         }

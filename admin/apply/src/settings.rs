@@ -4,8 +4,8 @@
 //! once it is applied.
 
 use cairn_admin_api::client::HttpRequest;
-use cairn_admin_api::xml::{from_xml, to_xml};
 use cairn_gateway::normalize_bucket_configuration;
+use cairn_s3_client::xml::{from_xml, to_xml};
 use http::Method;
 use serde_json::{Value, json};
 use toml::de::DeValue;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cairn_admin_api::client::{Client, ClientError, HttpRequest};
 use cairn_admin_api::endpoints::Endpoint;
-use cairn_admin_api::xml::Element;
+use cairn_s3_client::xml::Element;
 use futures::future::BoxFuture;
 use http::Method;
 use serde::Serialize;

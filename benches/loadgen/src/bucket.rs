@@ -3,13 +3,13 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use cairn_s3_client::{encode_query_value, xml};
 use http::Method;
 use md5::Md5;
 use sha2::{Digest, Sha256};
 
-use crate::client::{Failure, S3Client, S3Request, encode};
+use crate::client::{Failure, S3Client, S3Request};
 use crate::payload::RingBody;
-use crate::xml;
 
 /// The S3 limit for ListObjectsV2 and DeleteObjects.
 const PAGE_KEYS: usize = 1000;
@@ -69,7 +69,8 @@ impl Bucket {
     }
 
     pub async fn list(&self, client: &mut S3Client, after: Option<&str>) -> Result<Page, Failure> {
-        let token = after.map_or_else(String::new, |token| format!("continuation-token={}&", encode(token)));
+        let token =
+            after.map_or_else(String::new, |token| format!("continuation-token={}&", encode_query_value(token)));
         let query = format!("{token}list-type=2&max-keys={PAGE_KEYS}&prefix={}%2F", self.prefix);
         let text = client.send_buffered(S3Request::new(Method::GET, &format!("/{}", self.bucket), &query)).await?;
         let keys: Vec<String> = xml::texts(&text, "Key").collect();

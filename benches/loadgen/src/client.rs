@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::Clock;
+use cairn_s3_client::signature::cached::{CachedSigner, EMPTY_SHA256, Key, Signed};
+use cairn_s3_client::xml;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Limited};
@@ -17,8 +19,6 @@ use rustls::ClientConfig;
 
 use crate::endpoint::Endpoint;
 use crate::payload::{Mismatch, RingBody};
-use crate::signature::{EMPTY_SHA256, Key, Signed, Signer};
-use crate::xml;
 
 /// The limit for a buffered response. A listing of 1,000 keys is far smaller.
 const TEXT_BYTES_MAX: usize = 8 << 20;
@@ -80,13 +80,13 @@ pub struct S3Client {
     http: Client<HttpsConnector<HttpConnector>, RingBody>,
     endpoint: Endpoint,
     host: HeaderValue,
-    signer: Signer,
+    signer: CachedSigner,
     clock: Arc<dyn Clock>,
 }
 
 impl S3Client {
     /// Creates a client. It connects on first use.
-    pub fn new(endpoint: &Endpoint, (key, tls): (Key, ClientConfig), region: &str, clock: Arc<dyn Clock>) -> Self {
+    pub fn new(endpoint: &Endpoint, key: Key, tls: ClientConfig, region: &str, clock: Arc<dyn Clock>) -> Self {
         let mut plain = HttpConnector::new();
         plain.set_nodelay(true);
         plain.enforce_http(false);
@@ -94,7 +94,7 @@ impl S3Client {
         let connector = connector.wrap_connector(plain);
         let http = Client::builder(TokioExecutor::new()).pool_max_idle_per_host(1).build(connector);
         let host = HeaderValue::from_str(endpoint.host()).expect("a URI authority is a valid header value");
-        Self { http, endpoint: endpoint.clone(), host, signer: Signer::new(key, region), clock }
+        Self { http, endpoint: endpoint.clone(), host, signer: CachedSigner::new(key, region), clock }
     }
 
     /// Sends a request. A status other than 2xx is an error.
@@ -166,18 +166,6 @@ fn cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'stati
     }
 }
 
-/// URL-encodes a query value as SigV4 requires.
-pub fn encode(text: &str) -> String {
-    text.bytes().fold(String::new(), |mut encoded, byte| {
-        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-        encoded
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -189,10 +177,5 @@ mod tests {
         assert_eq!(rejected(404, "").label(), "404");
         assert_eq!(Failure::Connection("reset".into()).label(), "connection");
         assert_eq!(rejected(503, "SlowDown").to_string(), "503 SlowDown: m");
-    }
-
-    #[test]
-    fn query_encoding_follows_sigv4() {
-        assert_eq!(encode("a/b+c=d e~f"), "a%2Fb%2Bc%3Dd%20e~f");
     }
 }

@@ -17,10 +17,8 @@ pub mod quantity;
 mod report;
 mod rng;
 mod run;
-pub mod signature;
 mod stats;
 mod worker;
-pub mod xml;
 
 pub use plan::{Mix, Plan, PlanError, Workload};
 pub use report::Report;

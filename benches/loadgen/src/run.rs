@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_core::clock::MonotonicTime;
 use cairn_core::lock::Mutex;
 use cairn_core::{Clock, Entropy};
+use cairn_s3_client::signature::cached::Key;
 use rustls::ClientConfig;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -17,7 +18,6 @@ use crate::payload::Payload;
 use crate::plan::{Plan, PlanError};
 use crate::progress::Progress;
 use crate::report::Report;
-use crate::signature::Key;
 use crate::stats::Stats;
 use crate::worker::{Shared, Worker};
 
@@ -61,7 +61,7 @@ pub async fn run(
     plan.check()?;
     let Server { endpoint, key, tls } = server;
     let address = Endpoint::parse(endpoint)?;
-    let client = || S3Client::new(&address, (key.clone(), tls.clone()), &plan.region, Arc::clone(&clock));
+    let client = || S3Client::new(&address, key.clone(), tls.clone(), &plan.region, Arc::clone(&clock));
     let mut setup_client = client();
     let opened = Bucket::open(&mut setup_client, plan.bucket.as_deref(), &plan.region, entropy.next_u64());
     let opened = tokio::time::timeout(BUCKET_TIMEOUT.min(plan.timeout), opened).await.unwrap_or(Err(Failure::TimedOut));

@@ -9,6 +9,8 @@ use std::time::Duration;
 use cairn_core::Clock;
 use cairn_core::clock::MonotonicTime;
 use cairn_core::lock::Mutex;
+use cairn_s3_client::signature::UNSIGNED;
+use cairn_s3_client::{encode_query_value, xml};
 use http::Method;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -19,9 +21,7 @@ use crate::client::{Failure, S3Client, S3Request, root_cause};
 use crate::payload::{Mismatch, Payload};
 use crate::plan::{Plan, Workload};
 use crate::rng::Rng;
-use crate::signature::UNSIGNED;
 use crate::stats::{Kind, Sample, Stats};
-use crate::xml;
 
 /// A worker stops after this many consecutive failures.
 const FAILURES_MAX: u32 = 20;
@@ -267,7 +267,7 @@ impl Worker {
         let path = self.shared.bucket.path(object);
         let created = self.client.send_buffered(S3Request::new(Method::POST, &path, "uploads=")).await?;
         let upload = xml::text(&created, "UploadId").ok_or(Failure::MalformedResponse("missing UploadId"))?;
-        let upload = crate::client::encode(&upload);
+        let upload = encode_query_value(&upload);
         let done = self.parts(&path, &upload, object).await;
         if done.is_err() {
             // Abort the upload to free its parts. Only the original error is reported.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use cairn_admin_api::client::{ESCAPED, signature};
 use cairn_core::BucketName;
 use cairn_gateway::frontend::{Body, read_response};
+use cairn_s3_client::{ESCAPED, signature};
 use http::{Method, Response, StatusCode};
 use md5::{Digest as _, Md5};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -148,11 +148,11 @@ impl<'a> S3Request<'a> {
         let Self { context, call: Call { method, path, query, .. }, invalid } = self;
         invalid.map_or(Ok(()), Err)?;
         let missing = || Error::invalid("this node has no S3 endpoint; start it with --s3-url to create links");
-        let (endpoint, login) = (context.s3_endpoint().ok_or_else(missing)?, context.login);
+        let endpoint = context.s3_endpoint().ok_or_else(missing)?;
         let host = endpoint.authority();
         let request =
             signature::Request { method: method.as_str(), host: &host, path: &path, query: &query, body: None };
-        let query = signature::presign(request, login.key(), login.session_token(), context.site.clock.wall(), seconds);
+        let query = context.signer().presign(request, context.site.clock.wall(), seconds);
         Ok(format!("{}{path}?{query}", endpoint.origin()))
     }
 }

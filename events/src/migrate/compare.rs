@@ -7,11 +7,11 @@
 //! ```
 
 use cairn_core::VersionId;
+use cairn_s3_client::Listed;
 use cairn_state_machine::rows::migration::{Finding, MigrationKeyRow, MigrationRow, rank_of};
 use cairn_state_machine::rows::object::ObjectRow;
 
 use super::source::parse_etag;
-use crate::s3::Listed;
 
 /// A key in the destination.
 #[derive(Debug, Default)]

@@ -19,6 +19,7 @@ use cairn_objects::encryption::{EncryptionMode, WrappedDataKey};
 use cairn_objects::{
     BoxError, Destination, NewEntry, ObjectError, PendingManifest, Reauthorize, UploadBody, UploadRef,
 };
+use cairn_s3_client::{Download, ErrorKind, Listed, ObjectHead, ObjectRef, RANGE_BYTES};
 use cairn_state_machine::operation::{CompletedPart, Conditions, Guard, Import, Operation};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::object::{Attributes, Checksum, Etag};
@@ -30,7 +31,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::failure::ImportError;
 use super::import::Importer;
 use super::source::{attributes, parse_etag};
-use crate::s3::{Download, ErrorKind, Listed, ObjectHead, ObjectRef, RANGE_BYTES};
 
 /// The parts of one object that are copied at a time.
 const PARTS_IN_FLIGHT: usize = 4;

@@ -3,9 +3,8 @@
 use cairn_metadata::{ProposeError, ReadError};
 use cairn_objects::encryption::EncryptionError;
 use cairn_objects::{ObjectError, UploadError};
+use cairn_s3_client::{ErrorKind, S3Error};
 use cairn_state_machine::{Rejection, RowError};
-
-use crate::s3::{ErrorKind, S3Error};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {

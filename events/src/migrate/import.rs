@@ -8,6 +8,7 @@ use cairn_core::share::Share;
 use cairn_core::{BucketId, Entropy, ObjectKey, VersionId};
 use cairn_metadata::{Client, View};
 use cairn_objects::{ObjectStore, last_or_first_rejection};
+use cairn_s3_client::{ErrorKind, Listed, ObjectRef, RemoteBucket};
 use cairn_state_machine::operation::{Conditions, Import, ImportPlace, Operation, VersionChoice};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::migration::{MigrationKeyRow, MigrationRow, RANKS_MAX};
@@ -20,7 +21,6 @@ use super::source::SourceKeys;
 use crate::Deps;
 use crate::backoff::Backoff;
 use crate::error::TargetError;
-use crate::s3::{ErrorKind, Listed, ObjectRef, RemoteBucket};
 use crate::target::Target;
 
 /// How often a key is compared, and how often a working source may fail to deliver a version, before the key counts as failed.

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 
+use cairn_s3_client::{ErrorKind, ListQuery, Listed, ObjectHead, RemoteBucket, S3Error, VersionMarker};
 use cairn_state_machine::rows::migration::{MigrationSettings, RANKS_MAX};
 use cairn_state_machine::rows::object::{Attributes, Etag};
 
-use crate::s3::{ErrorKind, ListQuery, Listed, ObjectHead, RemoteBucket, S3Error, VersionMarker};
+use crate::Properties;
 
 /// The ETag as it is stored, unless the source uses a format that S3 does not.
 pub fn parse_etag(text: &str) -> Option<Etag> {
@@ -20,7 +21,8 @@ pub fn parse_etag(text: &str) -> Option<Etag> {
 
 /// The attributes of a source object, without its tags. The source's storage class has no meaning here.
 pub fn attributes(head: &ObjectHead, etag: Etag) -> Attributes {
-    let (mut attributes, properties) = (Attributes::new(head.size, etag), head.properties.clone());
+    let mut attributes = Attributes::new(head.size, etag);
+    let properties = Properties::of(head);
     (attributes.headers, attributes.metadata) = (properties.headers, properties.metadata);
     attributes.headers.class = None;
     attributes.lock = Some(properties.lock).filter(|lock| lock.retention.is_some() || lock.legal_hold.is_some());

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::Clock;
+use cairn_s3_client::redact;
 use rskafka::BackoffConfig;
 use rskafka::chrono::DateTime;
 use rskafka::client::error::{Error, ProtocolError};
@@ -16,7 +17,7 @@ use rskafka::record::Record;
 use rustls::ClientConfig;
 
 use super::{Message, document};
-use crate::error::{TargetError, redact};
+use crate::error::TargetError;
 use crate::settings::{BrokerUrl, TargetSettings};
 
 /// The largest response is the metadata of all topics.

@@ -9,6 +9,7 @@ use std::slice;
 use std::sync::Arc;
 
 use cairn_core::Entropy;
+use cairn_s3_client::quote;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
@@ -17,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::{Message, TEST_EVENT, document};
-use crate::error::{TargetError, quote};
+use crate::error::TargetError;
 use crate::settings::{BrokerUrl, TargetSettings};
 
 /// For a line or a message from the server.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use cairn_core::ObjectKey;
 use cairn_metadata::query::{self, ListEntry, ListRequest, ListStart};
+use cairn_s3_client::{ErrorKind, ListQuery, S3Error};
 use cairn_state_machine::Row;
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::{ComparisonStep, ConsumerChange, PROGRESS_KEYS_MAX};
@@ -18,7 +19,6 @@ use super::key::{Cause, Repair};
 use super::marker::{CHECK_INTERVAL, FOREIGN_WRITES_DELAY, MarkerError};
 use crate::backoff::Backoff;
 use crate::error::WorkerError;
-use crate::s3::{ErrorKind, ListQuery, S3Error};
 
 /// The most keys from each side, so that a step's differences fit in one report.
 const PAGE_KEYS: usize = PROGRESS_KEYS_MAX / 2;

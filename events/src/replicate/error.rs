@@ -1,9 +1,9 @@
 //! Why an attempt to replicate a key failed, and so what happens next.
 
 use cairn_objects::ObjectError;
+use cairn_s3_client::{ErrorKind, S3Error};
 
 use crate::error::WorkerError;
-use crate::s3::{ErrorKind, S3Error};
 
 #[derive(Debug)]
 pub(super) enum AttemptError {

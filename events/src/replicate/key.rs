@@ -6,6 +6,7 @@
 use cairn_core::ObjectKey;
 use cairn_core::share::FairPermit;
 use cairn_metadata::query::{self, Pending, Rollback};
+use cairn_s3_client::{ErrorKind, ObjectHead, ObjectRef, is_ambiguous};
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::change::end_of;
@@ -22,7 +23,7 @@ use super::upload::{Commit, PART_BYTES, is_lock_missing};
 use super::{WINDOW_KEYS, Worker};
 use crate::backoff::{Attempt, Backoff};
 use crate::error::WorkerError;
-use crate::s3::{ErrorKind, ObjectHead, ObjectRef, Properties, is_ambiguous};
+use crate::properties::{Properties, to_remote};
 
 /// A suspect key is listed as failed after this many attempts, if other keys were delivered meanwhile or it is listed already.
 const SUSPECT_ATTEMPTS_MIN: u32 = 4;
@@ -346,7 +347,7 @@ impl Worker<'_> {
     ) -> Result<bool, AttemptError> {
         // A bucket without versions has no locks.
         let Some((wanted, version)) = corrected.zip(remote.version.as_deref()) else { return Ok(true) };
-        let reported = remote.properties.lock.retention;
+        let reported = Properties::of(remote).lock.retention;
         if reported.is_some_and(|it| it.until.0 / 1000 >= wanted.until.0 / 1000) {
             return Ok(true);
         }
@@ -356,7 +357,7 @@ impl Worker<'_> {
         }
         // This is not announced: a longer lock needs no repair, and two copies of a cluster could make each other repeat it.
         let _slot = self.slots(1).await;
-        match self.remote.put_retention(task.key.as_str(), version, wanted).await {
+        match self.remote.put_retention(task.key.as_str(), version, to_remote(wanted)).await {
             Err(error) if is_lock_missing(&error.to_string()) => Ok(true),
             result => {
                 task.difference = Some(DifferenceKind::Different);
@@ -386,9 +387,10 @@ impl Worker<'_> {
         let mut wanted = wanted.clone();
         // Sending the object again would leave a second locked version.
         wanted.lock.retention.take_if(|it| {
-            is_lock_corrected && remote.properties.lock.retention.is_some_and(|found| found.mode == it.mode)
+            is_lock_corrected && Properties::of(remote).lock.retention.is_some_and(|found| found.mode == it.mode)
         });
-        if !self.has_content(row, attributes, remote).await? || !state::has_properties(&remote.properties, &wanted) {
+        if !self.has_content(row, attributes, remote).await? || !state::has_properties(&Properties::of(remote), &wanted)
+        {
             return Ok(false);
         }
         let tags = attributes.tags.as_deref().unwrap_or_default();

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use cairn_core::{ObjectKey, VersionId};
 use cairn_metadata::query;
+use cairn_s3_client::{ErrorKind, ObjectRef, S3Error};
 use cairn_state_machine::Row;
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::ConsumerChange;
@@ -28,7 +29,6 @@ use super::Worker;
 use super::error::AttemptError;
 use super::state::Source;
 use crate::error::WorkerError;
-use crate::s3::{ErrorKind, ObjectRef, S3Error};
 
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

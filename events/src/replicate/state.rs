@@ -4,12 +4,13 @@ use std::fmt;
 
 use cairn_core::{ClusterId, VersionId, WallTime};
 use cairn_metadata::query::Rollback;
+use cairn_s3_client::ObjectHead;
 use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::lock::Retention;
 use cairn_state_machine::rows::object::{Attributes, ContentHeaders, ObjectRow};
 use cairn_state_machine::rows::replication::ReplicationRule;
 
-use crate::s3::{ObjectHead, Properties};
+use crate::properties::Properties;
 
 /// The metadata entry that holds a replica's [`Source`].
 const SOURCE_ENTRY: &str = "cairn-source";
@@ -41,7 +42,7 @@ impl Source {
 
     /// The source of a replica that this cluster has sent.
     pub(super) fn of(cluster: ClusterId, replica: &ObjectHead) -> Option<Self> {
-        let (_, text) = replica.properties.metadata.iter().find(|(name, _)| name == SOURCE_ENTRY)?;
+        let (_, text) = replica.metadata.iter().find(|(name, _)| name == SOURCE_ENTRY)?;
         let (cluster, mut fields) = (cluster.to_string(), text.split('/'));
         fields.next().filter(|sender| *sender == cluster)?;
         Some(Self {

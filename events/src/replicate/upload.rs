@@ -7,6 +7,7 @@ use cairn_core::ObjectKey;
 use cairn_core::units::{MIB, PARTS_MAX};
 use cairn_metadata::query;
 use cairn_objects::{ObjectError, ReadSource};
+use cairn_s3_client::{ErrorKind, S3Error, Upload};
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::rows::lock::VersionLock;
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
@@ -16,7 +17,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::Worker;
 use super::error::AttemptError;
 use crate::backoff::Backoff;
-use crate::s3::{ErrorKind, Properties, S3Error, Upload};
+use crate::properties::Properties;
 use crate::target::SLOTS;
 
 /// The size of a part, unless the object needs larger ones. A slot of the target stands for this much memory.

@@ -10,13 +10,13 @@ use cairn_admin_api::api::migration::{
     MigrationRequest, MigrationVolume, PlanMigrationRequest, SourceDocument, StartMigrationRequest,
 };
 use cairn_admin_api::api::target::TargetRequest;
-use cairn_admin_api::xml::Element;
 use cairn_apply::BucketCopy;
 use cairn_core::{BucketId, BucketName};
 use cairn_events::Targets;
 use cairn_events::migrate::source::SourceKeys;
-use cairn_events::s3::{RemoteBucket, S3Client, S3Error};
 use cairn_metadata::{Client, View, query};
+use cairn_s3_client::xml::Element;
+use cairn_s3_client::{RemoteBucket, S3Client, S3Error};
 use cairn_state_machine::operation::MigrationChange;
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::migration::{

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use cairn_admin_api::client::{ClientError, HttpRequest, signature};
+use cairn_admin_api::client::{ClientError, HttpRequest};
 use cairn_apply::{Setup, Transport};
 use cairn_core::BucketName;
 use cairn_gateway::frontend::{Peer, read_response};
+use cairn_s3_client::signature::{self, Signer};
 use futures::future::BoxFuture;
-use http::{Request, header};
+use http::header;
 use http_body_util::Full;
 
 use crate::config::node::NodeConfig;
@@ -92,14 +93,11 @@ impl Transport for NodeRuntime {
             let (key, now) = (self.credentials(), self.admin.status().clock.wall());
             let signed =
                 signature::Request { method: method.as_str(), host: "localhost", path, query, body: Some(body) };
-            let request = Request::builder()
-                .method(method)
-                .uri(if query.is_empty() { path.clone() } else { format!("{path}?{query}") })
+            let request = Signer::new(&key.access_key, &key.secret_key)
+                .build("", signed, &[], now)
                 .header(header::CONTENT_LENGTH, body.len())
                 .header(header::USER_AGENT, "cairn-startup")
                 .extension(Peer { address: Ipv4Addr::LOCALHOST.into(), secure: true });
-            let headers = signature::sign(signed, &key.access_key, &key.secret_key, now);
-            let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
             let request = request.body(Full::new(body.clone())).map_err(|error| failed(error.to_string()))?;
             let (head, body) = self.gateway().handle(request).await.into_parts();
             let body = read_response(body, Default::default(), RESPONSE_BYTES_MAX)

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use cairn_admin_api::client::signature::REGION;
 use cairn_backup::store::{Location, S3Access, StoreContext};
 use cairn_backup::{BackupKey, Repository};
 use cairn_core::ClusterId;
 use cairn_node::config::secret::Secret;
+use cairn_s3_client::signature::REGION;
 use clap::Args;
 
 /// The URL is an argument of the command itself.

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use cairn_admin_api::api::identity::{Identity, Key, NewKey, Summary};
-use cairn_admin_api::client::signature::REGION;
 use cairn_admin_api::format::timestamp;
 use cairn_core::WallTime;
+use cairn_s3_client::signature::REGION;
 
 use crate::commands::env::exports;
 use crate::output::{self, Table, Text, or_dash};

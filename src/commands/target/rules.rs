@@ -7,8 +7,8 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::consumer::{ConsumerKind, ListConsumersRequest, VerifyReplicaRequest};
 use cairn_admin_api::api::target::notification_arn;
 use cairn_admin_api::client::{Client, ClientError, HttpRequest};
-use cairn_admin_api::xml::{Element, to_xml};
 use cairn_core::BucketName;
+use cairn_s3_client::xml::{Element, to_xml};
 use clap::{Args, Subcommand};
 use serde_json::json;
 

@@ -85,8 +85,8 @@ async fn amend_while_apart(is_a_upgraded: bool, is_b_upgraded: bool) -> Site {
     assert_eq!(a.bucket.contents().await, b.bucket.contents().await);
     assert_eq!(a.text("removed").await.as_deref(), Some("new"));
     assert_eq!(b.bucket.head("kept-tagging").await.tag_count, Some(1));
-    assert_eq!(b.bucket.head("kept-legal-hold").await.properties.lock.legal_hold, Some(true));
-    assert!(b.bucket.head("kept-retention").await.properties.lock.retention.is_some());
+    assert_eq!(b.bucket.head("kept-legal-hold").await.legal_hold, Some(true));
+    assert!(b.bucket.head("kept-retention").await.retention.is_some());
     a
 }
 

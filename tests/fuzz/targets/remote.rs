@@ -7,13 +7,13 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_admin_api::xml::Element;
 use cairn_core::WallTime;
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
-use cairn_events::s3::{ListQuery, ObjectRef, S3Transport};
 use cairn_events::{TargetSettings, Targets};
 use cairn_http_client::HttpError;
+use cairn_s3_client::xml::Element;
+use cairn_s3_client::{ListQuery, ObjectRef, S3Transport};
 use cairn_state_machine::rows::target::{TargetKind, TargetRow};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
@@ -69,7 +69,7 @@ fn target(kind: TargetKind, url: String) -> (Targets, TargetRow) {
 
 pub fn s3(input: &[u8]) -> bool {
     for element in parts::<5>(input).iter().filter_map(|response| Element::parse(cut(response, b"\n\n").1)) {
-        _ = (cairn_admin_api::xml::from_xml(&element), element.to_string());
+        _ = (cairn_s3_client::xml::from_xml(&element), element.to_string());
     }
     let calls = async {
         let (targets, row) = target(TargetKind::S3, "http://remote.test".into());
@@ -80,7 +80,7 @@ pub fn s3(input: &[u8]) -> bool {
             bucket.list_versions("", None, None).await.is_ok(),
             bucket.tags(object).await.is_ok(),
             bucket.create_upload("a", vec![]).await.is_ok(),
-            bucket.head(object).await.and_then(|head| head.properties.to_headers(&[])).is_ok(),
+            bucket.head(object).await.and_then(|head| cairn_events::Properties::of(&head).to_headers(&[])).is_ok(),
             download.await.is_ok(),
         ]
     };

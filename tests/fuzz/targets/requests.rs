@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use cairn_admin_api::xml::Element;
+use cairn_s3_client::xml::Element;
 use percent_encoding::percent_decode;
 use serde_json::{Value, json};
 

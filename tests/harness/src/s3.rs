@@ -1,15 +1,15 @@
 //! A minimal S3 client. It never retries, and reports a missing response as an unknown outcome rather than a failure.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use cairn_admin_api::client::signature::{self, Request};
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
+use cairn_http_client::{HttpClient, Reach, Trust};
 use cairn_node::config::credentials::Credentials;
-use http_body_util::{BodyExt, Full};
+use cairn_s3_client::encode_path;
+use cairn_s3_client::signature::{Request, Signer};
 use hyper::StatusCode;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 
 use crate::object_mix::{MixClient, MixRequest};
 
@@ -54,19 +54,18 @@ pub struct S3 {
     credentials: Credentials,
     session_token: Option<String>,
     clock_offset_seconds: i64,
-    http: Client<HttpConnector, Full<Bytes>>,
+    http: HttpClient,
 }
 
 impl S3 {
     /// `endpoint` is a URL such as `http://127.0.0.1:9000`.
     pub fn new(endpoint: &str, credentials: Credentials) -> Self {
-        let http = Client::builder(TokioExecutor::new()).build_http();
         Self {
             endpoint: endpoint.trim_end_matches('/').to_owned(),
             credentials,
             session_token: None,
             clock_offset_seconds: 0,
-            http,
+            http: http_client(),
         }
     }
 
@@ -113,24 +112,22 @@ impl S3 {
         body: Bytes,
     ) -> Result<hyper::Response<Bytes>, String> {
         let host = self.endpoint.trim_start_matches("http://");
-        let path = encode(path);
+        let path = encode_path(path);
         let signs_body = body.is_empty() || path.starts_with("/minio/admin/") || path.starts_with("/.cairn/");
         let to_sign = Request { method, host, path: &path, query, body: signs_body.then_some(&body[..]) };
         let key = &self.credentials;
-        let (token, now) = (self.session_token.as_deref(), SystemClock::start().wall());
+        let now = SystemClock::start().wall();
         let now = cairn_core::WallTime(now.0.saturating_add_signed(self.clock_offset_seconds * 1000));
         let (extra, unsigned): (Vec<_>, Vec<_>) = headers
             .iter()
             .map(|(name, value)| (*name, (*value).to_owned()))
             .partition(|(name, _)| name.starts_with("x-amz-"));
-        let signed = signature::sign_with_headers(to_sign, &extra, (&key.access_key, &key.secret_key), token, now);
-        let separator = if query.is_empty() { "" } else { "?" };
-        let mut request =
-            hyper::Request::builder().method(method).uri(format!("{}{path}{separator}{query}", self.endpoint));
-        for (name, value) in signed.into_iter().chain(unsigned) {
+        let signer = Signer::new(&key.access_key, &key.secret_key).with_token(self.session_token.as_deref());
+        let mut request = signer.build(&self.endpoint, to_sign, &extra, now);
+        for (name, value) in unsigned {
             request = request.header(name, value);
         }
-        send(&self.http, request.body(Full::new(body)).expect("a well-formed request")).await
+        send(&self.http, request.body(body).expect("a well-formed request")).await
     }
 
     pub async fn make_bucket(&self, bucket: &str) -> Response {
@@ -162,28 +159,15 @@ impl MixClient for S3 {
 
 /// Sends a request without signing it, for presigned URLs and anonymous access.
 pub async fn unsigned(method: &str, url: &str, body: Bytes) -> Response {
-    let request = hyper::Request::builder().method(method).uri(url).body(Full::new(body));
-    let http = Client::builder(TokioExecutor::new()).build_http();
-    send(&http, request.expect("a well-formed request")).await.into()
+    let request = hyper::Request::builder().method(method).uri(url).body(body);
+    send(&http_client(), request.expect("a well-formed request")).await.into()
 }
 
-async fn send(
-    http: &Client<HttpConnector, Full<Bytes>>,
-    request: hyper::Request<Full<Bytes>>,
-) -> Result<hyper::Response<Bytes>, String> {
-    let (head, body) = http.request(request).await.map_err(|error| format!("{error:?}"))?.into_parts();
-    let body = body.collect().await.map_err(|error| error.to_string())?;
-    Ok(hyper::Response::from_parts(head, body.to_bytes()))
+fn http_client() -> HttpClient {
+    HttpClient::with_tls(Trust::plaintext(), Reach::Any)
 }
 
-/// Percent-encodes a path, leaving its slashes.
-fn encode(path: &str) -> String {
-    path.bytes().fold(String::new(), |mut text, byte| {
-        if byte.is_ascii_alphanumeric() || b"/-_.~".contains(&byte) {
-            text.push(char::from(byte));
-        } else {
-            text.push_str(&format!("%{byte:02X}"));
-        }
-        text
-    })
+/// Tests set their own timeouts.
+async fn send(http: &HttpClient, request: hyper::Request<Bytes>) -> Result<hyper::Response<Bytes>, String> {
+    Box::pin(http.send(request, Duration::MAX, usize::MAX)).await.map_err(|error| error.to_string())
 }

@@ -70,7 +70,7 @@ pub struct SharedState {
     pub network: SimulatedNetwork,
     pub trace: Trace,
     pub webhook: Arc<dyn WebhookSink>,
-    pub remote_site: Arc<dyn cairn_events::s3::S3Transport>,
+    pub remote_site: Arc<dyn cairn_s3_client::S3Transport>,
 }
 
 #[derive(Debug, Clone)]

@@ -1,6 +1,6 @@
 //! Configurations of S3 clients that can be pasted as they are.
 
-use cairn_admin_api::client::signature::REGION;
+use cairn_s3_client::signature::REGION;
 use maud::{Markup, html};
 use serde_json::Value;
 

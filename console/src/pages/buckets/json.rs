@@ -3,7 +3,7 @@
 //! Items are edited as JSON, so a request and its equivalent command are made from the same value, and elements that no form
 //! knows are kept.
 
-pub use cairn_admin_api::xml::{from_xml, to_xml};
+pub use cairn_s3_client::xml::{from_xml, to_xml};
 use serde_json::{Map, Value};
 
 pub type Object = Map<String, Value>;

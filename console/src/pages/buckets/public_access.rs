@@ -1,9 +1,9 @@
 //! Anonymous access: one statement of the bucket policy that allows reading, and the public access block that overrides it.
 
-use cairn_admin_api::client::ESCAPED;
 use cairn_admin_api::grant::{
     PUBLIC_READ_SID, SPECIAL, public_read_prefix as prefix_of, public_read_statement as statement,
 };
+use cairn_s3_client::ESCAPED;
 use maud::{Markup, Render, html};
 use percent_encoding::utf8_percent_encode;
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! The page of one object: its content, properties, tags, placement and versions.
 
-use cairn_admin_api::client::ESCAPED;
 use cairn_admin_api::format::bytes;
+use cairn_s3_client::ESCAPED;
 use futures::future::{join, join3};
 use http::{Method, StatusCode};
 use maud::{Markup, html};

@@ -2,8 +2,8 @@
 //!
 //! Above the limit of CopyObject, each request copies one part of a multipart upload, and the last one completes it.
 
-use cairn_admin_api::client::ESCAPED;
 use cairn_admin_api::format::bytes;
+use cairn_s3_client::ESCAPED;
 use http::Method;
 use maud::html;
 use percent_encoding::utf8_percent_encode;

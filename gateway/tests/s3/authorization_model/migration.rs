@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use cairn_core::ObjectKey;
-use cairn_events::s3::S3Transport;
 use cairn_gateway::Gateway;
 use cairn_http_client::HttpError;
+use cairn_s3_client::S3Transport;
 use cairn_state_machine::operation::MigrationChange;
 use cairn_state_machine::rows::migration::MigrationRow;
 use cairn_state_machine::{Operation, Row as _};

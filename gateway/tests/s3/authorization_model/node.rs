@@ -6,7 +6,6 @@ use std::sync::Arc;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, BucketName, ClusterId};
-use cairn_events::s3::S3Transport;
 use cairn_gateway::{Gateway, GatewayConfig};
 use cairn_journal::WriterMode;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
@@ -19,6 +18,7 @@ use cairn_node::environment::Environment;
 use cairn_node::memory::MemoryPlan;
 use cairn_node::runtime::root_key::RootKeySources;
 use cairn_node::runtime::{NodeRuntime, ServerHandle};
+use cairn_s3_client::S3Transport;
 use serde_json::Value;
 use tokio::net::TcpListener;
 

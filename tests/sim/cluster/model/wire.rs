@@ -3,8 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use cairn_admin_api::xml::Element;
 use cairn_harness::object_mix::MixRequest;
+use cairn_s3_client::xml::Element;
 use serde_json::json;
 
 use super::request::{Amendment, Attributes, Condition, Outcome, Reply, Request, Source, Target, md5};

@@ -3,20 +3,18 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use cairn_admin_api::xml::escape;
 use cairn_md5::Md5;
-use cairn_state_machine::rows::lock::Retention;
 use http::Method;
 
-use super::object::format_retention;
-use super::{ErrorKind, RemoteBucket, Request, S3Error};
+use crate::xml::escape;
+use crate::{ErrorKind, RemoteBucket, RemoteRetention, Request, S3Error};
 
 /// Hashing yields to other tasks after this many bytes, which take about half a millisecond.
 const HASH_STEP_BYTES: usize = 256 << 10;
 
 /// Adds Content-MD5, which protects the body and which buckets with Object Lock require.
-pub(super) async fn with_digest(request: Request) -> Request {
-    if request.body.is_empty() && request.method != Method::PUT {
+pub(crate) async fn with_digest(request: Request) -> Request {
+    if request.signs_body || (request.body.is_empty() && request.method != Method::PUT) {
         return request;
     }
     let mut md5 = Md5::default();
@@ -36,7 +34,7 @@ pub struct Upload {
 }
 
 impl RemoteBucket {
-    /// `headers` are those of [`Properties::to_headers`](super::Properties::to_headers), and any conditions.
+    /// `headers` describe the object, and hold any conditions.
     pub async fn put(&self, key: &str, headers: Vec<(String, String)>, body: Bytes) -> Result<(), S3Error> {
         let response = self.client.send(self.object_request(Method::PUT, key).headers(headers).body(body)).await?;
         // Any web server may respond with 200.
@@ -51,8 +49,8 @@ impl RemoteBucket {
         }
     }
 
-    pub async fn put_retention(&self, key: &str, version: &str, retention: Retention) -> Result<(), S3Error> {
-        let (mode, until) = format_retention(retention)?;
+    pub async fn put_retention(&self, key: &str, version: &str, retention: RemoteRetention) -> Result<(), S3Error> {
+        let (mode, until) = retention.format()?;
         let body = format!("<Retention><Mode>{mode}</Mode><RetainUntilDate>{until}</RetainUntilDate></Retention>");
         let request = self.object_request(Method::PUT, key).query("retention", "").query("versionId", version);
         self.client.send(request.body(body)).await.map(drop)

@@ -3,10 +3,26 @@
 use std::fmt::Display;
 
 use bytes::Bytes;
-use cairn_admin_api::xml::Element;
+use cairn_http_client::HttpError;
 use http::Response;
 
-use crate::error::quote;
+use crate::xml::Element;
+
+const QUOTED_CHARS_MAX: usize = 300;
+
+/// Shortens a server's message, and makes it safe to show.
+pub fn quote(text: &str, secrets: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    redact(text, secrets).chars().take(QUOTED_CHARS_MAX).collect()
+}
+
+/// Removes control characters, and credentials that the server has repeated.
+pub fn redact(text: &str, secrets: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let mut text: String = text.chars().filter(|it| !it.is_control()).collect();
+    for secret in secrets.into_iter().filter(|secret| !secret.as_ref().is_empty()) {
+        text = text.replace(secret.as_ref(), "[redacted]");
+    }
+    text
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorKind {
@@ -31,19 +47,35 @@ pub struct S3Error {
     /// The S3 error code, or empty. A response to HEAD usually has none.
     pub code: String,
     pub is_delete_marker: bool,
+    /// The response exceeded its bound.
+    pub is_too_large: bool,
     message: String,
 }
 
 impl S3Error {
     pub fn new(kind: ErrorKind, message: impl Display) -> Self {
-        Self { kind, status: 0, code: String::new(), is_delete_marker: false, message: message.to_string() }
+        Self {
+            kind,
+            status: 0,
+            code: String::new(),
+            is_delete_marker: false,
+            is_too_large: false,
+            message: message.to_string(),
+        }
     }
 
-    pub(super) fn malformed(what: &str) -> Self {
+    pub(crate) fn without_response(error: HttpError) -> Self {
+        match error {
+            HttpError::Transport(_) | HttpError::Timeout(_) => Self::new(ErrorKind::Transient, error),
+            HttpError::TooLarge(_) => Self { is_too_large: true, ..Self::new(ErrorKind::Configuration, error) },
+        }
+    }
+
+    pub(crate) fn malformed(what: &str) -> Self {
         Self::new(ErrorKind::Configuration, format_args!("the response has no valid {what}; check the endpoint"))
     }
 
-    pub(super) fn from_response(response: &Response<Bytes>, names_object: bool, token: Option<&str>) -> Self {
+    pub(crate) fn from_response(response: &Response<Bytes>, names_object: bool, token: Option<&str>) -> Self {
         use ErrorKind::{Changed, Configuration, NotFound, Permanent, Transient};
         let quote = |text: &str| quote(text, token);
         let document = Element::parse(response.body()).filter(|it| it.name == "Error").unwrap_or_default();
@@ -54,7 +86,7 @@ impl S3Error {
         let (kind, advice) = match (status, code.as_str()) {
             (_, "NoSuchBucket") => (Configuration, "; create the bucket first"),
             (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken" | "InvalidToken") => {
-                (Configuration, "; check the credentials")
+                (Configuration, "; check the S3 credentials")
             }
             (_, "AuthorizationHeaderMalformed") | (300..=303 | 305..=399, _) => {
                 (Configuration, "; check the region and the endpoint")
@@ -75,6 +107,6 @@ impl S3Error {
             text if text.is_empty() => format!("{} {code}", response.status()).trim_end().to_owned() + advice,
             text => format!("{status} {code}: {text}{advice}"),
         };
-        Self { kind, status, code, is_delete_marker, message }
+        Self { kind, status, code, is_delete_marker, is_too_large: false, message }
     }
 }

@@ -1,13 +1,9 @@
-//! SigV4 header signing, with the timestamp and the signing key cached for each second.
+//! Signing for the load generator: the signing key is cached for each second, and requests are already in canonical form.
 
 use cairn_core::WallTime;
 use s3s_sigv4::{AmzDate, calculate_signature_with_key, create_string_to_sign, derive_signing_key};
-use time::OffsetDateTime;
 
 pub const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-
-/// Replaces the hash of an unsigned payload.
-pub const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 
 /// An access key and its secret. `Debug` omits the secret.
 #[derive(Clone)]
@@ -25,11 +21,11 @@ pub struct Signed<'a> {
     pub path: &'a str,
     /// URL-encoded and sorted by name, with `=` after every name.
     pub query: &'a str,
-    /// The payload's SHA-256 in hexadecimal, or [`UNSIGNED`].
+    /// The payload's SHA-256 in hexadecimal, or [`super::UNSIGNED`].
     pub body: &'a str,
 }
 
-pub struct Signer {
+pub struct CachedSigner {
     key: Key,
     region: String,
     stamp: Option<Stamp>,
@@ -41,9 +37,9 @@ struct Stamp {
     signing_key: [u8; 32],
 }
 
-cairn_core::opaque_debug!(Signer, key, region);
+cairn_core::opaque_debug!(CachedSigner, key, region);
 
-impl Signer {
+impl CachedSigner {
     pub fn new(key: Key, region: &str) -> Self {
         Self { key, region: region.to_owned(), stamp: None }
     }
@@ -56,7 +52,8 @@ impl Signer {
             _ => self.stamp_at(second),
         };
         let Signed { method, host, path, query, body } = request;
-        let (date, timestamp) = (stamp.date.fmt_date(), stamp.date.fmt_iso8601().to_string());
+        let date = stamp.date.fmt_date();
+        let timestamp = stamp.date.fmt_iso8601().to_string();
         // The path and query are already canonical; the library's builder would need them decoded first.
         let headers = "host;x-amz-content-sha256;x-amz-date";
         let canonical = format!(
@@ -73,10 +70,7 @@ impl Signer {
     }
 
     fn stamp_at(&self, second: u64) -> Stamp {
-        let seconds = i64::try_from(second).unwrap_or(i64::MAX);
-        let at = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-        let date = format!("{:04}{:02}{:02}", at.year(), u8::from(at.month()), at.day());
-        let timestamp = format!("{date}T{:02}{:02}{:02}Z", at.hour(), at.minute(), at.second());
+        let timestamp = super::timestamp(WallTime(second * 1000));
         let date = AmzDate::parse(&timestamp).expect("the timestamp is well-formed");
         let signing_key = derive_signing_key(&self.key.secret_key, &date, &self.region, "s3");
         Stamp { second, date, signing_key }
@@ -89,12 +83,12 @@ mod tests {
 
     const EXAMPLE_DATE: u64 = 1_369_353_600_000;
 
-    fn signer() -> Signer {
+    fn signer() -> CachedSigner {
         let key = Key {
             access_key: "AKIAIOSFODNN7EXAMPLE".into(),
             secret_key: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".into(),
         };
-        Signer::new(key, "us-east-1")
+        CachedSigner::new(key, "us-east-1")
     }
 
     fn get(query: &'static str) -> Signed<'static> {

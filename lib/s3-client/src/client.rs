@@ -1,34 +1,21 @@
 //! A client for another S3 server, with path-style requests. The server is not trusted: every response is bounded in size
 //! and time, and only the code and message of an error document are quoted.
 
-mod bandwidth;
-mod error;
-mod list;
-mod object;
-mod read;
-mod write;
-
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_admin_api::client::{ESCAPED, signature};
-use cairn_admin_api::xml::Element;
 use cairn_core::Clock;
 use cairn_http_client::{HttpClient, HttpError, Reach, Trust};
 use futures::future::BoxFuture;
-use http::header::SERVER;
+use http::header::CONTENT_LENGTH;
 use http::{Method, Response, Uri};
-use percent_encoding::{AsciiSet, utf8_percent_encode};
 use zeroize::Zeroizing;
 
-pub use self::bandwidth::Bandwidth;
-pub use self::error::{ErrorKind, S3Error};
-pub use self::list::{ListQuery, Listed, ObjectPage, VersionMarker, VersionPage};
-pub use self::object::{ObjectHead, ObjectRef, Properties};
-pub use self::read::{Download, RANGE_BYTES};
-pub use self::write::Upload;
+use crate::signature::{self, Signer};
+use crate::xml::Element;
+use crate::{Bandwidth, ErrorKind, RemoteBucket, Request, S3Error, encode_path, write};
 
 /// The timeout of a request without data. A transfer gets additional time at [`BYTES_PER_SECOND_MIN`].
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,8 +26,6 @@ const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(100), Duration::from_
 
 /// A page of a listing has up to 1,000 keys of 1,024 bytes, each of which may be percent-encoded.
 const DOCUMENT_BYTES_MAX: usize = 4 << 20;
-
-const QUERY_ESCAPED: &AsciiSet = &ESCAPED.add(b'/');
 
 /// A parsed `http[s]://HOST[:PORT][/BUCKET[/PREFIX]]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,47 +70,6 @@ impl fmt::Debug for S3Access {
     }
 }
 
-/// A request before it is signed.
-#[derive(Debug, Clone, Default)]
-pub struct Request {
-    method: Method,
-    /// Not yet percent-encoded.
-    path: String,
-    query: Vec<String>,
-    headers: Vec<(String, String)>,
-    body: Bytes,
-    /// The number of object bytes that the response should have.
-    download: u64,
-    /// Whether a refusal may be specific to one key.
-    names_object: bool,
-}
-
-impl Request {
-    /// `path` starts with a slash and is not percent-encoded.
-    pub fn new(method: Method, path: impl Into<String>) -> Self {
-        Self { method, path: path.into(), ..Self::default() }
-    }
-
-    pub fn query(mut self, name: &str, value: impl fmt::Display) -> Self {
-        self.query.push(format!("{name}={}", utf8_percent_encode(&value.to_string(), QUERY_ESCAPED)));
-        self
-    }
-
-    pub fn query_if(self, name: &str, value: Option<impl fmt::Display>) -> Self {
-        value.into_iter().fold(self, |request, value| request.query(name, value))
-    }
-
-    /// Names must be in lower case.
-    pub fn headers(mut self, headers: impl IntoIterator<Item = (impl Into<String>, String)>) -> Self {
-        self.headers.extend(headers.into_iter().map(|(name, value)| (name.into(), value)));
-        self
-    }
-
-    pub fn body(self, body: impl Into<Bytes>) -> Self {
-        Self { body: body.into(), ..self }
-    }
-}
-
 /// Takes the place of the network for all S3 targets, in a simulation. It bounds the time of an exchange itself.
 pub trait S3Transport: fmt::Debug + Send + Sync {
     fn send(&self, request: http::Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, HttpError>>;
@@ -139,22 +83,28 @@ pub struct S3Client {
     http: HttpClient,
     transport: Option<Arc<dyn S3Transport>>,
     clock: Arc<dyn Clock>,
-    bandwidth: Bandwidth,
+    pub(crate) bandwidth: Bandwidth,
 }
 
 impl S3Client {
-    pub fn new(url: &str, access: S3Access, clock: Arc<dyn Clock>) -> Result<Self, S3Error> {
+    pub fn new(url: &str, access: S3Access, reach: Reach, clock: Arc<dyn Clock>) -> Result<Self, S3Error> {
         let url = S3Url::parse(url)?;
         let http = match url.is_tls {
-            true => HttpClient::new(access.ca_pem.as_deref(), Reach::Any),
-            false => Ok(HttpClient::with_tls(Trust::plaintext(), Reach::Any)),
+            true => HttpClient::new(access.ca_pem.as_deref(), reach),
+            false => Ok(HttpClient::with_tls(Trust::plaintext(), reach)),
         };
         let http = http.map_err(|error| S3Error::new(ErrorKind::Configuration, error))?;
-        let (url, access) = (Arc::new(url), Arc::new(access));
-        Ok(Self { url, access, http, transport: None, clock, bandwidth: Bandwidth::default() })
+        Ok(Self {
+            url: Arc::new(url),
+            access: Arc::new(access),
+            http,
+            transport: None,
+            clock,
+            bandwidth: Bandwidth::default(),
+        })
     }
 
-    pub(crate) fn with_transport(self, transport: Option<Arc<dyn S3Transport>>) -> Self {
+    pub fn with_transport(self, transport: Option<Arc<dyn S3Transport>>) -> Self {
         Self { transport, ..self }
     }
 
@@ -183,26 +133,32 @@ impl S3Client {
 
     /// Signs and sends a request, and retries a transient failure twice. A status other than 2xx is an error.
     pub async fn send(&self, request: Request) -> Result<Response<Bytes>, S3Error> {
-        let (request, mut delays) = (write::with_digest(request).await, RETRY_DELAYS.into_iter());
+        let names_object = request.names_object;
+        let response = self.exchange(request).await?;
+        if response.status().is_success() { Ok(response) } else { Err(self.error(&response, names_object)) }
+    }
+
+    /// Like [`Self::send`], but returns the last response whatever its status.
+    pub async fn exchange(&self, request: Request) -> Result<Response<Bytes>, S3Error> {
+        let request = write::with_digest(request).await;
         let bytes = request.download + request.body.len() as u64;
-        let timeout = REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let timeout = request.timeout.unwrap_or(REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN));
+        let bytes_max = DOCUMENT_BYTES_MAX.max(request.download as usize);
+        let mut delays = RETRY_DELAYS.into_iter();
         loop {
             self.bandwidth.acquire(request.body.len() as u64).await;
-            let bytes_max = DOCUMENT_BYTES_MAX.max(request.download as usize);
             let result = match &self.transport {
                 Some(transport) => transport.send(self.sign(&request)?).await,
                 None => self.http.send(self.sign(&request)?, timeout, bytes_max).await,
             };
-            let error = match result {
-                Ok(response) if response.status().is_success() => return Ok(response),
-                Ok(response) => self.error(&response, request.names_object),
-                Err(error @ HttpError::Transport(_)) => S3Error::new(ErrorKind::Transient, error),
-                Err(error @ HttpError::Timeout(_)) => return Err(S3Error::new(ErrorKind::Transient, error)),
-                Err(error @ HttpError::TooLarge(_)) => return Err(S3Error::new(ErrorKind::Configuration, error)),
+            let should_retry = match &result {
+                Ok(response) if response.status().is_success() => false,
+                Ok(response) => self.error(response, request.names_object).kind == ErrorKind::Transient,
+                Err(error) => matches!(error, HttpError::Transport(_)),
             };
-            match delays.next().filter(|_| error.kind == ErrorKind::Transient) {
+            match delays.next().filter(|_| should_retry) {
                 Some(delay) => tokio::time::sleep(delay).await,
-                None => return Err(error),
+                None => return result.map_err(S3Error::without_response),
             }
         }
     }
@@ -224,62 +180,28 @@ impl S3Client {
     }
 
     fn sign(&self, request: &Request) -> Result<http::Request<Bytes>, S3Error> {
-        let (Request { method, body, .. }, S3Url { is_tls, host, .. }, access) = (request, &*self.url, &*self.access);
-        let (path, query) = (utf8_percent_encode(&request.path, ESCAPED).to_string(), request.query.join("&"));
-        // The signed Content-MD5 covers the body, which need not be hashed again.
-        let payload = body.is_empty().then_some(&body[..]);
-        let signed = signature::Request { method: method.as_str(), host, path: &path, query: &query, body: payload };
+        let Request { method, body, .. } = request;
+        let host = &self.url.host;
+        let signer = Signer {
+            access_key: &self.access.access_key,
+            secret_key: &self.access.secret_key,
+            session_token: self.access.session_token.as_deref().map(String::as_str),
+            region: self.access.region.as_deref().unwrap_or(signature::REGION),
+        };
+        let signed = signature::Request {
+            method: method.as_str(),
+            host,
+            path: &encode_path(&request.path),
+            query: &request.query.join("&"),
+            // Otherwise the signed Content-MD5 covers the body, which need not be hashed again.
+            body: (request.signs_body || body.is_empty()).then_some(&body[..]),
+        };
         let extra: Vec<_> = request.headers.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
-        let (key, token) = ((&*access.access_key, access.secret_key.as_str()), access.session_token.as_deref());
-        let region = access.region.as_deref().unwrap_or(signature::REGION);
-        let mut headers =
-            signature::sign_in_region(signed, &extra, key, token.map(String::as_str), self.clock.wall(), region);
+        let scheme = if self.url.is_tls { "https" } else { "http" };
+        let mut builder = signer.build(&format!("{scheme}://{host}"), signed, &extra, self.clock.wall());
         if matches!(*method, Method::PUT | Method::POST) {
-            headers.push(("content-length", body.len().to_string()));
+            builder = builder.header(CONTENT_LENGTH, body.len());
         }
-        let (scheme, separator) = (if *is_tls { "https" } else { "http" }, if query.is_empty() { "" } else { "?" });
-        let builder = http::Request::builder().method(method).uri(format!("{scheme}://{host}{path}{separator}{query}"));
-        let builder = headers.into_iter().fold(builder, |builder, (name, value)| builder.header(name, value));
         builder.body(body.clone()).map_err(|error| S3Error::new(ErrorKind::Permanent, error))
-    }
-}
-
-/// Whether a server may take this key for another one, which the caller was not authorized for. MinIO serves `a` for `/a`, and stores
-/// `a/` as `a__XLDIR__`. A segment `..` could also leave the target's prefix or bucket.
-pub(crate) fn is_ambiguous(key: &str) -> bool {
-    let mut segments = key.strip_suffix('/').unwrap_or(key).split(['/', '\\']);
-    key.ends_with("__XLDIR__") || segments.any(|segment| matches!(segment.trim(), "" | "." | ".."))
-}
-
-/// The keys below a prefix of a bucket. Keys in arguments and results do not include the prefix.
-#[derive(Debug, Clone)]
-pub struct RemoteBucket {
-    client: S3Client,
-    name: Arc<str>,
-    prefix: Arc<str>,
-}
-
-impl RemoteBucket {
-    pub fn client(&self) -> &S3Client {
-        &self.client
-    }
-
-    pub fn request(&self, method: Method) -> Request {
-        Request::new(method, format!("/{}", self.name))
-    }
-
-    pub fn object_request(&self, method: Method, key: &str) -> Request {
-        Request { names_object: true, ..Request::new(method, format!("/{}/{}{key}", self.name, self.prefix)) }
-    }
-
-    /// Checks that the bucket exists and can be listed.
-    pub async fn check(&self) -> Result<(), S3Error> {
-        self.list(ListQuery { max_keys: Some(1), ..ListQuery::default() }).await.map(drop)
-    }
-
-    /// Whether the server is known to treat every key as an opaque string. A test with such keys could itself overwrite an object.
-    pub(crate) async fn has_opaque_keys(&self) -> Result<bool, S3Error> {
-        let response = self.client.send(self.list_request("", Some(1)).query("list-type", 2)).await?;
-        Ok(response.headers().get(SERVER).is_some_and(|server| server == "Cairn" || server == "AmazonS3"))
     }
 }

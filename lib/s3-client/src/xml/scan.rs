@@ -1,7 +1,6 @@
-//! Extracts the text of elements from XML responses. Parsing stops silently at malformed input.
+//! Extracts the text of elements without building a tree. Parsing stops silently at malformed input.
 
 use quick_xml::Reader;
-pub use quick_xml::escape::partial_escape as escape;
 use quick_xml::escape::unescape;
 use quick_xml::events::Event;
 
@@ -38,6 +37,5 @@ mod tests {
         assert_eq!(text(xml, "Size").as_deref(), Some("1"));
         assert_eq!(text(xml, "Open"), None);
         assert_eq!(text(xml, "None"), None);
-        assert_eq!(escape("a<&>"), "a&lt;&amp;&gt;");
     }
 }

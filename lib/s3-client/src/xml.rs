@@ -1,11 +1,15 @@
 //! The XML of S3 for its clients: a tree, and the conversion of bucket configurations to and from the JSON of the AWS CLI.
 
+mod scan;
+
 use core::fmt;
 
 use quick_xml::Reader;
 use quick_xml::escape::resolve_xml_entity;
 use quick_xml::events::Event;
 use serde_json::{Map, Value};
+
+pub use self::scan::{text, texts};
 
 /// Elements that are repeated in XML, with their parent. In JSON they are an array whose name ends with `s`.
 const REPEATED: [(&str, &str); 11] = [
@@ -170,6 +174,7 @@ mod tests {
         let root = Element::parse(b"<?xml version='1.0'?><A xmlns='x'><B><C> a&amp;&#13;</C></B><B/></A>").unwrap();
         assert_eq!((root.text("B/C"), root.all("B").count(), root.text("C")), (Some(" a&\r"), 2, None));
         assert_eq!(Element::parse(root.to_string().as_bytes()), Some(root));
+        assert_eq!(escape("a<&>"), "a&#60;&#38;&#62;");
         assert_eq!(Element::parse(b"<A><B></B>"), None);
         assert_eq!(Element::parse(("<A>".repeat(100) + &"</A>".repeat(100)).as_bytes()), None);
     }

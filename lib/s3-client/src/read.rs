@@ -7,7 +7,7 @@ use futures::stream::{self, BoxStream, StreamExt};
 use http::{Method, StatusCode};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{ErrorKind, ObjectHead, ObjectRef, RemoteBucket, Request, S3Error};
+use crate::{ErrorKind, ObjectHead, ObjectRef, RemoteBucket, Request, S3Error};
 
 /// The most that one request reads. A download buffers up to [`RANGES_AHEAD`] of these.
 pub const RANGE_BYTES: u64 = 4 << 20;
@@ -91,7 +91,7 @@ impl RemoteBucket {
 
     async fn get_range(&self, object: ObjectRef<'_>, range: Range<u64>) -> Result<(ObjectHead, Bytes), S3Error> {
         let header = ("range", format!("bytes={}-{}", range.start, range.end - 1));
-        let request = Request { download: range.end - range.start, ..self.read_request(Method::GET, object) };
+        let request = self.read_request(Method::GET, object).download(range.end - range.start);
         let (response, body) = self.client.send(request.headers([header])).await?.into_parts();
         // The size of a response is not known in advance, so it is paid for afterwards.
         self.client.bandwidth.acquire(body.len() as u64).await;

@@ -2,13 +2,13 @@
 
 use std::cmp::Reverse;
 
-use cairn_admin_api::xml::Element;
 use cairn_core::WallTime;
 use http::Method;
 use percent_encoding::percent_decode_str;
 
-use super::object::parse_time;
-use super::{RemoteBucket, Request, S3Client, S3Error};
+use crate::object::parse_time;
+use crate::xml::Element;
+use crate::{RemoteBucket, Request, S3Client, S3Error};
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ListQuery<'a> {
@@ -128,7 +128,7 @@ impl RemoteBucket {
     }
 
     /// XML cannot represent every key, so the server is asked to percent-encode them.
-    pub(super) fn list_request(&self, prefix: &str, max_keys: Option<usize>) -> Request {
+    pub(crate) fn list_request(&self, prefix: &str, max_keys: Option<usize>) -> Request {
         let request = self.request(Method::GET).query("encoding-type", "url").query_if("max-keys", max_keys);
         request.query("prefix", format_args!("{}{prefix}", self.prefix))
     }

@@ -1,0 +1,48 @@
+//! A bucket of another server. Its operations are in `list`, `read` and `write`.
+
+use std::sync::Arc;
+
+use http::Method;
+use http::header::SERVER;
+
+use crate::{ListQuery, Request, S3Client, S3Error};
+
+/// Whether a server may take this key for another one, which the caller was not authorized for. MinIO serves `a` for `/a`, and stores
+/// `a/` as `a__XLDIR__`. A segment `..` could also leave the target's prefix or bucket.
+pub fn is_ambiguous(key: &str) -> bool {
+    let mut segments = key.strip_suffix('/').unwrap_or(key).split(['/', '\\']);
+    key.ends_with("__XLDIR__") || segments.any(|segment| matches!(segment.trim(), "" | "." | ".."))
+}
+
+/// The keys below a prefix of a bucket. Keys in arguments and results do not include the prefix.
+#[derive(Debug, Clone)]
+pub struct RemoteBucket {
+    pub(crate) client: S3Client,
+    pub(crate) name: Arc<str>,
+    pub(crate) prefix: Arc<str>,
+}
+
+impl RemoteBucket {
+    pub fn client(&self) -> &S3Client {
+        &self.client
+    }
+
+    pub fn request(&self, method: Method) -> Request {
+        Request::new(method, format!("/{}", self.name))
+    }
+
+    pub fn object_request(&self, method: Method, key: &str) -> Request {
+        Request { names_object: true, ..Request::new(method, format!("/{}/{}{key}", self.name, self.prefix)) }
+    }
+
+    /// Checks that the bucket exists and can be listed.
+    pub async fn check(&self) -> Result<(), S3Error> {
+        self.list(ListQuery { max_keys: Some(1), ..ListQuery::default() }).await.map(drop)
+    }
+
+    /// Whether the server is known to treat every key as an opaque string. A test with such keys could itself overwrite an object.
+    pub async fn has_opaque_keys(&self) -> Result<bool, S3Error> {
+        let response = self.client.send(self.list_request("", Some(1)).query("list-type", 2)).await?;
+        Ok(response.headers().get(SERVER).is_some_and(|server| server == "Cairn" || server == "AmazonS3"))
+    }
+}
