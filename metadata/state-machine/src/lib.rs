@@ -8,7 +8,7 @@
 //! rows, and so does a simulation that keeps them in a map.
 //!
 //! Modules:
-//! - [`rows`]: the schema; [`row`]: key and value encoding; `source` and `cursor`: the interfaces for reading rows
+//! - [`rows`]: the schema; [`row`] and [`key`]: their encoding; `source` and `cursor`: the interfaces for reading rows
 //! - [`operation`]: the possible changes; [`batch`]: the log entry format; [`outcome`]: results and rejections
 //! - [`apply`](mod@apply): the implementation of the operations
 //! - `arithmetic`: sums that cannot panic; [`admission`]: what must not be proposed while release 0.1.0 may apply it
@@ -33,6 +33,7 @@ pub mod batch;
 #[allow(clippy::arithmetic_side_effects, reason = "only tests call the checkers, and an overflow should fail them")]
 pub mod check;
 mod cursor;
+pub mod key;
 pub mod operation;
 pub mod outcome;
 pub mod past;

@@ -12,6 +12,7 @@ use core::ops::ControlFlow;
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
 
+use crate::key::Key;
 use crate::source::{RowError, RowSource};
 
 /// The first byte of a key. Values are never reused.
@@ -121,12 +122,18 @@ pub enum Table {
 pub trait Row: Sized {
     const TABLE: Table;
     const VERSION: u8 = 1;
-    type Key;
+    type Key: Key;
 
     /// Appends the key, without the table byte.
-    fn write_key(key: &Self::Key, out: &mut Vec<u8>);
+    fn write_key(key: &Self::Key, out: &mut Vec<u8>) {
+        key.write(out);
+    }
+
     /// The inverse of [`Self::write_key`]. Returns `None` for an invalid key.
-    fn read_key(bytes: &[u8]) -> Option<Self::Key>;
+    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
+        Key::read(bytes)
+    }
+
     /// Appends the value, without the version byte.
     fn write_value(&self, out: &mut Vec<u8>);
     /// The inverse of [`Self::write_value`].

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use cairn_core::{ChunkName, DriveId};
+use cairn_state_machine::key::Key as _;
 use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::garbage::{GarbageKey, GarbageRow};
 use cairn_state_machine::{RowError, RowSource};
@@ -39,7 +40,7 @@ impl GarbageSet {
     pub fn catch_up(&mut self, rows: &impl RowSource) -> Result<bool, RowError> {
         let mut seen = 0;
         scan_table::<GarbageRow>(rows, Table::Garbage, &self.from.clone(), &mut |key, row| {
-            let found = GarbageKey::from_slice(&key[1..]).ok_or_else(|| damaged(key, "garbage key"))?;
+            let found = GarbageKey::read(&key[1..]).ok_or_else(|| damaged(key, "garbage key"))?;
             self.insert(row.drive, found.chunk);
             (self.from, seen) = ([key, &[0]].concat(), seen + 1);
             Ok(if seen < STEP_ROWS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })

@@ -53,14 +53,6 @@ impl Row for AccessKeyRow {
     const TABLE: Table = Table::AccessKey;
     type Key = String;
 
-    fn write_key(key: &String, out: &mut Vec<u8>) {
-        out.extend_from_slice(key.as_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<String> {
-        String::from_utf8(bytes.to_vec()).ok()
-    }
-
     fn weight(&self) -> usize {
         96 + self.encrypted_secret.len()
     }

@@ -4,6 +4,7 @@ use cairn_core::{BucketId, ExtentId, LogIndex, WallTime};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
+use crate::key::Key;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::object::ExtentRange;
 use crate::source::{RowError, RowSource};
@@ -32,6 +33,16 @@ pub enum BackupTarget {
     /// A directory or an S3 bucket.
     #[n(1)]
     External,
+}
+
+impl Key for BackupTarget {
+    fn write(&self, out: &mut Vec<u8>) {
+        out.push(*self as u8);
+    }
+
+    fn read(bytes: &[u8]) -> Option<Self> {
+        Self::ALL.into_iter().find(|target| bytes == [*target as u8])
+    }
 }
 
 impl BackupTarget {
@@ -151,14 +162,6 @@ impl Row for BackupRow {
     const TABLE: Table = Table::Backup;
     type Key = BackupTarget;
 
-    fn write_key(key: &BackupTarget, out: &mut Vec<u8>) {
-        out.push(*key as u8);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<BackupTarget> {
-        BackupTarget::ALL.into_iter().find(|target| bytes == [*target as u8])
-    }
-
     fn weight(&self) -> usize {
         let owner = self.owner.as_ref().map_or(0, |_| 32 + 9 * OWNER_TOKENS_MAX);
         128 + owner + 2 * BACKUP_TEXT_BYTES_MAX + self.destination.as_ref().map_or(0, |to| to.encrypted_secrets.len())
@@ -185,14 +188,6 @@ impl BackupFileRow {
 impl Row for BackupFileRow {
     const TABLE: Table = Table::BackupFile;
     type Key = String;
-
-    fn write_key(key: &String, out: &mut Vec<u8>) {
-        out.extend_from_slice(key.as_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<String> {
-        String::from_utf8(bytes.to_vec()).ok()
-    }
 
     cbor_row!();
 }

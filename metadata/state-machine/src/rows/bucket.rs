@@ -165,14 +165,6 @@ impl Row for BucketRow {
     const TABLE: Table = Table::Bucket;
     type Key = BucketId;
 
-    fn write_key(key: &BucketId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<BucketId> {
-        Some(BucketId::from_bytes(bytes.try_into().ok()?))
-    }
-
     fn weight(&self) -> usize {
         152 + self.name.as_str().len() + self.owner.len()
     }
@@ -189,14 +181,6 @@ pub struct BucketNameRow {
 impl Row for BucketNameRow {
     const TABLE: Table = Table::BucketName;
     type Key = BucketName;
-
-    fn write_key(key: &BucketName, out: &mut Vec<u8>) {
-        out.extend_from_slice(key.as_str().as_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<BucketName> {
-        BucketName::new(core::str::from_utf8(bytes).ok()?).ok()
-    }
 
     cbor_row!();
 }
@@ -217,14 +201,6 @@ pub struct BucketLedgerRow {
 impl Row for BucketLedgerRow {
     const TABLE: Table = Table::BucketLedger;
     type Key = BucketId;
-
-    fn write_key(key: &BucketId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<BucketId> {
-        Some(BucketId::from_bytes(bytes.try_into().ok()?))
-    }
 
     cbor_row!();
 }

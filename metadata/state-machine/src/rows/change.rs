@@ -151,19 +151,6 @@ impl Row for ChangeRow {
     const TABLE: Table = Table::Change;
     type Key = (BucketId, VersionId);
 
-    fn write_key((bucket, position): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&bucket.to_bytes());
-        out.extend_from_slice(&position.index.0.to_be_bytes());
-        out.extend_from_slice(&position.ordinal.to_be_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (bucket, rest) = bytes.split_first_chunk()?;
-        let (index, ordinal) = rest.split_first_chunk()?;
-        let (index, ordinal) = (LogIndex(u64::from_be_bytes(*index)), u16::from_be_bytes(ordinal.try_into().ok()?));
-        Some((BucketId::from_bytes(*bucket), VersionId { index, ordinal }))
-    }
-
     fn weight(&self) -> usize {
         let optional = self.author.as_ref().map_or(0, String::len) + self.replica.map_or(0, |_| 24);
         128 + 28 * self.past.len() + self.key.as_str().len() + optional + HistoryPayers::weight(self.payers)

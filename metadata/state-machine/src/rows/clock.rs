@@ -222,12 +222,6 @@ impl Row for ClockRow {
     const TABLE: Table = Table::Clock;
     type Key = ();
 
-    fn write_key((): &(), _out: &mut Vec<u8>) {}
-
-    fn read_key(bytes: &[u8]) -> Option<()> {
-        bytes.is_empty().then_some(())
-    }
-
     fn weight(&self) -> usize {
         64 + 48 * self.corrections.len()
     }

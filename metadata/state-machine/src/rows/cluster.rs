@@ -38,12 +38,6 @@ impl Row for ClusterRow {
     const TABLE: Table = Table::Cluster;
     type Key = ();
 
-    fn write_key((): &(), _out: &mut Vec<u8>) {}
-
-    fn read_key(bytes: &[u8]) -> Option<()> {
-        bytes.is_empty().then_some(())
-    }
-
     fn weight(&self) -> usize {
         128 + 9 * self.full_nodes().len()
     }

@@ -83,16 +83,6 @@ impl Row for CommitTokenRow {
     const TABLE: Table = Table::CommitToken;
     type Key = CommitTokenKey;
 
-    fn write_key((hour, id): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&hour.to_be_bytes());
-        out.extend_from_slice(&id[..]);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (hour, id) = bytes.split_first_chunk()?;
-        Some((u64::from_be_bytes(*hour), <[u8; 32]>::try_from(id).ok()?.into()))
-    }
-
     fn weight(&self) -> usize {
         64 + 32 * self.outcomes.len() + HistoryPayers::weight(self.payers)
     }

@@ -3,6 +3,7 @@
 use cairn_core::BucketId;
 use minicbor::{Decode, Encode};
 
+use crate::key::Key;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::acl::Acl;
 use crate::rows::cors::CorsRule;
@@ -50,6 +51,16 @@ pub enum ConfigKind {
     Replication = 14,
     #[n(15)]
     ReplicaMarkers = 15,
+}
+
+impl Key for ConfigKind {
+    fn write(&self, out: &mut Vec<u8>) {
+        out.push(*self as u8);
+    }
+
+    fn read(bytes: &[u8]) -> Option<Self> {
+        Self::from_byte(u8::read(bytes)?)
+    }
 }
 
 impl ConfigKind {
@@ -192,17 +203,6 @@ pub struct BucketConfigRow {
 impl Row for BucketConfigRow {
     const TABLE: Table = Table::BucketConfig;
     type Key = (BucketId, ConfigKind);
-
-    fn write_key((bucket, kind): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&bucket.to_bytes());
-        out.push(*kind as u8);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (bucket, kind) = bytes.split_at_checked(BucketId::BYTES)?;
-        let &[kind] = kind else { return None };
-        Some((BucketId::from_bytes(bucket.try_into().ok()?), ConfigKind::from_byte(kind)?))
-    }
 
     fn weight(&self) -> usize {
         match &self.config {

@@ -9,7 +9,7 @@
 use cairn_core::{BucketId, BucketName, ObjectKey, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
-use crate::row::{Row, Table, cbor_row, read_terminated, write_terminated};
+use crate::row::{Row, Table, cbor_row, write_terminated};
 use crate::rows::change::ChangeRow;
 use crate::rows::history::bucket_prefix;
 use crate::rows::identity::EntityId;
@@ -214,16 +214,6 @@ impl Row for ConsumerRow {
     /// The bucket and the target's name.
     type Key = (BucketId, String);
 
-    fn write_key((bucket, target): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&bucket.to_bytes());
-        out.extend_from_slice(target.as_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (bucket, target) = bytes.split_first_chunk()?;
-        Some((BucketId::from_bytes(*bucket), str::from_utf8(target).ok()?.into()))
-    }
-
     fn weight(&self) -> usize {
         let rules: usize = match &self.rules {
             Rules::Notification(rules) => rules.iter().map(NotificationRule::weight).sum::<usize>(),
@@ -276,18 +266,6 @@ impl FailureRow {
 impl Row for FailureRow {
     const TABLE: Table = Table::Failure;
     type Key = (BucketId, String, [u8; 16]);
-
-    fn write_key((bucket, target, digest): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&bucket.to_bytes());
-        write_terminated(target.as_bytes(), out);
-        out.extend_from_slice(digest);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (bucket, rest) = bytes.split_first_chunk()?;
-        let (target, digest) = read_terminated(rest)?;
-        Some((BucketId::from_bytes(*bucket), String::from_utf8(target).ok()?, digest.try_into().ok()?))
-    }
 
     fn weight(&self) -> usize {
         48 + self.key.as_str().len() + self.reason.len()

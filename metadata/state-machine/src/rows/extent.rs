@@ -1,6 +1,6 @@
 //! Extents: the current location and reference count of each immutable piece of object data.
 
-use cairn_core::{ExtentId, StripeId, WriteId};
+use cairn_core::{ExtentId, StripeId};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
@@ -49,16 +49,6 @@ pub struct ExtentRow {
 impl Row for ExtentRow {
     const TABLE: Table = Table::Extent;
     type Key = ExtentId;
-
-    fn write_key(key: &ExtentId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<ExtentId> {
-        let (write, ordinal) = bytes.split_at_checked(WriteId::BYTES)?;
-        let ordinal = u16::from_be_bytes(ordinal.try_into().ok()?);
-        Some(ExtentId { write: WriteId::from_bytes(write.try_into().ok()?), ordinal })
-    }
 
     fn weight(&self) -> usize {
         match &self.place {

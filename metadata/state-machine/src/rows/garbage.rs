@@ -3,6 +3,7 @@
 use cairn_core::{ChunkName, DriveId, LogIndex};
 use minicbor::{Decode, Encode};
 
+use crate::key::Key;
 use crate::row::{Row, Table, cbor_row};
 
 /// An unreferenced chunk, ordered by the log index at which it became garbage.
@@ -14,11 +15,14 @@ pub struct GarbageKey {
     pub chunk: ChunkName,
 }
 
-impl GarbageKey {
-    /// Parses a key without its table byte.
-    pub fn from_slice(bytes: &[u8]) -> Option<Self> {
-        let (index, chunk) = bytes.split_at_checked(8)?;
-        Some(Self { index: LogIndex(u64::from_be_bytes(index.try_into().ok()?)), chunk: ChunkName::from_slice(chunk)? })
+impl Key for GarbageKey {
+    fn write(&self, out: &mut Vec<u8>) {
+        (self.index, self.chunk.to_bytes()).write(out);
+    }
+
+    fn read(bytes: &[u8]) -> Option<Self> {
+        let (index, chunk): (_, [u8; ChunkName::BYTES]) = Key::read(bytes)?;
+        Some(Self { index, chunk: ChunkName::from_slice(&chunk)? })
     }
 }
 
@@ -34,15 +38,6 @@ pub struct GarbageRow {
 impl Row for GarbageRow {
     const TABLE: Table = Table::Garbage;
     type Key = GarbageKey;
-
-    fn write_key(key: &GarbageKey, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.index.0.to_be_bytes());
-        out.extend_from_slice(&key.chunk.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<GarbageKey> {
-        GarbageKey::from_slice(bytes)
-    }
 
     cbor_row!();
 }

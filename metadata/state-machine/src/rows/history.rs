@@ -12,14 +12,15 @@ use std::time::Duration;
 use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
-use crate::row::{Row, Table, cbor_row, read_cbor, read_terminated, write_cbor, write_terminated};
+use crate::key::Key;
+use crate::row::{Row, Table, cbor_row, read_cbor, write_cbor, write_terminated};
 use crate::rows::bucket::BucketRow;
 use crate::rows::change::ChangeRow;
 use crate::rows::clock::{ClockRow, StoredDate};
 use crate::rows::config::BucketConfig;
 use crate::rows::limit::HistoryPayers;
 use crate::rows::migration::MigrationPeriod;
-use crate::rows::object::{ObjectRow, read_descending, write_descending};
+use crate::rows::object::{ObjectRow, complement, write_descending};
 
 /// The longest window, guaranteed age or feed retention: 100 years.
 pub const HISTORY_SECONDS_MAX: u64 = 100 * 365 * 86_400;
@@ -268,21 +269,6 @@ impl HistoryRow {
     }
 }
 
-macro_rules! bucket_key {
-    () => {
-        type Key = BucketId;
-
-        fn write_key(key: &BucketId, out: &mut Vec<u8>) {
-            out.extend_from_slice(&key.to_bytes());
-        }
-
-        fn read_key(bytes: &[u8]) -> Option<BucketId> {
-            Some(BucketId::from_bytes(bytes.try_into().ok()?))
-        }
-    };
-}
-pub(crate) use bucket_key;
-
 /// The common prefix of a bucket's rows in a table.
 pub fn bucket_prefix(table: Table, bucket: BucketId) -> Vec<u8> {
     [&[table as u8][..], &bucket.to_bytes()].concat()
@@ -290,13 +276,13 @@ pub fn bucket_prefix(table: Table, bucket: BucketId) -> Vec<u8> {
 
 impl Row for HistoryRow {
     const TABLE: Table = Table::History;
+    type Key = BucketId;
 
     fn weight(&self) -> usize {
         256 + self.sweep.as_ref().map_or(0, |sweep| sweep.next.len())
             + 40 * self.migrations.as_ref().map_or(0, Vec::len)
     }
 
-    bucket_key!();
     cbor_row!();
 }
 
@@ -309,6 +295,19 @@ pub struct PastId {
     /// The row's [`ObjectRow::revision`].
     #[n(1)]
     pub since: VersionId,
+}
+
+impl Key for PastId {
+    fn write(&self, out: &mut Vec<u8>) {
+        write_descending(self.older.unwrap_or(NEWEST), out);
+        write_descending(self.since, out);
+    }
+
+    fn read(bytes: &[u8]) -> Option<Self> {
+        let (version, since) = Key::read(bytes)?;
+        let older = Some(complement(version)).filter(|version| *version != NEWEST);
+        Some(Self { older, since: complement(since) })
+    }
 }
 
 /// In a row key, takes the place of the version for the newest row, which thus sorts first.
@@ -366,22 +365,6 @@ impl PastRow {
 impl Row for PastRow {
     const TABLE: Table = Table::Past;
     type Key = (BucketId, ObjectKey, PastId);
-
-    fn write_key((bucket, key, id): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&bucket.to_bytes());
-        write_terminated(key.as_str().as_bytes(), out);
-        write_descending(id.older.unwrap_or(NEWEST), out);
-        write_descending(id.since, out);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (bucket, rest) = bytes.split_first_chunk()?;
-        let (key, rest) = read_terminated(rest)?;
-        let (version, since) = rest.split_at_checked(rest.len() / 2)?;
-        let older = Some(read_descending(version)?).filter(|version| *version != NEWEST);
-        let key = ObjectKey::new(String::from_utf8(key).ok()?).ok()?;
-        Some((BucketId::from_bytes(*bucket), key, PastId { older, since: read_descending(since)? }))
-    }
 
     fn weight(&self) -> usize {
         16 + self.row.weight() + HistoryPayers::weight(self.payers)
@@ -451,18 +434,6 @@ impl Row for SnapshotRow {
     const TABLE: Table = Table::Snapshot;
     type Key = (BucketId, LogIndex, String);
 
-    fn write_key((bucket, index, name): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&bucket.to_bytes());
-        out.extend_from_slice(&index.0.to_be_bytes());
-        out.extend_from_slice(name.as_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (bucket, rest) = bytes.split_first_chunk()?;
-        let (index, name) = rest.split_first_chunk()?;
-        Some((BucketId::from_bytes(*bucket), LogIndex(u64::from_be_bytes(*index)), str::from_utf8(name).ok()?.into()))
-    }
-
     cbor_row!();
 }
 
@@ -475,16 +446,6 @@ pub struct SnapshotNameRow {
 impl Row for SnapshotNameRow {
     const TABLE: Table = Table::SnapshotName;
     type Key = (BucketId, String);
-
-    fn write_key((bucket, name): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&bucket.to_bytes());
-        out.extend_from_slice(name.as_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (bucket, name) = bytes.split_first_chunk()?;
-        Some((BucketId::from_bytes(*bucket), str::from_utf8(name).ok()?.into()))
-    }
 
     cbor_row!();
 }
@@ -503,11 +464,11 @@ pub struct DeletedBucketRow {
 
 impl Row for DeletedBucketRow {
     const TABLE: Table = Table::DeletedBucket;
+    type Key = BucketId;
 
     fn weight(&self) -> usize {
         4096 + self.row.weight()
     }
 
-    bucket_key!();
     cbor_row!();
 }

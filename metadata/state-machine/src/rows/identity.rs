@@ -17,6 +17,7 @@ use cairn_core::{LogIndex, WallTime};
 use minicbor::{Decode, Encode};
 
 use self::provider::Provider;
+use crate::key::{Key, KeyPart as _, struct_key};
 use crate::row::{Row, Table, cbor_row, prefix_end};
 use crate::source::{RowError, RowSource};
 
@@ -39,6 +40,8 @@ pub const ACCOUNT_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct EntityId(#[n(0)] pub u64);
+
+struct_key!(EntityId: 0);
 
 impl EntityId {
     /// The account that exists from the start. Its access keys are the root keys of the cluster.
@@ -268,23 +271,11 @@ impl Row for EntityRow {
     const TABLE: Table = Table::Entity;
     type Key = EntityId;
 
-    fn write_key(key: &EntityId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.0.to_be_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<EntityId> {
-        read_id(bytes).filter(|(_, rest)| rest.is_empty()).map(|(id, _)| id)
-    }
-
     fn weight(&self) -> usize {
         128 + self.entity.encoded_len()
     }
 
     cbor_row!();
-}
-
-fn read_id(bytes: &[u8]) -> Option<(EntityId, &[u8])> {
-    bytes.split_first_chunk().map(|(id, rest)| (EntityId(u64::from_be_bytes(*id)), rest))
 }
 
 /// The key of [`EntityNameRow`].
@@ -295,6 +286,19 @@ pub struct EntityName {
     pub kind: EntityKind,
     /// In lower case.
     pub name: String,
+}
+
+impl Key for EntityName {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.account.write_part(out);
+        out.push(self.kind as u8);
+        self.name.write(out);
+    }
+
+    fn read(bytes: &[u8]) -> Option<Self> {
+        let (account, kind, name): (_, u8, _) = Key::read(bytes)?;
+        Some(Self { account, kind: *EntityKind::ALL.get(usize::from(kind))?, name })
+    }
 }
 
 impl EntityName {
@@ -327,18 +331,6 @@ impl Row for EntityNameRow {
     const TABLE: Table = Table::EntityName;
     type Key = EntityName;
 
-    fn write_key(key: &EntityName, out: &mut Vec<u8>) {
-        EntityRow::write_key(&key.account, out);
-        out.push(key.kind as u8);
-        out.extend_from_slice(key.name.as_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<EntityName> {
-        let (account, [kind, name @ ..]) = read_id(bytes)? else { return None };
-        let kind = *EntityKind::ALL.get(usize::from(*kind))?;
-        Some(EntityName { account, kind, name: String::from_utf8(name.to_vec()).ok()? })
-    }
-
     cbor_row!();
 }
 
@@ -351,12 +343,48 @@ pub struct Link {
     pub source: LinkSource,
 }
 
+impl Key for Link {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.account.write_part(out);
+        self.target.write_part(out);
+        self.source.write(out);
+    }
+
+    fn read(bytes: &[u8]) -> Option<Self> {
+        let (account, target, source) = Key::read(bytes)?;
+        Some(Self { account, target, source })
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LinkSource {
     /// A member of a group, or an entity that a policy is attached to.
     Entity(EntityId),
     /// An access key of a user or an account.
     Key(String),
+}
+
+impl Key for LinkSource {
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Entity(id) => {
+                out.push(0);
+                id.write(out);
+            }
+            Self::Key(id) => {
+                out.push(1);
+                id.write(out);
+            }
+        }
+    }
+
+    fn read(bytes: &[u8]) -> Option<Self> {
+        match bytes {
+            [0, id @ ..] => Key::read(id).map(Self::Entity),
+            [1, id @ ..] => Key::read(id).map(Self::Key),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -389,25 +417,6 @@ impl LinkRow {
 impl Row for LinkRow {
     const TABLE: Table = Table::Link;
     type Key = Link;
-
-    fn write_key(key: &Link, out: &mut Vec<u8>) {
-        EntityRow::write_key(&key.account, out);
-        EntityRow::write_key(&key.target, out);
-        match &key.source {
-            LinkSource::Entity(id) => out.extend([0].into_iter().chain(id.0.to_be_bytes())),
-            LinkSource::Key(id) => out.extend([1].into_iter().chain(id.bytes())),
-        }
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Link> {
-        let (account, rest) = read_id(bytes)?;
-        let (target, source) = match read_id(rest)? {
-            (target, [0, id @ ..]) => (target, LinkSource::Entity(EntityRow::read_key(id)?)),
-            (target, [1, id @ ..]) => (target, LinkSource::Key(String::from_utf8(id.to_vec()).ok()?)),
-            _ => return None,
-        };
-        Some(Link { account, target, source })
-    }
 
     cbor_row!();
 }

@@ -7,7 +7,6 @@ use cairn_core::{BucketId, ExtentId, ObjectKey, VersionId};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
-use crate::rows::extent::ExtentRow;
 
 /// An inline extent and the object that created it, which the rewrite records in the stripe's table of contents.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -32,14 +31,6 @@ impl Row for InlineExtentRow {
     const TABLE: Table = Table::InlineExtent;
     type Key = ExtentId;
 
-    fn write_key(key: &ExtentId, out: &mut Vec<u8>) {
-        ExtentRow::write_key(key, out);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<ExtentId> {
-        ExtentRow::read_key(bytes)
-    }
-
     fn weight(&self) -> usize {
         48 + self.key.as_str().len()
     }
@@ -59,12 +50,6 @@ pub struct InlineLedgerRow {
 impl Row for InlineLedgerRow {
     const TABLE: Table = Table::InlineLedger;
     type Key = ();
-
-    fn write_key(_: &(), _: &mut Vec<u8>) {}
-
-    fn read_key(bytes: &[u8]) -> Option<()> {
-        bytes.is_empty().then_some(())
-    }
 
     cbor_row!();
 }

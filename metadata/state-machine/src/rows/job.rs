@@ -5,7 +5,7 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
-use crate::rows::history::{UNDO_PREFIX, bucket_key};
+use crate::rows::history::UNDO_PREFIX;
 use crate::rows::identity::EntityId;
 use crate::rows::recovery::RecoveryRow;
 use crate::source::{RowError, RowSource};
@@ -128,12 +128,12 @@ impl JobRow {
 
 impl Row for JobRow {
     const TABLE: Table = Table::Job;
+    type Key = BucketId;
 
     fn weight(&self) -> usize {
         let exceptions = self.exceptions.iter().map(|(key, reason)| 8 + key.as_str().len() + reason.len());
         1280 + self.cursor.len() + exceptions.sum::<usize>()
     }
 
-    bucket_key!();
     cbor_row!();
 }

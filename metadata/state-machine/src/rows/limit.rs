@@ -10,7 +10,7 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::bucket::{BucketRow, Quota, Usage};
-use crate::rows::identity::{EntityId, EntityRow};
+use crate::rows::identity::EntityId;
 use crate::source::{RowError, RowSource};
 
 /// What a limit applies to.
@@ -58,14 +58,6 @@ impl Row for LimitRow {
     const TABLE: Table = Table::Limit;
     type Key = EntityId;
 
-    fn write_key(key: &EntityId, out: &mut Vec<u8>) {
-        EntityRow::write_key(key, out);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<EntityId> {
-        EntityRow::read_key(bytes)
-    }
-
     cbor_row!();
 }
 
@@ -76,14 +68,6 @@ impl Row for LimitRow {
 impl Row for Usage {
     const TABLE: Table = Table::Usage;
     type Key = EntityId;
-
-    fn write_key(key: &EntityId, out: &mut Vec<u8>) {
-        EntityRow::write_key(key, out);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<EntityId> {
-        EntityRow::read_key(bytes)
-    }
 
     cbor_row!();
 }
@@ -118,14 +102,6 @@ pub struct HistoryUsageRow {
 impl Row for HistoryUsageRow {
     const TABLE: Table = Table::HistoryUsage;
     type Key = EntityId;
-
-    fn write_key(key: &EntityId, out: &mut Vec<u8>) {
-        EntityRow::write_key(key, out);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<EntityId> {
-        EntityRow::read_key(bytes)
-    }
 
     fn weight(&self) -> usize {
         16

@@ -3,6 +3,7 @@
 use cairn_core::WallTime;
 use minicbor::{Decode, Encode};
 
+use crate::key::struct_key;
 use crate::row::{Row, Table, cbor_row};
 
 /// How long a row outlives its login, because the clock of a gateway may be behind that of the log.
@@ -17,21 +18,14 @@ pub struct LoginId {
     pub random: u64,
 }
 
+struct_key!(LoginId: expires, random);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RevokedLoginRow;
 
 impl Row for RevokedLoginRow {
     const TABLE: Table = Table::RevokedLogin;
     type Key = LoginId;
-
-    fn write_key(key: &LoginId, out: &mut Vec<u8>) {
-        out.extend([key.expires.0, key.random].into_iter().flat_map(u64::to_be_bytes));
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<LoginId> {
-        let ([expires, random], []) = bytes.as_chunks() else { return None };
-        Some(LoginId { expires: WallTime(u64::from_be_bytes(*expires)), random: u64::from_be_bytes(*random) })
-    }
 
     cbor_row!();
 }

@@ -7,6 +7,7 @@
 use cairn_core::{SessionId, VersionId, WriteId};
 use minicbor::{Decode, Encode};
 
+use crate::key::struct_key;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::object::{Checksum, Content, ExtentRange};
 use crate::rows::upload::UploadId;
@@ -14,6 +15,8 @@ use crate::rows::upload::UploadId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct ManifestId(#[n(0)] pub WriteId);
+
+struct_key!(ManifestId: 0);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum ManifestState {
@@ -61,14 +64,6 @@ impl Row for ManifestRow {
     const TABLE: Table = Table::Manifest;
     type Key = ManifestId;
 
-    fn write_key(key: &ManifestId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.0.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<ManifestId> {
-        Some(ManifestId(WriteId::from_bytes(bytes.try_into().ok()?)))
-    }
-
     cbor_row!();
 }
 
@@ -86,17 +81,6 @@ pub struct ManifestPageRow {
 impl Row for ManifestPageRow {
     const TABLE: Table = Table::ManifestPage;
     type Key = (ManifestId, u32);
-
-    fn write_key((manifest, page): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&manifest.0.to_bytes());
-        out.extend_from_slice(&page.to_be_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (manifest, page) = bytes.split_at_checked(WriteId::BYTES)?;
-        let page = u32::from_be_bytes(page.try_into().ok()?);
-        Some((ManifestId(WriteId::from_bytes(manifest.try_into().ok()?)), page))
-    }
 
     fn weight(&self) -> usize {
         32 + 40 * self.ranges.len()
@@ -132,14 +116,6 @@ impl Row for ManifestPartsRow {
     const TABLE: Table = Table::ManifestParts;
     type Key = (ManifestId, u32);
 
-    fn write_key(key: &Self::Key, out: &mut Vec<u8>) {
-        ManifestPageRow::write_key(key, out);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        ManifestPageRow::read_key(bytes)
-    }
-
     fn weight(&self) -> usize {
         let part = |part: &ManifestPart| {
             32 + part.checksum.as_ref().map_or(0, |checksum| checksum.digest.len() + 8) + part.content.weight()
@@ -161,14 +137,6 @@ pub struct RetirementRow {
 impl Row for RetirementRow {
     const TABLE: Table = Table::Retirement;
     type Key = ManifestId;
-
-    fn write_key(key: &ManifestId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.0.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<ManifestId> {
-        Some(ManifestId(WriteId::from_bytes(bytes.try_into().ok()?)))
-    }
 
     cbor_row!();
 }

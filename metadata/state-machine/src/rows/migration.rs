@@ -13,7 +13,7 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::bucket::BucketRow;
-use crate::rows::history::{HistoryRow, bucket_key};
+use crate::rows::history::HistoryRow;
 use crate::rows::object::ObjectRow;
 use crate::source::{RowError, RowSource};
 
@@ -233,12 +233,12 @@ impl MigrationPeriod {
 
 impl Row for MigrationRow {
     const TABLE: Table = Table::Migration;
+    type Key = BucketId;
 
     fn weight(&self) -> usize {
         2560 + 2 * MESSAGE_BYTES_MAX
     }
 
-    bucket_key!();
     cbor_row!();
 }
 
@@ -263,14 +263,6 @@ pub struct MigrationKeyRow {
 impl Row for MigrationKeyRow {
     const TABLE: Table = Table::MigrationKey;
     type Key = (BucketId, ObjectKey);
-
-    fn write_key(key: &Self::Key, out: &mut Vec<u8>) {
-        ObjectRow::write_key(key, out);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        ObjectRow::read_key(bytes)
-    }
 
     cbor_row!();
 }
@@ -300,12 +292,12 @@ pub struct MigrationReportRow {
 
 impl Row for MigrationReportRow {
     const TABLE: Table = Table::MigrationReport;
+    type Key = BucketId;
 
     fn weight(&self) -> usize {
         16 + self.findings.iter().map(|(key, _)| 16 + key.len() + MESSAGE_BYTES_MAX).sum::<usize>()
     }
 
-    bucket_key!();
     cbor_row!();
 }
 

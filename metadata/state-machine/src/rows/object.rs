@@ -6,7 +6,8 @@ use core::fmt;
 use cairn_core::{BucketId, ExtentId, LogIndex, ObjectKey, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
-use crate::row::{Row, Table, cbor_row, read_terminated, write_terminated};
+use crate::key::{Key, KeyPart as _};
+use crate::row::{Row, Table, cbor_row, write_terminated};
 use crate::rows::acl::Acl;
 use crate::rows::bucket::Usage;
 use crate::rows::clock::{ClockRow, StoredDate};
@@ -343,32 +344,17 @@ pub(crate) const POSITION_BYTES: usize = 10;
 
 /// Appends a position to a row key so that later ones sort first.
 pub(crate) fn write_descending(position: VersionId, out: &mut Vec<u8>) {
-    out.extend_from_slice(&(!position.index.0).to_be_bytes());
-    out.extend_from_slice(&(!position.ordinal).to_be_bytes());
+    complement(position).write(out);
 }
 
-pub(crate) fn read_descending(bytes: &[u8]) -> Option<VersionId> {
-    let (index, ordinal) = bytes.split_first_chunk()?;
-    Some(VersionId {
-        index: LogIndex(!u64::from_be_bytes(*index)),
-        ordinal: !u16::from_be_bytes(ordinal.try_into().ok()?),
-    })
+/// Reverses the order of positions. It is its own inverse.
+pub(crate) fn complement(position: VersionId) -> VersionId {
+    VersionId { index: LogIndex(!position.index.0), ordinal: !position.ordinal }
 }
 
 impl Row for ObjectRow {
     const TABLE: Table = Table::Object;
     type Key = (BucketId, ObjectKey);
-
-    fn write_key((bucket, key): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&bucket.to_bytes());
-        out.extend_from_slice(key.as_str().as_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (bucket, key) = bytes.split_at_checked(BucketId::BYTES)?;
-        let key = ObjectKey::new(core::str::from_utf8(key).ok()?).ok()?;
-        Some((BucketId::from_bytes(bucket.try_into().ok()?), key))
-    }
 
     fn weight(&self) -> usize {
         112 + self.object().map_or(0, |(attributes, content)| attributes.weight() + content.weight())
@@ -395,18 +381,17 @@ impl Row for OlderVersionRow {
     const TABLE: Table = Table::OlderVersion;
     type Key = (BucketId, ObjectKey, VersionId);
 
-    fn write_key((bucket, key, version): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&bucket.to_bytes());
-        write_terminated(key.as_str().as_bytes(), out);
+    /// Differs from the encoding of the tuple, so that newer versions sort first.
+    fn write_key(row_key: &Self::Key, out: &mut Vec<u8>) {
+        let (bucket, key, version) = row_key;
+        bucket.write_part(out);
+        key.write_part(out);
         write_descending(*version, out);
     }
 
     fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (bucket, rest) = bytes.split_at_checked(BucketId::BYTES)?;
-        let (key, version) = read_terminated(rest)?;
-        let version = read_descending(version)?;
-        let key = ObjectKey::new(String::from_utf8(key).ok()?).ok()?;
-        Some((BucketId::from_bytes(bucket.try_into().ok()?), key, version))
+        let (bucket, key, version) = Key::read(bytes)?;
+        Some((bucket, key, complement(version)))
     }
 
     fn weight(&self) -> usize {

@@ -36,13 +36,5 @@ impl Row for OwnerRow {
     const TABLE: Table = Table::Owner;
     type Key = String;
 
-    fn write_key(key: &String, out: &mut Vec<u8>) {
-        out.extend_from_slice(key.as_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<String> {
-        String::from_utf8(bytes.to_vec()).ok()
-    }
-
     cbor_row!();
 }

@@ -4,11 +4,14 @@ use cairn_core::{Geometry, StripeShape};
 use minicbor::{Decode, Encode};
 
 use crate::arithmetic::{Arithmetic, OutOfRange};
+use crate::key::struct_key;
 use crate::row::{Row, Table, cbor_row};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct ProfileId(#[n(0)] pub u16);
+
+struct_key!(ProfileId: 0);
 
 impl ProfileId {
     pub const STANDARD: Self = Self(0);
@@ -29,14 +32,6 @@ pub struct ProfileRow {
 impl Row for ProfileRow {
     const TABLE: Table = Table::Profile;
     type Key = ProfileId;
-
-    fn write_key(key: &ProfileId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.0.to_be_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<ProfileId> {
-        Some(ProfileId(u16::from_be_bytes(bytes.try_into().ok()?)))
-    }
 
     fn weight(&self) -> usize {
         32 + self.class.len() + self.drive_class.as_ref().map_or(0, String::len)
@@ -77,14 +72,6 @@ impl ProfileLedgerRow {
 impl Row for ProfileLedgerRow {
     const TABLE: Table = Table::ProfileLedger;
     type Key = ProfileId;
-
-    fn write_key(key: &ProfileId, out: &mut Vec<u8>) {
-        ProfileRow::write_key(key, out);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<ProfileId> {
-        ProfileRow::read_key(bytes)
-    }
 
     cbor_row!();
 }

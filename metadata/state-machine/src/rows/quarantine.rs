@@ -59,14 +59,6 @@ impl Row for EndedSessionRow {
     const TABLE: Table = Table::EndedSession;
     type Key = SessionId;
 
-    fn write_key(key: &SessionId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<SessionId> {
-        Some(SessionId::from_bytes(bytes.try_into().ok()?))
-    }
-
     cbor_row!();
 }
 
@@ -80,14 +72,6 @@ pub struct EndedSessionSlotRow {
 impl Row for EndedSessionSlotRow {
     const TABLE: Table = Table::EndedSessionSlot;
     type Key = u32;
-
-    fn write_key(key: &u32, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_be_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<u32> {
-        Some(u32::from_be_bytes(bytes.try_into().ok()?))
-    }
 
     cbor_row!();
 }
@@ -105,12 +89,6 @@ pub struct QuarantineRow {
 impl Row for QuarantineRow {
     const TABLE: Table = Table::Quarantine;
     type Key = ();
-
-    fn write_key((): &(), _out: &mut Vec<u8>) {}
-
-    fn read_key(bytes: &[u8]) -> Option<()> {
-        bytes.is_empty().then_some(())
-    }
 
     cbor_row!();
 }

@@ -55,12 +55,6 @@ impl Row for RecoveryRow {
     const TABLE: Table = Table::Recovery;
     type Key = ();
 
-    fn write_key((): &(), _out: &mut Vec<u8>) {}
-
-    fn read_key(bytes: &[u8]) -> Option<()> {
-        bytes.is_empty().then_some(())
-    }
-
     fn weight(&self) -> usize {
         64 + self.source.len()
     }

@@ -30,11 +30,5 @@ impl Row for RepairSettingsRow {
     const TABLE: Table = Table::RepairSettings;
     type Key = ();
 
-    fn write_key(_: &(), _: &mut Vec<u8>) {}
-
-    fn read_key(bytes: &[u8]) -> Option<()> {
-        bytes.is_empty().then_some(())
-    }
-
     cbor_row!();
 }

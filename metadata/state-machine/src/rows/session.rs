@@ -4,6 +4,7 @@ use cairn_core::{LogIndex, NodeId, SessionId};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
+use crate::key::Key;
 use crate::row::{Row, Table, cbor_row};
 
 /// The size of the deduplication window. A request this far above the lowest pending one must wait.
@@ -61,14 +62,6 @@ impl Row for SessionRow {
     const TABLE: Table = Table::Session;
     type Key = SessionId;
 
-    fn write_key(key: &SessionId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<SessionId> {
-        Some(SessionId::from_bytes(bytes.try_into().ok()?))
-    }
-
     cbor_row!();
 }
 
@@ -86,16 +79,6 @@ pub struct SlotRow {
 impl Row for SlotRow {
     const TABLE: Table = Table::Slot;
     type Key = (SessionId, u16);
-
-    fn write_key((session, slot): &(SessionId, u16), out: &mut Vec<u8>) {
-        out.extend_from_slice(&session.to_bytes());
-        out.extend_from_slice(&slot.to_be_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<(SessionId, u16)> {
-        let (session, slot) = bytes.split_at_checked(SessionId::BYTES)?;
-        Some((SessionId::from_bytes(session.try_into().ok()?), u16::from_be_bytes(slot.try_into().ok()?)))
-    }
 
     fn weight(&self) -> usize {
         24 + self.outcomes.len()
@@ -125,21 +108,19 @@ pub enum Lease {
     Events = 1,
 }
 
+impl Key for Lease {
+    fn write(&self, out: &mut Vec<u8>) {
+        out.push(*self as u8);
+    }
+
+    fn read(bytes: &[u8]) -> Option<Self> {
+        [Self::Repair, Self::Events].into_iter().find(|lease| bytes == [*lease as u8])
+    }
+}
+
 impl Row for LeaseRow {
     const TABLE: Table = Table::Lease;
     type Key = Lease;
-
-    fn write_key(key: &Lease, out: &mut Vec<u8>) {
-        out.push(*key as u8);
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Lease> {
-        match bytes {
-            [0] => Some(Lease::Repair),
-            [1] => Some(Lease::Events),
-            _ => None,
-        }
-    }
 
     cbor_row!();
 }

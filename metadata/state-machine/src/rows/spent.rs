@@ -18,13 +18,5 @@ impl Row for SpentWriteRow {
     const TABLE: Table = Table::SpentWrite;
     type Key = WriteId;
 
-    fn write_key(key: &WriteId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<WriteId> {
-        Some(WriteId::from_bytes(bytes.try_into().ok()?))
-    }
-
     cbor_row!();
 }

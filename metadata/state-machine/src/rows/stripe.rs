@@ -43,14 +43,6 @@ impl Row for StripeRow {
     const TABLE: Table = Table::Stripe;
     type Key = StripeId;
 
-    fn write_key(key: &StripeId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.0.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<StripeId> {
-        Some(StripeId(WriteId::from_bytes(bytes.try_into().ok()?)))
-    }
-
     fn weight(&self) -> usize {
         32 + 32 * self.positions.len()
     }
@@ -70,14 +62,6 @@ pub struct StripeLiveRow {
 impl Row for StripeLiveRow {
     const TABLE: Table = Table::StripeLive;
     type Key = StripeId;
-
-    fn write_key(key: &StripeId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.0.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<StripeId> {
-        Some(StripeId(WriteId::from_bytes(bytes.try_into().ok()?)))
-    }
 
     cbor_row!();
 }

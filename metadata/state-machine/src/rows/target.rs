@@ -115,14 +115,6 @@ impl Row for TargetRow {
     const TABLE: Table = Table::Target;
     type Key = String;
 
-    fn write_key(key: &String, out: &mut Vec<u8>) {
-        out.extend_from_slice(key.as_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<String> {
-        String::from_utf8(bytes.to_vec()).ok()
-    }
-
     fn weight(&self) -> usize {
         168 + self.address.len() + self.encrypted_settings.len() + 66 * self.buckets.len()
     }

@@ -29,14 +29,6 @@ impl Row for NodeRow {
     const TABLE: Table = Table::Node;
     type Key = NodeId;
 
-    fn write_key(key: &NodeId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<NodeId> {
-        Some(NodeId::from_bytes(bytes.try_into().ok()?))
-    }
-
     fn weight(&self) -> usize {
         48 + self.zone.len() + self.address.as_ref().map_or(0, String::len)
     }
@@ -90,14 +82,6 @@ impl Row for DriveRow {
     const TABLE: Table = Table::Drive;
     type Key = DriveId;
 
-    fn write_key(key: &DriveId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<DriveId> {
-        Some(DriveId::from_bytes(bytes.try_into().ok()?))
-    }
-
     fn weight(&self) -> usize {
         64 + self.label.len() + self.class.as_ref().map_or(0, String::len)
     }
@@ -121,16 +105,6 @@ impl Row for NodeDriveRow {
     const TABLE: Table = Table::NodeDrive;
     type Key = (NodeId, DriveId);
 
-    fn write_key((node, drive): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&node.to_bytes());
-        out.extend_from_slice(&drive.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (node, drive) = bytes.split_at_checked(NodeId::BYTES)?;
-        Some((NodeId::from_bytes(node.try_into().ok()?), DriveId::from_bytes(drive.try_into().ok()?)))
-    }
-
     cbor_row!();
 }
 
@@ -151,14 +125,6 @@ impl Row for DriveLedgerRow {
     const TABLE: Table = Table::DriveLedger;
     type Key = DriveId;
 
-    fn write_key(key: &DriveId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<DriveId> {
-        Some(DriveId::from_bytes(bytes.try_into().ok()?))
-    }
-
     cbor_row!();
 }
 
@@ -176,14 +142,6 @@ pub struct VoterRow {
 impl Row for VoterRow {
     const TABLE: Table = Table::Voter;
     type Key = u64;
-
-    fn write_key(key: &u64, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_be_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<u64> {
-        Some(u64::from_be_bytes(bytes.try_into().ok()?))
-    }
 
     cbor_row!();
 }

@@ -12,11 +12,12 @@
 //! A part has the same kind of content as a version: extent ranges or a manifest. Completion takes additional
 //! references and moves no data, so the upload is unchanged until the operation that creates the version.
 
-use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
+use cairn_core::{BucketId, ObjectKey, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::arithmetic::{Arithmetic, OutOfRange};
-use crate::row::{Row, Table, cbor_row, read_terminated, write_terminated};
+use crate::key::struct_key;
+use crate::row::{Row, Table, cbor_row};
 use crate::rows::acl::Acl;
 use crate::rows::bucket::Usage;
 use crate::rows::clock::StoredDate;
@@ -31,6 +32,8 @@ use crate::rows::profile::ProfileId;
 #[cbor(transparent)]
 pub struct UploadId(#[n(0)] pub VersionId);
 
+struct_key!(UploadId: 0);
+
 impl UploadId {
     pub const BYTES: usize = 10;
 
@@ -40,12 +43,6 @@ impl UploadId {
         bytes[..8].copy_from_slice(&self.0.index.0.to_be_bytes());
         bytes[8..].copy_from_slice(&self.0.ordinal.to_be_bytes());
         bytes
-    }
-
-    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (index, ordinal) = bytes.split_at_checked(8)?;
-        let index = LogIndex(u64::from_be_bytes(index.try_into().ok()?));
-        Some(Self(VersionId { index, ordinal: u16::from_be_bytes(ordinal.try_into().ok()?) }))
     }
 }
 
@@ -108,19 +105,6 @@ impl Row for UploadRow {
     const TABLE: Table = Table::Upload;
     type Key = (BucketId, ObjectKey, UploadId);
 
-    fn write_key((bucket, key, upload): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&bucket.to_bytes());
-        write_terminated(key.as_str().as_bytes(), out);
-        out.extend_from_slice(&upload.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (bucket, rest) = bytes.split_at_checked(BucketId::BYTES)?;
-        let (key, upload) = read_terminated(rest)?;
-        let key = ObjectKey::new(String::from_utf8(key).ok()?).ok()?;
-        Some((BucketId::from_bytes(bucket.try_into().ok()?), key, UploadId::from_bytes(upload)?))
-    }
-
     fn weight(&self) -> usize {
         let pairs = |pairs: &[(String, String)]| -> usize {
             pairs.iter().map(|(name, value)| name.len() + value.len() + 7).sum::<usize>()
@@ -166,16 +150,6 @@ impl Row for PartRow {
     /// The upload and the part number.
     type Key = (UploadId, u16);
 
-    fn write_key((upload, number): &Self::Key, out: &mut Vec<u8>) {
-        out.extend_from_slice(&upload.to_bytes());
-        out.extend_from_slice(&number.to_be_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
-        let (upload, number) = bytes.split_at_checked(UploadId::BYTES)?;
-        Some((UploadId::from_bytes(upload)?, u16::from_be_bytes(number.try_into().ok()?)))
-    }
-
     fn weight(&self) -> usize {
         96 + self.checksum.as_ref().map_or(0, |checksum| checksum.digest.len() + 8) + self.content.weight()
     }
@@ -214,14 +188,6 @@ impl Row for UploadLedgerRow {
     const TABLE: Table = Table::UploadLedger;
     type Key = UploadId;
 
-    fn write_key(key: &UploadId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<UploadId> {
-        if bytes.len() == UploadId::BYTES { UploadId::from_bytes(bytes) } else { None }
-    }
-
     cbor_row!();
 }
 
@@ -250,14 +216,6 @@ impl Row for BucketUploadsRow {
     const TABLE: Table = Table::BucketUploads;
     type Key = BucketId;
 
-    fn write_key(key: &BucketId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<BucketId> {
-        Some(BucketId::from_bytes(bytes.try_into().ok()?))
-    }
-
     cbor_row!();
 }
 
@@ -273,14 +231,6 @@ pub struct UploadRetirementRow {
 impl Row for UploadRetirementRow {
     const TABLE: Table = Table::UploadRetirement;
     type Key = UploadId;
-
-    fn write_key(key: &UploadId, out: &mut Vec<u8>) {
-        out.extend_from_slice(&key.to_bytes());
-    }
-
-    fn read_key(bytes: &[u8]) -> Option<UploadId> {
-        if bytes.len() == UploadId::BYTES { UploadId::from_bytes(bytes) } else { None }
-    }
 
     cbor_row!();
 }
