@@ -12,7 +12,6 @@ use cairn_dev_deps::criterion::{Criterion, Throughput, criterion_group, criterio
 use cairn_gateway::GatewayConfig;
 use cairn_journal::WriterMode;
 use cairn_journal::files::real::RealFs;
-use cairn_lsm::SledMemtableFactory;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::drives::dev_layout;
 use cairn_node::environment::Environment;
@@ -31,7 +30,6 @@ async fn start(dir: &Path) -> NodeRuntime {
     let env = Environment {
         state_dir: None,
         files,
-        memtables: Arc::new(SledMemtableFactory::discard_and_open(dir.join("memtables")).expect("sled opens")),
         index_cache_mib: None,
         memory: cairn_node::memory::MemoryPlan::standard(),
         clock: SystemClock::start(),

@@ -65,8 +65,7 @@ impl From<LsmError> for CheckpointError {
             | LsmError::TooManyLevels
             | LsmError::WouldBlock
             | LsmError::Stalled { .. } => Self::Retryable(error),
-            LsmError::Memtable(_)
-            | LsmError::MemtableCorrupt { .. }
+            LsmError::MemtableCorrupt { .. }
             | LsmError::Stopped
             | LsmError::InvalidRunSet(_)
             | LsmError::RunUnavailable { .. }
@@ -169,9 +168,8 @@ impl Checkpointer {
             Some((_, state)) => state,
             None => {
                 let rows = &store.rows;
-                let frozen =
-                    store.applied.begin_flush(|state| rows.freeze().map(|at| at.map(|index| (index, state.clone()))));
-                let Some((index, state)) = frozen? else { return Ok(()) };
+                let frozen = store.applied.begin_flush(|state| rows.freeze().map(|index| (index, state.clone())));
+                let Some((index, state)) = frozen else { return Ok(()) };
                 assert_eq!(
                     state.last.map(|last| last.index),
                     Some(index.0),

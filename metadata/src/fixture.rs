@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cairn_core::{Clock, DriveId, Entropy};
 use cairn_journal::FileSystem;
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
+use cairn_lsm::{LsmOptions, LsmSizes};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, OpLogError, Options, Recovered, WriterMode};
 use futures::future::BoxFuture;
 
@@ -43,12 +43,7 @@ impl VoterFixture {
             config: MetadataConfig::new(identity.node, identity.voter.0, runs, copies),
             log: Options { copies_wanted: copies as u8, ..Options::new(clock) },
             log_writer: WriterMode::Task,
-            rows: LsmOptions {
-                files,
-                memtable_factory: Arc::new(BTreeMemtableFactory),
-                entropy,
-                sizes: LsmSizes::default(),
-            },
+            rows: LsmOptions { files, entropy, sizes: LsmSizes::default() },
             identity,
             drives,
         }

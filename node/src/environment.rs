@@ -13,7 +13,6 @@ use cairn_core::{Clock, Entropy};
 use cairn_erasure::CodingPool;
 use cairn_journal::files::real::RealFs;
 use cairn_journal::{FileSystem, WriterMode};
-use cairn_lsm::{BTreeMemtableFactory, MemtableFactory, SledMemtableFactory};
 
 use crate::config::log_retention::LogRetention;
 use crate::config::node::NodeConfig;
@@ -28,7 +27,6 @@ pub struct Environment {
     pub files: Arc<dyn FileSystem>,
     /// `None` if the process has no state directory.
     pub state_dir: Option<PathBuf>,
-    pub memtables: Arc<dyn MemtableFactory>,
     /// If set, each drive keeps its chunk index in sled, with a cache of this size. Otherwise the index is in memory.
     pub index_cache_mib: Option<NonZeroU16>,
     pub clock: Arc<dyn Clock>,
@@ -45,12 +43,8 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// The real interfaces. Memtables are in memory, or in sled on machines with little memory.
+    /// The real interfaces.
     pub fn real(config: &NodeConfig) -> anyhow::Result<Self> {
-        let memtables: Arc<dyn MemtableFactory> = match &config.memtable_dir {
-            None => Arc::new(BTreeMemtableFactory),
-            Some(directory) => Arc::new(SledMemtableFactory::discard_and_open(directory.clone())?),
-        };
         let memory = match config.memory_bytes()? {
             Some(bytes) => MemoryPlan::new(bytes).on_machine(machine::memory_bytes()),
             None => MemoryPlan::for_machine(machine::memory_bytes().unwrap_or(MACHINE_BYTES_DEFAULT)),
@@ -59,7 +53,6 @@ impl Environment {
             memory,
             files: RealFs::shared(),
             state_dir: Some(config.state.clone()),
-            memtables,
             index_cache_mib: config.index_cache_mib,
             clock: SystemClock::start(),
             entropy: SystemEntropy::shared(),

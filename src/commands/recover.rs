@@ -160,8 +160,7 @@ fn point_choice(to: Option<RestoreTarget>, timeline: Option<u64>) -> PointChoice
 
 impl OfflineArgs {
     fn load(&self) -> anyhow::Result<(NodeConfig, Environment)> {
-        // Opening the directory of the memtables empties it, and the server may still be running.
-        let config = NodeConfig { memtable_dir: None, ..self.settings.resolve()? };
+        let config = self.settings.resolve()?;
         let env = Environment::real(&config)?;
         Ok((config, env))
     }

@@ -15,7 +15,6 @@ use cairn_gateway::GatewayConfig;
 use cairn_harness::seed;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_journal::{FileSystem, WriterMode};
-use cairn_lsm::BTreeMemtableFactory;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::log_retention::LogRetention;
 use cairn_node::drives::dev_layout;
@@ -107,7 +106,6 @@ impl World {
         Environment {
             state_dir: None,
             files: self.files.shared(),
-            memtables: Arc::new(BTreeMemtableFactory),
             index_cache_mib: None,
             memory: cairn_node::memory::MemoryPlan::standard(),
             clock,

@@ -1,14 +1,13 @@
-//! Benchmarks lookups and scans over a million rows, and compares the sled and in-memory memtables.
+//! Benchmarks lookups and scans over a million rows.
 //!
 //! Run `cargo measure -p cairn-lsm --bench probe`. Each figure is a mean over many operations on deterministic data that
 //! is slow to generate, so this is not a statistical benchmark. Reads and writes are measured in CPU time; flush,
 //! compaction and open in elapsed time.
 //!
 //! `PROBE_ROWS` sets the number of rows, `PROBE_DIR` the directory and `PROBE_CACHE_MIB` the block cache size.
-//! `PROBE_MEMORY=sled` or `=memory` only fills one memtable and prints the memory use of the process.
+//! `PROBE_MEMORY=1` only fills one memtable and prints the memory use of the process.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,10 +15,7 @@ use cairn_core::LogIndex;
 use cairn_core::entropy::SeededEntropy;
 use cairn_journal::files::real::RealFs;
 use cairn_lsm::memtable::Memtable;
-use cairn_lsm::{
-    BTreeMemtableFactory, CompactionPolicy, LsmOptions, LsmSizes, LsmStore, MemtableFactory, Row, RunSet,
-    SledMemtableFactory, View,
-};
+use cairn_lsm::{CompactionPolicy, LsmOptions, LsmSizes, LsmStore, Row, RunSet, View};
 
 /// Use the server's allocator, which changes the results by a third.
 #[global_allocator]
@@ -91,12 +87,12 @@ fn report(what: &str, figure: impl std::fmt::Debug, of: &str) {
     println!("  {what:<58} {figure:>12.1?} {of}");
 }
 
-fn time_memtable(name: &str, memtable: &dyn Memtable, rows: u64) {
-    println!("{name}, {rows} rows");
+fn time_memtable(memtable: &Memtable, rows: u64) {
+    println!("memtable, {rows} rows");
     let start = CpuTimer::start();
     for number in 0..rows {
         let index = LogIndex(number / ROWS_PER_INDEX + 1);
-        memtable.write(index, &[(key(number), Some(value(number)))]).expect("the store works");
+        memtable.write(index, &[(key(number), Some(value(number)))]);
     }
     report("write", start.elapsed() / rows as u32, "a row");
     let at = LogIndex(rows);
@@ -105,7 +101,7 @@ fn time_memtable(name: &str, memtable: &dyn Memtable, rows: u64) {
         let keys: Vec<Bytes> = (0..LOOKUPS).map(|_| key(first + random.below(rows))).collect();
         let start = CpuTimer::start();
         for key in &keys {
-            let found = memtable.get(key, at).expect("the store works");
+            let found = memtable.get(key, at);
             assert_eq!(found.is_some(), first == 0);
         }
         start.elapsed() / LOOKUPS as u32
@@ -116,7 +112,7 @@ fn time_memtable(name: &str, memtable: &dyn Memtable, rows: u64) {
     let start = CpuTimer::start();
     for _ in 0..PAGES {
         page.clear();
-        memtable.page(&key(random.below(rows)), None, at, PAGE_ROWS, &mut page).expect("the store works");
+        memtable.page(&key(random.below(rows)), None, at, PAGE_ROWS, &mut page);
     }
     report("page of 1,000", start.elapsed() / PAGES as u32, "");
 }
@@ -188,19 +184,19 @@ fn sizes() -> LsmSizes {
     mib.map_or(sizes, |mib| LsmSizes { block_cache_bytes: mib << 20, ..sizes })
 }
 
-fn open(memtables: Arc<dyn MemtableFactory>, set: &RunSet, drives: &[PathBuf]) -> LsmStore {
+fn open(set: &RunSet, drives: &[PathBuf]) -> LsmStore {
     let entropy = SeededEntropy::new(1);
-    let options = LsmOptions { files: RealFs::shared(), memtable_factory: memtables, entropy, sizes: sizes() };
+    let options = LsmOptions { files: RealFs::shared(), entropy, sizes: sizes() };
     LsmStore::open(options, set, drives).expect("the runs are intact")
 }
 
-fn time_rows(name: &str, memtables: &Arc<dyn MemtableFactory>, directory: &Path, count: u64) {
-    let drives: Vec<PathBuf> = (0..3).map(|drive| directory.join(format!("{name}-drive{drive}"))).collect();
+fn time_rows(directory: &Path, count: u64) {
+    let drives: Vec<PathBuf> = (0..3).map(|drive| directory.join(format!("drive{drive}"))).collect();
     for drive in &drives {
         std::fs::create_dir_all(drive).expect("the disk has free space");
     }
-    let rows = open(memtables.clone(), &RunSet::empty(), &drives);
-    println!("\nLSM store with {name} memtable: apply {count} rows, flush 3 copies every 64 MiB, compact");
+    let rows = open(&RunSet::empty(), &drives);
+    println!("\nLSM store: apply {count} rows, flush 3 copies every 64 MiB, compact");
     // Leave a full memtable unflushed.
     let in_memtable = (FLUSH_BYTES / 164).min(count / 2);
     let mut applying = Duration::ZERO;
@@ -233,17 +229,16 @@ fn time_rows(name: &str, memtables: &Arc<dyn MemtableFactory>, directory: &Path,
     time_reads("one level and an empty memtable", &rows, count);
     drop(rows);
     let start = Instant::now();
-    let rows = open(memtables.clone(), &set, &drives);
+    let rows = open(&set, &drives);
     report("open", start.elapsed(), "");
     let start = Instant::now();
     apply(&rows, count..count + in_memtable);
     report("replay a full memtable from the log", start.elapsed(), "");
 }
 
-fn report_memory(kind: &str, sled: &SledMemtableFactory) {
-    let memtable =
-        if kind == "sled" { sled.create() } else { BTreeMemtableFactory.create() }.expect("the disk has free space");
-    time_memtable(kind, memtable.as_ref(), FLUSH_BYTES / 164);
+fn report_memory() {
+    let memtable = Memtable::default();
+    time_memtable(&memtable, FLUSH_BYTES / 164);
     let status = std::fs::read_to_string("/proc/self/status").expect("this is Linux");
     for line in status.lines().filter(|line| line.starts_with("VmRSS") || line.starts_with("VmHWM")) {
         println!("  {line}");
@@ -254,17 +249,11 @@ fn main() {
     let count: u64 = std::env::var("PROBE_ROWS").ok().and_then(|rows| rows.parse().ok()).unwrap_or(1_000_000);
     let base = std::env::var("PROBE_DIR").unwrap_or_else(|_| std::env::temp_dir().display().to_string());
     let directory = tempfile::tempdir_in(base).expect("the disk has free space");
-    let sled = SledMemtableFactory::discard_and_open(directory.path().join("sled")).expect("the disk has free space");
-    if let Ok(kind) = std::env::var("PROBE_MEMORY") {
-        return report_memory(&kind, &sled);
+    if std::env::var_os("PROBE_MEMORY").is_some() {
+        return report_memory();
     }
     for rows in [count / 10, 2 * count / 5, count] {
-        time_memtable("sled memtable", sled.create().expect("the disk has free space").as_ref(), rows);
-        time_memtable("in-memory memtable", BTreeMemtableFactory.create().expect("it is only memory").as_ref(), rows);
+        time_memtable(&Memtable::default(), rows);
     }
-    let memtables: [(&str, Arc<dyn MemtableFactory>); 2] =
-        [("sled", Arc::new(sled)), ("memory", Arc::new(BTreeMemtableFactory))];
-    for (name, memtables) in &memtables {
-        time_rows(name, memtables, directory.path(), count);
-    }
+    time_rows(directory.path(), count);
 }

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use crate::digest::EntryDigest;
-use crate::memtable::MemtableError;
 use crate::run::format::RunFileError;
 use crate::run_set::{InvalidRunSet, LEVELS_MAX, RunId};
 
@@ -17,14 +16,11 @@ pub struct BadCopy {
 
 #[derive(Debug, thiserror::Error)]
 pub enum LsmError {
-    /// The memtable failed. Reopen the store and replay the log after the last run; no data is lost.
-    #[error(transparent)]
-    Memtable(#[from] MemtableError),
-    /// The memtable returned different data than was written to it. No run was created. Recover as for
-    /// [`Self::Memtable`].
+    /// The memtable returned different data than was written to it. No run was created. Reopen the store and replay the log
+    /// after the last run; no data is lost.
     #[error("the memtable is corrupt: applied {applied:?}, found {found:?}")]
     MemtableCorrupt { applied: EntryDigest, found: EntryDigest },
-    /// An earlier memtable failure stopped the store. Recover as for [`Self::Memtable`].
+    /// An earlier memtable failure stopped the store. Recover as for [`Self::MemtableCorrupt`].
     #[error("the metadata store stopped after a memtable failure and must be reopened")]
     Stopped,
     /// No directory has an intact copy of a run in the set. Fetch it from a peer or restore a drive.

@@ -29,8 +29,8 @@ impl LsmStore {
     ///
     /// A caller that records other state for the same index calls this while it applies nothing. Must not run
     /// concurrently with a flush.
-    pub fn freeze(&self) -> Result<Option<LogIndex>, LsmError> {
-        Ok(freeze(&self.shared)?.map(|frozen| frozen.index))
+    pub fn freeze(&self) -> Option<LogIndex> {
+        freeze(&self.shared).map(|frozen| frozen.index)
     }
 
     /// Writes the memtable as new runs into each directory. The directories must exist and be on distinct drives.
@@ -47,8 +47,9 @@ impl LsmStore {
         if tree.levels.len() == LEVELS_MAX {
             return Err(LsmError::TooManyLevels);
         }
-        let Some(frozen) = freeze(&self.shared)? else { return Ok(None) };
-        let (index, runs) = (frozen.index, write_runs(&self.shared, &frozen, &tree, directories)?);
+        let Some(frozen) = freeze(&self.shared) else { return Ok(None) };
+        let index = frozen.index;
+        let runs = write_runs(&self.shared, &frozen, &tree, directories)?;
         self.shared.commit(directories, |draft| {
             assert_eq!(draft.index, tree.index(), "only flushes advance the tree, and one runs at a time");
             if !runs.is_empty() {
@@ -63,23 +64,23 @@ impl LsmStore {
 }
 
 /// Swaps in an empty memtable, unless a frozen one is still waiting to be flushed.
-fn freeze(shared: &Shared) -> Result<Option<FrozenMemtable>, LsmError> {
+fn freeze(shared: &Shared) -> Option<FrozenMemtable> {
     let sources = shared.sources();
     if sources.frozen.is_some() {
-        return Ok(sources.frozen.clone());
+        return sources.frozen.clone();
     }
     if shared.published.lock().index == sources.tree.index() {
-        return Ok(None);
+        return None;
     }
     // Create it before blocking the writer.
-    let fresh = shared.new_memtable()?;
+    let fresh = shared.new_memtable();
     // The lock prevents one log index from being split across two memtables.
     let _writer = shared.writer.lock();
     shared.publish(|published| {
         let frozen = FrozenMemtable { memtable: published.sources.active.clone(), index: published.index };
         Sources { active: fresh, frozen: Some(frozen), ..Sources::clone(&published.sources) }
     });
-    Ok(shared.sources().frozen.clone())
+    shared.sources().frozen.clone()
 }
 
 /// `older` may be replaced by a compaction meanwhile. That never makes a row visible, so a tombstone that hides nothing in it
@@ -99,7 +100,7 @@ fn write_runs(
     loop {
         page.clear();
         let after = last.as_ref().map(|version| (version.key.as_ref(), version.index));
-        frozen.memtable.inner().versions(after, VERSIONS_PER_PAGE, &mut page)?;
+        frozen.memtable.inner().versions(after, VERSIONS_PER_PAGE, &mut page);
         let more = page.len() == VERSIONS_PER_PAGE;
         for version in page.drain(..) {
             // The digest is compared at the end, but an ordering violation must be caught before it reaches the

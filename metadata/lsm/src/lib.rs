@@ -23,7 +23,7 @@
 //! - `disposable`: an extra copy of each run on a fast device
 //! - [`Scrub`] (`scrub`): verifies all copies of a run
 //! - [`run`]: the file format, builder, reader and caches
-//! - [`memtable`]: the trait and its in-memory and sled implementations
+//! - [`memtable`]: the newest row versions, in memory
 //! - [`error`]: errors and how to handle them
 //!
 //! Terms:
@@ -71,9 +71,7 @@ pub use compaction_plan::CompactionPolicy;
 pub use digest::EntryDigest;
 pub use disposable::{CacheDirectories, CacheStatus};
 pub use error::{BadCopy, LsmError};
-pub use memtable::memory::BTreeMemtableFactory;
-pub use memtable::sled::SledMemtableFactory;
-pub use memtable::{MemtableFactory, Row};
+pub use memtable::Row;
 pub use purge::{KeyRange, Purge};
 pub use run::blocking::{ReadClass, ReadHooks};
 pub use run::copies::RunDamage;

@@ -25,7 +25,7 @@ impl Source {
             Self::Memtable(cursor) => {
                 let row = cursor.row();
                 if row.is_some() {
-                    cursor.advance()?;
+                    cursor.advance();
                 }
                 Ok(row)
             }
@@ -42,7 +42,10 @@ impl Source {
 
     fn seek(&mut self, key: &[u8]) -> Result<(), LsmError> {
         match self {
-            Self::Memtable(cursor) => cursor.seek(key).map_err(LsmError::Memtable),
+            Self::Memtable(cursor) => {
+                cursor.seek(key);
+                Ok(())
+            }
             Self::Level(cursor) => cursor.seek(key),
         }
     }

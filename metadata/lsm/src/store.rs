@@ -13,7 +13,7 @@ use crate::bounds::{EFFECTS_MAX, assert_row};
 use crate::disposable::CacheDirectories;
 use crate::error::LsmError;
 use crate::manifest;
-use crate::memtable::{MemtableFactory, Row};
+use crate::memtable::Row;
 use crate::purge::Purges;
 use crate::run::blocking::ReadHooks;
 use crate::run::context::RunContext;
@@ -27,8 +27,6 @@ use crate::view::{Sources, View};
 #[derive(Debug, Clone)]
 pub struct LsmOptions {
     pub files: Arc<dyn FileSystem>,
-    /// Creates memtables. Simulations use the in-memory implementation.
-    pub memtable_factory: Arc<dyn MemtableFactory>,
     pub entropy: Arc<dyn Entropy>,
     pub sizes: LsmSizes,
 }
@@ -64,8 +62,8 @@ pub struct LsmStats {
 
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
-    /// Set while an index is being applied. If it stays set, the memtable holds part of an index, which publishing a
-    /// later index would expose.
+    /// Set while an index is being applied. If a panic leaves it set, the memtable holds part of an index, which
+    /// publishing a later index would expose.
     partly_applied: bool,
 }
 
@@ -93,9 +91,8 @@ pub(crate) struct Shared {
 cairn_core::opaque_debug!(Shared, published);
 
 impl Shared {
-    pub fn new_memtable(&self) -> Result<Arc<TrackedMemtable>, LsmError> {
-        let memtable = self.options.memtable_factory.create()?;
-        Ok(Arc::new(TrackedMemtable::new(memtable, self.options.sizes.memtable_bytes, self.drop_queue.clone())))
+    pub fn new_memtable(&self) -> Arc<TrackedMemtable> {
+        Arc::new(TrackedMemtable::new(self.options.sizes.memtable_bytes, self.drop_queue.clone()))
     }
 
     pub fn sources(&self) -> Arc<Sources> {
@@ -153,9 +150,9 @@ impl LsmStore {
         options.sizes.validate();
         let context = Arc::new(RunContext::new(options.files.clone(), &options.sizes));
         let tree = Arc::new(manifest::open(&context, set, directories)?);
-        let (drop_queue, purges) = (Arc::new(DropQueue::default()), Arc::new(Mutex::default()));
-        let active =
-            TrackedMemtable::new(options.memtable_factory.create()?, options.sizes.memtable_bytes, drop_queue.clone());
+        let drop_queue = Arc::new(DropQueue::default());
+        let purges = Arc::new(Mutex::default());
+        let active = TrackedMemtable::new(options.sizes.memtable_bytes, drop_queue.clone());
         let sources = Arc::new(Sources { active: Arc::new(active), frozen: None, tree, purges: purges.clone() });
         let shared = Shared {
             options,
@@ -196,7 +193,7 @@ impl LsmStore {
             assert_row(key, value.as_deref());
         }
         writer.partly_applied = true;
-        active.apply(index, effects)?;
+        active.apply(index, effects);
         writer.partly_applied = false;
         self.shared.published.lock().index = index;
         Ok(())

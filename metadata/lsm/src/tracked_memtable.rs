@@ -8,7 +8,7 @@ use cairn_core::lock::Mutex;
 
 use crate::bloom::{ConcurrentBloomFilter, KeyHash};
 use crate::digest::EntryDigest;
-use crate::memtable::{Memtable, MemtableError, Row};
+use crate::memtable::{Memtable, Row};
 
 /// Less than a typical row, so the filter has room for all keys at the flush threshold.
 const BYTES_PER_FILTER_KEY: u64 = 64;
@@ -22,11 +22,11 @@ pub struct MemtableStats {
     pub content_bytes: u64,
 }
 
-/// Memtables that are no longer read. Dropping one can close a database and remove files, which takes tens of
+/// Memtables that are no longer read. Dropping one frees every row, which takes tens of
 /// milliseconds, so the last reader queues it here for the maintenance thread.
 #[derive(Debug, Default)]
 pub struct DropQueue {
-    queued: Mutex<Vec<Arc<dyn Memtable>>>,
+    queued: Mutex<Vec<Arc<Memtable>>>,
 }
 
 impl DropQueue {
@@ -40,7 +40,7 @@ impl DropQueue {
 /// The memtable for the period between two flushes.
 #[derive(Debug)]
 pub struct TrackedMemtable {
-    inner: Arc<dyn Memtable>,
+    inner: Arc<Memtable>,
     filter: ConcurrentBloomFilter,
     stats: Mutex<MemtableStats>,
     drop_queue: Arc<DropQueue>,
@@ -54,23 +54,22 @@ impl Drop for TrackedMemtable {
 }
 
 impl TrackedMemtable {
-    pub fn new(inner: Arc<dyn Memtable>, expected_bytes: u64, drop_queue: Arc<DropQueue>) -> Self {
+    pub fn new(expected_bytes: u64, drop_queue: Arc<DropQueue>) -> Self {
         let filter = ConcurrentBloomFilter::for_keys((expected_bytes / BYTES_PER_FILTER_KEY) as usize);
-        Self { inner, filter, stats: Mutex::default(), drop_queue }
+        Self { inner: Arc::default(), filter, stats: Mutex::default(), drop_queue }
     }
 
     /// Adds the changes of one log index. There is one writer, and the changes are invisible until the index is
     /// published.
-    pub fn apply(&self, index: LogIndex, effects: &[Row]) -> Result<(), MemtableError> {
+    pub fn apply(&self, index: LogIndex, effects: &[Row]) {
         let mut stats = self.stats();
         for (key, value) in effects {
             self.filter.add(KeyHash::of(key));
             stats.digest.add(key, index, value.as_ref());
             stats.content_bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64 + ROW_OVERHEAD_BYTES;
         }
-        self.inner.write(index, effects)?;
+        self.inner.write(index, effects);
         *self.stats.lock() = stats;
-        Ok(())
     }
 
     pub fn stats(&self) -> MemtableStats {
@@ -78,11 +77,11 @@ impl TrackedMemtable {
     }
 
     /// The newest version of a row at or before an index.
-    pub fn get(&self, key: &[u8], hash: KeyHash, at: LogIndex) -> Result<Option<Option<Bytes>>, MemtableError> {
-        if self.filter.may_contain(hash) { self.inner.get(key, at) } else { Ok(None) }
+    pub fn get(&self, key: &[u8], hash: KeyHash, at: LogIndex) -> Option<Option<Bytes>> {
+        if self.filter.may_contain(hash) { self.inner.get(key, at) } else { None }
     }
 
-    pub fn inner(&self) -> &dyn Memtable {
+    pub fn inner(&self) -> &Memtable {
         self.inner.as_ref()
     }
 }

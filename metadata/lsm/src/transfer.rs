@@ -92,7 +92,7 @@ impl LsmStore {
     /// Opens the runs of a set for [`Self::install`]. Readers are not affected.
     pub fn open_set(&self, set: &RunSet, directories: &[PathBuf]) -> Result<OpenSet, LsmError> {
         let tree = Arc::new(manifest::open(&self.shared.context, set, directories)?);
-        Ok(OpenSet { tree, active: self.shared.new_memtable()? })
+        Ok(OpenSet { tree, active: self.shared.new_memtable() })
     }
 
     /// Replaces the store's contents with a set at a later index. Existing views stay valid, and a frozen memtable is

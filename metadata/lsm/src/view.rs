@@ -71,7 +71,7 @@ impl View {
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, LsmError> {
         let hash = KeyHash::of(key);
         for memtable in self.sources.memtables() {
-            if let Some(found) = memtable.get(key, hash, self.index)? {
+            if let Some(found) = memtable.get(key, hash, self.index) {
                 return Ok(found);
             }
         }
@@ -83,7 +83,7 @@ impl View {
         let to = to.map(Bytes::copy_from_slice);
         let mut sources = Vec::with_capacity(2 + self.sources.tree.levels.len());
         for memtable in self.sources.memtables() {
-            let cursor = MemtableCursor::seek_in(memtable.clone(), self.index, from, to.clone())?;
+            let cursor = MemtableCursor::seek_in(memtable.clone(), self.index, from, to.clone());
             sources.push(Source::Memtable(cursor));
         }
         for level in &self.sources.tree.levels {

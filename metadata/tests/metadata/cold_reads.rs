@@ -15,7 +15,7 @@ use cairn_core::{
 use cairn_journal::files::FileSystem;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
 use cairn_journal::files::timeout::TimeoutFs;
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes, LsmStore, ReadClass, RunSet};
+use cairn_lsm::{LsmOptions, LsmSizes, LsmStore, ReadClass, RunSet};
 use cairn_metadata::apply::evaluate::Evaluator;
 use cairn_metadata::apply::state::Applied;
 use cairn_metadata::apply::{Applier, EntryContent};
@@ -212,8 +212,8 @@ struct Member {
 
 impl Member {
     fn open(files: Arc<dyn FileSystem>, set: &RunSet, state: AppliedState) -> Self {
-        let (memtable_factory, entropy) = (Arc::new(BTreeMemtableFactory), SeededEntropy::new(1));
-        let options = LsmOptions { files, memtable_factory, entropy, sizes: LsmSizes::default() };
+        let entropy = SeededEntropy::new(1);
+        let options = LsmOptions { files, entropy, sizes: LsmSizes::default() };
         let rows = LsmStore::open(options, set, &directories()).unwrap();
         let config = Arc::new(MetadataConfig::new(NODE, VOTER, directories(), 2));
         let reads = Arc::new(DeviceReads::new(&config));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{NodeId, WallTime};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes, LsmStore, RunSet};
+use cairn_lsm::{LsmOptions, LsmSizes, LsmStore, RunSet};
 use cairn_metadata::apply::state::Applied;
 use cairn_metadata::apply::{Applier, EntryContent};
 use cairn_metadata::raft::format::{AppliedState, ENTRY_HEADER_BYTES, MembershipRecord, Position, begin_entry};
@@ -40,8 +40,8 @@ fn entry(position: Position, operation: Operation) -> Bytes {
 /// An applier that has applied the initial membership entry.
 async fn applier() -> Applier {
     let files = FaultyFs::new(1, FaultPlan::default()).shared();
-    let (memtables, entropy) = (Arc::new(BTreeMemtableFactory), SeededEntropy::new(1));
-    let options = LsmOptions { files, memtable_factory: memtables, entropy, sizes: LsmSizes::default() };
+    let entropy = SeededEntropy::new(1);
+    let options = LsmOptions { files, entropy, sizes: LsmSizes::default() };
     let rows = LsmStore::open(options, &RunSet::empty(), &[]).unwrap();
     let applied = Applied::new(AppliedState::default(), FlushPolicy::default(), STATE_MACHINE_VERSION);
     let config = MetadataConfig::new(NodeId(1), 1, Vec::new(), 1);

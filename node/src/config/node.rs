@@ -111,6 +111,7 @@ pub struct NodeConfig {
     pub state: PathBuf,
     pub memory: Option<String>,
     pub index_cache_mib: Option<NonZeroU16>,
+    /// Has no effect. It is accepted because release 0.1.0 had it.
     pub memtable_dir: Option<PathBuf>,
     #[serde(deserialize_with = "deserialize_listen")]
     pub listen: Option<SocketAddr>,

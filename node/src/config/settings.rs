@@ -66,7 +66,7 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
         row("index_cache_mib", "index-cache-mib", Number, "MIB",
             "Store each drive's chunk index on disk, with a cache of this size. This halves memory per chunk, but slows reads and startup [default: index in memory]"),
         row("memtable_dir", "memtable-dir", Path, "DIR",
-            "Keep memtables in this directory, which is emptied at each start [default: in memory]"),
+            "Obsolete and ignored: memtables are always in memory"),
         row("log_retention.days", "log-retention-days", Number, "DAYS",
             "Days of the operation log to retain for `cairn log tail` [default: 7]"),
         row("log_retention.mib", "log-retention-mib", Number, "MIB",

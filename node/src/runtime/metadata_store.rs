@@ -402,7 +402,6 @@ pub fn lsm_options(env: &Environment, reserves: Arc<Reserves>) -> LsmOptions {
             WriterMode::Thread => TimeoutFs::shared(reserves, RUN_IO_TIMEOUT),
             WriterMode::Task => reserves,
         },
-        memtable_factory: env.memtables.clone(),
         entropy: env.entropy.clone(),
         sizes: env.memory.lsm_sizes(),
     }

@@ -14,7 +14,7 @@ use cairn_journal::files::faulty::FaultyFs;
 use cairn_journal::{Append, RecordName, WriterMode};
 use cairn_lsm::run::block::BlockBuilder;
 use cairn_lsm::run::format::{BlockIndex, Header, IndexBuilder, RunHash, Trailer, run_hash};
-use cairn_lsm::{BTreeMemtableFactory, CompactionPolicy, LsmOptions, LsmSizes, LsmStore, RunId, RunRef, RunSet};
+use cairn_lsm::{CompactionPolicy, LsmOptions, LsmSizes, LsmStore, RunId, RunRef, RunSet};
 use cairn_metadata::restore::{RestoreTarget, restore};
 use cairn_metadata::{BlockingMode, MetadataConfig, MetadataNode, StartMode};
 use cairn_oplog::{LogDrive, LogIdentity, LogRecord, OpLog, OpLogError, Recovered, VoterId};
@@ -76,8 +76,8 @@ pub fn oplog_samples() -> Vec<Vec<u8>> {
 }
 
 fn lsm_options(disk: &FaultyFs) -> LsmOptions {
-    let (memtable_factory, entropy) = (Arc::new(BTreeMemtableFactory), SeededEntropy::new(0));
-    LsmOptions { files: disk.shared(), memtable_factory, entropy, sizes: LsmSizes::divided_by(64) }
+    let entropy = SeededEntropy::new(0);
+    LsmOptions { files: disk.shared(), entropy, sizes: LsmSizes::divided_by(64) }
 }
 
 fn config(voter: u64, start_mode: StartMode) -> MetadataConfig {

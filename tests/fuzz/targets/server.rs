@@ -140,7 +140,6 @@ impl Server {
         let env = Environment {
             state_dir: None,
             files: disk.shared(),
-            memtables: Arc::new(cairn_lsm::BTreeMemtableFactory),
             index_cache_mib: None,
             memory: cairn_node::memory::MemoryPlan::standard(),
             clock: clock.clone(),

@@ -18,7 +18,6 @@ use cairn_gateway::GatewayConfig;
 use cairn_harness::object_mix::MASTER_KEYS;
 use cairn_journal::WriterMode;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation, Snapshot};
-use cairn_lsm::BTreeMemtableFactory;
 use cairn_metadata::{MetadataNode, SessionPolicy};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::cluster_secret::ClusterSecret;
@@ -465,7 +464,6 @@ impl Machine {
                 latency: self.latency.clone(),
                 power: power.clone(),
             }),
-            memtables: Arc::new(BTreeMemtableFactory),
             index_cache_mib: None,
             memory,
             clock: self.clock.clone(),

@@ -38,7 +38,6 @@ impl Node {
         let env = Environment {
             state_dir: None,
             files: FaultyFs::new(0, FaultPlan::default()).shared(),
-            memtables: Arc::new(cairn_lsm::BTreeMemtableFactory),
             index_cache_mib: None,
             memory: MemoryPlan::standard(),
             clock: SystemClock::start(),

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_core::entropy::SeededEntropy;
 use cairn_journal::files::real::RealFs;
-use cairn_lsm::{BTreeMemtableFactory, CompactionPolicy, LsmOptions, LsmSizes, LsmStore, Row, RunSet};
+use cairn_lsm::{CompactionPolicy, LsmOptions, LsmSizes, LsmStore, Row, RunSet};
 use counting::{Counters, Counting};
 
 #[global_allocator]
@@ -176,8 +176,7 @@ fn main() {
     let directory = tempfile::tempdir_in(base).expect("the disk has free space");
     let (directories, counters) = ([directory.path().to_owned()], Arc::new(Counters::default()));
     let files = Arc::new(Counting(RealFs::shared(), counters.clone()));
-    let options =
-        LsmOptions { files, memtable_factory: Arc::new(BTreeMemtableFactory), entropy: SeededEntropy::new(1), sizes };
+    let options = LsmOptions { files, entropy: SeededEntropy::new(1), sizes };
     let rows = LsmStore::open(options.clone(), &RunSet::empty(), &directories).expect("an empty store opens");
     let mut bench = Bench { rows, options, directories, counters, temporary_bytes: 0 };
     bench.grow(count);

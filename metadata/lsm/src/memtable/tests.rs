@@ -1,12 +1,13 @@
-//! The conformance suite for memtables.
+//! Compares the memtable with a model, and checks that a flush detects its corruption.
 
-use std::collections::BTreeMap;
+use std::path::PathBuf;
 
+use cairn_core::entropy::SeededEntropy;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use proptest::prelude::*;
 
-use super::memory::BTreeMemtableFactory;
-use super::sled::SledMemtableFactory;
 use super::*;
+use crate::{LsmError, LsmOptions, LsmSizes, LsmStore, RunSet};
 
 type Model = BTreeMap<Vec<u8>, BTreeMap<u64, Option<Bytes>>>;
 
@@ -14,9 +15,9 @@ fn newest(versions: &BTreeMap<u64, Option<Bytes>>, at: u64) -> Option<Option<Byt
     versions.range(..=at).next_back().map(|(_, value)| value.clone())
 }
 
-fn check(memtable: &dyn Memtable, model: &Model, from: &[u8], to: &[u8], at: u64, limit: usize) {
+fn check(memtable: &Memtable, model: &Model, from: &[u8], to: &[u8], at: u64, limit: usize) {
     for (key, versions) in model {
-        assert_eq!(memtable.get(key, LogIndex(at)).unwrap(), newest(versions, at), "key {key:?} at {at}");
+        assert_eq!(memtable.get(key, LogIndex(at)), newest(versions, at), "key {key:?} at {at}");
     }
     let expected: Vec<Row> = model
         .iter()
@@ -24,7 +25,7 @@ fn check(memtable: &dyn Memtable, model: &Model, from: &[u8], to: &[u8], at: u64
         .filter_map(|(key, versions)| Some((Bytes::copy_from_slice(key), newest(versions, at)?)))
         .collect();
     let mut page = Vec::new();
-    memtable.page(from, Some(to), LogIndex(at), limit, &mut page).unwrap();
+    memtable.page(from, Some(to), LogIndex(at), limit, &mut page);
     assert_eq!(page, expected.into_iter().take(limit).collect::<Vec<_>>(), "{from:?} to {to:?} at {at}");
 
     let all: Vec<Version> = model
@@ -40,7 +41,7 @@ fn check(memtable: &dyn Memtable, model: &Model, from: &[u8], to: &[u8], at: u64
     loop {
         let last = found.last().cloned();
         let before = found.len();
-        memtable.versions(last.as_ref().map(|v| (v.key.as_ref(), v.index)), limit, &mut found).unwrap();
+        memtable.versions(last.as_ref().map(|v| (v.key.as_ref(), v.index)), limit, &mut found);
         if found.len() - before < limit {
             break;
         }
@@ -53,20 +54,18 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn value() -> impl Strategy<Value = Option<Bytes>> {
-    let lengths = prop_oneof![Just(0usize), 1..40usize, Just(super::sled::INLINE_BYTES_MAX + 1)];
+    let lengths = prop_oneof![Just(0usize), 1..40usize];
     prop::option::weighted(0.8, (lengths, any::<u8>()).prop_map(|(length, byte)| Bytes::from(vec![byte; length])))
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
-    fn memtables_match_model(
+    fn memtable_matches_model(
         writes in prop::collection::vec((key(), value(), any::<bool>()), 1..200),
         probes in prop::collection::vec((key(), key(), 0u64..220, 1usize..30), 6),
     ) {
-        let directory = tempfile::tempdir().unwrap();
-        let sled = SledMemtableFactory::discard_and_open(directory.path()).unwrap();
-        let memtables = [BTreeMemtableFactory.create().unwrap(), sled.create().unwrap()];
+        let memtable = Memtable::default();
         let mut model = Model::new();
         let mut index = 1;
         for (key, value, next) in writes {
@@ -75,14 +74,10 @@ proptest! {
                 index += 1;
             }
             versions.insert(index, value.clone());
-            for memtable in &memtables {
-                memtable.write(LogIndex(index), &[(Bytes::from(key.clone()), value.clone())]).unwrap();
-            }
+            memtable.write(LogIndex(index), &[(Bytes::from(key), value)]);
         }
         for (from, to, at, limit) in probes {
-            for memtable in &memtables {
-                check(memtable.as_ref(), &model, &from, &to, at, limit);
-            }
+            check(&memtable, &model, &from, &to, at, limit);
         }
     }
 }
@@ -93,50 +88,53 @@ fn row(key: &str, value: Option<&str>) -> Row {
 
 #[test]
 fn page_skips_rows_with_many_versions() {
-    let directory = tempfile::tempdir().unwrap();
-    let sled = SledMemtableFactory::discard_and_open(directory.path()).unwrap();
-    for memtable in [BTreeMemtableFactory.create().unwrap(), sled.create().unwrap()] {
-        for index in 1..=1000 {
-            memtable.write(LogIndex(index), &[row("counter", Some(&index.to_string()))]).unwrap();
-        }
-        memtable.write(LogIndex(3), &[row("z", Some("last"))]).unwrap();
-        for at in [1, 3, 500, 1000] {
-            let mut page = Vec::new();
-            memtable.page(b"a", None, LogIndex(at), 10, &mut page).unwrap();
-            assert_eq!(page[0].1.as_deref(), Some(at.to_string().as_bytes()));
-            assert_eq!(page.len(), if at < 3 { 1 } else { 2 });
-        }
+    let memtable = Memtable::default();
+    for index in 1..=1000 {
+        memtable.write(LogIndex(index), &[row("counter", Some(&index.to_string()))]);
+    }
+    memtable.write(LogIndex(3), &[row("z", Some("last"))]);
+    for at in [1, 3, 500, 1000] {
+        let mut page = Vec::new();
+        memtable.page(b"a", None, LogIndex(at), 10, &mut page);
+        assert_eq!(page[0].1.as_deref(), Some(at.to_string().as_bytes()));
+        assert_eq!(page.len(), if at < 3 { 1 } else { 2 });
     }
 }
 
 #[test]
-fn stale_and_dropped_directories_are_removed() {
-    let directory = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(directory.path().join("overlay-00000000/blobs")).unwrap();
-    let sled = SledMemtableFactory::discard_and_open(directory.path()).unwrap();
-    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
-    let memtable = sled.create().unwrap();
-    memtable.write(LogIndex(1), &[row("a", None)]).unwrap();
-    drop(memtable);
-    // sled's background threads may remove the directory a little later.
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
-    while std::fs::read_dir(directory.path()).unwrap().count() > 0 {
-        assert!(std::time::Instant::now() < deadline, "the directory of a dropped memtable was not removed");
-        std::thread::yield_now();
-    }
-}
+fn corrupt_memtable_is_not_flushed() {
+    let key = |number: u64| format!("a{number:03}");
+    for replacement in [None, Some(Bytes::from_static(b"something else"))] {
+        let files = FaultyFs::new(5, FaultPlan::default()).shared();
+        let directories = [PathBuf::from("/drive/rows")];
+        files.create_dir_all(&directories[0]).unwrap();
+        let options = LsmOptions { files, entropy: SeededEntropy::new(5), sizes: LsmSizes::divided_by(64) };
+        let replay = || {
+            let store = LsmStore::open(options.clone(), &RunSet::empty(), &directories).unwrap();
+            for number in 1..=100 {
+                store.apply(LogIndex(number), &[row(&key(number), Some("value"))]).unwrap();
+            }
+            store
+        };
+        let store = replay();
+        let active = store.shared.sources().active.clone();
+        let damaged = Bytes::from(key(50));
+        active.inner().rows.write().remove(&damaged).unwrap();
+        if replacement.is_some() {
+            active.inner().write(LogIndex(50), &[(damaged, replacement)]);
+        }
+        let error = store.flush(&directories).unwrap_err();
+        assert!(matches!(error, LsmError::MemtableCorrupt { .. }), "{error}");
+        assert!(store.runs().is_empty());
+        assert_eq!(store.shared.tree().index(), RunSet::empty().index());
+        assert!(matches!(store.apply(LogIndex(101), &[]), Err(LsmError::Stopped)));
+        assert!(matches!(store.flush(&directories), Err(LsmError::Stopped)));
 
-#[test]
-fn failed_directory_is_retried_once() {
-    let directory = tempfile::tempdir().unwrap();
-    let sled = SledMemtableFactory::discard_and_open(directory.path()).unwrap();
-    let in_the_way = |number: u32| std::fs::write(directory.path().join(format!("overlay-{number:08}")), b"x").unwrap();
-    in_the_way(0);
-    let memtable = sled.create().unwrap();
-    memtable.write(LogIndex(1), &[row("a", None)]).unwrap();
-    drop(memtable);
-    in_the_way(2);
-    in_the_way(3);
-    assert!(matches!(sled.create(), Err(MemtableError::Store(_) | MemtableError::Panicked(_))));
-    SledMemtableFactory::discard_and_open(directory.path()).unwrap().create().unwrap();
+        let store = replay();
+        store.flush(&directories).unwrap();
+        assert_eq!(store.stats().run_entries, 100);
+        for number in 1..=100 {
+            assert_eq!(store.view().get(key(number).as_bytes()).unwrap().unwrap(), "value");
+        }
+    }
 }

@@ -1,6 +1,6 @@
-//! Fault tests: corrupt, truncated, foreign and newer run files, power failures, I/O errors and corrupt memtables.
+//! Fault tests: corrupt, truncated, foreign and newer run files, power failures, I/O errors and interrupted writes.
 
-use std::sync::Arc;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::harness::*;
@@ -8,9 +8,8 @@ use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_journal::files::FileSystem as _;
 use cairn_journal::files::faulty::{FaultPlan, FileOperation};
-use cairn_lsm::memtable::{Memtable, MemtableError, Version};
 use cairn_lsm::run::format::RunFileError;
-use cairn_lsm::{BTreeMemtableFactory, CompactionPolicy, LsmError, LsmStore, MemtableFactory, Row, RunSet};
+use cairn_lsm::{CompactionPolicy, LsmError, LsmStore, RunSet};
 
 /// A store with one multi-block run, reopened so that nothing is cached.
 fn with_a_run(seed: u64) -> (Machine, LsmStore, RunSet) {
@@ -314,132 +313,18 @@ fn full_disk_fails_flush_with_path() {
     assert_exact(&machine, &machine.open(&run_set(&rows)).unwrap().view());
 }
 
-#[derive(Debug)]
-struct FailingMemtable(Arc<dyn Memtable>);
-
-#[derive(Debug)]
-struct FailingFactory;
-
-impl MemtableFactory for FailingFactory {
-    fn create(&self) -> Result<Arc<dyn Memtable>, MemtableError> {
-        Ok(Arc::new(FailingMemtable(BTreeMemtableFactory.create()?)))
-    }
-}
-
-impl Memtable for FailingMemtable {
-    fn write(&self, index: LogIndex, effects: &[Row]) -> Result<(), MemtableError> {
-        let writable = effects.iter().position(|(key, _)| key == "fails").unwrap_or(effects.len());
-        self.0.write(index, &effects[..writable])?;
-        if writable < effects.len() { Err(MemtableError::Corrupt("a test")) } else { Ok(()) }
-    }
-
-    fn get(&self, key: &[u8], at: LogIndex) -> Result<Option<Option<Bytes>>, MemtableError> {
-        self.0.get(key, at)
-    }
-
-    fn page(
-        &self,
-        from: &[u8],
-        to: Option<&[u8]>,
-        at: LogIndex,
-        limit: usize,
-        out: &mut Vec<Row>,
-    ) -> Result<(), MemtableError> {
-        self.0.page(from, to, at, limit, out)
-    }
-
-    fn versions(
-        &self,
-        after: Option<(&[u8], LogIndex)>,
-        limit: usize,
-        out: &mut Vec<Version>,
-    ) -> Result<(), MemtableError> {
-        self.0.versions(after, limit, out)
-    }
-}
-
 #[test]
 fn partly_applied_index_is_invisible_and_stops_store() {
-    let mut machine = Machine::with_memtable_factory(8, Arc::new(FailingFactory));
+    let mut machine = Machine::new(8);
     let rows = machine.open(&RunSet::empty()).unwrap();
     machine.apply(&rows, vec![put("a", "1"), put("b", "1")]);
-    let error = rows.apply(LogIndex(2), &[put("a", "2"), put("fails", "2")]).unwrap_err();
-    assert!(matches!(error, LsmError::Memtable(_)), "{error}");
+    // The repeated key panics after the first row has been written.
+    let apply = || rows.apply(LogIndex(2), &[put("a", "2"), put("a", "3")]);
+    assert!(catch_unwind(AssertUnwindSafe(apply)).is_err());
     assert!(matches!(rows.apply(LogIndex(2), &[put("b", "2")]), Err(LsmError::Stopped)));
     assert_eq!(rows.applied(), LogIndex(1));
     assert_exact(&machine, &rows.view());
     assert!(matches!(rows.flush(&directories()), Err(LsmError::Stopped)));
-}
-
-/// A memtable whose iteration omits or alters one row.
-#[derive(Debug)]
-struct CorruptMemtable {
-    inner: Arc<dyn Memtable>,
-    omits_row: bool,
-}
-
-#[derive(Debug)]
-struct CorruptFactory(bool);
-
-impl MemtableFactory for CorruptFactory {
-    fn create(&self) -> Result<Arc<dyn Memtable>, MemtableError> {
-        Ok(Arc::new(CorruptMemtable { inner: BTreeMemtableFactory.create()?, omits_row: self.0 }))
-    }
-}
-
-impl Memtable for CorruptMemtable {
-    fn write(&self, index: LogIndex, effects: &[Row]) -> Result<(), MemtableError> {
-        self.inner.write(index, effects)
-    }
-
-    fn get(&self, key: &[u8], at: LogIndex) -> Result<Option<Option<Bytes>>, MemtableError> {
-        self.inner.get(key, at)
-    }
-
-    fn page(
-        &self,
-        from: &[u8],
-        to: Option<&[u8]>,
-        at: LogIndex,
-        limit: usize,
-        out: &mut Vec<Row>,
-    ) -> Result<(), MemtableError> {
-        self.inner.page(from, to, at, limit, out)
-    }
-
-    fn versions(
-        &self,
-        after: Option<(&[u8], LogIndex)>,
-        limit: usize,
-        out: &mut Vec<Version>,
-    ) -> Result<(), MemtableError> {
-        self.inner.versions(after, limit, out)?;
-        if self.omits_row {
-            out.retain(|version| version.key != "a000050");
-        } else if let Some(version) = out.iter_mut().find(|version| version.key == "a000050") {
-            version.value = Some(Bytes::from_static(b"something else"));
-        }
-        Ok(())
-    }
-}
-
-#[test]
-fn corrupt_memtable_is_not_flushed() {
-    for omits_row in [true, false] {
-        let mut machine = Machine::with_memtable_factory(5, Arc::new(CorruptFactory(omits_row)));
-        let rows = machine.open(&RunSet::empty()).unwrap();
-        fill(&mut machine, &rows, "a", 100);
-        let error = rows.flush(&directories()).unwrap_err();
-        assert!(matches!(error, LsmError::MemtableCorrupt { .. }), "{error}");
-        assert_eq!(run_set(&rows), RunSet::empty());
-        assert!(matches!(rows.apply(LogIndex(11), &[]), Err(LsmError::Stopped)));
-        assert!(matches!(rows.flush(&directories()), Err(LsmError::Stopped)));
-        // Replay the log into a working memtable.
-        machine.memtable_factory = Arc::new(BTreeMemtableFactory);
-        let rows = machine.open(&RunSet::empty()).unwrap();
-        rows.flush(&directories()).unwrap();
-        assert_exact(&machine, &rows.view());
-    }
 }
 
 #[test]

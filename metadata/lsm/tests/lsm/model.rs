@@ -3,12 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use crate::harness::*;
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_lsm::{CompactionPolicy, LsmError, LsmStore, PinnedRuns, Row, RunSet, SledMemtableFactory, View};
+use cairn_lsm::{CompactionPolicy, LsmError, LsmStore, PinnedRuns, Row, RunSet, View};
 use proptest::prelude::*;
 
 #[derive(Debug, Clone)]
@@ -195,20 +194,6 @@ proptest! {
             world.take(step);
         }
         settle(&world.rows);
-        world.check();
-    }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 12, max_shrink_iters: 200, ..ProptestConfig::default() })]
-    #[test]
-    fn views_match_model_with_sled(seed: u64, steps in prop::collection::vec(step(), 1..60)) {
-        let directory = tempfile::tempdir().unwrap();
-        let memtables = Arc::new(SledMemtableFactory::discard_and_open(directory.path()).unwrap());
-        let mut world = World::new(Machine::with_memtable_factory(seed, memtables));
-        for step in steps {
-            world.take(step);
-        }
         world.check();
     }
 }

@@ -9,8 +9,8 @@ use cairn_core::LogIndex;
 use cairn_core::entropy::SeededEntropy;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_lsm::{
-    BTreeMemtableFactory, CompactionPolicy, CompactionWork, KeyRange, LsmError, LsmOptions, LsmSizes, LsmStore,
-    MemtableFactory, Merge, Purge, Row, RunSet, View,
+    CompactionPolicy, CompactionWork, KeyRange, LsmError, LsmOptions, LsmSizes, LsmStore, Merge, Purge, Row, RunSet,
+    View,
 };
 
 pub type Map = BTreeMap<Bytes, Bytes>;
@@ -23,7 +23,6 @@ pub fn directories() -> Vec<PathBuf> {
 /// A simulated disk and log.
 pub struct Machine {
     pub files: FaultyFs,
-    pub memtable_factory: Arc<dyn MemtableFactory>,
     pub entropy: Arc<SeededEntropy>,
     pub sizes: LsmSizes,
     /// The changes of each log index, starting at 1.
@@ -32,7 +31,11 @@ pub struct Machine {
 
 impl Machine {
     pub fn new(seed: u64) -> Self {
-        Self::with_memtable_factory(seed, Arc::new(BTreeMemtableFactory))
+        let files = FaultyFs::new(seed, FaultPlan::default());
+        for directory in directories() {
+            files.shared().create_dir_all(&directory).unwrap();
+        }
+        Self { files, entropy: SeededEntropy::new(seed), sizes: LsmSizes::divided_by(64), log: Vec::new() }
     }
 
     /// A machine whose runs have about this size, and which needs a manifest and closes files after a few runs.
@@ -42,27 +45,8 @@ impl Machine {
         machine
     }
 
-    pub fn with_memtable_factory(seed: u64, memtable_factory: Arc<dyn MemtableFactory>) -> Self {
-        let files = FaultyFs::new(seed, FaultPlan::default());
-        for directory in directories() {
-            files.shared().create_dir_all(&directory).unwrap();
-        }
-        Self {
-            files,
-            memtable_factory,
-            entropy: SeededEntropy::new(seed),
-            sizes: LsmSizes::divided_by(64),
-            log: Vec::new(),
-        }
-    }
-
     pub fn options(&self) -> LsmOptions {
-        LsmOptions {
-            files: self.files.shared(),
-            memtable_factory: self.memtable_factory.clone(),
-            entropy: self.entropy.clone(),
-            sizes: self.sizes,
-        }
+        LsmOptions { files: self.files.shared(), entropy: self.entropy.clone(), sizes: self.sizes }
     }
 
     /// Opens a run set and replays the rest of the log.
