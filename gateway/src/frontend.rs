@@ -13,7 +13,7 @@ use cairn_metadata::principal;
 use cairn_objects::transfer::{self, Transfer};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 pub use s3s::Body;
 
@@ -139,10 +139,9 @@ impl Handler for FrontendHandler {
                 return failure(StatusCode::INTERNAL_SERVER_ERROR, "internal error; see the server's log");
             };
             // A large page counts against its caller's share until it is sent. Reports of changes are too small to be dropped.
-            buffered::account(response, &Method::GET, &Arc::default(), &self.service.budgets.reply, None)
-                .unwrap_or_else(|_| {
-                    failure(StatusCode::SERVICE_UNAVAILABLE, "too many responses are in progress; try again")
-                })
+            buffered::account(response, &Arc::default(), &self.service.budgets.reply, None).unwrap_or_else(|_| {
+                failure(StatusCode::SERVICE_UNAVAILABLE, "too many responses are in progress; try again")
+            })
         };
         Box::pin(transfer::scope(transfer, principal::request_scope(responding)))
     }

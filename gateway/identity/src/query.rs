@@ -78,6 +78,11 @@ impl Call {
         };
         Ok(Self { service, action: format!("{}:{name}", service.name()), kind, handler, parameters })
     }
+
+    /// Whether it only reads identities.
+    pub fn is_iam_read(&self) -> bool {
+        self.action.starts_with("iam:Get") || self.action.starts_with("iam:List")
+    }
 }
 
 /// Executes the calls of both services.

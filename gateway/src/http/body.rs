@@ -129,11 +129,20 @@ pub struct BodyMonitor {
     /// How much had been received when s3s last passed on data of an upload. Unset if s3s does not decode the body.
     decoded_at: OnceLock<AtomicU64>,
     /// The memory of a body that is kept whole, for as long as its request lives.
-    memory: OnceLock<Reservation>,
+    memory: OnceLock<(u64, Reservation)>,
+    query_call: OnceLock<QueryCall>,
     received: AtomicU64,
     operation: OnceLock<&'static str>,
     /// Set once the request has been counted against a rate limit.
     pacer: OnceLock<Pacer>,
+}
+
+/// A request to IAM or STS, whose HTTP method does not show whether it can be executed again.
+#[derive(Debug)]
+pub enum QueryCall {
+    /// With the body of the request.
+    Read(Bytes),
+    Write,
 }
 
 #[derive(Debug)]
@@ -152,7 +161,7 @@ impl BodyMonitor {
 
     /// Declares that the body is parsed as a whole. Memory is reserved for it as it arrives.
     pub fn buffer(&self, document: DocumentLimits) {
-        // A request without a body may be executed again (see `buffered`).
+        // A read whose body has ended may be executed again (see `buffered`).
         assert!(self.has_ended() || self.document.set(document).is_ok(), "a body is declared a document once");
     }
 
@@ -175,9 +184,21 @@ impl BodyMonitor {
     }
 
     /// Holds a reservation until the response has been sent.
-    fn hold(&self, memory: Reservation) {
-        let held = self.memory.set(memory);
+    fn hold(&self, bytes: u64, memory: Reservation) {
+        let held = self.memory.set((bytes, memory));
         assert!(held.is_ok(), "a request reserves memory for its body once");
+    }
+
+    pub fn held_bytes(&self) -> u64 {
+        self.memory.get().map_or(0, |(bytes, _)| *bytes)
+    }
+
+    pub fn set_query_call(&self, call: QueryCall) {
+        let _first = self.query_call.set(call);
+    }
+
+    pub fn query_call(&self) -> Option<&QueryCall> {
+        self.query_call.get()
     }
 
     /// Records the operation. The first call wins, so that an internal subrequest is counted under the client's

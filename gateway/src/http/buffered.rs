@@ -3,9 +3,9 @@
 //! Their size is known only afterwards, so a large one is counted as soon as it is built. If the budget has no room for it, it is
 //! never kept waiting:
 //!
-//! - The result of a GET is dropped. The request waits for that much memory and is then executed again.
-//! - A write has taken effect, so its result is sent. It keeps the memory that was reserved for parsing the request, which for
-//!   DeleteObjects includes the result.
+//! - The result of a read is dropped. The request waits for that much memory and is then executed again.
+//! - A write has taken effect, so its result is sent if the memory that was reserved for parsing the request covers it, as it does
+//!   for DeleteObjects. Otherwise the client gets `SlowDown`.
 //! - An error is sent without its document, which is large only if it repeats a large request head.
 
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use cairn_objects::budget::{MemoryBudget, Reservation};
 use http::{Method, Request, header, request};
 use s3s::{Body, HttpResponse};
 
-use crate::http::body::BodyMonitor;
+use crate::http::body::{BodyMonitor, QueryCall};
 
 /// The longest response that needs no reservation. Like the connection's own buffers, it is bounded by the number of requests.
 pub const UNRESERVED_BYTES_MAX: u64 = 64 * KIB;
@@ -33,22 +33,28 @@ impl<M> AsRef<[u8]> for Held<M> {
     }
 }
 
-/// A copy of a request that may have a large result and can be executed again: a GET of a bucket or with a query.
+/// A copy of a request that may have a large result and be a read: a GET of a bucket, of an admin API or with a query, or a call of IAM.
 pub fn repeatable(head: &request::Parts, monitor: &BodyMonitor) -> Option<Box<request::Parts>> {
-    let may_list = || head.uri.query().is_some() || !head.uri.path().trim_matches('/').contains('/');
-    (head.method == Method::GET && monitor.has_ended() && may_list()).then(|| Box::new(head.clone()))
+    let path = head.uri.path();
+    let is_admin = || path.starts_with("/.cairn/") || path.starts_with("/minio/");
+    let may_list = || head.uri.query().is_some() || !path.trim_matches('/').contains('/') || is_admin();
+    (path == "/" || (head.method == Method::GET && monitor.has_ended() && may_list())).then(|| Box::new(head.clone()))
 }
 
-/// The request to execute again.
-pub fn repeat(head: &request::Parts) -> Request<Body> {
-    Request::from_parts(head.clone(), Body::empty())
+/// The request to execute again, if it is a read.
+pub fn repeat(head: &request::Parts, monitor: &BodyMonitor) -> Option<Request<Body>> {
+    let body = match monitor.query_call() {
+        Some(QueryCall::Read(body)) => Body::from(body.clone()),
+        None if head.method == Method::GET => Body::empty(),
+        Some(QueryCall::Write) | None => return None,
+    };
+    Some(Request::from_parts(head.clone(), body))
 }
 
-/// Attaches a large buffered response to reserved memory: to `reserved` if that is enough, or to what is free now. If there is none for
-/// the result of a GET, drops the response and returns its length. Never waits.
+/// Attaches a large buffered response to reserved memory: to `reserved` if that is enough, or to what is free now. If there is none,
+/// drops the response and returns its length. Never waits.
 pub fn account(
     mut response: HttpResponse,
-    method: &Method,
     monitor: &Arc<BodyMonitor>,
     budget: &MemoryBudget,
     reserved: Option<(u64, Reservation)>,
@@ -66,7 +72,7 @@ pub fn account(
             response.headers_mut().remove(header::CONTENT_TYPE);
             Bytes::new()
         }
-        None if method == Method::GET => return Err(length),
+        None if monitor.held_bytes() < length => return Err(length),
         None => Bytes::from_owner(Held { bytes, _memory: Arc::clone(monitor) }),
     };
     *response.body_mut() = Body::from(held);

@@ -18,8 +18,8 @@ use crate::authn::query_signature::{self, QuerySignature};
 use crate::authn::session_token::SessionToken;
 use crate::authn::{Authenticator, VerifiedKey};
 use crate::authz::request_context::connection_keys;
-use crate::http::body::BodyMonitor;
 use crate::http::body::document::{self, DocumentLimits};
+use crate::http::body::{BodyMonitor, QueryCall};
 use crate::http::host::Hosts;
 use crate::http::{metrics, query_string, request_id, request_notes, url_encoding};
 use crate::protocol::error::GatewayError;
@@ -138,10 +138,14 @@ impl QueryRoute {
             None => self.authenticator.authenticate(None, None).await,
         };
         let principal = principal.map_err(query_error)?;
-        self.rate_limits.count(principal.rate_limits().to_vec(), None).map_err(query_error)?;
-        let parsed_bytes = body.len() as u64 * PARSE_MEMORY_PER_BYTE;
-        document::reserve_parse(monitor, &budgets.parse, parsed_bytes).await.map_err(query_error)?;
+        // A read that is executed again has been counted, and still holds its memory.
+        if monitor.query_call().is_none() {
+            self.rate_limits.count(principal.rate_limits().to_vec(), None).map_err(query_error)?;
+            let parsed_bytes = body.len() as u64 * PARSE_MEMORY_PER_BYTE;
+            document::reserve_parse(monitor, &budgets.parse, parsed_bytes).await.map_err(query_error)?;
+        }
         let call = Call::new(parameters(&query, &body)?, signature.map(|signature| signature.service))?;
+        monitor.set_query_call(if call.is_iam_read() { QueryCall::Read(body) } else { QueryCall::Write });
         request_notes::operation(&call.action);
         let context = connection_keys(&head.headers, head.extensions.get().copied(), clock.wall());
         self.api.call(&Caller { principal, context }, &call, id).await

@@ -150,15 +150,8 @@ impl Service {
         context: ResponseContext<'_>,
     ) -> HttpResponse {
         let (head, body) = request.into_parts();
-        let account = |response| {
-            buffered::account(
-                response::finish(response, context),
-                &context.request.method,
-                monitor,
-                &self.budgets.reply,
-                None,
-            )
-        };
+        let account =
+            |response| buffered::account(response::finish(response, context), monitor, &self.budgets.reply, None);
         // The targets `host:port` and `*` are valid HTTP. Everything below assumes a path.
         if !head.uri.path().starts_with('/') {
             let error = response::from_error(s3_error!(InvalidURI, "The request target must have a path."));
@@ -200,11 +193,12 @@ impl Service {
     ) -> Result<HttpResponse, OutOfMemory> {
         let (head, budget) = (head.ok_or(OutOfMemory)?, &self.budgets.reply);
         for _ in 0..REPEATS_MAX {
+            let request = buffered::repeat(&head, monitor).ok_or(OutOfMemory)?;
             // The result may have grown in the meantime.
             let bytes = length + length / 8;
             let memory = budget.reserve(bytes).await?;
-            let response = response::finish(self.route(buffered::repeat(&head), monitor).await, context);
-            match buffered::account(response, &head.method, monitor, budget, Some((bytes, memory))) {
+            let response = response::finish(self.route(request, monitor).await, context);
+            match buffered::account(response, monitor, budget, Some((bytes, memory))) {
                 Ok(response) => return Ok(response),
                 Err(grown) => length = grown,
             }

@@ -96,7 +96,7 @@ pub fn with_sized_error(body: s3s::Body) -> UnsyncBoxBody<Bytes, std::io::Error>
 /// Reserves the memory for parsing a document, for as long as its request lives.
 pub async fn reserve_parse(monitor: &BodyMonitor, budget: &MemoryBudget, bytes: u64) -> Result<(), BodyError> {
     if bytes > 0 {
-        monitor.hold(budget.reserve(bytes).await.map_err(|_| BodyError::OutOfMemory)?);
+        monitor.hold(bytes, budget.reserve(bytes).await.map_err(|_| BodyError::OutOfMemory)?);
     }
     Ok(())
 }

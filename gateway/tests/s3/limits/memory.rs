@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use super::hostile::{self, Http2};
 use super::{LARGE_BYTES, metric, requests_seen, small_budget, start, until, user, well_behaved, within};
 use crate::support::Server;
+use crate::support::signer::Signer;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_that_have_not_arrived_reserve_no_memory() {
@@ -129,4 +130,33 @@ async fn stalled_listings_are_bounded_and_do_not_block_other_clients() {
         assert_eq!(within("a listing completes", http.get("/open?prefix=k")).await.ok().xml_all("Key").len(), KEYS);
     }
     assert!(metric(&server, "evictions_total{resource=\"memory\"}") > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn iam_listing_waits_for_the_memory_of_unread_ones() {
+    const ROLES: usize = 40;
+    let server = start(small_budget()).await;
+    let user = user(&server);
+    let iam = |body: String| {
+        user.request("POST", "/").signer(Signer { service: "iam".to_owned(), ..user.signer.clone() }).body(body)
+    };
+    // Each role takes 57 kB in a listing, so 12 listings exceed the share of 24 MiB.
+    let trust = serde_json::json!({"Statement": {
+        "Effect": "Allow", "Principal": {"AWS": "*"}, "Action": "sts:AssumeRole",
+        "Condition": {"StringEquals": {"sts:ExternalId": "{".repeat(19_000)}},
+    }});
+    for number in 0..ROLES {
+        iam(format!("Action=CreateRole&RoleName=r{number}&AssumeRolePolicyDocument={trust}")).send().await.ok();
+    }
+    let list = "Action=ListRoles";
+    let request = [hostile::signed_head(iam(list.to_owned()), list.len()), list.into()].concat();
+    let mut unread = Vec::new();
+    for _ in 0..12 {
+        unread.push(hostile::send(&server, 0, &request).await);
+    }
+    until("the share is used up", || metric(&server, "reserved_bytes") > 22_800_000).await;
+    let listed = within("a listing completes", iam(list.to_owned()).send()).await.ok();
+    assert_eq!(listed.xml_all("RoleName").len(), ROLES);
+    until("memory is reclaimed", || metric(&server, "evictions_total{resource=\"memory\"}") > 0).await;
+    drop(unread);
 }
