@@ -1,8 +1,10 @@
-//! Keeps sources whose requests are expensive to authorize from filling the scheduler's queues.
+//! Keeps expensive requests from filling the scheduler's queues.
 //!
 //! The step budget bounds one policy evaluation, but thousands of runnable evaluations would still delay every other task, Raft
 //! included, by their sum. A source that has recently made an expensive request therefore passes a gate that lets one request through
 //! at a time, after the other runnable tasks. On a server with spare CPU that costs one yield.
+//!
+//! Listings cost milliseconds as well, but their caller is known. They always pass a second gate, at which accounts take turns.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -10,6 +12,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use cairn_core::admission::Source;
+use cairn_core::share::{FairSemaphore, Share};
 
 /// Sources are hashed into this many cells. A collision only sends another source through the gate.
 const CELLS: usize = 16_384;
@@ -24,6 +27,8 @@ pub struct Throttle {
     until: Box<[AtomicU64]>,
     hasher: RandomState,
     gate: tokio::sync::Mutex<()>,
+    /// One permit for each thread of the runtime, so that listings can use all idle cores.
+    turns: FairSemaphore,
 }
 
 #[derive(Debug)]
@@ -35,7 +40,8 @@ pub struct SourceThrottle {
 impl Default for Throttle {
     fn default() -> Self {
         let until = (0..CELLS).map(|_| AtomicU64::new(0)).collect();
-        Self { round: AtomicU64::new(0), until, hasher: RandomState::new(), gate: tokio::sync::Mutex::new(()) }
+        let turns = FairSemaphore::new(tokio::runtime::Handle::current().metrics().num_workers());
+        Self { round: AtomicU64::new(0), until, hasher: RandomState::new(), gate: tokio::sync::Mutex::new(()), turns }
     }
 }
 
@@ -54,6 +60,13 @@ impl SourceThrottle {
     /// Throttles the source from now on.
     pub fn engage(&self) {
         self.throttle.until[self.cell].store(self.throttle.round.load(Relaxed) + THROTTLED_ROUNDS, Relaxed);
+    }
+
+    /// Waits for the turn of a share, and then for the other runnable tasks. The permit is released before the caller continues,
+    /// because the caller may wait for a drive.
+    pub async fn take_turn(&self, share: Share) {
+        let _turn = self.throttle.turns.acquire(share, 1).await;
+        tokio::task::yield_now().await;
     }
 
     /// Waits at the gate if the source is throttled.

@@ -10,7 +10,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
-use std::task::Waker;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use cairn_core::admission::{Activity, Occupant, Source};
@@ -108,6 +108,27 @@ pub async fn throttle_between_evaluations() -> bool {
     wait_if_throttled().await;
     transfer.set_waiting(false);
     !transfer.is_cancelled()
+}
+
+/// Lets the listings of other accounts, and all other work, go first. Called after the last wait that precedes a listing.
+pub async fn take_turn() {
+    if let Some(transfer) = current()
+        && let Some(throttle) = &transfer.throttle
+    {
+        throttle.take_turn(transfer.share()).await;
+    }
+}
+
+/// [Takes a turn](take_turn) whenever `read` resumes. It must not take turns itself, and must not write: a delayed proposal would
+/// stall the request window that all accounts share.
+pub async fn in_turns<F: Future + Unpin>(mut read: F) -> F::Output {
+    loop {
+        take_turn().await;
+        if let Poll::Ready(output) = futures::poll!(&mut read) {
+            return output;
+        }
+        futures::pending!();
+    }
 }
 
 /// One request and its response. The default has no connection, and therefore no timeouts.

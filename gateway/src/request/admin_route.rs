@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_identity::Caller;
 use cairn_metadata::Client;
+use cairn_objects::transfer;
 use http::{Extensions, HeaderMap, Method, Request, Response, Uri, request};
 use s3s::route::S3Route;
 use s3s::{Body, S3Request, S3Response, S3Result, s3_error};
@@ -150,7 +151,12 @@ impl S3Route for AdminRoute {
         }
         (*forwarded.method_mut(), *forwarded.uri_mut()) = (request.method, request.uri);
         *forwarded.headers_mut() = request.headers;
-        let (head, body) = self.api.call(forwarded).await.into_parts();
+        // Administration of the cluster never waits for a turn.
+        let takes_turns = forwarded.method() == Method::GET
+            && self.api.permission(&Method::GET, forwarded.uri().path()) == AdminPermission::Identity;
+        let calling = self.api.call(forwarded);
+        let result = if takes_turns { transfer::in_turns(calling).await } else { calling.await };
+        let (head, body) = result.into_parts();
         let mut response = S3Response::with_status(Body::from(body), head.status);
         response.headers = head.headers;
         Ok(response)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_iam::PrincipalKind;
-use cairn_objects::ObjectError;
+use cairn_objects::{ObjectError, transfer};
 use http::{HeaderMap, Method, Uri};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::{S3Result, s3_error};
@@ -76,6 +76,9 @@ impl Admission {
         self.rate_limits.admit(spec.name, &mut admitted, monitor).await?;
         if let Some(monitor) = monitor.filter(|_| matches!(spec.body, BodyKind::Object | BodyKind::Part)) {
             monitor.stream();
+        }
+        if *method == Method::GET && spec.name != "GetObject" {
+            Box::pin(transfer::take_turn()).await;
         }
         Ok((spec, admitted))
     }

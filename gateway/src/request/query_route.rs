@@ -11,6 +11,7 @@ use std::sync::Arc;
 use cairn_core::units::KIB;
 use cairn_identity::query::{Call, Parameters, QueryApi, QueryError, Service};
 use cairn_identity::{Caller, IdentityError};
+use cairn_objects::transfer;
 use http::{HeaderValue, Method, StatusCode, header, request};
 use s3s::{Body, HttpResponse, S3Error};
 
@@ -148,6 +149,8 @@ impl QueryRoute {
         monitor.set_query_call(if call.is_iam_read() { QueryCall::Read(body) } else { QueryCall::Write });
         request_notes::operation(&call.action);
         let context = connection_keys(&head.headers, head.extensions.get().copied(), clock.wall());
-        self.api.call(&Caller { principal, context }, &call, id).await
+        let caller = Caller { principal, context };
+        let calling = Box::pin(self.api.call(&caller, &call, id));
+        if call.is_iam_read() { transfer::in_turns(calling).await } else { calling.await }
     }
 }

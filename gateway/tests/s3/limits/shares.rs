@@ -82,3 +82,27 @@ async fn account_with_many_addresses_does_not_displace_the_connections_of_anothe
         assert_eq!(&status, b"HTTP/1.1 200");
     }
 }
+
+/// With one thread, all requests arrive before the server runs again.
+#[tokio::test]
+async fn listing_overtakes_the_queued_listings_of_another_account() {
+    const QUEUED: usize = 100;
+    let server = start(small_budget()).await;
+    let user = user(&server);
+    let mut streams = Vec::new();
+    for _ in 0..QUEUED {
+        streams.push(hostile::connect(&server, 0).await);
+    }
+    let mut other = hostile::connect(&server, 0).await;
+    let completed = metric(&server, "requests_total");
+    let listing = hostile::head(user.request("GET", "/open"), 0);
+    for stream in &mut streams {
+        stream.write_all(&listing).await.unwrap();
+    }
+    other.write_all(&hostile::head(server.http.request("GET", "/honest"), 0)).await.unwrap();
+    let mut status = [0; 12];
+    within("the other account is served", other.read_exact(&mut status)).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+    let served = metric(&server, "requests_total") - completed;
+    assert!(served < QUEUED as u64 / 2, "{served} listings were served first");
+}
