@@ -2,8 +2,10 @@
 
 The server has a memory budget of 1 GiB, and its process id is in CAIRN_PID. Further arguments select attacks by name.
 """
+import base64
 import contextlib
 import hashlib
+import http.client
 import json
 import os
 import re
@@ -15,10 +17,10 @@ import threading
 import time
 import urllib.parse
 
-from botocore.auth import S3SigV4Auth
+from botocore.auth import S3SigV4Auth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 
-from fixtures import ENDPOINT, allow, new_account, new_user, policy, session
+from fixtures import ENDPOINT, allow, new_account, new_user, policy, session, trust
 
 MIB = 1 << 20
 IS_LONG = "CAIRN_LONG" in os.environ
@@ -26,6 +28,8 @@ CONNECTIONS = 1000 if IS_LONG else 150
 # The long attack outlasts the timeouts for memory and for transfers.
 ATTACK_SECONDS = 70 if IS_LONG else 0
 LOGGED_BUCKETS = 40
+# More than the fetches that a node runs at once.
+PROVIDERS = 40
 SERVER = urllib.parse.urlsplit(ENDPOINT)
 FILLER = memoryview(b" " * (8 * MIB))
 
@@ -87,6 +91,76 @@ def password_hashing(key, _):
     return [head(key, "GET", "/minio/admin/v3/list-users", headers={"connection": "close"}, payload=hashlib.sha256().hexdigest())]
 
 
+def exchange(port, pieces):
+    """The response to a request on a new connection, and its body."""
+    with socket.create_connection((SERVER.hostname, port), timeout=60) as connection:
+        connection.sendall(b"".join(pieces))
+        response = http.client.HTTPResponse(connection)
+        response.begin()
+        return response, response.read()
+
+
+CONSOLE = urllib.parse.urlsplit(exchange(SERVER.port, [head(None, "GET", "/", headers={"accept": "text/html"})])[0].headers["location"])
+FORM = {"content-type": "application/x-www-form-urlencoded"}
+CLOSE = {"connection": "close"}
+
+
+def console_head(cookie, method, target, length=0):
+    request = head(None, method, target, length, {**FORM, "cookie": cookie, "sec-fetch-site": "same-origin"})
+    return request.replace(SERVER.netloc.encode(), CONSOLE.netloc.encode())
+
+
+def console_login(key):
+    """Returns the cookie."""
+    form = urllib.parse.urlencode({"access_key": key.access_key, "secret_key": key.secret_key}).encode()
+    response, _ = exchange(CONSOLE.port, [console_head("", "POST", "/login", len(form)), form])
+    return response.headers["set-cookie"].split(";")[0]
+
+
+def admin(key, method, path, **fields):
+    body = json.dumps(fields).encode() if fields else b""
+    return [head(key, method, f"/.cairn/v1/{path}", len(body), CLOSE, payload=hashlib.sha256(body).hexdigest()) + body]
+
+
+def administer(key, method, path, **fields):
+    response, body = exchange(SERVER.port, admin(key, method, path, **fields))
+    assert response.status < 300, (path, body)
+    return json.loads(body)
+
+
+def enable_history(owner, bucket, **settings):
+    administer(owner, "POST", "history/settings", bucket=bucket, settings={"window_seconds": 3600, **settings})
+
+
+def list_roles(key, _):
+    request = AWSRequest("POST", f"{ENDPOINT}/", data=b"Action=ListRoles", headers=FORM)
+    SigV4Auth(key.credentials, "iam", "us-east-1").add_auth(request)
+    return [head(None, "POST", "/", len(request.data), request.headers.items()), request.data]
+
+
+def issuer(number):
+    """A tenant cannot reach loopback addresses, so each fetch fails after it has had its turn."""
+    return f"https://localhost/{number % PROVIDERS}"
+
+
+def web_identity(owner, number):
+    claims = {"iss": issuer(number), "aud": "cairn", "sub": "any", "exp": int(time.time()) + 3600}
+    token = b".".join(base64.urlsafe_b64encode(json.dumps(part).encode()).rstrip(b"=") for part in [{"alg": "RS256"}, claims, "forged"])
+    role = owner.arn.replace(":root", ":role/role-0")
+    fields = {"Action": "AssumeRoleWithWebIdentity", "RoleArn": role, "RoleSessionName": "any", "WebIdentityToken": token}
+    form = urllib.parse.urlencode(fields).encode()
+    return [head(None, "POST", "/", len(form), {**FORM, **CLOSE}), form]
+
+
+def add_identities(owner, providers, roles):
+    """Each role takes 57 kB in a listing."""
+    for number in range(providers):
+        owner.iam.create_open_id_connect_provider(Url=issuer(number), ClientIDList=["cairn"])
+    document = trust(owner.arn, Condition={"StringEquals": {"sts:ExternalId": "{" * 19_000}})
+    for number in range(roles):
+        owner.iam.create_role(RoleName=f"role-{number}", AssumeRolePolicyDocument=document)
+
+
 # What each kind of connection sends. It reads nothing, and is opened again when the server closes it.
 ATTACKS = {
     "admin": lambda key, _: unfinished(key, "POST", "/.cairn/v1/identities", MIB, payload="0" * 64),
@@ -103,6 +177,14 @@ ATTACKS = {
     "long-poll": lambda key, _: [head(key, "GET", "/hostile?events=s3%3AObjectRemoved%3A%2A")],
     "log-records": log_records,
     "password-hashing": password_hashing,
+    "iam-listing": list_roles,
+    "console-form": lambda cookie, _: [console_head(cookie, "POST", "/bucket-create", MIB // 2), FILLER[: MIB // 2 - 1]],
+    "console-page": lambda cookie, _: [console_head(cookie, "GET", "/objects?bucket=hostile")],
+    "fetch": web_identity,
+    "fork": lambda key, number: admin(key, "POST", "history/fork", bucket="hostile", name=f"fork-{number}"),
+    "snapshot": lambda key, number: admin(
+        key, "POST", "history/snapshots", bucket=f"logged-{number % LOGGED_BUCKETS}", name=f"snapshot-{number}"
+    ),
     # Its keys belong to a user with large policies.
     "policies": lambda key, _: unfinished(key, "PUT", "/hostile/k", 100),
 }
@@ -124,7 +206,7 @@ class Attack(threading.Thread):
         connection = socket.socket()
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 128 * 1024)
-        connection.connect((SERVER.hostname, SERVER.port))
+        connection.connect((SERVER.hostname, CONSOLE.port if name.startswith("console") else SERVER.port))
         connection.setblocking(False)
         self.open[connection.fileno()] = (client, connection, ATTACKS[name](key, self.opened))
         self.poll.register(connection, select.POLLOUT | select.POLLRDHUP)
@@ -141,7 +223,7 @@ class Attack(threading.Thread):
         except ConnectionError:
             with contextlib.suppress(ConnectionError):
                 response = connection.recv(4096)
-                if re.match(rb"HTTP/1.1 (4|50[01])", response) and not re.search(rb"RequestTimeout|NoSuchKey", response):
+                if re.match(rb"HTTP/1.1 ([34]|50[01])", response) and not re.search(rb"RequestTimeout|NoSuchKey|IDPCommunicationError", response):
                     self.invalid[client[0]] = response
             self.poll.unregister(connection)
             del self.open[descriptor]
@@ -188,6 +270,11 @@ def hostile_clients():
     tenant.s3.put_bucket_policy(Bucket="hostile", Policy=policy(allow("s3:GetObject", "arn:aws:s3:::hostile/*", Principal="*")))
     tenant.s3.put_object(Bucket="hostile", Key="large", Body=bytes(FILLER))
     add_long_keys(tenant, "hostile", 500 if IS_LONG else 60)
+    add_identities(tenant, PROVIDERS, 100 if IS_LONG else 10)
+    enable_history(tenant, "hostile")
+    for number in range(LOGGED_BUCKETS):
+        enable_history(tenant, f"logged-{number}", schedule={"every_seconds": 1, "keep": 2, "protected": False})
+    cookie = console_login(tenant)
     users = [new_user(allow("*"), root=tenant) for _ in range(4)]
     heavy = new_user(allow("*"), root=tenant)
     statement = allow("s3:GetObject", Condition={"StringLike": {"aws:Referer": ["a"] * 1400}})
@@ -200,8 +287,9 @@ def hostile_clients():
         name = names[number % len(names)]
         owner = heavy if name == "policies" else users[number % len(users)]
         key = session(owner.sts.get_session_token())
-        # Such a temporary key may not list users.
-        clients.append((name, owner if name == "password-hashing" else key))
+        # Such a temporary key may not list identities.
+        others = {"password-hashing": owner, "iam-listing": owner, "fetch": tenant, "console-form": cookie, "console-page": cookie}
+        clients.append((name, others.get(name, key)))
     return clients
 
 
@@ -225,6 +313,14 @@ def work(victim, number):
             connection.sendall(head(victim, "GET", target, payload=hashlib.sha256().hexdigest()))
             response = connection.recv(4096)
             assert response.startswith(b"HTTP/1.1 200"), (target, response)
+    victim.client("iam").list_roles()
+    assert exchange(CONSOLE.port, [console_head(console_login(victim), "GET", "/objects?bucket=victim")])[0].status == 200
+    assert b"IDPCommunicationError" in exchange(SERVER.port, web_identity(victim, 0))[1]
+    administer(victim, "POST", "history/snapshots", bucket="victim", name=f"snapshot-{number}")
+    administer(victim, "POST", "history/fork", bucket="victim", name=f"victim-{number}")
+    deadline = time.monotonic() + 120
+    while administer(victim, "GET", f"history/job?bucket=victim-{number}&wait=10")["state"] != "finished":
+        assert time.monotonic() < deadline, "the fork has not finished"
     return {response["ResponseMetadata"]["RequestId"] for response in responses}
 
 
@@ -250,6 +346,8 @@ def main():
     victim = new_account()
     log_buckets(victim, "victim-logs", ["victim"])
     add_long_keys(victim, "victim", 30)
+    add_identities(victim, 1, 2)
+    enable_history(victim, "victim")
     attack = Attack(hostile_clients())
     attack.start()
     assert attack.is_established.wait(300)
