@@ -179,6 +179,14 @@ async fn every_history_endpoint_needs_its_actions_on_the_bucket() {
     let (_, error) = call(&stranger, endpoints::GET_HISTORY.route, json!({"bucket": "live"})).await;
     assert_eq!(error["message"], "access denied");
 
+    set_policy(json!([statement("Allow", "*", "*"), statement("Deny", "cairn:ReadHistory", "live")])).await;
+    for (route, fields) in [
+        (endpoints::FORK_BUCKET.route, json!({"bucket": "live", "name": "second"})),
+        (endpoints::START_REWIND.route, json!({"bucket": "live", "to": "first"})),
+    ] {
+        assert_eq!(call(&user, route, fields).await.0, 403, "{} reads the past", route.name);
+    }
+
     // A fork reads every key, so a `Deny` in an identity policy applies to it unless it exempts all of them.
     for (exempt, status) in [("live/open/*", 403), ("live/", 403), ("li*", 202)] {
         let deny = json!({"Effect": "Deny", "Action": "s3:GetObject", "NotResource": format!("arn:aws:s3:::{exempt}")});

@@ -6,7 +6,7 @@
 use cairn_core::{BucketId, BucketName};
 use cairn_iam::condition_keys::{ConditionContext, ConditionValue, KeyValues};
 use cairn_iam::policy::S3_ARN_PREFIX;
-use cairn_iam::{Denial, Request, ResourceGrant};
+use cairn_iam::{Denial, Request, ResourceGrant, history};
 use cairn_identity::Caller;
 use cairn_metadata::View;
 use cairn_state_machine::rows::bucket::BucketRow;
@@ -54,6 +54,17 @@ impl BulkAccess<'_> {
             let Some(reason) = principal.find_deny_below(&request, policy) else { return Ok(()) };
             Err(Denial::new(principal, &Request { resource: &format!("{resource}*"), ..request }, reason).into())
         };
+        let check_bucket = |action: &str, grant: ResourceGrant<'_>| -> Result<(), GatewayError> {
+            let resource = &format!("{S3_ARN_PREFIX}{}", row.name);
+            let request = Request { action, resource, account: config.account, context };
+            let verdict = principal.evaluate(&request, grant);
+            if verdict.is_explicit_deny() {
+                return Err(Denial::new(principal, &request, verdict.reason).into());
+            }
+            Ok(())
+        };
+        // Both make the past readable without an alias. Bucket policies take no part in `cairn:` actions.
+        check_bucket(history::READ_HISTORY, ResourceGrant::default())?;
         let prefix = if let Self::Rewind(prefix) = self { prefix } else { "" };
         for action in [GET.action, GET.version_action, GET_OBJECT_TAGS.action, GET_OBJECT_TAGS.version_action] {
             check_objects(action, &row.name, prefix)?;
@@ -63,13 +74,7 @@ impl BulkAccess<'_> {
             return writes.iter().try_for_each(|write| check_objects(write.action, &row.name, prefix));
         };
         for action in [LIST.action, LIST_VERSIONS.action] {
-            let resource = &format!("{S3_ARN_PREFIX}{}", row.name);
-            let request = Request { action, resource, account: config.account, context };
-            let grant = ResourceGrant { policy: config.policy(), ..ResourceGrant::default() };
-            let verdict = principal.evaluate(&request, grant);
-            if verdict.is_explicit_deny() {
-                return Err(Denial::new(principal, &request, verdict.reason).into());
-            }
+            check_bucket(action, ResourceGrant { policy: config.policy(), ..ResourceGrant::default() })?;
         }
         check_objects(PUT.action, name, "")
     }

@@ -25,12 +25,18 @@ impl World {
         let need = |action| Need::new(action, request, place);
         let listing = |action| Need { prefix: request.prefix, ..need(action) };
         let on_key = |actions, key| self.could_deny(request, actions, &Place { key, ..place.clone() });
+        let whole = Place { bucket: place.bucket, ..Place::default() }.arn();
+        let hides_past = self.examine(&need("cairn:ReadHistory"), &whole, &[]).denied
+            | (Maybe & self.has_deny_of(request, "cairn:ReadHistory"));
         let further = match (call.method, call.path) {
-            ("POST", "history/rewind") => !any([READS, WRITES], |actions| on_key(actions, request.prefix)),
+            ("POST", "history/rewind") => {
+                !hides_past & !any([READS, WRITES], |actions| on_key(actions, request.prefix))
+            }
             ("POST", "history/fork") => {
                 let fork = Place { bucket: 1 - place.bucket, ..Place::default() }.arn();
                 let writing = |key| self.examine(&need("s3:PutObject"), &format!("{fork}/{key}"), &[]).denied;
                 self.allows_by_identity(&need("s3:CreateBucket"), &fork)
+                    & !hides_past
                     & !on_key("s3:ListBucket s3:ListBucketVersions", None)
                     & !any(KEYS, |key| on_key(READS, Some(key)) | writing(key))
                     & !(Maybe & self.has_deny_of(request, "s3:PutObject"))
