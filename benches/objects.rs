@@ -35,6 +35,7 @@ async fn start(dir: &Path) -> NodeRuntime {
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
         writer_mode: WriterMode::Thread,
+        jobs: Default::default(),
         log_retention: cairn_node::config::log_retention::LogRetention::default(),
         backup: cairn_backup::BackupConfig::default(),
         webhooks: None,

@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::task::restarting;
 use cairn_core::units::MIB;
 use cairn_core::{ClusterId, Entropy, Geometry, LogIndex, WallTime};
+use cairn_jobs::{Context, Jobs, Runner, Step, catalog};
 use cairn_metadata::{Client, MetadataNode};
 use cairn_placement::StripePlacer;
 use cairn_state_machine::operation::BackupChange;
@@ -30,7 +30,6 @@ use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::{Lease, LeaseRow};
 use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -84,6 +83,7 @@ pub type OpenExternal = Arc<dyn Fn(&BackupDestination) -> Result<Repository, Bac
 
 #[derive(Clone)]
 pub struct BackupDeps {
+    pub jobs: Jobs,
     pub node: MetadataNode,
     /// Its client must have the session of this node's repair daemon.
     pub stripes: Arc<StripePlacer>,
@@ -97,8 +97,7 @@ cairn_core::opaque_debug!(BackupDeps, cluster);
 
 #[derive(Debug)]
 pub struct BackupDaemon {
-    stop: CancellationToken,
-    tasks: [JoinHandle<()>; 2],
+    runner: Runner,
 }
 
 impl BackupDaemon {
@@ -108,13 +107,18 @@ impl BackupDaemon {
 
     /// Also replaces the files on the drives that `scan` finds lost.
     pub fn start_with_scan(deps: &BackupDeps, config: BackupConfig, scan: Option<&Arc<dyn RedundancyScan>>) -> Self {
-        let stop = CancellationToken::new();
-        let spawn = |target: BackupTarget| {
+        let runner = cairn_metadata_jobs::runner(&deps.jobs, &deps.stripes.client);
+        for target in BackupTarget::ALL {
+            let cx = runner.register(match target {
+                BackupTarget::Drives => catalog::DRIVE_BACKUP,
+                BackupTarget::External => catalog::EXTERNAL_BACKUP,
+            });
             let scan = scan.filter(|_| target == BackupTarget::Drives).cloned();
             let deps = deps.clone();
-            let stop = stop.clone();
-            tokio::spawn(restarting("metadata backup", stop.clone().cancelled_owned(), move || {
+            let stop = runner.stop_token();
+            runner.supervise(cx.clone(), cx, move |cx| {
                 Shipper {
+                    cx,
                     deps: deps.clone(),
                     config,
                     target,
@@ -125,23 +129,19 @@ impl BackupDaemon {
                     narrowed_to: None,
                 }
                 .run(stop.clone())
-            }))
-        };
-        Self { tasks: BackupTarget::ALL.map(spawn), stop }
+            });
+        }
+        Self { runner }
     }
 
     /// Tries briefly to ship the last entries. Call this before the repair daemon ends its session.
     pub async fn stop(self) {
-        self.stop.cancel();
-        for task in self.tasks {
-            if let Err(error) = task.await {
-                tracing::error!(%error, "a backup task panicked or was aborted");
-            }
-        }
+        self.runner.stop().await;
     }
 }
 
 struct Shipper {
+    cx: Context,
     deps: BackupDeps,
     config: BackupConfig,
     target: BackupTarget,
@@ -185,6 +185,7 @@ impl Shipper {
                 Ok(Some(Assignment { row, .. })) => row.destination.map(|_| row.configured),
                 Ok(None) => {
                     self.listing = None;
+                    self.cx.report(&Step::Idle);
                     continue;
                 }
                 // The round reads the rows again, and reports the error.
@@ -205,7 +206,15 @@ impl Shipper {
 
     async fn round_or_warn(&mut self) {
         if let Err(error) = Box::pin(self.round()).await {
-            tracing::warn!(backup = self.target.name(), %error, "cannot update the state of the metadata backup; retrying");
+            return self.cx.failed(&error);
+        }
+        // A round records the failures of the store in the row.
+        match BackupRow::of(&self.client().read_stale(), self.target) {
+            Ok(BackupRow { enabled: true, progress: BackupProgress { failure: Some(failure), .. }, .. }) => {
+                self.cx.count_failure(&failure.reason);
+            }
+            Ok(_) => self.cx.report(&Step::Idle),
+            Err(error) => self.cx.failed(&error),
         }
     }
 

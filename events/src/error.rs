@@ -20,18 +20,18 @@ pub enum TargetError {
 }
 
 impl TargetError {
-    pub(crate) fn invalid(reason: impl ToString) -> Self {
+    pub fn invalid(reason: impl ToString) -> Self {
         Self::Invalid(reason.to_string())
     }
 
-    pub(crate) fn unavailable(reason: impl ToString) -> Self {
+    pub fn unavailable(reason: impl ToString) -> Self {
         Self::Unavailable(explain_tls_error(&reason.to_string()))
     }
 }
 
-/// Why a worker stopped. The daemon starts it again.
+/// Why a worker stopped. Its supervisor starts it again.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum WorkerError {
+pub enum WorkerError {
     #[error(transparent)]
     Rows(#[from] RowError),
     #[error(transparent)]

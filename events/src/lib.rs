@@ -1,37 +1,42 @@
-//! Data that leaves or enters a cluster: notifications, replication and migration. Start with [`EventsDaemon`].
+//! Data that leaves a cluster: notifications and replication. Start with [`Supervisor`].
 //!
 //! ```text
 //! change rows -+-> notify ----> publish -> webhook, NATS, Kafka
 //!              +-> replicate -> s3 ------> another S3 server
-//! objects <------- migrate <--- s3 <------ another S3 server
 //! ```
 //! [`Targets`] opens the external servers. Each worker keeps its progress in a row, so a crash repeats work but loses none.
 
 pub mod backoff;
-mod daemon;
+mod consumers;
 mod error;
-pub mod migrate;
 mod notify;
 mod properties;
 mod publish;
-mod read_through;
 mod replicate;
 mod settings;
+mod supervisor;
 mod target;
 
 use std::sync::Arc;
 
 use cairn_core::{Clock, ClusterId, Entropy};
+use cairn_jobs::{Runner, catalog};
 use cairn_metadata::Client;
 use cairn_objects::ObjectStore;
 
-pub use self::daemon::EventsDaemon;
+use self::consumers::Consumers;
+pub use self::error::WorkerError;
 pub use self::properties::Properties;
 pub use self::publish::WebhookSink;
-pub use self::read_through::ReadThrough;
+pub use self::supervisor::{Assignment, Supervisor, Transfer, Work};
 pub use self::target::{Target, TargetError, TargetSettings, Targets};
 
-/// What the daemon and its workers use.
+pub fn start(runner: &Runner, deps: &Deps) {
+    runner.spawn(catalog::NOTIFICATION, deps, |deps| Supervisor::new(Consumers::Notification, deps));
+    runner.spawn(catalog::REPLICATION, deps, |deps| Supervisor::new(Consumers::Replication, deps));
+}
+
+/// What the supervisors and their workers use.
 #[derive(Debug, Clone)]
 pub struct Deps {
     /// Has the gateway's session, which holds the lease.

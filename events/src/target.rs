@@ -1,7 +1,9 @@
 //! Targets: the external servers that an administrator has registered, and the encryption of their settings.
 
-use std::sync::{Arc, OnceLock};
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
 
+use cairn_core::lock::Mutex;
 use cairn_core::share::FairSemaphore;
 use cairn_core::{Clock, Entropy};
 use cairn_http_client::{Reach, Trust, tls_config};
@@ -32,6 +34,7 @@ pub struct Targets {
     entropy: Arc<dyn Entropy>,
     /// Loaded on first use, because that reads many files.
     system_trust: OnceLock<ClientConfig>,
+    shared: Mutex<BTreeMap<String, Weak<Target>>>,
     webhooks: Option<Arc<dyn WebhookSink>>,
     s3_transport: Option<Arc<dyn S3Transport>>,
 }
@@ -47,8 +50,8 @@ pub struct Target {
     /// A worker holds a permit while it holds a page or a body in memory. A hung target exhausts only its own.
     pub slots: FairSemaphore,
     /// The migrations from this target that run at a time, and the memory of their downloads.
-    pub(crate) migrations: FairSemaphore,
-    pub(crate) downloads: FairSemaphore,
+    pub migrations: FairSemaphore,
+    pub downloads: FairSemaphore,
     pub(crate) client: TargetClient,
 }
 
@@ -80,7 +83,15 @@ impl Target {
 impl Targets {
     pub fn new(cluster_secret: &[u8; 32], clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
         let key = blake3::derive_key("cairn 2026 target settings v1", cluster_secret).into();
-        Self { key, clock, entropy, system_trust: OnceLock::new(), webhooks: None, s3_transport: None }
+        Self {
+            key,
+            clock,
+            entropy,
+            system_trust: OnceLock::new(),
+            shared: Mutex::default(),
+            webhooks: None,
+            s3_transport: None,
+        }
     }
 
     #[must_use]
@@ -114,6 +125,20 @@ impl Targets {
                  add it again with `cairn target add --replace`"
             ))
         })
+    }
+
+    /// Replication and migration get the same instance, so that the target's limits hold for both together.
+    pub(crate) fn open_shared(&self, name: &str, row: &TargetRow) -> Result<Arc<Target>, TargetError> {
+        let mut shared = self.shared.lock();
+        shared.retain(|_, target| target.strong_count() > 0);
+        if let Some(target) =
+            shared.get(name).and_then(Weak::upgrade).filter(|target| target.row.changed == row.changed)
+        {
+            return Ok(target);
+        }
+        let target = Arc::new(self.open(name, row)?);
+        shared.insert(name.to_owned(), Arc::downgrade(&target));
+        Ok(target)
     }
 
     /// Does not connect.

@@ -48,7 +48,7 @@ pub use objects::{newest, version};
 pub use parts::{ObjectPart, ObjectParts, parts};
 pub use profiles::profiles;
 pub use removed::last_row;
-pub use stored::{StoredAs, StoredVersion, VERSION_TABLES, version_table_of};
+pub use stored::{StoredAs, StoredVersion, VERSION_TABLES, version_table_of, walk_tables};
 pub use uploads::{
     MIGRATION_INITIATOR, UploadsEntry, UploadsPage, UploadsRequest, UploadsStart, list_client_uploads, list_uploads,
     upload, upload_part, upload_parts,

@@ -50,6 +50,7 @@ use cairn_events::Targets;
 use cairn_gateway::{AdminApi, AdminPermission, ConsoleAddress, MINIO_ADMIN_PREFIX};
 use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
+use cairn_jobs::Jobs;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_objects::MasterKeys;
 use cairn_repair::scan::damage::DamageSet;
@@ -100,6 +101,7 @@ pub struct AdminDeps {
     pub memory: Arc<MemoryMonitor>,
     pub backups: Arc<BackupAccess>,
     pub targets: Arc<Targets>,
+    pub jobs: Jobs,
     /// `None` if this node serves no console.
     pub console: Option<ConsoleAddress>,
 }

@@ -92,6 +92,7 @@ impl BackupAccess {
         repair_status: StatusTracker,
     ) -> BackupDaemon {
         let deps = BackupDeps {
+            jobs: env.jobs.clone(),
             node,
             stripes,
             entropy: self.entropy.clone(),

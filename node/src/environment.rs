@@ -11,6 +11,7 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::units::GIB;
 use cairn_core::{Clock, Entropy};
 use cairn_erasure::CodingPool;
+use cairn_jobs::Jobs;
 use cairn_journal::files::real::RealFs;
 use cairn_journal::{FileSystem, WriterMode};
 
@@ -35,6 +36,8 @@ pub struct Environment {
     pub writer_mode: WriterMode,
     pub log_retention: LogRetention,
     pub backup: BackupConfig,
+    /// The status of the background jobs of the node that uses this environment.
+    pub jobs: Jobs,
     pub memory: MemoryPlan,
     /// `None` reaches webhooks over the network.
     pub webhooks: Option<Arc<dyn cairn_events::WebhookSink>>,
@@ -59,6 +62,7 @@ impl Environment {
             writer_mode: WriterMode::Thread,
             log_retention: config.log_retention,
             backup: config.backup.config(),
+            jobs: Jobs::default(),
             webhooks: None,
             s3_transport: None,
         })

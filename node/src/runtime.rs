@@ -48,11 +48,13 @@ use cairn_cluster::Liveness;
 use cairn_core::task::essential;
 use cairn_core::{Drives, Geometry, NodeId};
 use cairn_erasure::StripeReader;
-use cairn_events::{EventsDaemon, ReadThrough, Targets};
+use cairn_events::Targets;
 use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
 use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
+use cairn_jobs::Runner;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, NodeFailure};
+use cairn_migration::ReadThrough;
 use cairn_placement::StripePlacer;
 use cairn_repair::daemon::RepairDeps;
 use cairn_repair::scan::damage::DamageSet;
@@ -103,7 +105,7 @@ pub struct NodeRuntime {
     damage_reporter: Option<DamageReporter>,
     repair: Option<RepairDaemon>,
     backup: Option<BackupDaemon>,
-    events: Option<EventsDaemon>,
+    events: Option<Runner>,
     client: Client,
     gateway: Gateway,
     admin: Arc<Admin>,
@@ -214,6 +216,7 @@ impl NodeRuntime {
         let daemon = match repair.filter(|_| writable) {
             Some(config) => {
                 let repair_deps = RepairDeps {
+                    jobs: env.jobs.clone(),
                     client: store.node.client(SessionKind::Repair).await?,
                     drives: drives.clone(),
                     pool: env.coding_pool(),
@@ -227,7 +230,7 @@ impl NodeRuntime {
                     peers: repair_client,
                 };
                 backup_placer = Some(placer(&repair_deps.client));
-                Some(RepairDaemon::start(repair_deps, config))
+                Some(crate::jobs::start_repair(repair_deps, config))
             }
             None => None,
         };
@@ -269,6 +272,7 @@ impl NodeRuntime {
         let targets =
             Arc::new(targets.with_webhook_sink(env.webhooks.clone()).with_s3_transport(env.s3_transport.clone()));
         let admin = Arc::new(Admin::new(AdminDeps {
+            jobs: env.jobs.clone(),
             targets: targets.clone(),
             memory: memory.clone(),
             backups: backups.clone(),
@@ -295,6 +299,7 @@ impl NodeRuntime {
             peers.repair.set(Arc::new(repair_service));
             peers.moves.set(Arc::new(MoveService { worker, sources: None }));
             peers.node_info.set_local_state(certificates, Some(drives.clone()), local_drives.clone());
+            peers.node_info.set_jobs(env.jobs.clone());
             peers.node_info.set_memory(memory);
             peers.node_info.set_ready(true);
         }
@@ -337,7 +342,7 @@ impl NodeRuntime {
         let backup = backup_placer
             .map(|placer| backups.start_daemon(env, locked, store.node.clone(), placer, repair_status.clone()));
         gateway.set_migration_source(Arc::new(ReadThrough::new(events.clone())));
-        let events = writable.then(|| EventsDaemon::start(events));
+        let events = writable.then(|| crate::jobs::start_transfers(&env.jobs, &events));
         Ok(Self {
             store,
             local_drives,

@@ -2,9 +2,7 @@
 //! daemon is woken, or after an interval.
 //!
 //! The daemon runs on every node but acts only while it holds the lease. Work that must not wait for a scan runs in separate
-//! tasks: the repair stream, packing, node supervision, watching the settings, counting degraded objects, lifecycle
-//! expiration and transitions, bucket history, compaction, garbage collection, profile changes and adoption. Each is
-//! restarted if it panics.
+//! jobs, which [`RepairDaemon::start`] lists.
 
 mod packing;
 pub(crate) mod settings_watcher;
@@ -16,6 +14,7 @@ use std::time::Duration;
 
 use cairn_core::{Clock, Drives, watch};
 use cairn_erasure::{CodingPool, StripeReader};
+use cairn_jobs::{Context, Jobs, Runner, Step, catalog};
 use cairn_metadata::Client;
 use cairn_placement::StripePlacer;
 use cairn_state_machine::operation::RepairCommand;
@@ -27,16 +26,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::RepairConfig;
 use crate::error::RepairError;
-use crate::execute::compact::{Compaction, RewriteContext};
-use crate::execute::profile_change::ProfileChangeWorker;
+use crate::execute::compact::Compaction;
+use crate::execute::profile_change::ProfileChanges;
 use crate::execute::reshape::{self, ReshapeResult};
+use crate::execute::rewrite::RewriteContext;
 use crate::execute::worker::MoveWorker;
 use crate::gc::condemn;
 use crate::gc::worker::GcWorker;
-use crate::history::HistoryWorker;
 use crate::lease::{self, Leadership};
-use crate::lifecycle::LifecycleWorker;
-use crate::lifecycle::transition::TransitionWorker;
 use crate::plan::{self, Plan, Reshape};
 use crate::recovery::RECOVERING;
 use crate::recovery::adoption::Adopter;
@@ -49,7 +46,6 @@ use crate::status::health::count::count_after_scans;
 use crate::status::jobs::{Amount, JobKind, PAUSED};
 use crate::stream::RepairStream;
 use crate::supervise::{LivenessMap, Supervisor};
-use crate::tasks::Tasks;
 use crate::throttle::peers::{self, RepairPeers};
 use crate::throttle::{RateLimiter, Urgency};
 use steps::run_steps;
@@ -64,9 +60,8 @@ const SCAN_PAUSE_MAX: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct RepairDaemon {
     wake: Arc<Notify>,
-    tasks: Tasks,
-    client: Client,
-    limiter: Arc<RateLimiter>,
+    runner: Runner,
+    context: RewriteContext,
 }
 
 #[derive(Debug, Clone)]
@@ -79,6 +74,7 @@ pub struct RepairDeps {
     pub worker: Arc<MoveWorker>,
     pub faults: Arc<FaultQueue>,
     pub damage: Arc<DamageSet>,
+    pub jobs: Jobs,
     pub status: StatusTracker,
     pub limiter: Arc<RateLimiter>,
     pub clock: Arc<dyn Clock>,
@@ -90,23 +86,26 @@ pub struct RepairDeps {
 
 impl RepairDaemon {
     pub fn start(deps: RepairDeps, config: RepairConfig) -> Self {
-        let mut tasks = Tasks::default();
-        let stop = tasks.stop.clone();
+        let runner = cairn_metadata_jobs::runner(&deps.jobs, &deps.client);
+        let stop = runner.stop_token();
         let wake = deps.status.scan_requests.clone();
-        let RepairDeps { client, drives, pool, faults, clock, .. } = &deps;
+        let RepairDeps { client, drives, pool, faults, clock, status, limiter, .. } = &deps;
         let reader = StripeReader::new(drives.clone(), pool.clone(), faults.clone()).uncached();
         let stripes = StripePlacer::new(client.clone(), drives.clone(), pool.clone(), reader, clock.clone());
-        let (stripes, client, status) = (Arc::new(stripes), client.clone(), deps.status.clone());
+        let stripes = Arc::new(stripes);
         let context = RewriteContext {
             stripes: stripes.clone(),
             status: status.clone(),
             limiter: deps.limiter.clone(),
             clock: clock.clone(),
             config: config.clone(),
-            stop: stop.clone(),
         };
-        tasks.spawn("packing", context.clone(), packing::pack);
+        let started = clock.elapsed();
+        runner.spawn(catalog::PACKING, &context, packing::Packing);
+        runner.spawn(catalog::PROFILE_CHANGE, &context, ProfileChanges::job);
+        runner.spawn(catalog::COMPACTION, &context, move |context| Compaction::new(context, started));
         let supervisor = Supervisor {
+            cx: runner.register(catalog::DRIVE_SUPERVISION),
             client: deps.client.clone(),
             drives: deps.drives.clone(),
             observed: deps.liveness.clone(),
@@ -117,9 +116,10 @@ impl RepairDaemon {
             wake: wake.clone(),
             stop: stop.clone(),
         };
-        tasks.spawn("drive supervision", supervisor, Supervisor::run);
+        runner.supervise(supervisor.cx.clone(), supervisor, Supervisor::run);
         let wake_stream = Arc::new(Notify::new());
         let stream = RepairStream {
+            cx: runner.register(catalog::REBUILD),
             deps: deps.clone(),
             stripes: stripes.clone(),
             config: config.clone(),
@@ -127,42 +127,10 @@ impl RepairDaemon {
             request_scan: wake.clone(),
             stop: stop.clone(),
         };
-        tasks.spawn("repair stream", stream, RepairStream::run);
-        let woken = [wake.clone(), wake_stream.clone()];
-        let drives = deps.drives.clone();
-        tasks.spawn("repair settings", context.clone(), move |it| {
-            let client = it.stripes.client.clone();
-            settings_watcher::watch(
-                client,
-                drives.clone(),
-                it.limiter,
-                woken.clone(),
-                it.config.supervise_interval,
-                it.stop,
-            )
-        });
-        let limiter = deps.limiter.clone();
-        if let Some(peers) = deps.peers.clone() {
-            tasks.spawn("latency polling", context.clone(), move |it| {
-                peers::poll_latencies(peers.clone(), it.limiter, it.status, it.stop)
-            });
-        }
-        tasks.spawn("degraded object count", context.clone(), |it| {
-            count_after_scans(it.stripes.client.clone(), it.status, it.clock, it.stop)
-        });
-        tasks.spawn("profile change", context.clone(), |context| ProfileChangeWorker(context).run());
-        let lifecycles = LifecycleWorker {
-            client: deps.client.clone(),
-            clock: deps.clock.clone(),
-            day: config.lifecycle_day,
-            interval: config.lifecycle_interval,
-            stop: stop.clone(),
-        };
-        tasks.spawn("lifecycle expiration", lifecycles, LifecycleWorker::run);
-        tasks.spawn("lifecycle transition", context.clone(), |context| TransitionWorker(context).run());
-        tasks.spawn("bucket history", context.clone(), |context| HistoryWorker(context).run());
-        tasks.spawn("stripe compaction", context, |context| Compaction(context).run());
+        runner.supervise(stream.cx.clone(), stream, RepairStream::run);
+        start_helpers(&runner, &deps, &config, [wake.clone(), wake_stream.clone()]);
         let gc = GcWorker {
+            cx: runner.register(catalog::GARBAGE_COLLECTION),
             client: client.clone(),
             drives: deps.drives.clone(),
             status: status.clone(),
@@ -172,16 +140,18 @@ impl RepairDaemon {
             removes_lost_drives: deps.liveness.is_none(),
             stop: stop.clone(),
         };
-        tasks.spawn("garbage collection", gc, GcWorker::run);
+        runner.supervise(gc.cx.clone(), gc, GcWorker::run);
         let adopter = Adopter {
+            cx: runner.register(catalog::ADOPTION),
             deps: deps.clone(),
             stripes: stripes.clone(),
             config: config.clone(),
             wake: wake.clone(),
             stop: stop.clone(),
         };
-        tasks.spawn("adoption", adopter, Adopter::run);
+        runner.supervise(adopter.cx.clone(), adopter, Adopter::run);
         let main_loop = MainLoop {
+            cx: runner.register(catalog::SCAN),
             wake_stream,
             deps,
             stripes,
@@ -191,8 +161,17 @@ impl RepairDaemon {
             drive_timers: DriveStateTimers::default(),
             scan_duration: Duration::ZERO,
         };
-        tasks.spawn("repair scan", main_loop, MainLoop::run);
-        Self { wake, tasks, client, limiter }
+        runner.supervise(main_loop.cx.clone(), main_loop, MainLoop::run);
+        Self { wake, runner, context }
+    }
+
+    /// For other jobs that run under the repair lease. They stop with the daemon.
+    pub fn runner(&self) -> &Runner {
+        &self.runner
+    }
+
+    pub fn context(&self) -> &RewriteContext {
+        &self.context
     }
 
     /// Requests a pass now, for example after a drive's state has changed.
@@ -202,20 +181,35 @@ impl RepairDaemon {
 
     /// Stops after the current step and ends the session.
     pub async fn stop(self) {
-        self.tasks.stop.cancel();
-        self.limiter.stop();
-        self.tasks.join().await;
-        self.client.close().await;
+        self.runner.stop_token().cancel();
+        self.context.limiter.stop();
+        self.runner.stop().await;
+        self.context.stripes.client.close().await;
     }
 }
 
-pub(crate) fn failed(status: &StatusTracker, error: &RepairError) {
-    tracing::warn!(error = error as &dyn std::error::Error, "a repair step failed; it will be retried");
-    status.record_failure(error);
+/// Starts the tasks that watch the settings, the clients' latency and the degraded objects.
+fn start_helpers(runner: &Runner, deps: &RepairDeps, config: &RepairConfig, woken: [Arc<Notify>; 2]) {
+    let interval = config.supervise_interval;
+    let stop = runner.stop_token();
+    runner.spawn_helper("repair settings", deps.clone(), move |deps| {
+        settings_watcher::watch(deps.client, deps.drives, deps.limiter, woken.clone(), interval, stop.clone())
+    });
+    if let Some(peers) = deps.peers.clone() {
+        let stop = runner.stop_token();
+        runner.spawn_helper("latency polling", deps.clone(), move |deps| {
+            peers::poll_latencies(peers.clone(), deps.limiter, deps.status, stop.clone())
+        });
+    }
+    let stop = runner.stop_token();
+    runner.spawn_helper("degraded object count", deps.clone(), move |deps| {
+        count_after_scans(deps.client, deps.status, deps.clock, stop.clone())
+    });
 }
 
 #[derive(Clone)]
 struct MainLoop {
+    cx: Context,
     deps: RepairDeps,
     stripes: Arc<StripePlacer>,
     config: RepairConfig,
@@ -243,7 +237,8 @@ impl MainLoop {
         // If every scan panics, the findings of an earlier one must not stay published.
         self.deps.status.set_leadership(Leadership::Unknown);
         let mut next = Next::Again;
-        let (mut interval, mut retry) = (self.config.scan_interval_min, self.config.retry_delay);
+        let mut interval = self.config.scan_interval_min;
+        let mut retry = self.config.retry_delay;
         loop {
             match next {
                 Next::Again if self.stop.is_cancelled() => break,
@@ -260,7 +255,7 @@ impl MainLoop {
                     }
                 }
             }
-            next = self.pass().await.unwrap_or_else(|error| {
+            next = self.pass().await.inspect(|_| self.cx.report(&Step::Idle)).unwrap_or_else(|error| {
                 self.record_failure(&error);
                 Next::Retry
             });
@@ -295,17 +290,22 @@ impl MainLoop {
             return Ok(Next::Retry);
         }
         let view = deps.client.read().await?;
+        self.cx.report(&Step::More);
         let settings = RepairSettingsRow::get(&view, &())?.unwrap_or_default();
         // The plan and the rate limiter must use the same settings.
         deps.limiter.apply_settings(settings);
-        let (damaged, index) = (deps.damage.chunks(&view)?, view.index());
-        let (now, config) = (deps.clock.wall(), &self.config);
+        let damaged = deps.damage.chunks(&view)?;
+        let index = view.index();
+        let now = deps.clock.wall();
+        let config = &self.config;
         self.drive_timers.observe(&scan::drive_states(&view)?, deps.clock.elapsed());
-        let (drives, drive_timers) = (&deps.drives, &self.drive_timers);
+        let drives = &deps.drives;
+        let drive_timers = &self.drive_timers;
         let rebalances = settings.rebalance.is_some();
         let input = ScanInput { drives, damaged: &damaged, now, timers: drive_timers, rebalances, config };
         drop(view);
-        let (started, mut opened) = (deps.clock.elapsed(), None::<Instant>);
+        let started = deps.clock.elapsed();
+        let mut opened = None::<Instant>;
         let open_view = || {
             let pause = opened.map_or(Duration::ZERO, |at| at.elapsed().min(SCAN_PAUSE_MAX));
             opened = Some(Instant::now() + pause);
@@ -349,7 +349,8 @@ impl MainLoop {
         self.wake_stream.notify_one();
         let truncated = scan.plan.truncated;
         let balanced = scan.redundancy.drives_unlisted == 0 && scan.is_balanced();
-        let (unlisted, due) = (scan.redundancy.drives_unlisted, scan.plan.reshape_due);
+        let unlisted = scan.redundancy.drives_unlisted;
+        let due = scan.plan.reshape_due;
         let done = if settings.paused { self.pause() } else { self.execute(scan.plan).await? };
         if let Some(requested_at) = settings.rebalance.filter(|_| balanced) {
             let done = Operation::ControlRepair(RepairCommand::StopRebalancing(Some(requested_at)));
@@ -392,10 +393,12 @@ impl MainLoop {
         if let Err(error) = plan::check(&plan) {
             tracing::error!(%error, "a repair plan failed validation and was not executed; this is a bug");
             self.deps.status.update(|progress| progress.last_failure = Some(error.to_string()));
+            self.cx.count_failure(&error.to_string());
             return Ok(PassStats { failed: 1, ..PassStats::default() });
         }
         let mut done = PassStats::default();
-        let (cancel, concurrency) = (CancellationToken::new(), self.config.concurrency_max);
+        let cancel = CancellationToken::new();
+        let concurrency = self.config.concurrency_max;
         if !plan.reshapes.is_empty() {
             self.deps.status.jobs().begin(JobKind::Recode, self.deps.clock.elapsed());
             let reshape = async |batch: Vec<Reshape>| (batch.len(), self.reshape(&batch, &cancel).await);
@@ -435,7 +438,7 @@ impl MainLoop {
     }
 
     fn record_failure(&self, error: &RepairError) {
-        failed(&self.deps.status, error);
+        self.deps.status.failed(&self.cx, error);
     }
 }
 

@@ -4,10 +4,11 @@
 pub mod compact;
 pub mod dispatch;
 pub mod failpoints;
-pub(crate) mod move_extents;
+pub mod move_extents;
 pub mod move_position;
 pub mod pack;
 pub mod profile_change;
 pub mod remove_drive;
 pub mod reshape;
+pub mod rewrite;
 pub mod worker;

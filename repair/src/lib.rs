@@ -1,4 +1,4 @@
-//! The repair daemon: detects lost redundancy, restores it, and runs the cluster's other background data maintenance.
+//! The repair daemon: detects lost redundancy, restores it, and reclaims space.
 //!
 //! ```text
 //! node liveness ─> supervise ─> drives declared lost or active, through the log
@@ -16,9 +16,6 @@
 //! - [`plan`]: describes work as data and validates it; decides on geometries, drains and rebalancing
 //! - [`execute`]: rebuilds and moves chunks, re-encodes, packs and compacts stripes
 //! - [`gc`]: garbage collection of chunks, manifests and upload parts
-//! - `lifecycle`: expires versions and moves them to other storage classes, by the lifecycle rules of buckets
-//! - `history`: expires bucket history, takes scheduled snapshots, and runs rewinds and forks
-//! - `round_robin`: lets accounts take turns in the work of `lifecycle` and `history`
 //! - [`recovery`]: after a disaster recovery, adopts data that had been moved and salvages newer objects
 //! - [`throttle`]: limits on data rate, memory and disk space
 //! - [`status`]: redundancy, degraded objects and job progress
@@ -33,23 +30,20 @@ pub mod daemon;
 pub mod error;
 pub mod execute;
 pub mod gc;
-mod history;
 pub mod lease;
-mod lifecycle;
 pub mod margins;
 pub mod plan;
 pub mod recovery;
-mod round_robin;
 pub mod scan;
 pub mod status;
 pub mod stream;
 mod supervise;
-mod tasks;
 pub mod throttle;
 
 pub use config::RepairConfig;
 pub use daemon::RepairDaemon;
 pub use error::RepairError;
+pub use execute::rewrite::RewriteContext;
 pub use execute::worker::MoveWorker;
 pub use lease::{Leader, Leadership};
 pub use scan::faults::FaultQueue;

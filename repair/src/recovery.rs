@@ -30,8 +30,7 @@ use cairn_state_machine::{RowError, RowSource};
 use crate::scan::drive_states;
 use crate::scan::quarantine::Quarantine;
 
-/// Why a job does not run during a recovery.
-pub(crate) const RECOVERING: &str = "a recovery is unfinished; see `cairn recover status`";
+pub(crate) use cairn_metadata_jobs::RECOVERING;
 
 /// The findings of the current or last adoption pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

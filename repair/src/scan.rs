@@ -476,7 +476,7 @@ async fn stripe_pages(
 type VisitRow<'a, R> = &'a mut dyn FnMut(&[u8], R) -> Result<ControlFlow<()>, RowError>;
 
 /// Visits the decoded rows of a table, starting at `from`.
-pub(crate) fn scan_table<R: Row>(
+pub fn scan_table<R: Row>(
     rows: &impl RowSource,
     table: Table,
     from: &[u8],
@@ -495,7 +495,7 @@ pub(crate) fn scan_table<R: Row>(
     failed.map_or(Ok(()), Err)
 }
 
-pub(crate) fn damaged(key: &[u8], what: &str) -> RowError {
+pub fn damaged(key: &[u8], what: &str) -> RowError {
     RowError::Corrupt { key: format!("{key:02x?}"), reason: format!("malformed {what}") }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_core::lock::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use cairn_core::{Geometry, LogIndex, WallTime, watch};
+use cairn_jobs::Context;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -251,7 +252,13 @@ impl StatusTracker {
         std::mem::take(&mut self.write().collected)
     }
 
-    pub(crate) fn record_failure(&self, error: &RepairError) {
+    /// Reports an error after which a job goes on.
+    pub(crate) fn failed(&self, cx: &Context, error: &RepairError) {
+        cx.failed(error);
+        self.record_failure(error);
+    }
+
+    pub fn record_failure(&self, error: &RepairError) {
         self.update(|progress| {
             progress.failures += 1;
             progress.last_failure = Some(error.to_string());

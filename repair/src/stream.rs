@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::{ChunkName, StripeId};
+use cairn_jobs::{Context, Step};
 use cairn_metadata::View;
 use cairn_placement::StripePlacer;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
@@ -28,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use self::queue::{Situation, WorkQueue};
 use crate::config::RepairConfig;
 use crate::daemon::settings_watcher::Settings;
-use crate::daemon::{RETRY_BACKOFF_FACTOR, RepairDeps, failed};
+use crate::daemon::{RETRY_BACKOFF_FACTOR, RepairDeps};
 use crate::error::RepairError;
 use crate::execute::move_position::Mover;
 use crate::lease;
@@ -42,6 +43,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct RepairStream {
+    pub cx: Context,
     pub deps: RepairDeps,
     pub stripes: Arc<StripePlacer>,
     pub config: RepairConfig,
@@ -96,7 +98,7 @@ impl RepairStream {
         while let Some(stepped) = self.stop.run_until_cancelled(Box::pin(self.step(&mut state))).await {
             let delay = stepped.unwrap_or_else(|error| {
                 if !matches!(error, RepairError::Halted) {
-                    failed(&self.deps.status, &error);
+                    self.deps.status.failed(&self.cx, &error);
                 }
                 Some(self.config.retry_delay)
             });
@@ -133,6 +135,7 @@ impl RepairStream {
         }
         if !lease::is_held(&self.deps.client)? {
             *state = State::default();
+            self.cx.report(&Step::Idle);
             return Ok(None);
         }
         if state.is_woken || state.has_damage {
@@ -268,6 +271,7 @@ impl RepairStream {
             match result {
                 Ok(bytes) => {
                     state.tally.has_moved = true;
+                    self.cx.report(&Step::More);
                     status.jobs().record_done(job, Amount { chunks: 1, bytes }, self.deps.clock.elapsed());
                     if job == JobKind::Rebuild {
                         status.update(|progress| {
@@ -282,7 +286,7 @@ impl RepairStream {
                 Err(RepairError::Rejected(Rejection::Conflict)) => state.tally.has_failed = true,
                 Err(error) => {
                     state.tally.has_failed = true;
-                    failed(status, &error);
+                    status.failed(&self.cx, &error);
                 }
             }
         }
@@ -290,7 +294,7 @@ impl RepairStream {
             && let Err(error) = round.queue.look_up(&self.deps.client.read_stale(), &round.situation, stripe)
         {
             state.tally.has_failed = true;
-            failed(status, &error.into());
+            status.failed(&self.cx, &error.into());
         }
     }
 
@@ -320,6 +324,12 @@ impl RepairStream {
             self.request_scan.notify_one();
         }
         let tally = std::mem::take(&mut state.tally);
+        if !tally.has_failed {
+            let jobs = self.deps.status.jobs().all(self.deps.clock.elapsed());
+            let is_own = |kind| matches!(kind, JobKind::Rebuild | JobKind::Drain | JobKind::Rebalance);
+            let reason = jobs.into_iter().filter(|job| is_own(job.kind)).find_map(|job| job.wait_reason);
+            self.cx.report(&reason.map_or(Step::Idle, Step::Blocked));
+        }
         let backoff = self.config.retry_delay.max(tally.reading * RETRY_BACKOFF_FACTOR);
         state.retry_at = tally.has_failed.then(|| Instant::now() + backoff).or(state.retry_at);
         (state.round, state.is_woken) = (None, tally.needs_sweep);

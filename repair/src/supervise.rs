@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::{Clock, DriveId, Drives, Geometry, MonotonicTime, NodeId, watch};
+use cairn_jobs::{Context, Step};
 use cairn_metadata::Client;
 use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::cluster::ClusterRow;
@@ -248,6 +249,7 @@ fn fill_liveness(
 /// The task that gathers the inputs for [`decide`] and proposes its changes.
 #[derive(Debug, Clone)]
 pub(crate) struct Supervisor {
+    pub cx: Context,
     pub(crate) client: Client,
     pub(crate) drives: Arc<Drives>,
     /// `None` on a standalone server.
@@ -289,12 +291,10 @@ impl Supervisor {
                 self.wake.notify_one();
             }
             if let Err(error) = self.check(&observed, &mut failing, started).await {
-                tracing::warn!(
-                    error = &error as &dyn std::error::Error,
-                    "cannot check node and drive health; retrying"
-                );
-                self.status.record_failure(&error);
+                self.status.failed(&self.cx, &error);
                 ticker.reset_after(self.config.retry_delay);
+            } else {
+                self.cx.report(&self.status.progress().hold_reason.map_or(Step::Idle, Step::Blocked));
             }
         }
     }

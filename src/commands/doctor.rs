@@ -98,6 +98,13 @@ async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), Clien
     let rollback = cairn_admin_api::format::recovery::warning(&status).or_else(|| advice::quarantine_warning(&status));
     report.add((Vec::from_iter(rollback), Vec::new()));
     report.add((status.repair.restarted_tasks.iter().map(ToString::to_string).collect(), Vec::new()));
+    for job in &status.repair.stalled_jobs {
+        if job.is_problem {
+            report.add((vec![job.message.clone()], Vec::new()));
+        } else {
+            report.warnings.push(job.message.clone());
+        }
+    }
     let probes = client.call(endpoints::CHECK_NODES, &Empty {}).await?;
     report.add(nodes::check(&probes));
     report.add((Vec::from_iter(status.clock.problem()), Vec::new()));

@@ -70,7 +70,7 @@ async fn rebuild_continues_after_its_task_has_panicked() {
     model.write(&server.s3(), &mut Seed::take("panics in a rebuild").generator(), 4, 60).await;
     server.wait_until_redundant(TIMEOUT);
     server.stop();
-    for (lost, failpoint, task) in [(1, "chunk-moved", "repair stream"), (2, "chunk-written", "chunk moves")] {
+    for (lost, failpoint, task) in [(1, "chunk-moved", "rebuild"), (2, "chunk-written", "chunk moves")] {
         fs::remove_dir_all(home.path().join(format!("drive-{lost}"))).unwrap();
         let server = launch.clone().args(&["--panic-at", failpoint, "--metrics", "127.0.0.1:0"]).start();
         server.wait_until_redundant(TIMEOUT);

@@ -111,6 +111,7 @@ impl World {
             clock,
             entropy: self.entropy.clone(),
             writer_mode: WriterMode::Task,
+            jobs: Default::default(),
             log_retention: LogRetention::default(),
             backup: crate::rare_backups(),
             webhooks: None,

@@ -1,9 +1,12 @@
 //! The rows that hold versions, for background jobs that must visit all of them.
 
+use std::ops::ControlFlow;
+
 use cairn_core::{BucketId, ObjectKey};
-use cairn_state_machine::rows::history::{PastId, PastRow};
+use cairn_state_machine::row::prefix_end;
+use cairn_state_machine::rows::history::{PastId, PastRow, bucket_prefix};
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
-use cairn_state_machine::{Row, RowError, Table};
+use cairn_state_machine::{Row, RowError, RowSource, Table};
 
 /// In the direction in which versions usually move.
 pub const VERSION_TABLES: [Table; 3] = [Table::Object, Table::OlderVersion, Table::Past];
@@ -51,4 +54,32 @@ impl StoredVersion {
 pub fn version_table_of(row_key: &[u8]) -> (Table, Option<Table>) {
     let at = VERSION_TABLES.iter().position(|table| row_key.first() == Some(&(*table as u8))).unwrap_or(0);
     (VERSION_TABLES[at], VERSION_TABLES.get(at + 1).copied())
+}
+
+/// Visits the rows of one bucket, or of all, in one table after the other. Begins at the row key `from`, or at the first row if
+/// that is empty. Returns the key at which the visitor broke off, or `None` at the end.
+pub fn walk_tables(
+    rows: &dyn RowSource,
+    tables: &[Table],
+    bucket: Option<BucketId>,
+    from: &[u8],
+    mut visit: impl FnMut(Table, &[u8], &[u8]) -> Result<ControlFlow<()>, RowError>,
+) -> Result<Option<Vec<u8>>, RowError> {
+    let first = tables.iter().position(|table| from.first() == Some(&(*table as u8))).unwrap_or(0);
+    for &table in &tables[first..] {
+        let prefix = bucket.map_or_else(|| vec![table as u8], |bucket| bucket_prefix(table, bucket));
+        let start = if from.starts_with(&prefix) { from } else { &prefix[..] };
+        let mut stopped = None;
+        rows.scan(start, prefix_end(&prefix).as_deref(), &mut |key, value| match visit(table, key, &value[..]) {
+            Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
+            result => {
+                stopped = Some(result.map(|_| key.to_vec()));
+                ControlFlow::Break(())
+            }
+        })?;
+        if stopped.is_some() {
+            return stopped.transpose();
+        }
+    }
+    Ok(None)
 }

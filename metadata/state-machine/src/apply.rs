@@ -9,6 +9,7 @@
 //! rejected one or they form an atomic group. Each submodule implements one family of operations.
 
 mod atomic;
+mod background;
 mod backup;
 mod bucket;
 mod capacity;
@@ -291,6 +292,8 @@ fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &O
         }
         Operation::RewrapKey(rewrap) => rewrap::apply(rows, rewrap),
         Operation::MoveDrive(moved) => topology::move_drive(rows, *moved),
+        Operation::PauseJob(job, paused) => background::pause(rows, job, *paused),
+        Operation::SaveJobCursor(job, cursor) => background::save_cursor(rows, context, job, cursor),
         Operation::ControlRepair(command) => repair::apply_command(rows, context, *command),
         Operation::Profile(change) => profile::change(rows, context, change),
         Operation::Condemn { chunk, drive } => garbage::condemn(rows, context, *chunk, *drive),

@@ -654,4 +654,10 @@ pub enum Operation {
     /// Rejected with `PreconditionFailed` unless the marker has the token in the last field.
     #[n(230)]
     PutReplicaMarker(#[n(0)] BucketId, #[n(1)] StoredMarker, #[n(2)] Option<MarkerToken>),
+    /// Pauses or resumes the background job with this name.
+    #[n(240)]
+    PauseJob(#[n(0)] String, #[n(1)] bool),
+    /// An empty cursor removes the row. The proposer must hold the repair lease.
+    #[n(241)]
+    SaveJobCursor(#[n(0)] String, #[n(1)] ByteVec),
 }

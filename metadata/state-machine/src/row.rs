@@ -116,6 +116,9 @@ pub enum Table {
     MigrationReport = 0x92,
     /// Usage counters.
     ProfileLedger = 0x98,
+    PausedJobs = 0xA0,
+    /// Where each background job continues.
+    JobCursor = 0xA1,
 }
 
 /// The schema and encoding of one table.

@@ -10,6 +10,7 @@ use cairn_admin_api::api::audit::{
 };
 use cairn_core::lock::Mutex;
 use cairn_core::{Clock, Drives};
+use cairn_jobs::{Jobs, OnDemand, catalog};
 use cairn_metadata::Client;
 use cairn_repair::scan::audit::{self, Comparison, inventory};
 use cairn_repair::scan::drive_states;
@@ -25,6 +26,7 @@ pub(super) struct Audits {
     client: Client,
     drives: Arc<Drives>,
     clock: Arc<dyn Clock>,
+    jobs: Jobs,
     latest: Mutex<Option<Handle>>,
 }
 
@@ -32,18 +34,12 @@ pub(super) struct Audits {
 struct Handle {
     id: u64,
     physical: bool,
-    progress: watch::Receiver<AuditProgress>,
+    progress: OnDemand<AuditProgress>,
 }
 
 impl Handle {
     fn poll(&self) -> Audit {
-        // A task sends its result before it exits, so checking in this order cannot miss the result.
-        let exited = self.progress.has_changed().is_err();
-        let mut progress = self.progress.borrow().clone();
-        if exited && !progress.is_finished() {
-            progress = AuditProgress::Failed { reason: "the audit task exited without a result".to_owned() };
-        }
-        Audit { id: self.id, progress }
+        Audit { id: self.id, progress: self.progress.poll() }
     }
 }
 
@@ -57,24 +53,21 @@ pub(super) async fn start(audits: Arc<Audits>, StartAuditRequest { physical }: S
         return Ok(running.poll());
     }
     let id = latest.as_ref().map_or(1, |handle| handle.id + 1);
-    let (sender, progress) = watch::channel(AuditProgress::Counting { rows: 0 });
     let task = audits.clone();
-    tokio::spawn(async move {
-        sender.send_replace(match task.run(physical, &sender).await {
-            Ok(report) => AuditProgress::Done(Box::new(report)),
-            Err(error) => AuditProgress::Failed { reason: error.to_string() },
+    let progress =
+        OnDemand::start(&audits.jobs, catalog::AUDIT, AuditProgress::Counting { rows: 0 }, |sender| async move {
+            let report = task.run(physical, &sender).await;
+            report.map(|report| sender.send_modify(|progress| *progress = AuditProgress::Done(Box::new(report))))
         });
-    });
     Ok(latest.insert(Handle { id, physical, progress }).poll())
 }
 
 pub(super) async fn get(audits: Arc<Audits>, AuditRequest { id, wait }: AuditRequest) -> Result<Audit> {
     let latest = audits.latest.lock().clone();
     let unknown = || not_found("no such audit: the node has restarted, or a later audit has replaced it");
-    let mut handle = latest.filter(|handle| handle.id == id).ok_or_else(unknown)?;
+    let handle = latest.filter(|handle| handle.id == id).ok_or_else(unknown)?;
     let wait = Duration::from_secs(wait.min(WAIT_SECONDS_MAX));
-    drop(tokio::time::timeout(wait, handle.progress.wait_for(AuditProgress::is_finished)).await);
-    Ok(handle.poll())
+    Ok(Audit { id, progress: handle.progress.wait(wait).await })
 }
 
 impl Audits {
@@ -83,15 +76,18 @@ impl Audits {
             client: deps.client.clone(),
             drives: deps.drives.clone(),
             clock: deps.clock.clone(),
+            jobs: deps.jobs.clone(),
             latest: Mutex::default(),
         }
     }
 
     async fn run(&self, physical: bool, progress: &watch::Sender<AuditProgress>) -> Result<AuditReport> {
-        let (clock, started) = (&*self.clock, self.clock.elapsed());
+        let clock = &*self.clock;
+        let started = self.clock.elapsed();
         let view = self.client.read().await?;
         let view = if physical { view.for_background_job() } else { view.into_rows_only() };
-        let (states, names) = (drive_states(&view)?, Names::read(&view)?);
+        let states = drive_states(&view)?;
+        let names = Names::read(&view)?;
         let balance =
             audit::count(&view, clock, &|rows| drop(progress.send_replace(AuditProgress::Counting { rows }))).await?;
         let mut comparison = Comparison::default();

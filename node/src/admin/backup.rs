@@ -10,6 +10,7 @@ use cairn_admin_api::api::backup::{self as api, BackupContents, BackupRange, Bac
 use cairn_admin_api::format::backup::name;
 use cairn_backup::{BackupError, Repository};
 use cairn_core::{Clock, Entropy};
+use cairn_jobs::Jobs;
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
@@ -21,6 +22,7 @@ use super::status::backup::{self as status, point};
 use crate::backup::BackupAccess;
 
 pub(super) struct BackupService {
+    jobs: Jobs,
     access: Arc<BackupAccess>,
     nodes: NodeDirectory,
     clock: Arc<dyn Clock>,
@@ -31,6 +33,7 @@ pub(super) struct BackupService {
 impl BackupService {
     pub(super) fn new(deps: &AdminDeps) -> Self {
         Self {
+            jobs: deps.jobs.clone(),
             access: deps.backups.clone(),
             nodes: NodeDirectory::new(deps),
             clock: deps.clock.clone(),

@@ -11,6 +11,7 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::kms::{FileKey, KmsStatus, NodeKeys};
 use cairn_admin_api::api::node::Node;
 use cairn_core::Clock;
+use cairn_jobs::Jobs;
 use cairn_objects::encryption::KeyManager;
 use cairn_objects::encryption::key_service::ExternalKeys;
 use cairn_state_machine::rows::encryption::{Encryption, KeyHolder};
@@ -50,6 +51,7 @@ pub(super) struct Kms {
     keys: KeyManager,
     nodes: NodeDirectory,
     clock: Arc<dyn Clock>,
+    jobs: Jobs,
     rewrap: LatestRewrap,
 }
 
@@ -73,6 +75,7 @@ impl Kms {
             keys: KeyManager::new(deps.master_keys.clone(), deps.entropy.clone()),
             nodes: NodeDirectory::new(deps),
             clock: deps.clock.clone(),
+            jobs: deps.jobs.clone(),
             rewrap: LatestRewrap::default(),
         }
     }

@@ -26,12 +26,13 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::certificate::check_expiry;
 use cairn_admin_api::api::drive::EngineStats;
 use cairn_admin_api::api::node::Node;
-use cairn_admin_api::api::repair::RestartedTask;
+use cairn_admin_api::api::repair::{RestartedTask, StalledJob};
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
 use cairn_core::lock::Mutex;
 use cairn_core::task::{TaskPanic, recent_panics};
 use cairn_core::{Clock, DriveId, Drives};
 use cairn_iam::SecretCipher;
+use cairn_jobs::Jobs;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_repair::margins::{Damage, MarginTracker};
 use cairn_repair::scan::damage::DamageSet;
@@ -56,6 +57,7 @@ pub struct StatusService {
     pub local_drives: Arc<LocalDrives>,
     pub clock: Arc<dyn Clock>,
     pub certificates: Certificates,
+    pub jobs: Jobs,
     pub memory: Arc<MemoryMonitor>,
     /// The other nodes; `None` on a standalone server.
     pub cluster_view: Option<ClusterView>,
@@ -97,7 +99,12 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
             status.advice.push(restarted.to_string());
             status.repair.restarted_tasks.push(restarted);
         }
+        let remote = || Some(probes.get(node)?.as_ref().ok()?.stuck_jobs.clone());
+        for (job, reason) in if is_local(node) { service.jobs.stuck() } else { remote().unwrap_or_default() } {
+            status.repair.stalled_jobs.push(StalledJob::stuck(&job, node.name(), &reason));
+        }
     }
+    status.advice.extend(status.repair.stalled_jobs.iter().map(|job| job.message.clone()));
     let remedy = cairn_admin_api::format::advice::for_lost_metadata_drives(&status);
     status.advice.extend(remedy);
     if cluster.is_none() {
@@ -127,6 +134,7 @@ impl StatusService {
             local_drives: deps.local_drives.clone(),
             clock: deps.clock.clone(),
             certificates: deps.certificates.clone(),
+            jobs: deps.jobs.clone(),
             memory: deps.memory.clone(),
             cluster_view: deps.cluster_view.clone(),
             client: deps.client.clone(),

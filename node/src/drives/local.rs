@@ -308,7 +308,7 @@ pub fn drive_options(env: &Environment) -> DriveOptions {
 
 fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) -> Scrub {
     let sink = Arc::new(RepairSink(damage.clone()));
-    Scrub::start(drive.clone(), ScrubConfig::default(), sink, env.clock.clone())
+    Scrub::start(&env.jobs, drive.clone(), ScrubConfig::default(), sink, env.clock.clone())
 }
 
 /// Monitors a drive's files and free space while it is open.

@@ -11,6 +11,7 @@ use cairn_cluster::service::{Declined, Reply, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Liveness, Members, Pool, ServiceId, Target, TransportSecurity};
 use cairn_core::task::{TaskPanic, recent_panics};
 use cairn_core::{Clock, DriveId, Drives, NodeId, watch};
+use cairn_jobs::Jobs;
 use cairn_metadata::{MetadataStatus, SnapshotProgress};
 use minicbor::{Decode, Encode};
 
@@ -75,6 +76,10 @@ pub struct NodeInfoResponse {
     #[n(30)]
     #[cbor(default)]
     pub panics: Vec<TaskPanic>,
+    /// The name of each background job that is stuck, and the reason.
+    #[n(31)]
+    #[cbor(default)]
+    pub stuck_jobs: Vec<(String, String)>,
     /// Set if it has outgrown its memory budget. A sentence without its subject.
     #[n(20)]
     pub memory_warning: Option<String>,
@@ -114,6 +119,7 @@ pub struct NodeInfoService {
     ready: AtomicBool,
     has_log: AtomicBool,
     diverged: OnceLock<String>,
+    jobs: OnceLock<Jobs>,
     memory: OnceLock<Arc<MemoryMonitor>>,
     raft: Arc<RaftServer>,
     transport_security: TransportSecurity,
@@ -135,6 +141,7 @@ impl NodeInfoService {
             ready: AtomicBool::new(false),
             has_log: AtomicBool::new(false),
             diverged: OnceLock::new(),
+            jobs: OnceLock::new(),
             memory: OnceLock::new(),
             raft,
             transport_security,
@@ -152,6 +159,10 @@ impl NodeInfoService {
     /// Adds certificate expiry and drive health to the responses. `drives` are those that the node writes to, if any.
     pub fn set_local_state(&self, certificates: Certificates, drives: Option<Arc<Drives>>, local: Arc<LocalDrives>) {
         assert!(self.local.set((certificates, drives, local)).is_ok(), "the local state is already set");
+    }
+
+    pub fn set_jobs(&self, jobs: Jobs) {
+        assert!(self.jobs.set(jobs).is_ok(), "the jobs are already set");
     }
 
     pub fn set_memory(&self, memory: Arc<MemoryMonitor>) {
@@ -199,6 +210,7 @@ impl NodeInfoService {
             writable_drives: self.local.get().and_then(|(_, drives, _)| Some(drives.as_ref()?.writable())),
             damaged: self.local.get().map(|(.., local)| local.damaged()).unwrap_or_default(),
             panics: recent_panics(),
+            stuck_jobs: self.jobs.get().map(Jobs::stuck).unwrap_or_default(),
             memory_warning: self.memory.get().and_then(|memory| memory.warning()),
             metadata_location: self
                 .local

@@ -109,6 +109,7 @@ impl StorageNode {
             peers.moves.set(Arc::new(MoveService { worker, sources }));
             peers.recovery.set_without_log();
             let memory = Arc::new(MemoryMonitor::new(&env, local_drives.clone(), None));
+            peers.node_info.set_jobs(env.jobs.clone());
             peers.node_info.set_memory(memory.clone());
             peers.node_info.set_local_state(certificates(&peers), None, local_drives.clone());
             peers.node_info.set_ready(locked.is_formed() && identity.membership().is_none());

@@ -28,29 +28,24 @@ mod recent;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
 use cairn_core::units::{KIB, MIB, STRIPE_EXTENTS_MAX};
-use cairn_core::{Clock, LogIndex, StripeId};
-use cairn_placement::{PlaceError, StripePlacer, placement_of};
+use cairn_core::{LogIndex, MonotonicTime, StripeId};
+use cairn_jobs::{Context, Cursor, Job, JobError, Step};
+use cairn_placement::{PlaceError, placement_of};
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::{Row, RowError, RowSource, Table};
-use tokio_util::sync::CancellationToken;
 
 use self::recent::RecentStripes;
-use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::execute::reshape;
-use crate::lease;
+use crate::execute::rewrite::RewriteContext;
 use crate::plan::{PLAN_RESHAPES_MAX, Reshape, batches, batches_except};
-use crate::recovery::is_recovering;
 use crate::scan::{drive_states, scan_table, stripe_page};
-use crate::status::StatusTracker;
 use crate::status::jobs::{Amount, JobKind};
 use crate::throttle::headroom::Headroom;
-use crate::throttle::{RateLimiter, Urgency};
 
 /// A stripe is sparse if at least one part in this many is dead.
 const DEAD_DIVISOR: u64 = 3;
@@ -111,7 +106,8 @@ impl Candidates {
 }
 
 fn candidate(stripe: StripeId, row: StripeRow, live: StripeLiveRow) -> Reshape {
-    let (margin, to) = (row.shape.geometry.tolerance() as u8, row.shape.geometry);
+    let margin = row.shape.geometry.tolerance() as u8;
+    let to = row.shape.geometry;
     Reshape { stripe, row, margin, extents: live.extents, bytes: live.bytes, to }
 }
 
@@ -174,155 +170,177 @@ fn take_fitting(waiting: &mut Vec<Reshape>, space: u64) -> Vec<Reshape> {
     waiting.extract_if(.., fits).collect()
 }
 
-/// Shared by the low-priority tasks that rewrite intact data.
-#[derive(Clone)]
-pub(crate) struct RewriteContext {
-    pub(crate) stripes: Arc<StripePlacer>,
-    pub(crate) status: StatusTracker,
-    pub(crate) limiter: Arc<RateLimiter>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) config: RepairConfig,
-    pub(crate) stop: CancellationToken,
+/// Runs a pass at the regular interval, and promptly while drives are low on space.
+pub(crate) struct Compaction {
+    context: RewriteContext,
+    recent: RecentStripes,
+    /// `None` if a regular scan is due at once.
+    last_regular: Option<MonotonicTime>,
+    last_ended: Option<MonotonicTime>,
+    backoff: Duration,
+    /// The state in which the last scan of all stripes began. Repeating it in the same state finds nothing new.
+    scanned: Option<(LogIndex, u64)>,
+    lacks_space: bool,
 }
 
-impl RewriteContext {
-    /// Whether this daemon is the leader and no more urgent work is pending.
-    pub(crate) fn is_idle_leader(&self) -> Result<bool, RepairError> {
-        Ok(self.status.redundancy().stripes_to_reshape == 0 && self.is_leader_with_intact_data()?)
-    }
-
-    /// Whether this daemon is the leader and no chunk is missing or unreachable. During a recovery a rewrite would free no space.
-    fn is_leader_with_intact_data(&self) -> Result<bool, RepairError> {
-        let intact = self.status.redundancy().as_of_index.is_some() && self.status.unavailable().is_empty();
-        Ok(intact && lease::is_held(&self.stripes.client)? && !is_recovering(&self.stripes.client)?)
-    }
-
-    /// Waits for the rate limiter. Returns `false` if repair is paused or stopping.
-    pub(crate) async fn admit(&self, bytes: u64) -> bool {
-        self.limiter.admit(bytes, Urgency::Normal).await.is_ok()
-    }
-
-    /// Sleeps. Returns `false` if the daemon is stopping.
-    pub(crate) async fn sleep(&self, duration: Duration) -> bool {
-        tokio::select! {
-            biased;
-            () = self.stop.cancelled() => false,
-            () = tokio::time::sleep(duration) => true,
-        }
-    }
-}
-
-pub(crate) struct Compaction(pub(crate) RewriteContext);
-
+/// The stripe after which the scan of all stripes continues.
 #[derive(Default)]
+pub(crate) struct ScanCursor(Option<StripeId>);
+
+impl Cursor for ScanCursor {
+    fn save(&self) -> Vec<u8> {
+        self.0.map(|stripe| StripeRow::lookup_key(&stripe)).unwrap_or_default()
+    }
+
+    fn restore(saved: &[u8]) -> Option<Self> {
+        Some(Self(Some(StripeRow::parse_key(saved).ok()?)))
+    }
+
+    fn describe(&self) -> Option<String> {
+        self.0.map(|stripe| format!("after {stripe}"))
+    }
+}
+
 struct PassResult {
     /// Where the next scan resumes.
     after: Option<StripeId>,
     lacks_space: bool,
 }
 
+impl Job for Compaction {
+    type Cursor = ScanCursor;
+
+    async fn step(&mut self, cx: &Context, cursor: &mut ScanCursor) -> Result<Step, JobError> {
+        let mut has_backlog = self.merge_recent(cx).await.unwrap_or_else(|error| {
+            self.context.status.failed(cx, &error);
+            false
+        });
+        has_backlog |= self.pass_if_due(cx, cursor).await;
+        Ok(match (has_backlog, self.lacks_space) {
+            (true, _) => Step::More,
+            (false, true) => Step::Blocked(NO_SPACE.to_owned()),
+            (false, false) => Step::Idle,
+        })
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(self.context.config.gc_interval.min(self.context.config.compact_interval)).await;
+    }
+}
+
 impl Compaction {
-    /// Runs a pass at the regular interval, and promptly while drives are low on space, until the daemon stops.
-    pub(crate) async fn run(self) {
-        let RewriteContext { config, clock, status, .. } = &self.0;
-        let mut last = PassResult::default();
-        let mut last_regular = clock.elapsed();
-        let (mut last_ended, mut backoff) = (last_regular, Duration::ZERO);
-        // The state in which the last scan of all stripes began. Repeating it in the same state finds nothing new.
-        let mut scanned = None;
-        let (mut recent, mut has_backlog) = (RecentStripes::default(), false);
-        let interval = config.gc_interval.min(config.compact_interval);
-        while self.0.sleep(if has_backlog { Duration::ZERO } else { interval }).await {
-            has_backlog = self.merge_recent(&mut recent).await.unwrap_or_else(|error| {
-                self.record_failure(&error);
-                false
-            });
-            let started = clock.elapsed();
-            let regular = started.since(last_regular) >= config.compact_interval;
-            // Rows that cannot be read are reported by the regular pass.
-            let state = self.urgent_state(last.lacks_space).ok().flatten();
-            let has_changed = state.is_some() && (state != scanned || last.after.is_some());
-            if !(regular || has_changed && started.since(last_ended) >= backoff) {
-                continue;
-            }
-            if last.after.is_none() {
-                scanned = state;
-            }
-            let compacted = status.progress().stripes_compacted;
-            let result = self.pass(last.after, regular, state.is_some()).await;
-            // A regular scan goes on until it has reached the end of the table.
-            let continues = result.as_ref().is_ok_and(|result| result.after.is_some() && !result.lacks_space);
-            last = result.unwrap_or_else(|error| {
-                self.record_failure(&error);
-                PassResult { after: last.after, lacks_space: false }
-            });
-            last_ended = clock.elapsed();
-            let gained = status.progress().stripes_compacted > compacted;
-            backoff = if gained { Duration::ZERO } else { last_ended.since(started) * IDLE_BACKOFF_FACTOR };
-            has_backlog |= regular && continues && gained;
-            if regular && !continues {
-                last_regular = last_ended;
-            }
-            if last.lacks_space {
-                status.jobs().set_wait_reason(JobKind::Compact, NO_SPACE.to_owned());
-            } else {
-                // A later scan finds whatever was left undone.
-                status.jobs().set_remaining(JobKind::Compact, Amount::default(), last_ended);
-            }
+    /// The first regular scan is due one interval after `daemon_started`.
+    pub(crate) fn new(context: RewriteContext, daemon_started: MonotonicTime) -> Self {
+        Self {
+            context,
+            recent: RecentStripes::default(),
+            last_regular: Some(daemon_started),
+            last_ended: None,
+            backoff: Duration::ZERO,
+            scanned: None,
+            lacks_space: false,
         }
     }
 
-    fn record_failure(&self, error: &RepairError) {
-        tracing::warn!(error = error as &dyn std::error::Error, "stripe compaction failed; it will be retried");
-        self.0.status.record_failure(error);
+    /// Returns whether the next pass should follow at once.
+    async fn pass_if_due(&mut self, cx: &Context, cursor: &mut ScanCursor) -> bool {
+        let RewriteContext { config, clock, status, .. } = &self.context;
+        // A predecessor has left its scan unfinished.
+        if self.last_ended.is_none() && cursor.0.is_some() {
+            self.last_regular = None;
+        }
+        let started = clock.elapsed();
+        let regular = self.last_regular.is_none_or(|at| started.since(at) >= config.compact_interval);
+        // Rows that cannot be read are reported by the regular pass.
+        let state = self.urgent_state(cx, self.lacks_space).ok().flatten();
+        let has_changed = state.is_some() && (state != self.scanned || cursor.0.is_some());
+        let has_rested = self.last_ended.is_none_or(|at| started.since(at) >= self.backoff);
+        if !(regular || has_changed && has_rested) {
+            return false;
+        }
+        if cursor.0.is_none() {
+            self.scanned = state;
+        }
+        let compacted = status.progress().stripes_compacted;
+        let result = self.pass(cx, cursor.0, regular, state.is_some()).await;
+        // A regular scan goes on until it has reached the end of the table.
+        let continues = result.as_ref().is_ok_and(|result| result.after.is_some() && !result.lacks_space);
+        self.lacks_space = result.as_ref().is_ok_and(|result| result.lacks_space);
+        match result {
+            Ok(result) if cx.may_continue() => cursor.0 = result.after,
+            // The pass has left some of its candidates.
+            Ok(_) => {}
+            Err(error) => status.failed(cx, &error),
+        }
+        let ended = clock.elapsed();
+        let gained = status.progress().stripes_compacted > compacted;
+        self.last_ended = Some(ended);
+        self.backoff = if gained { Duration::ZERO } else { ended.since(started) * IDLE_BACKOFF_FACTOR };
+        if regular && !continues {
+            self.last_regular = Some(ended);
+        }
+        if self.lacks_space {
+            status.jobs().set_wait_reason(JobKind::Compact, NO_SPACE.to_owned());
+        } else {
+            // A later scan finds whatever was left undone.
+            status.jobs().set_remaining(JobKind::Compact, Amount::default(), ended);
+        }
+        regular && continues && gained
     }
 
     /// Merges the new small stripes if there are many, and returns whether there were. Merging frees almost no space, so it
     /// waits while drives are low on it.
-    async fn merge_recent(&self, recent: &mut RecentStripes) -> Result<bool, RepairError> {
-        let client = &self.0.stripes.client;
-        if client.is_reclaim_urgent() || !self.may_run(false)? {
+    async fn merge_recent(&mut self, cx: &Context) -> Result<bool, RepairError> {
+        let client = &self.context.stripes.client;
+        if client.is_reclaim_urgent() || !self.may_run(cx, false)? {
             return Ok(false);
         }
-        while recent.scan_page(&client.read_stale())? {
+        while self.recent.scan_page(&client.read_stale())? {
             tokio::task::yield_now().await;
         }
-        let Some(small) = recent.take_if_many(&client.read_stale())? else { return Ok(false) };
-        let result = self.execute(merges(small), false).await;
-        self.0.status.jobs().set_remaining(JobKind::Compact, Amount::default(), self.0.clock.elapsed());
+        let Some(small) = self.recent.take_if_many(&client.read_stale())? else { return Ok(false) };
+        let result = self.execute(cx, merges(small), false).await;
+        self.context.status.jobs().set_remaining(JobKind::Compact, Amount::default(), self.context.clock.elapsed());
         result.map(|_| true)
     }
 
     /// If compaction is urgent and may run: what its outcome depends on, the rows and the free space.
-    fn urgent_state(&self, lacked_space: bool) -> Result<Option<(LogIndex, u64)>, RepairError> {
-        if !self.may_run(true)? {
+    fn urgent_state(&self, cx: &Context, lacked_space: bool) -> Result<Option<(LogIndex, u64)>, RepairError> {
+        if !self.may_run(cx, true)? {
             return Ok(None);
         }
-        let (index, headroom) = (self.0.stripes.client.read_stale().index(), self.headroom()?);
+        let index = self.context.stripes.client.read_stale().index();
+        let headroom = self.headroom()?;
         Ok((lacked_space || headroom.is_low()).then(|| (index, headroom.free_bytes() / FREE_GRAIN_BYTES)))
     }
 
     /// An urgent pass does not wait for intact stripes to be re-encoded: that needs the space that compaction frees.
-    fn may_run(&self, urgent: bool) -> Result<bool, RepairError> {
-        Ok(!self.0.stop.is_cancelled()
-            && if urgent { self.0.is_leader_with_intact_data()? } else { self.0.is_idle_leader()? })
+    fn may_run(&self, cx: &Context, urgent: bool) -> Result<bool, RepairError> {
+        Ok(cx.may_continue()
+            && if urgent { self.context.is_leader_with_intact_data()? } else { self.context.is_idle_leader()? })
     }
 
     fn headroom(&self) -> Result<Headroom, RowError> {
-        let states = drive_states(&self.0.stripes.client.read_stale())?;
-        Ok(Headroom::measure(states.into_iter().map(|(drive, row)| (drive, row.state)), &self.0.stripes.drives))
+        let states = drive_states(&self.context.stripes.client.read_stale())?;
+        Ok(Headroom::measure(states.into_iter().map(|(drive, row)| (drive, row.state)), &self.context.stripes.drives))
     }
 
     /// Scans for candidates and compacts them. Only a regular pass merges small stripes, which frees almost nothing.
-    async fn pass(&self, after: Option<StripeId>, regular: bool, urgent: bool) -> Result<PassResult, RepairError> {
+    async fn pass(
+        &self,
+        cx: &Context,
+        after: Option<StripeId>,
+        regular: bool,
+        urgent: bool,
+    ) -> Result<PassResult, RepairError> {
         let mut candidates = Candidates { after, ..Candidates::default() };
-        while self.may_run(urgent)? && candidates.scan_page(&self.0.stripes.client.read_stale())? {
+        while self.may_run(cx, urgent)? && candidates.scan_page(&self.context.stripes.client.read_stale())? {
             tokio::task::yield_now().await;
         }
         let Candidates { sparse, mut small, after } = candidates;
         let mut dead = Vec::new();
         for stripe in sparse {
-            if !self.may_run(urgent)? {
+            if !self.may_run(cx, urgent)? {
                 return Ok(PassResult { after, lacks_space: false });
             }
             match self.written_bytes(&stripe).await {
@@ -338,39 +356,44 @@ impl Compaction {
         }
         let merged = if regular { merges(small) } else { Vec::new() };
         let planned = batches(dead).into_iter().chain(merged).collect();
-        Ok(PassResult { after, lacks_space: self.execute(planned, urgent).await? })
+        Ok(PassResult { after, lacks_space: self.execute(cx, planned, urgent).await? })
     }
 
     /// Rewrites batches until it is interrupted. Returns whether space was lacking.
-    async fn execute(&self, planned: Vec<Vec<Reshape>>, urgent: bool) -> Result<bool, RepairError> {
+    async fn execute(&self, cx: &Context, planned: Vec<Vec<Reshape>>, urgent: bool) -> Result<bool, RepairError> {
         let is_behind = planned.iter().map(Vec::len).sum::<usize>() >= BACKLOG_STRIPES;
-        let (mut left, mut lacks_space, mut full) = (Amount::default(), false, BTreeSet::new());
+        let mut left = Amount::default();
+        let mut lacks_space = false;
+        let mut full = BTreeSet::new();
         planned.iter().for_each(|batch| left.add(amount(batch)));
-        self.0.status.jobs().set_remaining(JobKind::Compact, left, self.0.clock.elapsed());
+        self.context.status.jobs().set_remaining(JobKind::Compact, left, self.context.clock.elapsed());
         for mut waiting in planned {
             while let Some(first) = waiting.first().filter(|first| !full.contains(&first.row.profile())) {
                 let positions = first.to.positions();
-                let headroom = urgent.then(|| Headroom::of_profile(&self.0.stripes, first.row.profile(), positions));
+                let headroom =
+                    urgent.then(|| Headroom::of_profile(&self.context.stripes, first.row.profile(), positions));
                 let space = headroom.transpose()?.map_or(u64::MAX, |headroom| headroom.chunk_bytes_max(positions));
                 let batch = take_fitting(&mut waiting, space);
                 if batch.is_empty() {
                     lacks_space = true;
                     break;
                 }
-                if !self.may_run(urgent)? || !self.0.admit(batch.iter().map(Reshape::peak_bytes).sum()).await {
+                if !self.may_run(cx, urgent)? || !self.context.admit(batch.iter().map(Reshape::peak_bytes).sum()).await
+                {
                     return Ok(lacks_space);
                 }
-                let started = self.0.clock.elapsed();
+                let started = self.context.clock.elapsed();
                 match self.rewrite(&batch).await {
                     // A later batch may belong to another class of drives.
                     Err(RepairError::Place(PlaceError::Full)) => {
                         lacks_space = true;
                         full.insert(batch[0].row.profile());
                     }
-                    other => other?,
+                    other => other.map(|()| cx.report(&Step::More))?,
                 }
                 if !is_behind {
-                    self.0.sleep(self.0.clock.elapsed().since(started) * self.0.config.compact_backoff_factor).await;
+                    cx.sleep(self.context.clock.elapsed().since(started) * self.context.config.compact_backoff_factor)
+                        .await;
                 }
             }
         }
@@ -378,11 +401,11 @@ impl Compaction {
     }
 
     async fn rewrite(&self, batch: &[Reshape]) -> Result<(), RepairError> {
-        let done = reshape::reshape(&self.0.stripes, batch).await;
+        let done = reshape::reshape(&self.context.stripes, batch).await;
         if done.stripes > 0 || done.failures.is_empty() {
             let read = amount(batch);
-            self.0.status.jobs().record_done(JobKind::Compact, read, self.0.clock.elapsed());
-            self.0.status.update(|progress| {
+            self.context.status.jobs().record_done(JobKind::Compact, read, self.context.clock.elapsed());
+            self.context.status.update(|progress| {
                 progress.stripes_compacted += done.stripes;
                 progress.bytes_compacted += read.bytes.saturating_sub(done.bytes);
             });
@@ -394,7 +417,7 @@ impl Compaction {
     async fn written_bytes(&self, planned: &Reshape) -> Option<u64> {
         let row: &StripeRow = &planned.row;
         let places = placement_of(planned.stripe, row);
-        match self.0.stripes.reader.read_toc(&places).await {
+        match self.context.stripes.reader.read_toc(&places).await {
             Ok(toc) => Some(toc.iter().map(|entry| entry.length).sum()),
             Err(error) => {
                 tracing::debug!(stripe = %planned.stripe, %error, "cannot read a stripe's table of contents");
@@ -451,7 +474,8 @@ mod tests {
         }
         let mut candidates = Candidates::default();
         while candidates.scan_page(&rows).unwrap() {}
-        let (first, after) = (candidates.small.len(), candidates.after);
+        let first = candidates.small.len();
+        let after = candidates.after;
         assert!(after.is_some() && first < PLAN_RESHAPES_MAX + 1024);
         let mut rest = Candidates { after, ..Candidates::default() };
         while rest.scan_page(&rows).unwrap() {}

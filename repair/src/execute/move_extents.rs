@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use cairn_core::units::{MIB, STRIPE_EXTENTS_MAX};
-use cairn_core::{BucketId, ExtentId, Geometry, MonotonicTime, ObjectKey, StripeId};
+use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey, StripeId};
 use cairn_erasure::Origin;
+use cairn_jobs::Context;
 use cairn_metadata::{View, query};
 use cairn_placement::{Packing, PendingExtent, placement_of};
 use cairn_state_machine::operation::ProfileChange;
@@ -21,10 +22,10 @@ use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 
 use crate::error::RepairError;
-use crate::execute::compact::RewriteContext;
 use crate::execute::failpoints::Failpoint;
 use crate::execute::pack::{moved_inline, read_inline};
 use crate::execute::reshape::read_back;
+use crate::execute::rewrite::RewriteContext;
 use crate::recovery::{RECOVERING, is_recovering};
 use crate::status::jobs::Amount;
 
@@ -40,22 +41,23 @@ const LOOKUPS_MAX: usize = 4096;
 /// Number of extents of a large object located at a time.
 const LOCATE_BATCH_MAX: usize = 64;
 
+const INTERRUPTED: &str = "the job was interrupted; see `cairn jobs`";
 const WAITING_FOR_REPAIR: &str = "waiting for degraded data to be repaired first";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Target {
-    pub(crate) bucket: BucketId,
-    pub(crate) profile: ProfileId,
-    pub(crate) geometry: Geometry,
+pub struct Target {
+    pub bucket: BucketId,
+    pub profile: ProfileId,
+    pub geometry: Geometry,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct OutdatedExtent {
+pub struct OutdatedExtent {
     extent: ExtentId,
     length: u32,
     /// Its stripe and offset, or `None` if it is inline.
     place: Option<(StripeId, u64)>,
-    pub(crate) key: ObjectKey,
+    pub key: ObjectKey,
     /// Its offset within the object.
     offset: u64,
     /// Present if the extent is the whole object. Otherwise only its stripe's table of contents has it.
@@ -63,20 +65,20 @@ pub(crate) struct OutdatedExtent {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Batch {
+pub struct Batch {
     /// The extents of these profiles stay.
     spared: BTreeSet<ProfileId>,
-    pub(crate) due: Vec<OutdatedExtent>,
+    pub due: Vec<OutdatedExtent>,
     seen: BTreeSet<ExtentId>,
     bytes: u64,
     lookups: usize,
-    pub(crate) examined: Amount,
+    pub examined: Amount,
     /// How many ranges were found in outdated extents, including the shared ones that cannot move.
-    pub(crate) outdated: u64,
+    pub outdated: u64,
 }
 
 impl Batch {
-    pub(crate) fn sparing(spared: BTreeSet<ProfileId>) -> Self {
+    pub fn sparing(spared: BTreeSet<ProfileId>) -> Self {
         Self { spared, ..Self::default() }
     }
 
@@ -87,7 +89,7 @@ impl Batch {
 
     /// Adds a version's outdated extents, starting at byte `at`. Returns the offset at which the batch became full, or
     /// `None` if the version is finished.
-    pub(crate) fn add_version(
+    pub fn add_version(
         &mut self,
         rows: &impl RowSource,
         target: Target,
@@ -131,9 +133,12 @@ impl Batch {
                         ExtentPlace::Inline { .. } => None,
                         ExtentPlace::Stripe { stripe, offset } => Some((stripe, offset)),
                     };
-                    let (extent, length, offset) = (place.extent, row.length, place.object_offset);
+                    let extent = place.extent;
+                    let length = row.length;
+                    let offset = place.object_offset;
                     let is_whole = place.length == length && u64::from(length) == attributes.size;
-                    let (key, origin) = (key.clone(), is_whole.then(|| Origin::whole(attributes.encryption.is_some())));
+                    let key = key.clone();
+                    let origin = is_whole.then(|| Origin::whole(attributes.encryption.is_some()));
                     self.due.push(OutdatedExtent { extent, length, place: place_now, key, offset, origin });
                     self.seen.insert(extent);
                     self.bytes += u64::from(length);
@@ -152,20 +157,18 @@ fn require<R: Row>(rows: &impl RowSource, key: &R::Key) -> Result<R, RowError> {
 
 impl RewriteContext {
     /// Why no extent may move now, if that is so.
-    pub(crate) fn wait_reason(&self) -> Result<Option<&'static str>, RepairError> {
+    pub fn wait_reason(&self, cx: &Context) -> Result<Option<&'static str>, RepairError> {
+        if !cx.may_continue() {
+            return Ok(Some(INTERRUPTED));
+        }
         if self.is_idle_leader()? {
             return Ok(None);
         }
         Ok(Some(if is_recovering(&self.stripes.client)? { RECOVERING } else { WAITING_FOR_REPAIR }))
     }
 
-    /// Pauses for as long as the work since `started` took. Returns `false` if the daemon is stopping.
-    pub(crate) async fn yield_to_clients(&self, started: MonotonicTime) -> bool {
-        self.sleep(self.clock.elapsed().since(started)).await
-    }
-
     /// The target with the geometry that new stripes get, or `None` if there are too few drives.
-    pub(crate) fn target(&self, bucket: BucketId, profile: ProfileId) -> Result<Option<Target>, RowError> {
+    pub fn target(&self, bucket: BucketId, profile: ProfileId) -> Result<Option<Target>, RowError> {
         let layout = self.stripes.topology.layout()?;
         let (_, usable) = layout.select(profile, self.stripes.topology.usable(&layout), 0);
         Ok(layout.geometry(profile).fit(usable.count()).map(|geometry| Target { bucket, profile, geometry }))
@@ -173,16 +176,12 @@ impl RewriteContext {
 
     /// Moves a batch that was collected in `view`, which keeps its data until that is read. Returns the amount moved, or `None` if
     /// repair is paused or stopping.
-    pub(crate) async fn move_extents(
-        &self,
-        view: View,
-        target: Target,
-        batch: &Batch,
-    ) -> Result<Option<Amount>, RepairError> {
+    pub async fn move_extents(&self, view: View, target: Target, batch: &Batch) -> Result<Option<Amount>, RepairError> {
         if batch.due.is_empty() {
             return Ok(Some(Amount::default()));
         }
-        let (k, positions) = (target.geometry.k() as u64, target.geometry.positions() as u64);
+        let k = target.geometry.k() as u64;
+        let positions = target.geometry.positions() as u64;
         if !self.admit(batch.bytes.div_ceil(k) * positions).await {
             return Ok(None);
         }
@@ -206,12 +205,16 @@ impl RewriteContext {
                 continue;
             };
             let row: StripeRow = require(rows, &stripe)?;
-            let (reader, places) = (&self.stripes.reader, placement_of(stripe, &row));
+            let reader = &self.stripes.reader;
+            let places = placement_of(stripe, &row);
             let undecodable = |reason: String| RepairError::Undecodable { stripe, reason };
             let read = reader.read(&places, at..at + u64::from(*length)).await;
             let data = Bytes::from(read.map_err(|error| undecodable(error.to_string()))?.concat());
             if origin.is_some() {
-                let (id, key, offset, origin) = (Some(*extent), key.clone(), *offset, *origin);
+                let id = Some(*extent);
+                let key = key.clone();
+                let offset = *offset;
+                let origin = *origin;
                 pending.push(PendingExtent { id, bucket, key, part: None, offset, data, cipher: None, origin });
                 continue;
             }

@@ -5,8 +5,8 @@
 //! a full walk finds none, and no older write was in flight when it started -> Reencoded: the change is complete
 //! ```
 //!
-//! Data stays in a storage class that is the target of one of the bucket's lifecycle transitions. No progress is persisted: the
-//! next leader walks the bucket again and skips what is done.
+//! Data stays in a storage class that is the target of one of the bucket's lifecycle transitions. An interrupted walk
+//! continues at its cursor, but does not count as a full walk: outdated data may have appeared behind the cursor meanwhile.
 
 mod in_flight;
 
@@ -14,37 +14,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use cairn_core::BucketId;
-use cairn_metadata::query::{self, StoredVersion};
+use cairn_jobs::{Context, JobError};
+use cairn_metadata::query::{self, StoredVersion, VERSION_TABLES};
+use cairn_metadata_jobs::{BucketVisitor, BucketWalk, Due, Visited};
 use cairn_state_machine::operation::ProfileChange;
-use cairn_state_machine::row::{Row, Table, prefix_end};
-use cairn_state_machine::rows::bucket::BucketLedgerRow;
+use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
-use cairn_state_machine::rows::history::bucket_prefix;
 use cairn_state_machine::rows::lifecycle::LifecycleRule;
+use cairn_state_machine::rows::migration::Volume;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::{Operation, RowError, RowSource};
+use minicbor::{Decode, Encode};
+use tokio::time::Instant;
 
 use crate::error::RepairError;
-use crate::execute::compact::RewriteContext;
 use crate::execute::move_extents::{Batch, Target};
-use crate::status::jobs::{Amount, JobKind};
+use crate::execute::rewrite::RewriteContext;
+use crate::status::jobs::{Amount, JobKind, PAUSED};
 use in_flight::{InFlightWrites, PendingChange};
 
 /// The wait reason when all existing objects are rewritten but older uploads remain.
 const WAITING_FOR_UPLOADS: &str =
     "multipart uploads that began before the profile change are still open; complete or abort them";
 
-/// A position in a bucket: the next row, and the offset within its object.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Cursor {
-    next: Vec<u8>,
-    at: u64,
-}
+const NO_DRIVES: &str = "the bucket's profile has too few drives; see `cairn profile ls`";
 
-impl Cursor {
-    fn beginning(bucket: BucketId) -> Self {
-        Self { next: bucket_prefix(Table::Object, bucket), at: 0 }
-    }
+/// A position in a bucket: the next row, and the offset within its object.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Cursor {
+    #[cbor(n(0), with = "minicbor::bytes")]
+    next: Vec<u8>,
+    #[n(1)]
+    at: u64,
 }
 
 /// The other profiles to which the bucket's lifecycle rules move data.
@@ -57,36 +58,20 @@ fn transition_targets(rows: &impl RowSource, target: Target) -> Result<BTreeSet<
 }
 
 /// Collects the next batch, and returns the cursor after it or `None` at the end.
-fn next_batch(rows: &impl RowSource, target: Target, mut cursor: Cursor) -> Result<(Batch, Option<Cursor>), RowError> {
+pub fn next_batch(rows: &impl RowSource, target: Target, from: &Cursor) -> Result<(Batch, Option<Cursor>), RowError> {
     let mut batch = Batch::sparing(transition_targets(rows, target)?);
-    loop {
-        let (table, next_table) = query::version_table_of(&cursor.next);
-        let end = prefix_end(&bucket_prefix(table, target.bucket));
-        let (mut stopped, mut failure) = (None, None);
-        rows.scan(&cursor.next, end.as_deref(), &mut |name, value| {
-            let at = if name == &cursor.next[..] { cursor.at } else { 0 };
-            let stored = StoredVersion::decode(table, name, value);
-            match stored.and_then(|stored| batch.add_version(rows, target, &stored.key, &stored.row, at)) {
-                Ok(None) => {
-                    batch.examined.chunks += 1;
-                    ControlFlow::Continue(())
-                }
-                Ok(Some(at)) => {
-                    stopped = Some(Cursor { next: name.to_vec(), at });
-                    ControlFlow::Break(())
-                }
-                Err(error) => {
-                    failure = Some(error);
-                    ControlFlow::Break(())
-                }
-            }
-        })?;
-        match (failure, stopped, next_table) {
-            (Some(error), ..) => return Err(error),
-            (None, None, Some(table)) => cursor = Cursor { next: bucket_prefix(table, target.bucket), at: 0 },
-            (None, stopped, _) => return Ok((batch, stopped)),
+    let mut stopped_at = None;
+    let next = query::walk_tables(rows, &VERSION_TABLES, Some(target.bucket), &from.next, |table, name, value| {
+        let at = if name == &from.next[..] { from.at } else { 0 };
+        let stored = StoredVersion::decode(table, name, value)?;
+        stopped_at = batch.add_version(rows, target, &stored.key, &stored.row, at)?;
+        if stopped_at.is_some() {
+            return Ok(ControlFlow::Break(()));
         }
-    }
+        batch.examined.chunks += 1;
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok((batch, next.zip(stopped_at).map(|(next, at)| Cursor { next, at })))
 }
 
 /// The buckets whose profile change is not yet recorded as complete.
@@ -103,126 +88,132 @@ pub fn unfinished(rows: &impl RowSource) -> Result<Vec<(BucketId, ProfileId)>, R
     Ok(found)
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum WalkResult {
-    /// It reached the end and rewrote something.
-    Found,
-    /// It reached the end and everything already had the profile.
-    FoundNothing,
-    /// It stopped early: other work is more urgent, there are too few drives, or the profile changed again.
-    Interrupted,
+pub(crate) struct ProfileChanges {
+    context: RewriteContext,
+    changes: BTreeMap<BucketId, Change>,
 }
 
-pub(crate) struct ProfileChangeWorker(pub(crate) RewriteContext);
+struct Change {
+    profile: ProfileId,
+    pending: PendingChange,
+    /// The older writes that were in flight at the last check.
+    in_flight: InFlightWrites,
+    /// Those at the start of the current walk, for as long as it has found nothing and has not been interrupted.
+    at_clean_start: Option<InFlightWrites>,
+    /// Those at the start of the last full walk that found nothing.
+    at_last_clean_walk: Option<InFlightWrites>,
+}
 
-impl ProfileChangeWorker {
-    pub(crate) async fn run(self) {
-        let mut known = BTreeMap::new();
-        while self.0.sleep(self.0.config.recode_interval).await {
-            if let Err(error) = self.pass(&mut known).await {
-                tracing::warn!(
-                    error = &error as &dyn std::error::Error,
-                    "cannot re-encode a bucket for its new profile; retrying"
-                );
-                self.0.status.record_failure(&error);
-            }
-        }
-    }
+impl BucketVisitor for ProfileChanges {
+    type Position = Cursor;
 
-    /// Walks each bucket that may have outdated extents.
-    async fn pass(&self, known: &mut BTreeMap<(BucketId, ProfileId), PendingChange>) -> Result<(), RepairError> {
-        let (jobs, clock) = (self.0.status.jobs(), &self.0.clock);
-        if let Some(reason) = self.0.wait_reason()? {
-            jobs.set_wait_reason(JobKind::Profile, reason.to_owned());
-            return Ok(());
+    async fn due(&mut self) -> Result<BTreeMap<BucketId, Due>, JobError> {
+        let RewriteContext { stripes, clock, config, .. } = &self.context;
+        let unfinished = unfinished(&stripes.client.read_stale())?;
+        self.changes.retain(|bucket, change| unfinished.contains(&(*bucket, change.profile)));
+        let mut due = BTreeMap::new();
+        if unfinished.is_empty() {
+            return Ok(due);
         }
-        let unfinished = unfinished(&self.0.stripes.client.read_stale())?;
-        known.retain(|key, _| unfinished.contains(key));
-        let (mut due, mut left) = (Vec::new(), Amount::default());
-        if !unfinished.is_empty() {
-            let view = self.0.stripes.client.read().await?;
-            for key in unfinished {
-                let seen = known.entry(key).or_insert_with(|| PendingChange::new(view.index(), clock.elapsed()));
-                let in_flight = seen.in_flight(&view, key, clock.elapsed(), self.0.config.write_duration_max)?;
-                // After a clean walk, new outdated data can come only from the writes then in flight. Skip the bucket
-                // until one of them ends.
-                if seen.at_last_clean_walk.as_ref() != Some(&in_flight) {
-                    let held = BucketLedgerRow::get(&view, &key.0)?.unwrap_or_default();
-                    left.add(Amount { chunks: held.versions, bytes: held.bytes });
-                    due.push((key, in_flight));
-                }
-            }
-        }
-        if !due.is_empty() {
-            jobs.set_remaining(JobKind::Profile, left, clock.elapsed());
-        }
-        let mut completed = true;
-        for ((bucket, profile), in_flight) in due {
-            match self.bucket(bucket, profile).await? {
-                WalkResult::Interrupted => completed = false,
-                WalkResult::Found => {}
-                WalkResult::FoundNothing if in_flight.is_empty() => {
-                    let change = ProfileChange::Reencoded { bucket, profile };
-                    // Rejected if the bucket was deleted or its profile changed again; the next pass handles that.
-                    self.0.stripes.client.propose(vec![Operation::Profile(change)]).await?;
-                }
-                WalkResult::FoundNothing => {
-                    if let Some(seen) = known.get_mut(&(bucket, profile)) {
-                        seen.at_last_clean_walk = Some(in_flight);
-                    }
-                }
-            }
-        }
-        if !completed {
-            return Ok(());
-        }
-        let uploads: u64 =
-            known.values().filter_map(|seen| seen.at_last_clean_walk.as_ref()).map(InFlightWrites::uploads).sum();
-        jobs.set_remaining(JobKind::Profile, Amount { chunks: uploads, bytes: 0 }, clock.elapsed());
-        if uploads > 0 {
-            jobs.set_wait_reason(JobKind::Profile, WAITING_FOR_UPLOADS.to_owned());
-        }
-        Ok(())
-    }
-
-    /// The bucket's target, or `None` if its profile has changed again or there are too few drives.
-    fn target(
-        &self,
-        rows: &impl RowSource,
-        bucket: BucketId,
-        profile: ProfileId,
-    ) -> Result<Option<Target>, RepairError> {
-        let config = BucketConfigRow::get(rows, &(bucket, ConfigKind::Profile))?.map(|row| row.config);
-        let unchanged = matches!(config, Some(BucketConfig::Profile(chosen)) if chosen.profile == profile);
-        Ok(self.0.target(bucket, profile)?.filter(|_| unchanged))
-    }
-
-    async fn bucket(&self, bucket: BucketId, profile: ProfileId) -> Result<WalkResult, RepairError> {
-        let (mut cursor, mut found) = (Some(Cursor::beginning(bucket)), false);
-        while let Some(from) = cursor {
-            if self.0.stop.is_cancelled() || !self.0.is_idle_leader()? {
-                return Ok(WalkResult::Interrupted);
-            }
-            let started = self.0.clock.elapsed();
-            // Wait for the rate limiter first, so that the view is not open meanwhile.
-            if found && !self.0.admit(0).await {
-                return Ok(WalkResult::Interrupted);
-            }
-            // Hold the view until the data is read, so that it is not garbage-collected.
-            let view = self.0.stripes.client.read().await?;
-            let Some(target) = self.target(&view, bucket, profile)? else { return Ok(WalkResult::Interrupted) };
-            let (batch, next) = next_batch(&view, target, from)?;
-            found |= !batch.due.is_empty();
-            let Some(moved) = self.0.move_extents(view, target, &batch).await? else {
-                return Ok(WalkResult::Interrupted);
+        let view = stripes.client.read().await?;
+        for (bucket, profile) in unfinished {
+            let known = self.changes.remove(&bucket);
+            let pending =
+                known.as_ref().map_or(PendingChange::new(view.index(), clock.elapsed()), |known| known.pending);
+            let in_flight = pending.in_flight(&view, bucket, profile, clock.elapsed(), config.write_duration_max)?;
+            let change = match known {
+                Some(known) => Change { in_flight, ..known },
+                None => Change { profile, pending, in_flight, at_clean_start: None, at_last_clean_walk: None },
             };
-            self.0.status.jobs().record_examined(JobKind::Profile, batch.examined, moved, self.0.clock.elapsed());
-            cursor = next;
-            if !self.0.yield_to_clients(started).await {
-                return Ok(WalkResult::Interrupted);
+            // After a clean walk, new outdated data can come only from the writes then in flight. Skip the bucket
+            // until one of them ends.
+            if change.at_last_clean_walk.as_ref() != Some(&change.in_flight) {
+                due.insert(bucket, Due { settings: u64::from(profile.0), period: None });
             }
+            self.changes.insert(bucket, change);
         }
-        Ok(if found { WalkResult::Found } else { WalkResult::FoundNothing })
+        Ok(due)
+    }
+
+    async fn visit_page(&mut self, cx: &Context, bucket: BucketId, from: Cursor) -> Result<Visited<Cursor>, JobError> {
+        let visited = self.move_batch(cx, bucket, from).await;
+        Ok(visited.inspect_err(|error| self.context.status.record_failure(error))?)
+    }
+
+    fn publish(&self, left: Volume, blocked: Option<&str>) {
+        if left.versions > 0 {
+            self.context.publish(JobKind::Profile, left.into(), blocked);
+        } else {
+            self.context.publish(
+                JobKind::Profile,
+                Amount { chunks: self.older_uploads(), bytes: 0 },
+                self.wait_reason(),
+            );
+        }
+    }
+
+    fn wait_reason(&self) -> Option<&'static str> {
+        (self.older_uploads() > 0).then_some(WAITING_FOR_UPLOADS)
+    }
+}
+
+impl ProfileChanges {
+    pub(crate) fn job(context: RewriteContext) -> BucketWalk<Self> {
+        let client = context.stripes.client.clone();
+        BucketWalk::new(client, context.config.recode_interval, Self { context, changes: BTreeMap::new() })
+    }
+
+    fn older_uploads(&self) -> u64 {
+        self.changes.values().filter_map(|change| change.at_last_clean_walk.as_ref()).map(InFlightWrites::uploads).sum()
+    }
+
+    async fn move_batch(
+        &mut self,
+        cx: &Context,
+        bucket: BucketId,
+        from: Cursor,
+    ) -> Result<Visited<Cursor>, RepairError> {
+        let context = &self.context;
+        let change = self.changes.get_mut(&bucket).expect("each due bucket has a change");
+        let profile = change.profile;
+        // It is put back only after a batch that found nothing.
+        let mut at_clean_start = change.at_clean_start.take();
+        if from == Cursor::default() {
+            at_clean_start = Some(change.in_flight.clone());
+        }
+        if let Some(reason) = context.wait_reason(cx)? {
+            return Ok(Visited::Blocked(reason));
+        }
+        let started = Instant::now();
+        // Wait for the rate limiter first, so that the view is not open meanwhile.
+        if at_clean_start.is_none() && !context.admit(0).await {
+            return Ok(Visited::Blocked(PAUSED));
+        }
+        // Hold the view until the data is read, so that it is not garbage-collected.
+        let view = context.stripes.client.read().await?;
+        let config = BucketConfigRow::get(&view, &(bucket, ConfigKind::Profile))?.map(|row| row.config);
+        if !matches!(config, Some(BucketConfig::Profile(chosen)) if chosen.profile == profile) {
+            return Ok(Visited::Page { examined: Volume::default(), next: None });
+        }
+        let Some(target) = context.target(bucket, profile)? else { return Ok(Visited::Blocked(NO_DRIVES)) };
+        let (batch, next) = next_batch(&view, target, &from)?;
+        let Some(moved) = context.move_extents(view, target, &batch).await? else {
+            return Ok(Visited::Blocked(PAUSED));
+        };
+        context.status.jobs().record_examined(JobKind::Profile, batch.examined, moved, context.clock.elapsed());
+        match at_clean_start.filter(|_| batch.due.is_empty()) {
+            None => {}
+            Some(in_flight) if next.is_some() => change.at_clean_start = Some(in_flight),
+            Some(in_flight) if in_flight.is_empty() => {
+                // Rejected if the bucket was deleted or its profile changed again; the next check handles that.
+                let complete = Operation::Profile(ProfileChange::Reencoded { bucket, profile });
+                context.stripes.client.propose(vec![complete]).await?;
+                change.at_last_clean_walk = None;
+            }
+            Some(in_flight) => change.at_last_clean_walk = Some(in_flight),
+        }
+        cx.yield_to_clients(started).await;
+        Ok(Visited::Page { examined: Volume { versions: batch.examined.chunks, bytes: batch.examined.bytes }, next })
     }
 }
 

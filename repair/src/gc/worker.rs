@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cairn_core::chunk_store::DELETE_CANDIDATES_MAX;
 use cairn_core::{ChunkError, ChunkName, Clock, DriveId, Drives};
+use cairn_jobs::{Context, Step};
 use cairn_metadata::Client;
 use cairn_state_machine::rows::garbage::GarbageKey;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow};
@@ -37,6 +38,7 @@ const RETIRE_PLANS_MAX: usize = 16;
 
 #[derive(Clone)]
 pub(crate) struct GcWorker {
+    pub cx: Context,
     pub client: Client,
     pub drives: Arc<Drives>,
     pub status: StatusTracker,
@@ -83,6 +85,9 @@ impl GcWorker {
                     queues.scan_page(&self.client.read_stale()).map_err(RepairError::from)
                 }
             };
+            if result.is_ok() && running.is_empty() {
+                self.cx.report(&Step::Idle);
+            }
             self.report(result);
         }
     }
@@ -109,6 +114,7 @@ impl GcWorker {
                 }
                 Err(error) => {
                     tracing::warn!(%drive, %chunk, %error, "cannot delete a garbage chunk; it will be retried");
+                    self.cx.count_failure(&error.to_string());
                     is_working = false;
                 }
             }
@@ -120,6 +126,7 @@ impl GcWorker {
                 return Err(RepairError::Rejected(rejection));
             }
             let bytes = deleted.iter().map(|(_, bytes)| u64::from(*bytes)).sum();
+            self.cx.report(&Step::More);
             self.status.add_collected(Amount { chunks: deleted.len() as u64, bytes });
         }
         *batch = left;
@@ -194,8 +201,7 @@ impl GcWorker {
 
     fn report(&self, result: Result<(), RepairError>) {
         if let Err(error) = result {
-            tracing::warn!(error = &error as &dyn std::error::Error, "garbage collection failed; it will be retried");
-            self.status.record_failure(&error);
+            self.status.failed(&self.cx, &error);
         }
     }
 }

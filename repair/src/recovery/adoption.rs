@@ -11,6 +11,7 @@ use cairn_core::chunk_store::ChunkStat;
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
 use cairn_core::{ChunkName, DriveId, ExtentId, LogIndex, StripeId};
 use cairn_erasure::{ChunkLocation, FoundStripe, StripeWalk, TocEntry};
+use cairn_jobs::{Context, Step};
 use cairn_metadata::View;
 use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
@@ -44,6 +45,7 @@ const RETRY_BACKOFF_FACTOR: u32 = 4;
 
 #[derive(Clone)]
 pub(crate) struct Adopter {
+    pub cx: Context,
     pub deps: RepairDeps,
     pub stripes: Arc<StripePlacer>,
     pub config: RepairConfig,
@@ -88,11 +90,10 @@ impl Adopter {
         while self.stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() {
             delay = self.config.supervise_interval;
             match self.stop.run_until_cancelled(Box::pin(self.pass_if_due(&mut last, &mut adopted))).await {
-                None | Some(Ok(())) => {}
+                None | Some(Ok(())) => self.cx.report(&Step::Idle),
                 Some(Err(error)) => {
                     if !matches!(error, RepairError::Halted) {
-                        tracing::warn!(error = &error as &dyn std::error::Error, "an adoption pass failed; retrying");
-                        self.deps.status.record_failure(&error);
+                        self.deps.status.failed(&self.cx, &error);
                     }
                     self.deps.status.publish_adoption(None);
                     (last, delay) = (None, self.config.retry_delay);
@@ -119,6 +120,7 @@ impl Adopter {
         {
             return Ok(());
         }
+        self.cx.report(&Step::More);
         let (started, responding) = (Instant::now(), self.responding(in_use).await);
         let report = self.pass(responding.clone(), adopted).await?;
         let is_partial = report.failures > 0 || report.listed != responding;

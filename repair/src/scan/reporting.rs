@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::{Clock, Drives};
+use cairn_jobs::Runner;
 use cairn_metadata::Client;
 
 use self::forwarder::DamageForwarder;
 use self::verifier::FaultVerifier;
 use crate::scan::damage::DamageSet;
 use crate::scan::faults::FaultQueue;
-use crate::tasks::Tasks;
 use crate::throttle::peers::RepairPeers;
 
 #[derive(Debug, Clone)]
@@ -29,29 +29,28 @@ pub struct ReportingDeps {
 
 #[derive(Debug)]
 pub struct DamageReporter {
-    tasks: Tasks,
+    runner: Runner,
 }
 
 impl DamageReporter {
     /// Starts the tasks, which pause for `interval` between rounds.
     pub fn start(deps: ReportingDeps, interval: Duration) -> Self {
-        let mut tasks = Tasks::default();
-        let stop = tasks.stop.clone();
-        tasks.spawn("fault verification", deps.clone(), move |deps| {
+        let runner = Runner::default();
+        let stop = runner.stop_token();
+        runner.spawn_helper("fault verification", deps.clone(), move |deps| {
             FaultVerifier::new(deps, interval, stop.clone()).run()
         });
         if let Some(peers) = deps.peers.clone() {
-            let stop = tasks.stop.clone();
-            tasks.spawn("damage forwarding", deps, move |deps| {
+            let stop = runner.stop_token();
+            runner.spawn_helper("damage forwarding", deps, move |deps| {
                 DamageForwarder::new(deps.client, deps.damage, peers.clone(), deps.clock).run(interval, stop.clone())
             });
         }
-        Self { tasks }
+        Self { runner }
     }
 
     /// Stops the tasks immediately. Pending reports are dropped; later reads or scrubs repeat them.
     pub async fn stop(self) {
-        self.tasks.stop.cancel();
-        self.tasks.join().await;
+        self.runner.stop().await;
     }
 }

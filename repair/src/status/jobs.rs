@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cairn_core::MonotonicTime;
 use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_state_machine::rows::migration::Volume;
 
 const RATE_WINDOW: Duration = Duration::from_secs(60);
 
@@ -17,7 +18,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(60);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The wait reason shown while repair is paused.
-pub const PAUSED: &str = "repair is paused; run `cairn repair resume`";
+pub const PAUSED: &str = cairn_metadata_jobs::REPAIR_PAUSED;
 
 /// The kinds of jobs, the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +85,12 @@ impl Amount {
     pub(crate) fn subtract(&mut self, other: Self) {
         self.chunks = self.chunks.saturating_sub(other.chunks);
         self.bytes = self.bytes.saturating_sub(other.bytes);
+    }
+}
+
+impl From<Volume> for Amount {
+    fn from(volume: Volume) -> Self {
+        Self { chunks: volume.versions, bytes: volume.bytes }
     }
 }
 
@@ -194,7 +201,7 @@ impl Jobs {
 
     /// Records work that was examined, of which only `done` had to be rewritten. The estimate is based on the amount
     /// examined.
-    pub(crate) fn record_examined(&self, kind: JobKind, examined: Amount, done: Amount, now: MonotonicTime) {
+    pub fn record_examined(&self, kind: JobKind, examined: Amount, done: Amount, now: MonotonicTime) {
         let mut jobs = self.lock();
         let progress = jobs.entry(kind).or_default();
         progress.done.add(done);

@@ -28,7 +28,7 @@ use cairn_state_machine::rows::session::Lease;
 use cairn_state_machine::{Conditions, MapRows, Operation, Outcome, RowSource};
 use tokio::time::sleep;
 
-use crate::cluster::{CLUSTER, TestCluster, attributes, metadata_drives, run};
+use crate::cluster::{CLUSTER, TestCluster, attributes, metadata_drives, run, start_daemon};
 use crate::history;
 
 const SECRET: [u8; 32] = *b"the cluster secret, 32 bytes....";
@@ -88,6 +88,7 @@ struct Daemons(BackupDaemon, RepairDaemon);
 fn backup_daemon(cluster: &TestCluster, client: Client, external: &External, config: BackupConfig) -> BackupDaemon {
     let repository = external.repository.clone();
     let deps = BackupDeps {
+        jobs: Default::default(),
         node: cluster.node.clone(),
         entropy: SeededEntropy::new(client.session().0),
         stripes: Arc::new(cluster.placer(client)),
@@ -102,7 +103,7 @@ impl Daemons {
     async fn start(cluster: &TestCluster, external: &External, config: BackupConfig) -> Self {
         let repair = cluster.deps().await;
         let backup = backup_daemon(cluster, repair.client.clone(), external, config);
-        Self(backup, RepairDaemon::start(repair, RepairConfig::default()))
+        Self(backup, start_daemon(repair, RepairConfig::default()))
     }
 
     async fn stop(self) {

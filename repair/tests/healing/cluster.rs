@@ -14,6 +14,7 @@ use cairn_core::{
 };
 use cairn_erasure::testing::{DriveFault, MemoryDrive, MemoryDrives, seeded_bytes};
 use cairn_erasure::{CodingPool, StripeReader};
+use cairn_jobs::Jobs;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_lsm::LsmSizes;
 use cairn_metadata::export::MetadataSource;
@@ -66,6 +67,14 @@ pub struct TestCluster {
 pub struct Daemon {
     pub status: StatusTracker,
     pub daemon: RepairDaemon,
+}
+
+/// Starts all jobs of the repair lease, as a node does.
+pub fn start_daemon(deps: RepairDeps, config: RepairConfig) -> RepairDaemon {
+    let daemon = RepairDaemon::start(deps, config);
+    cairn_lifecycle::start(daemon.runner(), daemon.context());
+    cairn_history::start(daemon.runner(), daemon.context());
+    daemon
 }
 
 /// Runs a test on one thread and paused time.
@@ -124,6 +133,7 @@ impl TestCluster {
     /// The dependencies for a daemon, with a new session.
     pub async fn deps(&self) -> RepairDeps {
         RepairDeps {
+            jobs: Jobs::default(),
             client: self.node.client(SessionKind::Repair).await.unwrap(),
             drives: self.drives.drives.clone(),
             pool: CodingPool::inline(),
@@ -141,7 +151,7 @@ impl TestCluster {
     pub async fn daemon(&self) -> Daemon {
         let deps = self.deps().await;
         let status = deps.status.clone();
-        Daemon { status, daemon: RepairDaemon::start(deps, RepairConfig::for_dev()) }
+        Daemon { status, daemon: start_daemon(deps, RepairConfig::for_dev()) }
     }
 
     /// Writes objects together in one stripe, as a gateway does.

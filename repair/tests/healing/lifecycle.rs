@@ -14,7 +14,7 @@ use cairn_state_machine::rows::lifecycle::{Day, Expiration, LifecycleFilter, Lif
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::{Outcome, rows::object::ContentHeaders};
 
-use crate::cluster::{TestCluster, run};
+use crate::cluster::{TestCluster, run, start_daemon};
 
 /// A short day keeps the test fast, since other tasks poll four times per simulated second.
 const DAY_SECONDS: u32 = 60;
@@ -38,7 +38,7 @@ pub async fn propose(cluster: &TestCluster, operation: Operation) {
 
 async fn daemon(cluster: &TestCluster) -> RepairDaemon {
     let config = RepairConfig { lifecycle_day: Day::from_seconds(DAY_SECONDS), ..RepairConfig::for_dev() };
-    RepairDaemon::start(cluster.deps().await, config)
+    start_daemon(cluster.deps().await, config)
 }
 
 pub async fn configure(cluster: &TestCluster, rules: Vec<LifecycleRule>) {

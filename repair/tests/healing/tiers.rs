@@ -8,9 +8,9 @@ use cairn_core::{DriveId, NodeId, ObjectKey};
 use cairn_erasure::testing::{DriveFault, seeded_bytes};
 use cairn_metadata::query::{self, LocatedPlace, VersionEntry, VersionRequest};
 use cairn_placement::{Packing, PendingExtent, PlaceError};
+use cairn_repair::RepairConfig;
 use cairn_repair::execute::profile_change;
 use cairn_repair::status::jobs::JobKind;
-use cairn_repair::{RepairConfig, RepairDaemon};
 use cairn_state_machine::operation::{HistoryChange, NewContent, ProfileChange, RepairCommand};
 use cairn_state_machine::rows::bucket::Versioning;
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
@@ -22,7 +22,7 @@ use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::topology::DriveState::{Active, Draining, Lost};
 use cairn_state_machine::{Conditions, Operation};
 
-use crate::cluster::{Daemon, TestCluster, attributes, run};
+use crate::cluster::{Daemon, TestCluster, attributes, run, start_daemon};
 use crate::lifecycle::{configure, propose, rule};
 use crate::settings::order;
 
@@ -67,7 +67,7 @@ async fn daemon(cluster: &TestCluster) -> Daemon {
     let (deps, lifecycle_day) = (cluster.deps().await, Day::from_seconds(DAY_SECONDS));
     Daemon {
         status: deps.status.clone(),
-        daemon: RepairDaemon::start(deps, RepairConfig { lifecycle_day, ..RepairConfig::for_dev() }),
+        daemon: start_daemon(deps, RepairConfig { lifecycle_day, ..RepairConfig::for_dev() }),
     }
 }
 

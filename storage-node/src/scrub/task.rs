@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use cairn_core::chunk_store::ChunkStat;
 use cairn_core::lock::Mutex;
-use cairn_core::task::restarting;
 use cairn_core::{ChunkError, ChunkStore as _, Clock};
+use cairn_jobs::{Context, Jobs, Runner, Step, catalog};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{DamageSink, Position, RateLimiter, ScrubConfig, ScrubProgress};
 use crate::drive::Drive;
@@ -24,8 +24,8 @@ const FAILURE_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// A drive's scrubber. It runs until it is stopped or dropped.
 #[derive(Debug)]
 pub struct Scrub {
-    stop: watch::Sender<bool>,
-    task: JoinHandle<()>,
+    runner: Runner,
+    _stop: DropGuard,
 }
 
 #[derive(Clone)]
@@ -34,7 +34,8 @@ struct ScrubTask {
     config: ScrubConfig,
     sink: Arc<dyn DamageSink>,
     clock: Arc<dyn Clock>,
-    stop: watch::Receiver<bool>,
+    cx: Context,
+    stop: CancellationToken,
     progress: Arc<Mutex<ScrubProgress>>,
     /// Requests for a manual pass, with their rate.
     requests: watch::Receiver<Option<u64>>,
@@ -60,21 +61,34 @@ enum PassEnd {
 
 impl Scrub {
     /// Must be called within a tokio runtime. Progress is reported in the drive's [statistics](crate::DriveStats).
-    pub fn start(drive: Arc<Drive>, config: ScrubConfig, sink: Arc<dyn DamageSink>, clock: Arc<dyn Clock>) -> Self {
-        let (stop, stopped) = watch::channel(false);
+    pub fn start(
+        jobs: &Jobs,
+        drive: Arc<Drive>,
+        config: ScrubConfig,
+        sink: Arc<dyn DamageSink>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let runner = Runner::local(jobs);
+        let cx = runner.register(catalog::SCRUB);
         let (progress, requests) = (drive.scrub_progress(), drive.scrub_requests());
-        let task = ScrubTask { drive, config, sink, clock, stop: stopped, progress, requests, manual_rate: None };
-        let mut stopping = stop.subscribe();
-        let stopped = async move { stopping.changed().await };
-        Self { stop, task: tokio::spawn(restarting("scrub", stopped, move || task.clone().run())) }
+        let task = ScrubTask {
+            drive,
+            config,
+            sink,
+            clock,
+            cx: cx.clone(),
+            stop: runner.stop_token(),
+            progress,
+            requests,
+            manual_rate: None,
+        };
+        runner.supervise(cx, task, ScrubTask::run);
+        Self { _stop: runner.stop_token().drop_guard(), runner }
     }
 
     /// Stops after the current chunk and saves the position.
     pub async fn stop(self) {
-        self.stop.send_replace(true);
-        if let Err(error) = self.task.await {
-            tracing::error!(%error, "scrub task failed");
-        }
+        self.runner.stop().await;
     }
 }
 
@@ -92,6 +106,9 @@ impl ScrubTask {
         let mut rescan_needed = position.damaged > 0;
         loop {
             self.publish(&position);
+            if position.finished {
+                self.cx.report(&Step::Idle);
+            }
             let delay = if rescan_needed {
                 Duration::ZERO
             } else {
@@ -133,9 +150,11 @@ impl ScrubTask {
                 Ok(page) => page,
                 Err(error) => {
                     tracing::warn!(drive = %self.drive.drive(), %error, "scrub paused: cannot list chunks");
+                    self.cx.count_failure(&error.to_string());
                     return PassEnd::Failed;
                 }
             };
+            self.cx.report(&Step::More);
             for stat in &page {
                 match self.verify_chunk(stat, position).await {
                     Ok(intact) => position.damaged += u64::from(!intact),
@@ -194,7 +213,7 @@ impl ScrubTask {
 
     /// Waits for `duration` or an interruption. A manual request stays pending until its pass starts.
     async fn wait(&mut self, duration: Duration) -> Wakeup {
-        if *self.stop.borrow() {
+        if self.stop.is_cancelled() {
             return Wakeup::Stopped;
         }
         let is_requested = |requests: &watch::Receiver<Option<u64>>| requests.has_changed().unwrap_or(false);
@@ -207,7 +226,7 @@ impl ScrubTask {
         tokio::select! {
             biased;
             // This also fires when the handle is dropped.
-            _ = self.stop.changed() => Wakeup::Stopped,
+            () = self.stop.cancelled() => Wakeup::Stopped,
             // The drive owns the sender, so the channel cannot close.
             _ = self.requests.changed() => {
                 self.requests.mark_changed();

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ChunkStore as _, ClusterId, MonotonicTime, NodeId};
+use cairn_jobs::Jobs;
 use cairn_journal::WriterMode;
 use cairn_journal::files::FileSystem as _;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
@@ -128,7 +129,7 @@ fn each_pass_reports_damage_at_configured_rate() {
         corrupt_chunk(&files, &name(7, 0), 9000);
         let (sink, mut reports) = RecordingSink::new();
         let clock = Arc::new(Paused(tokio::time::Instant::now()));
-        let scrub = Scrub::start(drive.clone(), config(), sink, clock.clone());
+        let scrub = Scrub::start(&Jobs::default(), drive.clone(), config(), sink, clock.clone());
         let (chunk, reason) = reports.recv().await.unwrap();
         assert_eq!((chunk, reason.as_str()), (name(7, 0), "block 1"));
         let first = wait_until(&drive, |progress| progress.finished).await;
@@ -164,7 +165,7 @@ fn pass_resumes_after_restart() {
         }
         let (sink, _reports) = RecordingSink::new();
         let clock = Arc::new(Paused(tokio::time::Instant::now()));
-        let scrub = Scrub::start(drive.clone(), config(), sink, clock);
+        let scrub = Scrub::start(&Jobs::default(), drive.clone(), config(), sink, clock);
         wait_until(&drive, |progress| progress.chunks >= 15).await;
         scrub.stop().await;
         drive.close().await.unwrap();
@@ -175,7 +176,13 @@ fn pass_resumes_after_restart() {
         paused().block_on(async {
             let drive = open(&files, seed);
             let (sink, _reports) = RecordingSink::new();
-            let scrub = Scrub::start(drive.clone(), config(), sink, Arc::new(Paused(tokio::time::Instant::now())));
+            let scrub = Scrub::start(
+                &Jobs::default(),
+                drive.clone(),
+                config(),
+                sink,
+                Arc::new(Paused(tokio::time::Instant::now())),
+            );
             let found = wait_until(&drive, |progress| progress.pass > 0).await;
             assert_eq!(found.pass, 1);
             assert!(found.chunks >= least, "{found:?}");
@@ -193,7 +200,13 @@ fn pass_resumes_after_restart() {
     paused().block_on(async {
         let drive = open(&files, 4);
         let (sink, _reports) = RecordingSink::new();
-        let scrub = Scrub::start(drive.clone(), config(), sink, Arc::new(Paused(tokio::time::Instant::now())));
+        let scrub = Scrub::start(
+            &Jobs::default(),
+            drive.clone(),
+            config(),
+            sink,
+            Arc::new(Paused(tokio::time::Instant::now())),
+        );
         assert_eq!(wait_until(&drive, |progress| progress.finished).await.chunks, 40);
         scrub.stop().await;
     });
@@ -209,7 +222,7 @@ fn scrub_until(
     paused().block_on(async {
         let (drive, clock) = (open(files, seed), Arc::new(Paused(tokio::time::Instant::now())));
         let (sink, _reports) = RecordingSink::new();
-        let scrub = Scrub::start(drive.clone(), config(), sink.clone(), clock.clone());
+        let scrub = Scrub::start(&Jobs::default(), drive.clone(), config(), sink.clone(), clock.clone());
         let found = wait_until(&drive, reached).await;
         let elapsed = cairn_core::Clock::elapsed(&*clock).0;
         scrub.stop().await;
@@ -260,7 +273,7 @@ fn manual_pass_starts_immediately_at_requested_rate() {
         }
         let (sink, mut reports) = RecordingSink::new();
         let clock = Arc::new(Paused(tokio::time::Instant::now()));
-        let scrub = Scrub::start(drive.clone(), config(), sink, clock.clone());
+        let scrub = Scrub::start(&Jobs::default(), drive.clone(), config(), sink, clock.clone());
         let now = || cairn_core::Clock::elapsed(&*clock).0;
         // A request during a pass restarts from the first chunk.
         wait_until(&drive, |progress| progress.chunks == 10).await;
@@ -304,7 +317,13 @@ fn scrub_retries_while_drive_is_busy() {
         }
         corrupt_chunk(&files, &name(1, 0), 9000);
         let (sink, _reports) = RecordingSink::new();
-        let scrub = Scrub::start(drive.clone(), config(), sink, Arc::new(Paused(tokio::time::Instant::now())));
+        let scrub = Scrub::start(
+            &Jobs::default(),
+            drive.clone(),
+            config(),
+            sink,
+            Arc::new(Paused(tokio::time::Instant::now())),
+        );
         wait_until(&drive, |progress| progress.chunks == 1).await;
         // Block another read, which occupies the only read slot.
         let (release, held) = std::sync::mpsc::channel::<()>();

@@ -203,7 +203,7 @@ pub fn rows(input: &[u8]) -> bool {
         manifest: ManifestRow ManifestPageRow ManifestPartsRow RetirementRow,
         migration: MigrationRow MigrationKeyRow MigrationReportRow, object: ObjectRow OlderVersionRow,
         owner: OwnerRow, profile: ProfileRow ProfileLedgerRow,
-        clock: ClockRow,
+        clock: ClockRow, background: PausedJobsRow JobCursorRow,
         quarantine: EndedSessionRow EndedSessionSlotRow QuarantineRow, recovery: RecoveryRow,
         repair: RepairSettingsRow, session: SessionRow SlotRow LeaseRow, spent: SpentWriteRow,
         stripe: StripeRow StripeLiveRow, target: TargetRow,

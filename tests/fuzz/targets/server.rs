@@ -145,6 +145,7 @@ impl Server {
             clock: clock.clone(),
             entropy: entropy.clone(),
             writer_mode: WriterMode::Task,
+            jobs: Default::default(),
             log_retention: Default::default(),
             backup: cairn_backup::BackupConfig { interval: Duration::from_secs(86_400), ..Default::default() },
             webhooks: Some(Arc::new(Webhook)),

@@ -457,6 +457,7 @@ impl Machine {
             log_retention.mib = Some(0);
         }
         Environment {
+            jobs: Default::default(),
             state_dir: None,
             files: Arc::new(PoweredFiles {
                 files: self.disk(),

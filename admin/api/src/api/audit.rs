@@ -156,3 +156,13 @@ pub struct Mismatch {
     /// The value that the audit found.
     pub counted: String,
 }
+
+impl cairn_jobs::Report for AuditProgress {
+    fn is_finished(&self) -> bool {
+        Self::is_finished(self)
+    }
+
+    fn fail(&mut self, reason: String) {
+        *self = Self::Failed { reason };
+    }
+}

@@ -207,3 +207,14 @@ pub struct BackupVerification {
     /// Why it could not be completed.
     pub failure: Option<String>,
 }
+
+impl cairn_jobs::Report for BackupVerification {
+    fn is_finished(&self) -> bool {
+        self.finished
+    }
+
+    fn fail(&mut self, reason: String) {
+        self.finished = true;
+        self.failure = Some(reason);
+    }
+}

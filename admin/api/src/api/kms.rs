@@ -142,3 +142,13 @@ impl Rewrap {
         self.result.is_some() || self.failure.is_some()
     }
 }
+
+impl cairn_jobs::Report for Rewrap {
+    fn is_finished(&self) -> bool {
+        Self::is_finished(self)
+    }
+
+    fn fail(&mut self, reason: String) {
+        self.failure = Some(reason);
+    }
+}

@@ -37,6 +37,9 @@ pub struct RepairStatus {
     /// The background tasks, of repair or any other part of a node, that have panicked within the last hour.
     #[serde(default)]
     pub restarted_tasks: Vec<RestartedTask>,
+    /// The background jobs that are stuck, or paused with `cairn jobs pause`.
+    #[serde(default)]
+    pub stalled_jobs: Vec<StalledJob>,
     /// The progress of each job.
     pub jobs: Vec<Job>,
     /// The id of the repair leader, if there is one.
@@ -140,7 +143,7 @@ pub enum RepairCommand {
 pub struct RestartedTask {
     /// The name of its node.
     pub node: String,
-    /// What it does, such as `garbage collection`.
+    /// What it does, such as `garbage-collection`.
     pub task: String,
     /// How often it has panicked since the node started.
     pub panics: u64,
@@ -156,5 +159,31 @@ impl std::fmt::Display for RestartedTask {
             "node {node}: the task \"{task}\" was restarted after a panic ({panics} so far; last: {message}). Report this bug \
              with the node's log. If the count keeps growing, the task's work is not being done: restart the node"
         )
+    }
+}
+
+/// A background job that is paused or stuck.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StalledJob {
+    /// Its name in `cairn jobs`.
+    pub job: String,
+    /// Whether it is stuck, or data is less safe while it is paused.
+    pub is_problem: bool,
+    /// What has happened, and what to do.
+    pub message: String,
+}
+
+impl StalledJob {
+    pub fn paused(job: &str) -> Self {
+        let is_problem = cairn_jobs::catalog::find(job).is_some_and(|spec| spec.protects_data);
+        let effect = if is_problem { ", so data is less protected" } else { "" };
+        let message = format!("the background job {job} is paused{effect}; run `cairn jobs resume {job}`");
+        Self { job: job.to_owned(), is_problem, message }
+    }
+
+    pub fn stuck(job: &str, node: &str, reason: &str) -> Self {
+        let message =
+            format!("the background job {job} is stuck on node {node} ({reason}); see `cairn jobs show {job}`");
+        Self { job: job.to_owned(), is_problem: true, message }
     }
 }

@@ -3,9 +3,9 @@
 use core::ops::ControlFlow;
 
 use cairn_core::{BucketId, ObjectKey};
-use cairn_metadata::query::{StoredAs, StoredVersion};
+use cairn_metadata::query::{StoredAs, StoredVersion, walk_tables};
 use cairn_state_machine::operation::{Rewrap, RewrapTarget};
-use cairn_state_machine::row::{Table, table_end};
+use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::encryption::Encryption;
 use cairn_state_machine::rows::object::VersionKind;
 use cairn_state_machine::rows::upload::UploadRow;
@@ -66,31 +66,31 @@ impl StoredKey {
 /// A position in the scan of all versions, past rows and uploads. A scan is complete only if all of its steps read the same view.
 #[derive(Debug, Default)]
 pub struct KeyScan {
-    table: usize,
-    /// The next row, unless it is the first of its table.
-    from: Option<Vec<u8>>,
+    /// The key of the next row.
+    from: Vec<u8>,
+    is_finished: bool,
 }
 
 impl KeyScan {
     pub fn is_finished(&self) -> bool {
-        self.table == TABLES.len()
+        self.is_finished
     }
 
     /// Reads at most `rows_max` rows, and returns their data keys.
     pub fn step(&mut self, rows: &dyn RowSource, rows_max: usize) -> Result<Vec<StoredKey>, RowError> {
-        let Some(&table) = TABLES.get(self.table) else { return Ok(Vec::new()) };
-        let from = self.from.take().unwrap_or_else(|| vec![table as u8]);
+        if self.is_finished {
+            return Ok(Vec::new());
+        }
         let mut found = Vec::new();
-        rows.scan(&from, Some(&table_end(table)[..]), &mut |key, value| {
+        let next = walk_tables(rows, &TABLES, None, &self.from, |table, key, value| {
             if found.len() == rows_max {
-                self.from = Some(key.to_vec());
-                return ControlFlow::Break(());
+                return Ok(ControlFlow::Break(()));
             }
-            found.push(stored_key(table, key, value));
-            ControlFlow::Continue(())
+            found.push(stored_key(table, key, value)?);
+            Ok(ControlFlow::Continue(()))
         })?;
-        self.table += usize::from(self.from.is_none());
-        found.into_iter().filter_map(Result::transpose).collect()
+        *self = Self { is_finished: next.is_none(), from: next.unwrap_or_default() };
+        Ok(found.into_iter().flatten().collect())
     }
 }
 

@@ -43,6 +43,7 @@ impl Node {
             clock: SystemClock::start(),
             entropy: SystemEntropy::shared(),
             writer_mode: WriterMode::Task,
+            jobs: Default::default(),
             log_retention: Default::default(),
             backup: Default::default(),
             webhooks: None,

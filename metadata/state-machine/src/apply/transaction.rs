@@ -21,6 +21,7 @@ use crate::operation::{OPERATION_BYTES_MAX, OPERATION_ROWS_MAX};
 use crate::outcome::Rejection;
 use crate::row::{Row, prefix_end};
 use crate::rows::access_key::AccessKeyRow;
+use crate::rows::background::{JobCursorRow, PausedJobsRow};
 use crate::rows::backup::{BackupFileRow, BackupRow};
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
 use crate::rows::change::ChangeRow;
@@ -199,6 +200,8 @@ tables! {
     migration_keys: MigrationKeyRow,
     migration_reports: MigrationReportRow,
     profile_ledgers: ProfileLedgerRow,
+    paused_jobs: PausedJobsRow,
+    job_cursors: JobCursorRow,
 }
 
 #[allow(missing_debug_implementations, reason = "public only for tests")]

@@ -45,6 +45,8 @@ impl Operation {
             Self::MoveDrive(DriveMove { drive, from, to }) => {
                 plain("MoveDrive", format!("drive={drive} from={from} to={to}"))
             }
+            Self::PauseJob(job, paused) => plain("PauseJob", format!("{job:?} paused={paused}")),
+            Self::SaveJobCursor(job, cursor) => plain("SaveJobCursor", format!("{job:?} bytes={}", cursor.len())),
             Self::ControlRepair(command) => plain("ControlRepair", command.to_string()),
             Self::PutRootKey { id, .. } => plain("PutRootKey", format!("id={id}")),
             Self::Identity(changes) => {

@@ -25,6 +25,8 @@ impl Operation {
             Self::Consumer(_, _, change) => change.min_version(),
             Self::Backup(change) => change.min_version(),
             Self::CorrectTime(_)
+            | Self::PauseJob(..)
+            | Self::SaveJobCursor(..)
             | Self::PutReplicaMarker(..)
             | Self::PutBucketConfig { config: BucketConfig::ReplicaMarkers(_), .. }
             | Self::RemoveBucketConfig { kind: ConfigKind::ReplicaMarkers, .. } => RELEASE_0_2_VERSION,

@@ -8,12 +8,12 @@ use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::backup::{
     BackupProgress, BackupRequest, BackupTarget, BackupVerification, VerificationRequest,
 };
-use cairn_backup::{Repository, Verification};
+use cairn_backup::{BackupError, Repository, Verification};
 use cairn_core::LogIndex;
 use cairn_core::lock::Mutex;
+use cairn_jobs::{OnDemand, catalog};
 use cairn_state_machine::rows::backup::BackupRow;
 use tokio::sync::watch;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::super::error::{Result, not_found};
 use super::BackupService;
@@ -24,19 +24,7 @@ pub type Verifications = Mutex<BTreeMap<BackupTarget, Job>>;
 pub struct Job {
     /// The settings under which the backup was opened.
     configured: LogIndex,
-    state: watch::Receiver<BackupVerification>,
-    /// The task ends when the node stops, or when the job is replaced.
-    _task: AbortOnDropHandle<()>,
-}
-
-fn poll(state: &watch::Receiver<BackupVerification>) -> BackupVerification {
-    // A task sends its result before it exits, so checking in this order cannot miss the result.
-    let exited = state.has_changed().is_err();
-    let mut state = state.borrow().clone();
-    if exited && !state.finished {
-        (state.finished, state.failure) = (true, Some("the verification ended without a result".to_owned()));
-    }
-    state
+    state: OnDemand<BackupVerification>,
 }
 
 /// Starts a verification, or joins the running one.
@@ -45,17 +33,16 @@ pub async fn start(service: Arc<BackupService>, BackupRequest { target }: Backup
     // The files may be intact, but they are not this cluster's backup.
     let displaced = progress.failure.as_ref().filter(|_| progress.is_displaced()).map(|failure| failure.reason.clone());
     let mut jobs = service.verifications.lock();
-    let latest = jobs.get(&target).filter(|job| job.configured == configured).map(|job| poll(&job.state));
+    let latest = jobs.get(&target).filter(|job| job.configured == configured).map(|job| job.state.poll());
     if let Some(running) = latest.filter(|latest| !latest.finished) {
         return Ok(running);
     }
-    let id = jobs.values().map(|job| job.state.borrow().id).max().unwrap_or(0) + 1;
+    let id = jobs.values().map(|job| job.state.poll().id).max().unwrap_or(0) + 1;
     let started = BackupVerification { id, target, ..BackupVerification::default() };
-    let (sender, state) = watch::channel(started.clone());
-    jobs.insert(
-        target,
-        Job { configured, state, _task: AbortOnDropHandle::new(tokio::spawn(run(repository, displaced, sender))) },
-    );
+    let state = OnDemand::start(&service.jobs, catalog::BACKUP_VERIFICATION, started.clone(), |sender| {
+        run(repository, displaced, sender)
+    });
+    jobs.insert(target, Job { configured, state });
     Ok(started)
 }
 
@@ -65,21 +52,24 @@ pub async fn get(
 ) -> Result<BackupVerification> {
     let state = {
         let jobs = service.verifications.lock();
-        jobs.values().map(|job| job.state.clone()).find(|state| state.borrow().id == id)
+        jobs.values().map(|job| job.state.clone()).find(|state| state.poll().id == id)
     };
     let unknown = || not_found("no such verification: the node has restarted, or a later one has replaced it");
-    let mut state = state.ok_or_else(unknown)?;
+    let state = state.ok_or_else(unknown)?;
     let wait = Duration::from_secs(wait.min(WAIT_SECONDS_MAX));
-    drop(tokio::time::timeout(wait, state.wait_for(|state| state.finished)).await);
-    Ok(poll(&state))
+    Ok(state.wait(wait).await)
 }
 
-async fn run(repository: Repository, displaced: Option<String>, sender: watch::Sender<BackupVerification>) {
+async fn run(
+    repository: Repository,
+    displaced: Option<String>,
+    sender: watch::Sender<BackupVerification>,
+) -> Result<(), BackupError> {
     let report = |found: &Verification| {
         let progress = BackupProgress { done_bytes: found.bytes, total_bytes: found.total_bytes };
         sender.send_modify(|it| (it.files, it.progress, it.problems) = (found.files, progress, found.problems.clone()));
     };
-    let failure = repository.verify(&report).await.map(|found| report(&found)).err().map(|error| error.to_string());
+    let result = repository.verify(&report).await.map(|found| report(&found));
     sender.send_modify(|it| it.problems.extend(displaced));
-    sender.send_modify(|it| (it.finished, it.failure) = (true, failure));
+    result.map(|()| sender.send_modify(|it| it.finished = true))
 }

@@ -15,6 +15,7 @@ use std::time::Duration;
 use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::kms::{PlanRewrapRequest, Rewrap, RewrapPlan, RewrapRequest, StartRewrapRequest};
 use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_jobs::{OnDemand, catalog};
 use cairn_metadata::principal::propagate;
 use cairn_objects::ObjectError;
 use cairn_objects::encryption::key_service::KeyServiceError;
@@ -22,7 +23,6 @@ use cairn_objects::encryption::rewrap::{KeyScan, MasterKeyId};
 use cairn_objects::encryption::{EncryptionError, EncryptionMode};
 use cairn_state_machine::{Operation, Outcome, Rejection};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::{Kms, NodeRequest, usage};
 use crate::admin::error::{Result, conflict, invalid, not_found, unavailable};
@@ -35,44 +35,21 @@ const PROPOSAL_KEYS_MAX: usize = 128;
 
 /// The running or latest rewrap of this process.
 #[derive(Default)]
-pub(super) struct LatestRewrap(Mutex<Option<Handle>>);
-
-#[derive(Clone)]
-struct Handle {
-    progress: watch::Receiver<Rewrap>,
-    stop: CancellationToken,
-}
-
-impl Handle {
-    fn poll(&self) -> Rewrap {
-        // The task sends its result before it exits, so checking in this order cannot miss the result.
-        let exited = self.progress.has_changed().is_err();
-        let mut rewrap = self.progress.borrow().clone();
-        if exited && !rewrap.is_finished() {
-            rewrap.failure = Some("the task exited without a result".to_owned());
-        }
-        rewrap
-    }
-
-    async fn wait(mut self, timeout: Duration) -> Rewrap {
-        drop(tokio::time::timeout(timeout, self.progress.wait_for(Rewrap::is_finished)).await);
-        self.poll()
-    }
-}
+pub(super) struct LatestRewrap(Mutex<Option<OnDemand<Rewrap>>>);
 
 impl LatestRewrap {
-    fn lock(&self) -> MutexGuard<'_, Option<Handle>> {
+    fn lock(&self) -> MutexGuard<'_, Option<OnDemand<Rewrap>>> {
         self.0.lock()
     }
 
     pub(super) fn progress(&self) -> Option<Rewrap> {
-        self.lock().as_ref().map(Handle::poll)
+        self.lock().as_ref().map(OnDemand::poll)
     }
 
     pub(super) async fn stop(&self) {
         let handle = self.lock().clone();
         if let Some(handle) = handle {
-            handle.stop.cancel();
+            handle.stop();
             handle.wait(Duration::from_secs(1)).await;
         }
     }
@@ -89,7 +66,7 @@ pub(in crate::admin) async fn start(kms: Arc<Kms>, request: StartRewrapRequest) 
     let StartRewrapRequest { from, to, keys_per_second } = request;
     let rotation = Rotation::verify(kms.clone(), from.clone(), to.clone()).await?;
     let mut latest = kms.rewrap.lock();
-    if let Some(running) = latest.as_ref().map(Handle::poll).filter(|rewrap| !rewrap.is_finished()) {
+    if let Some(running) = latest.as_ref().map(OnDemand::poll).filter(|rewrap| !rewrap.is_finished()) {
         if running.from != from || running.to != to {
             let Rewrap { from, to, .. } = running;
             return Err(conflict(format_args!(
@@ -98,19 +75,14 @@ pub(in crate::admin) async fn start(kms: Arc<Kms>, request: StartRewrapRequest) 
         }
         return Ok(running);
     }
-    let (sender, progress) = watch::channel(Rewrap { from, to, ..Rewrap::default() });
-    let stop = CancellationToken::new();
-    let handle = Handle { progress, stop: stop.clone() };
-    tokio::spawn(propagate(async move {
-        let result = stop.run_until_cancelled(rotation.run(keys_per_second, &sender)).await;
-        sender.send_modify(|rewrap| match result {
-            Some(Ok(plan)) => rewrap.result = Some(plan),
-            Some(Err(error)) => rewrap.failure = Some(error.to_string()),
-            None => rewrap.failure = Some("it was stopped".to_owned()),
-        });
-        let Rewrap { from, to, rewrapped, failure, .. } = sender.borrow().clone();
-        tracing::info!(from, to, rewrapped, failure, "the rewrap has ended");
-    }));
+    let handle = OnDemand::start(&kms.jobs, catalog::REWRAP, Rewrap { from, to, ..Rewrap::default() }, |sender| {
+        propagate(async move {
+            let plan = rotation.run(keys_per_second, &sender).await;
+            let Rewrap { from, to, rewrapped, .. } = sender.borrow().clone();
+            tracing::info!(from, to, rewrapped, "the rewrap has ended");
+            plan.map(|plan| sender.send_modify(|rewrap| rewrap.result = Some(plan)))
+        })
+    });
     Ok(latest.insert(handle).poll())
 }
 
@@ -214,7 +186,8 @@ impl Rotation {
 
     async fn pass(&self, rate: NonZeroU32, progress: &watch::Sender<Rewrap>) -> Result<()> {
         let Kms { keys, nodes, clock, .. } = &*self.kms;
-        let (mut scan, mut operations) = (KeyScan::default(), Vec::new());
+        let mut scan = KeyScan::default();
+        let mut operations = Vec::new();
         while !scan.is_finished() {
             for stored in usage::step(&mut scan, nodes.client.read_stale(), &**clock).await? {
                 if !stored.master.is_replaced(&self.from, &self.to) {
@@ -236,7 +209,8 @@ impl Rotation {
     }
 
     async fn commit(&self, operations: Vec<Operation>, progress: &watch::Sender<Rewrap>) -> Result<()> {
-        let (proposed, mut rewrapped) = (operations.len() as u64, 0);
+        let proposed = operations.len() as u64;
+        let mut rewrapped = 0;
         for outcome in self.kms.nodes.client.propose(operations).await? {
             match outcome {
                 // A client or another rewrap was first. If the data key still exists, the next count finds it.

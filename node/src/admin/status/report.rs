@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::Node;
-use cairn_admin_api::api::repair::{Job, JobKind, RepairStatus, Throttle};
+use cairn_admin_api::api::repair::{Job, JobKind, RepairStatus, StalledJob, Throttle};
 use cairn_admin_api::api::status::{Capacity, ClusterStatus, DataRedundancy, MetadataRedundancy, Usage};
 use cairn_core::{ChunkStore as _, DriveId, Drives, MonotonicTime, WallTime};
 use cairn_repair::StatusTracker;
 use cairn_repair::status::jobs;
 use cairn_repair::status::{Redundancy, RepairProgress};
 use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::bucket::{self, BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::history::HistoryRow;
@@ -244,6 +245,7 @@ fn repair(rows: &impl RowSource, progress: RepairProgress, sources: &Sources<'_>
         failures: progress.failures,
         last_failure: progress.last_failure,
         restarted_tasks: Vec::new(),
+        stalled_jobs: PausedJobsRow::read(rows)?.names.iter().map(|job| StalledJob::paused(job)).collect(),
         jobs: sources
             .repair_status
             .jobs()

@@ -14,13 +14,11 @@ use cairn_state_machine::rows::upload::{UploadId, UploadRow};
 use cairn_state_machine::{Row, RowError, RowSource};
 
 /// A profile change, from the time that this daemon noticed it.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct PendingChange {
     /// The log index at that time. Later uploads already have their intended profile.
     index: LogIndex,
     at: MonotonicTime,
-    /// What was in flight at the start of the last walk that found nothing.
-    pub(super) at_last_clean_walk: Option<InFlightWrites>,
 }
 
 /// The writes in flight that predate the profile change.
@@ -33,14 +31,15 @@ pub(super) struct InFlightWrites {
 
 impl PendingChange {
     pub(super) fn new(index: LogIndex, at: MonotonicTime) -> Self {
-        Self { index, at, at_last_clean_walk: None }
+        Self { index, at }
     }
 
     /// The writes in flight, assuming that a single write takes at most `write_duration_max`.
     pub(super) fn in_flight(
         &self,
         rows: &impl RowSource,
-        (bucket, profile): (BucketId, ProfileId),
+        bucket: BucketId,
+        profile: ProfileId,
         now: MonotonicTime,
         write_duration_max: Duration,
     ) -> Result<InFlightWrites, RowError> {

@@ -63,9 +63,9 @@ fn object(rows: &mut MapRows, key: &str, counter: u64, stripe: Option<StripeId>,
 
 fn batches(rows: &MapRows, profile: u16, geometry: &str) -> Vec<Vec<String>> {
     let target = Target { bucket: BUCKET, profile: ProfileId(profile), geometry: geometry.parse().unwrap() };
-    let (mut found, mut cursor) = (Vec::new(), Some(Cursor::beginning(BUCKET)));
+    let (mut found, mut cursor) = (Vec::new(), Some(Cursor::default()));
     while let Some(from) = cursor {
-        let (batch, next) = next_batch(rows, target, from).unwrap();
+        let (batch, next) = next_batch(rows, target, &from).unwrap();
         let keys: Vec<String> = batch.due.iter().map(|due| due.key.as_str().to_owned()).collect();
         if !keys.is_empty() {
             found.push(keys);
@@ -131,7 +131,7 @@ fn older_writes_in_flight_delay_completion() {
     let at = |second| MonotonicTime(Duration::from_secs(second));
     let change = PendingChange::new(LogIndex(10), at(100));
     let in_flight = |rows: &MapRows, second| {
-        change.in_flight(rows, (BUCKET, ProfileId(1)), at(second), Duration::from_secs(60)).unwrap()
+        change.in_flight(rows, BUCKET, ProfileId(1), at(second), Duration::from_secs(60)).unwrap()
     };
     assert_eq!(in_flight(&rows, 160).uploads(), 1, "one upload has the new profile, and one started after the change");
     assert!(!in_flight(&rows, 160).is_empty());

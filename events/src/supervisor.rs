@@ -1,0 +1,160 @@
+//! The job that runs a worker for each bucket and target. It runs beside every gateway, and acts while that holds the events lease.
+//!
+//! A worker reads its own row, and can be dropped at any await. When it returns, it is started again after a delay. A deposed
+//! worker may still send a request, but the state machine rejects its progress.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::{BucketId, LogIndex};
+use cairn_jobs::{Context, Job, JobError, Step};
+use cairn_metadata::View;
+use cairn_state_machine::rows::session::{Lease, LeaseRow};
+use cairn_state_machine::rows::target::TargetRow;
+use cairn_state_machine::{Operation, Row, RowError};
+use futures::FutureExt;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::Deps;
+use crate::backoff::Backoff;
+use crate::error::{TargetError, WorkerError};
+use crate::target::Target;
+
+/// How often the job looks for a free lease and for new work.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A worker that has run for this long is restarted without a growing delay.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
+
+/// A kind of transfer between buckets and targets.
+pub trait Transfer: Copy + Send + Sync + 'static {
+    fn find_work(self, rows: &View) -> Result<Work, RowError>;
+
+    fn run(self, deps: &Deps, assignment: &Assignment) -> impl Future<Output = Result<(), WorkerError>> + Send;
+}
+
+#[derive(Debug, Default)]
+pub struct Work {
+    /// The buckets of each target.
+    buckets: BTreeMap<String, BTreeSet<BucketId>>,
+    /// Why some of it does not advance.
+    pub(crate) problem: Option<String>,
+}
+
+impl Work {
+    /// `error` is what the worker has recorded in its row.
+    pub fn add(&mut self, target: String, bucket: BucketId, error: Option<String>) {
+        self.problem = self.problem.take().or_else(|| error.map(|error| format!("target {target}: {error}")));
+        self.buckets.entry(target).or_default().insert(bucket);
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Assignment {
+    pub bucket: BucketId,
+    pub target_name: String,
+    pub target: Result<Arc<Target>, TargetError>,
+}
+
+#[derive(Debug)]
+pub struct Supervisor<T> {
+    transfer: T,
+    deps: Deps,
+    targets: BTreeMap<String, Running>,
+}
+
+/// A target and its workers.
+#[derive(Debug)]
+struct Running {
+    changed: LogIndex,
+    target: Result<Arc<Target>, TargetError>,
+    workers: BTreeMap<BucketId, AbortOnDropHandle<()>>,
+}
+
+impl<T: Transfer> Job for Supervisor<T> {
+    type Cursor = ();
+    const STOPS_MID_STEP: bool = true;
+
+    async fn step(&mut self, cx: &Context, _: &mut ()) -> Result<Step, JobError> {
+        let view = self.deps.client.read_stale();
+        let session = self.deps.client.session();
+        let Work { buckets, problem } = self.transfer.find_work(&view)?;
+        let holder = LeaseRow::get(&view, &Lease::Events)?.map(|lease| lease.holder);
+        if holder == Some(session) {
+            self.reconcile(cx, &view, buckets)?;
+        } else {
+            self.targets.clear();
+            if holder.is_none() && !buckets.is_empty() {
+                drop(view);
+                // The next step finds the winner in the rows.
+                self.deps.client.propose(vec![Operation::TakeLease { lease: Lease::Events, session }]).await?;
+            }
+        }
+        Ok(problem.map_or(if self.targets.is_empty() { Step::Idle } else { Step::Delegated }, Step::Blocked))
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl<T: Transfer> Supervisor<T> {
+    pub fn new(transfer: T, deps: Deps) -> Self {
+        Self { transfer, deps, targets: BTreeMap::new() }
+    }
+
+    fn reconcile(
+        &mut self,
+        cx: &Context,
+        rows: &View,
+        work: BTreeMap<String, BTreeSet<BucketId>>,
+    ) -> Result<(), RowError> {
+        self.targets.retain(|name, _| work.contains_key(name));
+        for (name, buckets) in work {
+            let known = self.targets.remove(&name);
+            let Some(row) = TargetRow::get(rows, &name)? else { continue };
+            let mut running = known.filter(|running| running.changed == row.changed).unwrap_or_else(|| {
+                let target = self.deps.targets.open_shared(&name, &row);
+                Running { changed: row.changed, target, workers: BTreeMap::new() }
+            });
+            running.workers.retain(|bucket, _| buckets.contains(bucket));
+            for bucket in buckets {
+                running.workers.entry(bucket).or_insert_with(|| {
+                    let assignment = Assignment { bucket, target_name: name.clone(), target: running.target.clone() };
+                    let worker =
+                        Worker { transfer: self.transfer, deps: self.deps.clone(), cx: cx.clone(), assignment };
+                    cx.spawn_worker(move || worker.clone().keep_running().boxed())
+                });
+            }
+            self.targets.insert(name, running);
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone)]
+struct Worker<T> {
+    transfer: T,
+    deps: Deps,
+    cx: Context,
+    assignment: Assignment,
+}
+
+impl<T: Transfer> Worker<T> {
+    async fn keep_running(self) {
+        let mut backoff = Backoff::new(self.deps.entropy.clone());
+        loop {
+            let started = Instant::now();
+            if let Err(error) = self.transfer.run(&self.deps, &self.assignment).await {
+                let Assignment { bucket, target_name, .. } = &self.assignment;
+                self.cx.failed(&*JobError::from(format!("bucket {bucket}, target {target_name}: {error}")));
+            }
+            if started.elapsed() >= STABLE_AFTER {
+                backoff.reset();
+            }
+            backoff.wait().await;
+        }
+    }
+}

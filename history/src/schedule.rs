@@ -1,0 +1,91 @@
+//! Scheduled snapshots. Time is divided into periods of the schedule's interval, counted from 1970 in UTC, and each period gets one
+//! snapshot. Periods in which the cluster was down are not made up for.
+
+use std::collections::BTreeMap;
+
+use cairn_core::{BucketId, WallTime};
+use cairn_metadata::View;
+use cairn_metadata::query::{self, Moment};
+use cairn_state_machine::operation::HistoryChange;
+use cairn_state_machine::rows::clock::ClockRow;
+use cairn_state_machine::rows::history::{HistoryRow, SCHEDULED_PREFIX, SnapshotSchedule};
+use cairn_state_machine::rows::migration::MigrationRow;
+use cairn_state_machine::{Row, RowError};
+
+/// For each bucket that had nothing to do: its schedule, period and number of snapshots. Only a step lists the snapshots,
+/// so that this cost falls in the turn of their account.
+#[derive(Debug, Default)]
+pub(super) struct Schedules(BTreeMap<BucketId, (SnapshotSchedule, u64, u64)>);
+
+impl Schedules {
+    /// `previous` is the result of the last scan.
+    pub(super) fn may_be_due(
+        &mut self,
+        previous: &Self,
+        view: &View,
+        bucket: BucketId,
+        history: &HistoryRow,
+        now: WallTime,
+    ) -> Result<bool, RowError> {
+        let Some(schedule) = schedule_of(history) else { return Ok(false) };
+        // A snapshot would be incomplete. The period gets its snapshot when the migration has ended.
+        if MigrationRow::get(view, &bucket)?.is_some_and(|migration| !migration.state.has_ended()) {
+            return Ok(false);
+        }
+        let state = (schedule, period(schedule, now), history.snapshots);
+        let is_due = previous.0.get(&bucket) != Some(&state);
+        self.0.extend((!is_due).then_some((bucket, state)));
+        Ok(is_due)
+    }
+
+    pub(super) fn next_step(
+        &mut self,
+        view: &View,
+        bucket: BucketId,
+        now: WallTime,
+    ) -> Result<Vec<HistoryChange>, RowError> {
+        let Some(history) = HistoryRow::get(view, &bucket)? else { return Ok(Vec::new()) };
+        let Some(schedule) = schedule_of(&history) else { return Ok(Vec::new()) };
+        let changes = plan(view, bucket, schedule, now)?;
+        if changes.is_empty() {
+            self.0.insert(bucket, (schedule, period(schedule, now), history.snapshots));
+        }
+        Ok(changes)
+    }
+}
+
+/// A deleted bucket keeps the snapshots that it has.
+fn schedule_of(history: &HistoryRow) -> Option<SnapshotSchedule> {
+    history.settings.filter(|_| !history.deleted)?.schedule
+}
+
+fn period(schedule: SnapshotSchedule, time: WallTime) -> u64 {
+    time.as_millis() / 1000 / schedule.every
+}
+
+/// Deletes the snapshots beyond the retention, or else takes one that is due. An old one thus goes only when its successor exists.
+fn plan(
+    view: &View,
+    bucket: BucketId,
+    schedule: SnapshotSchedule,
+    now: WallTime,
+) -> Result<Vec<HistoryChange>, RowError> {
+    let mut snapshots = query::snapshots(view, bucket)?;
+    snapshots.retain(|(_, name, _)| name.starts_with(SCHEDULED_PREFIX));
+    let clock = ClockRow::read(view)?;
+    let is_due = snapshots.last().is_none_or(|(index, _, newest)| {
+        period(schedule, clock.corrected(newest.created, *index)) < period(schedule, now)
+    });
+    snapshots.truncate(snapshots.len().saturating_sub(schedule.keep as usize));
+    // Those of an earlier, protected schedule are left to an administrator.
+    snapshots.retain(|(.., row)| schedule.protected || !row.protected);
+    let administrator = schedule.protected;
+    let mut changes: Vec<_> =
+        snapshots.into_iter().map(|(_, name, _)| HistoryChange::DeleteSnapshot { name, administrator }).collect();
+    if changes.is_empty() && is_due {
+        let name = format!("{SCHEDULED_PREFIX}{}", Moment::Time(WallTime(now.as_millis() / 1000 * 1000)));
+        let protected = schedule.protected;
+        changes.push(HistoryChange::CreateSnapshot { name, index: None, protected, administrator, scheduled: true });
+    }
+    Ok(changes)
+}

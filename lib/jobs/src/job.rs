@@ -1,0 +1,62 @@
+//! What a job implements.
+
+use crate::context::Context;
+
+/// The runner treats all errors alike: it reports them, and repeats the step after a delay.
+pub type JobError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Background work in short steps. The value is dropped when the job is paused, loses its lease or panics, and created again
+/// later. Only its cursor survives.
+pub trait Job: Send + 'static {
+    /// `()` if the rows that the job changes already record its progress.
+    type Cursor: Cursor;
+
+    /// Whether a shutdown drops the current step. Otherwise it waits, so that the step leaves no orphan chunks.
+    const STOPS_MID_STEP: bool = false;
+
+    /// Steps must be idempotent, because a successor starts from an older cursor. A long step checks [`Context::may_continue`].
+    fn step(&mut self, cx: &Context, cursor: &mut Self::Cursor) -> impl Future<Output = Result<Step, JobError>> + Send;
+
+    /// Completes when there may be new work. Called at startup, and after a step that was idle or blocked.
+    fn wait(&mut self) -> impl Future<Output = ()> + Send;
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// It made progress, and the next step follows at once.
+    More,
+    Idle,
+    /// Other tasks do the work, and the job only starts and stops them.
+    Delegated,
+    /// Work remains, but cannot be done for this reason.
+    Blocked(String),
+}
+
+/// Where a job continues. The default is the beginning.
+pub trait Cursor: Default + Send + 'static {
+    const IS_STORED: bool = true;
+
+    /// Must be empty while no work is in progress, so that an idle job writes nothing.
+    fn save(&self) -> Vec<u8>;
+
+    fn restore(saved: &[u8]) -> Option<Self>;
+
+    /// For an administrator. It must not reveal object keys.
+    fn describe(&self) -> Option<String>;
+}
+
+impl Cursor for () {
+    const IS_STORED: bool = false;
+
+    fn save(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn restore(_: &[u8]) -> Option<Self> {
+        Some(())
+    }
+
+    fn describe(&self) -> Option<String> {
+        None
+    }
+}

@@ -1,0 +1,35 @@
+//! The interface to the cluster's leases, pauses and cursors.
+
+use futures::future::BoxFuture;
+
+use crate::catalog::JobSpec;
+use crate::job::JobError;
+
+/// Whether a job may run on this node, with the reason for an operator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Gate {
+    Open,
+    /// It runs, but is reported as paused.
+    MovesNoData(&'static str),
+    /// This node does not hold its lease.
+    Standby,
+    Paused(String),
+    Blocked(&'static str),
+}
+
+impl Gate {
+    pub fn admits_steps(&self) -> bool {
+        matches!(self, Self::Open | Self::MovesNoData(_))
+    }
+}
+
+pub trait JobStore: std::fmt::Debug + Send + Sync {
+    /// May be slightly stale. That is enough to start work, because the state machine validates every change.
+    fn gate(&self, job: &JobSpec) -> Result<Gate, JobError>;
+
+    /// Empty if none is stored.
+    fn cursor(&self, job: &JobSpec) -> Result<Vec<u8>, JobError>;
+
+    /// Writes nothing if the cursor is unchanged, or if the cluster cannot store cursors yet.
+    fn save_cursor(&self, job: &'static JobSpec, cursor: Vec<u8>) -> BoxFuture<'_, Result<(), JobError>>;
+}

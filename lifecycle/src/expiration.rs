@@ -1,0 +1,157 @@
+//! Applies the expirations in lifecycle rules.
+//!
+//! ```text
+//! page through a bucket's versions and uploads -> expired by the quorum-confirmed time -> DeleteObject, AbortUpload
+//! ```
+//!
+//! Expiry is decided on slightly stale rows, so each deletion names an exact version or has conditions on the current
+//! one. It is rejected if the object has changed in the meantime or is locked.
+
+use std::collections::BTreeMap;
+
+use cairn_core::{BucketId, ObjectKey, VersionId};
+use cairn_jobs::{Context, JobError};
+use cairn_metadata::query::{
+    self, UploadsEntry, UploadsRequest, UploadsStart, VersionEntry, VersionRequest, VersionStart,
+};
+use cairn_metadata_jobs::{BucketVisitor, Due, Visited};
+use cairn_repair::RewriteContext;
+use cairn_state_machine::operation::{Conditions, EtagCondition, VersionChoice};
+use cairn_state_machine::rows::bucket::Versioning;
+use cairn_state_machine::rows::lifecycle::upload_expiration;
+use cairn_state_machine::rows::migration::Volume;
+use cairn_state_machine::rows::upload::UploadId;
+use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
+use minicbor::{Decode, Encode};
+use tokio::time::Instant;
+
+use crate::policy::{self, Policy};
+use crate::versions::{PAGE, Version, VersionCursor};
+
+pub(crate) struct Expiration(pub RewriteContext);
+
+impl BucketVisitor for Expiration {
+    type Position = ExpirationCursor;
+
+    async fn due(&mut self) -> Result<BTreeMap<BucketId, Due>, JobError> {
+        Ok(policy::due(&self.0, |_| true)?)
+    }
+
+    async fn visit_page(
+        &mut self,
+        cx: &Context,
+        bucket: BucketId,
+        mut cursor: ExpirationCursor,
+    ) -> Result<Visited<ExpirationCursor>, JobError> {
+        let started = Instant::now();
+        let Some((view, policy)) = Policy::open(&self.0, bucket).await? else {
+            return Ok(Visited::Page { examined: Volume::default(), next: None });
+        };
+        let is_in_uploads = cursor.versions_ended;
+        let (operations, examined) = if is_in_uploads {
+            (cursor.uploads_page(&view, &policy)?, Volume::default())
+        } else {
+            cursor.versions_page(&view, &policy)?
+        };
+        drop(view);
+        if !operations.is_empty() {
+            let outcomes = self.0.stripes.client.propose(operations).await?;
+            cursor.deleted += outcomes.iter().filter(|outcome| !matches!(outcome, Outcome::Rejected(_))).count() as u64;
+        }
+        let has_ended = is_in_uploads && cursor.after_upload.is_none();
+        if has_ended && cursor.deleted > 0 {
+            tracing::info!(%bucket, gone = cursor.deleted, "applied lifecycle rules");
+        }
+        cx.yield_to_clients(started).await;
+        Ok(Visited::Page { examined, next: (!has_ended).then_some(cursor) })
+    }
+}
+
+/// A position in a bucket: first all versions, then all uploads.
+#[derive(Debug, Clone, Default, Encode, Decode)]
+pub struct ExpirationCursor {
+    #[n(0)]
+    versions: VersionCursor,
+    #[n(1)]
+    versions_ended: bool,
+    #[n(2)]
+    after_upload: Option<(String, UploadId)>,
+    #[n(3)]
+    deleted: u64,
+}
+
+impl ExpirationCursor {
+    /// Returns the deletions for the next page, and what it has examined.
+    pub fn versions_page(
+        &mut self,
+        rows: &impl RowSource,
+        policy: &Policy,
+    ) -> Result<(Vec<Operation>, Volume), RowError> {
+        let page = std::mem::take(&mut self.versions).page(rows, policy)?;
+        self.versions_ended = page.next.is_none();
+        self.versions = page.next.unwrap_or_default();
+        let mut operations = Vec::new();
+        for version in page.versions.into_iter().filter(|version| version.is_expired(policy)) {
+            operations.extend(deletion(rows, policy, version)?);
+        }
+        Ok((operations, page.examined))
+    }
+
+    fn uploads_page(&mut self, rows: &impl RowSource, policy: &Policy) -> Result<Vec<Operation>, RowError> {
+        let bucket = policy.bucket;
+        let start_after = self.after_upload.take().map(|(key, upload)| UploadsStart::Upload { key, upload });
+        let request = UploadsRequest { bucket, prefix: policy.prefix(), delimiter: None, start_after, limit: PAGE };
+        let page = query::list_uploads(rows, &request)?;
+        let mut operations = Vec::new();
+        for entry in page.entries {
+            let UploadsEntry::Upload { key, upload, row } = entry else { continue };
+            let expiry = upload_expiration(
+                &policy.rules,
+                policy.day,
+                key.as_str(),
+                policy.clock.period_start(row.initiated, upload.0.index),
+            );
+            if expiry.is_some_and(|(time, _)| time <= policy.now) {
+                operations.push(Operation::AbortUpload { bucket, key, upload });
+            }
+        }
+        self.after_upload = page.next.map(|next| match next {
+            UploadsStart::Upload { key, upload } => (key, upload),
+            _ => unreachable!("a listing without a delimiter ends at an upload"),
+        });
+        Ok(operations)
+    }
+}
+
+/// How to delete a version that has expired.
+fn deletion(rows: &impl RowSource, policy: &Policy, expired: Version) -> Result<Option<Operation>, RowError> {
+    let Version { key, row, newer, .. } = expired;
+    let is_current = newer.is_none();
+    let (version, conditions) = match row.object() {
+        None if is_current && !is_only_version(rows, policy.bucket, &key, row.version)? => return Ok(None),
+        // In a versioned bucket this adds a delete marker, provided that the version is still current.
+        Some((attributes, _)) if is_current && policy.versioning != Versioning::Off => {
+            let conditions = Conditions {
+                if_match: Some(EtagCondition::OneOf(vec![attributes.etag])),
+                size: Some(attributes.size),
+                modified: Some(row.modified.displayed()),
+                ..Conditions::default()
+            };
+            (VersionChoice::Newest, conditions)
+        }
+        _ => (VersionChoice::Exactly(row.version), Conditions::default()),
+    };
+    Ok(Some(Operation::DeleteObject { bucket: policy.bucket, key, version, conditions, bypass: None }))
+}
+
+fn is_only_version(
+    rows: &impl RowSource,
+    bucket: BucketId,
+    key: &ObjectKey,
+    version: VersionId,
+) -> Result<bool, RowError> {
+    let start_after = Some(VersionStart::Version { key: key.as_str().to_owned(), version });
+    let request = VersionRequest { bucket, prefix: key.as_str(), delimiter: None, start_after, limit: 1 };
+    let next = query::list_versions(rows, &request)?.entries.into_iter().next();
+    Ok(!matches!(next, Some(VersionEntry::Version { key: next, .. }) if next == *key))
+}

@@ -1,0 +1,28 @@
+//! Applies the lifecycle rules of buckets, daily and when the rules change. Expiration and transitions are separate jobs,
+//! because expiration must not wait while data moves.
+//!
+//! - `policy`: which buckets are due, and the rules and the time that apply to a page
+//! - `versions`: pages through versions, and finds since when each is noncurrent
+//! - `expiration`, `transition`: the two jobs
+
+mod expiration;
+mod policy;
+mod transition;
+mod versions;
+
+use cairn_jobs::{Runner, catalog};
+use cairn_metadata_jobs::{BucketVisitor, BucketWalk};
+use cairn_repair::RewriteContext;
+
+pub use crate::expiration::ExpirationCursor;
+pub use crate::policy::Policy;
+pub use crate::versions::PAGE;
+
+pub fn start(runner: &Runner, context: &RewriteContext) {
+    runner.spawn(catalog::EXPIRATION, context, |context| walk(context, expiration::Expiration));
+    runner.spawn(catalog::TRANSITION, context, |context| walk(context, transition::Transition));
+}
+
+fn walk<V: BucketVisitor>(context: RewriteContext, visitor: fn(RewriteContext) -> V) -> BucketWalk<V> {
+    BucketWalk::new(context.stripes.client.clone(), context.config.lifecycle_interval, visitor(context))
+}

@@ -1,0 +1,93 @@
+//! The buckets that are due, and the rules and the time that apply to one page of a bucket.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use cairn_core::{BucketId, WallTime};
+use cairn_metadata::View;
+use cairn_metadata_jobs::Due;
+use cairn_repair::{RepairError, RewriteContext};
+use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
+use cairn_state_machine::rows::clock::ClockRow;
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::lifecycle::{Day, LifecycleRule};
+use cairn_state_machine::rows::migration::MigrationRow;
+use cairn_state_machine::{Row, RowError, Table};
+
+/// The buckets with an enabled rule that `applies`. A walk that takes longer than a day is completed before the next begins.
+pub(crate) fn due(
+    context: &RewriteContext,
+    applies: fn(&LifecycleRule) -> bool,
+) -> Result<BTreeMap<BucketId, Due>, RowError> {
+    let client = &context.stripes.client;
+    let period = Some(context.config.lifecycle_day.number(client.confirmed_time()));
+    let rows = client.read_stale();
+    let mut found = BTreeMap::new();
+    BucketConfigRow::scan(&rows, &[Table::BucketConfig as u8], |(bucket, _), row| {
+        if let BucketConfig::Lifecycle(rules) = &row.config
+            && rules.iter().any(|rule| rule.enabled && applies(rule))
+        {
+            let digest = *blake3::hash(&row.encode()).as_bytes().first_chunk().expect("a hash has 32 bytes");
+            found.insert(bucket, Due { settings: u64::from_le_bytes(digest), period });
+        }
+        ControlFlow::Continue(())
+    })?;
+    // During a migration, a delete marker may only seem to be the last version of its key.
+    MigrationRow::scan(&rows, &[Table::Migration as u8], |bucket, migration| {
+        if migration.state.is_open() {
+            found.remove(&bucket);
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(found)
+}
+
+#[derive(Debug)]
+pub struct Policy {
+    pub bucket: BucketId,
+    pub versioning: Versioning,
+    pub has_object_lock: bool,
+    pub rules: Vec<LifecycleRule>,
+    pub day: Day,
+    /// The quorum-confirmed time.
+    pub now: WallTime,
+    pub clock: ClockRow,
+}
+
+impl Policy {
+    /// Opens the view for a page, and reads the rules in it. `None` if they no longer apply.
+    pub(crate) async fn open(context: &RewriteContext, bucket: BucketId) -> Result<Option<(View, Self)>, RepairError> {
+        let client = &context.stripes.client;
+        // The time may step either way while the view is opened.
+        let before = client.confirmed_time();
+        let view = client.read().await?;
+        let now = client.confirmed_time().min(before);
+        let config = BucketConfigRow::get(&view, &(bucket, ConfigKind::Lifecycle))?.map(|row| row.config);
+        let Some(BucketConfig::Lifecycle(rules)) = config else { return Ok(None) };
+        let Some(row) = BucketRow::get(&view, &bucket)? else { return Ok(None) };
+        if MigrationRow::get(&view, &bucket)?.is_some_and(|migration| migration.state.is_open()) {
+            return Ok(None);
+        }
+        let policy = Self {
+            bucket,
+            versioning: row.versioning,
+            has_object_lock: row.lock.is_some(),
+            rules,
+            day: context.config.lifecycle_day,
+            now,
+            clock: ClockRow::read(&view)?,
+        };
+        Ok(Some((view, policy)))
+    }
+
+    /// The longest prefix common to all enabled rules.
+    pub fn prefix(&self) -> &str {
+        let mut prefixes = self.rules.iter().filter(|rule| rule.enabled).map(|rule| rule.filter.prefix());
+        let first = prefixes.next().unwrap_or_default();
+        prefixes.fold(first, |common, other| {
+            let pairs = common.char_indices().zip(other.chars());
+            let same = pairs.take_while(|((_, one), other)| one == other).last();
+            same.map_or("", |((at, char), _)| &common[..at + char.len_utf8()])
+        })
+    }
+}

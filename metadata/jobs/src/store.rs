@@ -1,0 +1,75 @@
+//! The gates and cursors of jobs, from this member's rows.
+
+use std::sync::Arc;
+
+use cairn_jobs::{Gate, JobError, JobSpec, JobStore, Jobs, RepairPause, Runner, RunsOn};
+use cairn_metadata::Client;
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
+use cairn_state_machine::rows::background::{JobCursorRow, PausedJobsRow};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::repair::RepairSettingsRow;
+use cairn_state_machine::rows::session::{Lease, LeaseRow};
+use cairn_state_machine::{Operation, Outcome, Rejection, Row};
+use futures::future::BoxFuture;
+
+pub const REPAIR_PAUSED: &str = "repair is paused; run `cairn repair resume`";
+pub const RECOVERING: &str = "a recovery is unfinished; see `cairn recover status`";
+
+/// A runner for the jobs whose lease the client's session can hold.
+pub fn runner(jobs: &Jobs, client: &Client) -> Runner {
+    Runner::new(jobs, Arc::new(RowStore(client.clone())))
+}
+
+#[derive(Debug)]
+struct RowStore(Client);
+
+impl JobStore for RowStore {
+    fn gate(&self, job: &JobSpec) -> Result<Gate, JobError> {
+        let rows = self.0.read_stale();
+        let is_own = |lease: LeaseRow| lease.holder == self.0.session();
+        let runs_here = match job.runs_on {
+            RunsOn::RepairLeader => LeaseRow::get(&rows, &Lease::Repair)?.is_some_and(is_own),
+            RunsOn::EventsLeader => LeaseRow::get(&rows, &Lease::Events)?.is_none_or(is_own),
+            RunsOn::EveryNode | RunsOn::Request => true,
+        };
+        if !runs_here {
+            return Ok(Gate::Standby);
+        }
+        if job.cannot_pause.is_none() && PausedJobsRow::read(&rows)?.contains(job.name) {
+            return Ok(Gate::Paused(format!("paused by an administrator; run `cairn jobs resume {}`", job.name)));
+        }
+        if job.waits_for_recovery && RecoveryRow::unfinished(&rows)?.is_some() {
+            return Ok(Gate::Blocked(RECOVERING));
+        }
+        Ok(match job.repair_pause {
+            RepairPause::Ignored => Gate::Open,
+            _ if !RepairSettingsRow::get(&rows, &())?.unwrap_or_default().paused => Gate::Open,
+            RepairPause::Stops => Gate::Paused(REPAIR_PAUSED.to_owned()),
+            RepairPause::MovesNoData => Gate::MovesNoData(REPAIR_PAUSED),
+        })
+    }
+
+    /// Rows that show this session's lease also have the last cursor of its predecessor.
+    fn cursor(&self, job: &JobSpec) -> Result<Vec<u8>, JobError> {
+        let row = JobCursorRow::get(&self.0.read_stale(), &job.name.to_owned())?;
+        Ok(row.map(|row| row.cursor.into()).unwrap_or_default())
+    }
+
+    fn save_cursor(&self, job: &'static JobSpec, cursor: Vec<u8>) -> BoxFuture<'_, Result<(), JobError>> {
+        Box::pin(async move {
+            let cluster = ClusterRow::get(&self.0.read_stale(), &())?;
+            if cluster.is_none_or(|cluster| cluster.machine_version < RELEASE_0_2_VERSION)
+                || self.cursor(job)? == cursor
+            {
+                return Ok(());
+            }
+            let save = Operation::SaveJobCursor(job.name.to_owned(), cursor.into());
+            match self.0.propose(vec![save]).await?.pop() {
+                // The gate shows a lost lease before the next step.
+                Some(Outcome::Rejected(rejection)) if rejection != Rejection::LeaseHeld => Err(rejection.into()),
+                _ => Ok(()),
+            }
+        })
+    }
+}

@@ -1,0 +1,334 @@
+//! The job that copies a bucket from another S3 server and verifies the copy (ADR 0095).
+//!
+//! ```text
+//! source listing --+--> keys in order --> a task for each: compare, import --> results in order --> cursor, counters, report
+//! local keys ------+
+//! ```
+//! The cursor advances over the completed prefix, so a successor repeats only comparisons and copies that were not committed.
+
+use core::ops::ControlFlow;
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::share::Share;
+use cairn_core::units::OBJECT_KEY_BYTES_MAX;
+use cairn_core::{BucketId, ObjectKey};
+use cairn_events::{Assignment, Deps, Target, TargetError, Transfer, Work, WorkerError};
+use cairn_metadata::View;
+use cairn_s3_client::Listed;
+use cairn_state_machine::operation::{MigrationChange, Operation};
+use cairn_state_machine::row::{Table, prefix_end};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::history::bucket_prefix;
+use cairn_state_machine::rows::migration::{
+    FINDINGS_MAX, Finding, MESSAGE_BYTES_MAX, MigrationProgress, MigrationReportRow, MigrationRow, MigrationState,
+    Settled, Volume,
+};
+use cairn_state_machine::rows::object::ObjectRow;
+use cairn_state_machine::{Outcome, Rejection, Row, RowError, RowSource};
+use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinError;
+use tokio::time::{Instant, MissedTickBehavior};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::copy;
+use crate::failure::ImportError;
+use crate::import::Importer;
+use crate::source::SourceKeys;
+
+/// The keys of one bucket that are copied or compared at a time.
+const KEYS_IN_FLIGHT: usize = 64;
+
+/// How far the job runs ahead of a key that takes long.
+const WINDOW_KEYS: usize = 10_000;
+
+const LOCAL_PAGE_KEYS: usize = 1000;
+
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the message of a lasting outage is updated.
+const OUTAGE_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Migrations;
+
+impl Transfer for Migrations {
+    fn find_work(self, rows: &View) -> Result<Work, RowError> {
+        let mut work = Work::default();
+        MigrationRow::scan(rows, &[Table::Migration as u8], |bucket, row| {
+            if row.state != MigrationState::Verified && !row.state.has_ended() {
+                work.add(row.settings.target, bucket, row.progress.error);
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok(work)
+    }
+
+    async fn run(self, deps: &Deps, assignment: &Assignment) -> Result<(), WorkerError> {
+        match &assignment.target {
+            Ok(target) => Box::pin(run(deps, target, assignment.bucket)).await,
+            Err(error) => report_unusable(deps, assignment.bucket, error).await,
+        }
+    }
+}
+
+/// Runs the migration into `bucket` until it is verified or has ended.
+async fn run(deps: &Deps, target: &Arc<Target>, bucket: BucketId) -> Result<(), WorkerError> {
+    loop {
+        let view = deps.client.read().await?;
+        let row = MigrationRow::get(&view, &bucket)?;
+        let report = MigrationReportRow::get(&view, &bucket)?;
+        let share = BucketRow::get(&view, &bucket)?.map_or(Share::SERVER, |row| Share::of_account(row.account().0));
+        drop(view);
+        let Some(row) = row.filter(|row| row.settings.target == target.name) else { return Ok(()) };
+        let importer = Arc::new(Importer::new(deps, target.clone(), share, bucket, row.clone())?.retrying());
+        match row.state {
+            MigrationState::Copying | MigrationState::Verifying => {
+                let report = report.unwrap_or_default();
+                let saved_at = Instant::now();
+                let last_key = row.progress.cursor.as_ref().map_or("", ObjectKey::as_str).to_owned();
+                Pass { importer, saved: (row.clone(), report.clone()), saved_at, last_key, row, report }.run().await?;
+            }
+            MigrationState::Finishing | MigrationState::Cancelling => clean(deps, bucket).await?,
+            MigrationState::Verified | MigrationState::Finished | MigrationState::Cancelled => return Ok(()),
+        }
+    }
+}
+
+/// Ends a migration that was finished or cancelled. That does not need its source.
+async fn clean(deps: &Deps, bucket: BucketId) -> Result<(), WorkerError> {
+    copy::abort_uploads(&deps.client, bucket).await.map_err(TargetError::unavailable)?;
+    let clean = [Operation::Migration(bucket, MigrationChange::Clean)];
+    while deps.client.propose_slice(&clean).await? == [Outcome::Unfinished] {}
+    Ok(())
+}
+
+/// Shows in a migration's row why its target cannot be opened, and returns that error. A migration that is ending still ends.
+async fn report_unusable(deps: &Deps, bucket: BucketId, error: &TargetError) -> Result<(), WorkerError> {
+    let row = MigrationRow::get(&deps.client.read().await?, &bucket)?;
+    if row.as_ref().is_some_and(|row| matches!(row.state, MigrationState::Finishing | MigrationState::Cancelling)) {
+        return clean(deps, bucket).await;
+    }
+    let reason = Some(truncate(error.to_string(), MESSAGE_BYTES_MAX));
+    if let Some(row) = row.filter(|row| row.state.is_open() && row.progress.error != reason) {
+        let progress = MigrationProgress { error: reason, ..row.progress };
+        let change = MigrationChange::Advance { step: row.step, progress, report: None, is_complete: false };
+        // After a rejection, the next run reads the row again.
+        deps.client.propose(vec![Operation::Migration(bucket, change)]).await?;
+    }
+    Err(error.clone().into())
+}
+
+struct KeyResult {
+    key: String,
+    volume: Volume,
+    is_changed: bool,
+    finding: Option<Finding>,
+}
+
+/// One walk over all keys, which either copies or verifies.
+struct Pass {
+    importer: Arc<Importer>,
+    row: MigrationRow,
+    report: MigrationReportRow,
+    saved: (MigrationRow, MigrationReportRow),
+    saved_at: Instant,
+    /// The cursor, or a later key that is not valid here.
+    last_key: String,
+}
+
+impl Pass {
+    /// Also returns if another operation has changed the row.
+    async fn run(mut self) -> Result<(), WorkerError> {
+        let importer = self.importer.clone();
+        let tasks = Arc::new(Semaphore::new(KEYS_IN_FLIGHT));
+        let start = async {
+            let turn = importer.target.migrations.acquire(importer.share, 1).await;
+            if importer.migration.state == MigrationState::Copying {
+                importer.retry(|| copy::abort_uploads(&importer.client, importer.bucket)).await?;
+            }
+            Ok::<_, ImportError>(turn)
+        };
+        let stopped = |error: JoinError| ImportError::Unavailable(error.to_string());
+        let results = keys(&importer).and_then(|(key, versions)| {
+            let importer = importer.clone();
+            let tasks = tasks.clone();
+            async move {
+                let permit = tasks.acquire_owned().await;
+                let task = tokio::spawn(async move {
+                    let _permit = permit;
+                    process(&importer, key, &versions).await
+                });
+                Ok(AbortOnDropHandle::new(task).map_err(stopped))
+            }
+        });
+        let mut start = pin!(start);
+        let mut turn = None;
+        let mut results = pin!(results.try_buffered(WINDOW_KEYS));
+        let mut checkpoints = tokio::time::interval(CHECKPOINT_INTERVAL);
+        checkpoints.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                _ = checkpoints.tick() => if !self.save(false).await? {
+                    return Ok(());
+                },
+                started = &mut start, if turn.is_none() => turn = Some(started.map_err(TargetError::unavailable)?),
+                result = results.next(), if turn.is_some() => match result {
+                    Some(result) => self.record(result.map_err(TargetError::unavailable)?),
+                    None => return self.save(true).await.map(drop),
+                },
+            }
+        }
+    }
+
+    fn record(&mut self, KeyResult { key, volume, is_changed, finding }: KeyResult) {
+        let progress = &mut self.row.progress;
+        let findings = &mut self.report.findings;
+        progress.cursor = ObjectKey::new(key.as_str()).ok().or(progress.cursor.take());
+        let counts = &mut progress.verification;
+        match (self.row.state, &finding) {
+            (MigrationState::Copying, _) => {
+                progress.done.versions += volume.versions;
+                progress.done.bytes = progress.done.bytes.saturating_add(volume.bytes);
+                progress.failed += u64::from(finding.is_some());
+                if progress.failed == 0 && !progress.settled.covers(&key) {
+                    progress.settled = progress.cursor.clone().map_or(Settled::Nothing, Settled::Through);
+                }
+            }
+            (_, None) if is_changed => counts.changed += 1,
+            (_, None) => counts.equal += 1,
+            (_, Some(Finding::Missing)) => counts.missing += 1,
+            (_, Some(Finding::Extra)) => counts.extra += 1,
+            (_, Some(Finding::Different | Finding::Failed(_))) => counts.different += 1,
+        }
+        let key = truncate(key, OBJECT_KEY_BYTES_MAX);
+        // A key that failed may have gone since. Otherwise its reason says more than the difference that results.
+        findings.retain(|(other, _)| *other <= self.last_key || *other >= key);
+        self.last_key.clone_from(&key);
+        match (findings.binary_search_by(|(other, _)| other.cmp(&key)), finding) {
+            (Ok(at), None) => drop(findings.remove(at)),
+            (Err(at), Some(finding)) if findings.len() < FINDINGS_MAX => findings.insert(at, (key, finding)),
+            _ => {}
+        }
+    }
+
+    /// Records the progress, if there is any. Returns whether the row is still this pass's.
+    async fn save(&mut self, is_complete: bool) -> Result<bool, WorkerError> {
+        let client = &self.importer.client;
+        let bucket = self.importer.bucket;
+        let progress = &mut self.row.progress;
+        let outage = self.importer.outage().filter(|_| !is_complete).map(|error| truncate(error, MESSAGE_BYTES_MAX));
+        // A successor keeps the error of its predecessor until it has made progress.
+        let has_advanced = is_complete || progress.cursor != self.saved.0.progress.cursor;
+        if has_advanced || progress.error.is_none() || self.saved_at.elapsed() >= OUTAGE_INTERVAL {
+            progress.error = outage;
+        }
+        if is_complete {
+            self.report.findings.retain(|(key, _)| *key <= self.last_key);
+            if self.row.state == MigrationState::Verifying && progress.verification.differences() == 0 {
+                progress.failed = 0;
+            }
+            if progress.failed == 0 {
+                progress.settled = Settled::All;
+            }
+        }
+        if !is_complete && *progress == self.saved.0.progress {
+            return Ok(MigrationRow::get(&client.read_stale(), &bucket)?.is_some_and(|row| row.step == self.row.step));
+        }
+        let progress = progress.clone();
+        let report = (self.report != self.saved.1).then(|| self.report.clone());
+        let change = MigrationChange::Advance { step: self.row.step, progress, report, is_complete };
+        match client.propose(vec![Operation::Migration(bucket, change)]).await?.pop() {
+            Some(Outcome::Rejected(Rejection::Conflict)) => return Ok(false),
+            Some(Outcome::Rejected(rejection)) => return Err(rejection.into()),
+            _ => {}
+        }
+        let row = MigrationRow::get(&client.read().await?, &bucket)?;
+        let Some(row) =
+            row.filter(|row| MigrationRow { step: row.step, updated: row.updated, ..self.row.clone() } == *row)
+        else {
+            return Ok(false);
+        };
+        (self.saved, self.saved_at, self.row) = ((row.clone(), self.report.clone()), Instant::now(), row);
+        Ok(true)
+    }
+}
+
+fn truncate(mut text: String, bytes: usize) -> String {
+    text.truncate(text.floor_char_boundary(bytes));
+    text
+}
+
+async fn process(importer: &Importer, key: String, versions: &[Listed]) -> KeyResult {
+    let migration = &importer.migration;
+    let is_copying = migration.state == MigrationState::Copying;
+    let result = async {
+        let key = match ObjectKey::new(key.as_str()) {
+            Ok(key) => key,
+            Err(error) if is_copying => return Err(ImportError::Refused(error.to_string())),
+            Err(_) => return Ok((false, Some(Finding::Missing))),
+        };
+        if is_copying {
+            return importer.synchronize(&key, Some(versions), migration.deletes).await.map(|()| (false, None));
+        }
+        let local = importer.retry(|| importer.local(&key, false)).await?;
+        Ok((local.state.changed, compare::compare(migration, versions, &local).finding(versions, &local)))
+    };
+    let failed = |error: ImportError| (false, Some(Finding::Failed(truncate(error.to_string(), MESSAGE_BYTES_MAX))));
+    let (is_changed, finding) = result.await.unwrap_or_else(failed);
+    let bytes = versions.iter().map(|version| version.size).fold(0, u64::saturating_add);
+    KeyResult { key, volume: Volume { versions: versions.len() as u64, bytes }, is_changed, finding }
+}
+
+/// The keys of both sides after the cursor, in order, each with its versions at the source.
+struct Keys<'a> {
+    importer: &'a Importer,
+    source: SourceKeys,
+    /// The next key of the source, or `Some(None)` at its end.
+    ahead: Option<Option<Vec<Listed>>>,
+    local: VecDeque<ObjectKey>,
+    /// The row key at which the next local page starts.
+    local_from: Option<Vec<u8>>,
+}
+
+fn keys(importer: &Importer) -> impl Stream<Item = Result<(String, Vec<Listed>), ImportError>> {
+    let MigrationRow { settings, progress, .. } = &importer.migration;
+    let after = progress.cursor.as_ref().map(|key| key.as_str().to_owned());
+    let start = bucket_prefix(Table::Object, importer.bucket);
+    let local_from = Some(after.as_ref().map_or(start.clone(), |key| [&start, key.as_bytes(), &[0]].concat()));
+    let source = SourceKeys::new(importer.source.clone(), settings.all_versions, after);
+    let keys = Keys { importer, source, ahead: None, local: VecDeque::new(), local_from };
+    stream::try_unfold(keys, |mut keys| async move { Ok(keys.next().await?.map(|next| (next, keys))) })
+}
+
+impl Keys<'_> {
+    async fn next(&mut self) -> Result<Option<(String, Vec<Listed>)>, ImportError> {
+        let source = match self.ahead.take() {
+            Some(ahead) => ahead,
+            None => self.importer.next_key(&mut self.source).await,
+        };
+        if let Some(from) = self.local_from.take_if(|_| self.local.is_empty()) {
+            let view = self.importer.client.read().await?;
+            let mut rows = Vec::new();
+            let end = prefix_end(&bucket_prefix(Table::Object, self.importer.bucket));
+            view.scan(&from, end.as_deref(), &mut |key, _| {
+                rows.push(key.to_vec());
+                if rows.len() < LOCAL_PAGE_KEYS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+            self.local_from = rows.get(LOCAL_PAGE_KEYS - 1).map(|last| [last, &[0][..]].concat());
+            self.local = rows.iter().map(|key| ObjectRow::parse_key(key).map(|it| it.1)).collect::<Result<_, _>>()?;
+        }
+        let name = source.as_ref().map(|versions| versions[0].key.clone());
+        match self.local.pop_front_if(|local| name.as_deref().is_none_or(|name| local.as_str() <= name)) {
+            Some(local) if name.as_deref() != Some(local.as_str()) => {
+                self.ahead = Some(source);
+                Ok(Some((local.as_str().to_owned(), Vec::new())))
+            }
+            _ => Ok(name.zip(source)),
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! Serves a gateway's requests for the keys that a migration has not copied yet. It runs on every gateway, without the lease.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_core::lock::Mutex;
+use cairn_core::share::FairSemaphore;
+use cairn_core::{BucketId, ObjectKey};
+use cairn_events::{Deps, Target};
+use cairn_objects::remote::{
+    ImportScope, MigrationSource, RemoteBody, RemoteEntry, RemoteError, RemoteListing, RemoteObject, RemoteResult,
+    RemoteSelection,
+};
+use cairn_objects::transfer;
+use cairn_s3_client::{
+    Download, ErrorKind, ListQuery, ObjectHead, ObjectPage, ObjectRef, RemoteBucket, S3Error, is_ambiguous,
+};
+use cairn_state_machine::Row;
+use cairn_state_machine::rows::migration::MigrationRow;
+use cairn_state_machine::rows::object::{Attributes, Etag};
+use cairn_state_machine::rows::recovery::{DRILL_REFUSAL, RecoveryRow};
+use cairn_state_machine::rows::target::TargetRow;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use tokio::sync::watch;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::import::Importer;
+use crate::source::{attributes, parse_etag};
+
+/// How many keys a gateway imports at a time for its clients.
+const IMPORTS_MAX: usize = 64;
+
+const PAGE_KEYS_MAX: usize = 1000;
+
+/// Has the result once the import has ended.
+type RunningImport = watch::Receiver<Option<Result<(), RemoteError>>>;
+
+pub struct ReadThrough {
+    deps: Deps,
+    /// Each open target, with the row that it was opened from.
+    targets: Mutex<BTreeMap<String, (TargetRow, Arc<Target>)>>,
+    imports: Mutex<BTreeMap<(BucketId, ObjectKey, ImportScope), RunningImport>>,
+    permits: FairSemaphore,
+    stop: DropGuard,
+}
+
+cairn_core::opaque_debug!(ReadThrough);
+
+fn failed(error: impl ToString) -> RemoteError {
+    RemoteError(error.to_string())
+}
+
+/// An ETag in a format that S3 does not use is replaced by its hash until the object is imported.
+fn etag(text: &str) -> Etag {
+    parse_etag(text).unwrap_or_else(|| {
+        let hash = blake3::hash(text.as_bytes());
+        Etag { md5: core::array::from_fn(|at| hash.as_bytes()[at]), parts: None }
+    })
+}
+
+/// `None` if the source cannot have a key with this prefix.
+async fn list(source: &RemoteBucket, query: ListQuery<'_>) -> Result<Option<ObjectPage>, RemoteError> {
+    match source.list(query).await {
+        Err(error) if matches!(&*error.code, "XMinioInvalidObjectName" | "XMinioInvalidResourceName") => Ok(None),
+        page => page.map(Some).map_err(failed),
+    }
+}
+
+/// `None` if the source cannot have this key.
+async fn is_listed(source: &RemoteBucket, key: &str) -> Result<Option<bool>, RemoteError> {
+    // Asked for one key, MinIO looks the prefix up as an object, and lists it under the name that was sent.
+    let page = list(source, ListQuery { prefix: key, max_keys: Some(2), ..ListQuery::default() }).await?;
+    Ok(page.map(|page| page.objects.iter().any(|listed| listed.key == key)))
+}
+
+async fn head(source: &RemoteBucket, key: &str) -> Result<Option<ObjectHead>, RemoteError> {
+    let head = source.head(ObjectRef::current(key)).await;
+    let is_doubtful = match &head {
+        Ok(_) => is_ambiguous(key),
+        Err(error) if error.code == "NoSuchKey" => return Ok(None),
+        // The response has no body that would tell a missing key from a missing bucket, or a bad name from a denial.
+        Err(error) => matches!(error.kind, ErrorKind::NotFound | ErrorKind::Permanent),
+    };
+    if is_doubtful && is_listed(source, key).await? != Some(true) { Ok(None) } else { head.map(Some).map_err(failed) }
+}
+
+async fn part_range(source: &RemoteBucket, key: &str, number: u16) -> Result<core::ops::Range<u64>, RemoteError> {
+    let head = source.head_part(ObjectRef::current(key), number.into()).await.map_err(failed)?;
+    let sent = head.headers.get("content-range").and_then(|range| range.to_str().ok()?.strip_prefix("bytes "));
+    let start = sent.and_then(|range| range.split_once('-')?.0.parse().ok()).or((number == 1).then_some(0));
+    let start: u64 = start.ok_or_else(|| failed("the source does not report where a part begins"))?;
+    Ok(start..start.saturating_add(head.size))
+}
+
+impl ReadThrough {
+    pub fn new(deps: Deps) -> Self {
+        let permits = FairSemaphore::new(IMPORTS_MAX).with_reserve();
+        let stop = CancellationToken::new().drop_guard();
+        Self { deps, targets: Mutex::default(), imports: Mutex::default(), permits, stop }
+    }
+
+    /// The caller has seen the migration in a view of this node, so the local rows are recent enough.
+    fn open(&self, bucket: BucketId) -> Result<(MigrationRow, Arc<Target>, RemoteBucket), RemoteError> {
+        let (view, ended) = (self.deps.client.read_stale(), || failed("the migration has ended"));
+        let migration = MigrationRow::get(&view, &bucket).map_err(failed)?.ok_or_else(ended)?;
+        if RecoveryRow::is_drill(&view).map_err(failed)? {
+            return Err(failed(DRILL_REFUSAL));
+        }
+        let name = &migration.settings.target;
+        let row = TargetRow::get(&view, name).map_err(failed)?.ok_or_else(ended)?;
+        let open = self.targets.lock().get(name).filter(|(old, _)| old.changed == row.changed).map(|it| it.1.clone());
+        let target = match open {
+            Some(target) => target,
+            None => {
+                // The bandwidth limit is for the job. Clients must not wait for it.
+                let unlimited = TargetRow { bandwidth: None, ..row.clone() };
+                let target = Arc::new(self.deps.targets.open(name, &unlimited).map_err(failed)?);
+                let mut targets = self.targets.lock();
+                targets.retain(|name, _| matches!(TargetRow::get(&view, name), Ok(Some(_))));
+                targets.insert(name.clone(), (row, target.clone()));
+                target
+            }
+        };
+        let source = target.s3().map_err(failed)?.bucket(&migration.settings.source_bucket);
+        Ok((migration, target, source))
+    }
+
+    /// Starts an import, unless it is running.
+    async fn start(&self, bucket: BucketId, key: ObjectKey, scope: ImportScope) -> Result<RunningImport, RemoteError> {
+        let (migration, target, source) = self.open(bucket)?;
+        let share = transfer::share();
+        let importer = Importer::new(&self.deps, target, share, bucket, migration).map_err(failed)?;
+        let permit = self.permits.acquire(share, 1).await;
+        let mut imports = self.imports.lock();
+        imports.retain(|_, running| running.has_changed().is_ok() && running.borrow().is_none());
+        let spawn = || {
+            let (result, running) = watch::channel(None);
+            let key = key.clone();
+            let import = async move {
+                let name = key.as_str();
+                match scope {
+                    ImportScope::Newest if head(&source, name).await?.is_none() => Ok(()),
+                    ImportScope::Newest => importer.import_newest(&key).await.map_err(failed),
+                    ImportScope::All if is_ambiguous(name) && is_listed(&source, name).await?.is_none() => Ok(()),
+                    ImportScope::All => importer.import_all(&key).await.map_err(failed),
+                }
+            };
+            tokio::spawn(self.stop.token().clone().run_until_cancelled_owned(async move {
+                result.send_replace(Some(import.await));
+                drop(permit);
+            }));
+            running
+        };
+        Ok(imports.entry((bucket, key.clone(), scope)).or_insert_with(spawn).clone())
+    }
+}
+
+impl MigrationSource for ReadThrough {
+    fn head<'a>(
+        &'a self,
+        bucket: BucketId,
+        key: &'a ObjectKey,
+        needs_tags: bool,
+    ) -> RemoteResult<'a, Option<RemoteObject>> {
+        Box::pin(async move {
+            let (.., source) = self.open(bucket)?;
+            let Some(head) = head(&source, key.as_str()).await? else { return Ok(None) };
+            let mut attributes = attributes(&head, etag(&head.etag));
+            if head.tag_count.map_or(needs_tags, |count| count > 0) {
+                attributes.tags = Some(source.tags(ObjectRef::current(key.as_str())).await.map_err(failed)?);
+            }
+            Ok(Some(RemoteObject { attributes, modified: head.modified }))
+        })
+    }
+
+    fn read<'a>(
+        &'a self,
+        bucket: BucketId,
+        key: &'a ObjectKey,
+        expected: Etag,
+        selection: RemoteSelection,
+    ) -> RemoteResult<'a, RemoteBody> {
+        Box::pin(async move {
+            let (.., source) = self.open(bucket)?;
+            let range = match selection {
+                RemoteSelection::Range(range) => range,
+                RemoteSelection::Part(number) => part_range(&source, key.as_str(), number).await?,
+            };
+            let download = source.get(ObjectRef::current(key.as_str()), Some(range.clone())).await;
+            let Download { head, body } = download.map_err(failed)?;
+            if etag(&head.etag) != expected || head.size < range.end {
+                return Err(failed("the object changed while it was read"));
+            }
+            // The mutex only makes the stream `Sync`.
+            let body = Mutex::new(body.map_err(|error: S3Error| error.into()));
+            Ok(RemoteBody { range, bytes: Box::pin(stream::poll_fn(move |cx| body.lock().poll_next_unpin(cx))) })
+        })
+    }
+
+    fn list(&self, bucket: BucketId, listing: RemoteListing) -> BoxStream<'_, Result<RemoteEntry, RemoteError>> {
+        // The state is `None` after the last page, and otherwise the token of the next one.
+        let pages = stream::try_unfold(Some(None), move |state: Option<Option<String>>| {
+            let RemoteListing { prefix, delimiter, start_after, first_page } = listing.clone();
+            async move {
+                let Some(token) = state else { return Ok(None) };
+                let query = ListQuery {
+                    prefix: &prefix,
+                    delimiter: delimiter.as_deref(),
+                    start_after: start_after.as_deref().filter(|_| token.is_none()),
+                    token: token.as_deref(),
+                    max_keys: token.is_none().then_some(first_page.min(PAGE_KEYS_MAX)),
+                };
+                let page = list(&self.open(bucket)?.2, query).await?.unwrap_or_default();
+                let objects = page.objects.into_iter().map(|listed| {
+                    let attributes = Attributes::new(listed.size, etag(&listed.etag));
+                    RemoteEntry {
+                        name: listed.key,
+                        object: Some(RemoteObject { attributes, modified: listed.modified }),
+                    }
+                });
+                let prefixes = page.prefixes.into_iter().map(|name| RemoteEntry { name, object: None });
+                let mut entries = Vec::from_iter(objects.chain(prefixes));
+                entries.sort_by(|left, right| left.name.cmp(&right.name));
+                Ok::<_, RemoteError>(Some((stream::iter(entries).map(Ok), page.next.map(Some))))
+            }
+        });
+        pages.try_flatten().boxed()
+    }
+
+    fn import(&self, bucket: BucketId, key: ObjectKey, scope: ImportScope) -> RemoteResult<'_, ()> {
+        Box::pin(async move {
+            let mut running = self.start(bucket, key, scope).await?;
+            let result = running.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
+            result.unwrap_or_else(|| Err(failed("the import was interrupted")))
+        })
+    }
+}
