@@ -43,6 +43,18 @@ impl Fixture {
         Mc { fixture: self, url: self.server.endpoint().replace("://", &format!("://{name}:{secret}@")) }
     }
 
+    /// Adds an account with the administrator `boss`, and returns the account's id.
+    fn add_tenant(&self) -> String {
+        let (printed, _) = self.server.cli(&["account", "add", "tenant", "--json"]);
+        let account: Value = serde_json::from_str(&printed).unwrap();
+        let field = |name: &str| account[name].as_str().unwrap();
+        let id = field("id");
+        let root = self.key_with_secret(field("access_key"), field("secret_key"));
+        root.ok(&format!("admin user add s boss@{id} boss-secret"));
+        root.ok(&format!("admin policy attach s consoleAdmin --user boss@{id}"));
+        id.to_owned()
+    }
+
     fn write_policy(&self, file: &str, actions: &[&str], resource: &str) {
         let statement = json!({"Effect": "Allow", "Action": actions, "Resource": [resource]});
         let document = json!({"Version": "2012-10-17", "Statement": [statement]});
@@ -227,4 +239,16 @@ fn mc_cannot_exceed_the_permissions_of_its_key() {
     fixture.key("boss").fails("admin user add s admin new-secret", "already exists");
     fixture.key("boss").fails("admin accesskey edit s admin --secret-key new-secret", DENIED);
     root.fails("admin user info s admin", "does not exist");
+}
+
+#[test]
+fn tenant_creates_a_key_without_choosing_its_id() {
+    let Some(fixture) = Fixture::start() else { return };
+    let account = fixture.add_tenant();
+    let boss = fixture.key_with_secret(&format!("boss@{account}"), "boss-secret");
+    let key = boss.json("admin accesskey create s --secret-key job-secret");
+    let id = key["accessKey"].as_str().unwrap();
+    assert!(id.ends_with(&format!("@{account}")), "{id}");
+    fixture.key_with_secret(id, "job-secret").ok("mb s/photos");
+    boss.fails("admin accesskey create s --access-key job", "must end with @");
 }

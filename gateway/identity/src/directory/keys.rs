@@ -124,10 +124,18 @@ impl Access<'_> {
         Ok(())
     }
 
-    /// Ids are unique in the cluster, so a tenant that could choose any would find and take those of other accounts.
+    /// The required suffix of the key ids that the caller chooses; empty in the default account. Ids are unique in the cluster, so a
+    /// tenant that could choose any would find and take those of other accounts.
+    pub fn key_id_suffix(&self) -> String {
+        if self.principal().account() == Some(EntityId::DEFAULT_ACCOUNT) {
+            return String::new();
+        }
+        format!("@{}", self.account())
+    }
+
     fn check_chosen_id(&self, id: &str) -> Result<()> {
-        let suffix = format!("@{}", self.account());
-        if self.principal().account() == Some(EntityId::DEFAULT_ACCOUNT) || id.ends_with(&suffix) {
+        let suffix = self.key_id_suffix();
+        if id.ends_with(&suffix) {
             return Ok(());
         }
         Err(invalid(format!(

@@ -43,6 +43,11 @@ fn parse_expiry(text: &str) -> Result<WallTime> {
         .map_err(|_| invalid("the expiry time is in the past"))
 }
 
+/// Without `--access-key`, `mc` generates an id of this form itself. It prints the id of the response, which can therefore differ.
+fn is_generated_by_mc(id: &str) -> bool {
+    id.len() == 20 && id.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit())
+}
+
 pub(super) async fn add(call: Call) -> Result<Value> {
     let NewKey { target_user, access_key, secret_key, policy, expiration } = call.json()?;
     if !policy.is_null() {
@@ -65,12 +70,16 @@ pub(super) async fn add(call: Call) -> Result<Value> {
             let key = access.create_key(KeyOwner::User(user), expires)?;
             (key.access_key, key.secret_key.to_string())
         } else {
+            let mut access_key = access_key.clone();
+            if is_generated_by_mc(&access_key) {
+                access_key.push_str(&access.key_id_suffix());
+            }
             access.import_key(user, &access_key, &secret_key, expires)?;
             // The import alone would replace the secret.
             if AccessKeyRow::get(access.view(), &access_key)?.is_some() {
                 return Err(IdentityError::AlreadyExists(format!("access key {access_key}")));
             }
-            (access_key.clone(), secret_key.clone())
+            (access_key, secret_key.clone())
         };
         let expiration = timestamp(expires.unwrap_or(NEVER));
         Ok(json!({"credentials": {"accessKey": id, "secretKey": secret, "expiration": expiration}}))
