@@ -30,7 +30,7 @@ pub enum LimitCommand {
         /// Bytes per second of uploads and downloads together, over all nodes, such as 50MiB
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         bandwidth: Option<u64>,
-        /// Maximum total size of all versions and of the parts of incomplete uploads, such as 500GiB
+        /// Maximum total size of all versions and of the parts of incomplete uploads, such as 500GiB. For a user or account, history counts too
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         bytes: Option<u64>,
         /// Maximum number of versions, delete markers, incomplete uploads and parts [default with --bytes: one per 512 bytes, at least 20000]

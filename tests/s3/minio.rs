@@ -252,3 +252,10 @@ fn tenant_creates_a_key_without_choosing_its_id() {
     fixture.key_with_secret(id, "job-secret").ok("mb s/photos");
     boss.fails("admin accesskey create s --access-key job", "must end with @");
 }
+
+#[test]
+fn denial_of_a_cluster_action_to_a_tenant_has_a_reason() {
+    let Some(fixture) = Fixture::start() else { return };
+    let boss = fixture.key_with_secret(&format!("boss@{}", fixture.add_tenant()), "boss-secret");
+    boss.fails("quota info s/photos", "only the default account can administer the cluster");
+}

@@ -59,7 +59,14 @@ impl Caller {
     /// Authorizes a `cairn:` action. The cluster belongs to the default account, so the principals of other accounts are denied.
     pub fn authorize_cluster(&self, action: &str) -> Result<(), Box<Denial>> {
         let request = Request { action, resource: "*", account: EntityId::DEFAULT_ACCOUNT, context: &self.context };
-        self.principal.authorize(&request)
+        self.principal.authorize(&request).map_err(|mut denial| {
+            if self.principal.account() != Some(EntityId::DEFAULT_ACCOUNT) {
+                // This reason depends on no policy, so it reveals nothing about the default account.
+                denial.reason = Reason::Rule("only the default account can administer the cluster");
+                denial.disclose = true;
+            }
+            denial
+        })
     }
 
     /// See [`Principal::authorize_bucket`].

@@ -34,7 +34,9 @@ pub enum GatewayError {
     /// The range starts beyond the end of the object.
     #[error("the range lies outside of {size} bytes")]
     InvalidRange { size: u64 },
-    #[error("The rate limit of the {scope} is exceeded. Please reduce your request rate.")]
+    #[error(
+        "The rate limit of the {scope} is exceeded. Please reduce your request rate. The operator can raise the limit with `cairn limit set`."
+    )]
     Throttled { scope: &'static str, retry_after: std::time::Duration },
     #[error(transparent)]
     Credential(CredentialError),
@@ -262,12 +264,13 @@ fn rejection_error(rejection: &Rejection) -> S3Error {
             InvalidBucketState,
             "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration"
         ),
-        Rejection::QuotaExceeded { .. }
-        | Rejection::EntityQuotaExceeded { .. }
-        | Rejection::UsageLimitExceeded { .. }
-        | Rejection::ForeignUpload
-        | Rejection::HistoryQuotaExceeded { .. }
-        | Rejection::HistoryFull { .. } => quota_exceeded(rejection),
+        Rejection::QuotaExceeded { .. } | Rejection::EntityQuotaExceeded { .. } => {
+            quota_exceeded(with_remedy(rejection, "cairn limit set"))
+        }
+        Rejection::HistoryFull { .. } => quota_exceeded(with_remedy(rejection, "cairn bucket history --limit")),
+        Rejection::UsageLimitExceeded { .. } | Rejection::ForeignUpload | Rejection::HistoryQuotaExceeded { .. } => {
+            quota_exceeded(rejection.to_string())
+        }
         Rejection::NoHistory => custom_error(StatusCode::NOT_FOUND, "NoSuchHistory", rejection.to_string()),
         Rejection::HistoryExpired { oldest } => history_expired(rejection.to_string(), *oldest),
         Rejection::AdministratorRequired { .. } => s3_error!(AccessDenied, "Access denied: {rejection}."),
@@ -281,7 +284,9 @@ fn rejection_error(rejection: &Rejection) -> S3Error {
         Rejection::TokenReused => {
             custom_error(StatusCode::BAD_REQUEST, "IdempotencyParameterMismatch", rejection.to_string())
         }
-        Rejection::TooManyBuckets { .. } => S3Error::with_message(S3ErrorCode::TooManyBuckets, rejection.to_string()),
+        Rejection::TooManyBuckets { .. } => {
+            S3Error::with_message(S3ErrorCode::TooManyBuckets, with_remedy(rejection, "cairn bucket limit"))
+        }
         Rejection::NoSuchUpload => s3_error!(NoSuchUpload),
         Rejection::BucketNotEmpty => s3_error!(BucketNotEmpty),
         Rejection::BucketExists { .. } => s3_error!(BucketAlreadyOwnedByYou),
@@ -387,8 +392,12 @@ fn insufficient_capacity() -> S3Error {
 }
 
 /// AWS has no bucket quotas. This code is the one that other S3 servers use, and 403 keeps clients from retrying.
-fn quota_exceeded(rejection: &Rejection) -> S3Error {
-    custom_error(StatusCode::FORBIDDEN, "QuotaExceeded", rejection.to_string())
+fn quota_exceeded(message: String) -> S3Error {
+    custom_error(StatusCode::FORBIDDEN, "QuotaExceeded", message)
+}
+
+fn with_remedy(limit: &Rejection, command: &str) -> String {
+    format!("{limit}; the operator can raise the limit with `{command}`")
 }
 
 /// The error for reading a delete marker: NoSuchKey if it is the current version, and MethodNotAllowed if it was

@@ -85,6 +85,9 @@ pub enum Outcome {
 }
 
 /// Why an operation had no effect.
+///
+/// A rewind or fork stores the message for each key that it could not write. The messages that a write or delete can produce are
+/// therefore part of the state hash, and must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 pub enum Rejection {
     #[n(0)]

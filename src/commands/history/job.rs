@@ -117,7 +117,7 @@ fn render_plan(bucket: &str, prefix: Option<&str>, plan: &RewindPlan) -> String 
         text.line(format!("Warning: {objects} a public ACL back."));
     }
     if plan.exceeds_quota() {
-        text.line("Warning: a quota will refuse some of the keys. Raise it first; see `cairn limit show`.");
+        text.line("Warning: a quota will refuse some of the keys. The operator can raise it with `cairn limit set`.");
     }
     text.into()
 }

@@ -57,3 +57,18 @@ fn range_and_not_modified_errors_carry_headers() {
     assert_eq!(error.headers().unwrap()["etag"], "\"abababababababababababababababab-2\"");
     assert_eq!(error.headers().unwrap()["last-modified"], "Thu, 01 Jan 1970 00:00:00 GMT");
 }
+
+#[test]
+fn refusal_at_a_limit_says_who_can_raise_it() {
+    let unit = cairn_state_machine::outcome::QuotaUnit::Bytes;
+    for failure in [
+        GatewayError::from(Rejection::QuotaExceeded { limit: 5, unit }),
+        GatewayError::from(Rejection::EntityQuotaExceeded { account: true, limit: 5, unit }),
+        GatewayError::from(Rejection::HistoryFull { limit: 5 }),
+        GatewayError::from(Rejection::TooManyBuckets { limit: 5 }),
+        GatewayError::Throttled { scope: "account", retry_after: std::time::Duration::from_secs(1) },
+    ] {
+        let error = S3Error::from(failure);
+        assert!(error.message().unwrap().contains("operator can raise the limit"), "{error:?}");
+    }
+}
