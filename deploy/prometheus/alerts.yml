@@ -42,6 +42,13 @@ groups:
           summary: "No node is ready, or no node can report the status of the cluster"
           runbook: docs/how-to/alerts.md#cairnunavailable
 
+      - alert: CairnNodeHalted
+        expr: cairn_halted == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has halted, because applying a log entry panicked"
+          runbook: docs/how-to/alerts.md#cairnnodehalted
+
       - alert: CairnFull
         expr: max by (namespace, job) (cairn_capacity_exhausted) == 1
         for: 1m

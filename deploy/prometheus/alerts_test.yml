@@ -34,6 +34,14 @@ tests:
       - { expr: &firing 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 2m, exp_samples: [] }
       - { expr: *firing, eval_time: 15m, exp_samples: [{ labels: '{alertname="CairnNodeDown"}', value: 1 }] }
 
+  - name: a halted node is reported at once
+    interval: 1m
+    input_series:
+      - { series: 'cairn_halted{job="cairn",instance="a"}', values: 1 1 stale }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m, exp_samples: [{ labels: '{alertname="CairnNodeHalted"}', value: 1 }] }
+      - { expr: *firing, eval_time: 3m, exp_samples: [] }
+
   - name: a cluster is unavailable without a quorum, and when all nodes are down
     interval: 1m
     input_series:

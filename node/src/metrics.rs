@@ -10,6 +10,7 @@ mod certificates;
 mod clock;
 mod degraded;
 mod engines;
+pub mod halted;
 mod jobs;
 pub mod listener;
 mod lsm;

@@ -85,6 +85,12 @@ async fn serve(listener: &TcpListener, metrics: impl MetricsSource) -> Infallibl
     }
 }
 
+pub fn scrape_response(metrics: String) -> Response<Full<Bytes>> {
+    let mut response = text(StatusCode::OK, metrics);
+    response.headers_mut().insert(header::CONTENT_TYPE, CONTENT_TYPE);
+    response
+}
+
 async fn respond(metrics: &impl MetricsSource, request: Request<Incoming>) -> Response<Full<Bytes>> {
     if request.uri().path().starts_with("/.cairn/")
         && let Some(error) = metrics.admin_api_advice().map(ApiError::conflict)
@@ -97,11 +103,7 @@ async fn respond(metrics: &impl MetricsSource, request: Request<Incoming>) -> Re
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n".to_owned());
     }
     match request.uri().path() {
-        "/metrics" => {
-            let mut response = text(StatusCode::OK, metrics.text().await);
-            response.headers_mut().insert(header::CONTENT_TYPE, CONTENT_TYPE);
-            response
-        }
+        "/metrics" => scrape_response(metrics.text().await),
         "/health/live" => text(StatusCode::OK, "live\n".to_owned()),
         "/health/ready" => match metrics.probe_ready().await {
             Ok(()) => text(StatusCode::OK, "ready\n".to_owned()),

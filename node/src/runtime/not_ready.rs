@@ -27,6 +27,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::admin::status::quorum::{LocalState, report_body};
+use crate::metrics::halted;
+use crate::metrics::listener::scrape_response;
 use crate::runtime::startup::{Phase, StartingNode, Startup};
 
 /// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
@@ -39,6 +41,13 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a connection may last, including a TLS handshake and a probe of the other nodes.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Port {
+    /// S3 or the console, where `/metrics` has another meaning.
+    Clients,
+    Metrics,
+}
+
 /// Serves on a node's listeners until the result is dropped. In tasks of their own, so that a liveness probe is answered while
 /// opening the drives blocks the caller.
 pub fn spawn(
@@ -49,17 +58,21 @@ pub fn spawn(
     startup: &Arc<Startup>,
 ) -> std::io::Result<JoinSet<Infallible>> {
     let mut tasks = JoinSet::new();
-    for (listener, tls) in [(s3, tls), (console, tls), (metrics, None)] {
+    for (listener, port) in [(s3, Port::Clients), (console, Port::Clients), (metrics, Port::Metrics)] {
         let Some(listener) = listener.map(super::restart::duplicate_listener).transpose()? else { continue };
-        let tls = tls.cloned();
+        let tls = tls.filter(|_| port == Port::Clients).cloned();
         let startup = startup.clone();
-        tasks.spawn(async move { serve_not_ready(&listener, tls, startup).await });
+        tasks.spawn(async move { serve(&listener, port, tls, startup).await });
     }
     Ok(tasks)
 }
 
 /// Serves until dropped.
 pub async fn serve_not_ready(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
+    serve(listener, Port::Clients, tls, startup).await
+}
+
+async fn serve(listener: &TcpListener, port: Port, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
     let slots = Slots::new(CONNECTIONS_MAX);
     let mut connections = JoinSet::new();
     loop {
@@ -72,7 +85,7 @@ pub async fn serve_not_ready(listener: &TcpListener, tls: Option<Arc<Tls>>, star
             }
         };
         while connections.try_join_next().is_some() {}
-        let serving = serve_connection(stream, tls.clone(), startup.clone());
+        let serving = serve_connection(stream, port, tls.clone(), startup.clone());
         connections.spawn(slots.run(peer.ip().into(), async move {
             if let Err(error) =
                 tokio::time::timeout(CONNECTION_TIMEOUT, serving).await.unwrap_or_else(|elapsed| Err(elapsed.into()))
@@ -85,6 +98,7 @@ pub async fn serve_not_ready(listener: &TcpListener, tls: Option<Arc<Tls>>, star
 
 async fn serve_connection(
     stream: TcpStream,
+    port: Port,
     tls: Option<Arc<Tls>>,
     startup: Arc<Startup>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
@@ -98,6 +112,9 @@ async fn serve_connection(
                 (Some(check), _) => Some(check.respond(async { Err(phase.message().into_owned()) }).await),
                 (None, Phase::Quorum(starting_node)) if diagnostics::is_match(&head) => {
                     diagnose(starting_node, &head, bodiless).await
+                }
+                (None, Phase::Halted { .. }) if port == Port::Metrics && head.uri.path() == "/metrics" => {
+                    return Ok(scrape_response(halted::text()).map(Either::Right));
                 }
                 _ => None,
             };
@@ -183,6 +200,22 @@ mod tests {
                 assert!(text.starts_with("HTTP/1.1 503") && text.contains("<Code>ServiceUnavailable</Code>"), "{text}");
                 assert!(text.to_lowercase().contains("connection: close"), "{text}");
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn halted_node_serves_metrics_only_on_the_metrics_port() {
+        let s3 = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let metrics = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let startup = Arc::<Startup>::default();
+        startup.enter(Phase::Halted { node: cairn_core::NodeId(1), index: cairn_core::LogIndex(7) });
+        let _serving = spawn(Some(&s3), None, Some(&metrics), None, &startup).unwrap();
+        for (listener, expected) in [(&s3, "HTTP/1.1 503"), (&metrics, "cairn_halted 1"), (&metrics, "cairn_ready 0")] {
+            let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+            let mut text = String::new();
+            stream.read_to_string(&mut text).await.unwrap();
+            assert!(text.contains(expected), "{text}");
         }
     }
 
