@@ -50,7 +50,8 @@ fn render(status: &ClusterStatus) -> String {
         text.field(label, format!("{}: {}", it.target, backup::summary(it)));
     }
     if let Some(summary) = consumer::summary(&status.transfers) {
-        text.field("Transfers", summary);
+        let is_paused = status.unfinished_recovery().is_some();
+        text.field("Transfers", if is_paused { "paused during the recovery".to_owned() } else { summary });
     }
     if let Some(estimate) = &status.durability {
         text.field("Healing", durability::healing(status, estimate));
@@ -179,6 +180,15 @@ fn add_repair(text: &mut Text, status: &ClusterStatus) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn transfers_are_shown_as_paused_during_a_recovery() {
+        let mut status = ClusterStatus::default();
+        status.transfers.migrations = 1;
+        assert!(render(&status).contains("Transfers 1 migration"));
+        status.recovery = Some(cairn_admin_api::api::recovery::Recovery::default());
+        assert!(render(&status).contains("Transfers paused"));
+    }
 
     #[test]
     fn lost_data_has_its_own_headline() {

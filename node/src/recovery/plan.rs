@@ -19,8 +19,8 @@ use super::stopped_node::StoppedNode;
 use crate::drives::names::registered_nodes;
 use crate::peers::recovery::LogState;
 
-const REJOIN_STEP: &str = "Keep the other nodes stopped until this node runs. Then run `cairn recover rejoin` on each one that \
-                           still has metadata of its own, and only then start it. The nodes that answered join by themselves.";
+const REJOIN_STEP: &str = "The nodes that answered join by themselves. Keep any other node stopped until this node runs. If it \
+                           still has metadata of its own, run `cairn recover rejoin` on it before you start it.";
 
 const FINISH_STEP: &str =
     "Run `cairn recover finish`. Until then no chunk is deleted, and no external backup is written.";
@@ -226,6 +226,7 @@ impl Plan {
         if !self.standalone {
             self.warnings.push("The drill is one node that contacts no other, so it needs the copies of all nodes' drives. Never start a \
                  copy as a node of its own, or with release 0.1.0: it would reach production.".to_owned());
+            self.next_steps.insert(1, "Also give that command `--peers`, and the copies of the other nodes' drives, in the same order as here.".to_owned());
         }
         self.next_steps.retain(|step| step != FINISH_STEP && step != REJOIN_STEP);
         self.next_steps.push("Stop the drill and delete its drives. It cannot be finished.".to_owned());
