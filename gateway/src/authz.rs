@@ -12,10 +12,10 @@ pub mod bucket_access;
 pub mod bulk;
 pub mod decision;
 pub mod explain;
+mod implied;
 pub mod log_delivery;
 pub mod read_through;
 pub mod request_context;
-pub mod requirements;
 
 use std::sync::Arc;
 
@@ -33,8 +33,9 @@ use self::bucket_access::AccessConfigCache;
 use self::decision::Decision;
 use self::read_through::Sources;
 use self::request_context::RequestContext;
-use self::requirements::RequiredGrant;
 use crate::http::peer::Peer;
+use crate::operations::requirements::RequiredGrant;
+use crate::operations::{self, BodyKind, ExistingObject};
 use crate::protocol::alias;
 use crate::protocol::error::{GatewayError, signature_required};
 
@@ -48,8 +49,8 @@ pub struct AccessRequest<'r> {
     pub peer: Option<Peer>,
 }
 
-/// An authorized request. The access check stores the content in the request's extensions, where the handler takes it from.
-#[derive(Debug)]
+/// An authorized request. The access check stores it in the request's extensions, where the handler takes it from.
+#[derive(Debug, Clone)]
 pub enum Authorization {
     /// ListBuckets and CreateBucket, which concern no existing bucket.
     Account(AccountAccess),
@@ -69,21 +70,21 @@ pub struct Authorizer {
 }
 
 impl Authorizer {
-    /// Authorizes `principal` for a request whose operation has been validated. If `has_document` is set, the request is authorized
+    /// Authorizes `principal` for a request whose operation has been validated. If its body is a document, it is authorized
     /// again after its body has arrived. `throttle` gets its rate limits before the source of a migration is contacted.
     pub async fn authorize(
         &self,
         principal: Principal,
-        operation: &'static str,
-        has_document: bool,
         request: AccessRequest<'_>,
         throttle: impl FnOnce(Vec<(LimitScope, RateLimit)>) -> Result<(), GatewayError>,
     ) -> Result<Authorization, GatewayError> {
         let AccessRequest { method, path, uri, headers, peer, .. } = request;
+        let spec = operations::find(request.operation)?;
+        let operation = spec.name;
+        let has_document = matches!(spec.body, BodyKind::Document(_));
         let received = self.clock.wall();
-        alias::check_operation(path.get_bucket_name().unwrap_or_default(), method, operation)?;
-        if requirements::for_operation(operation).is_some_and(|requirement| requirement.grant == RequiredGrant::Account)
-        {
+        alias::check_operation(path.get_bucket_name().unwrap_or_default(), method, operation, spec.serves_alias)?;
+        if spec.requirement.grant == RequiredGrant::Account {
             principal.account().ok_or_else(signature_required)?;
             let mut access = AccountAccess { principal, uri: uri.clone(), headers: headers.clone(), peer, received };
             // The handlers authorize in the view that they act on. CreateBucket is also checked here, before its body is read.
@@ -108,7 +109,7 @@ impl Authorizer {
         if matches!(*method, Method::GET | Method::HEAD) {
             return Ok(Authorization::Read(decision));
         }
-        if requirements::modifies_existing_object(operation)
+        if spec.existing_object == ExistingObject::Modified
             && let Err(missing) = decision.object()
         {
             // A caller who is admitted only provisionally must not learn yet that the object is missing.
@@ -117,8 +118,9 @@ impl Authorizer {
                 return Err(missing);
             }
         }
-        let (key, uri, headers) = (path.1.map(str::to_owned), uri.clone(), headers.clone());
-        let head = RequestHead { principal, operation, key, uri, headers, peer, received };
+        let key = path.1.map(str::to_owned);
+        let head =
+            RequestHead { principal, operation, key, uri: uri.clone(), headers: headers.clone(), peer, received };
         let mut authorized = AuthorizedWrite::new(self.client.clone(), head, decision);
         if has_document {
             authorized.await_body();

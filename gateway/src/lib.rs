@@ -13,6 +13,7 @@
 //! | `context` | the state that operations share |
 //! | `authz` | authorization, which yields a `Decision` |
 //! | `authn` | signatures and access keys, which yield a `Principal` |
+//! | `operations` | the table of S3 operations, and the list of bucket settings |
 //! | `protocol` | the S3 wire format, and the translation of errors into S3 codes |
 //! | `http` | connections, TLS, timeouts, request bodies and metrics |
 //!
@@ -27,6 +28,7 @@ pub mod frontend;
 mod gateway;
 #[doc(hidden)]
 pub mod http;
+pub mod operations;
 #[doc(hidden)]
 pub mod protocol;
 #[doc(hidden)]
@@ -51,6 +53,7 @@ pub use self::http::metrics::{CompletedRequest, TrafficCounter};
 pub use self::http::request_notes::denial as note_denial;
 pub use self::http::request_notes::note_identity_action;
 pub use self::http::{rate_limit, request_id, tls, url_encoding};
+pub use self::operations::settings::{BucketSetting, OnMigration};
 pub use self::protocol::alias::{Alias, AliasBucket};
 pub use self::protocol::error::GatewayError;
 pub use self::protocol::names::check_not_reserved;
@@ -58,6 +61,5 @@ pub use self::recording::record::{RecordedCaller, RequestObserver, RequestRecord
 pub use self::recording::sampler::{SampledRequest, TraceSampler};
 pub use self::request::admin_route::{ADMIN_PREFIX, AdminApi, AdminPermission, MINIO_ADMIN_PREFIX, diagnostics};
 pub use self::request::health::HealthCheck;
-pub use self::request::validate::operations;
 pub use self::s3::bucket::normalize::{InvalidBucketConfiguration, normalize_bucket_configuration};
 pub use self::web::console::ConsoleAddress;

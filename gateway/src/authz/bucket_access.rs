@@ -21,8 +21,8 @@ use cairn_state_machine::rows::upload::UploadId;
 
 use crate::authz::decision::ObjectInputs;
 use crate::authz::request_context::RequestContext;
-use crate::authz::requirements::{self, RequiredGrant, Requirement};
 use crate::http::request_notes::{self, LoggedBucket};
+use crate::operations::requirements::{self, RequiredGrant, Requirement};
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 

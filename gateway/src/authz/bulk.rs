@@ -12,7 +12,7 @@ use cairn_metadata::View;
 use cairn_state_machine::rows::bucket::BucketRow;
 
 use crate::authz::bucket_access::AccessConfig;
-use crate::authz::requirements::{
+use crate::operations::requirements::{
     DELETE, DELETE_OBJECT_TAGS, GET, GET_OBJECT_TAGS, LIST, LIST_VERSIONS, PUT, PUT_OBJECT_ACL, PUT_OBJECT_TAGS,
 };
 use crate::protocol::error::GatewayError;

@@ -23,11 +23,12 @@ use s3s::dto::CopySource;
 use s3s::s3_error;
 
 use crate::authz::bucket_access::{AccessConfigCache, BucketAccess, ObjectRef};
+use crate::authz::implied;
 use crate::authz::request_context::RequestContext;
-use crate::authz::requirements::{self, RequiredGrant, Requirement};
 use crate::http::headers::text;
 use crate::http::query_string;
 use crate::http::request_notes::{self, LoggedBucket};
+use crate::operations::requirements::{self, RequiredGrant, Requirement};
 use crate::protocol::alias::{self, Alias, AliasBucket};
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
@@ -322,7 +323,7 @@ impl Decision {
             bucket_access.require_no_deny(&requirements::LIST_VERSIONS, request_context)?;
         }
         let mut inputs = ObjectInputs::None;
-        for requirement in [*requirement].iter().chain(&requirements::implied(requirement, request_context)) {
+        for requirement in [*requirement].iter().chain(&implied::requirements(requirement, request_context)) {
             let object = bucket_access.require(requirement, self.target.object_ref(), request_context)?;
             inputs = inputs.max(bucket_access.object_inputs(requirement, &self.principal));
             if let ("GetObject" | "HeadObject", Some(object)) = (request_context.operation, object) {

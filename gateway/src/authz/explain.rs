@@ -9,7 +9,7 @@ use http::{HeaderMap, Uri};
 
 use crate::authz::bucket_access::{AccessConfig, AccessConfigCache, ObjectRef};
 use crate::authz::request_context::RequestContext;
-use crate::authz::requirements::{self, RequiredGrant};
+use crate::operations::requirements::{self, RequiredGrant};
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 

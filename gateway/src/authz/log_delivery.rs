@@ -11,8 +11,8 @@ use cairn_state_machine::rows::bucket::BucketRow;
 use s3s::s3_error;
 
 use crate::authz::bucket_access::AccessConfigCache;
-use crate::authz::requirements::PUT;
 use crate::http::request_notes::LoggedBucket;
+use crate::operations::requirements::PUT;
 use crate::protocol::error::GatewayError;
 
 const SERVICE: &str = "logging.s3.amazonaws.com";

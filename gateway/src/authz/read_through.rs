@@ -22,7 +22,8 @@ use s3s::s3_error;
 use crate::authz::bucket_access::AccessConfigCache;
 use crate::authz::decision::{Decision, ObjectInputs, Target};
 use crate::authz::request_context::RequestContext;
-use crate::authz::requirements::{self, Requirement};
+use crate::operations::requirements::{self, Requirement};
+use crate::operations::{self, ExistingObject};
 use crate::protocol::error::GatewayError;
 
 /// How long a request waits for the source. Clients commonly give up after 30 or 60 seconds.
@@ -147,15 +148,17 @@ fn needed(
     request: &RequestContext<'_>,
 ) -> Result<Vec<Import>, GatewayError> {
     // The handler of a rename imports both of its keys.
-    let requirement = requirements::for_operation(request.operation).filter(|_| request.operation != "RenameObject");
-    let Some(requirement) = requirement.filter(|_| key.is_some()) else { return Ok(Vec::new()) };
+    if key.is_none() || request.operation == "RenameObject" {
+        return Ok(Vec::new());
+    }
+    let spec = operations::find(request.operation)?;
     let principal = request.principal.refresh((view, view.index()))?;
     let request = &RequestContext { principal: &principal, ..request.clone() };
     let target = Target::of_request(view, (bucket, key), request)?;
     let is_condition = |name: &http::HeaderName| name.as_str().trim_start_matches("x-amz-").starts_with("if-");
-    let is_blind =
-        requirements::ignores_existing_object(request.operation) && !request.headers.keys().any(is_condition);
-    let mut imports = Vec::from_iter(import_if_admitted(configs, view, &target, &[requirement], is_blind, request)?);
+    let is_blind = spec.existing_object == ExistingObject::Ignored && !request.headers.keys().any(is_condition);
+    let mut imports =
+        Vec::from_iter(import_if_admitted(configs, view, &target, &[spec.requirement], is_blind, request)?);
     imports.extend(copy_source(configs, view, request)?);
     Ok(imports)
 }

@@ -14,26 +14,6 @@ use s3s::{S3Error, S3Result, s3_error};
 
 const SUFFIX: &str = "-s3alias";
 
-/// The operations that an alias serves: those that read objects, and those that clients send before they do.
-const OPERATIONS: &[&str] = &[
-    "GetBucketAcl",
-    "GetBucketLocation",
-    "GetBucketVersioning",
-    "GetObject",
-    "GetObjectAcl",
-    "GetObjectAttributes",
-    "GetObjectLegalHold",
-    "GetObjectLockConfiguration",
-    "GetObjectRetention",
-    "GetObjectTagging",
-    "HeadBucket",
-    "HeadObject",
-    "ListObjectAnnotations",
-    "ListObjectVersions",
-    "ListObjects",
-    "ListObjectsV2",
-];
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Alias {
     pub bucket: AliasBucket,
@@ -84,8 +64,8 @@ impl fmt::Display for Alias {
 }
 
 /// If `bucket` is an alias, rejects the operations that it does not serve.
-pub fn check_operation(bucket: &str, method: &Method, operation: &str) -> S3Result<()> {
-    if Alias::from_name(bucket)?.is_none() || OPERATIONS.contains(&operation) {
+pub fn check_operation(bucket: &str, method: &Method, operation: &str, serves_alias: bool) -> S3Result<()> {
+    if Alias::from_name(bucket)?.is_none() || serves_alias {
         Ok(())
     } else if matches!(*method, Method::GET | Method::HEAD) {
         Err(s3_error!(NotImplemented, "{operation} is not implemented for an alias. Send it to the bucket."))

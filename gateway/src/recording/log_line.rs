@@ -10,44 +10,13 @@ use time::macros::format_description;
 use crate::http::query_string::{self, Pair};
 use crate::http::request_notes::{LoggedBucket, Notes};
 use crate::http::{metrics, url_encoding};
+use crate::operations;
 use crate::recording::record::{KEY_BYTES_MAX, NAME_BYTES_MAX, RequestRecord, bounded};
 use crate::s3::bucket::logging::format_time;
 
 /// What is percent-encoded in a quoted field, so that a client can neither end the field nor forge a line.
 const QUOTED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\');
 const UNQUOTED: &AsciiSet = &QUOTED.add(b' ').add(b'\'').add(b'[').add(b']');
-
-/// Query parameters that select a subresource, and the name of that resource in the log.
-const RESOURCES: &[(&str, &str)] = &[
-    ("accelerate", "ACCELERATE"),
-    ("acl", "ACL"),
-    ("attributes", "OBJECT_ATTRIBUTES"),
-    ("cairn-commit", "COMMIT"),
-    ("cairn-replica-marker", "REPLICA_MARKER"),
-    ("cors", "CORS"),
-    ("delete", "MULTI_OBJECT_DELETE"),
-    ("encryption", "ENCRYPTION"),
-    ("legal-hold", "LEGAL_HOLD"),
-    ("lifecycle", "LIFECYCLE"),
-    ("location", "LOCATION"),
-    ("logging", "LOGGING_STATUS"),
-    ("notification", "NOTIFICATION"),
-    ("object-lock", "OBJECT_LOCK_CONFIGURATION"),
-    ("ownershipControls", "OWNERSHIP_CONTROLS"),
-    ("policy", "BUCKETPOLICY"),
-    ("policyStatus", "POLICY_STATUS"),
-    ("publicAccessBlock", "PUBLIC_ACCESS_BLOCK"),
-    ("renameObject", "RENAME"),
-    ("replication", "REPLICATION"),
-    ("requestPayment", "REQUEST_PAYMENT"),
-    ("retention", "RETENTION"),
-    ("tagging", "TAGGING"),
-    ("uploadId", "UPLOAD"),
-    ("uploads", "UPLOADS"),
-    ("versioning", "VERSIONING"),
-    ("versions", "BUCKETVERSIONS"),
-    ("website", "WEBSITE"),
-];
 
 /// What a line has in addition to the record. The URI and the referer may still contain credentials.
 #[derive(Debug)]
@@ -103,8 +72,10 @@ pub fn for_each(
 
 /// The operation as AWS names it, such as `REST.PUT.OBJECT`.
 fn operation(record: &RequestRecord, details: &LogDetails, pairs: &[Pair<'_>]) -> String {
-    let subresource = RESOURCES.iter().find(|(name, _)| pairs.iter().any(|pair| pair.name == *name));
-    let resource = match (subresource.map(|(_, resource)| *resource), record.key.is_some()) {
+    // A rejected request has no operation, so the name follows from the query. Of several subresources, the first by name counts.
+    let logged = operations::all().filter_map(|spec| spec.subresource.zip(spec.log_name));
+    let subresource = logged.filter(|(name, _)| pairs.iter().any(|pair| pair.name == *name)).min();
+    let resource = match (subresource.map(|(_, resource)| resource), record.key.is_some()) {
         (Some("UPLOAD"), _) if record.method == "PUT" => "PART",
         (Some("TAGGING"), true) => "OBJECT_TAGGING",
         (Some(resource), _) => resource,

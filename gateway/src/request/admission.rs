@@ -12,16 +12,15 @@ use sha2::{Digest as _, Sha256};
 use crate::authn::session_token::SessionToken;
 use crate::authn::{Authenticator, VerifiedKey};
 use crate::authz::{AccessRequest, Authorization, Authorizer};
-use crate::http::body::document::DocumentLimits;
-use crate::http::body::xml::{check_configuration, check_xml};
 use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::peer::Peer;
 use crate::http::query_string;
 use crate::http::request_notes;
+use crate::operations::{BodyKind, OperationSpec};
+use crate::protocol::checksum_headers;
 use crate::protocol::error::GatewayError;
 use crate::request::rate_limits::RateLimits;
 use crate::request::validate;
-use crate::request::validate::operations::{BodyKind, OperationSpec};
 use crate::s3::object::raw_headers::OriginalHeaders;
 
 /// The checks that every S3 operation passes, whichever route its request takes.
@@ -49,7 +48,8 @@ impl Admission {
     /// Admits a request that was signed with `key`, or is anonymous.
     pub async fn admit(
         &self,
-        (key, token): (Option<&VerifiedKey>, Option<&SessionToken>),
+        key: Option<&VerifiedKey>,
+        token: Option<&SessionToken>,
         request: AccessRequest<'_>,
         monitor: Option<&BodyMonitor>,
     ) -> S3Result<(&'static OperationSpec, Authorization)> {
@@ -63,9 +63,8 @@ impl Admission {
         if let Some(monitor) = monitor {
             monitor.set_operation(spec.name);
         }
-        let has_document = matches!(spec.body, BodyKind::Xml { .. });
         let throttle = |limits| self.rate_limits.count(limits, monitor);
-        let mut admitted = self.authorizer.authorize(principal, spec.name, has_document, request, throttle).await?;
+        let mut admitted = self.authorizer.authorize(principal, request, throttle).await?;
         // Reject writes before the body is read, but only after authorization, so that the cluster's state is not
         // disclosed.
         if let Some(read_only) = self.authorizer.client.read_only()
@@ -104,20 +103,20 @@ impl S3Access for Admission {
             headers: original.as_ref().map_or(cx.headers(), |sent| &sent.0),
             peer,
         };
-        let (spec, admitted) = self.admit((key.as_ref(), token.as_ref()), request, monitor.as_deref()).await?;
-        match admitted {
-            Authorization::Account(access) => drop(cx.extensions_mut().insert(access)),
-            Authorization::Read(decision) => drop(cx.extensions_mut().insert(decision)),
-            Authorization::Write(authorized) => drop(cx.extensions_mut().insert(authorized)),
-        }
+        let (spec, admitted) = self.admit(key.as_ref(), token.as_ref(), request, monitor.as_deref()).await?;
+        cx.extensions_mut().insert(admitted);
         expect_document(spec, cx.headers(), monitor.as_deref())
     }
 }
 
 /// If the operation has a document as its body, makes the monitor bound it, reserve memory for it and verify its digests.
 pub fn expect_document(spec: &OperationSpec, headers: &HeaderMap, monitor: Option<&BodyMonitor>) -> S3Result<()> {
-    let BodyKind::Xml { bytes_max } = spec.body else { return Ok(()) };
-    let expected_digests = spec.expected_digests(headers)?;
+    let BodyKind::Document(limits) = spec.body else { return Ok(()) };
+    let expected_digests = match spec.name {
+        // Its checksum headers describe the object and not the body.
+        "CompleteMultipartUpload" => checksum_headers::md5_only(headers)?,
+        _ => checksum_headers::from_headers(headers)?,
+    };
     let sha256 = match headers.get("x-amz-content-sha256").map(|value| value.as_bytes()) {
         Some(value) if value.starts_with(b"STREAMING-") => {
             return Err(s3_error!(NotImplemented, "aws-chunked XML bodies are not implemented."));
@@ -136,13 +135,7 @@ pub fn expect_document(spec: &OperationSpec, headers: &HeaderMap, monitor: Optio
     if monitor.has_ended() && sha256.is_some_and(|expected| expected != Sha256::digest([])[..]) {
         return Err(BodyError::Sha256.into());
     }
-    monitor.expect(expected_digests, sha256, bytes_max);
-    let check: fn(&[u8]) -> Result<(), BodyError> = match spec.name {
-        "Commit" | "PutBucketPolicy" => |_| Ok(()),
-        // Tags have their own error for control characters, and the keys of objects may contain them.
-        name if name.starts_with("PutBucket") && name != "PutBucketTagging" => check_configuration,
-        _ => check_xml,
-    };
-    monitor.buffer(DocumentLimits { bytes_max, memory_per_byte: spec.parse_memory(1), check });
+    monitor.expect(expected_digests, sha256, limits.bytes_max);
+    monitor.buffer(limits);
     Ok(())
 }

@@ -58,7 +58,7 @@ impl FastPath {
         let SimpleRead { operation, object } = read;
         let request = AccessRequest { operation, method, path: &object, uri, headers, peer: extensions.get().copied() };
         let (_, authorization) =
-            self.admission.admit((extensions.get(), extensions.get()), request, Some(monitor)).await?;
+            self.admission.admit(extensions.get(), extensions.get(), request, Some(monitor)).await?;
         let Authorization::Read(decision) = authorization else { return Err(s3_error!(InternalError)) };
         let request = ReadRequest { part: None, with_bytes: *method == Method::GET, headers };
         let (headers, bytes) = get::read(&self.context, decision, request).await?;

@@ -5,18 +5,16 @@
 //! read. The operation must be supported, and so must each query parameter and `x-amz-*` header. Anything else fails
 //! with NotImplemented.
 //!
-//! - [`operations`]: the supported operations, with their parameters and headers
 //! - [`query`]: parameters and subresources
 //! - [`headers`]: `x-amz-*` headers and their values
 
 pub mod headers;
-pub mod operations;
 pub mod query;
 
 use http::{HeaderMap, Uri};
 use s3s::S3Result;
 
-use self::operations::OperationSpec;
+use crate::operations::{self, OperationSpec};
 
 pub fn validate(operation: &str, uri: &Uri, headers: &HeaderMap) -> S3Result<&'static OperationSpec> {
     let spec = operations::find(operation)?;

@@ -24,6 +24,7 @@ mod http {
     mod tls;
     mod url_encoding;
 }
+mod operations;
 mod protocol {
     mod checksum_headers;
     mod error;
@@ -44,7 +45,6 @@ mod request {
     mod normalize;
     mod validate {
         mod headers;
-        mod operations;
         mod query;
     }
 }

@@ -4,7 +4,7 @@
 use http::{HeaderMap, HeaderValue};
 use s3s::{S3Result, s3_error};
 
-use crate::request::validate::operations::{BodyKind, OperationSpec};
+use crate::operations::{ALL_CONDITIONS, BodyKind, OperationSpec};
 use crate::s3::object::preconditions;
 use crate::s3::sse::request::{KEY_ID_HEADER, METHOD_HEADER};
 
@@ -64,18 +64,8 @@ fn is_write(spec: &OperationSpec) -> bool {
 /// Rejects the HTTP headers that restrict a write, where the operation would ignore them and overwrite or delete the object.
 fn validate_standard(spec: &OperationSpec, name: &str, value: &HeaderValue) -> S3Result<()> {
     let is_ignored = match name {
-        "if-match" | "if-none-match" | "if-unmodified-since" => match spec.name {
-            "PutObject" | "CopyObject" | "CompleteMultipartUpload" => name == "if-unmodified-since",
-            "DeleteObject" => name != "if-match",
-            "RenameObject" => false,
-            // Its handler refuses them, and names the conditions of the members.
-            "Commit" => false,
-            // Some clients send the conditions of an upload with each of its requests. These change no object.
-            "CreateMultipartUpload" | "UploadPart" | "UploadPartCopy" | "AbortMultipartUpload" => false,
-            _ => is_write(spec),
-        },
         "content-range" => spec.name == "PutObject" && is_whole_range(value) != Some(true),
-        _ => false,
+        _ => ALL_CONDITIONS.contains(&name) && is_write(spec) && !spec.conditions.contains(&name),
     };
     if is_ignored {
         return Err(s3_error!(NotImplemented, "The header {name} of {} is not implemented.", spec.name));
@@ -89,8 +79,8 @@ fn is_whole_range(content_range: &HeaderValue) -> Option<bool> {
 }
 
 fn is_supported(spec: &OperationSpec, name: &str) -> bool {
-    let for_body = spec.body != BodyKind::None && is_body_header(name);
-    let for_object = spec.body == BodyKind::Object && name.starts_with("x-amz-meta-");
+    let for_body = !matches!(spec.body, BodyKind::None) && is_body_header(name);
+    let for_object = matches!(spec.body, BodyKind::Object) && name.starts_with("x-amz-meta-");
     let for_operation = spec.headers.iter().any(|supported| match supported.strip_suffix('*') {
         Some(begin) => name.starts_with(begin),
         None => *supported == name,
@@ -112,7 +102,7 @@ fn validate_value(spec: &OperationSpec, name: &str, value: &str) -> S3Result<()>
         "x-amz-if-match-size" if value.parse::<i64>().is_err() => return invalid(),
         // A single-part object cannot have a composite checksum. On a part, this header repeats the upload's setting
         // and does not affect the part's checksum.
-        "x-amz-checksum-type" if spec.body == BodyKind::Object => value == "FULL_OBJECT",
+        "x-amz-checksum-type" if matches!(spec.body, BodyKind::Object) => value == "FULL_OBJECT",
         // The C++ SDK, and therefore Arrow, sends the only S3 API version that exists.
         "x-amz-api-version" => value == "2006-03-01",
         "x-amz-request-payer" => value == "requester",

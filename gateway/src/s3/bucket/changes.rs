@@ -100,7 +100,7 @@ impl ChangeFeed {
             () = tokio::time::sleep(wait) => {}
             () = self.wait_for_change(&mut request) => {}
         }
-        match self.authorizer.authorize(principal, "GetChanges", false, access, |_| Ok(())).await? {
+        match self.authorizer.authorize(principal, access, |_| Ok(())).await? {
             Authorization::Read(decision) if decision.bucket() == bucket => {
                 Ok(respond(bucket, &read(&decision, &request)?)?)
             }

@@ -35,7 +35,7 @@ use crate::protocol::error::GatewayError;
 use crate::s3::bucket::changes::{ChangeFeed, SKIP_INTERVAL, single_value};
 use crate::s3::bucket::notification::check_events;
 
-pub const OPERATION: &str = "ListenBucketNotification";
+const OPERATION: &str = "ListenBucketNotification";
 
 /// Keeps a page of ordinary keys below the size for which a response must reserve memory.
 const PAGE_MAX: usize = 64;
@@ -119,7 +119,7 @@ impl Listener {
     async fn authorize(&self) -> Result<Decision, GatewayError> {
         let ((path, uri, headers, peer), authorizer) = (&self.request, &self.feed.authorizer);
         let access = AccessRequest { operation: OPERATION, method: &Method::GET, path, uri, headers, peer: *peer };
-        match authorizer.authorize(self.principal.clone(), OPERATION, false, access, |_| Ok(())).await? {
+        match authorizer.authorize(self.principal.clone(), access, |_| Ok(())).await? {
             Authorization::Read(decision) if decision.bucket() == self.bucket => {
                 decision.principal().check_expiry(authorizer.clock.wall())?;
                 Ok(decision)

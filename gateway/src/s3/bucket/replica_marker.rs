@@ -20,9 +20,6 @@ use crate::context::Context;
 use crate::http::query_string;
 use crate::protocol::error::GatewayError;
 
-pub const GET: &str = "GetReplicaMarker";
-pub const PUT: &str = "PutReplicaMarker";
-
 pub fn get(context: &Context, decision: &Decision) -> Result<S3Response<Body>, GatewayError> {
     require_upgrade(context)?;
     let Some(BucketConfig::ReplicaMarkers(markers)) = decision.config(ConfigKind::ReplicaMarkers)? else {

@@ -1,7 +1,7 @@
 //! Tests of `request::validate::headers`.
 
+use cairn_gateway::operations::find;
 use cairn_gateway::request::validate::headers::validate;
-use cairn_gateway::request::validate::operations::find;
 use cairn_gateway::s3::sse::request::{KEY_ID_HEADER, METHOD_HEADER};
 use http::HeaderMap;
 

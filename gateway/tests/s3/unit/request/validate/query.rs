@@ -1,6 +1,6 @@
 //! Tests of `request::validate::query`.
 
-use cairn_gateway::request::validate::operations::find;
+use cairn_gateway::operations::find;
 use cairn_gateway::request::validate::query::validate;
 
 fn code(operation: &str, query: &str) -> Option<String> {

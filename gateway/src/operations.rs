@@ -1,0 +1,50 @@
+//! The table of S3 operations (ADR 0112). A request for an operation, a parameter or a header that is not listed is rejected.
+//!
+//! ```text
+//! Name: requires(IAM action and ACL permission).subresource(..).headers(..).body(..) => {
+//!     fn method_of_s3s(Input) -> Output;
+//!     |context, authorization, request| handler
+//! }
+//! ```
+//!
+//! The part before the arrow builds an [`OperationSpec`], which validation, authorization and the access log read. Handlers use
+//! those layers, so the part after the arrow is compiled above them, in `request::dispatch`, and sees the names of that module.
+
+/// Defines one section of the table: `SPECS`, and a macro `handlers`, which passes the rows to its caller's macro `implement`.
+macro_rules! table {
+    ($($name:ident: $spec:expr => $handler:tt)*) => {
+        pub const SPECS: &[super::OperationSpec] = &[$(super::OperationSpec { name: stringify!($name), ..$spec }),*];
+
+        macro_rules! handlers {
+            () => { implement! { $($name $handler)* } };
+        }
+        pub(crate) use handlers;
+    };
+}
+
+pub(crate) mod buckets;
+pub(crate) mod extensions;
+pub(crate) mod objects;
+pub mod requirements;
+pub(crate) mod settings;
+mod spec;
+pub(crate) mod unsupported;
+
+use s3s::{S3Result, s3_error};
+
+pub use self::spec::{ALL_CONDITIONS, BodyKind, ExistingObject, OperationSpec, Route};
+
+pub fn all() -> impl Iterator<Item = &'static OperationSpec> {
+    [objects::SPECS, buckets::SPECS, settings::SPECS, extensions::SPECS, unsupported::SPECS].into_iter().flatten()
+}
+
+pub fn names() -> impl Iterator<Item = &'static str> {
+    all().map(|spec| spec.name)
+}
+
+/// Looks up an operation. Fails with NotImplemented if it is not supported.
+pub fn find(name: &str) -> S3Result<&'static OperationSpec> {
+    all()
+        .find(|spec| spec.name == name)
+        .ok_or_else(|| s3_error!(NotImplemented, "The operation {name} is not implemented."))
+}

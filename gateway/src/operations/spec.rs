@@ -1,0 +1,147 @@
+//! The columns of the table of operations.
+
+use cairn_core::units::KIB;
+
+use super::requirements::Requirement;
+use super::settings::BucketSetting;
+use crate::http::body::document::DocumentLimits;
+use crate::http::body::xml::{check_configuration, check_xml};
+
+#[derive(Debug, Clone, Copy)]
+pub struct OperationSpec {
+    /// Its name in s3s, in metrics and in traces.
+    pub name: &'static str,
+    pub requirement: Requirement,
+    pub route: Route,
+    /// The query parameter that selects it.
+    pub subresource: Option<&'static str>,
+    /// The name of the subresource in server access logs. Without one, the log says `BUCKET` or `OBJECT`. As on AWS, `UPLOAD`
+    /// becomes `PART` for a PUT, and `TAGGING` becomes `OBJECT_TAGGING` for an object.
+    pub log_name: Option<&'static str>,
+    /// The supported query parameters, in addition to the subresource and those of a signature.
+    pub parameters: &'static [&'static str],
+    /// Extensions that MinIO clients send to every server. Like AWS, the gateway ignores them. The response is still
+    /// correct, and those clients work without the extra data.
+    pub ignored_parameters: &'static [&'static str],
+    /// The supported `x-amz-*` headers, in addition to the common ones. A trailing `*` matches any suffix.
+    pub headers: &'static [&'static str],
+    /// Which of [`ALL_CONDITIONS`] a write accepts.
+    pub conditions: &'static [&'static str],
+    pub body: BodyKind,
+    pub existing_object: ExistingObject,
+    /// An alias serves the operations that read objects, and those that clients send before they do.
+    pub serves_alias: bool,
+}
+
+/// How a request for an operation is recognized.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Route {
+    /// By the router of s3s.
+    S3,
+    /// As a GET with the subresource.
+    Get,
+    /// As a POST with the subresource.
+    Post,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum BodyKind {
+    /// No body. If one is sent, it is not read.
+    None,
+    /// A short XML or JSON document, whose digests are verified as it is read.
+    Document(DocumentLimits),
+    Object,
+    /// Streamed data of one part. The object's attributes were set when the upload was created.
+    Part,
+}
+
+/// How an operation on a key depends on the object that has this key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExistingObject {
+    /// The result may depend on it.
+    Used,
+    /// It must exist, which is checked before the request body is read.
+    Modified,
+    /// The result is the same whether or not it exists, unless the request has a condition or a version.
+    Ignored,
+}
+
+/// The HTTP headers that restrict a write.
+pub const ALL_CONDITIONS: &[&str] = &["if-match", "if-none-match", "if-unmodified-since"];
+
+pub(super) const PAYER: &[&str] = &["x-amz-request-payer"];
+
+const SHORT_DOCUMENT: DocumentLimits = DocumentLimits::new(64 * KIB, 2);
+
+pub(super) const POLICY: BodyKind = BodyKind::Document(SHORT_DOCUMENT);
+
+/// XML without control characters.
+pub(super) const CONFIGURATION: BodyKind =
+    BodyKind::Document(DocumentLimits { check: check_configuration, ..SHORT_DOCUMENT });
+
+/// XML whose values are left to the handler. Tags, for example, have their own error for control characters.
+pub(super) const XML: BodyKind = BodyKind::Document(DocumentLimits { check: check_xml, ..SHORT_DOCUMENT });
+
+/// Begins a row that accepts no parameter, header, condition, body or alias. The table fills in its name.
+pub(super) const fn requires(requirement: Requirement) -> OperationSpec {
+    OperationSpec {
+        name: "",
+        requirement,
+        route: Route::S3,
+        subresource: None,
+        log_name: None,
+        parameters: &[],
+        ignored_parameters: &[],
+        headers: &[],
+        conditions: &[],
+        body: BodyKind::None,
+        existing_object: ExistingObject::Used,
+        serves_alias: false,
+    }
+}
+
+impl OperationSpec {
+    pub(super) const fn setting(self, setting: BucketSetting) -> Self {
+        self.subresource(setting.subresource()).logged_as(setting.log_name())
+    }
+
+    pub(super) const fn subresource(self, parameter: &'static str) -> Self {
+        Self { subresource: Some(parameter), ..self }
+    }
+
+    pub(super) const fn logged_as(self, name: &'static str) -> Self {
+        Self { log_name: Some(name), ..self }
+    }
+
+    pub(super) const fn route(self, route: Route) -> Self {
+        Self { route, ..self }
+    }
+
+    pub(super) const fn parameters(self, parameters: &'static [&'static str]) -> Self {
+        Self { parameters, ..self }
+    }
+
+    pub(super) const fn ignored_parameters(self, ignored_parameters: &'static [&'static str]) -> Self {
+        Self { ignored_parameters, ..self }
+    }
+
+    pub(super) const fn headers(self, headers: &'static [&'static str]) -> Self {
+        Self { headers, ..self }
+    }
+
+    pub(super) const fn conditions(self, conditions: &'static [&'static str]) -> Self {
+        Self { conditions, ..self }
+    }
+
+    pub(super) const fn body(self, body: BodyKind) -> Self {
+        Self { body, ..self }
+    }
+
+    pub(super) const fn existing_object(self, existing_object: ExistingObject) -> Self {
+        Self { existing_object, ..self }
+    }
+
+    pub(super) const fn serves_alias(self) -> Self {
+        Self { serves_alias: true, ..self }
+    }
+}
