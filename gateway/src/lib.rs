@@ -61,5 +61,5 @@ pub use self::recording::record::{RecordedCaller, RequestObserver, RequestRecord
 pub use self::recording::sampler::{SampledRequest, TraceSampler};
 pub use self::request::admin_route::{ADMIN_PREFIX, AdminApi, AdminPermission, MINIO_ADMIN_PREFIX, diagnostics};
 pub use self::request::health::HealthCheck;
-pub use self::s3::bucket::normalize::{InvalidBucketConfiguration, normalize_bucket_configuration};
+pub use self::s3::bucket::normalize::InvalidBucketConfiguration;
 pub use self::web::console::ConsoleAddress;

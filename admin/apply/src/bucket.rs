@@ -157,7 +157,7 @@ impl WantedBucket {
         bucket.versioning = fields.parse("versioning", Versioning::parse)?;
         bucket.quota = fields.parse("quota", Quota::parse)?;
         bucket.history = fields.parse("history", parse_history)?;
-        for setting in &SETTINGS {
+        for setting in SETTINGS.iter() {
             let Some(field) = fields.get(setting.key) else { continue };
             let wanted = setting.parse(field)?;
             match (setting.key, &wanted) {
@@ -338,7 +338,7 @@ pub async fn export(
             history => lines.extend(line("history", history?)),
         }
     }
-    for setting in &SETTINGS {
+    for setting in SETTINGS.iter() {
         match setting.read(server, name).await? {
             Some(logging) if setting.key == LOGGING && !buckets.contains(log_target(&logging)) => {
                 lines.push(format!("# Logging is left out, because bucket {} is missing.", log_target(&logging)));

@@ -1,7 +1,7 @@
 //! Copies the configuration of a bucket from the source of a migration.
 
 use cairn_core::BucketName;
-use cairn_gateway::normalize_bucket_configuration;
+use cairn_gateway::{BucketSetting, OnMigration};
 use cairn_iam::policy::{Policy, PolicyKind, S3_ARN_PREFIX};
 use cairn_s3_client::xml::Element;
 use cairn_state_machine::rows::identity::EntityId;
@@ -9,14 +9,6 @@ use http::Method;
 
 use crate::minio::translate_bucket_policy;
 use crate::transport::{self, Result, ServerError, Transport, bucket_request};
-
-/// The subresources in the order in which they are set. Object Lock needs versioning, and the public access block would refuse a
-/// public policy.
-const COPIED: &str = "versioning object-lock ownershipControls encryption tagging cors website lifecycle policy \
-                      publicAccessBlock";
-
-/// The subresources that name other buckets, targets or accounts of the source.
-const REPORTED: &str = "acl logging notification replication";
 
 /// The configuration of a source bucket.
 #[derive(Debug, Clone, Default)]
@@ -38,7 +30,7 @@ fn is_minio_acl(document: &str) -> bool {
 impl BucketCopy {
     /// All subresources that [`Self::read`] requests.
     pub fn subresources() -> impl Iterator<Item = &'static str> {
-        COPIED.split(' ').chain(REPORTED.split(' '))
+        BucketSetting::ALL.iter().copied().map(BucketSetting::subresource)
     }
 
     /// `get` sends `GET /BUCKET?SUBRESOURCE` to the source, and returns the status and the body.
@@ -50,12 +42,12 @@ impl BucketCopy {
         let mut copy = Self { source: bucket.to_owned(), is_minio, ..Self::default() };
         let unlisted = "objects that MinIO hides from all listings, if there are any: a/b while an object or delete marker a exists";
         copy.omitted.extend(is_minio.then(|| unlisted.to_owned()));
-        for subresource in Self::subresources() {
+        for &setting in BucketSetting::ALL {
+            let subresource = setting.subresource();
             let converted = match get(subresource).await? {
-                (200, document) => copy.convert(subresource, &document),
+                (200, document) => copy.convert(setting, &document),
                 (404 | 405 | 501, _) => Ok(None),
-                // Without these two, versions or locks would be lost.
-                (status @ 400..=499, _) if !matches!(subresource, "versioning" | "object-lock") => {
+                (status @ 400..=499, _) if setting.on_migration() != OnMigration::Required => {
                     Err(format!("the source returns status {status}"))
                 }
                 (status, _) => {
@@ -77,8 +69,8 @@ impl BucketCopy {
     }
 
     /// The document for Cairn, if anything is configured, or the reason why it is not copied.
-    fn convert(&mut self, subresource: &str, document: &str) -> Result<Option<String>, String> {
-        if subresource == "policy" {
+    fn convert(&mut self, setting: BucketSetting, document: &str) -> Result<Option<String>, String> {
+        if setting == BucketSetting::Policy {
             let checked = |document: String| {
                 let kind = PolicyKind::Bucket(&self.source);
                 let parsed = Policy::parse(&document, kind, EntityId::DEFAULT_ACCOUNT, |_| {});
@@ -92,15 +84,17 @@ impl BucketCopy {
             return checked(translate_bucket_policy(&original).to_string());
         }
         let mut root = Element::parse(document.as_bytes()).ok_or("the source's document is malformed")?;
-        let check = |root: &Element| normalize_bucket_configuration(subresource, &root.to_string());
-        match subresource {
-            "acl" if root.get("AccessControlList").is_none_or(|grants| grants.children.len() <= 1) => return Ok(None),
-            "versioning" => root.children.retain(|child| {
+        let check = |root: &Element| setting.normalize(&root.to_string());
+        match setting {
+            BucketSetting::Acl if root.get("AccessControlList").is_none_or(|grants| grants.children.len() <= 1) => {
+                return Ok(None);
+            }
+            BucketSetting::Versioning => root.children.retain(|child| {
                 let is_extension = child.name != "Status" && !matches!(&*child.content, "Disabled" | "false");
                 self.omitted.extend(is_extension.then(|| format!("versioning: {} is not supported", child.name)));
                 child.name == "Status"
             }),
-            "lifecycle" => {
+            BucketSetting::Lifecycle => {
                 let empty = Element { name: root.name.clone(), ..Element::default() };
                 root.children.retain_mut(|rule| {
                     let id = rule.text("ID").unwrap_or_default().to_owned();
@@ -114,7 +108,9 @@ impl BucketCopy {
                         && checked.map_err(|error| self.omitted.push(format!("lifecycle rule {id}: {error}"))).is_ok()
                 });
             }
-            "encryption" if root.text("Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm") != Some("AES256") => {
+            BucketSetting::Encryption
+                if root.text("Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm") != Some("AES256") =>
+            {
                 self.omitted.push("encryption: KMS keys stay at the source, so the default becomes SSE-S3".to_owned());
                 let rule =
                     serde_json::json!({"Rule": {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}});
@@ -125,10 +121,10 @@ impl BucketCopy {
         if root.children.is_empty() {
             return Ok(None);
         }
-        if REPORTED.split(' ').any(|reported| reported == subresource) {
+        if setting.on_migration() == OnMigration::Reported {
             return Err("it names other resources of the source; set it up again".to_owned());
         }
-        if subresource != "versioning" {
+        if setting != BucketSetting::Versioning {
             check(&root).map_err(|error| error.to_string())?;
         }
         Ok(Some(root.to_string()))

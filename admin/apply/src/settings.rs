@@ -3,8 +3,10 @@
 //! A value is converted to XML, normalized by the gateway's own code, and converted back. It then equals what the server returns
 //! once it is applied.
 
+use std::sync::LazyLock;
+
 use cairn_admin_api::client::HttpRequest;
-use cairn_gateway::normalize_bucket_configuration;
+use cairn_gateway::BucketSetting;
 use cairn_s3_client::xml::{from_xml, to_xml};
 use http::Method;
 use serde_json::{Value, json};
@@ -15,9 +17,9 @@ use crate::transport::{self, Result, Transport, bucket_request};
 
 #[derive(Debug)]
 pub struct Setting {
+    kind: BucketSetting,
     /// Its key in the file.
     pub key: &'static str,
-    subresource: &'static str,
     /// The name of its root element.
     root: &'static str,
     /// What the file may contain, other than `false`.
@@ -47,119 +49,128 @@ const ARRAYS: [&str; 8] = [
     "RoutingRules",
 ];
 
-pub static SETTINGS: [Setting; 9] = [
-    Setting {
-        key: OBJECT_LOCK,
-        subresource: "object-lock",
-        root: "ObjectLockConfiguration",
-        expected: r#"true or a default retention such as { Mode = "GOVERNANCE", Days = 30 }"#,
-        encode: |value| match value {
-            Value::Bool(true) => Some(json!({"ObjectLockEnabled": "Enabled"})),
-            Value::Object(_) => Some(json!({"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": value}})),
-            _ => None,
+pub static SETTINGS: LazyLock<Vec<Setting>> =
+    LazyLock::new(|| BucketSetting::ALL.iter().copied().filter_map(form_in_file).collect());
+
+fn form_in_file(kind: BucketSetting) -> Option<Setting> {
+    Some(match kind {
+        BucketSetting::ObjectLock => Setting {
+            kind,
+            key: OBJECT_LOCK,
+            root: "ObjectLockConfiguration",
+            expected: r#"true or a default retention such as { Mode = "GOVERNANCE", Days = 30 }"#,
+            encode: |value| match value {
+                Value::Bool(true) => Some(json!({"ObjectLockEnabled": "Enabled"})),
+                Value::Object(_) => Some(json!({"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": value}})),
+                _ => None,
+            },
+            decode: |root| root.pointer("/Rule/DefaultRetention").cloned().unwrap_or(true.into()),
         },
-        decode: |root| root.pointer("/Rule/DefaultRetention").cloned().unwrap_or(true.into()),
-    },
-    Setting {
-        key: "encryption",
-        subresource: "encryption",
-        root: "ServerSideEncryptionConfiguration",
-        expected: r#"true or a table such as { SSEAlgorithm = "aws:kms", KMSMasterKeyID = "NAME" }"#,
-        encode: |value| {
-            let mut default = if value == true { json!({"SSEAlgorithm": "AES256"}) } else { value };
-            let bucket_key = default.as_object_mut()?.remove("BucketKeyEnabled").unwrap_or(false.into());
-            Some(json!({"Rule": {"ApplyServerSideEncryptionByDefault": default, "BucketKeyEnabled": bucket_key}}))
-        },
-        decode: |root| {
-            let mut default = root["Rule"]["ApplyServerSideEncryptionByDefault"].clone();
-            if let (Some(members), true) = (default.as_object_mut(), root["Rule"]["BucketKeyEnabled"] == true) {
-                members.insert("BucketKeyEnabled".to_owned(), true.into());
-            }
-            if default == json!({"SSEAlgorithm": "AES256"}) { true.into() } else { default }
-        },
-    },
-    Setting {
-        key: TAGS,
-        subresource: "tagging",
-        root: "Tagging",
-        expected: "a table of strings",
-        encode: |value| {
-            let tags = value.as_object()?.iter().map(|(key, value)| json!({"Key": key, "Value": value}));
-            Some(json!({"TagSet": {"Tags": tags.collect::<Value>()}}))
-        },
-        decode: |root| {
-            let tags = root["TagSet"]["Tags"].as_array().into_iter().flatten();
-            tags.map(|tag| (tag["Key"].as_str().unwrap_or_default(), tag["Value"].clone())).collect()
-        },
-    },
-    Setting {
-        key: "lifecycle",
-        subresource: "lifecycle",
-        root: "LifecycleConfiguration",
-        expected: "an array of rules",
-        encode: |mut rules| {
-            for rule in rules.as_array_mut()? {
-                let rule = rule.as_object_mut()?;
-                rule.entry("Status").or_insert("Enabled".into());
-                if !rule.contains_key("Prefix") {
-                    rule.entry("Filter").or_insert(json!({}));
+        BucketSetting::Encryption => Setting {
+            kind,
+            key: "encryption",
+            root: "ServerSideEncryptionConfiguration",
+            expected: r#"true or a table such as { SSEAlgorithm = "aws:kms", KMSMasterKeyID = "NAME" }"#,
+            encode: |value| {
+                let mut default = if value == true { json!({"SSEAlgorithm": "AES256"}) } else { value };
+                let bucket_key = default.as_object_mut()?.remove("BucketKeyEnabled").unwrap_or(false.into());
+                Some(json!({"Rule": {"ApplyServerSideEncryptionByDefault": default, "BucketKeyEnabled": bucket_key}}))
+            },
+            decode: |root| {
+                let mut default = root["Rule"]["ApplyServerSideEncryptionByDefault"].clone();
+                if let (Some(members), true) = (default.as_object_mut(), root["Rule"]["BucketKeyEnabled"] == true) {
+                    members.insert("BucketKeyEnabled".to_owned(), true.into());
                 }
-            }
-            Some(json!({"Rules": rules}))
+                if default == json!({"SSEAlgorithm": "AES256"}) { true.into() } else { default }
+            },
         },
-        decode: |root| root["Rules"].clone(),
-    },
-    Setting {
-        key: "cors",
-        subresource: "cors",
-        root: "CORSConfiguration",
-        expected: "an array of rules",
-        encode: |rules| rules.is_array().then(|| json!({"CORSRules": rules})),
-        decode: |root| root["CORSRules"].clone(),
-    },
-    Setting {
-        key: "website",
-        subresource: "website",
-        root: "WebsiteConfiguration",
-        expected: r#"a table such as { IndexDocument = { Suffix = "index.html" } }"#,
-        encode: |mut website| {
-            if let Some(rules) = website.as_object_mut()?.get_mut("RoutingRules") {
-                *rules = json!({"RoutingRules": rules.as_array()?});
-            }
-            Some(website)
+        BucketSetting::Tags => Setting {
+            kind,
+            key: TAGS,
+            root: "Tagging",
+            expected: "a table of strings",
+            encode: |value| {
+                let tags = value.as_object()?.iter().map(|(key, value)| json!({"Key": key, "Value": value}));
+                Some(json!({"TagSet": {"Tags": tags.collect::<Value>()}}))
+            },
+            decode: |root| {
+                let tags = root["TagSet"]["Tags"].as_array().into_iter().flatten();
+                tags.map(|tag| (tag["Key"].as_str().unwrap_or_default(), tag["Value"].clone())).collect()
+            },
         },
-        decode: |mut website| {
-            if let Some(rules) = website.get_mut("RoutingRules") {
-                *rules = rules["RoutingRules"].clone();
-            }
-            website
+        BucketSetting::Lifecycle => Setting {
+            kind,
+            key: "lifecycle",
+            root: "LifecycleConfiguration",
+            expected: "an array of rules",
+            encode: |mut rules| {
+                for rule in rules.as_array_mut()? {
+                    let rule = rule.as_object_mut()?;
+                    rule.entry("Status").or_insert("Enabled".into());
+                    if !rule.contains_key("Prefix") {
+                        rule.entry("Filter").or_insert(json!({}));
+                    }
+                }
+                Some(json!({"Rules": rules}))
+            },
+            decode: |root| root["Rules"].clone(),
         },
-    },
-    Setting {
-        key: "ownership",
-        subresource: "ownershipControls",
-        root: "OwnershipControls",
-        expected: r#""BucketOwnerEnforced", "BucketOwnerPreferred" or "ObjectWriter""#,
-        encode: |name| name.is_string().then(|| json!({"Rule": {"ObjectOwnership": name}})),
-        decode: |root| root["Rule"]["ObjectOwnership"].clone(),
-    },
-    Setting {
-        key: PUBLIC_ACCESS_BLOCK,
-        subresource: "publicAccessBlock",
-        root: "PublicAccessBlockConfiguration",
-        expected: "true or a table such as { BlockPublicAcls = true }",
-        encode: |value| if value == true { Some(block_all()) } else { value.is_object().then_some(value) },
-        decode: |root| if root == block_all() { true.into() } else { root },
-    },
-    Setting {
-        key: LOGGING,
-        subresource: "logging",
-        root: "BucketLoggingStatus",
-        expected: r#"a table such as { TargetBucket = "logs", TargetPrefix = "photos/" }"#,
-        encode: |value| value.is_object().then(|| json!({"LoggingEnabled": value})),
-        decode: |root| root["LoggingEnabled"].clone(),
-    },
-];
+        BucketSetting::Cors => Setting {
+            kind,
+            key: "cors",
+            root: "CORSConfiguration",
+            expected: "an array of rules",
+            encode: |rules| rules.is_array().then(|| json!({"CORSRules": rules})),
+            decode: |root| root["CORSRules"].clone(),
+        },
+        BucketSetting::Website => Setting {
+            kind,
+            key: "website",
+            root: "WebsiteConfiguration",
+            expected: r#"a table such as { IndexDocument = { Suffix = "index.html" } }"#,
+            encode: |mut website| {
+                if let Some(rules) = website.as_object_mut()?.get_mut("RoutingRules") {
+                    *rules = json!({"RoutingRules": rules.as_array()?});
+                }
+                Some(website)
+            },
+            decode: |mut website| {
+                if let Some(rules) = website.get_mut("RoutingRules") {
+                    *rules = rules["RoutingRules"].clone();
+                }
+                website
+            },
+        },
+        BucketSetting::Ownership => Setting {
+            kind,
+            key: "ownership",
+            root: "OwnershipControls",
+            expected: r#""BucketOwnerEnforced", "BucketOwnerPreferred" or "ObjectWriter""#,
+            encode: |name| name.is_string().then(|| json!({"Rule": {"ObjectOwnership": name}})),
+            decode: |root| root["Rule"]["ObjectOwnership"].clone(),
+        },
+        BucketSetting::PublicAccess => Setting {
+            kind,
+            key: PUBLIC_ACCESS_BLOCK,
+            root: "PublicAccessBlockConfiguration",
+            expected: "true or a table such as { BlockPublicAcls = true }",
+            encode: |value| if value == true { Some(block_all()) } else { value.is_object().then_some(value) },
+            decode: |root| if root == block_all() { true.into() } else { root },
+        },
+        BucketSetting::Logging => Setting {
+            kind,
+            key: LOGGING,
+            root: "BucketLoggingStatus",
+            expected: r#"a table such as { TargetBucket = "logs", TargetPrefix = "photos/" }"#,
+            encode: |value| value.is_object().then(|| json!({"LoggingEnabled": value})),
+            decode: |root| root["LoggingEnabled"].clone(),
+        },
+        // The module `bucket` handles these, because they depend on other keys of the file.
+        BucketSetting::Versioning | BucketSetting::Policy => return None,
+        // A file cannot set these.
+        BucketSetting::Acl | BucketSetting::Notification | BucketSetting::Replication => return None,
+    })
+}
 
 fn block_all() -> Value {
     BLOCK_KEYS.split(' ').map(|key| (key, true)).collect()
@@ -241,7 +252,7 @@ impl Setting {
         }
         let content = (self.encode)(value).ok_or_else(|| node.problem(format!("expected {}", self.expected)))?;
         let xml = to_xml(self.root, &content).to_string();
-        let normalized = node.check(normalize_bucket_configuration(self.subresource, &xml))?;
+        let normalized = node.check(self.kind.normalize(&xml))?;
         Ok(node.check(self.value(&normalized))?.map(|value| Configuration { value, xml }))
     }
 
@@ -250,7 +261,7 @@ impl Setting {
     }
 
     pub async fn read(&self, server: &dyn Transport, bucket: &str) -> Result<Option<Value>> {
-        transport::get(server, bucket, self.subresource).await?.map_or(Ok(None), |xml| self.value(&xml))
+        transport::get(server, bucket, self.kind.subresource()).await?.map_or(Ok(None), |xml| self.value(&xml))
     }
 
     pub fn request(&self, bucket: &str, wanted: Option<&Configuration>) -> HttpRequest {
@@ -259,6 +270,6 @@ impl Setting {
             None if self.key == LOGGING => (Method::PUT, format!("<{0}></{0}>", self.root)),
             None => (Method::DELETE, String::new()),
         };
-        bucket_request(method, bucket, self.subresource, body)
+        bucket_request(method, bucket, self.kind.subresource(), body)
     }
 }

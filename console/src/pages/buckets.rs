@@ -20,10 +20,12 @@ mod settings;
 mod tags;
 mod versioning;
 
+use cairn_gateway::BucketSetting;
 use cairn_iam::history::GET_HISTORY;
 use maud::{Markup, html};
 
 pub(super) use self::public_access::{is_known_public, public_warning};
+use self::settings::{Card, Editor};
 use super::{Route, routes};
 use crate::context::Context;
 use crate::ui;
@@ -88,6 +90,30 @@ pub static ROUTES: &[Route] = routes![
     GET "bucket-undelete" => history::undelete::dialog,
     POST "bucket-undelete" => history::undelete::undelete,
 ];
+
+/// Where and how the settings page shows a setting.
+fn editor(setting: BucketSetting) -> Option<(Card, Editor)> {
+    Some(match setting {
+        BucketSetting::Versioning => {
+            (Card::Protection, Editor::Row(|cx, bucket| Box::pin(versioning::row(cx, bucket))))
+        }
+        BucketSetting::ObjectLock => (Card::Protection, Editor::Row(|cx, bucket| Box::pin(lock::row(cx, bucket)))),
+        BucketSetting::Encryption => {
+            (Card::Protection, Editor::Row(|cx, bucket| Box::pin(encryption::row(cx, bucket))))
+        }
+        BucketSetting::Tags => (Card::Management, Editor::List(&tags::TAGS)),
+        BucketSetting::Lifecycle => (Card::Storage, Editor::List(&lifecycle::RULES)),
+        BucketSetting::Cors => (Card::Access, Editor::List(&cors::RULES)),
+        // The page puts these first in their card, because they decide whether the bucket is public.
+        BucketSetting::Policy | BucketSetting::PublicAccess => return None,
+        BucketSetting::Website
+        | BucketSetting::Ownership
+        | BucketSetting::Acl
+        | BucketSetting::Logging
+        | BucketSetting::Notification
+        | BucketSetting::Replication => return None,
+    })
+}
 
 /// The top of the pages of one bucket. `current_tab` is `Objects`, `History` or `Settings`.
 pub(super) fn header(cx: &Context<'_>, bucket: &str, current_tab: &str, actions: Markup) -> Markup {

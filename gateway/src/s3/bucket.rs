@@ -40,10 +40,12 @@ use s3s::dto::{
 };
 use s3s::s3_error;
 
+use self::normalize::{InvalidBucketConfiguration, convert};
 use crate::authz::account_access::AccountAccess;
 use crate::authz::authorized_write::DECISIONS_MAX;
 use crate::authz::decision::{Decision, bucket_exists};
 use crate::context::Context;
+use crate::operations::settings::BucketSetting;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::grants;
 use crate::protocol::names::{self, DEFAULT_REGION};
@@ -53,6 +55,28 @@ use crate::protocol::tags::{self, BUCKET_TAGS_MAX};
 const BUCKETS_MAX: usize = 10_000;
 
 const BUCKETS_PAGE: usize = 1000;
+
+impl BucketSetting {
+    /// Returns the XML that a GET of this setting would return after a PUT of `document`. Checks that depend on the state of the
+    /// server are left to that request.
+    pub fn normalize(self, document: &str) -> Result<Vec<u8>, InvalidBucketConfiguration> {
+        let normalized = match self {
+            Self::ObjectLock => convert(document, lock::normalize),
+            Self::Encryption => convert(document, encryption::normalize),
+            Self::Tags => convert(document, tagging::normalize),
+            Self::Lifecycle => convert(document, lifecycle::normalize),
+            Self::Cors => convert(document, cors::normalize),
+            Self::Website => convert(document, website::normalize),
+            Self::Ownership => convert(document, ownership::normalize),
+            Self::PublicAccess => convert(document, public_access::normalize),
+            Self::Logging => convert(document, logging::normalize),
+            Self::Versioning | Self::Policy | Self::Acl | Self::Notification | Self::Replication => {
+                Err(s3_error!(NotImplemented, "{} cannot be checked without a request", self.subresource()))
+            }
+        };
+        Ok(normalized?)
+    }
+}
 
 pub async fn create(
     context: &Context,

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use serde_json::{Value, json};
 
 use super::setting::{self, State};
-use super::{cors, json, lifecycle, tags};
+use super::{json, settings};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::reply::Reply;
@@ -117,11 +117,12 @@ struct Change<'a> {
 
 impl<'a> Change<'a> {
     async fn load(cx: &'a Context<'_>) -> Result<Self> {
-        let (bucket, name) = (cx.required("bucket")?, cx.required("list")?);
-        let list = [&lifecycle::RULES, &cors::RULES, &tags::TAGS].into_iter().find(|list| list.subresource == name);
-        let list = list.ok_or_else(|| Error::invalid("there is no such setting"))?;
+        let bucket = cx.required("bucket")?;
+        let list =
+            settings::item_list(cx.required("list")?).ok_or_else(|| Error::invalid("there is no such setting"))?;
         let items = list.load(cx, bucket).await?;
-        let (revision, index) = (revision(&items), cx.parse::<usize>("index")?);
+        let revision = revision(&items);
+        let index = cx.parse::<usize>("index")?;
         setting::check_revision(cx, &revision)?;
         if index.is_some_and(|index| index >= items.len()) {
             return Err(Error::invalid(format!("there is no such {}", list.noun)));

@@ -1,17 +1,52 @@
 //! The page with all settings of a bucket.
 
+use cairn_gateway::BucketSetting;
 use futures::FutureExt as _;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use http::Method;
 use maud::{Markup, html};
 
-use super::{
-    cors, deletion, encryption, header, lifecycle, lock, policy, profile, public_access, quota, tags, versioning,
-};
+use super::items::ItemList;
+use super::{deletion, editor, header, policy, profile, public_access, quota};
 use crate::context::Context;
 use crate::error::Result;
 use crate::reply::{Page, Reply, Section};
 use crate::ui;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Card {
+    Protection,
+    Storage,
+    Access,
+    Management,
+}
+
+pub enum Editor {
+    /// The dialogs of the module `items` edit the setting.
+    List(&'static ItemList),
+    /// Renders a row whose buttons open the setting's own dialogs.
+    Row(for<'a> fn(&'a Context<'a>, &'a str) -> BoxFuture<'a, Markup>),
+}
+
+pub fn item_list(subresource: &str) -> Option<&'static ItemList> {
+    let setting = BucketSetting::ALL.iter().find(|setting| setting.subresource() == subresource)?;
+    match editor(*setting)? {
+        (_, Editor::List(list)) => Some(list),
+        (_, Editor::Row(_)) => None,
+    }
+}
+
+async fn rows(cx: &Context<'_>, bucket: &str, card: Card) -> Vec<Markup> {
+    let mut rows = Vec::new();
+    for &setting in BucketSetting::ALL {
+        match editor(setting).filter(|(shown_in, _)| *shown_in == card) {
+            Some((_, Editor::List(list))) => rows.push(list.row(cx, bucket).boxed()),
+            Some((_, Editor::Row(row))) => rows.push(row(cx, bucket)),
+            None => {}
+        }
+    }
+    join_all(rows).await
+}
 
 pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     let bucket = cx.required("bucket")?;
@@ -21,25 +56,23 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     {
         return Err(error);
     }
-    let protection =
-        [versioning::row(cx, bucket).boxed(), lock::row(cx, bucket).boxed(), encryption::row(cx, bucket).boxed()];
-    let storage =
-        [quota::row(cx, bucket).boxed(), profile::row(cx, bucket).boxed(), lifecycle::RULES.row(cx, bucket).boxed()];
-    let access = [policy::row(cx, bucket).boxed(), cors::RULES.row(cx, bucket).boxed()];
-    let (protection, storage, access, (warning, public), tags) = futures::join!(
-        join_all(protection),
-        join_all(storage),
-        join_all(access),
+    let (protection, quota, profile, storage, (warning, public), policy, access, management) = futures::join!(
+        rows(cx, bucket, Card::Protection),
+        quota::row(cx, bucket).boxed(),
+        profile::row(cx, bucket).boxed(),
+        rows(cx, bucket, Card::Storage),
         public_access::warning_and_rows(cx, bucket).boxed(),
-        tags::TAGS.row(cx, bucket).boxed(),
+        policy::row(cx, bucket).boxed(),
+        rows(cx, bucket, Card::Access),
+        rows(cx, bucket, Card::Management),
     );
     let body = html! {
         (header(cx, bucket, "Settings", html! {}))
         (warning)
         (card("Data protection", protection))
-        (card("Storage", storage))
-        (card("Access", [public].into_iter().chain(access)))
-        (card("Management", [tags, deletion::row(bucket)]))
+        (card("Storage", [quota, profile].into_iter().chain(storage)))
+        (card("Access", [public, policy].into_iter().chain(access)))
+        (card("Management", management.into_iter().chain([deletion::row(bucket)])))
     };
     Ok(Page::new(Section::Buckets, format!("Settings of {bucket}"), body).into())
 }

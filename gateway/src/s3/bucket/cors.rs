@@ -3,7 +3,7 @@
 use cairn_state_machine::rows::config::{BucketConfig, CONFIG_BYTES_MAX, ConfigKind};
 use cairn_state_machine::rows::cors::{CORS_RULES_MAX, CorsRule};
 use http::{HeaderName, HeaderValue};
-use s3s::dto::{CORSRule, GetBucketCorsOutput, PutBucketCorsInput};
+use s3s::dto::{CORSConfiguration, CORSRule, GetBucketCorsOutput, PutBucketCorsInput};
 use s3s::{S3Result, s3_error};
 
 use crate::authz::authorized_write::AuthorizedWrite;
@@ -29,7 +29,11 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketCorsInput) -> 
     authorized.put_config(BucketConfig::Cors(parse(input.cors_configuration.cors_rules)?)).await
 }
 
-pub(super) fn parse(rules: Vec<CORSRule>) -> S3Result<Vec<CorsRule>> {
+pub(super) fn normalize(sent: CORSConfiguration) -> S3Result<CORSConfiguration> {
+    Ok(CORSConfiguration { cors_rules: parse(sent.cors_rules)?.into_iter().map(to_s3).collect() })
+}
+
+fn parse(rules: Vec<CORSRule>) -> S3Result<Vec<CorsRule>> {
     if rules.is_empty() || rules.len() > CORS_RULES_MAX {
         return Err(s3_error!(MalformedXML));
     }

@@ -42,6 +42,10 @@ pub async fn put(
     authorized.put_config(BucketConfig::Encryption(encryption)).await
 }
 
+pub(super) fn normalize(sent: ServerSideEncryptionConfiguration) -> S3Result<ServerSideEncryptionConfiguration> {
+    Ok(ServerSideEncryptionConfiguration { rules: vec![to_s3(from_s3(sent)?)] })
+}
+
 pub fn from_s3(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryption> {
     let [rule] = <[ServerSideEncryptionRule; 1]>::try_from(sent.rules).map_err(|_| s3_error!(MalformedXML))?;
     // Blocking no type is the default behavior.

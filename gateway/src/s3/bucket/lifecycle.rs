@@ -18,9 +18,10 @@ use cairn_state_machine::rows::lifecycle::{
 use cairn_state_machine::rows::object::Attributes;
 use cairn_state_machine::{RowError, RowSource};
 use s3s::dto::{
-    AbortIncompleteMultipartUpload, ExpirationStatus, GetBucketLifecycleConfigurationOutput, LifecycleExpiration,
-    LifecycleRule as S3Rule, LifecycleRuleAndOperator, LifecycleRuleFilter, NoncurrentVersionExpiration,
-    PutBucketLifecycleConfigurationInput, PutBucketLifecycleConfigurationOutput, Tag, Timestamp,
+    AbortIncompleteMultipartUpload, BucketLifecycleConfiguration, ExpirationStatus,
+    GetBucketLifecycleConfigurationOutput, LifecycleExpiration, LifecycleRule as S3Rule, LifecycleRuleAndOperator,
+    LifecycleRuleFilter, NoncurrentVersionExpiration, PutBucketLifecycleConfigurationInput,
+    PutBucketLifecycleConfigurationOutput, Tag, Timestamp,
 };
 use s3s::{S3Result, s3_error};
 
@@ -63,7 +64,11 @@ pub async fn put(
     Ok(PutBucketLifecycleConfigurationOutput { transition_default_minimum_object_size })
 }
 
-pub(super) fn parse(sent: Vec<S3Rule>) -> S3Result<Vec<LifecycleRule>> {
+pub(super) fn normalize(sent: BucketLifecycleConfiguration) -> S3Result<BucketLifecycleConfiguration> {
+    Ok(BucketLifecycleConfiguration { rules: parse(sent.rules)?.into_iter().map(to_s3).collect() })
+}
+
+fn parse(sent: Vec<S3Rule>) -> S3Result<Vec<LifecycleRule>> {
     if sent.is_empty() || sent.len() > LIFECYCLE_RULES_MAX {
         return Err(s3_error!(MalformedXML));
     }

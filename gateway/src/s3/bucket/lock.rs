@@ -30,6 +30,10 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutObjectLockConfigurat
     authorized.change_bucket(|decision| Ok(Operation::LockBucket { id: decision.bucket(), lock })).await
 }
 
+pub(super) fn normalize(sent: ObjectLockConfiguration) -> S3Result<ObjectLockConfiguration> {
+    Ok(to_s3(&from_s3(Some(sent))?))
+}
+
 pub fn to_s3(lock: &BucketLock) -> ObjectLockConfiguration {
     let rule = lock.default.map(|default| {
         let (days, years) = match default.period {

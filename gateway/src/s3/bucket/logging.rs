@@ -32,7 +32,7 @@ pub fn get(decision: &Decision) -> Result<GetBucketLoggingOutput, GatewayError> 
     Ok(GetBucketLoggingOutput { logging_enabled: Some(to_s3(&config.target_name, config.prefix, config.key_format)) })
 }
 
-pub(super) fn to_s3(target: &BucketName, prefix: String, key_format: LogKeyFormat) -> LoggingEnabled {
+fn to_s3(target: &BucketName, prefix: String, key_format: LogKeyFormat) -> LoggingEnabled {
     let date_source = match key_format {
         LogKeyFormat::Simple => None,
         LogKeyFormat::EventTime => Some(PartitionDateSource::from_static(PartitionDateSource::EVENT_TIME)),
@@ -70,8 +70,13 @@ pub async fn put(
     authorized.change_bucket(build).await
 }
 
+pub(super) fn normalize(sent: BucketLoggingStatus) -> S3Result<BucketLoggingStatus> {
+    let parsed = sent.logging_enabled.map(parse).transpose()?;
+    Ok(BucketLoggingStatus { logging_enabled: parsed.map(|(target, prefix, format)| to_s3(&target, prefix, format)) })
+}
+
 /// Returns the target bucket, the prefix and the key format.
-pub(super) fn parse(enabled: LoggingEnabled) -> S3Result<(BucketName, String, LogKeyFormat)> {
+fn parse(enabled: LoggingEnabled) -> S3Result<(BucketName, String, LogKeyFormat)> {
     let key_format = enabled.target_object_key_format.as_ref().map_or(Ok(LogKeyFormat::Simple), parse_key_format)?;
     let prefix = enabled.target_prefix;
     if prefix.len() > PREFIX_BYTES_MAX {

@@ -21,7 +21,7 @@ pub fn parse(name: &str) -> S3Result<Ownership> {
     }
 }
 
-pub(super) fn from_s3(sent: &OwnershipControls) -> S3Result<Ownership> {
+fn from_s3(sent: &OwnershipControls) -> S3Result<Ownership> {
     let [rule] = sent.rules.as_slice() else { return Err(s3_error!(MalformedXML)) };
     parse(rule.object_ownership.as_str()).map_err(|_| s3_error!(MalformedXML))
 }
@@ -59,4 +59,8 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketOwnershipContr
         Ok(Operation::PutBucketConfig { id: decision.bucket(), config: BucketConfig::Ownership(ownership) })
     };
     authorized.change_bucket(change).await
+}
+
+pub(super) fn normalize(sent: OwnershipControls) -> S3Result<OwnershipControls> {
+    from_s3(&sent).map(|_| sent)
 }

@@ -1,8 +1,8 @@
 //! GetBucketTagging and PutBucketTagging.
 
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
-use s3s::dto::{GetBucketTaggingOutput, PutBucketTaggingInput};
-use s3s::s3_error;
+use s3s::dto::{GetBucketTaggingOutput, PutBucketTaggingInput, Tagging};
+use s3s::{S3Result, s3_error};
 
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
@@ -22,4 +22,8 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketTaggingInput) 
         return authorized.remove_config(ConfigKind::Tags).await;
     }
     authorized.put_config(BucketConfig::Tags(tags)).await
+}
+
+pub(super) fn normalize(sent: Tagging) -> S3Result<Tagging> {
+    Ok(Tagging { tag_set: tags::to_tag_set(tags::from_tag_set(sent.tag_set, BUCKET_TAGS_MAX)?) })
 }

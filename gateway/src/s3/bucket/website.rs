@@ -32,7 +32,11 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketWebsiteInput) 
     authorized.put_config(BucketConfig::Website(parse(input.website_configuration)?)).await
 }
 
-pub(super) fn parse(sent: WebsiteConfiguration) -> S3Result<Website> {
+pub(super) fn normalize(sent: WebsiteConfiguration) -> S3Result<WebsiteConfiguration> {
+    Ok(to_s3(parse(sent)?))
+}
+
+fn parse(sent: WebsiteConfiguration) -> S3Result<Website> {
     let website = from_s3(sent)?;
     if website.weight() > CONFIG_BYTES_MAX - 64 {
         return Err(s3_error!(InvalidRequest, "The website configuration exceeds 64 KiB."));

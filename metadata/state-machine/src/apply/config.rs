@@ -9,12 +9,7 @@ use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
 use crate::rows::bucket::BucketRow;
 use crate::rows::config::{BucketConfig, BucketConfigRow, CONFIG_BYTES_MAX, ConfigKind};
-use crate::rows::cors::CORS_RULES_MAX;
-use crate::rows::lifecycle::LIFECYCLE_RULES_MAX;
-use crate::rows::notification::NOTIFICATION_RULES_MAX;
 use crate::rows::replica_marker::{MARKERS_MAX, MarkerToken, StoredMarker};
-use crate::rows::replication::REPLICATION_RULES_MAX;
-use crate::rows::website::ROUTING_RULES_MAX;
 
 pub(crate) fn put(
     rows: &mut Transaction<'_>,
@@ -23,28 +18,11 @@ pub(crate) fn put(
     config: &BucketConfig,
 ) -> Result<Outcome, Stop> {
     rows.get::<BucketRow>(&bucket)?.ok_or(Rejection::NoSuchBucket)?;
-    match config {
-        BucketConfig::Acl(acl) if !acl.is_bounded() => return Err(malformed("the bucket ACL is too large")),
-        BucketConfig::Cors(rules) if rules.len() > CORS_RULES_MAX => {
-            return Err(malformed("too many CORS rules"));
-        }
-        BucketConfig::Lifecycle(rules) if rules.len() > LIFECYCLE_RULES_MAX => {
-            return Err(malformed("too many lifecycle rules"));
-        }
-        BucketConfig::Website(website) if website.rules.len() > ROUTING_RULES_MAX => {
-            return Err(malformed("too many website routing rules"));
-        }
-        BucketConfig::Notification(rules) if rules.len() > NOTIFICATION_RULES_MAX => {
-            return Err(malformed("too many notification rules"));
-        }
-        BucketConfig::Replication(replication) if replication.rules.len() > REPLICATION_RULES_MAX => {
-            return Err(malformed("too many replication rules"));
-        }
-        BucketConfig::Encryption(encryption) if !encryption.is_valid() => {
-            return Err(malformed("invalid default encryption"));
-        }
-        BucketConfig::Profile(chosen) => profile::validate_bucket_profile(rows, bucket, *chosen)?,
-        _ => {}
+    if let Some(reason) = config.violation() {
+        return Err(malformed(reason));
+    }
+    if let BucketConfig::Profile(chosen) = config {
+        profile::validate_bucket_profile(rows, bucket, *chosen)?;
     }
     let row = BucketConfigRow { config: config.clone() };
     if row.weight() > CONFIG_BYTES_MAX {

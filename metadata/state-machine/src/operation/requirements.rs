@@ -2,7 +2,7 @@
 
 use super::{Conditions, IdentityChange, NewContent, Operation, ProfileChange};
 use crate::batch::{HISTORY_VERSION, LOCAL_GROUPS_VERSION, RELEASE_0_2_VERSION, TIERS_VERSION, ZONES_VERSION};
-use crate::rows::config::{BucketConfig, ConfigKind};
+use crate::rows::config::BucketConfig;
 use crate::rows::identity::Detail;
 use crate::rows::identity::provider::Provider;
 use crate::rows::session::Lease;
@@ -24,12 +24,9 @@ impl Operation {
             Self::SetZone(..) => ZONES_VERSION,
             Self::Consumer(_, _, change) => change.min_version(),
             Self::Backup(change) => change.min_version(),
-            Self::CorrectTime(_)
-            | Self::PauseJob(..)
-            | Self::SaveJobCursor(..)
-            | Self::PutReplicaMarker(..)
-            | Self::PutBucketConfig { config: BucketConfig::ReplicaMarkers(_), .. }
-            | Self::RemoveBucketConfig { kind: ConfigKind::ReplicaMarkers, .. } => RELEASE_0_2_VERSION,
+            Self::CorrectTime(_) | Self::PauseJob(..) | Self::SaveJobCursor(..) | Self::PutReplicaMarker(..) => {
+                RELEASE_0_2_VERSION
+            }
             Self::Identity(changes) if changes.iter().any(records_who_named_an_issuer) => RELEASE_0_2_VERSION,
             // Every stripe takes its geometry from a profile.
             Self::Profile(ProfileChange::Put { geometry, .. }) if geometry.local_groups() > 0 => LOCAL_GROUPS_VERSION,
@@ -43,6 +40,8 @@ impl Operation {
             {
                 TIERS_VERSION
             }
+            Self::PutBucketConfig { config, .. } => config.kind().min_version(),
+            Self::RemoveBucketConfig { kind, .. } => kind.min_version(),
             Self::PutObject { conditions, .. }
             | Self::DeleteObject { conditions, .. }
             | Self::CompleteUpload { conditions, .. }
@@ -59,8 +58,6 @@ impl Operation {
             | Self::ExpireCommitTokens(_)
             | Self::Target(..)
             | Self::TakeLease { lease: Lease::Events, .. }
-            | Self::PutBucketConfig { config: BucketConfig::Notification(_) | BucketConfig::Replication(_), .. }
-            | Self::RemoveBucketConfig { kind: ConfigKind::Notification | ConfigKind::Replication, .. }
             | Self::PutObject { conditions: Conditions { replica: Some(_), .. }, .. }
             | Self::DeleteObject { conditions: Conditions { replica: Some(_), .. }, .. }
             | Self::CompleteUpload { conditions: Conditions { replica: Some(_), .. }, .. }
@@ -99,8 +96,6 @@ impl Operation {
             | Self::RetireUpload { .. }
             | Self::AddSharedPage { .. }
             | Self::SetObjectTags { .. }
-            | Self::PutBucketConfig { .. }
-            | Self::RemoveBucketConfig { .. }
             | Self::RegisterNode { .. }
             | Self::AddMember { .. }
             | Self::PromoteToVoter { .. }

@@ -3,18 +3,19 @@
 use cairn_core::BucketId;
 use minicbor::{Decode, Encode};
 
+use crate::batch::{HISTORY_VERSION, RELEASE_0_2_VERSION};
 use crate::key::Key;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::acl::Acl;
-use crate::rows::cors::CorsRule;
+use crate::rows::cors::{CORS_RULES_MAX, CorsRule};
 use crate::rows::encryption::DefaultEncryption;
-use crate::rows::lifecycle::LifecycleRule;
+use crate::rows::lifecycle::{LIFECYCLE_RULES_MAX, LifecycleRule};
 use crate::rows::logging::BucketLogging;
-use crate::rows::notification::NotificationRule;
+use crate::rows::notification::{NOTIFICATION_RULES_MAX, NotificationRule};
 use crate::rows::profile::ProfileId;
 use crate::rows::replica_marker::StoredMarker;
-use crate::rows::replication::{Replication, ReplicationRule};
-use crate::rows::website::Website;
+use crate::rows::replication::{REPLICATION_RULES_MAX, Replication, ReplicationRule};
+use crate::rows::website::{ROUTING_RULES_MAX, Website};
 
 pub const CONFIG_BYTES_MAX: usize = 64 * 1024;
 
@@ -86,6 +87,26 @@ impl ConfigKind {
     ///
     /// [`BucketRow::access_changed`]: crate::rows::bucket::BucketRow::access_changed
     pub const ACCESS: [Self; 5] = [Self::Acl, Self::Policy, Self::PublicAccess, Self::Ownership, Self::Logging];
+
+    /// The lowest state machine version that can store or remove this kind.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub fn min_version(self) -> u8 {
+        match self {
+            Self::Tags
+            | Self::Acl
+            | Self::Cors
+            | Self::Policy
+            | Self::PublicAccess
+            | Self::Ownership
+            | Self::Lifecycle
+            | Self::Website
+            | Self::Profile
+            | Self::Encryption
+            | Self::Logging => 1,
+            Self::Notification | Self::Replication => HISTORY_VERSION,
+            Self::ReplicaMarkers => RELEASE_0_2_VERSION,
+        }
+    }
 
     fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.iter().copied().find(|kind| *kind as u8 == byte)
@@ -174,6 +195,32 @@ pub enum BucketConfig {
 }
 
 impl BucketConfig {
+    /// Why the state machine refuses this value, apart from [`CONFIG_BYTES_MAX`].
+    pub(crate) fn violation(&self) -> Option<&'static str> {
+        match self {
+            Self::Acl(acl) => (!acl.is_bounded()).then_some("the bucket ACL is too large"),
+            Self::Cors(rules) => (rules.len() > CORS_RULES_MAX).then_some("too many CORS rules"),
+            Self::Lifecycle(rules) => (rules.len() > LIFECYCLE_RULES_MAX).then_some("too many lifecycle rules"),
+            Self::Website(website) => {
+                (website.rules.len() > ROUTING_RULES_MAX).then_some("too many website routing rules")
+            }
+            Self::Notification(rules) => {
+                (rules.len() > NOTIFICATION_RULES_MAX).then_some("too many notification rules")
+            }
+            Self::Replication(replication) => {
+                (replication.rules.len() > REPLICATION_RULES_MAX).then_some("too many replication rules")
+            }
+            Self::Encryption(encryption) => (!encryption.is_valid()).then_some("invalid default encryption"),
+            Self::Tags(_)
+            | Self::Policy(_)
+            | Self::PublicAccess(_)
+            | Self::Ownership(_)
+            | Self::Profile(_)
+            | Self::Logging(_)
+            | Self::ReplicaMarkers(_) => None,
+        }
+    }
+
     pub fn kind(&self) -> ConfigKind {
         match self {
             Self::Tags(_) => ConfigKind::Tags,
