@@ -78,6 +78,7 @@ mod tests {
 
     use cairn_core::NodeId;
     use cairn_core::entropy::SeededEntropy;
+    use cairn_core::request::RequestScope;
     use cairn_gateway::request_id::RequestIds;
 
     use super::*;
@@ -105,7 +106,7 @@ mod tests {
             let logged = || tracing::warn!(drive = 7, "it fails");
             let both = async {
                 logged();
-                request_id::scope(id, async { logged() }).await;
+                RequestScope { id: Some(id), ..RequestScope::default() }.run(async { logged() }).await;
             };
             let _guard = if json {
                 let format = plain.json().flatten_event(true);

@@ -143,7 +143,7 @@ impl Handler for FrontendHandler {
                 failure(StatusCode::SERVICE_UNAVAILABLE, "too many responses are in progress; try again")
             })
         };
-        Box::pin(transfer::scope(transfer, principal::request_scope(responding)))
+        Box::pin(transfer::scope(transfer).run(responding))
     }
 
     fn metrics(&self) -> &RequestMetrics {

@@ -1,37 +1,19 @@
 //! Records the principal (access key) behind each proposal in the log, for auditing. It has no effect on authorization.
 //!
-//! ```text
-//! request -> request_scope -> signature verified: set -> ... -> propose: authors_of
-//!                                                          \-> spawned task: propagate
-//! several requests in one proposal: batch_scope
-//! ```
-//! The principal is a task-local value, so the code between a request and the log need not pass it along. A path that
-//! fails to propagate it loses only the audit information.
+//! The principal is part of the [`RequestScope`], so the code between a request and the log need not pass it along. A task
+//! that is spawned without the scope loses only the audit information.
 
 use std::future::Future;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
+use cairn_core::request::{Authors, RequestScope};
 use cairn_state_machine::batch::AUTHOR_BYTES_MAX;
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::{Author, Operation};
 
-tokio::task_local! {
-    static AUTHORSHIP: Principals;
-}
-
-/// The principals of the current task's proposals.
-#[derive(Debug, Clone)]
-enum Principals {
-    /// One request. The principal is set once its signature is verified.
-    Request(Arc<OnceLock<Arc<str>>>),
-    /// One principal for each client-initiated operation, in order.
-    PerOperation(Arc<[Option<Arc<str>>]>),
-}
-
-/// Runs a request in its own scope; call [`set`] to name its principal. Not an `async fn`, which would store the future
-/// twice.
+/// Runs work that has a principal of its own; call [`set`] to name it.
 pub fn request_scope<F: Future>(request: F) -> impl Future<Output = F::Output> {
-    AUTHORSHIP.scope(Principals::Request(Arc::default()), request)
+    RequestScope { authors: Authors::Request(Arc::default()), ..RequestScope::detached() }.run(request)
 }
 
 /// Sets the current request's access key; the empty string means anonymous. Only the first call counts. Does nothing
@@ -40,49 +22,33 @@ pub fn set(key: &str) {
     if key.len() > AUTHOR_BYTES_MAX {
         return;
     }
-    let result = AUTHORSHIP.try_with(|principals| {
-        if let Principals::Request(cell) = principals {
-            cell.get_or_init(|| key.into());
-        }
+    RequestScope::with(|scope| match &scope.authors {
+        Authors::Request(cell) => cell.set(key.into()).ok(),
+        Authors::None | Authors::PerOperation(_) => None,
     });
-    result.unwrap_or_default();
 }
 
 /// The current request's principal, if known.
 pub fn current() -> Option<Arc<str>> {
-    let known = AUTHORSHIP.try_with(|principals| match principals {
-        Principals::Request(cell) => cell.get().cloned(),
-        Principals::PerOperation(_) => None,
-    });
-    known.ok().flatten()
-}
-
-/// Wraps a future that is about to be spawned so that it inherits the current principals.
-pub fn propagate<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    let principals = AUTHORSHIP.try_with(Clone::clone).ok();
-    async move {
-        match principals {
-            Some(principals) => AUTHORSHIP.scope(principals, work).await,
-            None => work.await,
-        }
-    }
+    RequestScope::with(|scope| match &scope.authors {
+        Authors::Request(cell) => cell.get().cloned(),
+        Authors::None | Authors::PerOperation(_) => None,
+    })
 }
 
 /// Runs a future that proposes the operations of several requests together. `authors` has one element per operation, in
 /// order, excluding the internal operations on stripes.
 pub fn batch_scope<F: Future>(authors: Vec<Option<Arc<str>>>, work: F) -> impl Future<Output = F::Output> {
-    AUTHORSHIP.scope(Principals::PerOperation(authors.into()), work)
+    RequestScope { authors: Authors::PerOperation(authors.into()), ..RequestScope::detached() }.run(work)
 }
 
 /// The authors to record for a proposal from the current task.
 pub fn authors_of(operations: &[Operation]) -> Option<Vec<Author>> {
-    let found = AUTHORSHIP.try_with(|principals| match principals {
-        Principals::Request(cell) => {
-            cell.get().map(|key| vec![Author { first: 0, key: Some(key.as_ref().to_owned()) }])
-        }
-        Principals::PerOperation(each) => authors_per_operation(operations, each),
-    });
-    found.ok().flatten()
+    RequestScope::with(|scope| match &scope.authors {
+        Authors::None => None,
+        Authors::Request(cell) => cell.get().map(|key| vec![Author { first: 0, key: Some(key.as_ref().to_owned()) }]),
+        Authors::PerOperation(each) => authors_per_operation(operations, each),
+    })
 }
 
 fn authors_per_operation(operations: &[Operation], each: &[Option<Arc<str>>]) -> Option<Vec<Author>> {

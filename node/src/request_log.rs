@@ -14,7 +14,7 @@ pub(crate) fn to_api(record: &RequestRecord) -> TraceRecord {
     TraceRecord {
         time: timestamp(record.time),
         request_id: record.id.to_string(),
-        node: record.id.node().to_string(),
+        node: record.id.node.to_string(),
         source: record.source.map(|address| address.to_string()),
         arn: caller.map(|caller| caller.arn.clone()),
         user: caller.and_then(|caller| caller.user.clone()),

@@ -181,7 +181,7 @@ mod tests {
         name: &'static str,
         bytes: u64,
     ) -> impl Future<Output = Result<Reservation, OutOfMemory>> {
-        transfer::scope(Arc::default(), async move {
+        transfer::scope(Arc::default()).run(async move {
             if let Some((account, user)) = name.bytes().next().zip(name.bytes().next_back()) {
                 transfer::set_share(Share::new(account.into(), user.into()));
             }

@@ -19,8 +19,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::SessionId;
 use cairn_core::units::VERSION_RANGES_MAX;
-use cairn_core::{SessionId, spans};
 use cairn_erasure::Origin;
 use cairn_placement::{Packing, PendingExtent, PlaceError, StripePlacer, UncommittedStripe};
 use cairn_state_machine::Outcome;
@@ -40,6 +40,7 @@ use crate::error::ObjectError;
 use crate::manifest::PendingManifest;
 use crate::outcome::last_or_first_rejection;
 use crate::store::ObjectStore;
+use crate::transfer::spawn_for_request;
 use crate::upload::UploadBody;
 
 /// An extent grows beyond [`FULL_EXTENT_BYTES`] up to this fraction (1/n) of the free budget.
@@ -127,11 +128,11 @@ pub async fn stream(
         let stripes = Arc::clone(stripes);
         // A separate task keeps the reservation for as long as the drives use the memory, even if the client
         // disconnects.
-        flushes.push_back(tokio::spawn(spans::propagate(async move {
+        flushes.push_back(spawn_for_request(async move {
             let placed = stripes.place(profile, Packing::Large, &[pending]).await;
             drop((memory, writing));
             placed.map_err(ObjectError::from)
-        })));
+        }));
         offset += taken;
     }
     for flush in flushes {

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::ExtentId;
 use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::request::RequestScope;
 use cairn_core::spans::{self, Step, Traces};
 use cairn_core::task::essential;
 use cairn_core::units::{KIB, MIB, STRIPE_EXTENTS_MAX};
@@ -294,7 +295,8 @@ impl Batch {
             replies.push(reply);
             objects.push((object, author));
         }
-        let results = all_traces.scope(flush(&shared.stripes, objects)).await;
+        let scope = RequestScope { traces: all_traces, ..RequestScope::default() };
+        let results = scope.run(flush(&shared.stripes, objects)).await;
         shared.linger().record_flush(started, Instant::now());
         for (reply, result) in replies.into_iter().zip(results) {
             // The caller may have been cancelled. The object is stored regardless.

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use cairn_core::units::KIB;
-use cairn_core::{Buffers, DataKey, DriveId, ExtentId, spans};
+use cairn_core::{Buffers, DataKey, DriveId, ExtentId};
 use cairn_erasure::{CodingPool, ReadStripeError, StripeReader};
 use cairn_metadata::query::{self, LocatedPlace, LocatedRange};
 use cairn_metadata::{Client, View};
@@ -40,7 +40,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use self::window::Window;
 use crate::budget::{MemoryBudget, Reservation};
 use crate::error::ObjectError;
-use crate::transfer::propagate_share;
+use crate::transfer::spawn_for_request;
 
 /// Reads up to this size are buffered, without a task or a queue.
 const BUFFERED_BYTES_MAX: u64 = 64 * KIB;
@@ -169,7 +169,7 @@ impl ObjectReader {
         // The stream holds the reservation until the client has consumed it or disconnected.
         let stream = ObjectStream { left: length, ready: first.into(), steps: Some(steps), _memory: Some(memory) };
         if !window.is_finished() {
-            tokio::spawn(spans::propagate(propagate_share(stream_to(sender, window, self.client.clone()))));
+            spawn_for_request(stream_to(sender, window, self.client.clone()));
         }
         Ok(ObjectBody::Streaming(stream))
     }

@@ -15,10 +15,12 @@ use std::time::Duration;
 
 use cairn_core::admission::{Activity, Occupant, Source};
 use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::request::{Authors, RequestScope};
 use cairn_core::share::Share;
 use cairn_core::units::KIB;
 use futures::future::AbortHandle;
 use futures::task::AtomicWaker;
+use tokio::task::JoinHandle;
 
 use crate::budget::Reservation;
 use crate::throttle::SourceThrottle;
@@ -48,51 +50,51 @@ const EXPENSIVE_STEPS: u64 = 16_000;
 /// The policy steps that a request may take each time it has passed the throttle.
 const STEPS_PER_PASS: u64 = 100_000;
 
-tokio::task_local! {
-    static CURRENT: Arc<Transfer>;
-}
-
-/// Runs the handler of a request with its transfer as the [current] one.
-pub fn scope<F: Future>(transfer: Arc<Transfer>, handler: F) -> impl Future<Output = F::Output> {
-    CURRENT.scope(transfer, handler)
+/// The scope of a request that has this transfer, and no principal yet.
+pub fn scope(transfer: Arc<Transfer>) -> RequestScope {
+    RequestScope { transfer: Some(transfer), authors: Authors::Request(Arc::default()), ..RequestScope::default() }
 }
 
 /// The transfer of the request that this task is handling.
 pub fn current() -> Option<Arc<Transfer>> {
-    CURRENT.try_with(Arc::clone).ok()
+    RequestScope::with(|scope| scope.transfer.clone()?.downcast().ok())
+}
+
+fn with_current<T>(read: impl FnOnce(&Transfer) -> T) -> Option<T> {
+    RequestScope::with(|scope| scope.transfer.as_deref()?.downcast_ref::<Transfer>().map(read))
 }
 
 /// The share of the current request, or that of the server outside a request.
 pub fn share() -> Share {
-    CURRENT.try_with(|transfer| transfer.share()).unwrap_or(Share::SERVER)
+    with_current(Transfer::share).unwrap_or(Share::SERVER)
 }
 
 /// Records the share of the current request's authenticated caller. Only the first call counts.
 pub fn set_share(share: Share) {
-    CURRENT.try_with(|transfer| _ = transfer.caller.get_or_init(|| share)).unwrap_or_default();
+    with_current(|transfer| _ = transfer.caller.get_or_init(|| share));
 }
 
-/// Wraps a future that is about to be spawned, so that it is charged to the current share. It does not keep the request alive.
-pub fn propagate_share<F: Future>(work: F) -> impl Future<Output = F::Output> {
+/// Spawns work on behalf of the current request, with its id, principal, traces and share. It does not keep the request alive.
+pub fn spawn_for_request<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     let share = share();
-    scope(Arc::new(Transfer { source: share.source, caller: share.into(), ..Transfer::default() }), work)
+    let transfer = Arc::new(Transfer { source: share.source, caller: share.into(), ..Transfer::default() });
+    tokio::spawn(RequestScope { transfer: Some(transfer), ..RequestScope::detached() }.run(work))
 }
 
 /// Charges the current request, if there is one, for policy steps. An expensive request [throttles](crate::throttle) its source.
 pub fn charge(steps: usize) {
-    let charged = CURRENT.try_with(|transfer| {
+    with_current(|transfer| {
         if transfer.steps.fetch_add(steps as u64, Relaxed) + steps as u64 >= EXPENSIVE_STEPS
             && let Some(throttle) = &transfer.throttle
         {
             throttle.engage();
         }
     });
-    charged.unwrap_or_default();
 }
 
 /// Lets other work go first if the source of the current request is throttled. Called before a policy is evaluated.
 pub async fn wait_if_throttled() {
-    if let Ok(Some(throttle)) = CURRENT.try_with(|transfer| transfer.throttle.clone()) {
+    if let Some(Some(throttle)) = with_current(|transfer| transfer.throttle.clone()) {
         throttle.pass().await;
     }
 }

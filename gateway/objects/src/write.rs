@@ -11,8 +11,6 @@
 
 use std::sync::Arc;
 
-use cairn_core::spans;
-use cairn_metadata::principal::propagate;
 use cairn_state_machine::operation::NewContent;
 use cairn_state_machine::rows::object::{Checksum, Etag};
 use cairn_state_machine::{Outcome, Rejection};
@@ -24,6 +22,7 @@ use crate::error::ObjectError;
 use crate::large;
 use crate::packer::{PACKED_BYTES_MAX, SmallObject};
 use crate::store::ObjectStore;
+use crate::transfer::spawn_for_request;
 use crate::upload::UploadBody;
 
 #[derive(Debug)]
@@ -162,16 +161,17 @@ async fn store_streamed(
     let (mut object, digests) = large::stream(store, &mut upload, &to).await?;
     let (etag, checksum) = upload.finish(&digests).await?;
     let entry = entry(object.size, etag, checksum.clone());
-    let (stripes, mut authorization) = (Arc::clone(&store.stripes), authorization.to_boxed());
+    let stripes = Arc::clone(&store.stripes);
+    let mut authorization = authorization.to_boxed();
     // The body is complete, so commit in a separate task that a client disconnect cannot cancel.
-    let committed = tokio::spawn(spans::propagate(propagate(async move {
+    let committed = spawn_for_request(async move {
         loop {
             match object.commit(&stripes, to.clone(), entry.clone()).await? {
                 STALE => authorization.reauthorize(&mut to).await?,
                 outcome => return Ok::<_, ObjectError>(outcome),
             }
         }
-    })));
+    });
     let outcome = committed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
     Ok(Stored { outcome, etag, checksum })
 }

@@ -1,6 +1,6 @@
 //! What the layers of the gateway learn about the current request, for its record (ADR 0065).
 //!
-//! The notes are a task-local value, like the request id. Outside a request, the functions of this module do nothing.
+//! The notes are part of the [`RequestScope`]. Outside a request, the functions of this module do nothing.
 
 use core::fmt::Display;
 use std::collections::BTreeMap;
@@ -8,14 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::lock::Mutex;
+use cairn_core::request::RequestScope;
 use cairn_core::{BucketId, BucketName, LogIndex};
 use cairn_iam::Principal;
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::logging::BucketLogging;
-
-tokio::task_local! {
-    static CURRENT: Arc<Mutex<Notes>>;
-}
 
 /// A bucket with server access logging.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,13 +66,12 @@ pub struct Notes {
     pub error_code: Option<String>,
 }
 
-/// Runs a request with `notes` as the current ones.
-pub fn scope<F: Future>(notes: Arc<Mutex<Notes>>, request: F) -> impl Future<Output = F::Output> {
-    CURRENT.scope(notes, request)
-}
-
 fn note(change: impl FnOnce(&mut Notes)) {
-    CURRENT.try_with(|notes| change(&mut notes.lock())).unwrap_or_default();
+    RequestScope::with(|scope| {
+        let notes = scope.notes.as_deref()?.downcast_ref::<Mutex<Notes>>()?;
+        change(&mut notes.lock());
+        Some(())
+    });
 }
 
 pub fn principal(principal: &Principal) {

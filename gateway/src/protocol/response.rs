@@ -9,7 +9,7 @@ use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 use s3s::service::S3Service;
 use s3s::{Body, HttpResponse, S3Error, S3Response, s3_error};
 
-use crate::http::request_notes;
+use crate::http::{request_id, request_notes};
 use crate::protocol::error_document::{self, ResponseContext};
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
@@ -82,7 +82,7 @@ pub fn finish(mut response: HttpResponse, context: ResponseContext<'_>) -> HttpR
     let headers = response.headers_mut();
     headers.remove(TRANSFER_ENCODING);
     headers.insert(SERVER, HeaderValue::from_static("Cairn"));
-    let [id, extended] = context.id.headers();
+    let [id, extended] = request_id::headers(context.id);
     headers.insert(REQUEST_ID, id);
     headers.insert(EXTENDED_ID, extended);
     if let Some(index) = request_notes::alias_index() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::lock::Mutex;
+use cairn_core::request::RequestScope;
 use cairn_core::share::Share;
 use cairn_core::spans::Traces;
 use cairn_core::{BucketName, Clock, MonotonicTime, WallTime};
@@ -66,7 +67,7 @@ pub struct Recording<'r> {
     recorder: &'r Arc<Recorder>,
     summary: &'r RequestSummary,
     monitor: &'r BodyMonitor,
-    pub notes: Arc<Mutex<Notes>>,
+    notes: Arc<Mutex<Notes>>,
     /// Taken when the request ends.
     head: Option<Head>,
     sampled: Option<Box<dyn SampledRequest>>,
@@ -76,7 +77,8 @@ impl Recorder {
     pub fn begin<'r>(
         self: &'r Arc<Self>,
         request: &Request<Body>,
-        (summary, monitor): (&'r RequestSummary, &'r BodyMonitor),
+        summary: &'r RequestSummary,
+        monitor: &'r BodyMonitor,
         id: RequestId,
         started: MonotonicTime,
     ) -> Recording<'r> {
@@ -127,8 +129,13 @@ impl Recorder {
 
 impl Recording<'_> {
     /// The scope in which the request must be handled.
-    pub fn traces(&self) -> Traces {
-        self.sampled.as_ref().map_or_else(Traces::default, |sampled| Arc::clone(sampled.log()).into())
+    pub fn scope(&self, transfer: Arc<Transfer>) -> RequestScope {
+        RequestScope {
+            id: self.head.as_ref().map(|head| head.id),
+            traces: self.sampled.as_ref().map_or_else(Traces::default, |sampled| Arc::clone(sampled.log()).into()),
+            notes: Some(Arc::<Mutex<Notes>>::clone(&self.notes)),
+            ..transfer::scope(transfer)
+        }
     }
 
     /// Records the request when the body of `response` has been written or dropped.
@@ -145,8 +152,10 @@ impl Recording<'_> {
 
     /// Builds the record, unless no consumer wants it.
     fn end(&mut self, status: u16) -> Option<PendingRecord> {
-        let (head, recorder) = (self.head.take()?, self.recorder);
-        let mut notes = self.notes.lock();
+        let head = self.head.take()?;
+        let recorder = self.recorder;
+        // The lock is not held, because the code below runs in the scope and may write a note.
+        let mut notes = std::mem::take(&mut *self.notes.lock());
         let label = self.monitor.operation();
         if label == Some(metrics::HEALTH) {
             return None;
@@ -158,7 +167,6 @@ impl Recording<'_> {
         if notes.logged.is_none() && notes.logged_sources.is_empty() && sampled.is_none() && !recorder.is_observed() {
             return None;
         }
-        let mut notes = std::mem::take(&mut *notes);
         let (bucket, key) = match notes.target.take() {
             Some((bucket, key)) => (Some(bucket), key),
             None => self.summary.target(&recorder.hosts),

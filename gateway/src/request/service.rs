@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::Clock;
-use cairn_metadata::{Client, principal};
+use cairn_core::{Clock, MonotonicTime};
+use cairn_metadata::Client;
 use cairn_objects::budget::OutOfMemory;
 use cairn_objects::transfer::{self, Transfer};
 use futures::FutureExt;
@@ -34,15 +34,14 @@ use crate::http::buffered;
 use crate::http::host::{self, Hosts};
 use crate::http::metrics::{self, CompletedRequest, RequestMetrics};
 use crate::http::peer::Peer;
-use crate::http::request_id::{self, RequestId, RequestIds};
-use crate::http::request_notes;
+use crate::http::request_id::RequestIds;
 use crate::http::server::Handler;
 use crate::http::shutdown::Shutdown;
 use crate::protocol::error::GatewayError;
 use crate::protocol::error_document::{RequestSummary, ResponseContext};
 use crate::protocol::names::DEFAULT_REGION;
 use crate::protocol::response::{self, call};
-use crate::recording::recorder::Recorder;
+use crate::recording::recorder::{Recorder, Recording};
 use crate::request::admin_route::diagnostics::{self, Diagnostics};
 use crate::request::fast_path::{FastPath, SimpleRead};
 use crate::request::health::HealthCheck;
@@ -139,8 +138,14 @@ impl Service {
         transfer: Arc<Transfer>,
     ) -> BoxFuture<'_, HttpResponse> {
         let id = self.ids.next();
-        let responding = request_id::scope(id, principal::request_scope(self.respond_and_record(request, monitor, id)));
-        Box::pin(transfer::scope(transfer, responding))
+        Box::pin(async move {
+            let started = self.clock.elapsed();
+            let summary = RequestSummary::from_request(&request);
+            let context = ResponseContext { request: &summary, hosts: &self.hosts, region: self.region(), id };
+            let recording = self.recorder.begin(&request, &summary, &monitor, id, started);
+            let scope = recording.scope(transfer);
+            scope.run(self.respond_and_record(request, &monitor, context, recording, started)).await
+        })
     }
 
     async fn respond(
@@ -191,7 +196,8 @@ impl Service {
         monitor: &Arc<BodyMonitor>,
         context: ResponseContext<'_>,
     ) -> Result<HttpResponse, OutOfMemory> {
-        let (head, budget) = (head.ok_or(OutOfMemory)?, &self.budgets.reply);
+        let head = head.ok_or(OutOfMemory)?;
+        let budget = &self.budgets.reply;
         for _ in 0..REPEATS_MAX {
             let request = buffered::repeat(&head, monitor).ok_or(OutOfMemory)?;
             // The result may have grown in the meantime.
@@ -236,22 +242,16 @@ impl Service {
     async fn respond_and_record(
         &self,
         request: Request<Body>,
-        monitor: Arc<BodyMonitor>,
-        id: RequestId,
+        monitor: &Arc<BodyMonitor>,
+        context: ResponseContext<'_>,
+        recording: Recording<'_>,
+        started: MonotonicTime,
     ) -> HttpResponse {
-        let started = self.clock.elapsed();
         let _in_flight = self.request_metrics.begin();
-        let summary = RequestSummary::from_request(&request);
+        let summary = context.request;
         let is_http1 = request.version() < Version::HTTP_2;
-        let context = ResponseContext { request: &summary, hosts: &self.hosts, region: self.region(), id };
-        let recording = self.recorder.begin(&request, (&summary, &monitor), id, started);
         // The panic hook has logged the message. Shared state is behind locks that tolerate poisoning.
-        let routed = AssertUnwindSafe(request_notes::scope(
-            Arc::clone(&recording.notes),
-            recording.traces().scope(self.respond(request, &monitor, context)),
-        ))
-        .catch_unwind()
-        .await;
+        let routed = AssertUnwindSafe(self.respond(request, monitor, context)).catch_unwind().await;
         let mut http_response = routed.unwrap_or_else(|_| {
             self.request_metrics.limits.panics.inc();
             tracing::error!(operation = monitor.operation().unwrap_or_default(), "a request handler panicked");

@@ -123,7 +123,7 @@ async fn read_ahead_is_charged_to_reader() {
         assert!(budget.reserve(left).now_or_never().is_some());
         assert!(budget.reserve(left + 1).now_or_never().is_none(), "no user exceeds its share");
     };
-    transfer::scope(Arc::default(), reading).await;
+    transfer::scope(Arc::default()).run(reading).await;
 }
 
 /// Data sent to a hung drive stays in memory until it responds, so the drive gets no further writes.

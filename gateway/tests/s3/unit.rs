@@ -25,6 +25,7 @@ mod http {
     mod url_encoding;
 }
 mod operations;
+mod request_scope;
 mod protocol {
     mod checksum_headers;
     mod error;

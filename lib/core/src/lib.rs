@@ -15,7 +15,7 @@
 //! - [`lock`]: locks that stay usable after a panic
 //! - [`task`]: what happens when a long-lived task panics
 //! - [`latency`]: latency histograms
-//! - [`spans`]: the timed steps of a traced request
+//! - [`request`], [`spans`]: what a request carries through the layers; the timed steps of a traced request
 //! - `buffers`: a pool of large buffers
 //! - [`share`], [`admission`]: the key by which pools are divided between clients; bounded slots that are divided by it
 //! - [`units`]: shared sizes and limits
@@ -34,6 +34,7 @@ mod ids;
 pub mod latency;
 pub mod lock;
 pub mod names;
+pub mod request;
 pub mod ring;
 pub mod share;
 pub mod spans;

@@ -1,11 +1,6 @@
 //! Times the steps of a sampled request, for its OpenTelemetry trace (ADR 0072).
 //!
-//! ```text
-//! request -> Traces::scope -> ... -> start .. finish -> SpanLog
-//!                               \-> spawned task: propagate
-//! several requests in one stripe and one proposal: the scope of their merged Traces
-//! ```
-//! The logs are a task-local value, so the code between a request and a drive need not pass them along. Outside a sampled
+//! The logs are part of the [`RequestScope`]. Work for several requests runs with their merged [`Traces`]. Outside a sampled
 //! request, a span costs one task-local lookup: it reads no clock and allocates nothing.
 
 use core::fmt::Display;
@@ -17,6 +12,7 @@ use tokio::time::Instant;
 use crate::chunk::ChunkName;
 use crate::ids::DriveId;
 use crate::lock::{Mutex, MutexGuard};
+use crate::request::RequestScope;
 
 /// The most spans in one log. Further ones are only counted.
 pub const SPANS_MAX: usize = 512;
@@ -25,10 +21,6 @@ pub const SPANS_MAX: usize = 512;
 const CHUNK_SPANS_MAX: usize = SPANS_MAX - 32;
 
 const ERROR_BYTES_MAX: usize = 256;
-
-tokio::task_local! {
-    static CURRENT: Traces;
-}
 
 /// What a span measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,16 +122,11 @@ pub struct Traces(Vec<Arc<SpanLog>>);
 
 impl Traces {
     pub fn current() -> Self {
-        CURRENT.try_with(Clone::clone).unwrap_or_default()
+        RequestScope::with(|scope| Some(scope.traces.clone())).unwrap_or_default()
     }
 
     pub fn merge(&mut self, other: Self) {
         self.0.extend(other.0);
-    }
-
-    /// Records the spans of `work` in each of these logs.
-    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
-        CURRENT.scope(self, work)
     }
 }
 
@@ -149,15 +136,10 @@ impl From<Arc<SpanLog>> for Traces {
     }
 }
 
-/// Wraps a future that is about to be spawned so that it inherits the current traces.
-pub fn propagate<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    Traces::current().scope(work)
-}
-
 /// Starts a span in each of the current traces.
 pub fn start(step: Step) -> OpenSpan {
     let open = |log: &Arc<SpanLog>| log.open(step).map(|index| (Arc::clone(log), index));
-    OpenSpan(CURRENT.try_with(|traces| traces.0.iter().filter_map(open).collect()).unwrap_or_default())
+    OpenSpan(RequestScope::with(|scope| Some(scope.traces.0.iter().filter_map(open).collect())).unwrap_or_default())
 }
 
 /// A running step. Dropping it records the step as cancelled.
@@ -206,10 +188,10 @@ mod tests {
         let work = async {
             start(Step::MetadataRead).finish(Ok::<_, &str>(())).unwrap();
             start(Step::MetadataRead).finish(Err::<(), _>("no leader")).unwrap_err();
-            tokio::spawn(propagate(async { drop(start(Step::HedgedRead)) })).await.unwrap();
+            tokio::spawn(RequestScope::detached().run(async { drop(start(Step::HedgedRead)) })).await.unwrap();
             start(Step::MetadataRead)
         };
-        let _running = traces.scope(work).await;
+        let _running = RequestScope { traces, ..RequestScope::default() }.run(work).await;
         let failed = Ending::Failed("no leader".into());
         let expected = [Some(Ending::Succeeded), Some(failed), Some(Ending::Cancelled), None];
         assert!(logs.iter().all(|log| endings(log) == expected));
@@ -219,7 +201,8 @@ mod tests {
     async fn commit_is_recorded_after_too_many_chunk_spans() {
         let (log, commit) = (SpanLog::begin(), Step::MetadataCommit { operations: 1 });
         let steps = std::iter::repeat_n(Step::HedgedRead, CHUNK_SPANS_MAX + 3).chain([commit]);
-        Traces::from(Arc::clone(&log)).scope(async { steps.for_each(|step| drop(start(step))) }).await;
+        let scope = RequestScope { traces: Arc::clone(&log).into(), ..RequestScope::default() };
+        scope.run(async { steps.for_each(|step| drop(start(step))) }).await;
         let Spans { recorded, omitted } = log.take();
         assert_eq!((recorded.len(), recorded[CHUNK_SPANS_MAX].step, omitted), (CHUNK_SPANS_MAX + 1, commit, 3));
     }

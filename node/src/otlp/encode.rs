@@ -20,9 +20,9 @@ const METHODS: [&str; 7] = ["GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS", "
 
 pub fn export_request(service: &str, traces: &[Trace]) -> Vec<u8> {
     let mut request = Message::default();
-    for traces in traces.chunk_by(|a, b| a.record.id.node() == b.record.id.node()) {
+    for traces in traces.chunk_by(|a, b| a.record.id.node == b.record.id.node) {
         let mut resource = Message::default();
-        let node = traces[0].record.id.node().to_string();
+        let node = traces[0].record.id.node.to_string();
         for (key, value) in [("service.name", service), ("service.version", VERSION), ("service.instance.id", &node)] {
             resource.bytes(1, key_value(key, Message::default().bytes(1, value)));
         }

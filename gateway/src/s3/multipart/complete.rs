@@ -13,14 +13,13 @@
 
 use std::sync::Arc;
 
+use cairn_core::VersionId;
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, OBJECT_BYTES_MAX, PARTS_MAX};
-use cairn_core::{VersionId, spans};
 use cairn_md5::Md5;
-use cairn_metadata::principal::propagate;
 use cairn_metadata::{View, query};
 use cairn_objects::encryption::digests::DigestView;
 use cairn_objects::encryption::{CustomerKey, EncryptionStatus};
-use cairn_objects::transfer::propagate_share;
+use cairn_objects::transfer::spawn_for_request;
 use cairn_objects::{ObjectError, PendingManifest, UploadRef, last_or_first_rejection};
 use cairn_state_machine::operation::{CompletedPart, Conditions, Guard, Operation, VersionChoice};
 use cairn_state_machine::rows::encryption::Encryption;
@@ -138,8 +137,7 @@ pub async fn complete(
     let key_headers = completion.customer.as_ref().map(customer_key_headers).unwrap_or_default();
     let context = Arc::clone(context);
     // Run in a separate task, so that a client disconnect cannot cancel it halfway.
-    let completing = propagate(async move { completion.execute(&context, authorized).await });
-    let completed = tokio::spawn(spans::propagate(propagate_share(completing)));
+    let completed = spawn_for_request(async move { completion.execute(&context, authorized).await });
     let output = completed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
     Ok(S3Response::with_headers(output, key_headers))
 }

@@ -17,11 +17,11 @@ use core::ops::Range;
 use std::sync::Arc;
 
 use cairn_core::units::{MANIFEST_PAGE_RANGES_MAX, PUT_BYTES_MAX, VERSION_RANGES_MAX};
-use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, spans};
-use cairn_metadata::principal::propagate;
+use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
 use cairn_metadata::{Client, View, query};
 use cairn_objects::checksum::{BodyHasher, DEFAULT_KIND, Digests, ExpectedDigests};
 use cairn_objects::encryption::digests::DigestView;
+use cairn_objects::transfer::spawn_for_request;
 use cairn_objects::{
     ObjectError, ObjectVersion, PendingManifest, ReadSource, Stored, UploadRef, last_or_first_rejection, rewrite,
 };
@@ -190,7 +190,7 @@ impl Copy {
             Part { to, guard, number: self.number, view, bucket, key, version, at, content, range, md5, checksum };
         let context = Arc::clone(context);
         // Run in a separate task, so that a client disconnect cannot cancel it halfway.
-        let committed = tokio::spawn(spans::propagate(propagate(async move { part.commit(&context).await })));
+        let committed = spawn_for_request(async move { part.commit(&context).await });
         let outcome = committed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
         Ok(Stored { outcome, etag, checksum: stored_checksum })
     }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use cairn_core::request::RequestScope;
 use cairn_core::{SessionId, StripeId, WriteId};
-use cairn_metadata::principal::{authors_of, batch_scope, current, propagate, request_scope, set};
+use cairn_metadata::principal::{authors_of, batch_scope, current, request_scope, set};
 use cairn_state_machine::operation::{IdentityChange, ProfileChange};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::{Author, Operation};
@@ -28,7 +29,7 @@ async fn principal_is_set_once_and_propagates_to_spawned_tasks() {
         let before = authors_of(&[remove("x")]);
         set("key");
         set("another");
-        let spawned = tokio::spawn(propagate(async { authors_of(&[remove("x")]) })).await.unwrap();
+        let spawned = tokio::spawn(RequestScope::detached().run(async { authors_of(&[remove("x")]) })).await.unwrap();
         let unpropagated = tokio::spawn(async { current() }).await.unwrap();
         (before, spawned, unpropagated, current())
     });

@@ -2,7 +2,7 @@
 
 use cairn_core::NodeId;
 use cairn_core::entropy::SeededEntropy;
-use cairn_gateway::http::request_id::RequestIds;
+use cairn_gateway::http::request_id::{RequestIds, headers};
 
 #[test]
 fn ids_are_distinct() {
@@ -11,5 +11,5 @@ fn ids_are_distinct() {
     assert_ne!(a, b);
     assert_eq!(a.to_string().len(), 16);
     assert_eq!(a.extended(), format!("00000000000000a5/{a}"));
-    assert_eq!(a.headers(), [a.to_string(), a.extended()]);
+    assert_eq!(headers(a), [a.to_string(), a.extended()]);
 }
