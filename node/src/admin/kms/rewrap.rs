@@ -15,8 +15,8 @@ use std::time::Duration;
 use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::kms::{PlanRewrapRequest, Rewrap, RewrapPlan, RewrapRequest, StartRewrapRequest};
 use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::request::RequestScope;
 use cairn_jobs::{OnDemand, catalog};
-use cairn_metadata::principal::propagate;
 use cairn_objects::ObjectError;
 use cairn_objects::encryption::key_service::KeyServiceError;
 use cairn_objects::encryption::rewrap::{KeyScan, MasterKeyId};
@@ -76,7 +76,7 @@ pub(in crate::admin) async fn start(kms: Arc<Kms>, request: StartRewrapRequest) 
         return Ok(running);
     }
     let handle = OnDemand::start(&kms.jobs, catalog::REWRAP, Rewrap { from, to, ..Rewrap::default() }, |sender| {
-        propagate(async move {
+        RequestScope::detached().run(async move {
             let plan = rotation.run(keys_per_second, &sender).await;
             let Rewrap { from, to, rewrapped, .. } = sender.borrow().clone();
             tracing::info!(from, to, rewrapped, "the rewrap has ended");
