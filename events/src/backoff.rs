@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use cairn_core::Entropy;
 use cairn_core::lock::Mutex;
+use cairn_core::{Entropy, backoff};
 use tokio::time::Instant;
 
 const DELAY_MIN: Duration = Duration::from_millis(100);
@@ -14,22 +14,20 @@ const DELAY_MAX: Duration = Duration::from_secs(30);
 /// The number of consecutive failures that opens a breaker.
 const FAILURES_TO_OPEN: u32 = 3;
 
+/// The delays between attempts to reach a target.
 #[derive(Debug)]
 pub struct Backoff {
-    limit: Duration,
+    delays: backoff::Backoff,
     entropy: Arc<dyn Entropy>,
 }
 
 impl Backoff {
     pub fn new(entropy: Arc<dyn Entropy>) -> Self {
-        Self { limit: DELAY_MIN, entropy }
+        Self { delays: backoff::Backoff::new(DELAY_MIN, DELAY_MAX), entropy }
     }
 
-    /// A random delay between half of the current limit and the limit, which then doubles.
     pub fn next_delay(&mut self) -> Duration {
-        let half = self.limit / 2;
-        self.limit = (self.limit * 2).min(DELAY_MAX);
-        half + Duration::from_micros(self.entropy.next_u64() % half.as_micros() as u64)
+        self.delays.next_with_jitter(self.entropy.next_u64())
     }
 
     pub async fn wait(&mut self) {
@@ -37,7 +35,7 @@ impl Backoff {
     }
 
     pub fn reset(&mut self) {
-        self.limit = DELAY_MIN;
+        self.delays.reset();
     }
 }
 
@@ -69,16 +67,12 @@ impl Breaker {
         self.consecutive_failures.load(Relaxed) >= FAILURES_TO_OPEN
     }
 
-    fn schedule(&self) -> cairn_core::lock::MutexGuard<'_, (Backoff, Instant)> {
-        self.schedule.lock()
-    }
-
     /// Waits until a request may be sent.
     pub async fn admit(&self) -> Attempt<'_> {
         if self.is_open() {
             let probe = self.probe.lock().await;
             if self.is_open() {
-                let next_probe = self.schedule().1;
+                let next_probe = self.schedule.lock().1;
                 tokio::time::sleep_until(next_probe).await;
                 return Attempt { breaker: self, probe: Some(probe) };
             }
@@ -91,7 +85,7 @@ impl Attempt<'_> {
     /// The target has responded properly, even if with a refusal.
     pub fn succeeded(self) {
         if self.breaker.consecutive_failures.swap(0, Relaxed) >= FAILURES_TO_OPEN {
-            self.breaker.schedule().0.reset();
+            self.breaker.schedule.lock().0.reset();
         }
     }
 
@@ -99,7 +93,7 @@ impl Attempt<'_> {
         let failures = self.breaker.consecutive_failures.fetch_add(1, Relaxed) + 1;
         // Requests that were in flight when the breaker opened do not lengthen the delay.
         if failures == FAILURES_TO_OPEN || self.probe.is_some() {
-            let (backoff, next_probe) = &mut *self.breaker.schedule();
+            let (backoff, next_probe) = &mut *self.breaker.schedule.lock();
             *next_probe = Instant::now() + backoff.next_delay();
         }
     }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::backoff::Backoff;
 use cairn_core::watch::Receiver;
 use cairn_core::{Entropy, LogIndex, NodeId};
 use minicbor::{Decode, Encode};
@@ -198,22 +199,19 @@ impl LeaderClient {
 pub(crate) struct LeaderBackoff {
     leadership: Receiver<Leadership>,
     entropy: Arc<dyn Entropy>,
-    next: Duration,
+    delays: Backoff,
 }
 
 impl LeaderBackoff {
     pub(crate) fn new(client: &LeaderClient) -> Self {
         let mut leadership = client.raft.leadership();
         leadership.mark_seen();
-        Self { leadership, entropy: client.entropy.clone(), next: BACKOFF_MIN }
+        Self { leadership, entropy: client.entropy.clone(), delays: Backoff::new(BACKOFF_MIN, BACKOFF_MAX) }
     }
 
     /// Waits for the backoff and then until a leader is known. Returns `None` if Raft has stopped.
     pub(crate) async fn wait(&mut self) -> Option<()> {
-        // Add jitter so that requests that failed together do not retry together.
-        let half = u64::try_from(self.next.as_millis()).unwrap_or(u64::MAX) / 2;
-        let wait = Duration::from_millis(half + self.entropy.next_u64() % (half + 1));
-        self.next = (self.next * 2).min(BACKOFF_MAX);
+        let wait = self.delays.next_with_jitter(self.entropy.next_u64());
         match tokio::time::timeout(wait, self.leadership.changed()).await {
             Ok(Ok(())) | Err(_) => {}
             Ok(Err(_)) => return None,

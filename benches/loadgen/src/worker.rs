@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::Clock;
+use cairn_core::backoff::Backoff;
 use cairn_core::clock::MonotonicTime;
 use cairn_core::lock::Mutex;
 use cairn_s3_client::signature::UNSIGNED;
@@ -28,7 +29,7 @@ const FAILURES_MAX: u32 = 20;
 
 /// The base of the exponential backoff after a failure. Without it, the report would measure how fast the server
 /// returns errors.
-const BACKOFF: Duration = Duration::from_millis(20);
+const BACKOFF_MIN: Duration = Duration::from_millis(40);
 
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
@@ -98,12 +99,13 @@ impl Worker {
         let (mut object, step) = (self.oldest, self.shared.plan.concurrency as u64);
         while object < self.shared.plan.prepared() {
             let mut failures = 0;
+            let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
             while let Err(failure) = self.timed(Step::Put(object)).await {
                 failures += 1;
                 if failures == PREPARE_ATTEMPTS {
                     return Err(failure);
                 }
-                self.backoff(failures).await;
+                self.sleep(backoff.next_delay()).await;
             }
             on_upload();
             object += step;
@@ -118,6 +120,7 @@ impl Worker {
     pub async fn run(mut self, until: MonotonicTime) {
         let shared = Arc::clone(&self.shared);
         let mut failures = 0;
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         while shared.clock.elapsed() < until && !shared.stop.is_cancelled() {
             let Some(step) = self.next_step() else { return };
             let start = shared.clock.elapsed();
@@ -129,6 +132,7 @@ impl Worker {
             match outcome {
                 Ok(done) => {
                     failures = 0;
+                    backoff.reset();
                     count(&|stats| stats.succeeded(step.kind(), elapsed, done));
                 }
                 Err(failure) => {
@@ -137,17 +141,16 @@ impl Worker {
                     if failures == FAILURES_MAX {
                         return;
                     }
-                    self.backoff(failures).await;
+                    self.sleep(backoff.next_delay()).await;
                 }
             }
         }
     }
 
-    async fn backoff(&self, failures: u32) {
-        let backoff = BACKOFF.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX);
+    async fn sleep(&self, delay: Duration) {
         tokio::select! {
             () = self.shared.stop.cancelled() => {}
-            () = tokio::time::sleep(backoff) => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 

@@ -12,6 +12,7 @@
 //! - `cipher`: encryption at rest
 //! - [`clock`], [`entropy`]: the interfaces to time and randomness
 //! - [`watch`]: a deterministic watch channel
+//! - [`backoff`]: delays between retries
 //! - [`lock`]: locks that stay usable after a panic
 //! - [`task`]: what happens when a long-lived task panics
 //! - [`latency`]: latency histograms
@@ -21,6 +22,7 @@
 //! - [`units`]: shared sizes and limits
 
 pub mod admission;
+pub mod backoff;
 mod buffers;
 pub mod capacity;
 pub mod chunk;

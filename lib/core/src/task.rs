@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use minicbor::{Decode, Encode};
 
+use crate::backoff::Backoff;
 use crate::lock::Mutex;
 
 const RESTART_DELAY_MIN: Duration = Duration::from_secs(1);
@@ -70,7 +71,7 @@ pub async fn restarting<F: Future<Output = ()>>(
     mut start: impl FnMut() -> F,
 ) {
     let mut stopped = pin!(stopped);
-    let mut delay = RESTART_DELAY_MIN;
+    let mut backoff = Backoff::new(RESTART_DELAY_MIN, RESTART_DELAY_MAX);
     loop {
         let started = tokio::time::Instant::now();
         match AssertUnwindSafe(Box::pin(start())).catch_unwind().await {
@@ -78,12 +79,11 @@ pub async fn restarting<F: Future<Output = ()>>(
             Err(panic) => record(name, &*panic),
         }
         if started.elapsed() >= RESTART_DELAY_MAX {
-            delay = RESTART_DELAY_MIN;
+            backoff.reset();
         }
-        if tokio::time::timeout(delay, &mut stopped).await.is_ok() {
+        if tokio::time::timeout(backoff.next_delay(), &mut stopped).await.is_ok() {
             return;
         }
-        delay = (delay * 2).min(RESTART_DELAY_MAX);
     }
 }
 

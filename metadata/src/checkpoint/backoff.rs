@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use cairn_core::backoff::Backoff;
 use tokio::time::Instant;
 
 const DELAY_MIN: Duration = Duration::from_secs(10);
@@ -13,19 +14,23 @@ const DELAY_MAX: Duration = Duration::from_secs(300);
 const DELAY_FACTOR: u32 = 4;
 
 /// The limits that failed compactions have set.
-#[derive(Debug, Default)]
-pub struct Backoff {
+#[derive(Debug)]
+pub struct CompactionBackoff {
     /// Pairs of input size and expiry. Each size is at most half of the one before, so there are at most 64.
     limits: Vec<(u64, Instant)>,
-    consecutive_failures: u32,
+    delays: Backoff,
 }
 
-impl Backoff {
+impl Default for CompactionBackoff {
+    fn default() -> Self {
+        Self { limits: Vec::new(), delays: Backoff::new(DELAY_MIN, DELAY_MAX) }
+    }
+}
+
+impl CompactionBackoff {
     /// Records that a compaction of `input_bytes` ran from `started` until `now` and failed. Returns the delay.
     pub fn failed(&mut self, input_bytes: u64, started: Instant, now: Instant) -> Duration {
-        let doubled = DELAY_MIN.saturating_mul(2u32.saturating_pow(self.consecutive_failures));
-        let delay = doubled.min(DELAY_MAX).max((now - started) * DELAY_FACTOR);
-        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+        let delay = self.delays.next_delay().max((now - started) * DELAY_FACTOR);
         self.limits.push((input_bytes / 2, now + delay));
         delay
     }

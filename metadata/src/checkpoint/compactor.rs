@@ -13,7 +13,7 @@ use cairn_lsm::{CompactionPolicy, CompactionWork, RunId};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::backoff::Backoff;
+use super::backoff::CompactionBackoff;
 use super::{CheckpointError, RunStore};
 use crate::config::RunLocations;
 
@@ -30,7 +30,7 @@ pub(crate) struct Compactor {
     locations: Receiver<RunLocations>,
     /// Held during a step, to exclude snapshot installation. Acquired before the checkpoint lock.
     compaction_lock: Arc<Mutex<()>>,
-    backoff: Backoff,
+    backoff: CompactionBackoff,
     /// Repaired one per step, so that restoring a whole drive holds up neither flushes nor compactions.
     to_repair: BTreeSet<RunId>,
     files_checked_at: Instant,
@@ -46,7 +46,7 @@ impl Compactor {
             store,
             locations,
             compaction_lock,
-            backoff: Backoff::default(),
+            backoff: CompactionBackoff::default(),
             to_repair: BTreeSet::new(),
             files_checked_at: Instant::now(),
         }
@@ -145,7 +145,7 @@ impl Compactor {
         }
         if limit.is_none() && store.report.failures().compaction_error.take().is_some() {
             tracing::info!("metadata compaction has recovered");
-            self.backoff = Backoff::default();
+            self.backoff = CompactionBackoff::default();
         }
         Ok(plan.is_some())
     }

@@ -253,7 +253,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let doubled = |wait: &Duration| Some((*wait * 2).min(BACKOFF_MAX));
-        Some(Backoff::new(std::iter::successors(Some(BACKOFF_MIN), doubled)))
+        let mut delays = cairn_core::backoff::Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+        Some(Backoff::new(std::iter::repeat_with(move || delays.next_delay())))
     }
 }

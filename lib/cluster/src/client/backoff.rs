@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_core::backoff::Backoff;
 use tokio::time::Instant;
 
 const DELAY_MIN: Duration = Duration::from_millis(50);
@@ -9,13 +10,19 @@ const DELAY_MIN: Duration = Duration::from_millis(50);
 /// Bounds how long it takes to notice that a peer is back, even if it does not contact this node.
 const DELAY_MAX: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Default)]
-pub(super) struct Backoff {
-    failures: u32,
+#[derive(Debug)]
+pub(super) struct ReconnectBackoff {
+    delays: Backoff,
     until: Option<Instant>,
 }
 
-impl Backoff {
+impl Default for ReconnectBackoff {
+    fn default() -> Self {
+        Self { delays: Backoff::new(DELAY_MIN, DELAY_MAX), until: None }
+    }
+}
+
+impl ReconnectBackoff {
     /// The time until the next attempt is allowed, or `None` if it is allowed now.
     pub(super) fn remaining(&self, now: Instant) -> Option<Duration> {
         self.until.and_then(|until| until.checked_duration_since(now)).filter(|remaining| !remaining.is_zero())
@@ -27,11 +34,7 @@ impl Backoff {
         if self.remaining(now).is_some() {
             return;
         }
-        let longest = DELAY_MIN.saturating_mul(1 << self.failures.min(10)).min(DELAY_MAX);
-        let half = longest / 2;
-        let jitter = Duration::from_nanos(random % (half.as_nanos() as u64 + 1));
-        self.failures = self.failures.saturating_add(1);
-        self.until = Some(now + half + jitter);
+        self.until = Some(now + self.delays.next_with_jitter(random));
     }
 
     pub(super) fn reset(&mut self) {
@@ -46,7 +49,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn delay_grows_to_maximum_and_resets_on_success() {
         let mut now = Instant::now();
-        let mut backoff = Backoff::default();
+        let mut backoff = ReconnectBackoff::default();
         assert_eq!(backoff.remaining(now), None);
         let mut before = Duration::ZERO;
         for round in 0..20u64 {

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
-use super::backoff::Backoff;
+use super::backoff::ReconnectBackoff;
 use super::connection::{CallOutcome, Connection, Identity};
 use super::lane::Lane;
 use crate::call::{Call, CallError, CallResponse, Target};
@@ -38,7 +38,7 @@ pub struct Pool {
 #[derive(Debug)]
 struct Peer {
     address: SocketAddr,
-    backoff: Mutex<Backoff>,
+    backoff: Mutex<ReconnectBackoff>,
     version_mismatch_logged: AtomicBool,
     classes: [Connections; 3],
 }

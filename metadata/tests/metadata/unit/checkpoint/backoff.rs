@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use cairn_metadata::checkpoint::backoff::Backoff;
+use cairn_metadata::checkpoint::backoff::CompactionBackoff;
 use tokio::time::Instant;
 
 #[test]
 fn delay_doubles_up_to_its_maximum() {
-    let (mut backoff, now) = (Backoff::default(), Instant::now());
+    let (mut backoff, now) = (CompactionBackoff::default(), Instant::now());
     let delays: Vec<_> = (0..40).map(|_| backoff.failed(100, now, now).as_secs()).collect();
     assert_eq!(delays[..7], [10, 20, 40, 80, 160, 300, 300]);
     assert_eq!(delays[39], 300);
@@ -15,7 +15,7 @@ fn delay_doubles_up_to_its_maximum() {
 
 #[test]
 fn small_compactions_resume_before_a_slow_large_one() {
-    let (mut backoff, started) = (Backoff::default(), Instant::now());
+    let (mut backoff, started) = (CompactionBackoff::default(), Instant::now());
     let after = |seconds| started + Duration::from_secs(seconds);
     backoff.failed(1000, started, after(3600));
     backoff.failed(100, after(3600), after(3600));
