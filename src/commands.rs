@@ -15,6 +15,7 @@ mod health;
 mod help;
 mod history;
 mod identity;
+mod jobs;
 mod kms;
 mod limit;
 mod log;
@@ -254,6 +255,9 @@ enum Command {
     /// Redistribute data after drives or zones have changed
     #[command(subcommand)]
     Rebalance(rebalance::RebalanceCommand),
+    /// List, pause and resume background jobs
+    #[command(after_help = "Examples:\n  cairn jobs\n  cairn jobs show replication\n  cairn jobs pause expiration")]
+    Jobs(jobs::JobsArgs),
     /// Verify the checksums of stored data
     #[command(subcommand)]
     Scrub(scrub::ScrubCommand),
@@ -383,6 +387,7 @@ impl Cli {
             Command::Profile(command) => block_on(profile::run(command)),
             Command::Repair(command) => block_on(repair::run(command)),
             Command::Rebalance(command) => block_on(rebalance::run(command)),
+            Command::Jobs(args) => block_on(jobs::run(args)),
             Command::Scrub(command) => block_on(scrub::run(command)),
             Command::Backup(command) => block_on(backup::run(command)),
             Command::Raft(command) => block_on(raft::run(command)),

@@ -190,6 +190,14 @@ groups:
           summary: "Metadata compaction keeps failing on {{ $labels.instance }}"
           runbook: docs/how-to/alerts.md#cairncompactionfailing
 
+      - alert: CairnJobStuck
+        expr: cairn_job_stuck == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The background job {{ $labels.name }} is stuck on {{ $labels.instance }}"
+          runbook: docs/how-to/alerts.md#cairnjobstuck
+
       - alert: CairnTaskRestarted
         expr: cairn_tasks_restarted > 0
         for: 1m

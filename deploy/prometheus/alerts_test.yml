@@ -152,3 +152,17 @@ tests:
           - { labels: '{alertname="CairnCompactionFailing"}', value: 1 }
           - { labels: '{alertname="CairnCertificateExpiring"}', value: 1 }
           - { labels: '{alertname="CairnLogTimeOff"}', value: 1 }
+
+  - name: a stuck job is reported until it continues
+    interval: 1m
+    input_series:
+      - { series: 'cairn_job_stuck{job="cairn",instance="a",name="expiration"}', values: 1x10 0x10 }
+      - { series: 'cairn_job_stuck{job="cairn",instance="a",name="scrub"}', values: 0x20 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="CairnJobStuck"}', value: 1 }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []

@@ -15,6 +15,7 @@ mod drive;
 mod error;
 mod history;
 mod identity;
+mod jobs;
 mod kms;
 mod limit;
 mod log;
@@ -69,7 +70,7 @@ use crate::memory_monitor::MemoryMonitor;
 use crate::metrics_history::History;
 use crate::peers::certificates::Certificates;
 use crate::peers::rpc::{
-    ADD_DRIVE, BACKUP_LABEL, CONFIRM_CLOCK, DRIVE_OPERATION, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT, STATUS,
+    ADD_DRIVE, BACKUP_LABEL, CONFIRM_CLOCK, DRIVE_OPERATION, JOBS, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT, STATUS,
     TRACE, UNREADABLE,
 };
 use crate::peers::view::ClusterView;
@@ -180,6 +181,7 @@ impl Service for Admin {
                 CONFIRM_CLOCK => {
                     rpc::reply(&clock::confirm_locally(&self.status.node, rpc::decode(&request.head)?).await)
                 }
+                JOBS => rpc::reply(&Ok(self.status.jobs.statuses())),
                 TRACE => rpc::reply(&self.tracer.read_local(&rpc::decode(&request.head)?)),
                 METRICS_HISTORY => rpc::reply(&metrics::read_local(&self.history, rpc::decode(&request.head)?).await),
                 BACKUP_LABEL => {

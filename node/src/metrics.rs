@@ -4,6 +4,7 @@
 //! repair leader, so every node reports the same values: aggregate them with `max`, not `sum`. Traffic, drive engine and
 //! `process_*` metrics are per process. `docs/reference/metrics.md` lists every metric.
 
+mod background;
 mod backup;
 mod capacity;
 mod certificates;
@@ -95,6 +96,7 @@ impl MetricsSource for Metrics {
             }
             Err(error) => tracing::debug!(error, "omitting the cluster status from the metrics"),
         }
+        background::register(cairn, &self.source.jobs.statuses());
         engines::register(cairn, &self.source.engines());
         capacity::register_reserves(cairn, &self.source.local_drives.opened());
         register::counter(cairn, "disk_syncs", "Syncs of files and directories", real::syncs());

@@ -24,6 +24,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "limit",
             "zone",
             "profile",
+            "jobs",
             "repair",
             "rebalance",
             "scrub",

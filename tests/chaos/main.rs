@@ -18,6 +18,7 @@ mod formation;
 mod full;
 mod halted;
 mod history;
+mod jobs_command;
 mod key_files;
 mod kill;
 mod large_rebuild;

@@ -158,6 +158,16 @@ def test_map_shows_zones_nodes_and_roles(server, tab):
     tab.expect_text(re.compile(r"Yes\. |No\. "))
 
 
+def test_jobs_table_follows_a_pause(server, tab):
+    open_map(tab)
+    tab.get_by_role("link", name="Jobs", exact=True).click()
+    row = tab.get_by_role("row").filter(has_text="expiration")
+    expect(row).to_contain_text("idle")
+    server.cairn("jobs", "pause", "expiration")
+    expect(row).to_contain_text("cairn jobs resume expiration")
+    server.cairn("jobs", "resume", "expiration")
+
+
 def test_scrub_shows_its_plan(server, tab):
     open_map(tab)
     tab.open_dialog("Scrub")

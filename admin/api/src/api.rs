@@ -24,6 +24,7 @@ pub mod drive;
 pub mod durability;
 pub mod history;
 pub mod identity;
+pub mod jobs;
 pub mod kms;
 pub mod limit;
 pub mod log;

@@ -7,9 +7,9 @@ use http::{Method, StatusCode};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::api::{
-    Empty, audit, backup, bucket, clock, console, consumer, drain, drive, history, identity, kms, limit, log, metrics,
-    migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, target,
-    trace, unreadable, upgrade,
+    Empty, audit, backup, bucket, clock, console, consumer, drain, drive, history, identity, jobs, kms, limit, log,
+    metrics, migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status,
+    target, trace, unreadable, upgrade,
 };
 
 /// The common prefix of all paths.
@@ -186,6 +186,13 @@ endpoints! {
     GET_QUARANTINE: GET "quarantine", Empty => OK quarantine::Quarantine, SHORT, "cairn:GetQuarantine";
     /// Releases the chunks of a quarantine listing for garbage collection.
     PURGE_QUARANTINE: POST "quarantine/purge", quarantine::PurgeRequest => OK Empty, LONG, "cairn:PurgeQuarantine";
+
+    /// Lists the background jobs, with their status on each node.
+    LIST_JOBS: GET "jobs", Empty => OK jobs::JobList, SHORT, "cairn:ListJobs";
+    /// Pauses a background job on all nodes.
+    PAUSE_JOB: POST "jobs/pause", jobs::JobName => OK Empty, LONG, "cairn:ControlJobs";
+    /// Resumes a background job.
+    RESUME_JOB: POST "jobs/resume", jobs::JobName => OK Empty, LONG, "cairn:ControlJobs";
 
     /// Returns the report of the most recent disaster recovery.
     GET_RECOVERY: GET "recovery", Empty => OK recovery::Recovery, SHORT, "cairn:GetRecovery";

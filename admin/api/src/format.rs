@@ -1,6 +1,7 @@
 //! Formatting of sizes, counts and names in messages for operators.
 
 pub mod advice;
+pub mod background;
 pub mod backup;
 pub mod capacity;
 pub mod consumer;

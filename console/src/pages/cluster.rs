@@ -3,6 +3,7 @@
 mod backup;
 mod classes;
 mod details;
+mod jobs;
 mod maintenance;
 mod map;
 mod recovery;
@@ -36,6 +37,7 @@ const LIST_ITEMS_MAX: usize = 6;
 
 pub static ROUTES: &[Route] = routes![
     GET "cluster" => page,
+    GET "jobs" => jobs::page,
     GET "drive" => details::drive,
     GET "drive-class" => classes::dialog,
     POST "drive-class" => classes::save,
@@ -77,6 +79,7 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
 fn actions(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
     let control = |url, symbol, label| action_button(cx, "cairn:ControlRepair", url, symbol, label);
     html! {
+        @if cx.may("cairn:ListJobs") { a.button href=(url!("jobs")) { (icon("clock")) "Jobs" } }
         (action_button(cx, "cairn:StartScrub", url!("scrub"), "scan-search", "Scrub"))
         @if status.repair.rebalancing {
             (control(url!("repair", action = "stop-rebalance"), "scale", "Stop the rebalance"))

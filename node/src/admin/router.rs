@@ -29,9 +29,9 @@ use super::status::StatusService;
 use super::trace::{self, Tracer};
 use super::unreadable::UnreadableScanner;
 use super::{
-    AdminDeps, audit, backup, bucket, console, consumer, drain, drive, history, identity, kms, limit, log, metrics,
-    migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, target,
-    unreadable, upgrade,
+    AdminDeps, audit, backup, bucket, console, consumer, drain, drive, history, identity, jobs, kms, limit, log,
+    metrics, migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status,
+    target, unreadable, upgrade,
 };
 use crate::metrics_history::History;
 
@@ -94,6 +94,9 @@ pub(super) fn build(
         rebalance::plan,
     );
     routes.add(api::CONTROL_REPAIR, client, repair::control);
+    routes.add(api::LIST_JOBS, status, jobs::list);
+    routes.add(api::PAUSE_JOB, client, jobs::pause);
+    routes.add(api::RESUME_JOB, client, jobs::resume);
     routes.add(api::GET_QUARANTINE, status, quarantine::get);
     routes.add(api::PURGE_QUARANTINE, client, quarantine::purge);
     routes.add(api::GET_RECOVERY, status, recovery::get);

@@ -1,22 +1,24 @@
-//! The forwarded admin requests that a storage-only node serves: those about its drives.
+//! The forwarded admin requests that a storage-only node serves: those about its drives and its jobs.
 
 use std::sync::{Arc, OnceLock};
 
 use cairn_cluster::Service;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
+use cairn_jobs::Jobs;
 use futures::future::BoxFuture;
 
 use super::{drive, metrics, rpc};
 use crate::drives::local::LocalDrives;
 use crate::drives::replacement::DriveAdder;
 use crate::metrics_history::History;
-use crate::peers::rpc::{ADD_DRIVE, DRIVE_OPERATION, METRICS_HISTORY};
+use crate::peers::rpc::{ADD_DRIVE, DRIVE_OPERATION, JOBS, METRICS_HISTORY};
 
 #[derive(Debug)]
 pub struct StorageAdmin {
     pub local_drives: Arc<LocalDrives>,
     /// It has no traffic, but the cluster's used and free space is the sum over all nodes.
     pub history: History,
+    pub jobs: Jobs,
     /// Set once the node is registered.
     pub drive_adder: OnceLock<DriveAdder>,
 }
@@ -29,6 +31,7 @@ impl Service for StorageAdmin {
                 DRIVE_OPERATION => {
                     rpc::reply(&Ok(drive::run_locally(&self.local_drives, &rpc::decode(&request.head)?).await))
                 }
+                JOBS => rpc::reply(&Ok(self.jobs.statuses())),
                 ADD_DRIVE => {
                     let adder = self.drive_adder.get().ok_or(Declined::NotReady)?;
                     rpc::reply(&drive::add_locally(Some(adder), rpc::decode(&request.head)?).await)

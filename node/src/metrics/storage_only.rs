@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use cairn_cluster::{ListenerMetrics, Members};
 use cairn_core::{Clock, watch};
+use cairn_jobs::Jobs;
 use cairn_journal::files::real;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
 use super::listener::MetricsSource;
-use super::{capacity, certificates, engines, memory, peers, process, register};
+use super::{background, capacity, certificates, engines, memory, peers, process, register};
 use crate::admin::status::engine;
 use crate::config::peers_file;
 use crate::drives::local::LocalDrives;
@@ -20,6 +21,7 @@ use crate::peers::node_info::NodeInfoService;
 #[derive(Debug, Clone)]
 pub struct StorageMetrics {
     pub local_drives: Arc<LocalDrives>,
+    pub jobs: Jobs,
     pub memory: Arc<MemoryMonitor>,
     pub node_info: Arc<NodeInfoService>,
     pub members: watch::Receiver<Arc<Members>>,
@@ -35,6 +37,7 @@ impl MetricsSource for StorageMetrics {
         let cairn = registry.sub_registry_with_prefix("cairn");
         let ready = u64::from(self.node_info.is_ready());
         register::gauge(cairn, "ready", "Whether this node is ready to serve requests", ready);
+        background::register(cairn, &self.jobs.statuses());
         engines::register(cairn, &engine::of_all(&self.local_drives));
         capacity::register_reserves(cairn, &self.local_drives.opened());
         register::counter(cairn, "disk_syncs", "Syncs of files and directories", real::syncs());

@@ -23,6 +23,9 @@ pub const STATUS: Method = Method(2);
 /// Returns the status without a verdict, and the damage that the repair leader knows.
 pub const REPAIR_REPORT: Method = Method(70);
 
+/// Returns the status of a node's background jobs.
+pub const JOBS: Method = Method(71);
+
 /// Lists unreadable objects, from the repair leader.
 pub const UNREADABLE: Method = Method(6);
 
@@ -136,7 +139,7 @@ impl Service for ControlService {
                 STATUS | MASTER_KEYS | DRIVE_OPERATION | ADD_DRIVE | UNREADABLE | TRACE | METRICS_HISTORY => {
                     self.admin.get()?.handle(request).await
                 }
-                BACKUP_LABEL | REPAIR_REPORT | CONFIRM_CLOCK => self.admin.get()?.handle(request).await,
+                BACKUP_LABEL | REPAIR_REPORT | CONFIRM_CLOCK | JOBS => self.admin.get()?.handle(request).await,
                 FORMATION => Ok(Reply::head(self.membership.clone())),
                 NODE_INFO => self.node_info.handle(),
                 CLIENT_LATENCY | REPORT_DAMAGE | RELAY_DAMAGE => self.repair.get()?.handle(request).await,

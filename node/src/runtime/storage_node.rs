@@ -100,8 +100,12 @@ impl StorageNode {
             let damage = Arc::new(DamageSet::default());
             local_drives.start_scrubs(&env, &damage);
             let history = History::new(local_drives.clone(), env.clock.clone());
-            let admin =
-                Arc::new(StorageAdmin { local_drives: local_drives.clone(), history, drive_adder: OnceLock::new() });
+            let admin = Arc::new(StorageAdmin {
+                local_drives: local_drives.clone(),
+                history,
+                jobs: env.jobs.clone(),
+                drive_adder: OnceLock::new(),
+            });
             peers.admin.set(admin.clone());
             let (drives, local) = (local_drives.stores(), local_drives.stores());
             let worker = MoveWorker::new(drives.clone(), env.coding_pool(), env.clock.clone(), env.memory.repair);
@@ -286,6 +290,7 @@ impl StorageNode {
 
     pub(super) fn metrics(&self) -> StorageMetrics {
         StorageMetrics {
+            jobs: self.env.jobs.clone(),
             memory: self.memory.clone(),
             local_drives: self.local_drives.clone(),
             node_info: self.peers.node_info.clone(),
