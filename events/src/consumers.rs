@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use cairn_core::BucketId;
 use cairn_metadata::{Client, View};
-use cairn_state_machine::operation::{ConsumerChange, Progress};
+use cairn_state_machine::operation::{ConsumerChange, ConsumerProgress};
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::consumer::ConsumerRow;
 use cairn_state_machine::{Operation, Row, RowError, Table};
@@ -52,7 +52,8 @@ async fn report_unusable(client: &Client, id: (BucketId, String), error: &Target
     let row = ConsumerRow::get(&client.read().await?, &id)?;
     let reason = error.to_string();
     if let Some(row) = row.filter(|row| row.error.as_ref().is_none_or(|known| known.reason != reason)) {
-        let change = ConsumerChange::Advance(Box::new(Progress { error: Some(reason), ..Progress::new(&row) }));
+        let change =
+            ConsumerChange::Advance(Box::new(ConsumerProgress { error: Some(reason), ..ConsumerProgress::new(&row) }));
         // After a rejection, the next run reads the row again.
         client.propose(vec![Operation::Consumer(id.0, id.1, change)]).await?;
     }

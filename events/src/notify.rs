@@ -12,7 +12,7 @@ use cairn_core::share::Share;
 use cairn_core::{BucketId, VersionId};
 use cairn_metadata::query::{self, Pending};
 use cairn_objects::event::{Dialect, EventFormat};
-use cairn_state_machine::operation::{ConsumerChange, PROGRESS_KEYS_MAX, Progress};
+use cairn_state_machine::operation::{ConsumerChange, ConsumerProgress, PROGRESS_KEYS_MAX};
 use cairn_state_machine::rows::change::ChangeRow;
 use cairn_state_machine::rows::consumer::{ConsumerRow, FailureRow};
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
@@ -48,7 +48,10 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
         id,
         created: row.created,
         format: EventFormat::new(Dialect::Aws, deps.region.as_deref(), name, &owner),
-        progress: watch::Sender::new(Progress { error: row.error.clone().map(|it| it.reason), ..Progress::new(&row) }),
+        progress: watch::Sender::new(ConsumerProgress {
+            error: row.error.clone().map(|it| it.reason),
+            ..ConsumerProgress::new(&row)
+        }),
     };
     tokio::select! {
         biased;
@@ -66,7 +69,7 @@ struct Worker<'a> {
     created: VersionId,
     format: EventFormat,
     /// What has not been reported yet. Its `to` is the position.
-    progress: watch::Sender<Progress>,
+    progress: watch::Sender<ConsumerProgress>,
 }
 
 /// What to do after one attempt.
@@ -185,7 +188,7 @@ impl Worker<'_> {
         let mut unreported = self.progress.subscribe();
         let (mut error, mut reported_at) = (unreported.borrow().error.clone(), Instant::now());
         loop {
-            let is_due = |it: &Progress| {
+            let is_due = |it: &ConsumerProgress| {
                 it.to != it.from
                     || it.error.is_some() != error.is_some()
                     || it.error != error && reported_at.elapsed() >= ERROR_REPORT_INTERVAL

@@ -37,7 +37,7 @@ use crate::frontend::{self, Frontend, FrontendHandler};
 use crate::http::budgets::Budgets;
 use crate::http::host::Hosts;
 use crate::http::metrics::RequestMetrics;
-use crate::http::rate_limit::RateLimiter;
+use crate::http::rate_limit::ClientRateLimiter;
 use crate::http::request_id::RequestIds;
 use crate::http::server::{self, Handler, Limits};
 use crate::http::shutdown::Shutdown;
@@ -224,7 +224,7 @@ impl Gateway {
         let authorizer =
             Authorizer { configs: Arc::default(), client: client.clone(), clock: Arc::clone(&clock), sources };
         let request_metrics = RequestMetrics::default();
-        let limiter = Arc::new(RateLimiter::new(Arc::clone(&clock)));
+        let limiter = Arc::new(ClientRateLimiter::new(Arc::clone(&clock)));
         let rate_limits = RateLimits { limiter, client: client.clone(), metrics: request_metrics.limits.clone() };
         let (context, configs) = (Arc::clone(&dispatcher.0), Arc::clone(&authorizer.configs));
         let delivery = Delivery { context, configs, entropy: Arc::clone(&entropy) };
@@ -306,7 +306,7 @@ impl Gateway {
     }
 
     /// The token buckets, whose demand a cluster node exchanges with its peers.
-    pub fn rate_limiter(&self) -> &Arc<RateLimiter> {
+    pub fn rate_limiter(&self) -> &Arc<ClientRateLimiter> {
         &self.service.fast_path.admission.rate_limits.limiter
     }
 

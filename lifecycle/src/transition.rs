@@ -15,7 +15,7 @@ use cairn_jobs::{Context, JobError};
 use cairn_metadata::query;
 use cairn_metadata_jobs::{BucketVisitor, Due, Visited};
 use cairn_repair::execute::move_extents::Batch;
-use cairn_repair::status::jobs::{Amount, JobKind, PAUSED};
+use cairn_repair::status::jobs::{Amount, PAUSED, RepairJobKind};
 use cairn_repair::{RepairError, RewriteContext};
 use cairn_state_machine::operation::{ProfileChange, VersionChoice};
 use cairn_state_machine::rows::lifecycle::due_transition;
@@ -75,7 +75,7 @@ impl BucketVisitor for Transition {
     }
 
     fn publish(&self, left: Volume, blocked: Option<&str>) {
-        self.0.publish(JobKind::Transition, left.into(), blocked);
+        self.0.publish(RepairJobKind::Transition, left.into(), blocked);
     }
 }
 
@@ -125,7 +125,12 @@ impl Transition {
                 versions = self.round(cx, bucket, profile, versions, &mut done).await?;
             }
         }
-        self.0.status.jobs().record_examined(JobKind::Transition, page.examined.into(), done, self.0.clock.elapsed());
+        self.0.status.jobs().record_examined(
+            RepairJobKind::Transition,
+            page.examined.into(),
+            done,
+            self.0.clock.elapsed(),
+        );
         Ok(page)
     }
 

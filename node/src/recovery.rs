@@ -119,7 +119,7 @@ pub fn parse_target(text: &str) -> Result<RestoreTarget, &'static str> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
+pub enum RecoveryProgress {
     OpeningLog,
     AskingPeers,
     OpeningDrives,
@@ -127,7 +127,7 @@ pub enum Progress {
     Restoring(RestoreProgress),
 }
 
-impl fmt::Display for Progress {
+impl fmt::Display for RecoveryProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::OpeningLog => f.write_str("reading this node's log"),

@@ -23,7 +23,7 @@ use cairn_core::{
 use cairn_repair::RepairConfig;
 use cairn_repair::scan::drive_timers::DriveStateTimers;
 use cairn_repair::scan::{self, ScanInput, ScanResult};
-use cairn_repair::status::jobs::JobKind;
+use cairn_repair::status::jobs::RepairJobKind;
 use cairn_repair::stream::queue::{Situation, WorkQueue};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
@@ -331,7 +331,8 @@ fn main() {
     let changed = phase(name, stripes, || runtime.block_on(run_scan(stripes, true)));
     assert_eq!((changed.redundancy.stripes, changed.redundancy.stripes_lost), (stripes, 0));
     let chunks = |job| changed.backlog.of(job).chunks;
-    let (rebuild, drain, rebalance) = (chunks(JobKind::Rebuild), chunks(JobKind::Drain), chunks(JobKind::Rebalance));
+    let (rebuild, drain, rebalance) =
+        (chunks(RepairJobKind::Rebuild), chunks(RepairJobKind::Drain), chunks(RepairJobKind::Rebalance));
     assert!(rebuild > 0 && drain > 0 && rebalance > 0, "{:?}", changed.backlog);
     println!("{rebuild} chunks are to be rebuilt, {drain} drained and {rebalance} rebalanced");
 }

@@ -43,7 +43,7 @@ use crate::scan::faults::FaultQueue;
 use crate::scan::{self, ScanInput};
 use crate::status::StatusTracker;
 use crate::status::health::count::count_after_scans;
-use crate::status::jobs::{Amount, JobKind, PAUSED};
+use crate::status::jobs::{Amount, PAUSED, RepairJobKind};
 use crate::stream::RepairStream;
 use crate::supervise::{LivenessMap, Supervisor};
 use crate::throttle::peers::{self, RepairPeers};
@@ -337,10 +337,10 @@ impl MainLoop {
         deps.status.publish(redundancy, std::mem::take(&mut scan.unavailable));
         deps.status.jobs().set_backlog(&scan.backlog);
         if let Some(reason) = scan.recode_wait_reason.take() {
-            deps.status.jobs().set_wait_reason(JobKind::Recode, reason);
+            deps.status.jobs().set_wait_reason(RepairJobKind::Recode, reason);
         }
         if scan.is_recovering && settings.rebalance.is_some() {
-            deps.status.jobs().set_wait_reason(JobKind::Rebalance, RECOVERING.to_owned());
+            deps.status.jobs().set_wait_reason(RepairJobKind::Rebalance, RECOVERING.to_owned());
         }
         deps.status.update(|progress| {
             progress.passes += 1;
@@ -400,7 +400,7 @@ impl MainLoop {
         let cancel = CancellationToken::new();
         let concurrency = self.config.concurrency_max;
         if !plan.reshapes.is_empty() {
-            self.deps.status.jobs().begin(JobKind::Recode, self.deps.clock.elapsed());
+            self.deps.status.jobs().begin(RepairJobKind::Recode, self.deps.clock.elapsed());
             let reshape = async |batch: Vec<Reshape>| (batch.len(), self.reshape(&batch, &cancel).await);
             let on_done = |(stripes, reshaped)| self.record_reshape(&mut done, stripes, &reshaped);
             run_steps(plan::batches(plan.reshapes), concurrency, &cancel, self.interrupted(), reshape, on_done).await;
@@ -428,7 +428,7 @@ impl MainLoop {
         done.failed += reshaped.failures.len() as u64;
         reshaped.failures.iter().for_each(|error| self.record_failure(error));
         let amount = Amount { chunks: reshaped.stripes, bytes: reshaped.bytes };
-        self.deps.status.jobs().record_done(JobKind::Recode, amount, self.deps.clock.elapsed());
+        self.deps.status.jobs().record_done(RepairJobKind::Recode, amount, self.deps.clock.elapsed());
         self.deps.status.update(|progress| {
             progress.reshapes_planned = progress.reshapes_planned.saturating_sub(planned as u64);
             progress.stripes_reshaped += reshaped.stripes;

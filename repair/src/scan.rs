@@ -61,7 +61,7 @@ use crate::recovery::RECOVERING;
 use crate::scan::drive_timers::DriveStateTimers;
 use crate::status::Redundancy;
 use crate::status::health::{Health, Unavailable};
-use crate::status::jobs::{Amount, Backlog, JobKind};
+use crate::status::jobs::{Amount, Backlog, RepairJobKind};
 use crate::throttle::headroom::spare_bytes;
 
 /// Number of stripes or chunks read at a time.
@@ -279,7 +279,7 @@ async fn load_live_sizes(rows: &(impl RowSource + Sync), reshapes: &mut Vec<Resh
 impl ScanResult {
     /// Whether no rebuild, re-encode, drain or rebalance work remains.
     pub fn is_balanced(&self) -> bool {
-        let moving = [JobKind::Rebuild, JobKind::Recode, JobKind::Drain, JobKind::Rebalance];
+        let moving = [RepairJobKind::Rebuild, RepairJobKind::Recode, RepairJobKind::Drain, RepairJobKind::Rebalance];
         moving.iter().all(|&job| self.backlog.of(job).chunks == 0)
     }
 
@@ -389,10 +389,10 @@ impl ScanResult {
         let action = wanted.map_or_else(|| policy.decide(row, missing, unreachable), StripeAction::Reshape);
         match action {
             StripeAction::Rebuild | StripeAction::NeedsDrive { .. } => {
-                backlog.count(JobKind::Rebuild, Amount::of(missing.len(), row.shape.chunk_bytes));
+                backlog.count(RepairJobKind::Rebuild, Amount::of(missing.len(), row.shape.chunk_bytes));
             }
             StripeAction::Reshape(_) | StripeAction::Deferred { .. } => {
-                backlog.count(JobKind::Recode, Amount { chunks: 1, bytes: row.shape.data_bytes() });
+                backlog.count(RepairJobKind::Recode, Amount { chunks: 1, bytes: row.shape.data_bytes() });
             }
             StripeAction::Keep => {}
         }

@@ -20,7 +20,7 @@ use crate::recovery::AdoptionReport;
 use crate::scan::quarantine::Quarantine;
 use crate::status::health::count::HealthReport;
 use crate::status::health::{Health, Unavailable};
-use crate::status::jobs::{Amount, Jobs};
+use crate::status::jobs::{Amount, RepairJobs};
 
 /// The findings of the last completed scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -138,7 +138,7 @@ pub struct HealingReport {
 #[derive(Debug, Clone, Default)]
 pub struct StatusTracker {
     inner: Arc<RwLock<State>>,
-    jobs: Jobs,
+    jobs: RepairJobs,
     unavailable: watch::Sender<Arc<Unavailable>>,
     pub(crate) scan_requests: Arc<Notify>,
 }
@@ -201,7 +201,7 @@ impl StatusTracker {
         self.read().progress.clone()
     }
 
-    pub fn jobs(&self) -> &Jobs {
+    pub fn jobs(&self) -> &RepairJobs {
         &self.jobs
     }
 

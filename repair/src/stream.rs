@@ -36,7 +36,7 @@ use crate::lease;
 use crate::plan::relocation::StripeMove;
 use crate::scan::PAGE;
 use crate::scan::damage::chunk_at;
-use crate::status::jobs::{Amount, JobKind};
+use crate::status::jobs::{Amount, RepairJobKind};
 
 /// How long a stopping daemon waits for its moves. Those that are abandoned leave orphans.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ pub(crate) struct RepairStream {
     pub stop: CancellationToken,
 }
 
-type Moved = (StripeId, JobKind, Vec<Result<u64, RepairError>>);
+type Moved = (StripeId, RepairJobKind, Vec<Result<u64, RepairError>>);
 
 struct Round {
     settings: Settings,
@@ -63,7 +63,7 @@ struct Round {
     queue: WorkQueue,
     has_sweep: bool,
     /// The jobs for which it has started a move.
-    jobs: BTreeSet<JobKind>,
+    jobs: BTreeSet<RepairJobKind>,
 }
 
 #[derive(Default)]
@@ -242,7 +242,7 @@ impl RepairStream {
                         // The scan that counts the work exactly may take much longer.
                         let left = if round.has_sweep { round.situation.backlog.of(job) } else { amount };
                         status.jobs().begin_with(job, left, self.deps.clock.elapsed());
-                        if job == JobKind::Rebuild {
+                        if job == RepairJobKind::Rebuild {
                             status.update(|progress| progress.planned = progress.planned.max(left.chunks));
                         }
                     }
@@ -273,7 +273,7 @@ impl RepairStream {
                     state.tally.has_moved = true;
                     self.cx.report(&Step::More);
                     status.jobs().record_done(job, Amount { chunks: 1, bytes }, self.deps.clock.elapsed());
-                    if job == JobKind::Rebuild {
+                    if job == RepairJobKind::Rebuild {
                         status.update(|progress| {
                             progress.planned = progress.planned.saturating_sub(1);
                             progress.positions_moved += 1;
@@ -298,12 +298,12 @@ impl RepairStream {
         }
     }
 
-    fn record_no_drive(&self, job: JobKind, chunks: u64) {
-        let other = if job == JobKind::Rebuild { "" } else { "other " };
+    fn record_no_drive(&self, job: RepairJobKind, chunks: u64) {
+        let other = if job == RepairJobKind::Rebuild { "" } else { "other " };
         let reason =
             format!("no {other}eligible drive has free space for these stripes; add one with `cairn drive add`");
         self.deps.status.jobs().set_wait_reason(job, reason);
-        if job == JobKind::Rebuild {
+        if job == RepairJobKind::Rebuild {
             self.deps.status.update(|progress| {
                 progress.planned = progress.planned.saturating_sub(chunks);
                 progress.waiting_for_a_drive += chunks;
@@ -326,8 +326,9 @@ impl RepairStream {
         let tally = std::mem::take(&mut state.tally);
         if !tally.has_failed {
             let jobs = self.deps.status.jobs().all(self.deps.clock.elapsed());
-            let is_own = |kind| matches!(kind, JobKind::Rebuild | JobKind::Drain | JobKind::Rebalance);
-            let reason = jobs.into_iter().filter(|job| is_own(job.kind)).find_map(|job| job.wait_reason);
+            let is_own =
+                |kind| matches!(kind, RepairJobKind::Rebuild | RepairJobKind::Drain | RepairJobKind::Rebalance);
+            let reason = jobs.into_iter().filter(|job| is_own(job.kind)).find_map(|job| job.blocked_by);
             self.cx.report(&reason.map_or(Step::Idle, Step::Blocked));
         }
         let backoff = self.config.retry_delay.max(tally.reading * RETRY_BACKOFF_FACTOR);

@@ -18,6 +18,7 @@ use std::time::Duration;
 use cairn_core::latency::{ClientLatency, ClientLatencyReport};
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{Clock, MonotonicTime};
+use cairn_jobs::repair::ThrottleStatus;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 
 use self::adaptive::{AdaptiveThrottle, CRITICAL_RATE_MIN, SAMPLE_REQUESTS_MIN, Sample};
@@ -38,18 +39,6 @@ pub enum Urgency {
     Critical,
     /// Everything else.
     Normal,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ThrottleStatus {
-    /// The operator's limit, if any.
-    pub bytes_per_second_max: Option<u64>,
-    /// Whether the adaptive limit is enabled.
-    pub automatic: bool,
-    /// The adaptive limit, if any.
-    pub bytes_per_second_now: Option<u64>,
-    /// Recent client latency during repair, as a percentage of the baseline, if known.
-    pub client_latency_percent: Option<u64>,
 }
 
 /// The rate limiter shared by all jobs in this process.

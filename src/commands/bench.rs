@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use cairn_admin_api::client::Trust;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
-use cairn_loadgen::progress::Progress;
+use cairn_loadgen::progress::ProgressOutput;
 use cairn_loadgen::quantity::{parse_duration, parse_size};
 use cairn_loadgen::{Mix, Plan, Server, Workload};
 use cairn_s3_client::signature::cached::Key;
@@ -146,7 +146,7 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<ExitCode> {
     let plan = args.plan();
     plan.check()?;
     let server = target(args)?;
-    let progress = if args.quiet { Progress::Silent } else { Progress::Shown };
+    let progress = if args.quiet { ProgressOutput::Silent } else { ProgressOutput::Shown };
     let outcome = runtime(args)?.block_on(async {
         let stop = CancellationToken::new();
         let interrupted = {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_admin_api::api::drive::DriveState;
-use cairn_admin_api::api::repair::JobKind;
+use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::{bytes, counted, jobs};
 use cairn_admin_api::{Empty, endpoints};
@@ -69,7 +69,7 @@ async fn wait(client: &Client, plan: &DrainPlan) -> anyhow::Result<()> {
         if let Some(drive) = remaining.iter().find(|drive| drive.state != DriveState::Draining) {
             anyhow::bail!("the drain was interrupted: {} is now {}", drive.label, drive.state);
         }
-        match status.repair.jobs.iter().find(|job| job.kind == JobKind::Drain && job.chunks_left > 0) {
+        match status.repair.jobs.iter().find(|job| job.kind == RepairJobKind::Drain && job.chunks_left > 0) {
             Some(job) => progress.remaining(job.chunks_left, &jobs::summary(job)),
             None if remaining.is_empty() => progress.message("moving the operation log"),
             None => progress.message("checking for remaining data"),

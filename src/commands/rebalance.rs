@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use cairn_admin_api::api::rebalance::{RebalancePlan, RebalanceRequest};
-use cairn_admin_api::api::repair::{JobKind, RepairCommand};
+use cairn_admin_api::api::repair::{RepairCommand, RepairJobKind};
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::{bytes, jobs};
 use cairn_admin_api::{Empty, endpoints};
@@ -112,7 +112,7 @@ async fn wait_until_done(client: &Client) -> anyhow::Result<()> {
         if !repair.rebalancing {
             return Ok(());
         }
-        match repair.jobs.iter().find(|job| job.kind == JobKind::Rebalance && job.chunks_left > 0) {
+        match repair.jobs.iter().find(|job| job.kind == RepairJobKind::Rebalance && job.chunks_left > 0) {
             Some(job) => progress.remaining(job.chunks_left, &jobs::summary(job)),
             None => progress.message("checking for remaining data"),
         }

@@ -205,7 +205,7 @@ async fn rebuild<'a>(
         let options = RecoveryOptions { is_drill, ..RecoveryOptions::from_config(config).await? };
         let bar = Mutex::new(Progress::new());
         // Scripts read standard output and standard error together.
-        let show = |step: recovery::Progress| {
+        let show = |step: recovery::RecoveryProgress| {
             if !args.json {
                 bar.lock().message(&step.to_string());
             }

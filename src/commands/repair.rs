@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use cairn_admin_api::api::repair::{self, Job, RepairStatus, Throttle};
+use cairn_admin_api::api::repair::{self, RepairJob, RepairStatus, ThrottleStatus};
 use cairn_admin_api::format::{bytes, counted_phrase, jobs};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_loadgen::quantity::parse_size;
@@ -100,7 +100,7 @@ pub async fn run(command: RepairCommand) -> anyhow::Result<ExitCode> {
 }
 
 /// Settings without a flag keep their current value.
-fn throttle_request(current: &Throttle, args: &ThrottleArgs) -> repair::RepairCommand {
+fn throttle_request(current: &ThrottleStatus, args: &ThrottleArgs) -> repair::RepairCommand {
     repair::RepairCommand::Throttle {
         bytes_per_second: args.bytes_per_second.map_or(current.bytes_per_second_max, |limit| limit.0),
         automatic: args.automatic.unwrap_or(current.automatic),
@@ -136,7 +136,7 @@ fn rate(bytes_per_second: u64) -> String {
     format!("{}/s", bytes(bytes_per_second))
 }
 
-fn render_throttle(throttle: &Throttle) -> String {
+fn render_throttle(throttle: &ThrottleStatus) -> String {
     let limit = throttle.bytes_per_second_max.map_or_else(|| "none".to_owned(), rate);
     if !throttle.automatic {
         return format!("Rate limit: {limit}; automatic throttling: off");
@@ -148,7 +148,7 @@ fn render_throttle(throttle: &Throttle) -> String {
     format!("Rate limit: {limit}; automatic throttling: on{current}{latency}")
 }
 
-fn job_table(jobs: &[Job]) -> String {
+fn job_table(jobs: &[RepairJob]) -> String {
     let mut table = Table::new(&["JOB", "DONE", "", "LEFT", "", "SPEED", "TIME LEFT"]);
     for job in jobs {
         let time_left = match &job.blocked_by {
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn omitted_throttle_settings_are_kept() {
-        let current = Throttle { bytes_per_second_max: Some(5), automatic: false, ..Throttle::default() };
+        let current = ThrottleStatus { bytes_per_second_max: Some(5), automatic: false, ..ThrottleStatus::default() };
         let request = |flags| throttle_request(&current, &throttle_args(flags).unwrap());
         assert_eq!(
             request("--automatic on"),
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn throttle_line_shows_limit_and_current_rate() {
-        let mut throttle = Throttle { automatic: true, ..Throttle::default() };
+        let mut throttle = ThrottleStatus { automatic: true, ..ThrottleStatus::default() };
         assert_eq!(render_throttle(&throttle), "Rate limit: none; automatic throttling: on");
         (throttle.bytes_per_second_max, throttle.bytes_per_second_now) = (Some(100 << 20), Some(8 << 20));
         throttle.client_latency_percent = Some(180);

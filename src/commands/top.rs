@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use cairn_admin_api::api::metrics::{HistoryRequest, MetricsHistory, Traffic};
-use cairn_admin_api::api::repair::Job;
+use cairn_admin_api::api::repair::RepairJob;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::Verdict;
 use cairn_admin_api::client::{Client, ClientError};
@@ -33,7 +33,7 @@ const CLEAR_BELOW: &str = "\x1b[J";
 struct Snapshot<'a> {
     safety: String,
     verdict: Verdict,
-    jobs: Vec<&'a Job>,
+    jobs: Vec<&'a RepairJob>,
     #[serde(flatten)]
     history: &'a MetricsHistory,
 }

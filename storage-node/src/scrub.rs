@@ -78,12 +78,12 @@ impl ScrubConfig {
 
 /// Limits the read rate. Time spent reading counts toward the delay.
 #[derive(Debug)]
-pub(crate) struct RateLimiter {
+pub(crate) struct ScrubPacer {
     /// The time at which the bytes read so far would be due at the configured rate.
     due: Duration,
 }
 
-impl RateLimiter {
+impl ScrubPacer {
     pub(crate) fn new(now: Duration) -> Self {
         Self { due: now }
     }

@@ -14,12 +14,12 @@ const TERMINAL_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
+pub enum ProgressOutput {
     Silent,
     Shown,
 }
 
-impl Progress {
+impl ProgressOutput {
     pub(crate) fn print(self, text: &str) {
         if self == Self::Shown {
             eprintln!("{text}");

@@ -16,7 +16,7 @@ use crate::client::{Failure, S3Client};
 use crate::endpoint::{Endpoint, InvalidEndpoint};
 use crate::payload::Payload;
 use crate::plan::{Plan, PlanError};
-use crate::progress::Progress;
+use crate::progress::ProgressOutput;
 use crate::report::Report;
 use crate::stats::Stats;
 use crate::worker::{Shared, Worker};
@@ -55,7 +55,7 @@ pub async fn run(
     server: &Server,
     clock: Arc<dyn Clock>,
     entropy: &dyn Entropy,
-    progress: Progress,
+    progress: ProgressOutput,
     stop: CancellationToken,
 ) -> Result<Outcome, RunError> {
     plan.check()?;
@@ -104,7 +104,7 @@ pub async fn run(
     Ok(Outcome { report, cleanup_error: cleanup_error.map(|failure| (shared.bucket.name().to_owned(), failure)) })
 }
 
-async fn prepare(workers: Vec<Worker>, shared: &Arc<Shared>, progress: Progress) -> Result<Vec<Worker>, Failure> {
+async fn prepare(workers: Vec<Worker>, shared: &Arc<Shared>, progress: ProgressOutput) -> Result<Vec<Worker>, Failure> {
     let total = shared.plan.prepared();
     if total == 0 {
         return Ok(workers);
@@ -129,7 +129,7 @@ async fn prepare(workers: Vec<Worker>, shared: &Arc<Shared>, progress: Progress)
     failed.map_or(Ok(prepared), Err)
 }
 
-async fn clear(shared: &Shared, client: &mut S3Client, progress: Progress) -> Result<(), Failure> {
+async fn clear(shared: &Shared, client: &mut S3Client, progress: ProgressOutput) -> Result<(), Failure> {
     let bucket = &shared.bucket;
     if shared.plan.keep {
         progress.print(&format!("keeping the objects in bucket {}", bucket.name()));

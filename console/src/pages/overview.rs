@@ -4,7 +4,7 @@ mod charts;
 mod safety;
 
 use cairn_admin_api::api::metrics::{Forecast, HistoryRequest, MetricsHistory};
-use cairn_admin_api::api::repair::{Job, JobKind};
+use cairn_admin_api::api::repair::{RepairJob, RepairJobKind};
 use cairn_admin_api::api::status::{ClusterStatus, Fullness};
 use cairn_admin_api::format::{bytes, counted, jobs as job_text, traffic};
 use cairn_admin_api::{Empty, endpoints};
@@ -125,7 +125,7 @@ pub fn recovery_banner(status: &ClusterStatus) -> Markup {
 
 /// A card with the running jobs, or nothing.
 pub(super) fn jobs(status: &ClusterStatus) -> Markup {
-    let active: Vec<&Job> = job_text::active(&status.repair.jobs).collect();
+    let active: Vec<&RepairJob> = job_text::active(&status.repair.jobs).collect();
     if active.is_empty() {
         return html! {};
     }
@@ -133,17 +133,17 @@ pub(super) fn jobs(status: &ClusterStatus) -> Markup {
     ui::card("Running jobs", paused, html! { @for active in active { (job(active)) } })
 }
 
-fn job(job: &Job) -> Markup {
+fn job(job: &RepairJob) -> Markup {
     let title = match job.kind {
-        JobKind::Rebuild => "Rebuilding missing chunks",
-        JobKind::Recode => "Re-encoding stripes",
-        JobKind::Drain => "Draining drives",
-        JobKind::Rebalance => "Rebalancing",
-        JobKind::Profile => "Applying a profile",
-        JobKind::Transition => "Lifecycle transitions",
-        JobKind::Compact => "Compacting stripes",
-        JobKind::Pack => "Packing small objects",
-        JobKind::Collect => "Deleting garbage",
+        RepairJobKind::Rebuild => "Rebuilding missing chunks",
+        RepairJobKind::Recode => "Re-encoding stripes",
+        RepairJobKind::Drain => "Draining drives",
+        RepairJobKind::Rebalance => "Rebalancing",
+        RepairJobKind::Profile => "Applying a profile",
+        RepairJobKind::Transition => "Lifecycle transitions",
+        RepairJobKind::Compact => "Compacting stripes",
+        RepairJobKind::Pack => "Packing small objects",
+        RepairJobKind::Collect => "Deleting garbage",
     };
     let tone = if job.blocked_by.is_some() { Tone::Warning } else { Tone::Info };
     html! {

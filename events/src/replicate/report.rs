@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{ObjectKey, VersionId};
 use cairn_metadata::query;
-use cairn_state_machine::operation::{ConsumerChange, PROGRESS_KEYS_MAX, Progress};
+use cairn_state_machine::operation::{ConsumerChange, ConsumerProgress, PROGRESS_KEYS_MAX};
 use cairn_state_machine::rows::consumer::{FailureRow, REASON_BYTES_MAX};
 use cairn_state_machine::{Operation, Outcome, Row};
 use tokio::time::Instant;
@@ -142,7 +142,7 @@ impl Worker<'_> {
     }
 
     /// Reports everything that has been completed, with what `complete` adds. Proposes nothing if the row would not change.
-    pub(super) async fn report(&self, complete: impl FnOnce(&mut Progress)) -> Result<(), WorkerError> {
+    pub(super) async fn report(&self, complete: impl FnOnce(&mut ConsumerProgress)) -> Result<(), WorkerError> {
         let _turn = self.reporter.turn.lock().await;
         let (cursor, Unreported { unmarked_since, gap, delivered, bytes, failures }) = {
             let mut state = self.reporter.state();
@@ -156,8 +156,12 @@ impl Worker<'_> {
             // The target may have returned to a state that has the last token, but lacks these keys. The next worker repeats them.
             if self.reporter.state().interruptions != interruptions {
                 let row = self.row(&self.deps.client.read().await?)?;
-                let progress =
-                    Progress { delivered, bytes, error: Some(UNCONFIRMED.to_owned()), ..Progress::new(&row) };
+                let progress = ConsumerProgress {
+                    delivered,
+                    bytes,
+                    error: Some(UNCONFIRMED.to_owned()),
+                    ..ConsumerProgress::new(&row)
+                };
                 self.propose(ConsumerChange::Advance(Box::new(progress))).await?;
                 return Err(TargetError::unavailable(UNCONFIRMED).into());
             }
@@ -172,7 +176,8 @@ impl Worker<'_> {
             state.error.take_if(|_| is_idle);
             state.error.clone().or_else(|| state.marker_error.clone())
         };
-        let unchanged = Progress { error: row.error.as_ref().map(|it| it.reason.clone()), ..Progress::new(&row) };
+        let unchanged =
+            ConsumerProgress { error: row.error.as_ref().map(|it| it.reason.clone()), ..ConsumerProgress::new(&row) };
         let (mut reports, mut progress) = (Vec::new(), unchanged.clone());
         for (key, failure) in failures {
             if progress.failed.len() + progress.succeeded.len() == PROGRESS_KEYS_MAX {
@@ -191,7 +196,7 @@ impl Worker<'_> {
         }
         drop(view);
         // The cursor is in the last report, so that it never passes a failure that was not recorded.
-        progress = Progress { to, gap, delivered, bytes, error, ..progress };
+        progress = ConsumerProgress { to, gap, delivered, bytes, error, ..progress };
         complete(&mut progress);
         for progress in reports.into_iter().chain([progress]).filter(|progress| *progress != unchanged) {
             self.propose(ConsumerChange::Advance(Box::new(progress))).await?;

@@ -28,7 +28,7 @@ use zeroize::Zeroizing;
 
 use crate::sso::{CodeFlow, Sso, SsoError};
 use crate::sts::{Issued, SESSION_SECONDS_MAX, SessionRequest};
-use crate::throttle::Throttle;
+use crate::throttle::LoginThrottle;
 use crate::{Caller, Directory, IdentityError};
 
 /// The longest login.
@@ -188,15 +188,15 @@ cairn_core::opaque_debug!(Cookie);
 pub struct Logins {
     directory: Arc<Directory>,
     /// By source address. A limit by access key would let anyone who knows a key's id lock its owner out.
-    failures: Throttle,
+    failures: LoginThrottle,
     /// By caller. Each login can leave a row behind.
-    successes: Throttle,
+    successes: LoginThrottle,
 }
 
 impl Logins {
     pub fn new(directory: Arc<Directory>) -> Self {
         let (failures, successes) =
-            (Throttle::new(10, Duration::from_secs(6)), Throttle::new(200, Duration::from_secs(2)));
+            (LoginThrottle::new(10, Duration::from_secs(6)), LoginThrottle::new(200, Duration::from_secs(2)));
         Self { directory, failures, successes }
     }
 

@@ -12,7 +12,7 @@ const KEYS_MAX: usize = 10_000;
 
 /// A token bucket for each key.
 #[derive(Debug)]
-pub(crate) struct Throttle {
+pub(crate) struct LoginThrottle {
     burst: u32,
     /// The time in which one token is added.
     interval: Duration,
@@ -20,7 +20,7 @@ pub(crate) struct Throttle {
     full_at: Mutex<BTreeMap<String, Duration>>,
 }
 
-impl Throttle {
+impl LoginThrottle {
     pub fn new(burst: u32, interval: Duration) -> Self {
         Self { burst, interval, full_at: Mutex::default() }
     }
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn only_failures_use_up_the_burst() {
-        let throttle = Throttle::new(2, Duration::from_secs(10));
+        let throttle = LoginThrottle::new(2, Duration::from_secs(10));
         for _ in 0..5 {
             assert!(throttle.charge("alice", at(0)));
             throttle.refund("alice");
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn many_other_keys_do_not_reset_a_throttled_key() {
-        let throttle = Throttle::new(2, Duration::from_secs(10));
+        let throttle = LoginThrottle::new(2, Duration::from_secs(10));
         assert!(throttle.charge("alice", at(0)) && throttle.charge("alice", at(0)));
         assert!((0..2 * KEYS_MAX).all(|key| throttle.charge(&key.to_string(), at(0))));
         assert!(!throttle.charge("alice", at(0)));

@@ -47,7 +47,7 @@ pub struct Throttled {
 
 /// The token buckets of one gateway.
 #[derive(Debug)]
-pub struct RateLimiter {
+pub struct ClientRateLimiter {
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
 }
@@ -178,7 +178,7 @@ impl State {
     }
 }
 
-impl RateLimiter {
+impl ClientRateLimiter {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         let state = State { reported: clock.elapsed(), ..State::default() };
         Self { clock, state: Mutex::new(state) }
@@ -244,7 +244,7 @@ impl RateLimiter {
 /// The byte limits of an admitted request.
 #[derive(Debug)]
 pub struct Pacer {
-    limiter: Arc<RateLimiter>,
+    limiter: Arc<ClientRateLimiter>,
     limits: Vec<(LimitScope, RateLimit)>,
 }
 

@@ -67,7 +67,7 @@ impl Form {
 
 /// The result of parsing the bytes received so far.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum FormProgress {
     Incomplete,
     /// All fields are parsed, and the file follows.
     File(Form),
@@ -91,7 +91,7 @@ pub fn delimiter(boundary: &str) -> Vec<u8> {
 }
 
 /// Parses the bytes of a form that have arrived so far.
-pub fn read(input: &[u8], boundary: &str) -> S3Result<Progress> {
+pub fn read(input: &[u8], boundary: &str) -> S3Result<FormProgress> {
     let delimiter = delimiter(boundary);
     // The first delimiter need not be preceded by a line break.
     let first = &delimiter[2..];
@@ -100,14 +100,14 @@ pub fn read(input: &[u8], boundary: &str) -> S3Result<Progress> {
     } else {
         match memmem::find(input, &delimiter) {
             Some(before) => before + delimiter.len(),
-            None => return Ok(Progress::Incomplete),
+            None => return Ok(FormProgress::Incomplete),
         }
     };
     let mut form = Form::default();
     loop {
         let part = &input[at..];
         if part.len() < 2 {
-            return Ok(Progress::Incomplete);
+            return Ok(FormProgress::Incomplete);
         }
         if part.starts_with(b"--") {
             return Err(s3_error!(IncorrectNumberOfFilesInPostRequest));
@@ -115,15 +115,15 @@ pub fn read(input: &[u8], boundary: &str) -> S3Result<Progress> {
         if !part.starts_with(b"\r\n") {
             return Err(malformed());
         }
-        let Some(end) = memmem::find(part, b"\r\n\r\n") else { return Ok(Progress::Incomplete) };
+        let Some(end) = memmem::find(part, b"\r\n\r\n") else { return Ok(FormProgress::Incomplete) };
         let (name, file_name) = disposition(part.get(2..end).ok_or_else(malformed)?)?;
         at += end + 4;
         if name == "file" {
             form.file_name = file_name;
             form.consumed = at;
-            return Ok(Progress::File(form));
+            return Ok(FormProgress::File(form));
         }
-        let Some(length) = memmem::find(&input[at..], &delimiter) else { return Ok(Progress::Incomplete) };
+        let Some(length) = memmem::find(&input[at..], &delimiter) else { return Ok(FormProgress::Incomplete) };
         let value = std::str::from_utf8(&input[at..at + length]).map_err(|_| malformed())?;
         if form.field(&name).is_some() {
             return Err(s3_error!(InvalidArgument, "A form field was specified more than once."));

@@ -12,12 +12,12 @@ use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use crate::authz::Authorization;
 use crate::http::body::BodyMonitor;
 use crate::http::metrics::LimitMetrics;
-use crate::http::rate_limit::{RateLimiter, Throttled};
+use crate::http::rate_limit::{ClientRateLimiter, Throttled};
 use crate::protocol::error::GatewayError;
 
 #[derive(Debug, Clone)]
 pub struct RateLimits {
-    pub limiter: Arc<RateLimiter>,
+    pub limiter: Arc<ClientRateLimiter>,
     pub client: Client,
     pub metrics: LimitMetrics,
 }

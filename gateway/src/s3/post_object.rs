@@ -31,7 +31,7 @@ use crate::http::headers::{CLIENT_HEADERS, content_length};
 use crate::http::host::Hosts;
 use crate::http::peer::scheme;
 use crate::http::url_encoding;
-use crate::protocol::form::{self, Form, HEAD_BYTES_MAX, Progress};
+use crate::protocol::form::{self, Form, FormProgress, HEAD_BYTES_MAX};
 use crate::protocol::form_file::FileBody;
 use crate::protocol::{response, tags};
 use crate::s3::object::raw_headers::NonAsciiHeaders;
@@ -124,16 +124,16 @@ async fn read_fields(body: &mut Body, boundary: &str) -> S3Result<(Form, Bytes)>
         }
         parsed_bytes = buffer.len();
         match form::read(&buffer, boundary)? {
-            Progress::File(mut form) => {
+            FormProgress::File(mut form) => {
                 form.expand()?;
                 let mut rest = buffer.split_off(form.consumed);
                 rest.extend_from_slice(&data);
                 return Ok((form, rest.freeze()));
             }
-            Progress::Incomplete if buffer.len() == HEAD_BYTES_MAX => {
+            FormProgress::Incomplete if buffer.len() == HEAD_BYTES_MAX => {
                 return Err(s3_error!(MaxPostPreDataLengthExceededError));
             }
-            Progress::Incomplete => {}
+            FormProgress::Incomplete => {}
         }
     }
     Err(form::malformed())

@@ -44,9 +44,9 @@ pub(crate) enum InboundError {
 
 /// The memory budget for incoming messages, counted in KiB.
 #[derive(Debug)]
-pub(crate) struct MemoryBudget(std::sync::Arc<Semaphore>);
+pub(crate) struct InboundBudget(std::sync::Arc<Semaphore>);
 
-impl MemoryBudget {
+impl InboundBudget {
     pub(crate) fn new(bytes: usize) -> Self {
         Self(std::sync::Arc::new(Semaphore::new(bytes / 1024)))
     }
@@ -73,7 +73,7 @@ impl Inbound {
     pub(crate) async fn read(
         body: Incoming,
         mac: MessageMac,
-        memory: Option<&MemoryBudget>,
+        memory: Option<&InboundBudget>,
         accept: impl FnOnce(&Preamble) -> Result<(), Malformed>,
     ) -> Result<Self, InboundError> {
         let mut reader = BodyReader { body, buffered: VecDeque::new(), bytes: 0 };

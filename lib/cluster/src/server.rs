@@ -27,7 +27,7 @@ use tokio_util::task::TaskTracker;
 use crate::class::Class;
 use crate::guarded_io::{GuardedIo, WriteGate};
 use crate::handshake::{Authenticated, HandshakeError, Keyring, respond};
-use crate::inbound::{Inbound, InboundError, MemoryBudget};
+use crate::inbound::{Inbound, InboundBudget, InboundError};
 use crate::mac::MessageMac;
 use crate::message::{Malformed, Payload, PayloadKind};
 use crate::network::{Acceptor, BoxStream, Network};
@@ -128,7 +128,7 @@ struct Shared {
     entropy: Arc<dyn Entropy>,
     slots: Slots,
     handshakes: admission::Slots<AbortHandle>,
-    memory: MemoryBudget,
+    memory: InboundBudget,
     stopping: CancellationToken,
     closed: CancellationToken,
     metrics: ListenerMetrics,
@@ -165,7 +165,7 @@ impl Listener {
                 entropy,
                 slots: Slots::default(),
                 handshakes: admission::Slots::new(HANDSHAKES_MAX),
-                memory: MemoryBudget::new(options.memory_bytes),
+                memory: InboundBudget::new(options.memory_bytes),
                 stopping: CancellationToken::new(),
                 closed: CancellationToken::new(),
                 metrics: ListenerMetrics::default(),

@@ -11,12 +11,14 @@
 //! - [`JobStore`]: the cluster's leases, pauses and cursors
 //! - [`OnDemand`]: work that an administrator starts on one node, and polls
 //! - [`Jobs`]: the [`JobStatus`] of each job in this process
+//! - [`repair`]: the remaining work and the rate of the jobs that move data
 
 pub mod catalog;
 mod context;
 mod job;
 mod on_demand;
 mod registry;
+pub mod repair;
 mod runner;
 mod status;
 mod store;

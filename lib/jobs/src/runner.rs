@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::backoff::Backoff;
 use cairn_core::task::restarting;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -118,14 +119,14 @@ impl<J: Job> Driver<J> {
         let cx = self.cx.clone();
         let mut job = None;
         cx.stop.run_until_cancelled(job.insert((self.create)()).wait()).await;
-        let mut retry_delay = RETRY_DELAY_MIN;
+        let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         let mut save_at = Instant::now() + SAVE_INTERVAL;
         while !cx.stop.is_cancelled() {
             let result = self.step(&mut job).await;
             match &result {
                 Ok(step) => {
                     cx.report(step);
-                    retry_delay = RETRY_DELAY_MIN;
+                    backoff.reset();
                 }
                 Err(error) => cx.failed(&**error),
             }
@@ -138,10 +139,7 @@ impl<J: Job> Driver<J> {
                 (Ok(Step::More), _) => {}
                 (Ok(_), Some(job)) => cx.stop.run_until_cancelled(job.wait()).await.unwrap_or_default(),
                 (Ok(_), None) => cx.sleep(GATE_INTERVAL).await,
-                (Err(_), _) => {
-                    cx.sleep(retry_delay).await;
-                    retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
-                }
+                (Err(_), _) => cx.sleep(backoff.next_delay()).await,
             }
             save_at = Instant::now() + SAVE_INTERVAL;
         }

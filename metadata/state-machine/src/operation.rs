@@ -53,7 +53,7 @@ use crate::rows::upload::{UploadChecksum, UploadId};
 pub use crate::batch::{Batch, PROPOSAL_OPERATIONS_MAX, Proposal, RequestId, STATE_MACHINE_VERSION};
 pub use backup::{BackupChange, RecoveryStart};
 pub use condition::{Conditions, EtagCondition, VersionChoice};
-pub use consumer::{ComparisonStep, ConsumerChange, PROGRESS_KEYS_MAX, Progress, TargetChange};
+pub use consumer::{ComparisonStep, ConsumerChange, ConsumerProgress, PROGRESS_KEYS_MAX, TargetChange};
 pub use content::{ByteRange, CompletedPart, NewContent, NewExtent, NewPlace};
 pub use description::Description;
 pub use drive::{DriveMove, Location, NewDrive};

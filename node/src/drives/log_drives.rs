@@ -56,7 +56,7 @@ pub enum ReconcileError {
 
 /// What one reconciliation leaves for the next, and for the status.
 #[derive(Debug, Default)]
-struct Progress {
+struct ReconcileState {
     /// The data drives whose marker was set last, and its value.
     marked: Option<(BTreeSet<DriveId>, bool)>,
     metadata_drives_needed: Option<usize>,
@@ -82,7 +82,7 @@ pub struct LogDrives {
     rotational: Mutex<BTreeSet<DriveId>>,
     writer_mode: WriterMode,
     /// Held during a reconciliation.
-    progress: tokio::sync::Mutex<Progress>,
+    progress: tokio::sync::Mutex<ReconcileState>,
     wake: Notify,
 }
 
@@ -218,7 +218,7 @@ impl LogDrives {
         result
     }
 
-    async fn reconcile_with(&self, progress: &mut Progress) -> Result<(), ReconcileError> {
+    async fn reconcile_with(&self, progress: &mut ReconcileState) -> Result<(), ReconcileError> {
         let stats = self.log.stats();
         let current = layout::class_of(&stats.epoch.quorum, &self.all_drives());
         for failure in stats.failures.iter().filter(|failure| !failure.is_full()) {
@@ -309,7 +309,7 @@ impl LogDrives {
     }
 
     /// Records on the data drives whether the node needs its metadata drives, so that a start without them is refused.
-    async fn mark(&self, progress: &mut Progress, is_elsewhere: bool) -> Result<(), ReconcileError> {
+    async fn mark(&self, progress: &mut ReconcileState, is_elsewhere: bool) -> Result<(), ReconcileError> {
         let local = self.local().clone();
         let marked = Some((local.keys().copied().collect(), is_elsewhere));
         if progress.marked == marked {
@@ -343,10 +343,10 @@ impl LogDrives {
 
     /// Makes the status available before the first reconciliation, which a read-only node never runs.
     pub fn publish_initial_location(&self) {
-        self.publish(&Progress::default());
+        self.publish(&ReconcileState::default());
     }
 
-    fn publish(&self, progress: &Progress) {
+    fn publish(&self, progress: &ReconcileState) {
         let (epoch, drives, cache) = (self.log.stats().epoch, self.all_drives(), self.metadata.run_cache());
         let layout = match layout::class_of(&epoch.quorum, &drives) {
             DriveClass::Metadata => MetadataLayout::MetadataDrives,

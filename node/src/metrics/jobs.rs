@@ -1,14 +1,14 @@
 //! Metrics of repair jobs and their rate limits.
 
-use cairn_admin_api::api::repair::Job;
+use cairn_admin_api::api::repair::RepairJob;
 use cairn_admin_api::api::repair::RepairStatus;
 use prometheus_client::registry::Registry;
 
 use crate::metrics::register::{Labels, counters, gauge, gauges};
 
 pub fn register(registry: &mut Registry, repair: &RepairStatus) {
-    let labels = |job: &Job| -> Labels { vec![("job", job.kind.to_string())] };
-    let each = |of: fn(&Job) -> Option<u64>| {
+    let labels = |job: &RepairJob| -> Labels { vec![("job", job.kind.to_string())] };
+    let each = |of: fn(&RepairJob) -> Option<u64>| {
         repair.jobs.iter().filter_map(move |job| of(job).map(|value| (labels(job), value)))
     };
     gauges(

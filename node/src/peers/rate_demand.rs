@@ -9,7 +9,7 @@ use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, Class, Liveness, Members, Pool, Service, ServiceId};
 use cairn_core::task::essential;
 use cairn_core::{NodeId, watch};
-use cairn_gateway::rate_limit::{Demand, RateLimiter};
+use cairn_gateway::rate_limit::{ClientRateLimiter, Demand};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join, join_all};
 
@@ -20,7 +20,7 @@ use crate::peers::rpc::RATE_DEMAND;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Receives and sends reports until the peer network stops.
-pub fn start(peers: &PeerNetwork, limiter: &Arc<RateLimiter>) {
+pub fn start(peers: &PeerNetwork, limiter: &Arc<ClientRateLimiter>) {
     peers.rate_demand.set(Arc::new(DemandService(limiter.clone())));
     let reporter = Reporter { limiter: limiter.clone(), pool: peers.pool.clone(), members: peers.members() };
     let stop = peers.stop.clone();
@@ -30,7 +30,7 @@ pub fn start(peers: &PeerNetwork, limiter: &Arc<RateLimiter>) {
     }));
 }
 
-struct DemandService(Arc<RateLimiter>);
+struct DemandService(Arc<ClientRateLimiter>);
 
 impl Service for DemandService {
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
@@ -46,7 +46,7 @@ impl Service for DemandService {
 cairn_core::opaque_debug!(DemandService);
 
 struct Reporter {
-    limiter: Arc<RateLimiter>,
+    limiter: Arc<ClientRateLimiter>,
     pool: Arc<Pool>,
     members: watch::Receiver<Arc<Members>>,
 }

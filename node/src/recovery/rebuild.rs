@@ -20,7 +20,7 @@ use super::dropped::{self, Dropped};
 use super::plan::{Findings, ScanReport};
 use super::stopped_node::{LocalCopy, StoppedNode, close_copy};
 use super::survey::{Survey, Surveyor, parse_addresses, rank};
-use super::{PointChoice, Progress, RecoveryOptions, Refusal, Source, advise_if_locked};
+use super::{PointChoice, RecoveryOptions, RecoveryProgress, Refusal, Source, advise_if_locked};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
 use crate::drives::drill;
@@ -31,7 +31,7 @@ use crate::peers::recovery::{self as rpc, LogState, PAGE_BYTES, RemoteExport};
 use crate::runtime::metadata_store::MetadataStore;
 use crate::runtime::new_generation::NewGeneration;
 
-type Report<'a> = &'a (dyn Fn(Progress) + Sync);
+type Report<'a> = &'a (dyn Fn(RecoveryProgress) + Sync);
 
 /// Rebuilds the metadata and returns the plan. The drives stay locked until the result is committed or abandoned. An error, which
 /// may be a [`Refusal`], leaves the cluster as it was.
@@ -105,7 +105,7 @@ async fn begin(
     local: LocalCopy,
     progress: Report<'_>,
 ) -> anyhow::Result<Attempt> {
-    progress(Progress::AskingPeers);
+    progress(RecoveryProgress::AskingPeers);
     let (surveyor, mut survey) = (Surveyor::new(node, options.network.clone()), Survey::default());
     surveyor.ask(&mut survey, options.peers.iter().copied().chain(parse_addresses(&local.addresses))).await?;
     let attempt = Attempt { surveyor, survey, local, known: None, generation: 0 };
@@ -119,7 +119,7 @@ async fn begin_replacing(
     options: &RecoveryOptions,
     progress: Report<'_>,
 ) -> anyhow::Result<Attempt> {
-    progress(Progress::OpeningLog);
+    progress(RecoveryProgress::OpeningLog);
     let local = LocalCopy { can_vote: false, ..node.describe_copy().await };
     begin(node, options, local, progress).await
 }
@@ -136,7 +136,7 @@ async fn rebuild(
     let known = highest.max(local).max(node.highest_generation()).max(attempt.survey.highest_index());
     let new = NewGeneration::after(&node.env, &node.locked, known);
     attempt.generation = new.number;
-    let restored = new.restore(source, target, &|step| progress(Progress::Restoring(step))).await?;
+    let restored = new.restore(source, target, &|step| progress(RecoveryProgress::Restoring(step))).await?;
     Ok((attempt, restored))
 }
 
@@ -147,7 +147,7 @@ async fn from_survivors(
     progress: Report<'_>,
 ) -> anyhow::Result<(Attempt, Restored)> {
     anyhow::ensure!(node.record.is_cluster_node(), Refusal::Standalone);
-    progress(Progress::OpeningLog);
+    progress(RecoveryProgress::OpeningLog);
     let (local, store) = node.open_copy().await;
     let rebuilt = async {
         let attempt = begin(node, options, local, progress).await?;
@@ -166,7 +166,7 @@ async fn before_entry(
     findings: &mut Findings,
     progress: Report<'_>,
 ) -> anyhow::Result<(Attempt, Restored)> {
-    progress(Progress::OpeningLog);
+    progress(RecoveryProgress::OpeningLog);
     let (local, store) = node.open_copy().await;
     let rebuilt = async {
         let attempt = begin(node, options, local, progress).await?;
@@ -296,7 +296,7 @@ async fn from_scan(
     for (peer, answer) in &attempt.survey.answers {
         answer.state.drives.iter().for_each(|drive| drives.insert(RemoteDrive::new(pool.clone(), *peer, *drive)));
     }
-    progress(Progress::OpeningDrives);
+    progress(RecoveryProgress::OpeningDrives);
     let mut report = ScanReport { failed_drives: node.unusable.clone(), ..ScanReport::default() };
     let dirs = [node.locked.dirs(), &node.others].concat();
     let mut opened: Vec<Arc<Drive>> = Vec::new();
@@ -310,7 +310,7 @@ async fn from_scan(
     findings.scanned_peers = Some(attempt.survey.answers.keys().copied().collect());
     let rebuilt = async {
         let reader = StripeReader::new(drives.clone(), node.env.coding_pool(), Arc::new(FaultQueue::default()));
-        let on_stripes = |stripes| progress(Progress::Scanning { stripes });
+        let on_stripes = |stripes| progress(RecoveryProgress::Scanning { stripes });
         let scanned = ScannedDrives::scan(&drives, reader.uncached(), &on_stripes).await?;
         report.failed_drives.extend(scanned.failed.values().map(ToString::to_string));
         (report.drives, report.unreadable_stripes) =

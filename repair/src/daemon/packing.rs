@@ -11,7 +11,7 @@ use cairn_state_machine::rows::repair::RepairSettingsRow;
 use crate::error::RepairError;
 use crate::execute::pack;
 use crate::execute::rewrite::RewriteContext;
-use crate::status::jobs::JobKind;
+use crate::status::jobs::RepairJobKind;
 
 pub(super) struct Packing(pub RewriteContext);
 
@@ -32,7 +32,7 @@ impl Packing {
         let RewriteContext { stripes, status, clock, .. } = &self.0;
         let rows = stripes.client.read_stale();
         let paused = RepairSettingsRow::get(&rows, &())?.unwrap_or_default().paused;
-        status.jobs().set_remaining(JobKind::Pack, pack::due(&rows)?, clock.elapsed());
+        status.jobs().set_remaining(RepairJobKind::Pack, pack::due(&rows)?, clock.elapsed());
         drop(rows);
         if paused {
             return Ok(Step::Idle);
@@ -41,7 +41,7 @@ impl Packing {
         if packed.chunks == 0 {
             return Ok(Step::Idle);
         }
-        status.jobs().record_done(JobKind::Pack, packed, clock.elapsed());
+        status.jobs().record_done(RepairJobKind::Pack, packed, clock.elapsed());
         status.update(|progress| progress.extents_packed += packed.chunks);
         Ok(Step::More)
     }

@@ -44,7 +44,7 @@ use crate::execute::reshape;
 use crate::execute::rewrite::RewriteContext;
 use crate::plan::{PLAN_RESHAPES_MAX, Reshape, batches, batches_except};
 use crate::scan::{drive_states, scan_table, stripe_page};
-use crate::status::jobs::{Amount, JobKind};
+use crate::status::jobs::{Amount, RepairJobKind};
 use crate::throttle::headroom::Headroom;
 
 /// A stripe is sparse if at least one part in this many is dead.
@@ -280,10 +280,10 @@ impl Compaction {
             self.last_regular = Some(ended);
         }
         if self.lacks_space {
-            status.jobs().set_wait_reason(JobKind::Compact, NO_SPACE.to_owned());
+            status.jobs().set_wait_reason(RepairJobKind::Compact, NO_SPACE.to_owned());
         } else {
             // A later scan finds whatever was left undone.
-            status.jobs().set_remaining(JobKind::Compact, Amount::default(), ended);
+            status.jobs().set_remaining(RepairJobKind::Compact, Amount::default(), ended);
         }
         regular && continues && gained
     }
@@ -300,7 +300,11 @@ impl Compaction {
         }
         let Some(small) = self.recent.take_if_many(&client.read_stale())? else { return Ok(false) };
         let result = self.execute(cx, merges(small), false).await;
-        self.context.status.jobs().set_remaining(JobKind::Compact, Amount::default(), self.context.clock.elapsed());
+        self.context.status.jobs().set_remaining(
+            RepairJobKind::Compact,
+            Amount::default(),
+            self.context.clock.elapsed(),
+        );
         result.map(|_| true)
     }
 
@@ -366,7 +370,7 @@ impl Compaction {
         let mut lacks_space = false;
         let mut full = BTreeSet::new();
         planned.iter().for_each(|batch| left.add(amount(batch)));
-        self.context.status.jobs().set_remaining(JobKind::Compact, left, self.context.clock.elapsed());
+        self.context.status.jobs().set_remaining(RepairJobKind::Compact, left, self.context.clock.elapsed());
         for mut waiting in planned {
             while let Some(first) = waiting.first().filter(|first| !full.contains(&first.row.profile())) {
                 let positions = first.to.positions();
@@ -404,7 +408,7 @@ impl Compaction {
         let done = reshape::reshape(&self.context.stripes, batch).await;
         if done.stripes > 0 || done.failures.is_empty() {
             let read = amount(batch);
-            self.context.status.jobs().record_done(JobKind::Compact, read, self.context.clock.elapsed());
+            self.context.status.jobs().record_done(RepairJobKind::Compact, read, self.context.clock.elapsed());
             self.context.status.update(|progress| {
                 progress.stripes_compacted += done.stripes;
                 progress.bytes_compacted += read.bytes.saturating_sub(done.bytes);

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use crate::error::RepairError;
 use crate::execute::move_extents::{Batch, Target};
 use crate::execute::rewrite::RewriteContext;
-use crate::status::jobs::{Amount, JobKind, PAUSED};
+use crate::status::jobs::{Amount, PAUSED, RepairJobKind};
 use in_flight::{InFlightWrites, PendingChange};
 
 /// The wait reason when all existing objects are rewritten but older uploads remain.
@@ -142,10 +142,10 @@ impl BucketVisitor for ProfileChanges {
 
     fn publish(&self, left: Volume, blocked: Option<&str>) {
         if left.versions > 0 {
-            self.context.publish(JobKind::Profile, left.into(), blocked);
+            self.context.publish(RepairJobKind::Profile, left.into(), blocked);
         } else {
             self.context.publish(
-                JobKind::Profile,
+                RepairJobKind::Profile,
                 Amount { chunks: self.older_uploads(), bytes: 0 },
                 self.wait_reason(),
             );
@@ -200,7 +200,7 @@ impl ProfileChanges {
         let Some(moved) = context.move_extents(view, target, &batch).await? else {
             return Ok(Visited::Blocked(PAUSED));
         };
-        context.status.jobs().record_examined(JobKind::Profile, batch.examined, moved, context.clock.elapsed());
+        context.status.jobs().record_examined(RepairJobKind::Profile, batch.examined, moved, context.clock.elapsed());
         match at_clean_start.filter(|_| batch.due.is_empty()) {
             None => {}
             Some(in_flight) if next.is_some() => change.at_clean_start = Some(in_flight),

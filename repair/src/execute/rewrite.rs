@@ -12,7 +12,7 @@ use crate::error::RepairError;
 use crate::lease;
 use crate::recovery::is_recovering;
 use crate::status::StatusTracker;
-use crate::status::jobs::{Amount, JobKind};
+use crate::status::jobs::{Amount, RepairJobKind};
 use crate::throttle::headroom::Headroom;
 use crate::throttle::{RateLimiter, Urgency};
 
@@ -50,7 +50,7 @@ impl RewriteContext {
     }
 
     /// Shows the remaining work in `cairn repair status`.
-    pub fn publish(&self, kind: JobKind, left: Amount, blocked: Option<&str>) {
+    pub fn publish(&self, kind: RepairJobKind, left: Amount, blocked: Option<&str>) {
         self.status.jobs().set_remaining(kind, left, self.clock.elapsed());
         if let Some(reason) = blocked {
             self.status.jobs().set_wait_reason(kind, reason.to_owned());

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::execute::failpoints::Failpoint;
 use crate::scan::damage::Position;
 use crate::scan::faults::FaultQueue;
-use crate::throttle::memory::MemoryBudget;
+use crate::throttle::memory::MoveBudget;
 
 pub const BATCH_TASKS_MAX: usize = 8;
 
@@ -72,12 +72,12 @@ pub struct MoveWorker {
     faults: Arc<FaultQueue>,
     clock: Arc<dyn Clock>,
     /// The node's budget for all repair work.
-    pub(crate) memory: Arc<MemoryBudget>,
+    pub(crate) memory: Arc<MoveBudget>,
 }
 
 impl MoveWorker {
     pub fn new(drives: Arc<Drives>, pool: CodingPool, clock: Arc<dyn Clock>, memory_bytes: u64) -> Arc<Self> {
-        let (faults, memory) = (Arc::new(FaultQueue::default()), Arc::new(MemoryBudget::new(memory_bytes)));
+        let (faults, memory) = (Arc::new(FaultQueue::default()), Arc::new(MoveBudget::new(memory_bytes)));
         let reader = StripeReader::new(drives.clone(), pool, faults.clone()).uncached();
         Arc::new(Self { drives, reader, faults, clock, memory })
     }

@@ -24,7 +24,7 @@ use crate::execute::remove_drive;
 use crate::lease;
 use crate::scan::drive_states;
 use crate::status::StatusTracker;
-use crate::status::jobs::{Amount, JobKind};
+use crate::status::jobs::{Amount, RepairJobKind};
 use crate::throttle::RateLimiter;
 
 /// Drives that one daemon collects at a time. This also bounds the rows that it removes in one log entry.
@@ -193,9 +193,9 @@ impl GcWorker {
         let (done, now) = (self.status.take_collected(), self.clock.elapsed());
         if done.chunks > 0 {
             self.status.update(|progress| progress.chunks_collected += done.chunks);
-            self.status.jobs().record_done(JobKind::Collect, done, now);
+            self.status.jobs().record_done(RepairJobKind::Collect, done, now);
         }
-        self.status.jobs().set_remaining(JobKind::Collect, left, now);
+        self.status.jobs().set_remaining(RepairJobKind::Collect, left, now);
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveRow;
 
 use super::rebalance;
-use crate::status::jobs::JobKind;
+use crate::status::jobs::RepairJobKind;
 use crate::throttle::Urgency;
 
 /// Why positions move. The most urgent sorts first.
@@ -23,11 +23,11 @@ pub enum Priority {
 }
 
 impl Priority {
-    pub fn job(self) -> JobKind {
+    pub fn job(self) -> RepairJobKind {
         match self {
-            Self::Rebuild { .. } => JobKind::Rebuild,
-            Self::Drain => JobKind::Drain,
-            Self::Rebalance => JobKind::Rebalance,
+            Self::Rebuild { .. } => RepairJobKind::Rebuild,
+            Self::Drain => RepairJobKind::Drain,
+            Self::Rebalance => RepairJobKind::Rebalance,
         }
     }
 

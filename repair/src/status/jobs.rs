@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cairn_core::MonotonicTime;
 use cairn_core::lock::{Mutex, MutexGuard};
+pub use cairn_jobs::repair::{RepairJob, RepairJobKind};
 use cairn_state_machine::rows::migration::Volume;
 
 const RATE_WINDOW: Duration = Duration::from_secs(60);
@@ -20,49 +21,10 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The wait reason shown while repair is paused.
 pub const PAUSED: &str = cairn_metadata_jobs::REPAIR_PAUSED;
 
-/// The kinds of jobs, the most urgent first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum JobKind {
-    Rebuild,
-    /// Re-encodes stripes for fewer or more drives.
-    Recode,
-    /// Moves chunks off draining drives.
-    Drain,
-    /// Moves chunks to the drives that the ring assigns.
-    Rebalance,
-    /// Rewrites buckets whose profile has changed. The remaining work counts versions not yet examined.
-    Profile,
-    /// Moves versions to the storage class that lifecycle rules prescribe. The remaining work counts versions not yet examined.
-    Transition,
-    /// Rewrites mostly dead or small stripes into full ones.
-    Compact,
-    /// Packs inline extents into stripes.
-    Pack,
-    /// Deletes garbage chunks from the drives.
-    Collect,
-}
-
-impl JobKind {
-    /// Whether the scan counts this job's remaining work. The other jobs report it themselves.
-    fn is_counted_by_scan(self) -> bool {
-        !matches!(self, Self::Profile | Self::Transition | Self::Compact | Self::Pack | Self::Collect)
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Job {
-    pub kind: JobKind,
-    /// Chunks completed since this daemon became the leader.
-    pub chunks_done: u64,
-    pub bytes_done: u64,
-    pub chunks_left: u64,
-    pub bytes_left: u64,
-    /// The progress since the job last had no work.
-    pub percent_done: u8,
-    /// The rate over the last minute, or `None` if nothing moved.
-    pub bytes_per_second: Option<u64>,
-    pub seconds_left: Option<u64>,
-    pub wait_reason: Option<String>,
+/// Whether the scan counts this job's remaining work. The other jobs report it themselves.
+fn is_counted_by_scan(kind: RepairJobKind) -> bool {
+    use RepairJobKind::{Collect, Compact, Pack, Profile, Transition};
+    !matches!(kind, Profile | Transition | Compact | Pack | Collect)
 }
 
 /// A number of chunks and their total size.
@@ -96,24 +58,24 @@ impl From<Volume> for Amount {
 
 /// The outstanding work found by a scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Backlog(BTreeMap<JobKind, Amount>);
+pub struct Backlog(BTreeMap<RepairJobKind, Amount>);
 
 impl Backlog {
-    pub fn count(&mut self, kind: JobKind, amount: Amount) {
+    pub fn count(&mut self, kind: RepairJobKind, amount: Amount) {
         self.0.entry(kind).or_default().add(amount);
     }
 
-    pub fn of(&self, kind: JobKind) -> Amount {
+    pub fn of(&self, kind: RepairJobKind) -> Amount {
         self.0.get(&kind).copied().unwrap_or_default()
     }
 }
 
 /// The progress of all jobs. Clones share state.
 #[derive(Debug, Clone, Default)]
-pub struct Jobs(Arc<Mutex<BTreeMap<JobKind, Progress>>>);
+pub struct RepairJobs(Arc<Mutex<BTreeMap<RepairJobKind, Tally>>>);
 
 #[derive(Debug, Default)]
-struct Progress {
+struct Tally {
     done: Amount,
     left: Amount,
     rate: RateEstimator,
@@ -122,7 +84,7 @@ struct Progress {
     examined: u64,
 }
 
-impl Progress {
+impl Tally {
     fn set_left(&mut self, left: Amount) {
         if self.left.chunks == 0 {
             self.examined = 0;
@@ -131,12 +93,12 @@ impl Progress {
     }
 }
 
-impl Jobs {
+impl RepairJobs {
     /// The jobs that have completed or remaining work.
-    pub fn all(&self, now: MonotonicTime) -> Vec<Job> {
-        let job = |(&kind, progress): (&JobKind, &Progress)| {
+    pub fn all(&self, now: MonotonicTime) -> Vec<RepairJob> {
+        let job = |(&kind, progress): (&RepairJobKind, &Tally)| {
             let speed = progress.rate.bytes_per_second(now);
-            Job {
+            RepairJob {
                 kind,
                 chunks_done: progress.done.chunks,
                 bytes_done: progress.done.bytes,
@@ -149,7 +111,7 @@ impl Jobs {
                 seconds_left: speed
                     .filter(|_| progress.left.chunks > 0)
                     .map(|speed| progress.left.bytes.div_ceil(speed)),
-                wait_reason: progress.wait_reason.clone().filter(|_| progress.left.chunks > 0),
+                blocked_by: progress.wait_reason.clone().filter(|_| progress.left.chunks > 0),
             }
         };
         self.lock().iter().filter(|(_, found)| found.done.chunks + found.left.chunks > 0).map(job).collect()
@@ -157,14 +119,14 @@ impl Jobs {
 
     /// The rate at which chunks were moved or rebuilt in the last minute, if any were.
     pub fn bytes_per_second(&self, now: MonotonicTime) -> Option<u64> {
-        let moving = |kind: &JobKind| kind.is_counted_by_scan();
+        let moving = |kind: &RepairJobKind| is_counted_by_scan(*kind);
         self.lock().iter().filter(|(kind, _)| moving(kind)).filter_map(|(_, job)| job.rate.bytes_per_second(now)).max()
     }
 
     /// Replaces the remaining work with a scan's counts.
     pub(crate) fn set_backlog(&self, backlog: &Backlog) {
         let mut jobs = self.lock();
-        for (kind, progress) in jobs.iter_mut().filter(|(kind, _)| kind.is_counted_by_scan()) {
+        for (kind, progress) in jobs.iter_mut().filter(|(kind, _)| is_counted_by_scan(**kind)) {
             progress.set_left(backlog.of(*kind));
             progress.wait_reason = None;
         }
@@ -174,7 +136,7 @@ impl Jobs {
     }
 
     /// Starts measuring a job's rate.
-    pub(crate) fn begin(&self, kind: JobKind, now: MonotonicTime) {
+    pub(crate) fn begin(&self, kind: RepairJobKind, now: MonotonicTime) {
         let mut jobs = self.lock();
         let progress = jobs.entry(kind).or_default();
         progress.wait_reason = None;
@@ -182,26 +144,26 @@ impl Jobs {
     }
 
     /// Sets the remaining work of a job that the scan does not count, and starts measuring its rate.
-    pub(crate) fn set_remaining(&self, kind: JobKind, left: Amount, now: MonotonicTime) {
+    pub(crate) fn set_remaining(&self, kind: RepairJobKind, left: Amount, now: MonotonicTime) {
         self.begin(kind, now);
         self.lock().entry(kind).or_default().set_left(left);
     }
 
     /// Starts measuring a job's rate. At least `left` remains.
-    pub(crate) fn begin_with(&self, kind: JobKind, left: Amount, now: MonotonicTime) {
+    pub(crate) fn begin_with(&self, kind: RepairJobKind, left: Amount, now: MonotonicTime) {
         self.begin(kind, now);
         if let Some(progress) = self.lock().get_mut(&kind).filter(|progress| progress.left.chunks < left.chunks) {
             progress.set_left(left);
         }
     }
 
-    pub(crate) fn record_done(&self, kind: JobKind, amount: Amount, now: MonotonicTime) {
+    pub(crate) fn record_done(&self, kind: RepairJobKind, amount: Amount, now: MonotonicTime) {
         self.record_examined(kind, amount, amount, now);
     }
 
     /// Records work that was examined, of which only `done` had to be rewritten. The estimate is based on the amount
     /// examined.
-    pub fn record_examined(&self, kind: JobKind, examined: Amount, done: Amount, now: MonotonicTime) {
+    pub fn record_examined(&self, kind: RepairJobKind, examined: Amount, done: Amount, now: MonotonicTime) {
         let mut jobs = self.lock();
         let progress = jobs.entry(kind).or_default();
         progress.done.add(done);
@@ -210,14 +172,14 @@ impl Jobs {
         progress.rate.add(examined.bytes, now);
     }
 
-    pub(crate) fn set_wait_reason(&self, kind: JobKind, reason: String) {
+    pub(crate) fn set_wait_reason(&self, kind: RepairJobKind, reason: String) {
         self.lock().entry(kind).or_default().wait_reason = Some(reason);
     }
 
     /// Records why all jobs that move data are blocked.
     pub(crate) fn block_all(&self, reason: &str) {
         let mut jobs = self.lock();
-        let moving = jobs.iter_mut().filter(|(kind, _)| **kind != JobKind::Collect);
+        let moving = jobs.iter_mut().filter(|(kind, _)| **kind != RepairJobKind::Collect);
         moving.for_each(|(_, progress)| progress.wait_reason = Some(reason.to_owned()));
     }
 
@@ -226,7 +188,7 @@ impl Jobs {
         self.lock().clear();
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<JobKind, Progress>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<RepairJobKind, Tally>> {
         self.0.lock()
     }
 }
@@ -280,14 +242,14 @@ mod tests {
 
     #[test]
     fn time_left_is_estimated_only_from_recent_progress() {
-        let (jobs, mut backlog) = (Jobs::default(), Backlog::default());
-        backlog.count(JobKind::Drain, Amount::of(100, MIB));
+        let (jobs, mut backlog) = (RepairJobs::default(), Backlog::default());
+        backlog.count(RepairJobKind::Drain, Amount::of(100, MIB));
         jobs.set_backlog(&backlog);
         let job_at = |now| jobs.all(at(now)).remove(0);
         assert_eq!((job_at(0).chunks_left, job_at(0).seconds_left), (100, None), "nothing has moved yet");
-        jobs.begin(JobKind::Drain, at(10));
+        jobs.begin(RepairJobKind::Drain, at(10));
         for second in 11..=20 {
-            jobs.record_done(JobKind::Drain, Amount::of(2, MIB), at(second));
+            jobs.record_done(RepairJobKind::Drain, Amount::of(2, MIB), at(second));
         }
         let found = job_at(20);
         assert_eq!((found.chunks_done, found.chunks_left), (20, 80));
@@ -302,10 +264,10 @@ mod tests {
 
     #[test]
     fn percentage_survives_a_scan_and_restarts_with_new_work() {
-        let jobs = Jobs::default();
+        let jobs = RepairJobs::default();
         let percent_after = |left, done| {
-            jobs.set_backlog(&Backlog([(JobKind::Rebuild, Amount::of(left, MIB))].into()));
-            jobs.record_done(JobKind::Rebuild, Amount::of(done, MIB), at(1));
+            jobs.set_backlog(&Backlog([(RepairJobKind::Rebuild, Amount::of(left, MIB))].into()));
+            jobs.record_done(RepairJobKind::Rebuild, Amount::of(done, MIB), at(1));
             jobs.all(at(1))[0].percent_done
         };
         assert_eq!([(10, 4), (6, 1), (5, 5), (10, 1)].map(|(left, done)| percent_after(left, done)), [40, 50, 100, 10]);
@@ -313,39 +275,39 @@ mod tests {
 
     #[test]
     fn rate_uses_last_minute_with_bounded_samples() {
-        let jobs = Jobs::default();
-        jobs.begin(JobKind::Rebuild, at(0));
+        let jobs = RepairJobs::default();
+        jobs.begin(RepairJobKind::Rebuild, at(0));
         for second in 1..=600u64 {
             for _ in 0..20 {
-                jobs.record_done(JobKind::Rebuild, Amount::of(if second < 500 { 1 } else { 3 }, MIB), at(second));
+                jobs.record_done(RepairJobKind::Rebuild, Amount::of(if second < 500 { 1 } else { 3 }, MIB), at(second));
             }
         }
         let speed = jobs.all(at(600))[0].bytes_per_second.unwrap() >> 20;
         assert!((58..=62).contains(&speed), "{speed}");
-        assert!(jobs.lock()[&JobKind::Rebuild].rate.0.len() < 130);
+        assert!(jobs.lock()[&RepairJobKind::Rebuild].rate.0.len() < 130);
     }
 
     #[test]
     fn scan_does_not_reset_self_reported_jobs() {
-        let jobs = Jobs::default();
-        jobs.set_remaining(JobKind::Profile, Amount::of(100, MIB), at(0));
-        jobs.record_examined(JobKind::Profile, Amount::of(20, MIB), Amount::of(5, MIB), at(10));
+        let jobs = RepairJobs::default();
+        jobs.set_remaining(RepairJobKind::Profile, Amount::of(100, MIB), at(0));
+        jobs.record_examined(RepairJobKind::Profile, Amount::of(20, MIB), Amount::of(5, MIB), at(10));
         jobs.set_backlog(&Backlog::default());
         let found = jobs.all(at(10)).remove(0);
         assert_eq!((found.chunks_done, found.chunks_left, found.seconds_left), (5, 80, Some(40)));
         assert_eq!(jobs.bytes_per_second(at(10)), None, "examined data does not count toward the move rate");
-        jobs.set_remaining(JobKind::Profile, Amount::default(), at(11));
+        jobs.set_remaining(RepairJobKind::Profile, Amount::default(), at(11));
         assert_eq!(jobs.all(at(11))[0].chunks_left, 0);
     }
 
     #[test]
     fn wait_reason_is_shown_only_while_work_remains() {
-        let (jobs, mut backlog) = (Jobs::default(), Backlog::default());
-        backlog.count(JobKind::Drain, Amount::of(1, MIB));
+        let (jobs, mut backlog) = (RepairJobs::default(), Backlog::default());
+        backlog.count(RepairJobKind::Drain, Amount::of(1, MIB));
         jobs.set_backlog(&backlog);
-        jobs.set_wait_reason(JobKind::Drain, "no drive has free space".to_owned());
-        assert_eq!(jobs.all(at(0))[0].wait_reason.as_deref(), Some("no drive has free space"));
-        jobs.record_done(JobKind::Drain, Amount::of(1, MIB), at(1));
-        assert_eq!(jobs.all(at(1))[0].wait_reason, None);
+        jobs.set_wait_reason(RepairJobKind::Drain, "no drive has free space".to_owned());
+        assert_eq!(jobs.all(at(0))[0].blocked_by.as_deref(), Some("no drive has free space"));
+        jobs.record_done(RepairJobKind::Drain, Amount::of(1, MIB), at(1));
+        assert_eq!(jobs.all(at(1))[0].blocked_by, None);
     }
 }

@@ -17,7 +17,7 @@ use cairn_state_machine::{Row, RowError, RowSource};
 
 use crate::plan::relocation::{PositionMove, Priority, Relocator};
 use crate::scan::{PAGE, drive_states, stripe_page};
-use crate::status::jobs::{Amount, Backlog, JobKind};
+use crate::status::jobs::{Amount, Backlog, RepairJobKind};
 
 /// Stripes that are less urgent than the sweep are queued only below this length.
 const QUEUE_LENGTH_MAX: usize = 8 * PAGE;
@@ -55,9 +55,9 @@ impl Situation {
         let mut found = Self { states: drive_states(rows)?, tolerance, detached, ..Self::default() };
         for (&drive, row) in &found.states {
             let (drives, job) = match row.state {
-                _ if found.detached.contains(&drive) => (&mut found.lost, JobKind::Rebuild),
-                DriveState::Lost => (&mut found.lost, JobKind::Rebuild),
-                DriveState::Draining => (&mut found.draining, JobKind::Drain),
+                _ if found.detached.contains(&drive) => (&mut found.lost, RepairJobKind::Rebuild),
+                DriveState::Lost => (&mut found.lost, RepairJobKind::Rebuild),
+                DriveState::Draining => (&mut found.draining, RepairJobKind::Drain),
                 DriveState::Active if accepts_writes(drive) => {
                     found.usable.insert(drive);
                     continue;

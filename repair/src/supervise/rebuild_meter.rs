@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_core::MonotonicTime;
 
-use crate::status::jobs::{Job, JobKind};
+use crate::status::jobs::{RepairJob, RepairJobKind};
 
 /// A shorter rebuild mostly measures caches and the time to start.
 const MEASURED_MIN: Duration = Duration::from_secs(60);
@@ -20,15 +20,15 @@ pub(super) struct RebuildMeter {
 
 impl RebuildMeter {
     /// Returns the rate in bytes per second, once enough has been measured.
-    pub(super) fn observe(&mut self, jobs: &[Job], now: MonotonicTime) -> Option<u64> {
-        let job = jobs.iter().find(|job| job.kind == JobKind::Rebuild);
+    pub(super) fn observe(&mut self, jobs: &[RepairJob], now: MonotonicTime) -> Option<u64> {
+        let job = jobs.iter().find(|job| job.kind == RepairJobKind::Rebuild);
         if let Some(((then, bytes_then), job)) = self.running.zip(job) {
             self.bytes += job.bytes_done.saturating_sub(bytes_then);
             self.time += now.since(then);
         }
         // A rebuild that has no target drive has work left, but no rate.
         let is_running =
-            |job: &&Job| job.chunks_left > 0 && job.wait_reason.is_none() && job.bytes_per_second.is_some();
+            |job: &&RepairJob| job.chunks_left > 0 && job.blocked_by.is_none() && job.bytes_per_second.is_some();
         self.running = job.filter(is_running).map(|job| (now, job.bytes_done));
         (self.time >= MEASURED_MIN).then(|| self.bytes / self.time.as_secs()).filter(|rate| *rate > 0)
     }

@@ -3,7 +3,7 @@
 use cairn_core::{LogIndex, WallTime};
 
 use super::*;
-use crate::status::jobs::{Amount, JobKind, Jobs};
+use crate::status::jobs::{Amount, RepairJobKind, RepairJobs};
 
 /// A test cluster. Nodes are numbered from 1, and drive ids are node * 10 + n.
 struct Cluster {
@@ -167,12 +167,12 @@ fn without_auto_heal_drives_are_only_reactivated() {
 
 #[test]
 fn rebuild_rate_is_measured_after_a_minute_and_ignores_idle_time() {
-    let (jobs, mut meter) = (Jobs::default(), RebuildMeter::default());
+    let (jobs, mut meter) = (RepairJobs::default(), RebuildMeter::default());
     let mut rebuild = |seconds: std::ops::Range<u64>| {
         let at = |second| MonotonicTime(Duration::from_secs(second));
-        jobs.set_remaining(JobKind::Rebuild, Amount::of(seconds.clone().count(), 1000), at(seconds.start));
+        jobs.set_remaining(RepairJobKind::Rebuild, Amount::of(seconds.clone().count(), 1000), at(seconds.start));
         seconds.fold(None, |_, second| {
-            jobs.record_done(JobKind::Rebuild, Amount::of(1, 1000), at(second + 1));
+            jobs.record_done(RepairJobKind::Rebuild, Amount::of(1, 1000), at(second + 1));
             meter.observe(&jobs.all(at(second + 1)), at(second + 1))
         })
     };

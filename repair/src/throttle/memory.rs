@@ -9,12 +9,12 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// A memory budget. A task acquires all that it needs at once, and nothing more until it has released that (invariant
 /// 14).
 #[derive(Debug)]
-pub struct MemoryBudget {
+pub struct MoveBudget {
     kib: Semaphore,
     total_kib: u32,
 }
 
-impl MemoryBudget {
+impl MoveBudget {
     pub fn new(bytes: u64) -> Self {
         let total_kib = u32::try_from(bytes / KIB).unwrap_or(u32::MAX).max(1);
         Self { kib: Semaphore::new(total_kib as usize), total_kib }
@@ -35,7 +35,7 @@ mod tests {
 
     #[test]
     fn requests_are_admitted_while_they_fit() {
-        let memory = MemoryBudget::new(100 * KIB);
+        let memory = MoveBudget::new(100 * KIB);
         let (first, second) = (memory.acquire(60 * KIB).now_or_never(), memory.acquire(40 * KIB).now_or_never());
         assert!(first.is_some() && second.is_some());
         assert!(memory.acquire(1).now_or_never().is_none());

@@ -13,7 +13,7 @@ use cairn_erasure::testing::{MemoryDrive, seeded_bytes};
 use cairn_placement::Packing;
 use cairn_repair::execute::compact::{Candidates, MANY_SMALL_STRIPES};
 use cairn_repair::plan::{Reshape, batches};
-use cairn_repair::status::jobs::JobKind;
+use cairn_repair::status::jobs::RepairJobKind;
 use cairn_repair::{RepairConfig, RepairDaemon};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -221,7 +221,7 @@ fn full_drives_are_compacted_promptly_in_the_space_that_is_left() {
         let daemon = Daemon { status: deps.status.clone(), daemon: RepairDaemon::start(deps, config) };
         let waits = |cluster: &TestCluster| {
             let jobs = daemon.status.jobs().all(cluster.clock.elapsed());
-            jobs.iter().any(|job| job.kind == JobKind::Compact && job.wait_reason.is_some())
+            jobs.iter().any(|job| job.kind == RepairJobKind::Compact && job.blocked_by.is_some())
         };
         cluster.until(&daemon, "compaction reports that it is waiting", |cluster, _| waits(cluster)).await;
         // Space for the live data of one stripe.

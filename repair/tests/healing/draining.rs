@@ -7,7 +7,7 @@ use cairn_core::DriveId;
 use cairn_erasure::testing::DriveFault;
 use cairn_placement::Packing;
 use cairn_repair::plan::drain::{Devices, DrainPlanError, plan};
-use cairn_repair::status::jobs::JobKind;
+use cairn_repair::status::jobs::RepairJobKind;
 use cairn_state_machine::rows::topology::DriveState::{Active, Draining, Lost, Removed};
 
 use crate::cluster::{Daemon, TestCluster, run};
@@ -39,7 +39,7 @@ fn drive_is_drained_and_removed_during_writes() {
         until_removed(cluster, &daemon, 2).await;
         cluster.read_all().await;
         let jobs = daemon.status.jobs().all(cluster.clock.elapsed());
-        let drained = jobs.iter().find(|job| job.kind == JobKind::Drain).unwrap();
+        let drained = jobs.iter().find(|job| job.kind == RepairJobKind::Drain).unwrap();
         assert!(drained.chunks_done > 0 && drained.bytes_done > 0, "{drained:?}");
         assert_eq!(daemon.status.progress().positions_moved, 0, "nothing was rebuilt");
         daemon.daemon.stop().await;
@@ -102,7 +102,7 @@ fn drain_needs_enough_remaining_drives() {
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!(cluster.state(2), Draining);
         let jobs = daemon.status.jobs().all(cluster.clock.elapsed());
-        let waits = jobs.iter().find(|job| job.kind == JobKind::Drain).unwrap().wait_reason.clone().unwrap();
+        let waits = jobs.iter().find(|job| job.kind == RepairJobKind::Drain).unwrap().blocked_by.clone().unwrap();
         assert!(waits.contains("add one"), "{waits}");
 
         cluster.add_nodes(2).await;

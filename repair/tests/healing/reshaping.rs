@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_core::DriveId;
 use cairn_erasure::testing::DriveFault;
 use cairn_placement::Packing;
-use cairn_repair::status::jobs::JobKind;
+use cairn_repair::status::jobs::RepairJobKind;
 use cairn_repair::{NodeLiveness, Redundancy, RepairConfig, RepairDaemon};
 use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
 
@@ -196,7 +196,7 @@ fn delayed_reshape_reports_its_wait_reason() {
         let daemon = Daemon { status: deps.status.clone(), daemon: RepairDaemon::start(deps, RepairConfig::default()) };
         cluster.until(&daemon, "a stripe to re-encode", |_, found| found.stripes_to_reshape == 1).await;
         let jobs = daemon.status.jobs().all(cluster.clock.elapsed());
-        let waits = jobs.iter().find(|job| job.kind == JobKind::Recode).unwrap().wait_reason.clone().unwrap();
+        let waits = jobs.iter().find(|job| job.kind == RepairJobKind::Recode).unwrap().blocked_by.clone().unwrap();
         assert!(waits.contains("starts within 24 h"), "{waits}");
         daemon.daemon.stop().await;
     });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_erasure::testing::DriveFault;
-use cairn_repair::status::jobs::JobKind;
+use cairn_repair::status::jobs::RepairJobKind;
 use cairn_state_machine::Operation;
 use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::RepairCommand;
@@ -34,8 +34,8 @@ fn pause_survives_leader_change_until_resumed() {
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!(next.status.redundancy().stripes_degraded, degraded.stripes_degraded, "nothing was moved");
         let jobs = next.status.jobs().all(cluster.clock.elapsed());
-        let rebuild = jobs.iter().find(|job| job.kind == JobKind::Rebuild).unwrap();
-        assert!(rebuild.chunks_left > 0 && rebuild.wait_reason.as_ref().unwrap().contains("resume"), "{rebuild:?}");
+        let rebuild = jobs.iter().find(|job| job.kind == RepairJobKind::Rebuild).unwrap();
+        assert!(rebuild.chunks_left > 0 && rebuild.blocked_by.as_ref().unwrap().contains("resume"), "{rebuild:?}");
 
         order(cluster, RepairCommand::Pause(false)).await;
         cluster.until(&next, "full redundancy", |_, found| found.stripes_degraded == 0).await;
@@ -52,7 +52,7 @@ fn pause_stops_packing_and_reports_remaining_work() {
         let daemon = cluster.daemon().await;
         let packing = |cluster: &TestCluster| {
             let jobs = daemon.status.jobs().all(cluster.clock.elapsed());
-            jobs.into_iter().find(|job| job.kind == JobKind::Pack).map(|job| (job.chunks_done, job.chunks_left))
+            jobs.into_iter().find(|job| job.kind == RepairJobKind::Pack).map(|job| (job.chunks_done, job.chunks_left))
         };
         tokio::time::sleep(Duration::from_secs(30)).await;
         assert_eq!((packing(cluster), cluster.rows().len()), (Some((0, 1100)), 0));
@@ -84,7 +84,7 @@ fn rate_limit_applies_to_drain_and_does_not_delay_shutdown() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         let jobs = daemon.status.jobs().all(cluster.clock.elapsed());
-        let moved = jobs.iter().find(|job| job.kind == JobKind::Drain).unwrap().bytes_done;
+        let moved = jobs.iter().find(|job| job.kind == RepairJobKind::Drain).unwrap().bytes_done;
         // Two stripes move at once, and each may overdraw the last chunk.
         let least = moved.saturating_sub(2 << 18) / (8 << 10);
         assert!(started.elapsed().as_secs() >= least, "{moved} bytes within {:?}", started.elapsed());

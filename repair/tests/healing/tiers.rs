@@ -10,7 +10,7 @@ use cairn_metadata::query::{self, LocatedPlace, VersionEntry, VersionRequest};
 use cairn_placement::{Packing, PendingExtent, PlaceError};
 use cairn_repair::RepairConfig;
 use cairn_repair::execute::profile_change;
-use cairn_repair::status::jobs::JobKind;
+use cairn_repair::status::jobs::RepairJobKind;
 use cairn_state_machine::operation::{HistoryChange, NewContent, ProfileChange, RepairCommand};
 use cairn_state_machine::rows::bucket::Versioning;
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
@@ -330,7 +330,8 @@ fn transitions_wait_for_the_drives_of_their_class() {
         let daemon = daemon(cluster).await;
         days(3).await;
         let jobs = daemon.status.jobs().all(cluster.clock.elapsed());
-        let reason = jobs.iter().find(|job| job.kind == JobKind::Transition).and_then(|job| job.wait_reason.clone());
+        let reason =
+            jobs.iter().find(|job| job.kind == RepairJobKind::Transition).and_then(|job| job.blocked_by.clone());
         assert!(reason.is_some_and(|reason| reason.contains("too few drives")), "{jobs:?}");
         assert_eq!(placement(cluster, ""), ["STANDARD on flash"]);
         classify(cluster, "hdd", 9..=12).await;

@@ -10,7 +10,7 @@ use cairn_jobs::{Context, Jobs, Runner, Step, catalog};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{DamageSink, Position, RateLimiter, ScrubConfig, ScrubProgress};
+use super::{DamageSink, Position, ScrubConfig, ScrubPacer, ScrubProgress};
 use crate::drive::Drive;
 
 const PAGE: usize = 256;
@@ -143,7 +143,7 @@ impl ScrubTask {
     async fn pass(&mut self, position: &mut Position) -> PassEnd {
         let scheduled = self.config.bytes_per_second(self.drive.health().live_bytes);
         let rate = self.manual_rate.unwrap_or(scheduled);
-        let mut limiter = RateLimiter::new(self.clock.elapsed().0);
+        let mut limiter = ScrubPacer::new(self.clock.elapsed().0);
         let mut last_saved = self.clock.elapsed();
         loop {
             let page = match self.drive.list(position.after, PAGE).await {

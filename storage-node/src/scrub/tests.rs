@@ -376,7 +376,7 @@ fn pass_is_due_after_period_or_immediately_if_unfinished() {
 #[test]
 fn rate_limiter_allows_only_a_bounded_burst() {
     let ms = Duration::from_millis;
-    let mut limiter = RateLimiter::new(ms(0));
+    let mut limiter = ScrubPacer::new(ms(0));
     assert_eq!(limiter.delay_after(1000, 1000, ms(0)), ms(1000));
     assert_eq!(limiter.delay_after(500, 1000, ms(1200)), ms(300), "read time counts toward the delay");
     assert_eq!(limiter.delay_after(500, 1000, ms(60_000)), ms(0));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_core::{BucketName, Clock, WallTime};
 use cairn_metadata::query;
 use cairn_repair::scan::drive_states;
-use cairn_repair::status::jobs::JobKind;
+use cairn_repair::status::jobs::RepairJobKind;
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::rows::config::BucketConfig;
@@ -33,8 +33,8 @@ pub async fn run(machines: &[Rc<Machine>], trace: &Trace) {
         }
         sleep(PAUSE).await;
         let jobs = machines.iter().filter_map(|it| Some(it.running()?.repair.jobs().all(it.clock.elapsed()))).flatten();
-        for job in jobs.filter(|job| job.kind == JobKind::Transition) {
-            trace.note(&format!("tiers: {} versions have moved; waiting: {:?}", job.chunks_done, job.wait_reason));
+        for job in jobs.filter(|job| job.kind == RepairJobKind::Transition) {
+            trace.note(&format!("tiers: {} versions have moved; waiting: {:?}", job.chunks_done, job.blocked_by));
         }
     }
 }

@@ -10,7 +10,7 @@ use cairn_core::admission::Source;
 use cairn_core::clock::MonotonicTime;
 use cairn_core::lock::{Mutex, MutexGuard};
 
-use crate::throttle::Throttle;
+use crate::throttle::LoginThrottle;
 
 const KNOWN_USERS_MAX: usize = 10_000;
 const KNOWN_SOURCES_PER_USER_MAX: usize = 4;
@@ -20,8 +20,8 @@ type KnownSources = BTreeMap<String, Vec<Option<Source>>>;
 
 #[derive(Debug)]
 pub(super) struct Guesses {
-    per_source: Throttle,
-    unknown_sources: Throttle,
+    per_source: LoginThrottle,
+    unknown_sources: LoginThrottle,
     known: Mutex<KnownSources>,
 }
 
@@ -36,8 +36,8 @@ pub(super) struct Guess<'a> {
 impl Guesses {
     pub fn new() -> Self {
         Self {
-            per_source: Throttle::new(10, Duration::from_secs(30)),
-            unknown_sources: Throttle::new(30, Duration::from_secs(10)),
+            per_source: LoginThrottle::new(10, Duration::from_secs(30)),
+            unknown_sources: LoginThrottle::new(30, Duration::from_secs(10)),
             known: Mutex::default(),
         }
     }

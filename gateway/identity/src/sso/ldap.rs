@@ -18,7 +18,7 @@ use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry
 use super::guesses::Guesses;
 use super::settings::tls_config;
 use super::{SsoError, is_user_name};
-use crate::throttle::Throttle;
+use crate::throttle::LoginThrottle;
 
 /// For the whole login, including the wait for a connection.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,14 +101,14 @@ pub(super) struct LdapLogins {
     clock: Arc<dyn Clock>,
     connections: FairSemaphore,
     guesses: Guesses,
-    sources: Throttle,
+    sources: LoginThrottle,
 }
 
 impl LdapLogins {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         let (burst, interval) = FAILURES_PER_SOURCE;
         let connections = FairSemaphore::new(CONNECTIONS_MAX);
-        Self { clock, connections, guesses: Guesses::new(), sources: Throttle::new(burst, interval) }
+        Self { clock, connections, guesses: Guesses::new(), sources: LoginThrottle::new(burst, interval) }
     }
 
     pub async fn authenticate(&self, login: Login<'_>, source: Option<IpAddr>) -> Result<UserEntry, SsoError> {

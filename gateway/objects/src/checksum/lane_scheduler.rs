@@ -43,7 +43,7 @@ pub struct ScheduledStream(LaneScheduler);
 /// The queue is bounded by the number of writes in flight: each caller has reserved its bytes and waits for its result.
 #[derive(Debug, Default)]
 struct Queue {
-    jobs: VecDeque<Job>,
+    jobs: VecDeque<HashRequest>,
     /// Workers that are running or about to start.
     running: usize,
     /// Registered streams, with or without a queued job.
@@ -52,7 +52,7 @@ struct Queue {
 
 impl Queue {
     /// Whether the jobs in `lanes` and in the queue should be hashed now.
-    fn is_ready(&self, lanes: &[Job]) -> bool {
+    fn is_ready(&self, lanes: &[HashRequest]) -> bool {
         let mut jobs = self.jobs.iter().chain(lanes);
         // Do not wait for the last stream, which is probably receiving data or sending its response.
         let batch_size = self.streams.saturating_sub(1).clamp(BATCH_STREAMS_MIN, cairn_md5::lanes());
@@ -63,7 +63,7 @@ impl Queue {
 }
 
 #[derive(Debug)]
-struct Job {
+struct HashRequest {
     md5: Md5,
     bytes: Bytes,
     offset: usize,
@@ -71,7 +71,7 @@ struct Job {
     reply: oneshot::Sender<Md5>,
 }
 
-impl Job {
+impl HashRequest {
     fn blocks(&self) -> &[Block] {
         self.bytes[self.offset..].as_chunks().0
     }
@@ -124,7 +124,7 @@ impl ScheduledStream {
     /// worker panicked.
     pub async fn update(&self, md5: Md5, bytes: Bytes, needed: CancellationToken) -> Md5 {
         let (reply, mut receiver) = oneshot::channel();
-        lock(&self.0.shared).jobs.push_back(Job { md5, bytes, offset: 0, needed: needed.clone(), reply });
+        lock(&self.0.shared).jobs.push_back(HashRequest { md5, bytes, offset: 0, needed: needed.clone(), reply });
         self.0.start_worker_if_ready();
         let result = tokio::select! {
             biased;
@@ -157,7 +157,7 @@ fn run_worker(shared: &Mutex<Queue>) {
 /// Hashes while a batch is ready, then requeues unfinished jobs and deregisters the worker.
 fn hash_batches(shared: &Mutex<Queue>) {
     let width = lanes();
-    let mut lanes: Vec<Job> = Vec::with_capacity(width);
+    let mut lanes: Vec<HashRequest> = Vec::with_capacity(width);
     loop {
         {
             let mut queue = lock(shared);
@@ -179,7 +179,7 @@ fn hash_batches(shared: &Mutex<Queue>) {
         let mut streams: Vec<_> = lanes.iter_mut().map(|job| job.take_blocks(count)).collect();
         advance(&mut streams);
         for job in lanes.extract_if(.., |job| job.blocks().is_empty()) {
-            let Job { mut md5, bytes, offset, reply, .. } = job;
+            let HashRequest { mut md5, bytes, offset, reply, .. } = job;
             md5.update(&bytes[offset..]);
             // The caller may have been cancelled.
             drop(reply.send(md5));
@@ -188,7 +188,7 @@ fn hash_batches(shared: &Mutex<Queue>) {
 }
 
 /// Completes the stream's partial block, so that the rest of the job is block-aligned.
-fn align_job(mut job: Job) -> Job {
+fn align_job(mut job: HashRequest) -> HashRequest {
     let rest = job.md5.align(&job.bytes[job.offset..]).len();
     job.offset = job.bytes.len() - rest;
     job

@@ -15,7 +15,7 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{bucket, history, session, target};
 use crate::arithmetic::{Arithmetic, total};
-use crate::operation::{ComparisonStep, ConsumerChange, PROGRESS_KEYS_MAX, Progress};
+use crate::operation::{ComparisonStep, ConsumerChange, ConsumerProgress, PROGRESS_KEYS_MAX};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::change::ChangeRow;
@@ -215,7 +215,7 @@ fn advance(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (id, row): (&Id, &mut ConsumerRow),
-    progress: &Progress,
+    progress: &ConsumerProgress,
 ) -> Result<(), Stop> {
     session::check_lease(rows, context, Lease::Events)?;
     if (progress.configured, progress.from) != (row.configured, row.cursor) {
@@ -259,7 +259,7 @@ fn record_failures(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (id, row): (&Id, &mut ConsumerRow),
-    Progress { succeeded, failed, .. }: &Progress,
+    ConsumerProgress { succeeded, failed, .. }: &ConsumerProgress,
 ) -> Result<(), Stop> {
     if succeeded.len() + failed.len() > PROGRESS_KEYS_MAX {
         return Err(Rejection::TooLarge.into());

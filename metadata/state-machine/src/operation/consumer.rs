@@ -8,7 +8,7 @@ use crate::rows::consumer::{ConsumerRow, Difference, FailureRow};
 use crate::rows::replica_marker::{MarkerToken, Witness};
 use crate::rows::target::TargetRow;
 
-/// The most entries of [`Progress::failed`] and [`Progress::succeeded`] together, and of [`ComparisonStep::differences`].
+/// The most entries of [`ConsumerProgress::failed`] and [`ConsumerProgress::succeeded`] together, and of [`ComparisonStep::differences`].
 pub const PROGRESS_KEYS_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -29,7 +29,7 @@ pub enum ConsumerChange {
     /// Accepted only from the holder of the events lease. Rejected with `Conflict` if the consumer is gone, or its cursor or
     /// rules have changed.
     #[n(0)]
-    Advance(#[n(0)] Box<Progress>),
+    Advance(#[n(0)] Box<ConsumerProgress>),
     /// Removes the failures, and acknowledges the gaps. Also removes the consumer of a deleted bucket, with its undelivered events.
     #[n(1)]
     Clear,
@@ -68,7 +68,7 @@ pub enum ConsumerChange {
 /// What a worker has done since its last report. Counts are increments.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub struct Progress {
+pub struct ConsumerProgress {
     /// The expected [`ConsumerRow::configured`].
     #[n(0)]
     pub configured: VersionId,
@@ -99,7 +99,7 @@ pub struct Progress {
     pub comparison: Option<ComparisonStep>,
 }
 
-impl Progress {
+impl ConsumerProgress {
     /// A report that changes nothing but the error, which it clears.
     pub fn new(consumer: &ConsumerRow) -> Self {
         Self {
@@ -160,7 +160,7 @@ impl ConsumerChange {
     pub(super) fn describe(&self, target: &str) -> (&'static str, String) {
         match self {
             Self::Advance(progress) => {
-                let Progress { to, gap, delivered, failed, .. } = &**progress;
+                let ConsumerProgress { to, gap, delivered, failed, .. } = &**progress;
                 let failed = failed.len();
                 ("AdvanceConsumer", format!("target={target} to={to} gap={gap} delivered={delivered} failed={failed}"))
             }

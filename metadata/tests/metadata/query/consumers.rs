@@ -1,7 +1,7 @@
 //! What consumers have to deliver, and the replication status, on rows that the state machine wrote.
 
 use cairn_state_machine::Operation;
-use cairn_state_machine::operation::{ComparisonStep, ConsumerChange, Progress, TargetChange};
+use cairn_state_machine::operation::{ComparisonStep, ConsumerChange, ConsumerProgress, TargetChange};
 use cairn_state_machine::rows::backup::LogPoint;
 use cairn_state_machine::rows::change::end_of;
 use cairn_state_machine::rows::config::BucketConfig;
@@ -36,7 +36,7 @@ impl Bucket {
         ConsumerRow::get(&self.rows, &(self.id, TARGET.into())).unwrap().unwrap()
     }
 
-    fn report(&mut self, progress: Progress) {
+    fn report(&mut self, progress: ConsumerProgress) {
         self.commit(vec![Operation::Consumer(self.id, TARGET.into(), ConsumerChange::Advance(Box::new(progress)))]);
     }
 
@@ -50,7 +50,7 @@ impl Bucket {
                 Pending::Idle | Pending::Revoked => break,
             };
             seen += &keys;
-            self.report(Progress { to, ..Progress::new(&row) });
+            self.report(ConsumerProgress { to, ..ConsumerProgress::new(&row) });
         }
         seen
     }
@@ -106,6 +106,6 @@ fn version_is_completed_only_after_the_cursor_or_the_comparison_has_passed_it() 
     let (row, to) = (bucket.consumer(), end_of(bucket.index));
     let step = ComparisonStep { id: row.configured, after: Some("a".into()), compared: 1, differences: Vec::new() };
     let failed = vec![FailureRow::new(key("c"), to, "refused".into())];
-    bucket.report(Progress { to, failed, comparison: Some(step), ..Progress::new(&row) });
+    bucket.report(ConsumerProgress { to, failed, comparison: Some(step), ..ConsumerProgress::new(&row) });
     assert_eq!(statuses(&bucket), [Completed, Pending, Failed]);
 }

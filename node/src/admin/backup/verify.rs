@@ -19,9 +19,9 @@ use super::super::error::{Result, not_found};
 use super::BackupService;
 
 /// The latest verification of each backup.
-pub type Verifications = Mutex<BTreeMap<BackupTarget, Job>>;
+pub type Verifications = Mutex<BTreeMap<BackupTarget, VerificationRun>>;
 
-pub struct Job {
+pub struct VerificationRun {
     /// The settings under which the backup was opened.
     configured: LogIndex,
     state: OnDemand<BackupVerification>,
@@ -42,7 +42,7 @@ pub async fn start(service: Arc<BackupService>, BackupRequest { target }: Backup
     let state = OnDemand::start(&service.jobs, catalog::BACKUP_VERIFICATION, started.clone(), |sender| {
         run(repository, displaced, sender)
     });
-    jobs.insert(target, Job { configured, state });
+    jobs.insert(target, VerificationRun { configured, state });
     Ok(started)
 }
 

@@ -1,7 +1,7 @@
 //! The capacity part of the status: which drives are full or nearly full, and which jobs that blocks.
 
 use cairn_admin_api::api::drive::{Drive, DriveState};
-use cairn_admin_api::api::repair::JobKind;
+use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness};
 use cairn_core::DriveId;
 use cairn_core::capacity;
@@ -40,10 +40,10 @@ pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &S
     let with_space = drives.iter().filter(|drive| drive.state != Fullness::Full).count();
     let data_refused = status.classes.get("STANDARD").is_some_and(|standard| standard.full);
 
-    let is_blocked = |kind: JobKind| match kind {
-        JobKind::Collect | JobKind::Transition => false,
-        JobKind::Rebuild | JobKind::Drain | JobKind::Rebalance => data_refused && with_space == 0,
-        JobKind::Recode | JobKind::Profile | JobKind::Compact | JobKind::Pack => data_refused,
+    let is_blocked = |kind: RepairJobKind| match kind {
+        RepairJobKind::Collect | RepairJobKind::Transition => false,
+        RepairJobKind::Rebuild | RepairJobKind::Drain | RepairJobKind::Rebalance => data_refused && with_space == 0,
+        RepairJobKind::Recode | RepairJobKind::Profile | RepairJobKind::Compact | RepairJobKind::Pack => data_refused,
     };
     for job in status.repair.jobs.iter_mut().filter(|job| job.chunks_left > 0 && is_blocked(job.kind)) {
         (job.bytes_per_second, job.seconds_left) = (None, None);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::Node;
-use cairn_admin_api::api::repair::{Job, JobKind, RepairStatus, StalledJob, Throttle};
+use cairn_admin_api::api::repair::{RepairJob, RepairJobKind, RepairStatus, StalledJob, ThrottleStatus};
 use cairn_admin_api::api::status::{Capacity, ClusterStatus, DataRedundancy, MetadataRedundancy, Usage};
 use cairn_core::{ChunkStore as _, DriveId, Drives, MonotonicTime, WallTime};
 use cairn_repair::StatusTracker;
@@ -34,7 +34,7 @@ pub(super) struct Sources<'a> {
     pub drives: &'a Drives,
     pub open: &'a [Arc<cairn_storage_node::Drive>],
     pub repair_status: &'a StatusTracker,
-    pub throttle: cairn_repair::throttle::ThrottleStatus,
+    pub throttle: ThrottleStatus,
     /// The monotonic clock, by which the jobs measure their rates.
     pub now: MonotonicTime,
     pub metadata: MetadataRedundancy,
@@ -185,46 +185,14 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
 }
 
 /// Takes `paused` from the metadata, so that a pause or resume shows before the daemon has noticed it.
-fn job(job: jobs::Job, paused: bool) -> Job {
-    let jobs::Job {
-        kind,
-        chunks_done,
-        bytes_done,
-        chunks_left,
-        bytes_left,
-        percent_done,
-        bytes_per_second,
-        seconds_left,
-        wait_reason: waits,
-    } = job;
-    let kind = match kind {
-        jobs::JobKind::Rebuild => JobKind::Rebuild,
-        jobs::JobKind::Recode => JobKind::Recode,
-        jobs::JobKind::Drain => JobKind::Drain,
-        jobs::JobKind::Rebalance => JobKind::Rebalance,
-        jobs::JobKind::Profile => JobKind::Profile,
-        jobs::JobKind::Transition => JobKind::Transition,
-        jobs::JobKind::Compact => JobKind::Compact,
-        jobs::JobKind::Pack => JobKind::Pack,
-        jobs::JobKind::Collect => JobKind::Collect,
-    };
-    let moves_data = kind != JobKind::Collect && chunks_left > 0;
+fn job(job: RepairJob, paused: bool) -> RepairJob {
+    let moves_data = job.kind != RepairJobKind::Collect && job.chunks_left > 0;
     let blocked_by = if paused && moves_data {
         Some(jobs::PAUSED.to_owned())
     } else {
-        waits.filter(|reason| reason != jobs::PAUSED)
+        job.blocked_by.filter(|reason| reason != jobs::PAUSED)
     };
-    Job {
-        kind,
-        chunks_done,
-        bytes_done,
-        chunks_left,
-        bytes_left,
-        percent_done,
-        bytes_per_second,
-        seconds_left,
-        blocked_by,
-    }
+    RepairJob { blocked_by, ..job }
 }
 
 fn repair(rows: &impl RowSource, progress: RepairProgress, sources: &Sources<'_>) -> Result<RepairStatus, RowError> {
@@ -256,11 +224,10 @@ fn repair(rows: &impl RowSource, progress: RepairProgress, sources: &Sources<'_>
         node: cairn_repair::lease::leader(rows)?.map(|leader| leader.node.to_string()),
         paused: settings.paused,
         rebalancing: settings.rebalance.is_some(),
-        throttle: Throttle {
+        throttle: ThrottleStatus {
             bytes_per_second_max: settings.bytes_per_second,
             automatic: !settings.ignore_client_load,
-            bytes_per_second_now: sources.throttle.bytes_per_second_now,
-            client_latency_percent: sources.throttle.client_latency_percent,
+            ..sources.throttle
         },
     })
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_core::clock::ManualClock;
 use cairn_core::{BucketId, NodeId, WallTime};
-use cairn_gateway::http::rate_limit::{IDLE_TIMEOUT, RateLimiter, SCOPES_MAX, Throttled};
+use cairn_gateway::http::rate_limit::{ClientRateLimiter, IDLE_TIMEOUT, SCOPES_MAX, Throttled};
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 
@@ -18,18 +18,22 @@ fn limit(requests: u64, bytes: u64) -> RateLimit {
     RateLimit { requests: NonZeroU64::new(requests), bytes: NonZeroU64::new(bytes) }
 }
 
-fn gateways<const N: usize>() -> (Arc<ManualClock>, [Arc<RateLimiter>; N]) {
+fn gateways<const N: usize>() -> (Arc<ManualClock>, [Arc<ClientRateLimiter>; N]) {
     let clock = ManualClock::at(WallTime(0));
-    let gateways = core::array::from_fn(|_| Arc::new(RateLimiter::new(clock.clone())));
+    let gateways = core::array::from_fn(|_| Arc::new(ClientRateLimiter::new(clock.clone())));
     (clock, gateways)
 }
 
-fn admitted(gateway: &Arc<RateLimiter>, limits: &[(LimitScope, RateLimit)], offered: usize) -> usize {
+fn admitted(gateway: &Arc<ClientRateLimiter>, limits: &[(LimitScope, RateLimit)], offered: usize) -> usize {
     (0..offered).filter(|_| gateway.admit(limits.to_vec()).is_ok()).count()
 }
 
 /// Offers each gateway some requests every 100 ms under a limit of 120 per second. Returns what each admits in the last second.
-fn settle<const N: usize>(clock: &ManualClock, gateways: &[Arc<RateLimiter>; N], offered: [usize; N]) -> [usize; N] {
+fn settle<const N: usize>(
+    clock: &ManualClock,
+    gateways: &[Arc<ClientRateLimiter>; N],
+    offered: [usize; N],
+) -> [usize; N] {
     let mut counts = [0; N];
     for _ in 0..8 {
         counts = [0; N];

@@ -1,6 +1,6 @@
 //! Tests of `protocol::form`.
 
-use cairn_gateway::protocol::form::{Form, HEAD_BYTES_MAX, Progress, boundary, read};
+use cairn_gateway::protocol::form::{Form, FormProgress, HEAD_BYTES_MAX, boundary, read};
 use http::{HeaderMap, header};
 use s3s::S3Result;
 
@@ -8,19 +8,19 @@ const FORM: &str = "--xyz\r\nContent-Disposition: form-data; name=\"kEy\"\r\n\r\
                     content-type: text/plain\r\nCONTENT-DISPOSITION: form-data; name=acl; filename=\"acl\"\r\n\r\n\r\nprivate\r\n\
                     --xyz\r\nContent-Disposition: form-data; filename=\"C:\\dir\\a \\\"b\\\";.txt\"; name=\"file\"\r\n\r\nthe file";
 
-fn code(result: S3Result<Progress>) -> String {
+fn code(result: S3Result<FormProgress>) -> String {
     result.unwrap_err().code().as_str().to_owned()
 }
 
 #[test]
 fn fields_are_read_until_the_file_begins() {
-    let Progress::File(form) = read(FORM.as_bytes(), "xyz").unwrap() else { panic!("the form is complete") };
+    let FormProgress::File(form) = read(FORM.as_bytes(), "xyz").unwrap() else { panic!("the form is complete") };
     assert_eq!(form.field("key"), Some("foo${filename}"));
     assert_eq!(form.field("acl"), Some("\r\nprivate"));
     assert_eq!(form.file_name.as_deref(), Some("a \"b\";.txt"));
     assert_eq!(&FORM[form.consumed..], "the file");
     let preamble = format!("to be ignored\r\n{FORM}");
-    let Progress::File(later) = read(preamble.as_bytes(), "xyz").unwrap() else { panic!("the form is complete") };
+    let FormProgress::File(later) = read(preamble.as_bytes(), "xyz").unwrap() else { panic!("the form is complete") };
     assert_eq!((later.fields, later.consumed), (form.fields, form.consumed + "to be ignored\r\n".len()));
 }
 
@@ -46,9 +46,9 @@ fn filename_is_substituted_in_unsigned_fields() {
 fn truncated_form_is_incomplete() {
     let begins = FORM.len() - "the file".len();
     for length in 0..begins {
-        assert_eq!(read(&FORM.as_bytes()[..length], "xyz").unwrap(), Progress::Incomplete, "{length}");
+        assert_eq!(read(&FORM.as_bytes()[..length], "xyz").unwrap(), FormProgress::Incomplete, "{length}");
     }
-    assert!(matches!(read(&FORM.as_bytes()[..begins], "xyz").unwrap(), Progress::File(_)));
+    assert!(matches!(read(&FORM.as_bytes()[..begins], "xyz").unwrap(), FormProgress::File(_)));
 }
 
 #[test]

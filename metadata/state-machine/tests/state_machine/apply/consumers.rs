@@ -1,7 +1,7 @@
 //! Invariants 26 and 27: targets, consumers and replicas. The harness's clock advances one second per index.
 
 use cairn_state_machine::operation::{
-    ComparisonStep, ConsumerChange, HistoryChange, PROGRESS_KEYS_MAX, Progress, TargetChange,
+    ComparisonStep, ConsumerChange, ConsumerProgress, HistoryChange, PROGRESS_KEYS_MAX, TargetChange,
 };
 use cairn_state_machine::rows::acl::Acl;
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
@@ -68,8 +68,9 @@ impl Harness {
     }
 
     /// A report that moves the cursor to the present.
-    fn advance(&self, bucket: BucketId, target: &str, change: impl FnOnce(&mut Progress)) -> Operation {
-        let mut progress = Progress { to: end_of(self.index), ..Progress::new(&self.consumer(bucket, target)) };
+    fn advance(&self, bucket: BucketId, target: &str, change: impl FnOnce(&mut ConsumerProgress)) -> Operation {
+        let mut progress =
+            ConsumerProgress { to: end_of(self.index), ..ConsumerProgress::new(&self.consumer(bucket, target)) };
         change(&mut progress);
         Operation::Consumer(bucket, target.into(), ConsumerChange::Advance(Box::new(progress)))
     }

@@ -3,7 +3,7 @@
 use cairn_core::{BucketId, BucketName, LogIndex, VersionId, WallTime};
 use cairn_state_machine::Conditions;
 use cairn_state_machine::operation::{
-    ComparisonStep, ConsumerChange, HistoryChange, Operation, Progress, TargetChange, VersionChoice,
+    ComparisonStep, ConsumerChange, ConsumerProgress, HistoryChange, Operation, TargetChange, VersionChoice,
 };
 use cairn_state_machine::rows::change::{ChangeRow, Event};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
@@ -153,7 +153,7 @@ pub(super) fn rows(on: &mut impl Examples) {
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     let on_target = |change| Operation::Target("site".into(), change);
     let on_consumer = |change| Operation::Consumer(BUCKET, "site".into(), change);
-    let progress = Progress {
+    let progress = ConsumerProgress {
         from: version(),
         gap: true,
         delivered: 1,
@@ -168,7 +168,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
             compared: 3,
             differences: differences(),
         }),
-        ..Progress::new(&consumer())
+        ..ConsumerProgress::new(&consumer())
     };
     let (version, conditions) = (VersionChoice::Newest, Conditions { replica: Some(STAMP), ..Conditions::default() });
     vec![
