@@ -9,31 +9,37 @@
 //! Startup registers new drives and, if instructed, declares missing drives lost. A drive leaves the operation log only
 //! after that change is committed.
 //!
-//! `node_process` and `server_process` are the main loops of a cluster node and of a standalone server. `find_cluster`
-//! and `member` start a cluster node, and `storage_node` is a node without metadata.
+//! `process` wires the settings, and `main_loop` runs one of the modes in `dev_process`, `server_process` and `node_process`.
+//! `single_node` and `member` start the metadata, and `services` what runs on it. `storage_node` is a node without metadata.
 
 pub(crate) mod abandoned;
 mod accept_loss;
 pub mod console;
+pub mod dev_process;
 mod diverged;
 pub mod fencing;
 pub mod file_limit;
 mod find_cluster;
 pub mod halted;
+mod interrupt;
+mod listeners;
 mod log_end;
+mod main_loop;
 pub mod member;
 mod member_id;
 pub(crate) mod metadata_store;
 pub(crate) mod new_generation;
 pub mod node_process;
 mod not_ready;
+mod process;
 pub mod restart;
 pub mod root_key;
 pub mod server_process;
 pub mod service_manager;
+mod services;
 mod shutdown;
 mod single_node;
-pub mod standalone;
+mod standalone;
 pub mod startup;
 pub mod startup_setup;
 pub mod storage_node;
@@ -42,50 +48,32 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_admin_api::api::status::undecryptable_keys_advice;
 use cairn_backup::BackupDaemon;
 use cairn_cluster::Liveness;
 use cairn_core::task::essential;
 use cairn_core::{Drives, Geometry, NodeId};
-use cairn_erasure::StripeReader;
-use cairn_events::Targets;
-use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
+use cairn_gateway::Gateway;
 use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
 use cairn_jobs::Runner;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, NodeFailure};
-use cairn_migration::ReadThrough;
-use cairn_placement::StripePlacer;
-use cairn_repair::daemon::RepairDeps;
-use cairn_repair::scan::damage::DamageSet;
-use cairn_repair::{
-    DamageReporter, FaultQueue, MoveWorker, RateLimiter, RepairConfig, RepairDaemon, RepairPeers, ReportingDeps,
-    StatusTracker,
-};
-use cairn_state_machine::rows::session::SessionKind;
+use cairn_repair::{DamageReporter, RepairDaemon, StatusTracker};
 use cairn_storage_node::{DriveDir, MemberRecord};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::admin::{Admin, AdminDeps};
-use crate::backup::BackupAccess;
+use crate::admin::Admin;
 use crate::config::credentials::Credentials;
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
 use crate::drives::log_drives::LogDrives;
-use crate::drives::replacement::DriveAdder;
-use crate::drives::topology;
 use crate::environment::Environment;
 use crate::memory::MemoryPlan;
-use crate::memory_monitor::MemoryMonitor;
 use crate::metrics::Metrics;
-use crate::peers::certificates::Certificates;
-use crate::peers::move_chunks::MoveService;
+use crate::peers::PeerNetwork;
 use crate::peers::registration::RegistrationRequest;
-use crate::peers::repair::{RepairClient, RepairService};
 use crate::peers::view::ClusterView;
-use crate::peers::{PeerNetwork, rate_demand};
 use crate::runtime::console::ConsoleServer;
 use crate::runtime::metadata_store::MetadataStore;
 use crate::runtime::shutdown::ShutdownTimeouts;
@@ -164,207 +152,6 @@ enum DriveAddition {
 }
 
 impl NodeRuntime {
-    /// Starts repair, if it is configured, the admin API and the gateway.
-    async fn start_services(
-        env: &Environment,
-        locked: &LockedDrives,
-        components: CoreComponents,
-        repair: Option<RepairConfig>,
-        mut gateway: GatewayConfig,
-    ) -> anyhow::Result<Self> {
-        let CoreComponents {
-            store,
-            local_drives,
-            log_drives,
-            drives,
-            peers,
-            drive_addition,
-            cluster_view,
-            client,
-            credentials,
-            mut notices,
-        } = components;
-        notices.extend(local_drives.notices().iter().cloned());
-        let (faults, damage, repair_status) =
-            (Arc::new(FaultQueue::default()), Arc::new(DamageSet::default()), StatusTracker::default());
-        let repair_limiter = RateLimiter::new(env.clock.clone());
-        local_drives.start_scrubs(env, &damage);
-        let liveness = peers.as_ref().map(|peers| peers.liveness(repair_status.clone()));
-        // Repair cannot run while the metadata is read-only.
-        let writable = store.node.read_only().is_none();
-        let repair_client =
-            cluster_view.as_ref().map(|cluster_view| RepairClient::new(cluster_view) as Arc<dyn RepairPeers>);
-        let damage_reporter = ReportingDeps {
-            client: client.clone(),
-            drives: drives.clone(),
-            faults: faults.clone(),
-            damage: damage.clone(),
-            clock: env.clock.clone(),
-            peers: repair_client.clone(),
-        };
-        let retry_delay =
-            repair.as_ref().map_or_else(|| RepairConfig::default().retry_delay, |config| config.retry_delay);
-        let damage_reporter = writable.then(|| DamageReporter::start(damage_reporter, retry_delay));
-        let placer = |client: &Client| {
-            let pool = env.coding_pool();
-            let reader = StripeReader::new(drives.clone(), pool.clone(), faults.clone()).uncached();
-            Arc::new(StripePlacer::new(client.clone(), drives.clone(), pool, reader, env.clock.clone()))
-        };
-        let backups = Arc::new(BackupAccess::new(env, locked, placer(&client), repair.is_some()));
-        let mut backup_placer = None;
-        let worker = MoveWorker::new(drives.clone(), env.coding_pool(), env.clock.clone(), env.memory.repair);
-        let daemon = match repair.filter(|_| writable) {
-            Some(config) => {
-                let repair_deps = RepairDeps {
-                    jobs: env.jobs.clone(),
-                    client: store.node.client(SessionKind::Repair).await?,
-                    drives: drives.clone(),
-                    pool: env.coding_pool(),
-                    worker: worker.clone(),
-                    faults: faults.clone(),
-                    damage: damage.clone(),
-                    status: repair_status.clone(),
-                    limiter: repair_limiter.clone(),
-                    clock: env.clock.clone(),
-                    liveness,
-                    peers: repair_client,
-                };
-                backup_placer = Some(placer(&repair_deps.client));
-                Some(crate::jobs::start_repair(repair_deps, config))
-            }
-            None => None,
-        };
-        let drive_adder = match drive_addition {
-            DriveAddition::Disabled => None,
-            DriveAddition::Standalone => Some(None),
-            DriveAddition::Member(member_record) => Some(Some(member_record)),
-        };
-        let drive_adder = drive_adder.map(|member_record| {
-            let (client, drive_sets, damage) =
-                (Arc::new(client.clone()), (local_drives.clone(), drives.clone()), damage.clone());
-            Arc::new(DriveAdder::new(env, locked, client, drive_sets, member_record, damage, Some(log_drives.clone())))
-        });
-        let certificates = Certificates {
-            s3: gateway.tls.clone(),
-            nodes: cluster_view.as_ref().map(|cluster_view| cluster_view.pool.clone()),
-        };
-        let secret_cipher = SecretCipher::new(locked.secret().expose());
-        notices.extend(undecryptable_keys_advice(secret_cipher.count_undecryptable(&client.read_stale())?));
-        let directory = Arc::new(
-            Directory::new(
-                client.clone(),
-                locked.secret().expose(),
-                env.clock.clone(),
-                env.entropy.clone(),
-                cairn_objects::transfer::charge,
-            )
-            .with_observer(cairn_gateway::note_identity_action),
-        );
-        let repair_service = RepairService {
-            repair_status: repair_status.clone(),
-            repair_limiter: repair_limiter.clone(),
-            damage: damage.clone(),
-            client: client.clone(),
-        };
-        let memory = Arc::new(MemoryMonitor::new(env, local_drives.clone(), Some(store.node.clone())));
-        notices.extend(memory.warning().map(|warning| format!("this node {warning}")));
-        let targets = Targets::new(locked.secret().expose(), env.clock.clone(), env.entropy.clone());
-        let targets =
-            Arc::new(targets.with_webhook_sink(env.webhooks.clone()).with_s3_transport(env.s3_transport.clone()));
-        let admin = Arc::new(Admin::new(AdminDeps {
-            jobs: env.jobs.clone(),
-            targets: targets.clone(),
-            memory: memory.clone(),
-            backups: backups.clone(),
-            entropy: env.entropy.clone(),
-            certificates: certificates.clone(),
-            master_keys: gateway.master_keys.clone(),
-            console: gateway.console.clone(),
-            drive_adder,
-            damage,
-            client: client.clone(),
-            node: store.node.clone(),
-            drives: drives.clone(),
-            local_drives: local_drives.clone(),
-            repair_status: repair_status.clone(),
-            repair_limiter: repair_limiter.clone(),
-            faults: faults.clone(),
-            clock: env.clock.clone(),
-            secret_cipher: secret_cipher.clone(),
-            directory: directory.clone(),
-            cluster_view,
-        }));
-        if let Some(peers) = &peers {
-            peers.admin.set(admin.clone());
-            peers.repair.set(Arc::new(repair_service));
-            peers.moves.set(Arc::new(MoveService { worker, sources: None }));
-            peers.node_info.set_local_state(certificates, Some(drives.clone()), local_drives.clone());
-            peers.node_info.set_jobs(env.jobs.clone());
-            peers.node_info.set_memory(memory);
-            peers.node_info.set_ready(true);
-        }
-        let dependencies = GatewayDeps {
-            cluster: locked.cluster(),
-            node: locked.node(),
-            secret: *locked.secret().expose(),
-            client: client.clone(),
-            drives,
-            pool: env.coding_pool(),
-            faults,
-            admin: admin.clone(),
-            directory: directory.clone(),
-            clock: env.clock.clone(),
-            entropy: env.entropy.clone(),
-        };
-        gateway.observers.push(admin.tracer().buffer.clone());
-        (gateway.memory_bytes_max, gateway.document_bytes_max) = (env.memory.transfers, env.memory.documents);
-        gateway.large_connections_max = env.memory.large_connections_max();
-        let affordable = gateway.connections_max.min(env.memory.connections_max());
-        let connections_max = file_limit::connections_max(affordable, gateway.console.is_some());
-        let region = gateway.region.clone();
-        let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, dependencies)?;
-        let events = cairn_events::Deps {
-            client: client.clone(),
-            objects: gateway.objects().clone(),
-            targets,
-            clock: env.clock.clone(),
-            entropy: env.entropy.clone(),
-            cluster: locked.cluster(),
-            region,
-        };
-        if let Some(peers) = &peers {
-            rate_demand::start(peers, gateway.rate_limiter());
-        }
-        gateway.metrics().set_traffic_counter(admin.history().counters.clone());
-        repair_limiter.set_latency_source(gateway.metrics().client_latency().clone());
-        let standard_geometry = topology::standard_geometry(&client).await?;
-        let log_drive_task = writable.then(|| LogDriveTask::start(log_drives, local_drives.clone()));
-        let backup = backup_placer
-            .map(|placer| backups.start_daemon(env, locked, store.node.clone(), placer, repair_status.clone()));
-        gateway.set_migration_source(Arc::new(ReadThrough::new(events.clone())));
-        let events = writable.then(|| crate::jobs::start_transfers(&env.jobs, &events));
-        Ok(Self {
-            store,
-            local_drives,
-            log_drive_task,
-            peers,
-            damage_reporter,
-            repair: daemon,
-            backup,
-            events,
-            client,
-            gateway,
-            admin,
-            directory,
-            repair_status,
-            credentials,
-            secret_cipher,
-            notices,
-            standard_geometry,
-            registration: None,
-        })
-    }
-
     pub fn serve(&self, listener: TcpListener) -> ServerHandle {
         let (gateway, stop) = (self.gateway.clone(), CancellationToken::new());
         let task = tokio::spawn(essential("S3 listener", gateway.serve(listener, stop.clone().cancelled_owned())));

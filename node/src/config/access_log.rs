@@ -27,11 +27,10 @@ impl AccessLogConfig {
     }
 
     /// Adds these settings, and the result of [`Self::open`], to a gateway's.
-    pub fn apply(&self, log: Option<&AccessLog>, mut gateway: GatewayConfig) -> GatewayConfig {
+    pub fn apply(&self, log: Option<&AccessLog>, gateway: &mut GatewayConfig) {
         gateway.observers.extend(log.map(AccessLog::observer));
         if let Some(seconds) = self.bucket_logging_seconds {
             gateway.bucket_logging_interval = Duration::from_secs(seconds.get().into());
         }
-        gateway
     }
 }

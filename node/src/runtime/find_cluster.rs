@@ -43,7 +43,8 @@ enum Drives {
 pub async fn run(
     config: &NodeConfig,
     env: &Environment,
-    (peers, own_address): (&Seeds, &Advertised),
+    peers: &Seeds,
+    own_address: &Advertised,
     network: &std::sync::Arc<dyn cairn_cluster::Network>,
     startup: &Startup,
 ) -> anyhow::Result<FoundCluster> {

@@ -2,18 +2,14 @@
 //!
 //! It responds with 503. A cluster node also keeps its log open for a recovery, and serves its chunks. Every start tries the entry again.
 
-use std::sync::Arc;
-
 use cairn_admin_api::api::node::halted_remedy;
 use cairn_core::NodeId;
-use cairn_gateway::tls::Tls;
 use cairn_metadata::{ApplyPanic, NodeFailure};
 
-use crate::config::tls;
 use crate::runtime::metadata_store::{MetadataStore, apply_panic};
-use crate::runtime::not_ready;
+use crate::runtime::process::Process;
 use crate::runtime::service_manager;
-use crate::runtime::standalone::{self, Endpoints, ShutdownSignal};
+use crate::runtime::standalone;
 use crate::runtime::startup::{Phase, Startup};
 use crate::terminal;
 
@@ -41,43 +37,23 @@ pub(super) async fn unless_halted<T>(
     Err(NodeFailure::Panicked(panic).into())
 }
 
-/// What a standalone server needs in order to stay up without its metadata.
-#[derive(Debug)]
-pub struct Standby {
-    pub node: NodeId,
-    pub tls: Option<Arc<Tls>>,
-    /// The arguments that `cairn recover` needs, if they are not those of the server.
-    pub settings: Option<String>,
-}
-
-impl Standby {
-    /// If an entry's panic has caused `error`, responds with 503 until a shutdown signal. Otherwise returns the error.
-    pub async fn hold(
-        &self,
-        error: anyhow::Error,
-        endpoints: &Endpoints,
-        signals: &mut ShutdownSignal,
-    ) -> anyhow::Result<()> {
-        let Some(panic) = apply_panic(&error) else { return Err(error) };
-        let startup = Arc::<Startup>::default();
-        enter(&startup, self.node, panic);
-        if let Some(settings) = &self.settings {
-            terminal::notice(format_args!(
-                "the whole command is `cairn recover --before {} {settings}`",
-                panic.index.0
-            ));
-        }
-        let certificate = self.tls.as_ref().map(|tls| tls.files().certificate.clone());
-        standalone::record(&endpoints.state, self.node, endpoints.address, certificate)?;
-        let console = endpoints.console.as_ref().map(|console| &console.listener);
-        let metrics = endpoints.metrics.as_ref().map(|(listener, _)| listener);
-        let _serving = not_ready::spawn(endpoints.listener.as_ref(), console, metrics, self.tls.as_ref(), &startup)?;
-        terminal::print(format_args!(
-            "Cairn {ANNOUNCEMENT} on {}",
-            tls::endpoint(endpoints.address, self.tls.is_some())
-        ));
-        service_manager::ready(startup.phase().message());
-        signals.received().await;
-        Ok(())
+/// If an entry's panic has caused `error`, a standalone server responds with 503 until a shutdown signal. Otherwise returns the error.
+///
+/// `settings` are the arguments that `cairn recover` needs, if they are not those of the server.
+pub(super) async fn hold(
+    process: &mut Process,
+    node: NodeId,
+    settings: Option<&str>,
+    error: anyhow::Error,
+) -> anyhow::Result<()> {
+    let Some(panic) = apply_panic(&error) else { return Err(error) };
+    enter(&process.startup, node, panic);
+    if let Some(settings) = settings {
+        terminal::notice(format_args!("the whole command is `cairn recover --before {} {settings}`", panic.index.0));
     }
+    standalone::record(process, node)?;
+    process.begin_not_ready()?;
+    terminal::print(format_args!("Cairn {ANNOUNCEMENT} on {}", process.s3_endpoint()));
+    service_manager::ready(process.startup.phase().message());
+    process.interrupt.received().await
 }

@@ -1,11 +1,10 @@
-//! The main loop of a cluster node: starts it, serves until shutdown, and restarts in process after a
-//! recoverable failure or a change of its address.
+//! The mode of a cluster node with metadata, and what it shares with a storage-only node.
 
 mod storage_only;
 
-use std::io::{self, Write};
+use std::cell::Cell;
+use std::io::Write;
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,49 +12,34 @@ use std::time::Duration;
 use anyhow::Context;
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::{DetectorConfig, Network};
-use cairn_core::NodeId;
 use cairn_core::task::essential;
-use cairn_gateway::GatewayConfig;
 use cairn_metadata::SessionPolicy;
-use futures::future::join;
-use tokio::io::AsyncReadExt as _;
-use tokio::net::TcpListener;
-use tokio::net::unix::pipe;
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
 use crate::config::key_files;
-use crate::config::master_keys;
-use crate::config::node::{NodeConfig, Role, Timeouts};
+use crate::config::node::{NodeConfig, Role, StorageOnlyCreator, Timeouts};
 use crate::config::node_tls::NodeTlsConfig;
 use crate::config::peer_secrets::OutdatedSecret;
 use crate::config::peers_file;
 use crate::config::state_dir::{self, RunningNode, ignore_disk_full, nodes_path, record_node};
-use crate::config::tls::{self, TlsConfig};
 use crate::drives::drill;
 use crate::environment::Environment;
 use crate::fault_injection::clock_skew::SkewedClock;
-use crate::metrics;
 use crate::peers::secret_manager::PeerSecretManager;
 use crate::peers::seeds::{Advertised, Seeds};
 use crate::peers::{GOSSIP_INTERVAL, MembershipProtocol};
 use crate::runtime::NodeRuntime;
-use crate::runtime::console::{ConsoleListener, ConsoleServer, OtherAddresses};
 use crate::runtime::find_cluster::{self, FoundCluster};
 use crate::runtime::halted;
+use crate::runtime::main_loop::{self, Components, Mode};
 use crate::runtime::member::{MemberOptions, Roles};
-use crate::runtime::not_ready;
-use crate::runtime::restart::{self, RestartPolicy};
+use crate::runtime::process::Process;
+use crate::runtime::restart::StopReason;
 use crate::runtime::root_key::RootKeySources;
 use crate::runtime::service_manager;
-use crate::runtime::standalone::ShutdownSignal;
 use crate::runtime::startup::{Phase, Startup};
-use crate::runtime::startup_setup;
 use crate::terminal;
-
-/// How long to retry an address that is in use, and the delay between attempts.
-const BIND_TIMEOUT: Duration = Duration::from_secs(5);
-const BIND_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub struct NodeOptions {
@@ -85,158 +69,184 @@ impl Default for NodeOptions {
 }
 
 /// Runs until a shutdown signal or an unrecoverable failure.
-pub async fn run(mut config: NodeConfig, args: NodeOptions) -> anyhow::Result<()> {
-    let mut signals = ShutdownSignal::install()?;
-    config.require_keys_outside_drives()?;
-    if config.is_storage_only() {
-        return Box::pin(storage_only::run(config, args, signals)).await;
-    }
-    let master_keys = master_keys::open(config.master_keys.as_deref(), config.vault.as_ref(), &config.all_drives())?;
-    let env_root_key = config.root_key()?;
-    let mut setup = startup_setup::load(&config)?;
-    let s3_address = config.has_role(Role::Gateway).then(|| config.s3_address());
-    let mut listener = listen(s3_address, "serve S3").await?;
-    let s3 = listener.as_ref().map(TcpListener::local_addr).transpose()?;
-    let metrics_listener = listen(config.metrics, "serve metrics").await?;
-    let others = OtherAddresses { s3: s3_address.zip(s3), peer: Some(config.peer_listen_address()) };
-    let mut console = ConsoleListener::bind(&config.console, others, bind).await?;
-    let mut env = Environment::real(&config)?;
-    env.clock = SkewedClock::wrap(env.clock, Duration::from_secs(args.clock_ahead));
-    let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
-    let network = open_network(&config, &env)?;
-    let access_log = config.access_log.open()?;
-    let traces = config.otlp.start()?;
-    let mut input = pin!(stdin_closed(args.exit_on_stdin_close));
-    let startup = Arc::<Startup>::default();
-    let serve_not_ready = |s3: &Option<TcpListener>, console: &Option<ConsoleListener>| {
-        let console = console.as_ref().map(|console| &console.listener);
-        not_ready::spawn(s3.as_ref(), console, metrics_listener.as_ref(), tls.as_ref(), &startup)
-    };
-    let mut not_ready = serve_not_ready(&listener, &console)?;
-    let (seeds, own_address, FoundCluster { file: cluster, mut is_saved, mut expected_nodes }) = tokio::select! {
+pub async fn run(config: NodeConfig, options: NodeOptions) -> anyhow::Result<()> {
+    let mut process = Process::new(config)?;
+    let is_storage_only = process.config.is_storage_only();
+    anyhow::ensure!(!(is_storage_only && options.form), StorageOnlyCreator);
+    process.interrupt.on_stdin_close = options.exit_on_stdin_close;
+    process.env.clock = SkewedClock::wrap(process.env.clock.clone(), Duration::from_secs(options.clock_ahead));
+    process.open().await?;
+    process.begin_not_ready()?;
+    let finding = Box::pin(Cluster::find(&process.config, &process.env, &process.startup, &options));
+    let cluster = tokio::select! {
         biased;
-        () = signals.received() => return Ok(()),
-        result = &mut input => return Ok(result?),
-        found = Box::pin(find_peers(&config, &env, &network, &startup)) => found?,
+        result = process.interrupt.received() => return result,
+        found = finding => found?,
     };
-    let peer_secrets = PeerSecretManager::new(&cluster, Some(config.cluster_file_path()), env.entropy.clone());
-    let keys = peer_secrets.keys();
-    let mut restart_policy = RestartPolicy::default();
-    let mut form = args.form;
-    loop {
-        let gateway = GatewayConfig {
-            master_keys: master_keys.clone(),
-            console: console.as_ref().map(|console| console.public_address(tls.is_some())),
-            tls: tls.clone(),
-            ..config.gateway()
-        };
-        let gateway = config.access_log.apply(access_log.as_ref(), gateway);
-        let gateway = GatewayConfig { sampler: traces.as_ref().map(|traces| traces.sampler()), ..gateway };
-        startup.enter(Phase::Opening);
-        if not_ready.is_empty() {
-            not_ready = serve_not_ready(&listener, &console)?;
-        }
-        let printing = startup.clone().print_slow_phases();
-        let starting = async {
-            let options = MemberOptions {
-                state_machine_version: args.state_machine_version,
-                form: std::mem::take(&mut form),
-                expected_nodes: std::mem::take(&mut expected_nodes),
-                startup: startup.clone(),
-                root_key: RootKeySources {
-                    from_env: env_root_key.clone(),
-                    saved: Credentials::saved_in(&config.state),
-                    is_secret_unconfirmed: !is_saved && !args.accept_new_secret,
-                    ..RootKeySources::default()
-                },
-                ..member_options(&config, &cluster, (s3, own_address.current().await), &seeds, &peer_secrets, &network)
-            };
-            let advertised = options.advertised;
-            tokio::select! {
-                runtime = NodeRuntime::join(env.clone(), options, config.repair(), gateway) => anyhow::Ok((runtime?, advertised)),
-                Err(error) = announce_if_halted(&config, &startup, s3, advertised) => Err(error),
-            }
-        };
-        let (runtime, advertised) = tokio::select! {
-            biased;
-            () = signals.received() => {
-                startup.close_log().await;
-                return Ok(());
-            }
-            result = &mut input => return Ok(result?),
-            () = keys.outdated() => return Err(OutdatedSecret.into()),
-            started = Box::pin(starting) => started?,
-            never = explain_stalled_formation(is_saved) => match never {},
-        };
-        drop(printing);
-        startup.enter(Phase::Setup);
-        if !std::mem::replace(&mut is_saved, true) {
-            save_cluster_file(&config, &cluster)?;
-        }
-        let applying = Box::pin(startup_setup::apply(runtime, &mut setup, signals.received()));
-        let Some(runtime) = applying.await? else { return Ok(()) };
-        not_ready.shutdown().await;
-        let _peers = runtime.members().map(|members| peers_file::maintain(config.state.clone(), members));
-        // Record the address before serving: a client that gets a response may run a command next.
-        announce_ready(&config, &runtime, (s3, advertised), console.as_ref())?;
-        let serving =
-            listener.as_ref().map(restart::duplicate_listener).transpose()?.map(|listener| runtime.serve(listener));
-        let console_server = console.as_ref().map(|console| console.serve(&runtime)).transpose()?;
+    if is_storage_only {
+        main_loop::run(&mut process, &mut storage_only::StorageOnly { cluster }).await
+    } else {
+        main_loop::run(&mut process, &mut Member { cluster, options }).await
+    }
+}
 
-        let mut new_address = None;
-        let (result, failure, aborted) = {
-            let metrics = runtime.metrics(console_server.as_ref());
-            let mut metrics_server = pin!(metrics::listener::serve_if_enabled(metrics_listener.as_ref(), metrics));
-            let (result, failure): (anyhow::Result<()>, _) = tokio::select! {
-                () = signals.received() => (Ok(()), None),
-                result = &mut input => (result.context("standard input"), None),
-                () = keys.outdated() => (Err(OutdatedSecret.into()), None),
-                failure = runtime.failed() => (Ok(()), Some(failure)),
-                removed = runtime.removed() => (Ok(()), Some(removed)),
-                address = own_address.changed(advertised) => {
-                    new_address = Some(address);
-                    (Ok(()), None)
-                }
-                never = runtime.keep_root_key_saved(&config.state) => match never {},
-                never = runtime.record_metrics_history(&config.state) => match never {},
-                never = &mut metrics_server => match never {},
-            };
-            let is_exiting = failure.is_none() && new_address.is_none();
-            if is_exiting {
-                service_manager::stopping();
-                // Close the sockets, so that new connections are refused instead of queued.
-                (listener, console) = (None, None);
+/// The cluster that the node belongs to, and how the node reaches it.
+struct Cluster {
+    file: ClusterFile,
+    is_saved: Cell<bool>,
+    /// See [`FoundCluster`]. Only the first start waits for them.
+    expected_nodes: usize,
+    seeds: Seeds,
+    own_address: Advertised,
+    network: Arc<dyn Network>,
+    peer_secrets: Arc<PeerSecretManager>,
+    state_machine_version: u8,
+}
+
+impl Cluster {
+    async fn find(
+        config: &NodeConfig,
+        env: &Environment,
+        startup: &Startup,
+        options: &NodeOptions,
+    ) -> anyhow::Result<Self> {
+        let network = open_network(config, env)?;
+        let seeds = Seeds::resolve(config.peer_addresses()).await;
+        let own_address = match config.advertised() {
+            Some(name) => Advertised::Configured(Seeds::resolve(vec![name]).await),
+            None => Advertised::Routed { peers: seeds.clone(), listen: config.peer_listen_address() },
+        };
+        let FoundCluster { file, is_saved, expected_nodes } =
+            find_cluster::run(config, env, &seeds, &own_address, &network, startup).await?;
+        Ok(Self {
+            peer_secrets: PeerSecretManager::new(&file, Some(config.cluster_file_path()), env.entropy.clone()),
+            file,
+            is_saved: Cell::new(is_saved),
+            expected_nodes,
+            seeds,
+            own_address,
+            network,
+            state_machine_version: options.state_machine_version,
+        })
+    }
+
+    /// Saves the cluster file if it is new. Call it only after a member has accepted the secret.
+    fn save(&self, config: &NodeConfig) -> anyhow::Result<()> {
+        if self.is_saved.replace(true) { Ok(()) } else { save_cluster_file(config, &self.file) }
+    }
+
+    /// Completes when the node's secret or address is no longer valid.
+    async fn stop_reason(&self, advertised: SocketAddr) -> StopReason {
+        let keys = self.peer_secrets.keys();
+        tokio::select! {
+            () = keys.outdated() => StopReason::Exit(Err(OutdatedSecret.into())),
+            address = self.own_address.changed(advertised) => {
+                StopReason::Restart(format!("this node's address changed from {advertised} to {address}"))
             }
-            let shutdown = runtime.begin_shutdown(serving, is_exiting, signals.received());
-            let aborted = tokio::select! {
-                (aborted, ()) = join(shutdown, ConsoleServer::stop(console_server)) => aborted,
-                never = &mut metrics_server => match never {},
-            };
-            (result, failure, aborted)
+        }
+    }
+
+    /// Waits until the node's own address is known.
+    async fn member_options(&self, config: &NodeConfig, s3: Option<SocketAddr>) -> MemberOptions {
+        let advertised = self.own_address.current().await;
+        let roles = Roles {
+            gateway: config.has_role(Role::Gateway),
+            storage: config.has_role(Role::Storage),
+            metadata: config.has_role(Role::Metadata),
+            repair: config.has_role(Role::Repair),
         };
-        if aborted > 0 {
-            terminal::notice(format_args!("closed {aborted} connections whose requests did not finish in time"));
+        MemberOptions {
+            dirs: config.drives.clone(),
+            metadata_drives: config.metadata_drive_settings(),
+            cluster: self.file.cluster,
+            secret: self.file.secret.clone(),
+            peer_secrets: self.peer_secrets.clone(),
+            form: false,
+            listen: config.peer_listen_address(),
+            advertised,
+            seeds: self.seeds.clone(),
+            expected_nodes: 0,
+            s3,
+            tls: config.tls.is_some(),
+            zone: config.zone.clone(),
+            roles,
+            detector_config: DetectorConfig::new(GOSSIP_INTERVAL, config.timeouts.grace()),
+            sessions: session_policy(&config.timeouts),
+            state_machine_version: self.state_machine_version,
+            protocol: MembershipProtocol::Gossip,
+            startup: Arc::default(),
+            network: self.network.clone(),
+            root_key: RootKeySources::default(),
         }
-        config.drives.extend(runtime.added_drives());
-        if let Some(newer) = runtime.newer_generation().filter(|_| failure.is_some()) {
-            terminal::notice(format_args!("{newer}; restarting"));
-            anyhow::ensure!(restart::stopped_completely(runtime.stop()).await, "the node could not be restarted");
-            continue;
-        }
-        if let Some(address) = new_address {
-            terminal::notice(format_args!("this node's address changed from {advertised} to {address}; restarting"));
-            anyhow::ensure!(restart::stopped_completely(runtime.stop()).await, "the node could not be restarted");
-            continue;
-        }
-        let Some(cause) = failure else {
-            let stopped = runtime.stop().await;
-            result?;
-            return stopped;
+    }
+}
+
+struct Member {
+    cluster: Cluster,
+    options: NodeOptions,
+}
+
+impl Mode for Member {
+    async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>> {
+        process.startup.enter(Phase::Opening);
+        process.begin_not_ready()?;
+        let Some((runtime, advertised)) = Box::pin(self.join(process)).await? else { return Ok(None) };
+        process.startup.enter(Phase::Setup);
+        self.cluster.save(&process.config)?;
+        let Some(runtime) = process.apply_setup(runtime).await? else { return Ok(None) };
+        process.end_not_ready().await;
+        let _peers_file = runtime.members().map(|members| peers_file::maintain(process.config.state.clone(), members));
+        announce_ready(process, &runtime, advertised)?;
+        let servers = process.start_servers(&runtime)?;
+        let reason = Box::pin(process.serve(&runtime, servers, self.cluster.stop_reason(advertised))).await;
+        Ok(Some((Components::Full(runtime), reason)))
+    }
+}
+
+impl Member {
+    /// Returns the started node and the address that it advertises, or `None` after a shutdown request.
+    async fn join(&mut self, process: &mut Process) -> anyhow::Result<Option<(NodeRuntime, SocketAddr)>> {
+        let _printing = process.startup.clone().print_slow_phases();
+        let is_saved = self.cluster.is_saved.get();
+        let keys = self.cluster.peer_secrets.keys();
+        let mut stalled = pin!(explain_stalled_formation(is_saved));
+        let options = tokio::select! {
+            biased;
+            result = process.interrupt.received() => return result.map(|()| None),
+            options = self.cluster.member_options(&process.config, process.listeners.s3_address) => options,
         };
-        if !restart::stopped_completely(runtime.stop()).await || !restart_policy.should_restart(&cause) {
-            return Err(cause.into());
-        }
-        terminal::notice(format_args!("{cause}; restarting with the working drives"));
+        let options = MemberOptions {
+            form: std::mem::take(&mut self.options.form),
+            expected_nodes: std::mem::take(&mut self.cluster.expected_nodes),
+            startup: process.startup.clone(),
+            root_key: RootKeySources {
+                is_secret_unconfirmed: !is_saved && !self.options.accept_new_secret,
+                ..process.root_key_sources()
+            },
+            ..options
+        };
+        let advertised = options.advertised;
+        let mut joining =
+            NodeRuntime::join(process.env.clone(), options, process.config.repair(), process.gateway.config.clone());
+        let mut has_halted = false;
+        let result = loop {
+            tokio::select! {
+                biased;
+                result = process.interrupt.received() => break result,
+                () = keys.outdated() => return Err(OutdatedSecret.into()),
+                runtime = &mut joining => return Ok(Some((runtime?, advertised))),
+                // This lets commands find the node, and keeps a service manager from restarting it.
+                node = process.startup.halted(), if !has_halted => {
+                    has_halted = true;
+                    let running = RunningNode { peer: Some(advertised), ..process.running_node(node) };
+                    announce(&process.config, running, None, halted::ANNOUNCEMENT)?;
+                }
+                never = &mut stalled => match never {},
+            }
+        };
+        drop(joining);
+        process.startup.close_log().await;
+        result.map(|()| None)
     }
 }
 
@@ -251,21 +261,6 @@ fn open_network(config: &NodeConfig, env: &Environment) -> anyhow::Result<Arc<dy
     // Runs for the lifetime of the process.
     tokio::spawn(essential("certificate reload", tls.clone().reload_periodically()));
     Ok(tls.network())
-}
-
-async fn find_peers(
-    config: &NodeConfig,
-    env: &Environment,
-    network: &Arc<dyn Network>,
-    startup: &Startup,
-) -> anyhow::Result<(Seeds, Advertised, FoundCluster)> {
-    let seeds = Seeds::resolve(config.peer_addresses()).await;
-    let own_address = match config.advertised() {
-        Some(name) => Advertised::Configured(Seeds::resolve(vec![name]).await),
-        None => Advertised::Routed { peers: seeds.clone(), listen: config.peer_listen_address() },
-    };
-    let found = find_cluster::run(config, env, (&seeds, &own_address), network, startup).await?;
-    Ok((seeds, own_address, found))
 }
 
 /// The creator of a cluster is its only voter for a moment. If its drives are lost then, the others wait forever.
@@ -294,78 +289,6 @@ fn save_cluster_file(config: &NodeConfig, cluster: &ClusterFile) -> anyhow::Resu
     }
 }
 
-/// Binds `address`, if it is set. `purpose` completes the error message.
-async fn listen(address: Option<SocketAddr>, purpose: &str) -> anyhow::Result<Option<TcpListener>> {
-    let Some(address) = address else { return Ok(None) };
-    let bound = bind(address).await;
-    Ok(Some(bound.with_context(|| format!("cannot {purpose} on {address}"))?))
-}
-
-/// Binds an address, retrying while it is in use: a killed predecessor releases it only after all its threads have
-/// exited.
-async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let deadline = tokio::time::Instant::now() + BIND_TIMEOUT;
-    loop {
-        match TcpListener::bind(address).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && tokio::time::Instant::now() < deadline => {
-                tokio::time::sleep(BIND_RETRY_DELAY).await;
-            }
-            bound => return bound,
-        }
-    }
-}
-
-/// If `enabled`, completes when standard input closes. It must be a pipe, because a blocking read on a thread would
-/// delay the exit.
-async fn stdin_closed(enabled: bool) -> io::Result<()> {
-    if !enabled {
-        return std::future::pending().await;
-    }
-    let input = io::stdin().as_fd().try_clone_to_owned()?;
-    let mut input = pipe::Receiver::from_owned_fd(input)?;
-    while input.read(&mut [0; 64]).await? > 0 {}
-    Ok(())
-}
-
-fn member_options(
-    config: &NodeConfig,
-    cluster: &ClusterFile,
-    (s3, advertised): (Option<SocketAddr>, SocketAddr),
-    seeds: &Seeds,
-    peer_secrets: &Arc<PeerSecretManager>,
-    network: &Arc<dyn Network>,
-) -> MemberOptions {
-    let roles = Roles {
-        gateway: config.has_role(Role::Gateway),
-        storage: config.has_role(Role::Storage),
-        metadata: config.has_role(Role::Metadata),
-        repair: config.has_role(Role::Repair),
-    };
-    MemberOptions {
-        dirs: config.drives.clone(),
-        metadata_drives: config.metadata_drive_settings(),
-        cluster: cluster.cluster,
-        secret: cluster.secret.clone(),
-        peer_secrets: peer_secrets.clone(),
-        form: false,
-        listen: config.peer_listen_address(),
-        advertised,
-        seeds: seeds.clone(),
-        expected_nodes: 0,
-        s3,
-        tls: config.tls.is_some(),
-        zone: config.zone.clone(),
-        roles,
-        detector_config: DetectorConfig::new(GOSSIP_INTERVAL, config.timeouts.grace()),
-        sessions: session_policy(&config.timeouts),
-        state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
-        protocol: MembershipProtocol::Gossip,
-        startup: Arc::default(),
-        network: network.clone(),
-        root_key: RootKeySources::default(),
-    }
-}
-
 /// A session is renewed at least six times per term, so that one lost renewal does not end it.
 fn session_policy(timeouts: &Timeouts) -> SessionPolicy {
     let term = Duration::from_secs(timeouts.session_seconds);
@@ -378,44 +301,18 @@ fn session_policy(timeouts: &Timeouts) -> SessionPolicy {
 }
 
 /// Records the node in the state directory and prints that it is ready.
-fn announce_ready(
-    config: &NodeConfig,
-    runtime: &NodeRuntime,
-    (s3, advertised): (Option<SocketAddr>, SocketAddr),
-    console: Option<&ConsoleListener>,
-) -> anyhow::Result<()> {
-    let running = running_node(config, runtime.node(), s3, advertised);
-    let serves = if s3.is_some() { format!("serves S3 on {}", running.s3) } else { "runs".to_owned() };
-    announce(config, running, Some(runtime.credentials()), &serves)?;
-    let console = console.map(|console| console.banner_line(config.tls.is_some()));
+fn announce_ready(process: &Process, runtime: &NodeRuntime, advertised: SocketAddr) -> anyhow::Result<()> {
+    let running = RunningNode { peer: Some(advertised), ..process.running_node(runtime.node()) };
+    let serves = if running.s3.is_empty() { "runs".to_owned() } else { format!("serves S3 on {}", running.s3) };
+    announce(&process.config, running, Some(runtime.credentials()), &serves)?;
+    let console = process.listeners.console.as_ref().map(|console| console.banner_line(process.config.tls.is_some()));
     print_notices(console.into_iter().chain([runtime.memory().banner_line()]), runtime.notices());
     Ok(())
 }
 
-/// Lets commands find a node that has halted, and keeps a service manager from restarting it.
-async fn announce_if_halted(
-    config: &NodeConfig,
-    startup: &Startup,
-    s3: Option<SocketAddr>,
-    advertised: SocketAddr,
-) -> anyhow::Result<()> {
-    let node = startup.halted().await;
-    announce(config, running_node(config, node, s3, advertised), None, halted::ANNOUNCEMENT)
-}
-
-fn running_node(config: &NodeConfig, node: NodeId, s3: Option<SocketAddr>, advertised: SocketAddr) -> RunningNode {
-    RunningNode {
-        id: node.to_string(),
-        pid: std::process::id(),
-        s3: s3.map(|address| tls::endpoint(address, config.tls.is_some())).unwrap_or_default(),
-        certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
-        peer: Some(advertised),
-        metrics: None,
-    }
-}
-
 fn announce(config: &NodeConfig, running: RunningNode, key: Option<&Credentials>, serves: &str) -> anyhow::Result<()> {
-    let (dir, id) = (&config.state, running.id.clone());
+    let dir = &config.state;
+    let id = running.id.clone();
     let name = running.peer.map_or_else(|| id.clone(), |peer| peer.to_string());
     ignore_disk_full(dir, record_node(dir, running, key)).with_context(|| nodes_path(dir).display().to_string())?;
     service_manager::ready(format_args!("Node {name} {serves}"));

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_admin_api::api::node::Node;
 use cairn_core::admission::Slots;
+use cairn_core::task::essential;
 use cairn_gateway::diagnostics::{self, LocalCaller};
 use cairn_gateway::tls::Tls;
 use cairn_gateway::{HealthCheck, SignatureContext};
@@ -62,16 +63,12 @@ pub fn spawn(
         let Some(listener) = listener.map(super::restart::duplicate_listener).transpose()? else { continue };
         let tls = tls.filter(|_| port == Port::Clients).cloned();
         let startup = startup.clone();
-        tasks.spawn(async move { serve(&listener, port, tls, startup).await });
+        tasks.spawn(essential("listener", async move { serve(&listener, port, tls, startup).await }));
     }
     Ok(tasks)
 }
 
 /// Serves until dropped.
-pub async fn serve_not_ready(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
-    serve(listener, Port::Clients, tls, startup).await
-}
-
 async fn serve(listener: &TcpListener, port: Port, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
     let slots = Slots::new(CONNECTIONS_MAX);
     let mut connections = JoinSet::new();
@@ -195,7 +192,7 @@ mod tests {
             text
         };
         tokio::select! {
-            never = serve_not_ready(&listener, None, Arc::default()) => match never {},
+            never = serve(&listener, Port::Clients, None, Arc::default()) => match never {},
             text = client => {
                 assert!(text.starts_with("HTTP/1.1 503") && text.contains("<Code>ServiceUnavailable</Code>"), "{text}");
                 assert!(text.to_lowercase().contains("connection: close"), "{text}");
@@ -239,7 +236,7 @@ mod tests {
             }
         };
         tokio::select! {
-            never = serve_not_ready(&listener, None, Arc::default()) => match never {},
+            never = serve(&listener, Port::Clients, None, Arc::default()) => match never {},
             () = client => {}
         }
     }

@@ -12,7 +12,6 @@
 use std::future::Future;
 use std::io;
 use std::os::fd::AsFd;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_metadata::NodeFailure;
@@ -30,18 +29,15 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// Why a node has stopped serving.
 #[derive(Debug)]
 pub enum StopReason {
-    Signal,
-    Failed(Failed),
-}
-
-/// What a restart needs from the previous run.
-#[derive(Debug)]
-pub struct Failed {
-    pub cause: NodeFailure,
-    /// The directories of drives added since startup, which are not in the configuration yet.
-    pub added_drives: Vec<PathBuf>,
+    /// The process ends with this result.
+    Exit(anyhow::Result<()>),
+    /// The node's address or generation has changed, as the text describes.
+    Restart(String),
+    /// [`RestartPolicy`] decides whether the node starts again.
+    Failed(NodeFailure),
 }
 
 #[derive(Debug, Default)]

@@ -1,30 +1,25 @@
-//! The main loop of a standalone server, with all roles in one process.
+//! The mode of a standalone server, with all roles in one process.
 
 use anyhow::Context as _;
 use cairn_core::DriveId;
-use cairn_gateway::GatewayConfig;
-use cairn_journal::files::real::RealFs;
 use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
 
-use crate::config::credentials::Credentials;
+use crate::config::cluster_file::ClusterFile;
 use crate::config::key_files;
-use crate::config::master_keys;
 use crate::config::node::NodeConfig;
 use crate::config::state_dir::CLUSTER_FILE;
-use crate::config::tls::TlsConfig;
 use crate::drives::discovery::{self, Discovery, DiscoveryError, SkippedDir};
 use crate::drives::locked::LockedDrives;
 use crate::drives::topology::MissingDrivePolicy;
 use crate::drives::topology::StartPolicy;
-use crate::environment::Environment;
 use crate::runtime::NodeRuntime;
-use crate::runtime::halted::Standby;
+use crate::runtime::halted;
+use crate::runtime::main_loop::{self, Components, Mode};
 use crate::runtime::metadata_store;
-use crate::runtime::restart::{self, RestartPolicy, StopReason};
+use crate::runtime::process::Process;
+use crate::runtime::restart::{self, StopReason};
 use crate::runtime::root_key::{RootKeySources, WrongSecret};
-use crate::runtime::standalone::{self, Endpoints, ShutdownSignal};
-use crate::runtime::startup_setup;
-use crate::terminal;
+use crate::runtime::standalone::{self, Banner, NodesFileGuard};
 
 /// The options of `cairn server` that have no key in the configuration file.
 #[derive(Debug)]
@@ -42,109 +37,109 @@ pub struct ServerOptions {
 }
 
 /// Runs until a shutdown signal or an unrecoverable failure.
-pub async fn run(mut config: NodeConfig, args: ServerOptions) -> anyhow::Result<()> {
-    let mut signals = ShutdownSignal::install()?;
-    let env_root_key = config.root_key()?;
-    let mut setup = startup_setup::load(&config)?;
-    let master_keys = master_keys::open(config.master_keys.as_deref(), config.vault.as_ref(), &config.all_drives())?;
+pub async fn run(config: NodeConfig, options: ServerOptions) -> anyhow::Result<()> {
     config.require_standalone()?;
-    config.require_keys_outside_drives()?;
-    let files = RealFs::shared();
-    let traces = config.otlp.start()?;
-    // Validate the directories and bind the address before anything is created.
-    let mut discovery = match discovery::discover(&*files, &config.drives, args.form) {
+    let mut process = Process::new(config)?;
+    // Validate the directories before anything is created.
+    let discovery = discover(&process, options.form)?;
+    process.open().await?;
+    let Process { config, env, .. } = &process;
+    let _nodes_file = NodesFileGuard { state: config.state.clone() };
+    let is_secret_unconfirmed =
+        config.cluster_secret.is_some() && !config.cluster_file_path().exists() && !options.accept_new_secret;
+    let identities = discovery.present.iter().map(|(_, identity)| *identity);
+    let secret = config.shared_secret()?;
+    let cluster = key_files::load_or_create_cluster_file(&config.state, identities, secret.as_ref(), &*env.entropy)?;
+    let locked = lock(&process, &discovery, &cluster)?;
+    let node = locked.node();
+    let mut server = Server {
+        cluster,
+        first_drives: Some((discovery, locked)),
+        directives: RecoveryDirectives {
+            declared_lost: options.without.into_iter().collect(),
+            accept_loss: options.accept_loss,
+            ..RecoveryDirectives::default()
+        },
+        is_secret_unconfirmed,
+        state_machine_version: options.state_machine_version,
+    };
+    let Err(error) = main_loop::run(&mut process, &mut server).await else { return Ok(()) };
+    halted::hold(&mut process, node, None, error).await
+}
+
+struct Server {
+    cluster: ClusterFile,
+    /// For the first start. A restart inspects the directories again, and never formats one.
+    first_drives: Option<(Discovery, LockedDrives)>,
+    /// They apply only to the first start.
+    directives: RecoveryDirectives,
+    is_secret_unconfirmed: bool,
+    state_machine_version: u8,
+}
+
+impl Mode for Server {
+    async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>> {
+        let (discovery, locked) = match self.first_drives.take() {
+            Some(drives) => drives,
+            None => {
+                let discovery = discovery::discover(&*process.env.files, &process.config.drives, false)?;
+                let locked = restart::retry_while_locked(|| lock(process, &discovery, &self.cluster)).await?;
+                (discovery, locked)
+            }
+        };
+        let policy = StartPolicy {
+            bootstrapped: discovery.bootstrapped,
+            missing_drives: MissingDrivePolicy::Skip,
+            directives: std::mem::take(&mut self.directives),
+            state_machine_version: self.state_machine_version,
+        };
+        let root_key =
+            RootKeySources { is_secret_unconfirmed: self.is_secret_unconfirmed, ..process.root_key_sources() };
+        let Process { config, env, gateway, .. } = &*process;
+        let slow = standalone::print_if_slow();
+        let starting = NodeRuntime::start_standalone(
+            env.clone(),
+            locked,
+            policy,
+            root_key,
+            config.repair(),
+            gateway.config.clone(),
+        );
+        let started = Box::pin(starting).await;
+        drop(slow);
+        if started.as_ref().is_err_and(|error| error.is::<WrongSecret>()) {
+            // This process has created the file, which would make the next start refuse the right secret.
+            let path = config.cluster_file_path();
+            std::fs::remove_file(&path).with_context(|| path.display().to_string())?;
+        }
+        let runtime = started.map_err(|error| add_advice(error, &discovery))?;
+        let mut warnings = warnings(&runtime, &discovery);
+        if config.cluster_secret.is_some() {
+            warnings.push("this is a standalone server; for a cluster, add --peers".to_owned());
+        }
+        Box::pin(standalone::serve(process, runtime, &Banner { warnings, ..Banner::default() })).await
+    }
+}
+
+fn discover(process: &Process, form: bool) -> anyhow::Result<Discovery> {
+    let Process { config, env, .. } = process;
+    let discovery = match discovery::discover(&*env.files, &config.drives, form) {
         // Empty directories are unmounted disks only if this server has had drives before.
         Err(DiscoveryError::NoDrives(_)) if config.state.join(CLUSTER_FILE).symlink_metadata().is_err() => {
-            discovery::discover(&*files, &config.drives, true)
+            discovery::discover(&*env.files, &config.drives, true)
         }
-        Err(DiscoveryError::BootstrapInterrupted) => discovery::discover(&*files, &config.drives, true),
+        Err(DiscoveryError::BootstrapInterrupted) => discovery::discover(&*env.files, &config.drives, true),
         discovered => discovered,
     }?;
     if !discovery.bootstrapped {
         discovery.to_format.iter().chain([&config.state]).try_for_each(|dir| key_files::require_writable(dir))?;
     }
-    let mut endpoints = Endpoints::bind(config.s3_address(), config.metrics, &config.console, &config.state).await?;
-    endpoints.create_state_dir()?;
-    let env = Environment::real(&config)?;
-    let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
-    let gateway = GatewayConfig {
-        console: endpoints.console.as_ref().map(|console| console.public_address(tls.is_some())),
-        tls,
-        master_keys,
-        ..config.gateway()
-    };
-    let access_log = config.access_log.open()?;
-    let gateway = config.access_log.apply(access_log.as_ref(), gateway);
-    let gateway = GatewayConfig { sampler: traces.as_ref().map(|traces| traces.sampler()), ..gateway };
-    let mut directives = RecoveryDirectives {
-        declared_lost: args.without.iter().copied().collect(),
-        accept_loss: args.accept_loss,
-        ..RecoveryDirectives::default()
-    };
-    let cluster_path = config.cluster_file_path();
-    let is_secret_unconfirmed = config.cluster_secret.is_some() && !cluster_path.exists() && !args.accept_new_secret;
-    let identities = discovery.present.iter().map(|(_, identity)| *identity);
-    let cluster = key_files::load_or_create_cluster_file(
-        &config.state,
-        identities,
-        config.shared_secret()?.as_ref(),
-        &*env.entropy,
-    )?;
-    let metadata_drives = config.metadata_drive_settings();
-    let lock = |discovery: &Discovery| {
-        LockedDrives::open_server(&env, discovery, &cluster)?.with_metadata_drives(&env, &metadata_drives)
-    };
-    let mut locked = lock(&discovery)?;
-    let standby = Standby { node: locked.node(), tls: gateway.tls.clone(), settings: None };
-    let mut restart_policy = RestartPolicy::default();
-    loop {
-        let policy = StartPolicy {
-            bootstrapped: discovery.bootstrapped,
-            missing_drives: MissingDrivePolicy::Skip,
-            directives: std::mem::take(&mut directives),
-            state_machine_version: args.state_machine_version,
-        };
-        let root_key = RootKeySources {
-            from_env: env_root_key.clone(),
-            saved: Credentials::saved_in(&config.state),
-            is_secret_unconfirmed,
-            is_joining: false,
-        };
-        let slow = standalone::print_if_slow();
-        let started =
-            NodeRuntime::start_standalone(env.clone(), locked, policy, root_key, config.repair(), gateway.clone())
-                .await;
-        drop(slow);
-        if started.as_ref().is_err_and(|error| error.is::<WrongSecret>()) {
-            // It was created above, and would make the next start refuse the right secret.
-            std::fs::remove_file(&cluster_path).with_context(|| cluster_path.display().to_string())?;
-        }
-        let runtime = match started {
-            Ok(runtime) => runtime,
-            Err(error) => {
-                return standby
-                    .hold(error, &endpoints, &mut signals)
-                    .await
-                    .map_err(|error| add_advice(error, &discovery));
-            }
-        };
-        let mut warnings = warnings(&runtime, &discovery);
-        if config.cluster_secret.is_some() {
-            warnings.push("this is a standalone server; for a cluster, add --peers".to_owned());
-        }
-        let failed = match standalone::serve(runtime, &mut endpoints, &mut signals, &mut setup, "", &warnings).await {
-            Ok(StopReason::Signal) => return Ok(()),
-            Ok(StopReason::Failed(failed)) => failed,
-            Err(error) => return standby.hold(error, &endpoints, &mut signals).await,
-        };
-        if !restart_policy.should_restart(&failed.cause) {
-            return Err(failed.cause.into());
-        }
-        terminal::notice(format_args!("{}; restarting with the working drives", failed.cause));
-        config.drives.extend(failed.added_drives);
-        discovery = discovery::discover(&*env.files, &config.drives, false)?;
-        locked = restart::retry_while_locked(|| lock(&discovery)).await?;
-    }
+    Ok(discovery)
+}
+
+fn lock(process: &Process, discovery: &Discovery, cluster: &ClusterFile) -> anyhow::Result<LockedDrives> {
+    let Process { config, env, .. } = process;
+    LockedDrives::open_server(env, discovery, cluster)?.with_metadata_drives(env, &config.metadata_drive_settings())
 }
 
 /// Warnings about missing drives, with their remedies.
@@ -177,6 +172,10 @@ fn id_list(drives: &[DriveId]) -> String {
 
 /// Adds remedies to a startup error caused by missing drives.
 fn add_advice(error: anyhow::Error, discovery: &Discovery) -> anyhow::Error {
+    // `halted::hold` recognizes this error by its type.
+    if metadata_store::apply_panic(&error).is_some() {
+        return error;
+    }
     let missing = error.chain().find_map(|cause| match cause.downcast_ref() {
         Some(OpLogError::Rejected { rejection: RecoveryRejection::TooManyMissing { missing, .. }, .. }) => {
             Some(missing)

@@ -1,0 +1,137 @@
+//! The mode of `cairn dev`: a standalone server whose drives are numbered directories below the state directory.
+
+use std::path::{Path, PathBuf};
+
+use cairn_admin_api::format;
+use cairn_core::NodeId;
+use cairn_journal::FileSystem;
+use cairn_repair::RepairConfig;
+use cairn_state_machine::rows::lifecycle::Day;
+
+use crate::config::cluster_file::ClusterFile;
+use crate::config::node::NodeConfig;
+use crate::config::{key_files, master_keys};
+use crate::drives::dev_layout;
+use crate::fault_injection::lost_writes;
+use crate::runtime::main_loop::{self, Components, Mode};
+use crate::runtime::process::Process;
+use crate::runtime::restart::StopReason;
+use crate::runtime::standalone::{self, Banner, NodesFileGuard};
+use crate::runtime::{NodeRuntime, halted};
+
+/// The minimum free space per drive: enough for a journal segment, a log segment and the runs.
+const SPACE_PER_DRIVE_MIN: u64 = 128 << 20;
+
+/// Below this much free space per drive, warn that writes will soon be refused.
+const SPACE_PER_DRIVE_WARNING: u64 = 1 << 30;
+
+/// The filesystem is not suitable.
+#[derive(Debug, thiserror::Error)]
+pub enum DevError {
+    /// Its free space cannot be queried.
+    #[error("{path}: {source}")]
+    Directory { path: PathBuf, source: std::io::Error },
+    #[error("{path} has {available} free, but {drives} drives need at least {needed} to start")]
+    NoSpace { path: PathBuf, available: String, drives: u16, needed: String },
+}
+
+#[derive(Debug)]
+pub struct DevOptions {
+    pub drives: Option<u16>,
+    pub lifecycle_day: Day,
+    /// For tests: the label of a drive that acknowledges writes without storing them.
+    pub lose_writes_on: Option<String>,
+}
+
+/// Runs until a shutdown signal or a failure.
+pub async fn run(config: NodeConfig, options: DevOptions) -> anyhow::Result<()> {
+    let dir = config.state.clone();
+    let mut process = Process::new(config)?;
+    // Validate the directories before anything is created.
+    let plan = dev_layout::plan(&*process.env.files, &dir, options.drives)?;
+    process.open().await?;
+    let _nodes_file = NodesFileGuard { state: dir.clone() };
+    let warnings = check_space(&*process.env.files, &dir, &plan)?;
+    let key_file = master_keys::create_if_missing(&dir, &*process.env.entropy)?;
+    process.gateway.config.master_keys = master_keys::read(Some(&key_file), &[])?;
+    process.gateway.config.lifecycle_day = options.lifecycle_day;
+    let identities = plan.present.iter().map(|(_, identity)| *identity);
+    let mut dev = Dev {
+        cluster: key_files::load_or_create_cluster_file(&dir, identities, None, &*process.env.entropy)?,
+        node: plan.present.first().map(|(_, drive)| drive.node),
+        plan,
+        options,
+        banner: Banner { drives: format!(", below {}", dir.display()), login_link: true, warnings },
+    };
+    let Err(error) = main_loop::run(&mut process, &mut dev).await else { return Ok(()) };
+    let Some(node) = dev.node else { return Err(error) };
+    let settings = format!("'{0}'/drive-* --state '{0}'", dir.display());
+    halted::hold(&mut process, node, Some(&settings), error).await
+}
+
+struct Dev {
+    cluster: ClusterFile,
+    /// `None` until a new server has started.
+    node: Option<NodeId>,
+    plan: dev_layout::Plan,
+    options: DevOptions,
+    banner: Banner,
+}
+
+impl Mode for Dev {
+    /// A restart would replace failed drives with new directories, which the user should decide.
+    const RESTARTS_AFTER_FAILURE: bool = false;
+
+    async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>> {
+        let slow = standalone::print_if_slow();
+        let runtime = NodeRuntime::start_dev(
+            process.env.clone(),
+            &process.config.state,
+            &self.plan,
+            &self.cluster,
+            process.root_key_sources(),
+            repair_config(self.options.lifecycle_day),
+            process.gateway.config.clone(),
+        )
+        .await?;
+        drop(slow);
+        self.node = Some(runtime.node());
+        if let Some(label) = &self.options.lose_writes_on {
+            lost_writes::inject(runtime.client(), runtime.drives(), label)?;
+        }
+        Box::pin(standalone::serve(process, runtime, &self.banner)).await
+    }
+}
+
+/// Shortens the delays, so that re-encoding and lifecycle rules can be observed within seconds.
+fn repair_config(lifecycle_day: Day) -> RepairConfig {
+    let short = RepairConfig::for_dev();
+    RepairConfig {
+        critical_reshape_delay: short.critical_reshape_delay,
+        reshape_delay: short.reshape_delay,
+        recode_interval: short.recode_interval,
+        write_duration_max: short.write_duration_max,
+        lifecycle_interval: short.lifecycle_interval,
+        lifecycle_day,
+        ..RepairConfig::default()
+    }
+}
+
+fn check_space(files: &dyn FileSystem, dir: &Path, plan: &dev_layout::Plan) -> Result<Vec<String>, DevError> {
+    let drives = plan.total;
+    let space = files.space(dir).map_err(|source| DevError::Directory { path: dir.to_owned(), source })?;
+    let needed = |each: u64| each * u64::from(drives);
+    // Existing drives start however full they are.
+    if !plan.bootstrapped && space.available_bytes < needed(SPACE_PER_DRIVE_MIN) {
+        return Err(DevError::NoSpace {
+            path: dir.to_owned(),
+            available: format::bytes(space.available_bytes),
+            drives,
+            needed: format::bytes(needed(SPACE_PER_DRIVE_MIN)),
+        });
+    }
+    if space.available_bytes < needed(SPACE_PER_DRIVE_WARNING) {
+        return Ok(vec![format!("only {} left on {}", format::bytes(space.available_bytes), dir.display())]);
+    }
+    Ok(Vec::new())
+}

@@ -1,0 +1,210 @@
+//! What a server process builds from its settings and keeps across in-process restarts: keys, sockets, the access log and the trace
+//! exporter. A setting that is wired here applies to every mode.
+
+use std::convert::Infallible;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use cairn_apply::Setup;
+use cairn_core::NodeId;
+use cairn_gateway::GatewayConfig;
+use futures::future::join;
+use tokio::task::JoinSet;
+
+use crate::config::credentials::Credentials;
+use crate::config::node::NodeConfig;
+use crate::config::state_dir::RunningNode;
+use crate::config::tls::{self, TlsConfig};
+use crate::config::{key_files, master_keys};
+use crate::environment::Environment;
+use crate::otlp::Exporter;
+use crate::request_log::access_log::AccessLog;
+use crate::runtime::console::ConsoleServer;
+use crate::runtime::interrupt::Interrupt;
+use crate::runtime::listeners::Listeners;
+use crate::runtime::restart::{self, StopReason};
+use crate::runtime::root_key::RootKeySources;
+use crate::runtime::startup::Startup;
+use crate::runtime::{NodeRuntime, ServerHandle, not_ready, service_manager, startup_setup};
+use crate::{metrics, terminal};
+
+pub(super) struct Process {
+    pub config: NodeConfig,
+    pub env: Environment,
+    pub interrupt: Interrupt,
+    pub startup: Arc<Startup>,
+    not_ready: JoinSet<Infallible>,
+    pub gateway: GatewayResources,
+    pub listeners: Listeners,
+}
+
+/// A storage-only node ignores the settings behind these, and has the defaults.
+#[derive(Default)]
+pub(super) struct GatewayResources {
+    pub config: GatewayConfig,
+    root_key: Option<Credentials>,
+    setup: Setup,
+    _traces: Option<Exporter>,
+    access_log: Option<AccessLog>,
+}
+
+impl GatewayResources {
+    fn load(config: &NodeConfig) -> anyhow::Result<Self> {
+        let root_key = config.root_key()?;
+        let setup = startup_setup::load(config)?;
+        let master_keys =
+            master_keys::open(config.master_keys.as_deref(), config.vault.as_ref(), &config.all_drives())?;
+        let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
+        let traces = config.otlp.start()?;
+        let sampler = traces.as_ref().map(|traces| traces.sampler());
+        let config = GatewayConfig { master_keys, tls, sampler, ..config.gateway() };
+        Ok(Self { config, root_key, setup, _traces: traces, access_log: None })
+    }
+}
+
+/// The S3 endpoint and the console, while they serve in the background.
+pub(super) struct Servers {
+    s3: Option<ServerHandle>,
+    console: Option<ConsoleServer>,
+}
+
+impl Process {
+    /// Reads and validates the files that the settings name. Creates none, so a refused start leaves nothing behind.
+    pub fn new(config: NodeConfig) -> anyhow::Result<Self> {
+        let interrupt = Interrupt::install()?;
+        config.require_keys_outside_drives()?;
+        if config.memtable_dir.is_some() {
+            terminal::notice(
+                "--memtable-dir is obsolete and ignored: memtables are always in memory. Remove the setting",
+            );
+        }
+        let gateway =
+            if config.is_storage_only() { GatewayResources::default() } else { GatewayResources::load(&config)? };
+        Ok(Self {
+            env: Environment::real(&config)?,
+            config,
+            interrupt,
+            startup: Arc::default(),
+            not_ready: JoinSet::new(),
+            gateway,
+            listeners: Listeners::default(),
+        })
+    }
+
+    /// Binds the addresses, and only then creates the state directory and the access log. Call it once.
+    pub async fn open(&mut self) -> anyhow::Result<()> {
+        let Self { config, gateway, listeners, .. } = self;
+        *listeners = Listeners::bind(config).await?;
+        // A cluster node creates it when its secret has been accepted.
+        if !config.is_cluster_node() {
+            key_files::create_directory(&config.state, 0o700).with_context(|| config.state.display().to_string())?;
+        }
+        if !config.is_storage_only() {
+            gateway.config.console =
+                listeners.console.as_ref().map(|console| console.public_address(config.tls.is_some()));
+            gateway.access_log = config.access_log.open()?;
+            config.access_log.apply(gateway.access_log.as_ref(), &mut gateway.config);
+        }
+        Ok(())
+    }
+
+    /// Call it for each start, because the saved key can change.
+    pub fn root_key_sources(&self) -> RootKeySources {
+        RootKeySources {
+            from_env: self.gateway.root_key.clone(),
+            saved: Credentials::saved_in(&self.config.state),
+            ..RootKeySources::default()
+        }
+    }
+
+    /// The URL of the S3 endpoint. Empty if there is none.
+    pub fn s3_endpoint(&self) -> String {
+        self.listeners.s3_address.map(|address| tls::endpoint(address, self.config.tls.is_some())).unwrap_or_default()
+    }
+
+    /// This process's entry in `nodes.json`.
+    pub fn running_node(&self, node: NodeId) -> RunningNode {
+        RunningNode {
+            id: node.to_string(),
+            pid: std::process::id(),
+            s3: self.s3_endpoint(),
+            certificate: self.gateway.config.tls.as_ref().map(|tls| tls.files().certificate.clone()),
+            peer: None,
+            metrics: self.listeners.metrics_address.filter(|_| self.config.is_storage_only()),
+        }
+    }
+
+    /// Responds with 503 on all addresses until [`Self::end_not_ready`]. Without it, new connections wait in the listen queue.
+    pub fn begin_not_ready(&mut self) -> io::Result<()> {
+        if self.not_ready.is_empty() {
+            let Listeners { s3, console, metrics, .. } = &self.listeners;
+            let console = console.as_ref().map(|console| &console.listener);
+            let tls = self.gateway.config.tls.as_ref();
+            self.not_ready = not_ready::spawn(s3.as_ref(), console, metrics.as_ref(), tls, &self.startup)?;
+        }
+        Ok(())
+    }
+
+    pub async fn end_not_ready(&mut self) {
+        self.not_ready.shutdown().await;
+    }
+
+    /// See [`startup_setup::apply`].
+    pub async fn apply_setup(&mut self, runtime: NodeRuntime) -> anyhow::Result<Option<Box<NodeRuntime>>> {
+        let applying = startup_setup::apply(runtime, &mut self.gateway.setup, self.interrupt.signal());
+        Ok(Box::pin(applying).await?.map(Box::new))
+    }
+
+    /// Record the address in `nodes.json` first: a client that gets a response may run a command next.
+    pub fn start_servers(&self, runtime: &NodeRuntime) -> io::Result<Servers> {
+        let listener = self.listeners.s3.as_ref().map(restart::duplicate_listener).transpose()?;
+        Ok(Servers {
+            s3: listener.map(|listener| runtime.serve(listener)),
+            console: self.listeners.console.as_ref().map(|console| console.serve(runtime)).transpose()?,
+        })
+    }
+
+    /// Serves until a shutdown, a failure or `other_reason`, and then lets the running requests finish.
+    pub async fn serve(
+        &mut self,
+        runtime: &NodeRuntime,
+        servers: Servers,
+        other_reason: impl Future<Output = StopReason>,
+    ) -> StopReason {
+        let metrics = runtime.metrics(servers.console.as_ref());
+        let mut metrics_server = pin!(metrics::listener::serve_if_enabled(self.listeners.metrics.as_ref(), metrics));
+        let reason = tokio::select! {
+            result = self.interrupt.received() => StopReason::Exit(result),
+            failure = runtime.failed() => StopReason::Failed(failure),
+            failure = runtime.removed() => StopReason::Failed(failure),
+            reason = other_reason => reason,
+            never = runtime.keep_root_key_saved(&self.config.state) => match never {},
+            never = runtime.record_metrics_history(&self.config.state) => match never {},
+            never = &mut metrics_server => match never {},
+        };
+        if !self.config.is_cluster_node() {
+            terminal::notice("waiting for running requests to finish");
+        }
+        let is_exiting = matches!(reason, StopReason::Exit(_));
+        if is_exiting {
+            service_manager::stopping();
+            // Close the sockets, so that new connections are refused instead of queued.
+            self.listeners.s3 = None;
+            self.listeners.console = None;
+        }
+        let shutdown = runtime.begin_shutdown(servers.s3, is_exiting, self.interrupt.signal());
+        let aborted = tokio::select! {
+            (aborted, ()) = join(shutdown, ConsoleServer::stop(servers.console)) => aborted,
+            never = &mut metrics_server => match never {},
+        };
+        if aborted > 0 {
+            terminal::notice(format_args!("closed {aborted} connections whose requests did not finish in time"));
+        }
+        match (reason, runtime.newer_generation()) {
+            (StopReason::Failed(_), Some(newer)) => StopReason::Restart(newer.to_string()),
+            (reason, _) => reason,
+        }
+    }
+}
