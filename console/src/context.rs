@@ -9,7 +9,7 @@ use core::ops::Deref;
 use bytes::Bytes;
 use cairn_admin_api::client::{ClientError, HttpRequest};
 use cairn_admin_api::endpoints::Endpoint;
-use cairn_gateway::frontend::Body;
+use cairn_gateway::frontend::{Body, BodyError};
 use cairn_identity::Caller;
 use cairn_identity::login::Login;
 use cairn_s3_client::signature::{self, Signer};
@@ -79,7 +79,11 @@ impl<'a> Context<'a> {
 
     /// Sends a request and reads its response. A status of 400 or above is an error.
     async fn send(&self, call: Call<'_>) -> Result<Response<Bytes>> {
-        let response = Box::pin(self.client.call(self.build(call)?, RESPONSE_BYTES_MAX)).await.map_err(unreadable)?;
+        let response = Box::pin(self.client.call(self.build(call)?, RESPONSE_BYTES_MAX)).await;
+        let response = response.map_err(|error| match error {
+            BodyError::OutOfMemory => Error::from(error),
+            _ => unreadable(error),
+        })?;
         match response.status() {
             status if status.as_u16() >= 400 => Err(Error::from_response(status, response.body())),
             _ => Ok(response),

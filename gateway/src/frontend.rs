@@ -4,6 +4,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cairn_iam::Principal;
@@ -13,7 +14,7 @@ use cairn_metadata::principal;
 use cairn_objects::transfer::{self, Transfer};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 pub use s3s::Body;
 
@@ -44,17 +45,34 @@ pub struct Client {
     has_tls: bool,
     service: Arc<Service>,
     transfer: Arc<Transfer>,
+    /// The bytes of internal responses for which no memory has been reserved yet.
+    unreserved: AtomicU64,
 }
 
 impl Client {
     /// Serves a request as if the client had sent it to the S3 endpoint, and reads the response. The request's body is in memory,
     /// or is that of the client's own request.
     pub async fn call(&self, request: Request<Body>, bytes_max: u64) -> Result<Response<Bytes>, BodyError> {
+        let is_read = request.method() == Method::GET;
         // The record of a request takes the length of its response from its transfer.
         let is_in_memory = request.body().bytes().is_some();
         let transfer = if is_in_memory { Arc::new(self.transfer.subrequest()) } else { Arc::clone(&self.transfer) };
         let (head, body) = self.respond(request, Arc::clone(&transfer)).await.into_parts();
-        Ok(Response::from_parts(head, read_response(body, transfer, bytes_max).await?))
+        let body = read_response(body, transfer, bytes_max).await?;
+        if is_read {
+            self.retain(body.len() as u64)?;
+        }
+        Ok(Response::from_parts(head, body))
+    }
+
+    /// A page is built from any number of reads, so their results count until it has been sent. The request may already hold
+    /// memory of this budget, and therefore cannot wait.
+    fn retain(&self, bytes: u64) -> Result<(), BodyError> {
+        if self.unreserved.fetch_add(bytes, Ordering::Relaxed) + bytes > buffered::UNRESERVED_BYTES_MAX {
+            let bytes = self.unreserved.swap(0, Ordering::Relaxed);
+            self.transfer.hold(self.service.budgets.request.try_reserve(bytes).ok_or(BodyError::OutOfMemory)?);
+        }
+        Ok(())
     }
 
     /// Like [`Self::call`], for a response whose body is passed on to the client.
@@ -129,7 +147,13 @@ impl Handler for FrontendHandler {
         fill_host_header(&mut head);
         let peer: Peer = head.extensions.remove().expect("the server records the peer of every request");
         let (has_tls, peer) = (peer.secure, peer.behind(&self.service.trusted_proxies, &head.headers));
-        let client = Client { peer, has_tls, service: Arc::clone(&self.service), transfer: Arc::clone(&transfer) };
+        let client = Client {
+            peer,
+            has_tls,
+            service: Arc::clone(&self.service),
+            transfer: Arc::clone(&transfer),
+            unreserved: AtomicU64::new(0),
+        };
         let handled = Arc::clone(&self.frontend).handle(Request::from_parts(head, body.into()), client);
         let responding = async move {
             transfer::wait_if_throttled().await;

@@ -1,9 +1,14 @@
 //! Every API accounts for its bodies, and temporary keys do not enlarge a share.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_gateway::GatewayConfig;
+use cairn_gateway::frontend::{Body, Client, Frontend};
+use futures::future::BoxFuture;
+use http::{Request, Response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
 
 use super::hostile;
 use super::{metric, small_budget, start, until, user, within};
@@ -105,4 +110,32 @@ async fn listing_overtakes_the_queued_listings_of_another_account() {
     assert_eq!(&status, b"HTTP/1.1 200");
     let served = metric(&server, "requests_total") - completed;
     assert!(served < QUEUED as u64 / 2, "{served} listings were served first");
+}
+
+/// A page that reads 60 MB in small pieces, and shows the first error.
+struct Collector;
+
+impl Frontend for Collector {
+    fn handle(self: Arc<Self>, _: Request<Body>, client: Client) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(async move {
+            for _ in 0..1000 {
+                let request = Request::get("/open/small").header("host", "localhost").body(Body::empty()).unwrap();
+                match client.call(request, 1 << 20).await {
+                    Ok(response) => assert_eq!(response.status(), 200),
+                    Err(error) => return Response::new(Body::from(format!("{error:?}"))),
+                }
+            }
+            Response::new(Body::empty())
+        })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_of_a_front_end_count_until_its_page_is_sent() {
+    let server = start(small_budget()).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let browser = HttpClient::new(listener.local_addr().unwrap());
+    tokio::spawn(server.gateway.serve_frontend(listener, Arc::new(Collector), std::future::pending()));
+    assert_eq!(browser.get("/").await.ok().body, "OutOfMemory");
+    until("the memory is released", || metric(&server, "reserved_bytes") == 0).await;
 }

@@ -16,7 +16,7 @@ use crate::admin::status::StatusService;
 /// The most users, groups or policies that one request may name.
 const NAMES_MAX: usize = 100;
 
-/// The most entities that a listing reads in one view.
+/// The most entities that a listing reads at a time.
 const PAGE_MAX: usize = 100;
 
 /// The listings of this API have no pages, so a longer one fails.
@@ -64,27 +64,32 @@ impl Call {
         kind: EntityKind,
         describe: impl Fn(&mut Access<'_>, &Stored) -> Attempt<Value> + Sync,
     ) -> Result<Map<String, Value>> {
-        let (mut all, mut bytes, mut after) = (Map::new(), 0, None::<String>);
-        loop {
-            let read = self.run(|access| {
+        // Without a wait between pages, so that concurrent requests do not each hold a partial list outside the memory budgets.
+        let read = self.run(|access| {
+            let mut all = Map::new();
+            let mut bytes = 0;
+            let mut after = None::<String>;
+            loop {
                 let mut page = access.list(kind, "/", after.as_deref(), PAGE_MAX)?;
                 if kind == EntityKind::Policy && after.is_none() {
                     page.entities.extend(access.builtin_policies()?);
                 }
-                let described = page.entities.iter().map(|it| Ok((it.name.clone(), describe(access, it)?)));
-                Ok((described.collect::<Attempt<Vec<_>>>()?, page.next))
-            });
-            let (described, next) = read.await?;
-            bytes += described.iter().map(|(name, value)| 64 + name.len() + value.to_string().len()).sum::<usize>();
-            if bytes > LISTING_BYTES_MAX {
-                return Err(conflict(format_args!("the list is too long for one response; use `cairn {kind} ls`")));
+                for entity in &page.entities {
+                    let value = describe(access, entity)?;
+                    bytes += 64 + entity.name.len() + value.to_string().len();
+                    if bytes > LISTING_BYTES_MAX {
+                        return Ok(None);
+                    }
+                    all.insert(entity.name.clone(), value);
+                }
+                after = page.next;
+                if after.is_none() {
+                    return Ok(Some(all));
+                }
             }
-            all.extend(described);
-            after = next;
-            if after.is_none() {
-                return Ok(all);
-            }
-        }
+        });
+        read.await?
+            .ok_or_else(|| conflict(format_args!("the list is too long for one response; use `cairn {kind} ls`")))
     }
 }
 
