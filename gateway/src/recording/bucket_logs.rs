@@ -97,8 +97,8 @@ fn charged_share(owner: EntityId, caller: Share) -> Share {
     }
 }
 
-impl Buffers {
-    pub fn new() -> Self {
+impl Default for Buffers {
+    fn default() -> Self {
         Self {
             lines: FairQueue::new(BUFFERED_BYTES_MAX),
             backlogs: BTreeMap::new(),
@@ -108,7 +108,9 @@ impl Buffers {
             dropped: 0,
         }
     }
+}
 
+impl Buffers {
     fn is_under_pressure(&self) -> bool {
         self.lines.weight() > BUFFERED_BYTES_MAX / 2
     }
@@ -207,7 +209,7 @@ pub struct BucketLogs {
 impl BucketLogs {
     pub fn new(delivery: Delivery, interval: Duration) -> Self {
         let deliveries = FairSemaphore::new(CONCURRENT_DELIVERIES_MAX).with_reserve();
-        Self { delivery, interval, buffers: Mutex::new(Buffers::new()), deliveries, changed: Notify::new() }
+        Self { delivery, interval, buffers: Mutex::new(Buffers::default()), deliveries, changed: Notify::new() }
     }
 
     fn buffers(&self) -> MutexGuard<'_, Buffers> {

@@ -50,7 +50,7 @@ impl Speculator {
 
     /// Submits an entry that is being written. Never blocks: if another entry is being evaluated or awaits its commit,
     /// this one is not next.
-    pub(crate) fn submit(&self, entry: Bytes) {
+    pub fn submit(&self, entry: Bytes) {
         let Some(mut next) = self.next.try_lock() else { return };
         if !matches!(*next, NextEntry::Evaluated(..)) {
             *next = NextEntry::Written(entry);
@@ -60,7 +60,7 @@ impl Speculator {
     }
 
     /// Takes the result for the entry being applied, if there is one. Any other state is discarded.
-    pub(crate) fn take(&self, position: Position) -> Option<Evaluation> {
+    pub fn take(&self, position: Position) -> Option<Evaluation> {
         let next = std::mem::take(&mut *self.lock());
         match next {
             NextEntry::Evaluated(of, evaluation) if of == position => Some(evaluation),
@@ -69,7 +69,7 @@ impl Speculator {
     }
 
     /// Evaluates submitted entries until the node is closed.
-    pub(crate) async fn run(self: Arc<Self>, sole_member: SoleMember, stopping: CancellationToken) {
+    pub async fn run(self: Arc<Self>, sole_member: SoleMember, stopping: CancellationToken) {
         loop {
             tokio::select! {
                 biased;

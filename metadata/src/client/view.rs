@@ -157,7 +157,7 @@ impl Drop for Registration {
 
 /// Adapts an LSM view to the state machine's [`RowSource`].
 #[derive(Debug)]
-pub struct RowsAt(pub(crate) cairn_lsm::View);
+pub struct RowsAt(pub cairn_lsm::View);
 
 impl RowSource for RowsAt {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError> {

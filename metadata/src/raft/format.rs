@@ -142,7 +142,7 @@ pub(crate) fn decode_entry(frame: &[u8]) -> Result<(Position, StoredEntry<'_>), 
 }
 
 /// A record stored as a version byte followed by CBOR.
-pub(crate) trait StoredRecord: Encode<()> + for<'b> Decode<'b, ()> {
+pub trait StoredRecord: Encode<()> + for<'b> Decode<'b, ()> {
     /// The name used in error messages.
     const WHAT: &'static str;
 

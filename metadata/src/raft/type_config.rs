@@ -69,7 +69,7 @@ impl From<Position> for LogId {
 /// A batch entry in its stored encoding, with space for the header. The proposer encodes it once; the log's drives, the
 /// entry cache and the network then share the buffer.
 #[derive(Clone, PartialEq, Eq)]
-pub struct EncodedBatch(pub(super) Bytes);
+pub struct EncodedBatch(pub Bytes);
 
 impl fmt::Debug for EncodedBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

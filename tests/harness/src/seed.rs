@@ -23,7 +23,8 @@ impl Seed {
     }
 }
 
-pub fn bytes(generator: &mut impl Rng, length: usize) -> bytes::Bytes {
+/// Not generic, so that it is compiled here, with optimization, and not in each test program.
+pub fn bytes(generator: &mut StdRng, length: usize) -> bytes::Bytes {
     let mut bytes = vec![0; length];
     generator.fill_bytes(&mut bytes);
     bytes.into()

@@ -1,6 +1,6 @@
 //! ListObjects and ListObjectsV2.
 
-pub mod merge;
+pub(crate) mod merge;
 pub mod xml_writer;
 
 use cairn_core::BucketId;

@@ -1,5 +1,6 @@
 //! What consumers have to deliver, and the replication status, on rows that the state machine wrote.
 
+use cairn_metadata::query::consumers;
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::{ComparisonStep, ConsumerChange, ConsumerProgress, TargetChange};
 use cairn_state_machine::rows::backup::LogPoint;

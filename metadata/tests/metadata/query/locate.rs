@@ -1,6 +1,7 @@
 //! Compares `locate` with a byte-by-byte model.
 
 use cairn_core::{DriveId, ExtentId, Geometry, SessionId, StripeId, StripeShape, WriteId};
+use cairn_metadata::query::locate;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
 use cairn_state_machine::rows::object::ExtentRange;

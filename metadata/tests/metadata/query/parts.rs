@@ -1,5 +1,6 @@
 //! Compares part listings and locations of multipart objects with brute-force models.
 
+use cairn_metadata::query::{locate, parts};
 use cairn_state_machine::rows::manifest::{
     ManifestId, ManifestPageRow, ManifestPart, ManifestPartsRow, ManifestRow, ManifestState, PartsSummary,
 };

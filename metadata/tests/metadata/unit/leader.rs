@@ -10,6 +10,7 @@ use cairn_core::{LogIndex, NodeId};
 use cairn_metadata::leader::{MembershipRequest, MembershipResponse, ReadIndexRequest, ReadIndexResponse};
 use cairn_metadata::raft::MemberChange;
 use cairn_metadata::raft::members::ChangeFailure;
+use cairn_metadata::wire::Message;
 
 #[test]
 fn messages_round_trip() {

@@ -19,11 +19,13 @@ const BEGIN: &str =
 /// The approximate XML size of an entry with a short key.
 const ENTRY_BYTES: usize = 320;
 
+#[derive(Debug)]
 pub struct ListingWriter {
     xml: String,
     url: bool,
 }
 
+#[derive(Debug)]
 pub struct ListedObject<'a> {
     pub key: &'a str,
     pub modified: WallTime,

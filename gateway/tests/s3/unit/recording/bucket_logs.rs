@@ -44,7 +44,7 @@ fn drain(buffers: &mut Buffers, interval: Duration) -> Vec<u64> {
 
 /// 32 users of account 1 fill the buffer with the log of this account.
 fn flooded(account: u64) -> Buffers {
-    let mut buffers = Buffers::new();
+    let mut buffers = Buffers::default();
     for user in 0..32 {
         buffers.append(Share::new(1, user), line(account, "", BATCH_BYTES_MAX - LINE_BYTES));
     }
@@ -74,7 +74,7 @@ fn flooding_the_log_of_another_account_displaces_only_the_flood() {
 
 #[test]
 fn a_new_day_or_configuration_seals_the_batch() {
-    let mut buffers = Buffers::new();
+    let mut buffers = Buffers::default();
     for (prefix, time) in [("a", 0), ("a", 1), ("a", DAY_MILLIS), ("b", DAY_MILLIS)] {
         buffers.append(Share::ANONYMOUS, Line { time: WallTime(time), ..line(1, prefix, 5) });
     }

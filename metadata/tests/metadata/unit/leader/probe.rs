@@ -3,6 +3,7 @@
 use cairn_core::{LogIndex, WallTime};
 use cairn_metadata::apply::hash_history::HashHistory;
 use cairn_metadata::leader::probe::{ProbeRequest, ProbeResponse};
+use cairn_metadata::wire::Message;
 
 #[test]
 fn probe_messages_round_trip() {

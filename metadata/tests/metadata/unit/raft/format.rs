@@ -5,7 +5,7 @@ use cairn_core::{NodeId, WallTime};
 use cairn_metadata::FormatError;
 use cairn_metadata::raft::format::{
     AppliedState, CheckpointRecord, ENTRY_HEADER_BYTES, EntryKind, Member, MembershipRecord, Position, PurgePoint,
-    StoredVote, VERSION, begin_entry, finish_entry, read_entry_header,
+    StoredRecord, StoredVote, VERSION, begin_entry, finish_entry, read_entry_header,
 };
 use proptest::prelude::*;
 

@@ -3,8 +3,9 @@
 use cairn_core::NodeId;
 use cairn_lsm::RunSet;
 use cairn_metadata::SnapshotProgress;
-use cairn_metadata::raft::format::{AppliedState, CheckpointRecord, Position, PurgePoint, StoredVote};
+use cairn_metadata::raft::format::{AppliedState, CheckpointRecord, Position, PurgePoint, StoredRecord, StoredVote};
 use cairn_metadata::raft::install::{SnapshotOffer, SnapshotOfferResponse};
+use cairn_metadata::wire::Message;
 
 fn checkpoint(index: u64) -> CheckpointRecord {
     let last = Position { term: 2, index };

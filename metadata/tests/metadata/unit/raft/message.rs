@@ -6,6 +6,7 @@ use cairn_metadata::raft::message::{
     AppendReply, TransferMessage, VoteMessage, VoteReply, decode_append, encode_append,
 };
 use cairn_metadata::raft::type_config::{EncodedBatch, Entry, Membership, TypeConfig, Vote, Voter};
+use cairn_metadata::wire::Message;
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
 

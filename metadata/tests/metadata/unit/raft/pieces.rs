@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use cairn_lsm::RunId;
 use cairn_metadata::raft::pieces::{PieceRequest, PieceResponse};
+use cairn_metadata::wire::Message;
 
 #[test]
 fn piece_messages_round_trip_and_detect_corruption() {

@@ -5,7 +5,7 @@ use cairn_metadata::client::propose::encoded::EncodedOperations;
 use cairn_metadata::client::propose::forward::{ForwardRequest, ForwardResponse, body};
 use cairn_metadata::client::propose::{ProposalResponse, ProposalResult};
 use cairn_metadata::raft::WriteError;
-use cairn_metadata::wire::split_payload;
+use cairn_metadata::wire::{Message, split_payload};
 use cairn_state_machine::{Operation, Outcome, RequestId};
 
 #[test]
