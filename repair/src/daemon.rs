@@ -6,7 +6,8 @@
 
 mod packing;
 pub(crate) mod settings_watcher;
-mod steps;
+#[doc(hidden)]
+pub mod steps;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -37,7 +37,8 @@ pub mod recovery;
 pub mod scan;
 pub mod status;
 pub mod stream;
-mod supervise;
+#[doc(hidden)]
+pub mod supervise;
 pub mod throttle;
 
 pub use config::RepairConfig;

@@ -8,11 +8,10 @@
 //! Each stripe that exists has thus been counted in its present location, and the margins are never too high. They can be too low
 //! after a repair, a deletion or a change of the conditions, until the next walk.
 
-mod conditions;
-mod summary;
-#[cfg(test)]
-mod tests;
-
+#[doc(hidden)]
+pub mod conditions;
+#[doc(hidden)]
+pub mod summary;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,17 +49,17 @@ pub struct MarginTracker {
 }
 
 #[derive(Debug, Default)]
-struct Shared(Mutex<State>);
+pub struct Shared(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct State {
-    complete: Option<Summary>,
+pub struct State {
+    pub complete: Option<Summary>,
     /// The summary of the running walk.
-    partial: Option<Summary>,
+    pub partial: Option<Summary>,
     /// Whether no row has changed since the last walk began.
-    is_exact: bool,
+    pub is_exact: bool,
     /// The end and the duration of the last walk, unless it was short.
-    long_walk: Option<(Instant, Duration)>,
+    pub long_walk: Option<(Instant, Duration)>,
 }
 
 impl MarginTracker {
@@ -119,7 +118,7 @@ impl State {
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
 

@@ -29,7 +29,8 @@ pub mod damage;
 pub(crate) mod drive_numbers;
 pub mod drive_timers;
 pub mod faults;
-mod garbage;
+#[doc(hidden)]
+pub mod garbage;
 mod inventory;
 pub(crate) mod probe;
 pub mod quarantine;
@@ -69,7 +70,7 @@ pub const PAGE: usize = 1024;
 
 /// Each request covers one more page of stripes per this many drives. Each drive holds less of a page as the cluster
 /// grows; without this, ten million stripes on a thousand drives would take ten million requests.
-const DRIVES_PER_PAGE: usize = 16;
+pub const DRIVES_PER_PAGE: usize = 16;
 
 /// Maximum pages per request. The expected chunk names stay in memory until all drives have responded.
 const PAGES_MAX: usize = 16;
@@ -498,6 +499,3 @@ pub fn scan_table<R: Row>(
 pub fn damaged(key: &[u8], what: &str) -> RowError {
     RowError::Corrupt { key: format!("{key:02x?}"), reason: format!("malformed {what}") }
 }
-
-#[cfg(test)]
-mod tests;

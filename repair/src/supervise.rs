@@ -18,7 +18,7 @@
 //! scratch.
 
 mod failing;
-mod rebuild_meter;
+pub mod rebuild_meter;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -230,7 +230,7 @@ fn domains(down: &BTreeSet<NodeId>, cluster: &ClusterState<'_>) -> usize {
 
 /// The liveness of every node that has a drive. A node that has never been seen is suspect until this daemon has run
 /// for the grace period, and dead afterwards.
-fn fill_liveness(
+pub fn fill_liveness(
     observed: &LivenessMap,
     drives: &BTreeMap<DriveId, DriveRow>,
     own: NodeId,
@@ -470,6 +470,3 @@ pub(crate) fn zones(rows: &impl RowSource) -> Result<BTreeMap<NodeId, String>, R
     })?;
     Ok(zones)
 }
-
-#[cfg(test)]
-mod tests;

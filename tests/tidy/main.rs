@@ -200,6 +200,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("cairn-fuzz", &[]),
+    ("cairn-repair-tests", &[]),
     ("cairn-gateway-tests", &[]),
     ("cairn-harness", &["cairn", "cairn-core", "cairn-journal", "cairn-node", "cairn-s3-client", "cairn-http-client"]),
 ];

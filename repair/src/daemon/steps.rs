@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Runs up to `concurrency` steps at a time and reports each result. When `interrupt` completes, `cancel` is cancelled:
 /// no further step starts, steps that observe the token abort, and the others finish.
-pub(super) async fn run_steps<S, F: Future>(
+pub async fn run_steps<S, F: Future>(
     steps: Vec<S>,
     concurrency: usize,
     cancel: &CancellationToken,
@@ -35,40 +35,4 @@ async fn next<T>(
         done = in_flight.next() => return done,
     }
     in_flight.next().await
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use tokio::time::sleep;
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn interrupt_cancels_running_steps_and_starts_no_more() {
-        let cancel = CancellationToken::new();
-        let mut results = Vec::new();
-        let step = |seconds| {
-            let cancel = cancel.clone();
-            async move { cancel.run_until_cancelled(sleep(Duration::from_secs(seconds))).await.map(|()| seconds) }
-        };
-        // The fourth step starts when the first completes, before the interrupt.
-        run_steps(vec![1, 30, 20, 5], 3, &cancel, sleep(Duration::from_secs(3)), step, |done| results.push(done)).await;
-        assert_eq!(results, [Some(1), None, None, None]);
-        results.clear();
-        run_steps(vec![1, 2], 3, &cancel, std::future::pending(), step, |done| results.push(done)).await;
-        assert!(results.is_empty(), "already cancelled");
-        let cancel = CancellationToken::new();
-        run_steps(
-            vec![2, 1],
-            3,
-            &cancel,
-            std::future::pending(),
-            |n| std::future::ready(Some(n)),
-            |done| results.push(done),
-        )
-        .await;
-        assert_eq!((results.len(), cancel.is_cancelled()), (2, false));
-    }
 }

@@ -77,7 +77,7 @@ impl Failpoint {
     }
 
     /// Panics or aborts the process if this failpoint is armed.
-    pub(crate) fn hit(self) {
+    pub fn hit(self) {
         if PANICS.compare_exchange(self as u8, UNARMED, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             panic!("failpoint {}", self.name());
         }
@@ -95,19 +95,5 @@ impl FromStr for Failpoint {
         found.ok_or_else(|| {
             format!("unknown failpoint {text:?}; expected one of {}", Self::ALL.map(Self::name).join(", "))
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failpoint_names_round_trip() {
-        for failpoint in Failpoint::ALL {
-            assert_eq!(failpoint.name().parse(), Ok(failpoint));
-            failpoint.hit();
-        }
-        assert!("later".parse::<Failpoint>().is_err());
     }
 }

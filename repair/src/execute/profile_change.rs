@@ -8,7 +8,8 @@
 //! Data stays in a storage class that is the target of one of the bucket's lifecycle transitions. An interrupted walk
 //! continues at its cursor, but does not count as a full walk: outdated data may have appeared behind the cursor meanwhile.
 
-mod in_flight;
+#[doc(hidden)]
+pub mod in_flight;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -216,6 +217,3 @@ impl ProfileChanges {
         Ok(Visited::Page { examined: Volume { versions: batch.examined.chunks, bytes: batch.examined.bytes }, next })
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -22,7 +22,7 @@ use crate::scan::scan_table;
 
 /// Maximum number of steps per plan. Plans are long because each one must first skip the tombstones of its
 /// predecessors.
-const STEPS_MAX: usize = 256;
+pub const STEPS_MAX: usize = 256;
 
 /// Pages per proposal. Applying a page of 128 large extents blocks all writers for a few milliseconds: with eight pages
 /// per entry, the p99 latency of 64 small writers was seven times the baseline (`cargo measure -p cairn-metadata --bench
@@ -30,7 +30,7 @@ const STEPS_MAX: usize = 256;
 const PAGES_PER_PROPOSAL: usize = 1;
 
 /// Steps per upload in one plan: enough for 10,000 short parts.
-const UPLOAD_STEPS: usize = 8;
+pub const UPLOAD_STEPS: usize = 8;
 
 /// Executes one plan and returns the number of steps applied. Zero means that nothing is left.
 pub async fn retire(client: &Client) -> Result<u64, RepairError> {
@@ -72,7 +72,7 @@ enum Target {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+pub enum Step {
     Page { manifest: ManifestId, page: u32 },
     Parts { upload: UploadId },
 }
@@ -99,7 +99,7 @@ impl Step {
 
 /// Plans the next steps, oldest first. Uploads come before manifests, because retiring their parts may release
 /// manifests.
-fn plan(rows: &impl RowSource) -> Result<Vec<Step>, RowError> {
+pub fn plan(rows: &impl RowSource) -> Result<Vec<Step>, RowError> {
     let mut steps = Vec::new();
     let flow =
         |steps: &[Step]| if steps.len() < STEPS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
@@ -120,63 +120,4 @@ fn plan(rows: &impl RowSource) -> Result<Vec<Step>, RowError> {
         Ok(flow(&steps))
     })?;
     Ok(steps)
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::{LogIndex, SessionId, VersionId, WriteId};
-    use cairn_state_machine::MapRows;
-    use cairn_state_machine::rows::manifest::ManifestState;
-
-    use super::*;
-
-    fn manifest(counter: u64) -> ManifestId {
-        ManifestId(WriteId { session: SessionId(7), counter })
-    }
-
-    fn upload(index: u64) -> UploadId {
-        UploadId(VersionId { index: LogIndex(index), ordinal: 0 })
-    }
-
-    fn put<R: Row>(rows: &mut MapRows, key: &R::Key, row: R) {
-        rows.apply([(R::key(key), Some(row.encode()))]);
-    }
-
-    fn retiring(rows: &mut MapRows, id: ManifestId, next_page: u32, pages: u32) {
-        put(rows, &id, ManifestRow { state: ManifestState::Retiring, pages, bytes: 1, parts: None });
-        put(rows, &id, RetirementRow { next_page });
-    }
-
-    #[test]
-    fn plan_resumes_and_is_bounded() {
-        let mut rows = MapRows::default();
-        assert_eq!(plan(&rows).unwrap(), []);
-        retiring(&mut rows, manifest(1), 5, 8);
-        retiring(&mut rows, manifest(2), 0, 1);
-        put(
-            &mut rows,
-            &manifest(3),
-            ManifestRow { state: ManifestState::Referenced(1), pages: 9, bytes: 1, parts: None },
-        );
-        let page = |id, page| Step::Page { manifest: manifest(id), page };
-        assert_eq!(plan(&rows).unwrap(), [page(1, 5), page(1, 6), page(1, 7), page(2, 0)]);
-        retiring(&mut rows, manifest(4), 3, 100_000);
-        retiring(&mut rows, manifest(5), 0, 1);
-        let steps = plan(&rows).unwrap();
-        assert_eq!(steps.len(), STEPS_MAX);
-        assert_eq!(steps.last(), Some(&page(4, 3 + STEPS_MAX as u32 - 5)));
-        for index in 0..100 {
-            put(&mut rows, &upload(index), UploadRetirementRow { next_part: 1 });
-        }
-        let steps = plan(&rows).unwrap();
-        assert_eq!((steps.len(), steps[0]), (STEPS_MAX, Step::Parts { upload: upload(0) }));
-        assert_eq!(steps[UPLOAD_STEPS], Step::Parts { upload: upload(1) });
-    }
-
-    #[test]
-    fn retirement_without_manifest_is_corruption() {
-        let mut rows = MapRows::default();
-        put(&mut rows, &manifest(1), RetirementRow { next_page: 0 });
-        assert!(matches!(plan(&rows), Err(RowError::Corrupt { .. })));
-    }
 }

@@ -14,7 +14,7 @@ use crate::scan::drive_states;
 use crate::supervise::zones;
 
 /// If a drive lacks this many chunks, all its chunks count as missing. That bounds the list that nodes exchange.
-pub(super) const DRIVE_DAMAGE_MAX: usize = 256;
+pub const DRIVE_DAMAGE_MAX: usize = 256;
 
 /// The chunks that are missing or corrupt on drives that respond. A rebuilt chunk has a new name, so an old entry is harmless.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ impl Damage {
         Ok(damage)
     }
 
-    pub(crate) fn add(&mut self, drive: DriveId, chunk: ChunkName) {
+    pub fn add(&mut self, drive: DriveId, chunk: ChunkName) {
         self.insert(drive, DamagedChunk::new(chunk.stripe, chunk.write));
     }
 
@@ -75,10 +75,10 @@ pub struct Conditions {
     pub damage: Damage,
     /// For each drive that shares a physical disk, the drive that stands for that disk.
     pub disks: BTreeMap<DriveId, DriveId>,
-    pub(super) nodes: BTreeMap<DriveId, NodeId>,
+    pub nodes: BTreeMap<DriveId, NodeId>,
     /// Empty if there is only one zone.
-    pub(super) zones: BTreeMap<NodeId, String>,
-    pub(super) is_recovering: bool,
+    pub zones: BTreeMap<NodeId, String>,
+    pub is_recovering: bool,
 }
 
 impl Conditions {
@@ -103,7 +103,7 @@ impl Conditions {
         self.failed.contains(&drive) || self.damage.0.get(&drive).is_some_and(|chunks| chunks.len() >= DRIVE_DAMAGE_MAX)
     }
 
-    pub(super) fn missing_positions(&self, id: StripeId, row: &StripeRow) -> Vec<u8> {
+    pub fn missing_positions(&self, id: StripeId, row: &StripeRow) -> Vec<u8> {
         let missing = (0..).zip(&row.positions).filter(|(_, placed)| {
             self.has_failed(placed.drive) || self.damage.contains(placed.drive, DamagedChunk::new(id, placed.write))
         });
@@ -125,7 +125,7 @@ impl Conditions {
         by_stripe.into_values().max().unwrap_or(0)
     }
 
-    pub(super) fn disk(&self, drive: DriveId) -> DriveId {
+    pub fn disk(&self, drive: DriveId) -> DriveId {
         self.disks.get(&drive).copied().unwrap_or(drive)
     }
 

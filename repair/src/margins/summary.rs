@@ -25,7 +25,7 @@ pub struct Margin {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Summary {
+pub struct Summary {
     conditions: Arc<Conditions>,
     groups: BTreeMap<(ProfileId, Geometry), Group>,
 }
@@ -40,7 +40,7 @@ struct Group {
 }
 
 impl Summary {
-    pub(super) fn new(conditions: Conditions) -> Self {
+    pub fn new(conditions: Conditions) -> Self {
         Self { conditions: Arc::new(conditions), groups: BTreeMap::new() }
     }
 
@@ -48,7 +48,7 @@ impl Summary {
         &self.conditions
     }
 
-    pub(super) fn add(&mut self, id: StripeId, row: &StripeRow) {
+    pub fn add(&mut self, id: StripeId, row: &StripeRow) {
         let (conditions, geometry) = (&*self.conditions, row.shape.geometry);
         let missing = conditions.missing_positions(id, row);
         let intact = || (0..).zip(&row.positions).map(|(at, placed)| (!missing.contains(&at)).then_some(placed.drive));
@@ -69,7 +69,7 @@ impl Summary {
     }
 
     /// Exact under the summary's own conditions. Otherwise, assumes that all new failures have hit the weakest stripe.
-    pub(super) fn margins(&self, now: &Conditions) -> Margins {
+    pub fn margins(&self, now: &Conditions) -> Margins {
         let before = self.conditions();
         let damaged = now.new_damage_max(before);
         let bound = |group: &Group| {

@@ -230,6 +230,3 @@ impl GeometryPolicy {
         Some(activated.get(spare).copied().unwrap_or_default())
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -18,7 +18,7 @@ use cairn_state_machine::{Row, RowError, RowSource};
 use tokio::sync::Notify;
 
 /// Maximum number of entries, at about 70 bytes each. Any excess is found again by a later read or scrub.
-const ENTRIES_MAX: usize = 64 * 1024;
+pub const ENTRIES_MAX: usize = 64 * 1024;
 
 pub type Position = (StripeId, u8);
 
@@ -68,7 +68,7 @@ impl DamageSet {
         self.entries().clone()
     }
 
-    pub(crate) fn page(&self, after: Option<Position>, count: usize) -> Vec<Position> {
+    pub fn page(&self, after: Option<Position>, count: usize) -> Vec<Position> {
         use std::ops::Bound::{Excluded, Unbounded};
         let range = (after.map_or(Unbounded, Excluded), Unbounded);
         self.entries().range(range).take(count).map(|(position, _)| *position).collect()
@@ -113,59 +113,4 @@ pub(crate) fn chunk_at(
 ) -> Result<Option<(DriveId, ChunkName)>, RowError> {
     let Some(row) = StripeRow::get(rows, &stripe)? else { return Ok(None) };
     Ok(row.positions.get(usize::from(position)).map(|placed| placed.drive).zip(row.chunk(stripe, position)))
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::{Geometry, SessionId, StripeShape};
-    use cairn_state_machine::MapRows;
-    use cairn_state_machine::rows::stripe::PlacedChunk;
-
-    use super::*;
-
-    #[test]
-    fn damage_is_tracked_until_the_chunk_is_replaced() {
-        let write = |counter| WriteId { session: SessionId(1), counter };
-        let (stripe, shape) = (
-            StripeId(write(1)),
-            StripeShape { geometry: Geometry::new(2, 1).unwrap(), chunk_bytes: 4096, block_bytes: 4096 },
-        );
-        let mut positions: Vec<_> =
-            (1..=3).map(|drive| PlacedChunk { drive: DriveId(drive), write: write(drive) }).collect();
-        let mut rows = MapRows::default();
-        let put = |rows: &mut MapRows, positions: &[PlacedChunk]| {
-            let row = StripeRow { shape, positions: positions.to_vec(), profile: None };
-            rows.apply([(StripeRow::key(&stripe), Some(row.encode()))]);
-        };
-        put(&mut rows, &positions);
-        let (damage, found) =
-            (DamageSet::default(), |counter, index| DamageRecord { write: write(counter), index: LogIndex(index) });
-        assert!(damage.record((stripe, 0), found(1, 5)) && damage.record((stripe, 2), found(3, 5)));
-        assert!(damage.record((StripeId(write(9)), 0), found(9, 5)), "the stripe no longer exists");
-        let damaged =
-            |rows: &MapRows, index| damage.current(rows, LogIndex(index)).unwrap().into_keys().collect::<Vec<_>>();
-        assert_eq!(damaged(&rows, 5), [(stripe, 0), (stripe, 2)]);
-        assert_eq!(damage.page(None, 9).len(), 2, "the third entry was dropped");
-        positions[0].write = write(7);
-        put(&mut rows, &positions);
-        assert_eq!(damaged(&rows, 6), [(stripe, 2)], "one was rebuilt");
-        // Damage reported from rows that are newer than the local ones must be kept.
-        assert!(damage.record((stripe, 1), found(8, 9)));
-        assert_eq!(damaged(&rows, 8), [(stripe, 2)]);
-        positions[1].write = write(8);
-        put(&mut rows, &positions);
-        assert_eq!(damaged(&rows, 9), [(stripe, 1), (stripe, 2)]);
-        damage.remove(&(stripe, 1));
-        assert!(!damage.contains(&(stripe, 1), write(8)) && damage.contains(&(stripe, 2), write(3)));
-    }
-
-    #[test]
-    fn damage_table_is_bounded() {
-        let damage = DamageSet::default();
-        let found = DamageRecord { write: WriteId { session: SessionId(1), counter: 1 }, index: LogIndex(1) };
-        let position = |counter| (StripeId(WriteId { session: SessionId(2), counter }), 0);
-        assert!((0..ENTRIES_MAX as u64).all(|counter| damage.record(position(counter), found)));
-        assert!(!damage.record(position(ENTRIES_MAX as u64), found));
-        assert!(damage.record(position(3), found), "an existing entry can be recorded again");
-    }
 }

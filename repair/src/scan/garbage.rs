@@ -20,8 +20,8 @@ pub(super) const GARBAGE_SET_MAX: usize = 256 * 1024;
 const STEP_ROWS: usize = 8 * PAGE;
 
 #[derive(Debug)]
-pub(super) struct GarbageSet {
-    chunks: BTreeSet<(DriveId, ChunkName)>,
+pub struct GarbageSet {
+    pub chunks: BTreeSet<(DriveId, ChunkName)>,
     /// A chunk is in the partition if its counter matches `part` in these bits. Zero selects all chunks.
     bits: u64,
     part: u64,
@@ -48,7 +48,7 @@ impl GarbageSet {
         Ok(seen < STEP_ROWS)
     }
 
-    fn insert(&mut self, drive: DriveId, chunk: ChunkName) {
+    pub fn insert(&mut self, drive: DriveId, chunk: ChunkName) {
         if self.covers(&chunk) {
             self.chunks.insert((drive, chunk));
         }
@@ -76,40 +76,4 @@ impl GarbageSet {
 
 fn is_in_partition(chunk: &ChunkName, bits: u64, part: u64) -> bool {
     (chunk.write.counter ^ part) & bits == 0
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::{LogIndex, SessionId, StripeId, WriteId};
-    use cairn_state_machine::{MapRows, Row};
-
-    use super::*;
-
-    const DRIVE: DriveId = DriveId(3);
-
-    fn chunk(counter: u64) -> ChunkName {
-        let write = WriteId { session: SessionId(1), counter };
-        ChunkName { stripe: StripeId(write), position: 0, write }
-    }
-
-    #[test]
-    fn garbage_is_excluded_and_partitions_cover_all_orphans() {
-        let mut rows = MapRows::default();
-        // More than one step. Every third counter is an orphan.
-        let is_garbage = |counter: &u64| !counter.is_multiple_of(3);
-        for counter in (0..15_000).filter(is_garbage) {
-            let key = GarbageKey { index: LogIndex(counter % 7), chunk: chunk(counter) };
-            rows.0.insert(GarbageRow::key(&key), GarbageRow { drive: DRIVE, bytes: 1 }.encode());
-        }
-        for (capacity, parts) in [(10_000, 1), (9999, 2), (1500, 8)] {
-            let mut found = BTreeSet::new();
-            for part in 0..parts {
-                let mut garbage = GarbageSet::new(part, capacity);
-                assert_eq!([(); 3].map(|()| garbage.catch_up(&rows).unwrap()), [false, true, true]);
-                assert!(garbage.chunks.len() <= capacity);
-                found.extend((0..15_000).filter(|&counter| garbage.is_orphan_candidate(DRIVE, &chunk(counter))));
-            }
-            assert!(found.iter().copied().eq((0..15_000).filter(|counter| !is_garbage(counter))), "{capacity}");
-        }
-    }
 }

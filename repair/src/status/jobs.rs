@@ -58,7 +58,7 @@ impl From<Volume> for Amount {
 
 /// The outstanding work found by a scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Backlog(BTreeMap<RepairJobKind, Amount>);
+pub struct Backlog(pub BTreeMap<RepairJobKind, Amount>);
 
 impl Backlog {
     pub fn count(&mut self, kind: RepairJobKind, amount: Amount) {
@@ -75,10 +75,10 @@ impl Backlog {
 pub struct RepairJobs(Arc<Mutex<BTreeMap<RepairJobKind, Tally>>>);
 
 #[derive(Debug, Default)]
-struct Tally {
+pub struct Tally {
     done: Amount,
     left: Amount,
-    rate: RateEstimator,
+    pub rate: RateEstimator,
     wait_reason: Option<String>,
     /// The chunks examined since a count last found new work for an idle job.
     examined: u64,
@@ -124,7 +124,7 @@ impl RepairJobs {
     }
 
     /// Replaces the remaining work with a scan's counts.
-    pub(crate) fn set_backlog(&self, backlog: &Backlog) {
+    pub fn set_backlog(&self, backlog: &Backlog) {
         let mut jobs = self.lock();
         for (kind, progress) in jobs.iter_mut().filter(|(kind, _)| is_counted_by_scan(**kind)) {
             progress.set_left(backlog.of(*kind));
@@ -136,7 +136,7 @@ impl RepairJobs {
     }
 
     /// Starts measuring a job's rate.
-    pub(crate) fn begin(&self, kind: RepairJobKind, now: MonotonicTime) {
+    pub fn begin(&self, kind: RepairJobKind, now: MonotonicTime) {
         let mut jobs = self.lock();
         let progress = jobs.entry(kind).or_default();
         progress.wait_reason = None;
@@ -144,7 +144,7 @@ impl RepairJobs {
     }
 
     /// Sets the remaining work of a job that the scan does not count, and starts measuring its rate.
-    pub(crate) fn set_remaining(&self, kind: RepairJobKind, left: Amount, now: MonotonicTime) {
+    pub fn set_remaining(&self, kind: RepairJobKind, left: Amount, now: MonotonicTime) {
         self.begin(kind, now);
         self.lock().entry(kind).or_default().set_left(left);
     }
@@ -157,7 +157,7 @@ impl RepairJobs {
         }
     }
 
-    pub(crate) fn record_done(&self, kind: RepairJobKind, amount: Amount, now: MonotonicTime) {
+    pub fn record_done(&self, kind: RepairJobKind, amount: Amount, now: MonotonicTime) {
         self.record_examined(kind, amount, amount, now);
     }
 
@@ -172,7 +172,7 @@ impl RepairJobs {
         progress.rate.add(examined.bytes, now);
     }
 
-    pub(crate) fn set_wait_reason(&self, kind: RepairJobKind, reason: String) {
+    pub fn set_wait_reason(&self, kind: RepairJobKind, reason: String) {
         self.lock().entry(kind).or_default().wait_reason = Some(reason);
     }
 
@@ -184,21 +184,21 @@ impl RepairJobs {
     }
 
     /// Clears all progress when another daemon becomes the leader.
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         self.lock().clear();
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<RepairJobKind, Tally>> {
+    pub fn lock(&self) -> MutexGuard<'_, BTreeMap<RepairJobKind, Tally>> {
         self.0.lock()
     }
 }
 
 /// Samples of bytes completed over time. The first sample only marks the start of the window.
 #[derive(Debug, Default)]
-struct RateEstimator(VecDeque<(MonotonicTime, u64)>);
+pub struct RateEstimator(pub VecDeque<(MonotonicTime, u64)>);
 
 impl RateEstimator {
-    fn begin(&mut self, now: MonotonicTime) {
+    pub fn begin(&mut self, now: MonotonicTime) {
         // Pauses shorter than the window count toward the rate.
         if self.0.back().is_none_or(|(last, _)| now.since(*last) > RATE_WINDOW) {
             self.0.clear();
@@ -217,7 +217,7 @@ impl RateEstimator {
         }
     }
 
-    fn bytes_per_second(&self, now: MonotonicTime) -> Option<u64> {
+    pub fn bytes_per_second(&self, now: MonotonicTime) -> Option<u64> {
         let ((first, _), (last, _)) = (self.0.front()?, self.0.back()?);
         if now.since(*last) > RATE_WINDOW {
             return None;
@@ -227,87 +227,5 @@ impl RateEstimator {
         let millis = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         // A single step is too little to estimate a rate.
         (span >= SAMPLE_INTERVAL).then(|| bytes.saturating_mul(1000) / millis).filter(|&speed| speed > 0)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MIB: u32 = 1 << 20;
-
-    fn at(seconds: u64) -> MonotonicTime {
-        MonotonicTime(Duration::from_secs(seconds))
-    }
-
-    #[test]
-    fn time_left_is_estimated_only_from_recent_progress() {
-        let (jobs, mut backlog) = (RepairJobs::default(), Backlog::default());
-        backlog.count(RepairJobKind::Drain, Amount::of(100, MIB));
-        jobs.set_backlog(&backlog);
-        let job_at = |now| jobs.all(at(now)).remove(0);
-        assert_eq!((job_at(0).chunks_left, job_at(0).seconds_left), (100, None), "nothing has moved yet");
-        jobs.begin(RepairJobKind::Drain, at(10));
-        for second in 11..=20 {
-            jobs.record_done(RepairJobKind::Drain, Amount::of(2, MIB), at(second));
-        }
-        let found = job_at(20);
-        assert_eq!((found.chunks_done, found.chunks_left), (20, 80));
-        assert_eq!((found.bytes_per_second, found.seconds_left), (Some(2 << 20), Some(40)));
-        let found = job_at(100);
-        assert_eq!((found.bytes_per_second, found.seconds_left), (None, None), "no progress within the window");
-        jobs.set_backlog(&Backlog::default());
-        assert_eq!(job_at(100).chunks_left, 0);
-        jobs.clear();
-        assert!(jobs.all(at(100)).is_empty());
-    }
-
-    #[test]
-    fn percentage_survives_a_scan_and_restarts_with_new_work() {
-        let jobs = RepairJobs::default();
-        let percent_after = |left, done| {
-            jobs.set_backlog(&Backlog([(RepairJobKind::Rebuild, Amount::of(left, MIB))].into()));
-            jobs.record_done(RepairJobKind::Rebuild, Amount::of(done, MIB), at(1));
-            jobs.all(at(1))[0].percent_done
-        };
-        assert_eq!([(10, 4), (6, 1), (5, 5), (10, 1)].map(|(left, done)| percent_after(left, done)), [40, 50, 100, 10]);
-    }
-
-    #[test]
-    fn rate_uses_last_minute_with_bounded_samples() {
-        let jobs = RepairJobs::default();
-        jobs.begin(RepairJobKind::Rebuild, at(0));
-        for second in 1..=600u64 {
-            for _ in 0..20 {
-                jobs.record_done(RepairJobKind::Rebuild, Amount::of(if second < 500 { 1 } else { 3 }, MIB), at(second));
-            }
-        }
-        let speed = jobs.all(at(600))[0].bytes_per_second.unwrap() >> 20;
-        assert!((58..=62).contains(&speed), "{speed}");
-        assert!(jobs.lock()[&RepairJobKind::Rebuild].rate.0.len() < 130);
-    }
-
-    #[test]
-    fn scan_does_not_reset_self_reported_jobs() {
-        let jobs = RepairJobs::default();
-        jobs.set_remaining(RepairJobKind::Profile, Amount::of(100, MIB), at(0));
-        jobs.record_examined(RepairJobKind::Profile, Amount::of(20, MIB), Amount::of(5, MIB), at(10));
-        jobs.set_backlog(&Backlog::default());
-        let found = jobs.all(at(10)).remove(0);
-        assert_eq!((found.chunks_done, found.chunks_left, found.seconds_left), (5, 80, Some(40)));
-        assert_eq!(jobs.bytes_per_second(at(10)), None, "examined data does not count toward the move rate");
-        jobs.set_remaining(RepairJobKind::Profile, Amount::default(), at(11));
-        assert_eq!(jobs.all(at(11))[0].chunks_left, 0);
-    }
-
-    #[test]
-    fn wait_reason_is_shown_only_while_work_remains() {
-        let (jobs, mut backlog) = (RepairJobs::default(), Backlog::default());
-        backlog.count(RepairJobKind::Drain, Amount::of(1, MIB));
-        jobs.set_backlog(&backlog);
-        jobs.set_wait_reason(RepairJobKind::Drain, "no drive has free space".to_owned());
-        assert_eq!(jobs.all(at(0))[0].blocked_by.as_deref(), Some("no drive has free space"));
-        jobs.record_done(RepairJobKind::Drain, Amount::of(1, MIB), at(1));
-        assert_eq!(jobs.all(at(1))[0].blocked_by, None);
     }
 }

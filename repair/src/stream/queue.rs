@@ -20,29 +20,29 @@ use crate::scan::{PAGE, drive_states, stripe_page};
 use crate::status::jobs::{Amount, Backlog, RepairJobKind};
 
 /// Stripes that are less urgent than the sweep are queued only below this length.
-const QUEUE_LENGTH_MAX: usize = 8 * PAGE;
+pub const QUEUE_LENGTH_MAX: usize = 8 * PAGE;
 
 /// What is known about the drives and chunks.
 #[derive(Debug, Default)]
 pub struct Situation {
-    pub(super) states: BTreeMap<DriveId, DriveRow>,
+    pub states: BTreeMap<DriveId, DriveRow>,
     /// Drives whose chunks are missing, but can be read until the next start.
-    detached: BTreeSet<DriveId>,
+    pub detached: BTreeSet<DriveId>,
     /// Lost or detached drives, and draining drives, that still hold positions.
-    lost: BTreeSet<DriveId>,
-    draining: BTreeSet<DriveId>,
+    pub lost: BTreeSet<DriveId>,
+    pub draining: BTreeSet<DriveId>,
     /// What their ledgers count.
-    pub(super) backlog: Backlog,
+    pub backlog: Backlog,
     /// Active drives that accept writes.
-    usable: BTreeSet<DriveId>,
+    pub usable: BTreeSet<DriveId>,
     /// The lowest tolerance of any profile.
-    tolerance: usize,
+    pub tolerance: usize,
     /// Drives that did not respond to the last reconciliation scan. They lower the margin, but their chunks are not rebuilt.
-    pub(super) unresponsive: BTreeSet<DriveId>,
+    pub unresponsive: BTreeSet<DriveId>,
     /// Chunks that are missing or corrupt on drives in use.
-    pub(super) damaged: BTreeSet<ChunkName>,
+    pub damaged: BTreeSet<ChunkName>,
     /// The layout to rebalance toward, if that may run now.
-    pub(super) rebalance: Option<Arc<Layout>>,
+    pub rebalance: Option<Arc<Layout>>,
 }
 
 impl Situation {
@@ -115,13 +115,13 @@ impl Situation {
 
 /// Of two stripes with equal priority, one that was looked up goes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Origin {
+pub enum Origin {
     Lookup,
     Sweep,
 }
 
 #[derive(Debug)]
-struct Sweep {
+pub struct Sweep {
     level: Priority,
     after: Option<StripeId>,
     next_level: Option<Priority>,
@@ -130,7 +130,7 @@ struct Sweep {
 /// Holds only ids: a row is read again when its turn comes, so nothing here becomes stale.
 #[derive(Debug, Default)]
 pub struct WorkQueue {
-    queued: BTreeSet<(Priority, Origin, StripeId)>,
+    pub queued: BTreeSet<(Priority, Origin, StripeId)>,
     sweep: Option<Sweep>,
 }
 
@@ -193,50 +193,5 @@ impl WorkQueue {
 
     pub fn remove_first(&mut self) {
         self.queued.pop_first();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::{SessionId, StripeShape, WriteId};
-    use cairn_state_machine::MapRows;
-    use cairn_state_machine::rows::stripe::PlacedChunk;
-
-    use super::*;
-
-    /// Drives 0 to 2 are lost. The stripes are 4+3, and the last ones are the most urgent.
-    #[test]
-    fn work_starts_on_the_first_page_and_each_margin_takes_one_sweep() {
-        let drives = |range: std::ops::Range<u64>| range.map(DriveId).collect();
-        let situation = Situation { lost: drives(0..3), usable: drives(3..12), tolerance: 3, ..Situation::default() };
-        let shape = StripeShape { geometry: "4+3".parse().unwrap(), chunk_bytes: 64, block_bytes: 4096 };
-        let row = |write, margin: u64| {
-            let positions = (margin..margin + 7).map(|drive| PlacedChunk { drive: DriveId(drive), write }).collect();
-            StripeRow { shape, positions, profile: None }.encode()
-        };
-        let (mut rows, stripes) = (MapRows::default(), 30 * PAGE as u64 - 1);
-        let margin_of = |counter: u64| 2 - u64::from(counter >= 20 * PAGE as u64) - u64::from(counter >= stripes - 100);
-        for write in (0..stripes).map(|counter| WriteId { session: SessionId(1), counter }) {
-            rows.0.insert(StripeRow::key(&StripeId(write)), row(write, margin_of(write.counter)));
-        }
-        let (mut queue, mut pages, mut order) = (WorkQueue::sweeping(&situation), 0, Vec::new());
-        while !queue.is_finished() {
-            if queue.needs_page() {
-                queue.read_page(&rows, &situation).unwrap();
-                pages += 1;
-            }
-            assert!(queue.queued.len() <= QUEUE_LENGTH_MAX + 2 * PAGE);
-            // The workers are slower than the cursor.
-            if let Some(stripe) = queue.first() {
-                queue.remove_first();
-                order.push(margin_of(stripe.0.counter));
-                rows.0.insert(StripeRow::key(&stripe), row(stripe.0, 3));
-            }
-            assert!(!order.is_empty(), "the first page has work");
-        }
-        assert_eq!((order.len() as u64, pages), (stripes, 3 * 30));
-        // Only while the cursor searched, less urgent stripes kept the workers busy.
-        let last = |margin| order.iter().rposition(|found| *found == margin).unwrap();
-        assert!(last(0) < 100 + 30 && last(1) < 10 * PAGE + 2 * 30, "{} {}", last(0), last(1));
     }
 }

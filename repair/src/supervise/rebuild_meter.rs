@@ -11,7 +11,7 @@ use crate::status::jobs::{RepairJob, RepairJobKind};
 const MEASURED_MIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
-pub(super) struct RebuildMeter {
+pub struct RebuildMeter {
     /// The time and the job's total at the last observation, if a rebuild was running then.
     running: Option<(MonotonicTime, u64)>,
     bytes: u64,
@@ -20,7 +20,7 @@ pub(super) struct RebuildMeter {
 
 impl RebuildMeter {
     /// Returns the rate in bytes per second, once enough has been measured.
-    pub(super) fn observe(&mut self, jobs: &[RepairJob], now: MonotonicTime) -> Option<u64> {
+    pub fn observe(&mut self, jobs: &[RepairJob], now: MonotonicTime) -> Option<u64> {
         let job = jobs.iter().find(|job| job.kind == RepairJobKind::Rebuild);
         if let Some(((then, bytes_then), job)) = self.running.zip(job) {
             self.bytes += job.bytes_done.saturating_sub(bytes_then);

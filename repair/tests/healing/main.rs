@@ -27,3 +27,4 @@ mod reshaping;
 mod settings;
 mod streaming;
 mod tiers;
+mod unit;

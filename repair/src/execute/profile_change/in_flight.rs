@@ -15,7 +15,7 @@ use cairn_state_machine::{Row, RowError, RowSource};
 
 /// A profile change, from the time that this daemon noticed it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct PendingChange {
+pub struct PendingChange {
     /// The log index at that time. Later uploads already have their intended profile.
     index: LogIndex,
     at: MonotonicTime,
@@ -23,19 +23,19 @@ pub(super) struct PendingChange {
 
 /// The writes in flight that predate the profile change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct InFlightWrites {
+pub struct InFlightWrites {
     uploads: BTreeSet<UploadId>,
     /// Whether single writes may still be in flight.
     writes: bool,
 }
 
 impl PendingChange {
-    pub(super) fn new(index: LogIndex, at: MonotonicTime) -> Self {
+    pub fn new(index: LogIndex, at: MonotonicTime) -> Self {
         Self { index, at }
     }
 
     /// The writes in flight, assuming that a single write takes at most `write_duration_max`.
-    pub(super) fn in_flight(
+    pub fn in_flight(
         &self,
         rows: &impl RowSource,
         bucket: BucketId,
@@ -55,11 +55,11 @@ impl PendingChange {
 }
 
 impl InFlightWrites {
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.uploads.is_empty() && !self.writes
     }
 
-    pub(super) fn uploads(&self) -> u64 {
+    pub fn uploads(&self) -> u64 {
         self.uploads.len() as u64
     }
 }

@@ -38,17 +38,17 @@ pub struct VisitedVersion<'a> {
 
 /// Progress within a large object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct PartialObject {
+pub struct PartialObject {
     at: u64,
-    health: Health,
+    pub health: Health,
 }
 
 #[derive(Debug, Clone)]
 pub struct VersionWalk {
-    bucket: Option<BucketId>,
+    pub bucket: Option<BucketId>,
     /// The lower bound of the next row's key.
     next: Vec<u8>,
-    partial: Option<PartialObject>,
+    pub partial: Option<PartialObject>,
     /// A cache of stripe health, valid for one scan. A walk resumed from a token starts with it empty.
     stripes: HashMap<StripeId, Health>,
 }
@@ -282,6 +282,3 @@ impl FromStr for VersionWalk {
         Ok(Self { bucket, next, partial, stripes: HashMap::new() })
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,5 +1,11 @@
 //! Tests of the scan against drives whose contents differ from the rows in known ways.
 
+mod damage;
+mod drive_timers;
+mod garbage;
+mod quarantine;
+
+use std::collections::BTreeSet;
 use std::ops::Range as Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,17 +13,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest, RangeDigester};
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{
-    ChunkError, ChunkHeader, ChunkRecord, ChunkSlice, ChunkStore, Entropy as _, LogIndex, NodeId, SessionId,
-    StripeShape,
+    ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, Drives, Entropy as _, Geometry,
+    LogIndex, NodeId, SessionId, StripeId, StripeShape, WallTime, WriteId,
 };
+use cairn_repair::RepairConfig;
+use cairn_repair::plan::Plan;
+use cairn_repair::scan::drive_timers::DriveStateTimers;
+use cairn_repair::scan::{DRIVES_PER_PAGE, PAGE, ScanInput, ScanResult, run};
 use cairn_state_machine::MapRows;
+use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::garbage::{GarbageKey, GarbageRow};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::quarantine::EndedSessionRow;
-use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-
-use super::*;
 
 const DRIVES: u64 = 5;
 

@@ -1,9 +1,14 @@
 //! Tests of when drives are declared lost, held back and reactivated.
 
-use cairn_core::{LogIndex, WallTime};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use super::*;
-use crate::status::jobs::{Amount, RepairJobKind, RepairJobs};
+use cairn_core::{DriveId, Geometry, LogIndex, MonotonicTime, NodeId, WallTime};
+use cairn_repair::status::jobs::{Amount, RepairJobKind, RepairJobs};
+use cairn_repair::supervise::rebuild_meter::RebuildMeter;
+use cairn_repair::supervise::{ClusterState, Decision, HoldReason, decide, fill_liveness};
+use cairn_repair::{LivenessMap, NodeLiveness};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 
 /// A test cluster. Nodes are numbered from 1, and drive ids are node * 10 + n.
 struct Cluster {

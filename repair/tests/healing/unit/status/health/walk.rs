@@ -1,13 +1,21 @@
 //! A walk gives the same result for any step size, and when resumed from a token after each step.
 
-use cairn_core::{DriveId, ExtentId, LogIndex, SessionId, VersionId, WallTime, WriteId};
+use core::ops::ControlFlow;
+
+use cairn_core::{BucketId, DriveId, ExtentId, LogIndex, ObjectKey, SessionId, StripeId, VersionId, WallTime, WriteId};
+use cairn_metadata::query::StoredAs;
+use cairn_repair::status::health::walk::{InvalidToken, VersionWalk};
+use cairn_repair::status::health::{Health, Unavailable};
 use cairn_state_machine::MapRows;
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
-use cairn_state_machine::rows::object::{Attributes, Etag, OlderVersionRow, VersionKind};
+use cairn_state_machine::rows::object::{
+    Attributes, Content, Etag, ExtentRange, ObjectRow, OlderVersionRow, VersionKind,
+};
 use cairn_state_machine::rows::profile::ProfileId;
 
-use super::super::tests::stripe;
-use super::*;
+use crate::unit::status::health::stripe;
 
 fn put<R: Row>(rows: &mut MapRows, key: &R::Key, row: &R) {
     rows.0.insert(R::key(key), row.encode());

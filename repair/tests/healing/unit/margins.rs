@@ -2,11 +2,13 @@
 
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{DriveId, Entropy as _, NodeId, StripeId};
-use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_repair::margins::conditions::DRIVE_DAMAGE_MAX;
+use cairn_repair::margins::summary::Summary;
+use cairn_repair::margins::{Conditions, Margin, Shared, State};
+use cairn_state_machine::Row;
+use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 
-use super::conditions::DRIVE_DAMAGE_MAX;
-use super::*;
-use crate::status::health::tests::stripe;
+use crate::unit::status::health::stripe;
 
 const DRIVES: u64 = 8;
 

@@ -1,9 +1,14 @@
 //! Tests of which stripes change their geometry, and when.
 
-use cairn_core::{LogIndex, NodeId, SessionId, StripeShape, WriteId};
-use cairn_state_machine::rows::stripe::PlacedChunk;
+use std::time::Duration;
 
-use super::*;
+use DriveState::{Active, Draining, Lost, Removed};
+use cairn_core::{DriveId, Geometry, LogIndex, NodeId, SessionId, StripeShape, WallTime, WriteId};
+use cairn_repair::RepairConfig;
+use cairn_repair::plan::geometry::{GeometryPolicy, StripeAction};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
@@ -60,8 +65,6 @@ fn after(seconds: u64, rebuild: bool) -> StripeAction {
 fn to(geometry: &str) -> StripeAction {
     StripeAction::Reshape(geometry.parse().unwrap())
 }
-
-use DriveState::{Active, Draining, Lost, Removed};
 
 #[test]
 fn stripes_narrow_after_an_hour_if_critical_and_otherwise_a_day() {

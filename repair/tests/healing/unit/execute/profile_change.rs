@@ -3,18 +3,21 @@
 use std::time::Duration;
 
 use cairn_core::{
-    DriveId, ExtentId, LogIndex, MonotonicTime, ObjectKey, SessionId, StripeId, StripeShape, VersionId, WallTime,
-    WriteId,
+    BucketId, DriveId, ExtentId, LogIndex, MonotonicTime, ObjectKey, SessionId, StripeId, StripeShape, VersionId,
+    WallTime, WriteId,
 };
+use cairn_repair::execute::move_extents::Target;
+use cairn_repair::execute::profile_change::in_flight::PendingChange;
+use cairn_repair::execute::profile_change::{Cursor, next_batch};
 use cairn_state_machine::MapRows;
+use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::object::{
     Attributes, Content, ContentHeaders, Etag, ExtentRange, ObjectRow, VersionKind,
 };
+use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::rows::upload::{UploadId, UploadRow};
-
-use super::*;
 
 const BUCKET: BucketId = BucketId(1 << 16);
 

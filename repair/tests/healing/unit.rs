@@ -1,0 +1,28 @@
+//! Tests of single modules, arranged like `src`. They are here so that the crate is compiled only once (ADR 0110).
+
+mod lease;
+mod margins;
+mod plan;
+mod scan;
+mod status;
+mod supervise;
+mod throttle;
+mod daemon {
+    mod steps;
+}
+mod execute {
+    mod compact;
+    mod failpoints;
+    mod profile_change;
+}
+mod gc {
+    mod abandon;
+    mod queues;
+    mod retire;
+}
+mod recovery {
+    mod assembler;
+}
+mod stream {
+    mod queue;
+}
