@@ -98,6 +98,7 @@ async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), Clien
     let rollback = cairn_admin_api::format::recovery::warning(&status).or_else(|| advice::quarantine_warning(&status));
     report.add((Vec::from_iter(rollback), Vec::new()));
     report.add((status.repair.restarted_tasks.iter().map(ToString::to_string).collect(), Vec::new()));
+    report.warnings.extend(status.repair.paused.then(|| cairn_repair::status::jobs::PAUSED.to_owned()));
     for job in &status.repair.stalled_jobs {
         if job.is_problem {
             report.add((vec![job.message.clone()], Vec::new()));

@@ -20,7 +20,7 @@ pub enum RepairCommand {
     Status(ConnectionArgs),
     /// Pause all data movement
     ///
-    /// Degraded objects stay degraded until repair is resumed. Garbage collection continues. The pause persists across restarts.
+    /// Degraded objects stay degraded until repair is resumed, and lifecycle rules wait. Garbage collection continues. The pause persists across restarts.
     #[command(after_help = "Example:\n  cairn repair pause")]
     Pause(ConnectionArgs),
     /// Resume repair

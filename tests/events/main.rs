@@ -4,6 +4,7 @@
 
 mod admin;
 mod conditions;
+mod job_runtime;
 mod migration;
 mod notify;
 mod replication;

@@ -15,6 +15,7 @@ mod gc;
 mod hanging;
 mod history;
 mod idle;
+mod jobs;
 mod lease;
 mod lifecycle;
 mod local_groups;

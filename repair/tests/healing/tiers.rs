@@ -26,7 +26,7 @@ use crate::cluster::{Daemon, TestCluster, attributes, run, start_daemon};
 use crate::lifecycle::{configure, propose, rule};
 use crate::settings::order;
 
-const COLD: ProfileId = ProfileId(1);
+pub const COLD: ProfileId = ProfileId(1);
 const DAY_SECONDS: u32 = 10;
 
 async fn classify(cluster: &TestCluster, class: &str, drives: impl IntoIterator<Item = u64>) {
@@ -44,7 +44,7 @@ async fn confine(cluster: &TestCluster, class: &str, drives: &str) {
     .await;
 }
 
-async fn add_profile(cluster: &TestCluster, id: ProfileId, class: &str, geometry: &str) {
+pub async fn add_profile(cluster: &TestCluster, id: ProfileId, class: &str, geometry: &str) {
     let (class, geometry) = (class.into(), geometry.parse().unwrap());
     propose(
         cluster,
@@ -71,7 +71,7 @@ async fn daemon(cluster: &TestCluster) -> Daemon {
     }
 }
 
-fn to_cold(prefix: &str, time: TransitionTime) -> LifecycleRule {
+pub fn to_cold(prefix: &str, time: TransitionTime) -> LifecycleRule {
     LifecycleRule { transitions: Some(vec![Transition { class: "COLD".into(), time, bytes_min: 0 }]), ..rule(prefix) }
 }
 

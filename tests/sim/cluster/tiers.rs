@@ -69,5 +69,11 @@ async fn turn(running: &RunningNode, class: &str) -> Option<()> {
         }]),
     }]);
     let operations = changes.map(Operation::Profile).chain([Operation::PutBucketConfig { id, config }]);
-    running.log.propose(operations.collect()).await.ok().map(drop)
+    running.log.propose(operations.collect()).await.ok()?;
+    // Some pauses interrupt a walk.
+    for paused in [true, false] {
+        sleep(PAUSE / 8).await;
+        running.log.propose(vec![Operation::PauseJob("transition".into(), paused)]).await.ok()?;
+    }
+    Some(())
 }

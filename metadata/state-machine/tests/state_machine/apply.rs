@@ -1,6 +1,7 @@
 //! The test harness: six drives and two sessions, with all invariants checked after every entry.
 
 mod atomic;
+mod background;
 mod backup;
 mod capacity;
 mod cold_rows;

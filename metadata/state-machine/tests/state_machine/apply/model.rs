@@ -93,6 +93,7 @@ enum Background {
     Limits,
     /// Backs up and recovers a copy of the rows.
     Backup,
+    Jobs,
     CorrectTime(Option<u64>),
     /// An orphan of a new session, which either crashes or is unknown to the metadata.
     Orphan {
@@ -148,6 +149,7 @@ fn background() -> impl Strategy<Value = Background> {
         2 => Just(Background::Limits),
         1 => prop::option::of(0..100_000u64).prop_map(Background::CorrectTime),
         1 => Just(Background::Backup),
+        1 => Just(Background::Jobs),
         1 => Just(Background::Repeat),
     ]
 }
@@ -520,6 +522,7 @@ impl Model {
                 assert!(!quarantine::is_quarantined(harness, session, 1));
             }
             Background::Backup => backup::exercise(&self.harness, &self.active()[..3]),
+            Background::Jobs => drop(background::exercise(&self.harness)),
             Background::Limits => self.try_limits(),
             Background::Repeat => {
                 let Some((proposal, previous_outcome)) = self.last.clone() else { return };

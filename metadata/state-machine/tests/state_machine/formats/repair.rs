@@ -1,7 +1,8 @@
-//! Examples of repair commands, repair settings and the quarantine.
+//! Examples of repair commands, repair settings, background jobs and the quarantine.
 
 use cairn_core::{LogIndex, SessionId};
 use cairn_state_machine::operation::{Operation, RepairCommand};
+use cairn_state_machine::rows::background::{JobCursorRow, PausedJobsRow};
 use cairn_state_machine::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow, QuarantineRow};
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 
@@ -17,6 +18,8 @@ pub(super) fn rows(on: &mut impl Examples) {
     };
     on.row("repair_settings", &(), settings);
     on.row("repair_default_settings", &(), RepairSettingsRow::default());
+    on.row("paused_jobs", &(), PausedJobsRow { names: vec!["expiration".into()] });
+    on.row("job_cursor", &"expiration".to_owned(), JobCursorRow { cursor: vec![1, 2].into() });
     let ended = EndedSessionRow { registered: LogIndex(4), settled_below: 12, unseen_from: 1 << 24 };
     on.row("ended_session", &SessionId(5), ended);
     on.row("ended_session_slot", &7, EndedSessionSlotRow { session: SessionId(5) });
@@ -37,5 +40,14 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     ];
     let quarantine =
         [("suspect_rollback", Operation::SuspectRollback), ("purge_quarantine", Operation::PurgeQuarantine(write(3)))];
-    commands.into_iter().map(|(name, command)| (name, Operation::ControlRepair(command))).chain(quarantine).collect()
+    let jobs = [
+        ("pause_job", Operation::PauseJob("expiration".into(), true)),
+        ("save_job_cursor", Operation::SaveJobCursor("expiration".into(), vec![1, 2].into())),
+    ];
+    commands
+        .into_iter()
+        .map(|(name, command)| (name, Operation::ControlRepair(command)))
+        .chain(quarantine)
+        .chain(jobs)
+        .collect()
 }
