@@ -34,7 +34,8 @@ pub struct Importer {
     pub(crate) bucket: BucketId,
     pub(crate) migration: MigrationRow,
     entropy: Arc<dyn Entropy>,
-    /// Set for the job, which waits for the end of an outage. It holds the reason for the wait.
+    /// `None` if errors are returned at once, as for a read-through. The migration job instead retries during an outage, and the
+    /// mutex then holds the error to report in its status.
     outage: Option<Mutex<Option<String>>>,
 }
 

@@ -9,17 +9,18 @@ use cairn_node::config::credentials::Credentials;
 
 use crate::CAIRN;
 
-/// Splits the page into normal operation and disaster recovery, which needs its own machines.
-fn cluster_page() -> (&'static str, &'static str) {
-    let page = include_str!("../../docs/how-to/cluster.md");
-    page.split_once("\n## Disaster\n").expect("the page has a Disaster section")
-}
+const CLUSTER_PAGE: &str = include_str!("../../docs/how-to/cluster.md");
 
 #[test]
 fn cluster_page_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
+    let pages = [
+        CLUSTER_PAGE,
+        include_str!("../../docs/how-to/cluster-operations.md"),
+        include_str!("../../docs/how-to/bucket-quotas.md"),
+    ];
     // Long enough to observe an unreachable node before it is declared dead.
-    page::run(&mut Testbed::new(CAIRN, home.path()).with_grace(12), cluster_page().0);
+    page::run(&mut Testbed::new(CAIRN, home.path()).with_grace(12), &pages.concat());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,8 +28,7 @@ async fn lost_majority_is_recovered_from_its_disks() {
     let home = tempfile::tempdir().unwrap();
     // No node may be declared dead while its disks are being moved.
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
-    let (lifecycle, disaster) = cluster_page();
-    page::run(&mut testbed, lifecycle.split("\n## Six machines\n").next().unwrap());
+    page::run(&mut testbed, CLUSTER_PAGE.split("\n## Six machines\n").next().unwrap());
     let key = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
     let (s3, body) = (S3::new(&testbed.address("http://10.0.0.1:9000"), key), bytes::Bytes::from(vec![7; 3_000_000]));
     s3.make_bucket("films").await.ok();
@@ -38,7 +38,7 @@ async fn lost_majority_is_recovered_from_its_disks() {
         testbed.stop(machine);
         std::fs::remove_dir_all(testbed.path(machine, "/etc")).unwrap();
     }
-    page::run(&mut testbed, disaster);
+    page::run(&mut testbed, include_str!("../../docs/how-to/many-failures.md"));
     let started = Instant::now();
     loop {
         // Retry until the first node finds the disks at their new address.

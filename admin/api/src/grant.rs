@@ -1,4 +1,5 @@
-//! Generates the policy for access to one bucket or prefix: that of a grant, and the templates of the console.
+//! Generates IAM policies that give access to one bucket or prefix. Such a policy is called a grant. `cairn user add --bucket` and the
+//! console's policy templates use them.
 
 use cairn_core::BucketName;
 use serde_json::{Value, json};

@@ -70,7 +70,7 @@ pub async fn prepare(
     };
     let planned = async {
         let (mut attempt, restored) = rebuilt.map_err(|error| advise_if_panicked(error, is_from_backup))?;
-        // The rows may name nodes that nothing else did.
+        // The restored rows can list nodes that the survey has not contacted. They may have a quorum or a newer log.
         let addresses = parse_addresses(&rpc::addresses(&restored.rows())?);
         attempt.surveyor.ask(&mut attempt.survey, addresses).await?;
         attempt.require_no_quorum(&node, &attempt.survey)?;

@@ -16,7 +16,7 @@ use super::Access;
 use crate::error::{IdentityError, Result, invalid};
 use crate::names;
 
-/// More than any owner has.
+/// Exceeds the number of keys that one owner may have, so that one page lists them all.
 const LISTED_KEYS_MAX: usize = 1000;
 
 /// Whose keys a request is about.
