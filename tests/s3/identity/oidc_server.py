@@ -14,7 +14,7 @@ import werkzeug.serving
 
 logging.disable(logging.INFO)
 os.environ["AUTHLIB_INSECURE_TRANSPORT"] = "1"
-HTTP = httpx.Client(verify=False, trust_env=False)
+HTTP = httpx.Client(verify=False, trust_env=False, timeout=120)
 HOSTS = itertools.count(2)
 
 

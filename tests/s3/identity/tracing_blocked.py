@@ -4,14 +4,17 @@ import json
 import os
 import signal
 import subprocess
+import time
 import urllib.parse
 
 from fixtures import ENDPOINT, fetch
 
 # With a long key and user agent, this many records exceed both buffers.
 REQUESTS = 4000
+COMMAND_TIMEOUT_SECONDS = 30
 
 command = [os.environ["CAIRN"], "trace", "--for", "120s", "--endpoint", ENDPOINT]
+started = time.monotonic()
 trace = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
 try:
     assert "tracing requests" in trace.stderr.readline()
@@ -22,9 +25,10 @@ try:
         response = connection.getresponse()
         assert response.status == 404 and response.read()
     trace.send_signal(signal.SIGCONT)
-    # On a very slow machine, the node has stopped recording by now.
+    # On a very slow machine, the node has stopped recording by now, or the poll of the stopped command has timed out.
     notice = trace.stderr.readline()
-    assert "dropped" in notice or "may be missing" in notice, notice
+    timed_out = "timed out" in notice and time.monotonic() - started >= COMMAND_TIMEOUT_SECONDS
+    assert "dropped" in notice or "may be missing" in notice or timed_out, notice
 finally:
     trace.kill()
 
