@@ -1,0 +1,77 @@
+//! The progress of the jobs that move data. The repair daemon fills these types in, and the admin API returns them.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The kinds of repair jobs, most urgent first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "JobKind")]
+pub enum RepairJobKind {
+    /// Rebuilds missing chunks.
+    #[default]
+    Rebuild,
+    /// Re-encodes stripes for a different number of drives.
+    Recode,
+    /// Moves chunks off draining drives.
+    Drain,
+    /// Moves chunks to the drives that the placement ring selects.
+    Rebalance,
+    /// Re-encodes buckets whose profile has changed. Its counts are versions, not chunks.
+    Profile,
+    /// Moves versions to another storage class, by lifecycle rules. Its counts are versions, not chunks.
+    Transition,
+    /// Rewrites the live data of sparse or small stripes into full ones.
+    Compact,
+    /// Moves inline objects into stripes.
+    Pack,
+    /// Garbage collection.
+    Collect,
+}
+
+/// The name that it has in JSON.
+impl fmt::Display for RepairJobKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// The progress of one repair job.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Job")]
+pub struct RepairJob {
+    /// The job.
+    pub kind: RepairJobKind,
+    /// Chunks processed since this daemon became the repair leader.
+    pub chunks_done: u64,
+    /// Their size.
+    pub bytes_done: u64,
+    /// Chunks remaining.
+    pub chunks_left: u64,
+    /// Their size.
+    pub bytes_left: u64,
+    /// The progress since the job last had no work.
+    pub percent_done: u8,
+    /// The rate over the last minute; null if there was no progress.
+    pub bytes_per_second: Option<u64>,
+    /// The remaining time at that rate.
+    pub seconds_left: Option<u64>,
+    /// Why the job is not progressing.
+    pub blocked_by: Option<String>,
+}
+
+/// The rate limits of background data movement.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Throttle")]
+pub struct ThrottleStatus {
+    /// The limit set by an operator.
+    pub bytes_per_second_max: Option<u64>,
+    /// Whether the rate adapts to client latency.
+    pub automatic: bool,
+    /// The current adaptive limit.
+    pub bytes_per_second_now: Option<u64>,
+    /// Recent client latency during data movement, as a percentage of the usual latency.
+    pub client_latency_percent: Option<u64>,
+}
