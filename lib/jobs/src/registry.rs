@@ -39,9 +39,14 @@ impl Jobs {
         })
     }
 
-    /// The name of each job that is stuck, and the reason.
+    /// The name of each job that is stuck, and the reason. Node probes call this, so normally it reads no rows.
     pub fn stuck(&self) -> Vec<(String, String)> {
-        let stuck = self.statuses().into_iter().filter(|status| status.stuck);
+        let seems_stuck = |spec: &JobSpec| self.instances(spec).iter().any(|instance| instance.record().status().stuck);
+        let stuck = catalog::ALL
+            .iter()
+            .filter(|spec| seems_stuck(spec))
+            .filter_map(|spec| self.status(spec))
+            .filter(|status| status.stuck);
         stuck.map(|status| (status.name, status.reason.unwrap_or_default())).collect()
     }
 
