@@ -318,9 +318,9 @@ mod tests {
             charge(STEPS_PER_PASS as usize);
             throttle_between_evaluations().await
         };
-        assert!(scope(Arc::clone(&transfer), evaluate()).await);
+        assert!(scope(Arc::clone(&transfer)).run(evaluate()).await);
         transfer.cancel();
-        assert!(!scope(transfer, evaluate()).await);
+        assert!(!scope(transfer).run(evaluate()).await);
     }
 
     /// The number of seconds, at most 1,000, after which a client that sends at this rate times out.
