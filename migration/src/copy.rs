@@ -4,7 +4,6 @@
 //! and retried one by one.
 
 use core::ops::Range;
-use std::task::Poll;
 
 use cairn_core::lock::Mutex;
 use cairn_core::share::FairPermit;
@@ -65,7 +64,7 @@ fn is_encrypted(head: &ObjectHead) -> bool {
 fn body(download: Download, length: u64, md5: Option<[u8; 16]>) -> Result<UploadBody, ObjectError> {
     // The store needs a stream that is `Sync`.
     let mut body = Mutex::new(download.body.map_err(BoxError::from));
-    let body = stream::poll_fn(move |cx| body.get_mut().map_or(Poll::Ready(None), |body| body.poll_next_unpin(cx)));
+    let body = stream::poll_fn(move |cx| body.get_mut().poll_next_unpin(cx));
     UploadBody::new(Box::pin(body), length, ExpectedDigests { md5, checksum: None })
 }
 

@@ -34,10 +34,10 @@ use tokio::task::JoinError;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::copy;
 use crate::failure::ImportError;
 use crate::import::Importer;
 use crate::source::SourceKeys;
+use crate::{compare, copy};
 
 /// The keys of one bucket that are copied or compared at a time.
 const KEYS_IN_FLIGHT: usize = 64;

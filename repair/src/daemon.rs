@@ -185,7 +185,7 @@ impl RepairDaemon {
         self.runner.stop_token().cancel();
         self.context.limiter.stop();
         self.runner.stop().await;
-        self.context.stripes.client.close().await;
+        self.context.stripes.client.clone().close().await;
     }
 }
 
