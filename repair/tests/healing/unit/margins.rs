@@ -2,6 +2,7 @@
 
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{DriveId, Entropy as _, NodeId, StripeId};
+use cairn_metadata::StripeObserver as _;
 use cairn_repair::margins::conditions::DRIVE_DAMAGE_MAX;
 use cairn_repair::margins::summary::Summary;
 use cairn_repair::margins::{Conditions, Margin, Shared, State};

@@ -1,6 +1,6 @@
 //! Tests of `status`.
 
-mod health;
+pub mod health;
 mod jobs;
 
 use std::collections::BTreeMap;
