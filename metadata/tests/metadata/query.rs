@@ -27,7 +27,7 @@ use cairn_state_machine::rows::object::{
     Attributes, Content, ContentHeaders, Etag, ObjectRow, OlderVersionRow, VersionKind,
 };
 use cairn_state_machine::rows::profile::ProfileId;
-use cairn_state_machine::{MapRows, RowError, RowSource};
+use cairn_state_machine::{MapRows, RowError};
 use proptest::prelude::*;
 
 pub(super) const BUCKET: BucketId = BucketId(7 << 16);
