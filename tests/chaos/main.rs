@@ -58,11 +58,9 @@ mod voters;
 mod wire_versions;
 mod workload;
 
-const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
+use cairn_harness::long;
 
-fn long() -> bool {
-    std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1")
-}
+const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 
 /// Removes a drive directory under a running server. Retries, because the server may create files concurrently.
 fn destroy(disk: impl AsRef<std::path::Path>) {

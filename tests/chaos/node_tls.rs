@@ -122,6 +122,9 @@ fn join_eventually(testbed: &mut Testbed, machine: &str, at: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ca_and_certificates_are_rotated_without_restart() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
     let testbed = &mut testbed;

@@ -533,6 +533,9 @@ async fn standalone_server_converts_to_a_cluster_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chunk_index_switches_between_disk_and_memory() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
     let mut generator = Seed::take("indexes").generator();
     let home = tempfile::tempdir().unwrap();
     let (state, drives) = (home.path().join("state"), disks(home.path(), 1..=3));

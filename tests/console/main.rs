@@ -19,8 +19,14 @@ fn find_program(names: &[&str]) -> Option<PathBuf> {
 /// The scripts whose redirects and cookies depend on the address. The others run behind the proxy only with `CAIRN_LONG=1`.
 const ALWAYS_BEHIND_PROXY: [&str; 2] = ["login", "oidc"];
 
+/// Slow scripts for pages whose operations also have tests through the APIs.
+const SLOW: [&str; 5] = ["access", "activity", "buckets", "history", "uploads"];
+
 fn run(script: &str, behind_proxy: bool) {
-    if behind_proxy && !ALWAYS_BEHIND_PROXY.contains(&script) && std::env::var_os("CAIRN_LONG").is_none() {
+    if SLOW.contains(&script) && !cairn_harness::long_or_selected() {
+        return;
+    }
+    if behind_proxy && !ALWAYS_BEHIND_PROXY.contains(&script) && !cairn_harness::long() {
         return;
     }
     let browser = std::env::var_os("CAIRN_CHROMIUM").map(PathBuf::from);

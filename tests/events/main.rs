@@ -13,11 +13,9 @@ mod tiers;
 
 use std::time::Duration;
 
-const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
+use cairn_harness::long;
 
-fn long() -> bool {
-    std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1")
-}
+const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 
 /// Polls until `check` returns a value.
 async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {

@@ -26,7 +26,8 @@ fn aws(server: &Server) -> Option<Command> {
 }
 
 #[test]
-fn sync_round_trips_a_thousand_files() {
+fn sync_round_trips_a_tree() {
+    let files = if cairn_harness::long() { 1000 } else { 100 };
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     let Some(mut make) = aws(&server) else { return };
@@ -34,7 +35,7 @@ fn sync_round_trips_a_thousand_files() {
     run(make.args(["s3", "mb", "s3://tree"]));
     let mut generator = Seed::take("directory round trip").generator();
     let (up, down) = (home.path().join("up"), home.path().join("down"));
-    for number in 0..1000 {
+    for number in 0..files {
         let dir = up.join(format!("dir {}/ü{}", number % 10, number % 3));
         fs::create_dir_all(&dir).unwrap();
         let length = generator.random_range(0..8192);
@@ -44,7 +45,7 @@ fn sync_round_trips_a_thousand_files() {
     run(aws().args(["s3", "sync", "--only-show-errors", "s3://tree/t"]).arg(&down));
     assert!(tree(&up) == tree(&down), "the downloaded tree differs");
     let listed = run(aws().args(["s3", "ls", "--recursive", "s3://tree"]));
-    assert_eq!(listed.lines().count(), 1000);
+    assert_eq!(listed.lines().count(), files);
     // A second sync is a no-op only if sizes and times are reported correctly.
     let again = run(aws().args(["s3", "sync"]).arg(&up).arg("s3://tree/t"));
     assert_eq!(again.trim(), "");
@@ -89,29 +90,30 @@ fn sha256(path: &Path) -> String {
 }
 
 #[test]
-fn one_gib_round_trips_in_parts() {
+fn large_file_round_trips_in_parts() {
+    let mebibytes: u64 = if cairn_harness::long() { 1024 } else { 64 };
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     let Some(mut make) = aws(&server) else { return };
     let aws = || aws(&server).expect("the clients are installed");
     run(make.args(["s3", "mb", "s3://large"]));
     let (up, down) = (home.path().join("up"), home.path().join("down"));
-    let mut generator = Seed::take("1 GiB round trip").generator();
+    let mut generator = Seed::take("large round trip").generator();
     let mut file = BufWriter::new(fs::File::create(&up).unwrap());
-    for _ in 0..1024 {
+    for _ in 0..mebibytes {
         file.write_all(&seed::bytes(&mut generator, 1 << 20)).unwrap();
     }
     file.into_inner().unwrap();
-    run(aws().args(["s3", "cp", "--only-show-errors"]).arg(&up).arg("s3://large/gibibyte"));
-    let head = run(aws().args(["s3api", "head-object", "--bucket", "large", "--key", "gibibyte", "--query", "ETag"]));
+    run(aws().args(["s3", "cp", "--only-show-errors"]).arg(&up).arg("s3://large/file"));
+    let head = run(aws().args(["s3api", "head-object", "--bucket", "large", "--key", "file", "--query", "ETag"]));
     // aws-cli uses 8 MiB parts.
-    assert!(head.contains("-128"), "the upload was not multipart: {head}");
-    run(aws().args(["s3", "cp", "--only-show-errors", "s3://large/gibibyte"]).arg(&down));
+    assert!(head.contains(&format!("-{}", mebibytes / 8)), "the upload was not multipart: {head}");
+    run(aws().args(["s3", "cp", "--only-show-errors", "s3://large/file"]).arg(&down));
     assert_eq!(sha256(&up), sha256(&down));
     // A move is a server-side copy and a delete.
-    run(aws().args(["s3", "mv", "--only-show-errors", "s3://large/gibibyte", "s3://large/moved"]));
+    run(aws().args(["s3", "mv", "--only-show-errors", "s3://large/file", "s3://large/moved"]));
     let listed = run(aws().args(["s3", "ls", "s3://large"]));
-    assert!(listed.contains("1073741824 moved") && listed.lines().count() == 1, "{listed}");
+    assert!(listed.contains(&format!("{} moved", mebibytes << 20)) && listed.lines().count() == 1, "{listed}");
     run(aws().args(["s3", "rb", "--force", "s3://large"]));
 }
 

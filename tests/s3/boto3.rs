@@ -35,7 +35,7 @@ fn one_gib_single_put() {
 
 #[test]
 fn one_gib_multipart_transfer() {
-    if std::env::var_os("CAIRN_LONG").is_none() {
+    if !cairn_harness::long() {
         return;
     }
     script("transfer.py");

@@ -35,7 +35,7 @@ async fn idle_server_uses_less_than_44_mib() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn abandoned_large_uploads_use_less_than_one_gib() {
     // An upload reaches its peak memory use after a few extents.
-    let sent_mib = if std::env::var_os("CAIRN_LONG").is_some() { 64 } else { 6 };
+    let sent_mib = if cairn_harness::long() { 64 } else { 6 };
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     server.s3().make_bucket("stones").await.ok();

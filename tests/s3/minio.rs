@@ -96,6 +96,9 @@ const S3_DENIED: &str = "Insufficient permissions";
 
 #[test]
 fn mc_manages_users_groups_policies_and_keys() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
     let Some(fixture) = Fixture::start() else { return };
     let (root, app) = (fixture.key("admin"), fixture.key("app"));
     root.ok("mb s/photos");

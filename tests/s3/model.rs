@@ -28,7 +28,7 @@ const OPERATIONS: usize = 10_000;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_operations_match_the_model() {
     let seed = Seed::take("ten thousand operations");
-    let long = std::env::var_os("CAIRN_LONG").is_some_and(|value| value != "0");
+    let long = cairn_harness::long();
     let operations = if long { 10 * OPERATIONS } else { OPERATIONS };
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();

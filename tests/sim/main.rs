@@ -73,7 +73,7 @@ fn standalone_simulation_is_deterministic() {
 fn full_disk_accepts_writes_after_deletes() {
     let (large, small) = (3 << 20, 48 << 10);
     let mut orders = vec![[large, small, 0]];
-    if std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1") {
+    if cairn_harness::long() {
         orders.extend([[0, small, large], [large, 0, small], [small, large, 0], [small, 0, large], [0, large, small]]);
     }
     for order in orders {
@@ -173,6 +173,9 @@ fn sessions_survive_quorum_outage() {
 
 #[test]
 fn outage_of_fifty_minutes_moves_no_data() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
     with_large_stack(cluster::scenarios::two_machine_outage);
 }
 

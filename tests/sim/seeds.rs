@@ -38,7 +38,7 @@ impl Seeds {
             with_large_stack(|| drop(simulate(seed)));
             return;
         }
-        let long = std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1");
+        let long = cairn_harness::long();
         let duration = std::env::var("CAIRN_DURATION").ok();
         let duration = duration.map(|text| parse_duration(&text).expect("CAIRN_DURATION is like 30m"));
         let count = if long { self.long_count } else { self.default_count };

@@ -73,3 +73,20 @@ fn unit_tests_are_built_exactly_where_they_exist() {
         assert!(is_off("doctest"), "{} needs `doctest = false`", relative(&path));
     }
 }
+
+#[test]
+fn hidden_modules_are_imported_only_by_tests() {
+    let mut hidden = Vec::new();
+    for dir in ["gateway", "metadata", "repair"] {
+        let text = fs::read_to_string(root().join(dir).join("src/lib.rs")).unwrap();
+        let modules = text.split("#[doc(hidden)]\npub mod ").skip(1).map(|rest| rest.split(';').next().unwrap());
+        hidden.extend(modules.map(|module| format!("cairn_{dir}::{module}::")));
+    }
+    assert!(!hidden.is_empty());
+    for path in files(".rs").iter().filter(|path| !relative(path).contains("tests/")) {
+        let text = fs::read_to_string(path).unwrap();
+        for module in &hidden {
+            assert!(!text.contains(module), "{} imports {module}, which is public only for tests", relative(path));
+        }
+    }
+}

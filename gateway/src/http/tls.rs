@@ -61,7 +61,7 @@ pub struct Certificate {
 }
 
 #[derive(Debug)]
-pub struct Current(RwLock<Certificate>);
+pub struct Current(pub RwLock<Certificate>);
 
 impl ResolvesServerCert for Current {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {

@@ -17,6 +17,7 @@ pub mod clients;
 pub mod cluster;
 pub mod disks;
 pub mod history;
+mod long;
 pub mod measure;
 pub mod minio;
 pub mod object_mix;
@@ -30,6 +31,7 @@ pub mod webhook;
 
 pub use cluster::Cluster;
 pub use history::History;
+pub use long::{long, long_or_selected};
 pub use minio::Minio;
 pub use s3::{Response, S3};
 pub use seed::Seed;

@@ -43,6 +43,9 @@ fn requests_are_recorded_with_reasons_and_without_secrets() {
 
 #[test]
 fn blocked_consumers_drop_records_and_delay_neither_requests_nor_shutdown() {
+    if !cairn_harness::long_or_selected() {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     let pipe = home.path().join("access.pipe");
     run(Command::new("mkfifo").arg(&pipe));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::clock::ManualClock;
-use cairn_core::{BucketId, NodeId, WallTime};
+use cairn_core::{BucketId, Clock, NodeId, WallTime};
 use cairn_gateway::http::rate_limit::{ClientRateLimiter, IDLE_TIMEOUT, SCOPES_MAX, Throttled};
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};

@@ -3,6 +3,7 @@
 mod validity;
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
 use cairn_gateway::http::tls::{Tls, TlsError, TlsFiles};
 use rcgen::{CertifiedKey as Generated, generate_simple_self_signed};
