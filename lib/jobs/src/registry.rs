@@ -19,6 +19,9 @@ const BLOCKED_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Failures that are this close belong to one series even if other steps succeed, as when one bucket of many keeps failing.
 const FAILURE_GAP_MAX: Duration = Duration::from_secs(150);
 
+/// Likewise, progress in other buckets ends a blockage only when that has not been reported for this long.
+const BLOCKED_GAP_MAX: Duration = Duration::from_secs(15 * 60);
+
 /// The statuses of all jobs must fit in one control message.
 const TEXT_BYTES_MAX: usize = 300;
 
@@ -115,6 +118,7 @@ pub(crate) struct Record {
     /// When the current step began or last checked its gate. `None` between steps.
     pub heartbeat: Option<Instant>,
     blocked_since: Option<Instant>,
+    last_blocked: Option<Instant>,
     /// The first failure of the latest series.
     failing_since: Option<Instant>,
     last_failure: Option<Instant>,
@@ -126,11 +130,17 @@ impl Record {
         self.status.reason = None;
         let blocked_since = self.blocked_since.take();
         self.status.state = match step {
-            Step::More | Step::Delegated => JobState::Running,
+            Step::More => {
+                self.blocked_since =
+                    blocked_since.filter(|_| self.last_blocked.is_some_and(|at| at.elapsed() < BLOCKED_GAP_MAX));
+                JobState::Running
+            }
+            Step::Delegated => JobState::Running,
             Step::Idle => JobState::Idle,
             Step::Blocked(reason) => {
                 self.status.reason = Some(shorten(reason));
-                self.blocked_since = blocked_since.or(Some(Instant::now()));
+                self.last_blocked = Some(Instant::now());
+                self.blocked_since = blocked_since.or(self.last_blocked);
                 JobState::Blocked
             }
         };
@@ -155,7 +165,7 @@ impl Record {
         let exceeds = |since: Option<Instant>, limit| since.is_some_and(|since| since.elapsed() >= limit);
         let mut status = self.status.clone();
         status.last_error_age_seconds = self.last_failure.map(|at| at.elapsed().as_secs());
-        status.stuck = exceeds(self.blocked_since, BLOCKED_MAX);
+        status.stuck = status.state == JobState::Blocked && exceeds(self.blocked_since, BLOCKED_MAX);
         if self.heartbeat.is_some() {
             status.state = status.state.max(JobState::Running);
         }

@@ -85,12 +85,13 @@ fn start(store: Arc<Store>, script: Script) -> (Jobs, Runner) {
 
 #[tokio::test(start_paused = true)]
 async fn job_without_progress_becomes_stuck() {
-    let cases: [(Script, u32, &str); 5] = [
+    let cases: [(Script, u32, &str); 6] = [
         (|_| Some(Err("broken".into())), 15, "broken"),
         (|step| Some(if step % 2 == 1 { Err("one bucket".into()) } else { Ok(Step::Idle) }), 15, "one bucket"),
         (|_| panic!("bug"), 15, "panic: bug"),
         (|_| None, 60, "its current step has made no progress for an hour"),
         (|_| Some(Ok(Step::Blocked("no drives".into()))), 24 * 60, "no drives"),
+        (|step| Some(Ok(if step == 500 { Step::More } else { Step::Blocked("one tier".into()) })), 24 * 60, "one tier"),
     ];
     for (script, minutes, reason) in cases {
         let (jobs, runner) = start(Arc::default(), script);

@@ -201,7 +201,10 @@ impl<V: BucketVisitor> Job for BucketWalk<V> {
                     walks.unfinished.remove(&bucket);
                     return Ok(Step::More);
                 }
-                Ok(Visited::Blocked(reason)) => self.blocked = Some(reason.to_owned()),
+                Ok(Visited::Blocked(reason)) => {
+                    cx.report(&Step::Blocked(reason.to_owned()));
+                    self.blocked = Some(reason.to_owned());
+                }
                 Err(error) => {
                     let reason = format!("bucket {}: {}", self.name_of(bucket), error_chain(&*error));
                     cx.failed(&*JobError::from(reason.as_str()));
