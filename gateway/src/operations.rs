@@ -13,7 +13,9 @@
 /// Defines one section of the table: `SPECS`, and a macro `handlers`, which passes the rows to its caller's macro `implement`.
 macro_rules! table {
     ($($name:ident: $spec:expr => $handler:tt)*) => {
-        pub const SPECS: &[super::OperationSpec] = &[$(super::OperationSpec { name: stringify!($name), ..$spec }),*];
+        use $crate::operations::OperationSpec;
+
+        pub const SPECS: &[OperationSpec] = &[$(OperationSpec { name: stringify!($name), ..$spec }),*];
 
         macro_rules! handlers {
             () => { implement! { $($name $handler)* } };
