@@ -156,6 +156,19 @@ async fn repair_that_a_rollback_brings_back_discards_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replica_is_not_up_to_date_while_its_checks_are_paused() {
+    let site = Site::start(false).await;
+    let replica = Site::start(false).await;
+    let url = format!("{}/data", replica.server.endpoint().trim_end_matches('/'));
+    site.replicate_to("copy", &url, &replica.bucket, "").await;
+    site.catch_up(0).await;
+    site.cli("jobs pause replication", 0).await;
+    assert!(site.catch_up(3).await["last_error"].as_str().unwrap().contains("cairn jobs resume replication"));
+    site.cli("jobs resume replication", 0).await;
+    site.catch_up(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn refused_marker_is_reported_and_stops_no_object() {
     let site = Site::start(false).await;
     let replica = Site::start(false).await;

@@ -6,8 +6,11 @@ use std::ops::ControlFlow;
 use cairn_admin_api::api::consumer::{
     self as api, Consumer, ConsumerKind, ConsumerTotals, ReplicaDifference, ReplicaDifferenceKind, Transfers,
 };
+use cairn_admin_api::api::repair::StalledJob;
 use cairn_core::WallTime;
+use cairn_jobs::catalog;
 use cairn_metadata::query::{self, ConsumerId};
+use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::consumer::{Comparison, ComparisonCause, ConsumerRow, Difference, DifferenceKind};
 use cairn_state_machine::rows::migration::MigrationRow;
@@ -26,7 +29,7 @@ pub fn consumer(
     let is_unknown = query::needs_comparison(rows, bucket, &row)?;
     let is_configured = row.comparison.as_ref().is_some_and(|pass| pass.cause == ComparisonCause::Configured);
     let after_rollback = row.mismatch().is_some() || (query::Rollback::last(rows)?.is_some() && !is_configured);
-    let is_paused = row.is_replication() && BackupRow::of(rows, BackupTarget::External)?.progress.is_displaced();
+    let pause = pause_reason(rows, &row)?;
     let awaited =
         api::Comparison { started_ms: now.0, repair: true, after_rollback: true, ..api::Comparison::default() };
     Ok(Consumer {
@@ -44,9 +47,21 @@ pub fn consumer(
         failures: row.failures.into(),
         failures_unlisted: row.unlisted_failures,
         retrying: row.retry.is_some(),
-        last_error: if is_paused { Some(PAUSED.to_owned()) } else { row.error.map(|error| error.reason) },
+        last_error: pause.or(row.error.map(|error| error.reason)),
         comparison: if is_unknown { Some(awaited) } else { row.comparison.map(|it| comparison(it, after_rollback)) },
     })
+}
+
+/// Nothing checks a replica while replication is paused, so it must not be reported as up to date.
+fn pause_reason(rows: &impl RowSource, consumer: &ConsumerRow) -> Result<Option<String>, RowError> {
+    if !consumer.is_replication() {
+        return Ok(None);
+    }
+    if BackupRow::of(rows, BackupTarget::External)?.progress.is_displaced() {
+        return Ok(Some(PAUSED.to_owned()));
+    }
+    let job = catalog::REPLICATION.name;
+    Ok(PausedJobsRow::read(rows)?.contains(job).then(|| StalledJob::paused(job).message))
 }
 
 fn comparison(row: Comparison, after_rollback: bool) -> api::Comparison {
