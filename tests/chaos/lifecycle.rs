@@ -132,7 +132,7 @@ async fn admin_api_rejects_other_accounts_and_unsigned_requests() {
         let secret = &user.secret_key;
         format!("AWS_ACCESS_KEY_ID={key} AWS_SECRET_ACCESS_KEY={secret} cairn node ls --endpoint http://10.0.0.1:9000")
     };
-    testbed.assert_fails("one", &as_user(&user.access_key), &["403", "Access"]);
+    testbed.assert_fails("one", &as_user(&user.access_key), &["403", "only the default account"]);
     testbed.assert_fails("one", &as_user("nobody"), &["403"]);
     testbed.assert_fails("one", "cairn node ls --endpoint http://10.0.0.1:9000", &["CAIRN_ROOT_ACCESS_KEY"]);
 

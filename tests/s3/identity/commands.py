@@ -234,7 +234,7 @@ def test_other_account_cannot_reach_the_cluster_or_the_default_account():
             "user list", "key list", "key add --root", "user add x", f"key add {victim.name}", f"user show {victim.name}",
             f"policy check {victim.name} GetObject {bucket}/a",
         ]:
-            assert "access denied" in run(f"{line} --account default", caller, code=1).stderr
+            assert "only the default account" in run(f"{line} --account default", caller, code=1).stderr
         removal = {"kind": "user", "name": victim.name, "account": "default"}
         assert admin(caller, "POST", "/.cairn/v1/identities/remove", removal)[0] == 403
         assert "does not exist" in run(f"key disable {victim.access_key}", caller, code=1).stderr
