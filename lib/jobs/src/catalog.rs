@@ -45,7 +45,6 @@ const DEFAULT: JobSpec = JobSpec {
 };
 
 const PART_OF_REPAIR: Option<&str> = Some("it is part of repair; use `cairn repair pause`");
-const HOLDS_GARBAGE: Option<&str> = Some("garbage collection would wait for it; use `cairn backup disable`");
 const ENDS_BY_ITSELF: Option<&str> = Some("it runs only on request, and ends by itself");
 
 macro_rules! jobs {
@@ -76,10 +75,10 @@ jobs! {
         runs_on: RunsOn::EveryNode, cannot_pause: Some("each drive schedules its own scrub"), protects_data: true
     }
     DRIVE_BACKUP: "drive-backup", "Backs up the metadata to the cluster's drives" {
-        cannot_pause: HOLDS_GARBAGE, protects_data: true
+        cannot_pause: Some("garbage collection would wait for it"), protects_data: true
     }
     EXTERNAL_BACKUP: "external-backup", "Backs up the metadata to a directory or an S3 server" {
-        cannot_pause: HOLDS_GARBAGE, protects_data: true
+        cannot_pause: Some("garbage collection would wait for it; use `cairn backup disable`"), protects_data: true
     }
     PACKING: "packing", "Moves small objects from the metadata into stripes" {
         repair_pause: RepairPause::MovesNoData
