@@ -223,7 +223,7 @@ class Attack(threading.Thread):
         except ConnectionError:
             with contextlib.suppress(ConnectionError):
                 response = connection.recv(4096)
-                if re.match(rb"HTTP/1.1 ([34]|50[01])", response) and not re.search(rb"RequestTimeout|NoSuchKey|IDPCommunicationError", response):
+                if re.match(rb"HTTP/1.1 ([34]|50[01])", response) and not re.search(rb"RequestTimeout|too slowly|NoSuchKey|IDPCommunicationError", response):
                     self.invalid[client[0]] = response
             self.poll.unregister(connection)
             del self.open[descriptor]
