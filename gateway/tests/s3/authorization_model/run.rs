@@ -308,7 +308,7 @@ impl Run {
         let buckets = BUCKETS.into_iter().map(|name| self.server.id_of(name));
         buckets
             .filter(|bucket| JobRow::get(&view, bucket).unwrap().is_some_and(|job| job.state == JobState::Running))
-            .map(|bucket| BucketConfigRow::key(&(bucket, ConfigKind::ReplicaMarkers)))
+            .map(|bucket| BucketConfigRow::key(&(bucket, ConfigKind::ReplicaMarkers)).to_vec())
             .collect()
     }
 
