@@ -647,3 +647,15 @@ fn golden_outcomes() {
     }
     compare_with_golden("outcomes.txt", &lines);
 }
+
+/// Rewinds and forks store these messages in rows, so releases that worded one differently would diverge.
+#[test]
+fn golden_rejection_messages() {
+    let mut lines = String::new();
+    for (name, outcome) in outcomes::every_outcome() {
+        if let Outcome::Rejected(rejection) = outcome {
+            writeln!(lines, "{name} {rejection}").unwrap();
+        }
+    }
+    compare_with_golden("rejections.txt", &lines);
+}
