@@ -52,15 +52,12 @@ pub fn consumer(
     })
 }
 
-/// Nothing checks a replica while replication is paused, so it must not be reported as up to date.
+/// A paused consumer sends nothing and does not check its replica, so it must not be reported as sending or up to date.
 fn pause_reason(rows: &impl RowSource, consumer: &ConsumerRow) -> Result<Option<String>, RowError> {
-    if !consumer.is_replication() {
-        return Ok(None);
-    }
-    if BackupRow::of(rows, BackupTarget::External)?.progress.is_displaced() {
+    if consumer.is_replication() && BackupRow::of(rows, BackupTarget::External)?.progress.is_displaced() {
         return Ok(Some(PAUSED.to_owned()));
     }
-    let job = catalog::REPLICATION.name;
+    let job = if consumer.is_replication() { catalog::REPLICATION.name } else { catalog::NOTIFICATION.name };
     Ok(PausedJobsRow::read(rows)?.contains(job).then(|| StalledJob::paused(job).message))
 }
 
