@@ -15,8 +15,9 @@ use cairn_core::lock::Mutex;
 use cairn_core::spans::{self, Step};
 use cairn_core::{BucketId, LogIndex, SessionId, WallTime, watch};
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
-use cairn_state_machine::{Operation, Outcome, Row, admission};
+use cairn_state_machine::{Operation, Outcome, Row, STATE_MACHINE_VERSION, admission};
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -99,8 +100,29 @@ impl Client {
     }
 
     async fn propose_in_span(&self, operations: &[Operation]) -> Result<Vec<Outcome>, ProposeError> {
+        self.check_version(operations).await?;
         let span = spans::start(Step::MetadataCommit { operations: operations.len() });
         span.finish(self.inner.propose(operations).await)
+    }
+
+    /// Refuses the operations of an upgrade that is not finalized. A leader with the previous release cannot decode them, and
+    /// would reject all proposals that are forwarded in the same request.
+    async fn check_version(&self, operations: &[Operation]) -> Result<(), ProposeError> {
+        let active = self.inner.node.applied.version();
+        if active >= STATE_MACHINE_VERSION || matches!(operations, [Operation::UpgradeStateMachine { .. }]) {
+            return Ok(());
+        }
+        let required = operations.iter().map(Operation::min_version).max().unwrap_or(active);
+        if required <= active {
+            return Ok(());
+        }
+        // The upgrade may be committed, but not yet applied on this node.
+        let view = self.read().await.map_err(|error| ProposeError::Unavailable(error.to_string()))?;
+        let cluster = ClusterRow::get(&view, &()).map_err(|error| ProposeError::Unavailable(error.to_string()))?;
+        if cluster.is_some_and(|cluster| cluster.machine_version < required) {
+            return Err(ProposeError::UnsupportedVersion { required });
+        }
+        Ok(())
     }
 
     /// Returns a linearizable view: it contains every write acknowledged before this call. Concurrent callers share one

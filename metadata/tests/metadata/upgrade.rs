@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_core::LogIndex;
-use cairn_metadata::{Client, LogContent, MetadataNode, NodeFailure, ProposeError, StartError, UpgradeError};
+use cairn_metadata::{Client, LogContent, MetadataNode, NodeFailure, PeerCall, ProposeError, StartError, UpgradeError};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{Operation, STATE_MACHINE_VERSION};
 
@@ -113,6 +113,22 @@ fn rolling_upgrade_succeeds_during_writes() {
         upgrade(cluster, 2).await;
         let remote = cluster.node(2).client(SessionKind::Gateway).await.unwrap();
         assert_eq!(value_of(&remote.read().await.unwrap(), "a"), Some(99));
+    });
+}
+
+#[test]
+fn newer_operation_is_not_forwarded_to_a_leader_that_cannot_decode_it() {
+    Cluster::run(97, async |cluster| {
+        cluster.machine_version = OLD;
+        cluster.bootstrap(3).await;
+        let follower = (cluster.leader().await + 1) % 3;
+        let client = upgrade(cluster, follower).await.client(SessionKind::Gateway).await.unwrap();
+        assert_ne!(cluster.leader().await, follower);
+        let refusal = ProposeError::UnsupportedVersion { required: STATE_MACHINE_VERSION };
+        // The leader checks too.
+        assert_eq!(client.node().proposer.without_session(&newer()).await, Err(refusal.clone()));
+        cluster.net.decline(PeerCall::Propose);
+        assert_eq!(client.propose(newer()).await, Err(refusal));
     });
 }
 
