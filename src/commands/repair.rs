@@ -120,8 +120,12 @@ fn render(repair: &RepairStatus) -> String {
     for task in &repair.restarted_tasks {
         text.line(task.to_string());
     }
+    for job in &repair.stalled_jobs {
+        text.line(&job.message);
+    }
     if repair.jobs.is_empty() {
-        text.line("Nothing to do");
+        // A paused job does not count its work.
+        text.line(if repair.stalled_jobs.is_empty() { "Nothing to do" } else { "No data is being moved" });
         return text.into();
     }
     if !repair.paused && jobs::all_blocked(&repair.jobs) {
@@ -202,6 +206,13 @@ mod tests {
             request("--bytes-per-second none"),
             repair::RepairCommand::Throttle { bytes_per_second: None, automatic: false }
         );
+    }
+
+    #[test]
+    fn status_names_a_paused_job() {
+        let stalled_jobs = vec![repair::StalledJob::paused("profile-change")];
+        let text = render(&RepairStatus { stalled_jobs, ..RepairStatus::default() });
+        assert!(text.contains("cairn jobs resume profile-change") && !text.contains("Nothing to do"), "{text}");
     }
 
     #[test]

@@ -163,6 +163,7 @@ fn add_repair(text: &mut Text, status: &ClusterStatus) {
         (0, 0) if status.data.as_of_index.is_none() => "is waiting for the redundancy check".to_owned(),
         (0, 0) if status.verdict().level == SafetyLevel::Lost => "cannot rebuild the lost data".to_owned(),
         (0, 0) if status.data.stripes_degraded > 0 => "waiting".to_owned(),
+        (0, 0) if !repair.stalled_jobs.is_empty() => "no data is being moved".to_owned(),
         (0, 0) => "nothing to do".to_owned(),
         (0, waiting) => format!("{} waiting for a drive", counted(waiting, "chunk")),
         (planned, _) => format!("{} to rebuild", counted(planned, "chunk")),

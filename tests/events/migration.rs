@@ -121,6 +121,20 @@ async fn migration_resumes_after_a_crash_and_an_outage_of_the_source() {
 }
 
 #[tokio::test]
+async fn status_of_a_migration_names_a_pause() {
+    let home = tempfile::tempdir().unwrap();
+    let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
+    old.s3().make_bucket("data").await.ok();
+    set_source(&server, old.endpoint(), old.credentials(), None).await;
+    assert_eq!(cli(&server, "jobs pause migration").await.1, 0);
+    cli(&server, "migrate start old --yes").await;
+    let paused = migrate(&server, "status", 3).await;
+    assert!(paused["last_error"].as_str().unwrap().contains("cairn jobs resume migration"));
+    assert_eq!(cli(&server, "jobs resume migration").await.1, 0);
+    assert_eq!(migrate(&server, "status --wait", 0).await["state"], "verified");
+}
+
+#[tokio::test]
 async fn verification_finds_changes_of_the_source_and_repair_keeps_those_of_clients() {
     let home = tempfile::tempdir().unwrap();
     let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());

@@ -5,6 +5,8 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::{self, JobSpec};
+
 /// The kinds of repair jobs, most urgent first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -29,6 +31,21 @@ pub enum RepairJobKind {
     Pack,
     /// Garbage collection.
     Collect,
+}
+
+impl RepairJobKind {
+    /// The background job that does this work.
+    pub fn job(self) -> &'static JobSpec {
+        match self {
+            Self::Rebuild | Self::Drain | Self::Rebalance => catalog::REBUILD,
+            Self::Recode => catalog::SCAN,
+            Self::Profile => catalog::PROFILE_CHANGE,
+            Self::Transition => catalog::TRANSITION,
+            Self::Compact => catalog::COMPACTION,
+            Self::Pack => catalog::PACKING,
+            Self::Collect => catalog::GARBAGE_COLLECTION,
+        }
+    }
 }
 
 /// The name that it has in JSON.

@@ -9,15 +9,18 @@ use cairn_admin_api::api::migration::{
     self as api, ControlMigrationRequest, Migration, MigrationAction, MigrationFinding, MigrationPlan, MigrationReport,
     MigrationRequest, MigrationVolume, PlanMigrationRequest, SourceDocument, StartMigrationRequest,
 };
+use cairn_admin_api::api::repair::StalledJob;
 use cairn_admin_api::api::target::TargetRequest;
 use cairn_apply::BucketCopy;
 use cairn_core::{BucketId, BucketName};
 use cairn_events::Targets;
+use cairn_jobs::catalog;
 use cairn_metadata::{Client, View, query};
 use cairn_migration::SourceKeys;
 use cairn_s3_client::xml::Element;
 use cairn_s3_client::{RemoteBucket, S3Client, S3Error};
 use cairn_state_machine::operation::MigrationChange;
+use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::migration::{
     Finding, MigrationReportRow, MigrationRow, MigrationSettings, MigrationState, Settled, Verification, Volume,
@@ -151,9 +154,10 @@ pub(super) async fn list(client: Client, _: Empty) -> Result<Vec<Migration>> {
         rows.push((id, row));
         ControlFlow::Continue(())
     })?;
+    let paused_jobs = PausedJobsRow::read(&view)?;
     let mut migrations = Vec::new();
     for (id, row) in rows {
-        migrations.extend(BucketRow::get(&view, &id)?.map(|bucket| describe(bucket.name.as_str(), row)));
+        migrations.extend(BucketRow::get(&view, &id)?.map(|bucket| describe(bucket.name.as_str(), row, &paused_jobs)));
     }
     migrations.sort_by(|a, b| a.bucket.cmp(&b.bucket));
     Ok(migrations)
@@ -182,13 +186,17 @@ fn find_bucket(view: &View, name: &str) -> Result<(BucketId, BucketRow)> {
 
 fn find(view: &View, id: BucketId, name: &str) -> Result<Migration> {
     let row = MigrationRow::get(view, &id)?.ok_or_else(|| not_found(format_args!("bucket {name} has no migration")))?;
-    Ok(describe(name, row))
+    Ok(describe(name, row, &PausedJobsRow::read(view)?))
 }
 
 fn describe(
     bucket: &str,
     MigrationRow { settings, state, pass, started, updated, progress, finishes, .. }: MigrationRow,
+    paused_jobs: &PausedJobsRow,
 ) -> Migration {
+    let job = catalog::MIGRATION.name;
+    let has_work = state != MigrationState::Verified && !state.has_ended();
+    let pause = (has_work && paused_jobs.contains(job)).then(|| StalledJob::paused(job).message);
     let volume = |Volume { versions, bytes }| MigrationVolume { versions, bytes };
     let Verification { equal, changed, missing, extra, different } = progress.verification;
     Migration {
@@ -217,6 +225,6 @@ fn describe(
         missing,
         extra,
         different,
-        last_error: progress.error,
+        last_error: pause.or(progress.error),
     }
 }

@@ -185,10 +185,13 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
 }
 
 /// Takes `paused` from the metadata, so that a pause or resume shows before the daemon has noticed it.
-fn job(job: RepairJob, paused: bool) -> RepairJob {
+fn job(job: RepairJob, paused: bool, paused_jobs: &PausedJobsRow) -> RepairJob {
+    let name = job.kind.job().name;
     let moves_data = job.kind != RepairJobKind::Collect && job.chunks_left > 0;
     let blocked_by = if paused && moves_data {
         Some(jobs::PAUSED.to_owned())
+    } else if paused_jobs.contains(name) && moves_data {
+        Some(StalledJob::paused(name).message)
     } else {
         job.blocked_by.filter(|reason| reason != jobs::PAUSED)
     };
@@ -197,6 +200,7 @@ fn job(job: RepairJob, paused: bool) -> RepairJob {
 
 fn repair(rows: &impl RowSource, progress: RepairProgress, sources: &Sources<'_>) -> Result<RepairStatus, RowError> {
     let settings = RepairSettingsRow::get(rows, &())?.unwrap_or_default();
+    let paused_jobs = PausedJobsRow::read(rows)?;
     Ok(RepairStatus {
         chunks_planned: progress.planned,
         stripes_planned: progress.reshapes_planned,
@@ -213,13 +217,13 @@ fn repair(rows: &impl RowSource, progress: RepairProgress, sources: &Sources<'_>
         failures: progress.failures,
         last_failure: progress.last_failure,
         restarted_tasks: Vec::new(),
-        stalled_jobs: PausedJobsRow::read(rows)?.names.iter().map(|job| StalledJob::paused(job)).collect(),
+        stalled_jobs: paused_jobs.names.iter().map(|job| StalledJob::paused(job)).collect(),
         jobs: sources
             .repair_status
             .jobs()
             .all(sources.now)
             .into_iter()
-            .map(|each| job(each, settings.paused))
+            .map(|each| job(each, settings.paused, &paused_jobs))
             .collect(),
         node: cairn_repair::lease::leader(rows)?.map(|leader| leader.node.to_string()),
         paused: settings.paused,
@@ -238,6 +242,15 @@ mod tests {
     use cairn_state_machine::MapRows;
 
     use super::*;
+
+    #[test]
+    fn work_of_a_paused_job_is_blocked() {
+        let paused_jobs = PausedJobsRow { names: vec!["profile-change".to_owned()] };
+        let reason =
+            |kind| job(RepairJob { kind, chunks_left: 1, ..RepairJob::default() }, false, &paused_jobs).blocked_by;
+        assert!(reason(RepairJobKind::Profile).unwrap().contains("cairn jobs resume profile-change"));
+        assert_eq!(reason(RepairJobKind::Rebuild), None);
+    }
 
     #[test]
     fn total_of_many_full_buckets_saturates() {
