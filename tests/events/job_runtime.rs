@@ -137,7 +137,7 @@ async fn every_job_survives_a_panic_a_pause_a_restart_and_a_change_of_leader() {
 async fn stuck_job_is_a_problem_in_the_status() {
     let env = environment();
     let node = Node::start(&env).await;
-    for _ in 0..16 {
+    for _ in 0..17 {
         env.jobs.inject_panic(catalog::REBUILD);
         tokio::time::sleep(Duration::from_secs(60)).await;
     }

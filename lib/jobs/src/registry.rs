@@ -161,6 +161,13 @@ impl Record {
         self.status.state == JobState::Failing || self.last_failure.is_some_and(|at| at.elapsed() < FAILURE_GAP_MAX)
     }
 
+    /// After a step has succeeded, only another failure makes the series longer.
+    fn has_failed_for(&self, limit: Duration) -> bool {
+        let (Some(first), Some(last)) = (self.failing_since, self.last_failure) else { return false };
+        let end = if self.status.state == JobState::Failing { Instant::now() } else { last };
+        self.is_in_failure_series() && end.duration_since(first) >= limit
+    }
+
     fn status(&self) -> JobStatus {
         let exceeds = |since: Option<Instant>, limit| since.is_some_and(|since| since.elapsed() >= limit);
         let mut status = self.status.clone();
@@ -172,7 +179,7 @@ impl Record {
         if exceeds(self.heartbeat, SILENT_MAX) {
             status.stuck = true;
             status.reason = Some("its current step has made no progress for an hour".to_owned());
-        } else if self.is_in_failure_series() && exceeds(self.failing_since, FAILING_MAX) {
+        } else if self.has_failed_for(FAILING_MAX) {
             status.stuck = true;
             status.state = JobState::Failing;
             status.reason.clone_from(&status.last_error);

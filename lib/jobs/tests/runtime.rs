@@ -116,6 +116,18 @@ async fn job_that_recovers_is_no_longer_stuck() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn job_that_recovers_just_before_the_limit_never_becomes_stuck() {
+    // These failures take almost 14 minutes.
+    let (jobs, _runner) =
+        start(Arc::default(), |step| Some(if step < 95 { Err("broken".into()) } else { Ok(Step::More) }));
+    for minute in 1..=20 {
+        sleep(MINUTE).await;
+        assert!(jobs.stuck().is_empty(), "after {minute} minutes");
+    }
+    assert_eq!(jobs.statuses()[0].failures, 94);
+}
+
+#[tokio::test(start_paused = true)]
 async fn cursor_is_saved_at_intervals_and_loaded_with_each_lease() {
     let store = Arc::new(Store::default());
     *store.cursor.lock() = b"from a newer release".to_vec();
