@@ -358,6 +358,9 @@ impl Shipper {
         let report =
             BackupChange::Report { target: self.target, configured: row.configured, progress: progress.clone() };
         self.propose(Operation::Backup(report)).await?;
+        if progress.last != row.progress.last && progress.failure.is_none() {
+            self.cx.report(&Step::More);
+        }
         row.progress = progress;
         Ok(())
     }

@@ -60,6 +60,8 @@ async fn jobs_of_all_nodes_are_listed_paused_and_resumed() {
         testbed.assert_fails("one", &format!("cairn jobs {verb} nothing"), &["there is no job named"]);
     }
 
+    wait_until(&mut testbed, "a backup counts as a step", |list| job(list, "drive-backup").status.steps > 0);
+
     testbed.kill("four");
     wait_until(&mut testbed, "it is missing", |list| {
         list.missing_nodes.len() == 1 && job(list, "scrub").nodes.len() == 3
