@@ -164,7 +164,8 @@ def test_jobs_table_follows_a_pause(server, tab):
     row = tab.get_by_role("row").filter(has_text="expiration")
     expect(row).to_contain_text("idle")
     server.cairn("jobs", "pause", "expiration")
-    expect(row).to_contain_text("cairn jobs resume expiration")
+    expect(row.locator("code")).to_have_text("cairn jobs resume expiration")
+    expect(row.locator(".job-node bdi")).to_have_css("white-space", "nowrap")
     server.cairn("jobs", "resume", "expiration")
 
 

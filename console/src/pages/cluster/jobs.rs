@@ -21,9 +21,9 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
             tr {
                 td { strong { (job.status.name) } br; small { (ui::message(&job.description)) } }
                 td { (ui::badge(tone(&job.status), background::state(&job.status))) }
-                td.wide { (text(&background::location(job))) }
+                td.wide.job-node { (text(&background::location(job))) }
                 td.number.wide { (ui::number(job.status.failures)) }
-                td { (text(background::detail(&job.status))) }
+                td { (ui::message(background::detail(&job.status))) }
             }
         }
     };
