@@ -1,5 +1,5 @@
 //! Optional third-party clients, each enabled by name:
-//! `CAIRN_CLIENTS=rclone,restic,s3cmd,duckdb,delta,js,go cargo test ... --test s3 other_clients`.
+//! `CAIRN_CLIENTS=rclone,restic,s3cmd,duckdb,delta,js,go cargo verify --test s3 other_clients`.
 //!
 //! rclone and restic must be on the path. The others are installed below the target directory: s3cmd, DuckDB and Delta
 //! Lake from `other_clients/python.txt`, the JavaScript SDK from `other_clients/package.json`, and the Go SDK from

@@ -1,7 +1,7 @@
 //! Encoding tests for rows and operations. The files in `golden/` record the on-disk format, so a mismatch means that
 //! data from an earlier release would be unreadable.
 //!
-//! After adding a row or an operation, regenerate them with `CAIRN_GOLDEN=write cargo test -p cairn-state-machine
+//! After adding a row or an operation, regenerate them with `CAIRN_GOLDEN=write cargo verify -p cairn-state-machine
 //! golden`.
 
 mod administration;
