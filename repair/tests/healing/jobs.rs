@@ -1,9 +1,9 @@
-//! The jobs that walk buckets continue at their cursor after each kind of interruption.
+//! The jobs that walk buckets or stripes continue at their cursor after each kind of interruption.
 
 use std::time::Duration;
 
 use cairn_core::WallTime;
-use cairn_core::units::MIB;
+use cairn_core::units::{KIB, MIB};
 use cairn_jobs::{JobSpec, JobState, JobStatus, Jobs, SAVE_INTERVAL, catalog};
 use cairn_lifecycle::PAGE;
 use cairn_lsm::LsmSizes;
@@ -16,7 +16,9 @@ use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::background::JobCursorRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
 use cairn_state_machine::rows::lifecycle::{Expiration, LifecycleRule, TransitionTime};
-use cairn_state_machine::{Operation, Row};
+use cairn_state_machine::rows::session::{Lease, SessionKind};
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::{Operation, Outcome, Row};
 use tokio::time::sleep;
 
 use crate::cluster::{TestCluster, run, run_at_version, start_daemon};
@@ -157,6 +159,32 @@ fn bucket_walks_resume_after_a_panic_a_pause_a_restart_and_a_change_of_leader() 
             successor.daemon.stop().await;
         });
     }
+}
+
+#[test]
+fn compaction_continues_at_the_cursor_of_its_predecessor() {
+    run(async |cluster| {
+        for stripe in 0..4 {
+            let dead = format!("dead/{stripe}");
+            cluster.put(Packing::Packed, &[(&format!("live/{stripe}"), 16 * KIB), (&dead, 64 * KIB)]).await;
+            cluster.delete(&dead).await;
+        }
+        let stripes: Vec<_> = cluster.rows().into_keys().collect();
+        let predecessor = cluster.node.client(SessionKind::Repair).await.unwrap();
+        let take = Operation::TakeLease { lease: Lease::Repair, session: predecessor.session() };
+        let save = Operation::SaveJobCursor(catalog::COMPACTION.name.into(), StripeRow::lookup_key(&stripes[1]).into());
+        assert_eq!(predecessor.propose(vec![take, save]).await.unwrap(), [Outcome::Done, Outcome::Done]);
+        predecessor.close().await;
+
+        let node = Node::start(cluster, catalog::COMPACTION).await;
+        let remaining =
+            || stripes.iter().copied().filter(|stripe| cluster.rows().contains_key(stripe)).collect::<Vec<_>>();
+        until(cluster, "the scan ends", || !has_stored_cursor(cluster, node.job)).await;
+        assert_eq!(remaining(), stripes[..2]);
+        until(cluster, "the next scan finds the others", || remaining().is_empty()).await;
+        cluster.read_all().await;
+        node.daemon.stop().await;
+    });
 }
 
 #[test]
