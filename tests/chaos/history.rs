@@ -243,6 +243,21 @@ async fn deny_statements_hold_for_forks_rewinds_and_diffs() {
     cli(&server, "bucket fork live by-root");
 }
 
+#[tokio::test]
+async fn paused_fork_says_why_it_waits() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    server.s3().make_bucket("live").await.ok();
+    server.s3().put("live", "key", original(1)).await.ok();
+    cli(&server, "bucket history live --window 1d");
+    cli(&server, "jobs pause rewind-and-fork");
+    assert_eq!(cli(&server, "bucket fork live copy")["is_paused"], true);
+    let (text, _) = server.cli(&["bucket", "job", "copy"]);
+    assert!(text.contains("`cairn jobs resume rewind-and-fork`"), "{text}");
+    cli(&server, "jobs resume rewind-and-fork");
+    assert_eq!(cli(&server, "bucket job copy --wait")["is_paused"], false);
+}
+
 fn original(number: usize) -> Bytes {
     let mut bytes = vec![0; [0, 100, 48 << 10, 3 << 20][number % 4]];
     blake3::Hasher::new().update(&number.to_be_bytes()).finalize_xof().fill(&mut bytes);

@@ -187,5 +187,8 @@ pub fn describe(job: &HistoryJob) -> String {
     if job.awaits_recovery {
         text.push_str("; it continues after `cairn recover finish`");
     }
+    if job.is_paused {
+        text.push_str("; it is paused until an administrator runs `cairn jobs resume rewind-and-fork`");
+    }
     text
 }

@@ -400,6 +400,9 @@ pub struct HistoryJob {
     /// Whether it began before a recovery, and waits until that is finished.
     #[serde(default)]
     pub awaits_recovery: bool,
+    /// Whether it waits because an administrator has paused all rewinds and forks.
+    #[serde(default)]
+    pub is_paused: bool,
     /// The log index that it reads.
     pub source_index: u64,
     /// The prefix of a rewind.

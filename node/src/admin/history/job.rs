@@ -1,4 +1,4 @@
-//! Starts, shows and cancels rewinds and forks. The repair daemon performs them.
+//! Starts, shows and cancels rewinds and forks. A background job performs them.
 
 use std::time::Duration;
 
@@ -10,8 +10,10 @@ use cairn_core::{BucketId, BucketName, LogIndex};
 use cairn_gateway::{BulkAccess, check_not_reserved};
 use cairn_iam::history as action;
 use cairn_identity::Caller;
+use cairn_jobs::catalog;
 use cairn_metadata::query;
 use cairn_state_machine::operation::HistoryChange;
+use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::history::SnapshotNameRow;
 use cairn_state_machine::rows::job::{JobKind, JobRow, JobState};
@@ -41,11 +43,14 @@ pub(super) fn describe(scope: &Scope, bucket: BucketId) -> Result<Option<History
     let shows_keys = scope.caller.authorize_bucket(action::READ_HISTORY, &row).is_ok()
         && scope.authorize_listing(&row, &prefix).is_ok();
     let awaits_recovery = job.awaits_recovery(&scope.view)?;
+    let is_paused =
+        job.state == JobState::Running && PausedJobsRow::read(&scope.view)?.contains(catalog::REWIND_AND_FORK.name);
     let exceptions = job.exceptions.into_iter();
     Ok(Some(HistoryJob {
         kind,
         state,
         awaits_recovery,
+        is_paused,
         source_index: job.index.0,
         prefix,
         undo: undo.filter(|_| undo_row.is_some()),

@@ -44,6 +44,9 @@ pub fn card(cx: &Context<'_>, history: &BucketHistory) -> Markup {
         HistoryJobKind::Fork => ("Fork", "version", "copied", FORK_BUCKET),
     };
     let badge = match job.state {
+        HistoryJobState::Running if job.is_paused || job.awaits_recovery => {
+            ui::badge(Tone::Warning, "Waiting for an administrator")
+        }
         HistoryJobState::Running => ui::badge(Tone::Info, "Running"),
         HistoryJobState::Finished if job.refused > 0 => ui::badge(Tone::Warning, "Incomplete"),
         HistoryJobState::Finished => ui::badge(Tone::Good, "Finished"),
