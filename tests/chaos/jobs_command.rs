@@ -6,6 +6,7 @@ use cairn_admin_api::api::jobs::{JobList, JobReport, JobState};
 use cairn_harness::Testbed;
 
 use crate::CAIRN;
+use crate::recover::FAST_BACKUPS;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const DISKS: &str = "/srv/disk-1 /srv/disk-2";
@@ -34,7 +35,7 @@ fn nodes_in(list: &JobList, name: &str, state: JobState) -> usize {
 async fn jobs_of_all_nodes_are_listed_paused_and_resumed() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
-    let token = testbed.form(&["one", "two", "three"], DISKS, &[]);
+    let token = testbed.form(&["one", "two", "three"], DISKS, FAST_BACKUPS);
     let addresses = "--peer-listen 10.0.0.4:7000 --metrics 10.0.0.4:9200";
     testbed.run_ok("four", &format!("cairn join {DISKS} {addresses} --roles storage --token {token}"));
     testbed.start("four");
