@@ -49,6 +49,14 @@ fn advice(testbed: &mut Testbed, machine: &str) -> String {
     status
 }
 
+/// While a node replays its log, `cairn status` is answered by another one, and a stop counts as a crash.
+fn wait_for_replay(testbed: &mut Testbed, machine: &str) {
+    wait_for("the node has replayed its log", || {
+        let (health, _) = testbed.run(machine, "cairn health");
+        health.contains("has halted") || health.contains("quorum")
+    });
+}
+
 fn assert_refused(testbed: &mut Testbed, machine: &str, command: &str, reason: &str) -> String {
     let (text, code) = testbed.run(machine, command);
     assert!(code == 1 && text.contains(reason), "{command}: {text}");
@@ -160,6 +168,7 @@ async fn cluster_continues_before_an_entry_that_panics() {
     testbed.stop("three");
     assert!(!s3(&testbed, "one").put("films", "poison", "small".into()).await.is_success());
     let command = format!("{} {CONFIG}", advice(&mut testbed, "one"));
+    wait_for_replay(&mut testbed, "one");
     testbed.stop("one");
     assert_refused(&mut testbed, "one", &command, "10.0.0.3:7000 is down");
 
@@ -170,6 +179,9 @@ async fn cluster_continues_before_an_entry_that_panics() {
         MACHINES.iter().filter(|machine| testbed.run(machine, "cairn health").0.contains("has halted")).count() >= 2
     });
     advice(&mut testbed, "three");
+    for machine in MACHINES {
+        wait_for_replay(&mut testbed, machine);
+    }
     testbed.stop("three");
     testbed.run_ok("three", &command);
     testbed.start("three");
