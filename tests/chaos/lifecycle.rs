@@ -1,4 +1,4 @@
-//! The cluster lifecycle as documented in `docs/how-to/cluster.md`: init, join, rejected joins and disaster
+//! The cluster lifecycle as documented in `docs/how-to/cluster.md`: formation, growth, rejected joins and disaster
 //! recovery.
 
 use std::time::{Duration, Instant};
@@ -11,6 +11,20 @@ use crate::CAIRN;
 
 const CLUSTER_PAGE: &str = include_str!("../../docs/how-to/cluster.md");
 
+/// Gives six machines the configuration that the page shows.
+fn install(testbed: &mut Testbed) {
+    let (_, block) = CLUSTER_PAGE.split_once("```toml\n").unwrap();
+    let (config, _) = block.split_once("```").unwrap();
+    testbed.install(&["one", "two", "three", "four", "five", "six"], config);
+}
+
+#[test]
+fn init_and_join_page_matches_real_output() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
+    page::run(&mut testbed, include_str!("../../docs/reference/init-and-join.md"));
+}
+
 #[test]
 fn cluster_page_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
@@ -20,7 +34,9 @@ fn cluster_page_matches_real_output() {
         include_str!("../../docs/how-to/bucket-quotas.md"),
     ];
     // Long enough to observe an unreachable node before it is declared dead.
-    page::run(&mut Testbed::new(CAIRN, home.path()).with_grace(12), &pages.concat());
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(12);
+    install(&mut testbed);
+    page::run(&mut testbed, &pages.concat());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -28,15 +44,16 @@ async fn lost_majority_is_recovered_from_its_disks() {
     let home = tempfile::tempdir().unwrap();
     // No node may be declared dead while its disks are being moved.
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
-    page::run(&mut testbed, CLUSTER_PAGE.split("\n## Six machines\n").next().unwrap());
-    let key = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
+    install(&mut testbed);
+    page::run(&mut testbed, page::section(CLUSTER_PAGE, "Form a cluster"));
+    let key = Credentials::read(&testbed.path("one", "/var/lib/cairn")).unwrap().unwrap();
     let (s3, body) = (S3::new(&testbed.address("http://10.0.0.1:9000"), key), bytes::Bytes::from(vec![7; 3_000_000]));
     s3.make_bucket("films").await.ok();
     s3.put("films", "title", body.clone()).await.ok();
     // A graceful stop makes the departure known immediately. Only the disks remain.
     for machine in ["two", "three"] {
         testbed.stop(machine);
-        std::fs::remove_dir_all(testbed.path(machine, "/etc")).unwrap();
+        std::fs::remove_dir_all(testbed.path(machine, "/var")).unwrap();
     }
     page::run(&mut testbed, include_str!("../../docs/how-to/many-failures.md"));
     let started = Instant::now();

@@ -32,6 +32,9 @@ const SHORTENED_SETTINGS: [(&str, u32); 3] =
 /// The default time until the drives of an unreachable node are declared lost.
 const GRACE_SECONDS: u32 = 5;
 
+/// The configuration of a machine on which the package is installed. Other machines have the file that `cairn init` writes.
+const PACKAGE_CONFIG: &str = "/etc/cairn/cairn.toml";
+
 /// A set of machines. Dropping it kills all of their nodes.
 #[derive(Debug)]
 pub struct Testbed {
@@ -76,6 +79,34 @@ impl Testbed {
         documented.replace(DOCUMENTED, &self.network)
     }
 
+    /// Maps the documented addresses and paths in `text` to the real ones.
+    fn real(&self, machine: &str, text: &str) -> String {
+        let home = self.home.join(machine);
+        ["/srv/", "/etc/", "/var/lib/"]
+            .into_iter()
+            .fold(self.address(text), |text, place| text.replace(place, &format!("{}{place}", home.display())))
+    }
+
+    /// Sets up `machines`, starting with `one`, as the package does, with `config` and one secret in `/etc/cairn/secret`.
+    pub fn install(&mut self, machines: &[&str], config: &str) {
+        let timeouts = SHORTENED_SETTINGS.map(|(name, seconds)| format!("{name} = {seconds}\n")).concat();
+        for (machine, number) in machines.iter().zip(1..) {
+            self.run_ok(
+                machine,
+                &format!("umask 077; mkdir -p /etc/cairn; echo {} > /etc/cairn/secret", "5ec2e7f0".repeat(8)),
+            );
+            let text = format!(
+                "state = \"/var/lib/cairn\"\npeer_listen = \"10.0.0.{number}:7000\"\n{config}\n[timeouts]\ngrace_seconds = {}\n{timeouts}",
+                self.grace_seconds
+            );
+            std::fs::write(self.path(machine, PACKAGE_CONFIG), self.real(machine, &text)).expect("/etc is writable");
+        }
+    }
+
+    fn has_package(&self, machine: &str) -> bool {
+        self.path(machine, PACKAGE_CONFIG).exists()
+    }
+
     /// Maps real addresses and paths in output back to the documented ones.
     fn documented(&self, text: &str) -> String {
         let mut text = text.replace(&self.network, DOCUMENTED);
@@ -98,14 +129,12 @@ impl Testbed {
             self.move_disk(machine, rest);
             return (String::new(), 0);
         }
-        let host_path = |path: &str| format!("{}{path}", home.display());
-        let places = ["/srv/", "/etc/", "/var/lib/"];
-        let line = places.into_iter().fold(command.to_owned(), |line, place| line.replace(place, &host_path(place)));
-        let line = self.address(&line);
+        let line = self.real(machine, command);
+        let state = self.path(machine, if self.has_package(machine) { "/var/lib/cairn" } else { "/etc/cairn" });
         let programs = self.program.parent().expect("the program has a parent directory");
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
         let mut shell = Command::new("sh");
-        shell.arg("-c").arg(format!("exec 2>&1; {line}")).env("PATH", path).env("CAIRN_DIR", host_path("/etc/cairn"));
+        shell.arg("-c").arg(format!("exec 2>&1; {line}")).env("PATH", path).env("CAIRN_DIR", state);
         shell.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY").current_dir(&home);
         let output = shell.envs(self.env.clone()).stdin(Stdio::null()).output().expect("a shell starts");
         (self.documented(&String::from_utf8_lossy(&output.stdout)), output.status.code().unwrap_or(-1))
@@ -171,6 +200,7 @@ impl Testbed {
     fn service(&mut self, machine: &str, arguments: &str) {
         let verb = arguments.split(' ').find(|word| !word.starts_with('-'));
         match verb.expect("systemctl needs a verb") {
+            "enable" | "start" if arguments.contains("--no-block") => self.start_without_waiting(machine),
             "enable" | "start" => self.start(machine),
             "disable" | "stop" => self.stop(machine),
             "kill" => self.kill(machine),
@@ -191,7 +221,8 @@ impl Testbed {
     }
 
     fn spawn(&self, machine: &str, more: &[&str], errors: Stdio) -> Child {
-        let config = self.path(machine, "/etc/cairn/node.toml");
+        let config =
+            self.path(machine, if self.has_package(machine) { PACKAGE_CONFIG } else { "/etc/cairn/node.toml" });
         let text = std::fs::read_to_string(&config).expect("node.toml exists");
         let line = |line: &str| {
             let grace = [("grace_seconds", self.grace_seconds)];
