@@ -23,7 +23,7 @@ pub enum SsoCommand {
     /// Accept the tokens of an OpenID Connect provider
     ///
     /// A token can be exchanged for any role whose trust policy accepts it. With --claim, it can also be exchanged for the groups and
-    /// policies that the values of that claim map to.
+    /// policies that the values of that claim map to. The server first fetches the provider's keys.
     #[command(
         after_help = "Examples:\n  cairn sso add-oidc https://token.actions.githubusercontent.com --client-id cairn\n  cairn sso add-oidc https://id.example.org --client-id cairn --claim groups --group engineering=developers\n  cairn sso add-oidc https://kubernetes.default.svc.cluster.local --client-id cairn --keys jwks.json"
     )]
@@ -31,6 +31,7 @@ pub enum SsoCommand {
     /// Accept the passwords of an LDAP directory
     ///
     /// The bind password is read from --bind-password-file or CAIRN_LDAP_BIND_PASSWORD. A cluster has one directory, named `ldap`.
+    /// The server first connects to it, and checks the bind password and the search bases.
     #[command(
         after_help = "Example:\n  cairn sso add-ldap ldaps://ldap.example.org --bind-dn cn=cairn,dc=example,dc=org --user-base ou=people,dc=example,dc=org --group-base ou=groups,dc=example,dc=org --group engineering=developers"
     )]
@@ -140,6 +141,9 @@ struct SharedArgs {
     /// Replace all settings of the provider if it exists; its sessions remain valid
     #[arg(long)]
     replace: bool,
+    /// Save it without connecting to it, for example if it is not running yet
+    #[arg(long)]
+    skip_test: bool,
     #[command(flatten)]
     connection: ConnectionArgs,
 }
@@ -205,7 +209,7 @@ impl ProviderArgs {
 }
 
 async fn add_oidc(args: OidcArgs) -> anyhow::Result<()> {
-    let SharedArgs { groups, policies, by_name, provider_ca, replace, connection } = args.shared;
+    let SharedArgs { groups, policies, by_name, provider_ca, replace, skip_test, connection } = args.shared;
     let settings = OidcSettings {
         issuer: args.issuer,
         client_ids: args.client_ids,
@@ -216,13 +220,13 @@ async fn add_oidc(args: OidcArgs) -> anyhow::Result<()> {
     };
     let bearer_token = args.bearer_token_file.as_deref().map(read).transpose()?;
     let client_secret = args.client_secret_file.as_deref().map(read).transpose()?;
-    let request = PutOidcRequest { settings, bearer_token, client_secret, replace };
+    let request = PutOidcRequest { settings, bearer_token, client_secret, replace, skip_test };
     let provider = connection.client()?.call(endpoints::PUT_OIDC_PROVIDER, &request).await?;
     Ok(output::print(connection.json, &provider, render(&provider))?)
 }
 
 async fn add_ldap(args: LdapArgs) -> anyhow::Result<()> {
-    let SharedArgs { groups, policies, by_name, provider_ca, replace, connection } = args.shared;
+    let SharedArgs { groups, policies, by_name, provider_ca, replace, skip_test, connection } = args.shared;
     let settings = LdapSettings {
         url: args.url,
         start_tls: args.start_tls,
@@ -237,7 +241,7 @@ async fn add_ldap(args: LdapArgs) -> anyhow::Result<()> {
         mapping: GrantMapping { groups, policies, by_name },
     };
     let bind_password = password(args.bind_password_file, "--bind-password-file", "CAIRN_LDAP_BIND_PASSWORD")?;
-    let request = PutLdapRequest { settings, bind_password, replace };
+    let request = PutLdapRequest { settings, bind_password, replace, skip_test };
     let provider = connection.client()?.call(endpoints::PUT_LDAP_PROVIDER, &request).await?;
     Ok(output::print(connection.json, &provider, render(&provider))?)
 }

@@ -9,17 +9,19 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use cairn_admin_api::api::consumer::{ConsumerRequest, ListConsumersRequest};
 use cairn_admin_api::api::target::{PutTargetRequest, Target, TargetKind, TargetRequest};
-use cairn_admin_api::format::timestamp;
+use cairn_admin_api::client::Client;
+use cairn_admin_api::format::{counted, timestamp};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::WallTime;
 use cairn_loadgen::quantity::parse_size;
 use cairn_node::config::secret::Secret;
+use cairn_s3_client::S3Url;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 
 pub use self::rules::{NotificationCommand, ReplicationCommand, notification, replication};
 use crate::connection::ConnectionArgs;
-use crate::output::{self, Table};
+use crate::output::{self, Table, Text};
 
 #[derive(Debug, Subcommand)]
 pub enum TargetCommand {
@@ -53,6 +55,8 @@ pub enum TargetCommand {
         options: status::StatusArgs,
     },
     /// List, clear or retry the changes that could not be delivered
+    ///
+    /// Also shows an error that holds back all changes, such as a missing permission. With --json, it goes to standard error.
     #[command(
         after_help = "Examples:\n  cairn target failures site-b photos\n  cairn target failures site-b photos --retry\n  cairn target failures hooks photos --clear"
     )]
@@ -110,6 +114,9 @@ pub struct AddArgs {
     /// Replace the settings of an existing target, for example to rotate its credentials. Only --account and --bucket are kept
     #[arg(long)]
     replace: bool,
+    /// Save it without connecting to it, for example if it is not running yet
+    #[arg(long)]
+    skip_test: bool,
     #[command(flatten)]
     connection: ConnectionArgs,
 }
@@ -139,7 +146,7 @@ pub async fn run(command: TargetCommand) -> anyhow::Result<ExitCode> {
         }
         TargetCommand::Test(NameArgs { name, connection }) => {
             let target = connection.client()?.call(endpoints::TEST_TARGET, &TargetRequest { name }).await?;
-            let text = format!("the target {} works: {}\n{}", target.name, target.url, untested(&target));
+            let text = format!("the target {} works: {}\n{}", target.name, target.url, advice(&target));
             output::print(connection.json, &target, text)?;
         }
         TargetCommand::Rm(NameArgs { name, connection }) => {
@@ -184,24 +191,41 @@ async fn add(args: AddArgs) -> anyhow::Result<()> {
         batch_size: args.batch_size,
         bandwidth: args.bandwidth,
         replace: args.replace,
+        skip_test: args.skip_test,
     };
     let target = args.connection.client()?.call(endpoints::PUT_TARGET, &request).await?;
-    let text =
-        format!("the target {} works and is saved; its ARN is {}\n{}", target.name, target.arn, untested(&target));
+    let Target { name, arn, .. } = &target;
+    let text = if args.skip_test {
+        format!(
+            "the target {name} is saved; its ARN is {arn}\nit was not tested; to test it, run `cairn target test {name}`\n"
+        )
+    } else {
+        format!("the target {name} works and is saved; its ARN is {arn}\n{}", advice(&target))
+    };
     Ok(output::print(args.connection.json, &target, text)?)
 }
 
-/// The test writes nothing where the data would stay.
-fn untested(target: &Target) -> &'static str {
+/// What to do after a successful test, which writes nothing where the data would stay.
+fn advice(target: &Target) -> String {
+    let name = &target.name;
+    let mut text = Text::default();
     match target.kind {
         TargetKind::S3 => {
-            "only listing was tested; after you add a rule, `cairn replication status` shows whether writes succeed\n"
+            // Replication requires a bucket in the URL.
+            if S3Url::parse(&target.url).is_ok_and(|url| url.bucket.is_some()) {
+                text.line(format!("to replicate to it, run `cairn replication add BUCKET {name}`"));
+                text.line("  only listing was tested; `cairn replication status` then shows whether writes succeed");
+            }
+            text.line(format!("to migrate from it, begin with `cairn migrate plan {name}`"));
         }
         TargetKind::Kafka => {
-            "writing was not tested; after you add a rule, `cairn notification status` shows whether it succeeds\n"
+            text.line(
+                "writing was not tested; after you add a rule, `cairn notification status` shows whether it succeeds",
+            );
         }
-        TargetKind::Webhook | TargetKind::Nats => "",
+        TargetKind::Webhook | TargetKind::Nats => {}
     }
+    text.into()
 }
 
 fn render(targets: &[Target]) -> String {
@@ -216,7 +240,8 @@ fn render(targets: &[Target]) -> String {
 }
 
 async fn failures(FailuresArgs { name, bucket, clear, retry, connection }: FailuresArgs) -> anyhow::Result<()> {
-    let (client, request) = (connection.client()?, ConsumerRequest { bucket, target: name });
+    let client = connection.client()?;
+    let request = ConsumerRequest { bucket, target: name };
     if clear || retry {
         let (endpoint, text) = match clear {
             true => (endpoints::CLEAR_FAILURES, "the failures and gaps are cleared\n"),
@@ -232,6 +257,31 @@ async fn failures(FailuresArgs { name, bucket, clear, retry, connection }: Failu
     for it in &failures {
         table.row(&[&timestamp(WallTime(it.time_ms)), &output::escape(&it.key), &output::escape(&it.reason)]);
     }
-    let text = if failures.is_empty() { "there are no failures\n".to_owned() } else { table.render() };
-    Ok(output::print(connection.json, &failures, text)?)
+    let mut text = Text::default();
+    if !failures.is_empty() {
+        text.append(&table.render());
+    }
+    match current_error(&client, request).await? {
+        Some(error) if connection.json => output::notice(error),
+        Some(error) => text.line(error),
+        None if failures.is_empty() => text.line("there are no failures"),
+        None => {}
+    }
+    Ok(output::print(connection.json, &failures, text.into())?)
+}
+
+/// Describes the error of a change that is still being retried, and is therefore not in the failure list.
+async fn current_error(client: &Client, consumer: ConsumerRequest) -> anyhow::Result<Option<String>> {
+    let request = ListConsumersRequest { bucket: Some(consumer.bucket), target: Some(consumer.target), after: None };
+    let page = match client.call(endpoints::LIST_CONSUMERS, &request).await {
+        // The failure list has a permission of its own.
+        Err(error) if error.status() == Some(403) => {
+            return Ok(Some(format!("cannot check whether sending fails now: {error}")));
+        }
+        page => page?,
+    };
+    Ok(page.consumers.iter().find_map(|it| {
+        let error = output::escape(it.last_error.as_ref()?);
+        Some(format!("sending fails and is being retried, with {} waiting: {error}", counted(it.lag_changes, "change")))
+    }))
 }

@@ -357,9 +357,9 @@ endpoints! {
     LIST_PROVIDERS: GET "sso/providers", sso::ListProvidersRequest => OK sso::ProviderPage, SHORT, IDENTITY;
     /// Returns the settings of an identity provider, without its secret.
     GET_PROVIDER: GET "sso/provider", sso::ProviderRequest => OK sso::IdentityProvider, SHORT, IDENTITY;
-    /// Adds or replaces an OpenID Connect provider.
+    /// Fetches the keys of an OpenID Connect provider, and then adds or replaces it.
     PUT_OIDC_PROVIDER: POST "sso/oidc", sso::PutOidcRequest => OK sso::IdentityProvider, LONG, "cairn:ManageSso";
-    /// Adds or replaces the LDAP directory.
+    /// Connects to the LDAP directory, and then adds or replaces it.
     PUT_LDAP_PROVIDER: POST "sso/ldap", sso::PutLdapRequest => OK sso::IdentityProvider, LONG, "cairn:ManageSso";
     /// Removes an identity provider, which ends its sessions.
     REMOVE_PROVIDER: POST "sso/remove", sso::ProviderRequest => OK Empty, LONG, IDENTITY;

@@ -163,6 +163,14 @@ impl Access<'_> {
         (!self.changes.is_empty()).then(|| guard.protect(Operation::Identity(self.changes)))
     }
 
+    /// Authorizes and validates `operations`, and discards their changes.
+    pub fn dry_run<T>(&mut self, operations: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let earlier = self.changes.len();
+        let result = operations(self);
+        self.changes.truncate(earlier);
+        result
+    }
+
     /// The rows, without the changes of this request. Reading them is not authorized.
     pub fn view(&self) -> &View {
         &self.view

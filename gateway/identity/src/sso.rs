@@ -12,6 +12,7 @@ mod guesses;
 mod jwt;
 mod key_cache;
 mod ldap;
+mod probe;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ pub use self::code_flow::{CodeFlow, LoginMethods};
 use self::jwt::Token;
 use self::key_cache::KeyCache;
 use self::ldap::LdapLogins;
+pub use self::probe::ProviderFailure;
 pub(crate) use self::settings::ProviderCipher;
 pub use self::settings::check_oidc;
 use crate::error::invalid;

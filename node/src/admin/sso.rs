@@ -1,4 +1,4 @@
-//! Identity providers. `cairn-identity` authorizes and validates each request; this module only converts types.
+//! Identity providers. `cairn-identity` authorizes, validates and tests each request; this module only converts types.
 
 use std::sync::Arc;
 
@@ -8,11 +8,11 @@ use cairn_admin_api::api::sso::{
     ProviderRequest, ProviderSummary, PutLdapRequest, PutOidcRequest,
 };
 use cairn_iam::entity::Stored;
-use cairn_identity::{Caller, Directory};
+use cairn_identity::{Access, Caller, Directory};
 use cairn_state_machine::rows::identity::provider::{GrantRules, LdapProvider, OidcProvider, Provider};
 use cairn_state_machine::rows::identity::{Detail, EntityKind};
 
-use super::error::Result;
+use super::error::{Result, conflict};
 
 const PAGE_SIZE: usize = 1000;
 
@@ -47,14 +47,14 @@ pub(super) async fn put_oidc(
     caller: Caller,
     request: PutOidcRequest,
 ) -> Result<IdentityProvider> {
-    let PutOidcRequest { settings, bearer_token, client_secret, replace } = request;
+    let PutOidcRequest { settings, bearer_token, client_secret, replace, skip_test } = request;
     let OidcSettings { issuer, client_ids, ca_pem, key_set, claim: grant_claim, mapping } = settings;
     let grants = to_rules(mapping);
     let settings = OidcProvider { issuer, client_ids, ca_pem, key_set, grant_claim, grants, ..OidcProvider::default() };
-    let (bearer_token, client_secret) = (bearer_token.as_deref(), client_secret.as_deref());
-    let stored = directory
-        .run(&caller, |access| access.put_oidc_provider(settings.clone(), bearer_token, client_secret, replace));
-    Ok(describe(&stored.await?))
+    save(&directory, &caller, skip_test, &|access| {
+        access.put_oidc_provider(settings.clone(), bearer_token.as_deref(), client_secret.as_deref(), replace)
+    })
+    .await
 }
 
 pub(super) async fn put_ldap(
@@ -62,7 +62,7 @@ pub(super) async fn put_ldap(
     caller: Caller,
     request: PutLdapRequest,
 ) -> Result<IdentityProvider> {
-    let PutLdapRequest { settings, bind_password, replace } = request;
+    let PutLdapRequest { settings, bind_password, replace, skip_test } = request;
     let settings = LdapProvider {
         url: settings.url,
         start_tls: settings.start_tls,
@@ -77,8 +77,25 @@ pub(super) async fn put_ldap(
         grants: to_rules(settings.mapping),
         encrypted_bind_password: Vec::new().into(),
     };
-    let stored = directory.run(&caller, |access| access.put_ldap_provider(settings.clone(), &bind_password, replace));
-    Ok(describe(&stored.await?))
+    save(&directory, &caller, skip_test, &|access| access.put_ldap_provider(settings.clone(), &bind_password, replace))
+        .await
+}
+
+async fn save(
+    directory: &Directory,
+    caller: &Caller,
+    skip_test: bool,
+    put: &(dyn Fn(&mut Access<'_>) -> cairn_identity::Result<Stored> + Sync),
+) -> Result<IdentityProvider> {
+    if !skip_test {
+        // The dry run authorizes the caller and validates the address before any connection is made.
+        let provider = directory.run(caller, |access| access.dry_run(put)).await?;
+        // Never a server error, or the client would repeat the test on every node.
+        Box::pin(directory.test_provider(settings(&provider))).await.map_err(|error| {
+            conflict(format_args!("the provider {} does not work, and was not saved: {error}", provider.name))
+        })?;
+    }
+    Ok(describe(&directory.run(caller, |access| put(access)).await?))
 }
 
 pub(super) async fn remove(directory: Arc<Directory>, caller: Caller, request: ProviderRequest) -> Result<Empty> {

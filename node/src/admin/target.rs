@@ -1,4 +1,4 @@
-//! Handlers that add, test, list and remove targets. A target is saved only after this node has connected to it.
+//! Handlers that add, test, list and remove targets. By default, a target is saved only after this node has connected to it.
 
 use std::sync::Arc;
 
@@ -64,7 +64,8 @@ pub(super) async fn put((client, targets): Deps, request: PutTargetRequest) -> R
     let target = describe(&view, name.clone(), row.clone())?;
     drop(view);
 
-    targets.test(&name, &row).await.map_err(|error| unusable(&name, &error))?;
+    let tested = if request.skip_test { targets.open(&name, &row).map(drop) } else { targets.test(&name, &row).await };
+    tested.map_err(|error| unusable(&name, &error))?;
     let change = match before {
         Some(before) => TargetChange::Replace(before.changed, row),
         None => TargetChange::Add(row),

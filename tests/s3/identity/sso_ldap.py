@@ -53,14 +53,23 @@ def test_member_of_maps_only_by_dn():
 def test_tls_verifies_the_certificate():
     for url, *options in [[LDAPS], [LDAP, "--start-tls"]]:
         for ca, expected in [([], "IDPCommunicationError"), (["--provider-ca", CERTIFICATE], "ok")]:
-            configure(url, *options, *ca, *SEARCH)
+            configure(url, *options, *ca, *SEARCH, error=None if ca else "was not saved")
+            configure(url, *options, *ca, *SEARCH, "--skip-test")
             assert attempt("alice")[0] == expected, (url, ca)
     configure("ldap://ldap.example.org", *SEARCH, error="unencrypted")
 
 
+def test_directory_that_fails_the_test_is_not_saved():
+    configure(LDAP, *SEARCH)
+    configure(CLOSED, *SEARCH, error="cannot connect")
+    configure(LDAP, *SEARCH, password="wrong", error="cannot bind")
+    configure(LDAP, "--group-base", "ou=absent,dc=test", "--group", f"writers={GROUP}", error="cannot search the group base")
+    assert attempt("alice")[0] == "ok"
+
+
 def test_unusable_directory_fails_closed():
     for url, password in [(CLOSED, "lookup-secret"), (LDAP, "wrong")]:
-        configure(url, *SEARCH, password=password)
+        configure(url, *SEARCH, "--skip-test", password=password)
         assert attempt("alice")[0] == "IDPCommunicationError", url
 
 

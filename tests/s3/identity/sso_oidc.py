@@ -1,5 +1,7 @@
 """Web identity with the tokens of an OpenID Connect provider that is built on Authlib."""
 import json
+import select
+import socket
 import time
 
 from joserfc import jwk, jwt
@@ -93,12 +95,26 @@ def test_mapping_requires_cluster_and_iam_permissions():
     sso("add-oidc", "http://id.example.org", *READ_ONLY, error="https")
 
 
+def test_provider_that_fails_the_test_is_not_saved():
+    with provider() as idp:
+        sso("add-oidc", idp.issuer + "/other", *READ_ONLY, error="was not saved")
+    assert idp.name + "/other" not in [found["name"] for found in sso("ls")]
+
+
+def test_provider_is_not_contacted_for_a_caller_who_may_not_add_it():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        for caller in [new_user(allow("iam:*")), new_user(allow("cairn:*")), new_account()]:
+            sso("add-oidc", f"http://127.0.0.1:{listener.getsockname()[1]}", *READ_ONLY, caller=caller, error="cairn")
+        assert not select.select([listener], [], [], 0)[0]
+
+
 def test_ca_and_bearer_token():
     tls = certificate()
     with provider(tls=tls, bearer_token="bearer-secret") as idp:
         token, ca, bearer = idp.token(), ["--provider-ca", tls[0]], ["--bearer-token-file", file("bearer-secret\n")]
         for options, expected in [(ca, "IDPCommunicationError"), (bearer, "IDPCommunicationError"), (ca + bearer, "ok")]:
-            sso("add-oidc", idp.issuer, *READ_ONLY, "--replace", *options)
+            sso("add-oidc", idp.issuer, *READ_ONLY, "--replace", *options, error=None if expected == "ok" else "was not saved")
+            sso("add-oidc", idp.issuer, *READ_ONLY, "--replace", "--skip-test", *options)
             assert code(token) == expected, options
         shown = sso("show", idp.name)
         assert shown["has_secret"] and "bearer-secret" not in json.dumps(shown)

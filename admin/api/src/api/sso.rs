@@ -136,6 +136,9 @@ pub struct PutOidcRequest {
     /// Whether to replace an existing provider of this issuer. Its sessions remain valid.
     #[serde(default)]
     pub replace: bool,
+    /// Whether to save it without connecting to it first.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub skip_test: bool,
 }
 
 cairn_core::opaque_debug!(PutOidcRequest, settings);
@@ -151,6 +154,9 @@ pub struct PutLdapRequest {
     /// Whether to replace an existing directory. Its sessions remain valid.
     #[serde(default)]
     pub replace: bool,
+    /// Whether to save it without connecting to it first.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub skip_test: bool,
 }
 
 cairn_core::opaque_debug!(PutLdapRequest, settings);

@@ -60,6 +60,9 @@ pub struct PutTargetRequest {
     /// Whether a target of this name may exist. Its address, credentials and limits are replaced, and its consumers continue.
     #[serde(default)]
     pub replace: bool,
+    /// Whether to save it without connecting to it first.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub skip_test: bool,
 }
 
 cairn_core::opaque_debug!(PutTargetRequest, name);

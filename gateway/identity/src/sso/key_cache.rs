@@ -39,6 +39,8 @@ const FETCHES_MAX: usize = 32;
 /// How long a login waits for its turn to fetch. It outlasts the two requests of one fetch.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(12);
 
+const DEFAULT_ACCOUNT: ShareAccount = ShareAccount::Id(EntityId::DEFAULT_ACCOUNT.0);
+
 const BAD_SIGNATURE: SsoError = SsoError::InvalidToken("no key of the provider verifies its signature");
 
 #[derive(Debug)]
@@ -153,15 +155,7 @@ impl KeyCache {
         settings: &OidcProvider,
         bearer_token: Option<Zeroizing<String>>,
     ) -> Result<bool, SsoError> {
-        let is_default_account = entry.share.account == ShareAccount::Id(EntityId::DEFAULT_ACCOUNT.0);
-        let is_named = settings.named_by_administrator.unwrap_or(is_default_account);
-        let fetch = Fetch {
-            issuer: settings.issuer.clone(),
-            ca_pem: settings.ca_pem.clone(),
-            bearer_token,
-            reach: if is_named { Reach::Any } else { Reach::Public },
-            checks_referrals: settings.named_by_administrator.is_some(),
-        };
+        let fetch = Fetch::new(entry.share.account, settings, bearer_token);
         let deadline = Instant::now() + QUEUE_TIMEOUT;
         let last_fetch = timeout_at(deadline, Arc::clone(&entry.last_fetch).lock_owned()).await;
         let mut last_fetch = last_fetch.map_err(|_| SsoError::Throttled)?;
@@ -189,8 +183,13 @@ impl KeyCache {
     }
 }
 
+/// Fetches the keys of a provider of the default account, without caching them.
+pub(super) async fn test(settings: &OidcProvider, bearer_token: Option<Zeroizing<String>>) -> Result<(), FetchError> {
+    Fetch::new(DEFAULT_ACCOUNT, settings, bearer_token).discover().await.map(drop)
+}
+
 #[derive(Debug, thiserror::Error)]
-enum FetchError {
+pub(super) enum FetchError {
     #[error(transparent)]
     Trust(#[from] TrustError),
     #[error("the issuer and its jwks_uri must be https URLs, unless both are loopback addresses")]
@@ -217,6 +216,17 @@ struct Fetch {
 }
 
 impl Fetch {
+    fn new(account: ShareAccount, settings: &OidcProvider, bearer_token: Option<Zeroizing<String>>) -> Self {
+        let is_named = settings.named_by_administrator.unwrap_or(account == DEFAULT_ACCOUNT);
+        Self {
+            issuer: settings.issuer.clone(),
+            ca_pem: settings.ca_pem.clone(),
+            bearer_token,
+            reach: if is_named { Reach::Any } else { Reach::Public },
+            checks_referrals: settings.named_by_administrator.is_some(),
+        }
+    }
+
     async fn discover(&self) -> Result<Discovered, FetchError> {
         let tls = tls_config(self.ca_pem.as_deref())?;
         let discovery = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));

@@ -39,7 +39,7 @@ const UNAVAILABLE: u32 = 52;
 const REJECTED: SsoError = SsoError::Denied("the user name or password is incorrect, or too many logins have failed");
 
 #[derive(Debug, thiserror::Error)]
-enum DirectoryError {
+pub(super) enum DirectoryError {
     #[error(transparent)]
     Trust(#[from] TrustError),
     #[error("cannot {0}: {1}")]
@@ -138,18 +138,8 @@ impl LdapLogins {
         source: Option<Source>,
     ) -> Result<Option<UserEntry>, DirectoryError> {
         let _connection = self.connections.acquire(Share::ANONYMOUS.at(source), 1).await;
-        let LdapProvider { url, start_tls, ca_pem, .. } = login.settings;
-        let mut options = LdapConnSettings::new().set_starttls(*start_tls);
-        if *start_tls || url.starts_with("ldaps:") {
-            options = options.set_config(Arc::new(tls_config(ca_pem.as_deref())?));
-        }
-        let (connection, mut ldap) = LdapConnAsync::with_settings(options, url).await.map_err(failed_to("connect"))?;
-        // The connection is driven here instead of in a task, so that it ends with the login.
-        tokio::select! {
-            biased;
-            result = self.verify(&mut ldap, login, source) => result,
-            result = connection.drive() => Err(result.map_or_else(failed_to("communicate"), |()| DirectoryError::Closed)),
-        }
+        let (connection, mut ldap) = connect(login.settings).await?;
+        drive(connection, Box::pin(self.verify(&mut ldap, login, source))).await
     }
 
     /// Returns `None` if the login is rejected.
@@ -160,7 +150,7 @@ impl LdapLogins {
         source: Option<Source>,
     ) -> Result<Option<UserEntry>, DirectoryError> {
         let settings = login.settings;
-        bind_for_lookup(ldap, login).await?;
+        bind_for_lookup(ldap, settings, login.bind_password).await?;
         let filter = fill(&settings.user_filter, login.username, "");
         let attributes = vec![settings.username_attribute.as_str(), "memberOf"];
         let found = search(ldap, &settings.user_base, &filter, attributes, 1).await;
@@ -173,7 +163,7 @@ impl LdapLogins {
         let guess = dn.as_ref().and_then(|dn| self.guesses.admit(dn, source, self.clock.elapsed()));
         let Some((user, guess)) = user.zip(guess) else {
             // Takes about as long as the bind with a wrong password.
-            return bind_for_lookup(ldap, login).await.map(|()| None);
+            return bind_for_lookup(ldap, settings, login.bind_password).await.map(|()| None);
         };
         let bind = ldap.simple_bind(&user.dn, login.password).await.map_err(failed_to("bind as the user"))?;
         match bind.rc {
@@ -187,7 +177,7 @@ impl LdapLogins {
         };
         let group_dns = match &settings.group_base {
             Some(base) => {
-                bind_for_lookup(ldap, login).await?;
+                bind_for_lookup(ldap, settings, login.bind_password).await?;
                 let filter = fill(&settings.group_filter, &name, &user.dn);
                 // The attribute `1.1` means none.
                 let groups = search(ldap, base, &filter, vec!["1.1"], GROUPS_MAX).await;
@@ -201,8 +191,51 @@ impl LdapLogins {
     }
 }
 
-async fn bind_for_lookup(ldap: &mut Ldap, login: Login<'_>) -> Result<(), DirectoryError> {
-    let result = ldap.simple_bind(&login.settings.bind_dn, login.bind_password).await;
+/// Binds as the lookup entry and makes the searches of a login, which fail if their base does not exist.
+pub(super) async fn test(settings: &LdapProvider, bind_password: &str) -> Result<(), DirectoryError> {
+    const USERNAME: &str = "cairn-test";
+    let attempt = async {
+        let (connection, mut ldap) = connect(settings).await?;
+        let requests = async {
+            bind_for_lookup(&mut ldap, settings, bind_password).await?;
+            let filter = fill(&settings.user_filter, USERNAME, "");
+            search(&mut ldap, &settings.user_base, &filter, vec!["1.1"], 1)
+                .await
+                .map_err(failed_to("search the user base"))?;
+            if let Some(base) = &settings.group_base {
+                let filter = fill(&settings.group_filter, USERNAME, &settings.user_base);
+                search(&mut ldap, base, &filter, vec!["1.1"], 1).await.map_err(failed_to("search the group base"))?;
+            }
+            Ok(())
+        };
+        drive(connection, Box::pin(requests)).await
+    };
+    tokio::time::timeout(LOGIN_TIMEOUT, Box::pin(attempt)).await.unwrap_or(Err(DirectoryError::Timeout))
+}
+
+async fn connect(settings: &LdapProvider) -> Result<(LdapConnAsync, Ldap), DirectoryError> {
+    let LdapProvider { url, start_tls, ca_pem, .. } = settings;
+    let mut options = LdapConnSettings::new().set_starttls(*start_tls);
+    if *start_tls || url.starts_with("ldaps:") {
+        options = options.set_config(Arc::new(tls_config(ca_pem.as_deref())?));
+    }
+    LdapConnAsync::with_settings(options, url).await.map_err(failed_to("connect"))
+}
+
+/// Drives the connection here instead of in a task, so that it ends with its requests.
+async fn drive<T>(
+    connection: LdapConnAsync,
+    requests: impl Future<Output = Result<T, DirectoryError>>,
+) -> Result<T, DirectoryError> {
+    tokio::select! {
+        biased;
+        result = requests => result,
+        result = connection.drive() => Err(result.map_or_else(failed_to("communicate"), |()| DirectoryError::Closed)),
+    }
+}
+
+async fn bind_for_lookup(ldap: &mut Ldap, settings: &LdapProvider, password: &str) -> Result<(), DirectoryError> {
+    let result = ldap.simple_bind(&settings.bind_dn, password).await;
     result.and_then(ldap3::LdapResult::success).map(drop).map_err(failed_to("bind as the lookup entry"))
 }
 
