@@ -59,7 +59,7 @@ pub struct Permissions {
     /// Give access to the objects of a bucket, or to those below PREFIX/; repeatable
     #[arg(long, value_name = "BUCKET[/PREFIX]", requires = "access")]
     bucket: Vec<String>,
-    /// What may be done with those objects; `none` removes an earlier grant
+    /// What may be done with those objects; `replica` is for the key of a cluster that replicates to them, and `none` removes an earlier grant
     #[arg(long, requires = "bucket", value_parser = PossibleValuesParser::new(ACCESS.map(|(name, _)| name)).map(access))]
     access: Option<BucketAccess>,
     /// Attach a managed or built-in policy; repeatable
@@ -67,10 +67,11 @@ pub struct Permissions {
     policy: Vec<String>,
 }
 
-const ACCESS: [(&str, BucketAccess); 4] = [
+const ACCESS: [(&str, BucketAccess); 5] = [
     ("read-only", BucketAccess::ReadOnly),
     ("read-write", BucketAccess::ReadWrite),
     ("write-only", BucketAccess::WriteOnly),
+    ("replica", BucketAccess::Replica),
     ("none", BucketAccess::None),
 ];
 

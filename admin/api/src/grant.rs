@@ -27,6 +27,16 @@ const CHANGE_OBJECTS: &[&str] = &[
     "s3:DeleteObjectVersionTagging",
 ];
 
+const REPLICATE_OBJECTS: &[&str] = &[
+    "s3:DeleteObject",
+    "s3:PutObjectTagging",
+    "s3:GetObjectRetention",
+    "s3:PutObjectRetention",
+    "s3:PutObjectLegalHold",
+    "s3:ReplicateObject",
+    "s3:ReplicateDelete",
+];
+
 /// The characters that a policy matches literally only in the form `${*}`.
 pub const SPECIAL: [char; 3] = ['*', '?', '$'];
 
@@ -83,6 +93,7 @@ impl Scope {
                 &["s3:ListBucket", "s3:ListBucketVersions", "s3:ListBucketMultipartUploads"],
             ),
             BucketAccess::WriteOnly => (&[UPLOAD_OBJECTS], &[]),
+            BucketAccess::Replica => (&[READ_OBJECTS, UPLOAD_OBJECTS, REPLICATE_OBJECTS], &["s3:ListBucket"]),
             BucketAccess::None => (&[], &[]),
         };
         let bucket = format!("arn:aws:s3:::{}", self.bucket);
@@ -107,8 +118,9 @@ impl Scope {
         let (bucket, prefix) = parse_resource(&policy["Statement"][0]["Resource"])?;
         let scope = Self::parse(&format!("{bucket}/{prefix}")).ok().filter(|scope| scope.policy_name() == name)?;
         let generates = |access: &_| scope.policy(*access).parse::<Value>().is_ok_and(|it| it == *policy);
-        let access =
-            [BucketAccess::ReadOnly, BucketAccess::ReadWrite, BucketAccess::WriteOnly].into_iter().find(generates)?;
+        let access = [BucketAccess::ReadOnly, BucketAccess::ReadWrite, BucketAccess::WriteOnly, BucketAccess::Replica]
+            .into_iter()
+            .find(generates)?;
         Some((scope, access))
     }
 }

@@ -210,6 +210,8 @@ pub enum BucketAccess {
     ReadWrite,
     /// Upload objects, but not list, read or delete them.
     WriteOnly,
+    /// What replication from another cluster needs. It cannot delete noncurrent versions.
+    Replica,
     /// Nothing: removes the grant.
     None,
 }

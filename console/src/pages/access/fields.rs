@@ -12,10 +12,11 @@ use crate::ui::{Command, Field};
 const CHOICES_MAX: usize = 200;
 
 /// Each level, its label, and the flags that precede the bucket in a command.
-const ACCESS: [(BucketAccess, &str, &str); 3] = [
+const ACCESS: [(BucketAccess, &str, &str); 4] = [
     (BucketAccess::ReadOnly, "Read only", "--access read-only --bucket"),
     (BucketAccess::ReadWrite, "Read and write", "--access read-write --bucket"),
     (BucketAccess::WriteOnly, "Upload only", "--access write-only --bucket"),
+    (BucketAccess::Replica, "Receive replicas", "--access replica --bucket"),
 ];
 
 /// A field for the name of an identity. It is a text field if the choices are too many, or cannot be listed.
