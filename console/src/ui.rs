@@ -5,6 +5,7 @@
 mod command;
 mod form;
 
+use cairn_admin_api::format::shell::is_hidden;
 use cairn_admin_api::format::timestamp;
 use cairn_core::WallTime;
 use maud::{Markup, Render, html};
@@ -33,12 +34,6 @@ impl Tone {
     pub fn icon(self) -> Markup {
         icon(["info", "circle-check", "info", "triangle-alert", "octagon-alert"][self as usize])
     }
-}
-
-/// Whether a character is invisible, or changes the direction of the text around it.
-fn is_hidden(character: char) -> bool {
-    character.is_control()
-        || matches!(character, '\u{61C}' | '\u{200B}' | '\u{200E}' | '\u{200F}' | '\u{2028}'..='\u{202E}' | '\u{2060}'..='\u{2069}' | '\u{FEFF}')
 }
 
 /// Replaces hidden characters with escapes such as `\n`. For attributes and titles.

@@ -8,11 +8,15 @@
 //!
 //! - `topology`: the drives that may receive data, according to the log and to local health information
 //! - `stripes`: the write protocol, which makes chunks durable before committing them
+//! - `full_drives`: the drives that writes skip, because they are full
+//! - `capacity`: how many bytes of objects still fit
 //! - `encrypt`: encryption of extents
 //!
 //! Memory budgets, objects and the decision that a drive is lost belong to other crates.
 
+mod capacity;
 mod encrypt;
+mod full_drives;
 mod stripes;
 mod topology;
 
@@ -20,6 +24,7 @@ use cairn_erasure::{ReadStripeError, WriteStripeError};
 use cairn_metadata::ProposeError;
 use cairn_state_machine::{Rejection, RowError};
 
+pub use capacity::{DriveSpace, UsableCapacity};
 pub use stripes::{Packing, PendingExtent, StripePlacer, UncommittedStripe, placement_of};
 pub use topology::{Layout, Topology, UsableDrives};
 

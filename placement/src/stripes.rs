@@ -34,6 +34,7 @@ use cairn_state_machine::{Outcome, Rejection, RowError};
 
 use crate::PlaceError;
 use crate::encrypt;
+use crate::full_drives::FullDrives;
 use crate::topology::{Layout, Topology, UsableDrives};
 
 /// Limits the retries after drive failures. Each retry excludes at least one more drive and uses the geometry that fits
@@ -92,6 +93,7 @@ pub struct StripePlacer {
     /// Reads back chunks that must move before the commit.
     pub reader: StripeReader,
     last_geometry: Mutex<BTreeMap<ProfileId, Geometry>>,
+    full_drives: FullDrives,
 }
 
 impl StripePlacer {
@@ -104,7 +106,17 @@ impl StripePlacer {
     ) -> Self {
         let topology = Topology::new(client.clone(), Arc::clone(&drives));
         let writer = StripeWriter::new(Arc::clone(&drives), pool.clone());
-        Self { client, topology, clock, pool, drives, writer, reader, last_geometry: Mutex::default() }
+        Self {
+            client,
+            topology,
+            clock,
+            pool,
+            drives,
+            writer,
+            reader,
+            last_geometry: Mutex::default(),
+            full_drives: FullDrives::default(),
+        }
     }
 
     /// Estimates the memory that a write needs for data and parity. It uses the geometry of the profile's previous
@@ -147,12 +159,21 @@ impl StripePlacer {
         pending: &[PendingExtent],
     ) -> Result<UncommittedStripe, PlaceError> {
         let mut failed = drives.clone();
-        let (mut last, mut full) = (None, BTreeSet::new());
+        let mut last = None;
+        let mut full = BTreeSet::new();
+        let stripe_bytes = pending.iter().map(|extent| extent.data.len()).sum();
+        let refusing = self.full_drives.refusing(stripe_bytes, &self.drives);
         for _ in 0..ATTEMPTS_MAX {
             let layout = self.topology.layout()?;
             // Full drives are excluded after the selection, so that a full class does not fill the others.
             let (ring, usable) = layout.select(profile, self.usable(&layout).without(&failed), 0);
-            let (requested, usable) = (layout.geometry(profile), usable.without(&full));
+            let requested = layout.geometry(profile);
+            let mut usable = usable.without(&full);
+            // An earlier refusal never fails a write: if the drive is needed, it is tried again.
+            let skipped = refusing.iter().filter(|drive| usable.contains(**drive)).count();
+            if skipped > 0 && requested.fit(usable.count() - skipped).is_some() {
+                usable = usable.without(&refusing);
+            }
             let usable = layout.without_if_safe(usable, &self.writer.stragglers().pending_or_cooling_down(), requested);
             let geometry = fit_geometry(requested, usable.count())
                 .map_err(|few| if full.is_empty() { few } else { PlaceError::Full })?;
@@ -165,8 +186,12 @@ impl StripePlacer {
                         tracing::warn!(%error, "stripe write failed; retrying without the failed drives");
                     }
                     for fault in faults {
-                        let excluded = if matches!(fault.error, ChunkError::Full(_)) { &mut full } else { &mut failed };
-                        excluded.insert(fault.drive);
+                        if matches!(fault.error, ChunkError::Full(_)) {
+                            self.full_drives.record(fault.drive, stripe_bytes);
+                            full.insert(fault.drive);
+                        } else {
+                            failed.insert(fault.drive);
+                        }
                     }
                     last = Some(error);
                 }

@@ -20,6 +20,8 @@ use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Row, RowError, RowSource, Table};
 
+use crate::capacity::{self, DriveSpace, UsableCapacity};
+
 const TABLES: [Table; 3] = [Table::Profile, Table::Node, Table::Drive];
 
 /// An immutable snapshot of the placement configuration in the log.
@@ -186,6 +188,18 @@ impl Layout {
             }
         }
         (self.ring(), usable)
+    }
+
+    /// What still fits on the drives of a profile, if it had this geometry. `space` lists the drives that accept writes.
+    pub fn capacity(
+        &self,
+        profile: ProfileId,
+        geometry: Geometry,
+        space: &BTreeMap<DriveId, DriveSpace>,
+    ) -> UsableCapacity {
+        let writable = UsableDrives(space.keys().copied().filter(|drive| self.is_active(*drive)).collect());
+        let (ring, selected) = self.select(profile, writable, 0);
+        capacity::estimate(ring, geometry, selected.iter().map(|drive| (drive, space[&drive])).collect())
     }
 
     pub fn drive_class(&self, profile: ProfileId) -> Option<&str> {

@@ -18,7 +18,9 @@ use cairn_admin_api::format::duration;
 
 #[derive(Debug, Subcommand)]
 pub enum ProfileCommand {
-    /// List profiles with their drives and stored bytes, and the buckets that do not use STANDARD
+    /// List profiles with their drives and capacity, and the buckets that do not use STANDARD
+    ///
+    /// STORED includes parity. USABLE estimates how many more bytes of objects fit. STRANDED is the free space that is left then, because it is on too few drives.
     #[command(after_help = "Example:\n  cairn profile ls")]
     Ls(ConnectionArgs),
     /// Add a profile: a storage class with its erasure-coding geometry and its drives
@@ -176,7 +178,8 @@ pub fn problems(profiles: &Profiles) -> String {
 }
 
 fn render(profiles: &Profiles) -> String {
-    let mut table = Table::new(&["CLASS", "GEOMETRY", "SURVIVES", "OVERHEAD", "DRIVES", "STORED", "FREE"]);
+    let mut table =
+        Table::new(&["CLASS", "GEOMETRY", "SURVIVES", "OVERHEAD", "DRIVES", "STORED", "USABLE", "STRANDED"]);
     for profile in &profiles.profiles {
         table.row(&[
             &profile.class,
@@ -185,7 +188,8 @@ fn render(profiles: &Profiles) -> String {
             &format!("{:.2}", profile.overhead),
             &tiers::drives(&profile.usage),
             &or_dash(profile.usage.stored_bytes.map(bytes)),
-            &bytes(profile.usage.free_bytes),
+            &or_dash(profile.usage.usable_bytes.map(bytes)),
+            &or_dash(profile.usage.stranded_bytes.map(bytes)),
         ]);
     }
     let mut text = Text::default();

@@ -10,6 +10,7 @@ pub mod duration;
 pub mod jobs;
 pub mod recovery;
 pub mod safety;
+pub mod shell;
 pub mod tiers;
 pub mod traffic;
 

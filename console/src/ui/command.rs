@@ -1,10 +1,11 @@
 //! The shell command that does the same as a form. The script fills in the form's fields as the user types.
 
-use core::fmt::{Display, Write as _};
+use core::fmt::Display;
 
+pub use cairn_admin_api::format::shell::quote;
 use maud::{Markup, Render, html};
 
-use super::{copyable, is_hidden};
+use super::copyable;
 
 #[derive(Debug, Clone)]
 #[must_use]
@@ -74,28 +75,6 @@ impl Render for Command {
     fn render(&self) -> Markup {
         copyable("Equivalent command", maud::PreEscaped(&self.0))
     }
-}
-
-/// Quotes a word for a shell. Hidden characters need the `$'...'` form of bash and zsh.
-pub fn quote(word: &str) -> String {
-    if !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"%+,-./:=@_".contains(&byte)) {
-        return word.to_owned();
-    }
-    let mut quoted = String::from("'");
-    for character in word.chars() {
-        if character == '\'' {
-            quoted.push_str(r"'\''");
-        } else if is_hidden(character) {
-            quoted.push_str("'$'");
-            for byte in character.encode_utf8(&mut [0; 4]).bytes() {
-                write!(quoted, r"\x{byte:02x}").expect("writing to a String cannot fail");
-            }
-            quoted.push_str("''");
-        } else {
-            quoted.push(character);
-        }
-    }
-    quoted + "'"
 }
 
 #[cfg(test)]

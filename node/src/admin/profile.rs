@@ -21,7 +21,7 @@ use cairn_state_machine::{Operation, Row};
 
 use super::bucket;
 use super::error::{Result, commit, invalid, not_found};
-use super::status::classes;
+use super::status::{StatusService, classes};
 use crate::drives::names::Names;
 use cairn_admin_api::format::counted;
 
@@ -34,8 +34,9 @@ const DRIVES_MAX: usize = 1024;
 /// works, so a plan doubles the resulting time.
 const BYTES_PER_SECOND: u64 = 64 << 20;
 
-pub(super) async fn list((client, stores): (Client, Arc<Drives>), _: Empty) -> Result<Profiles> {
-    let view = client.read().await?;
+pub(super) async fn list(service: Arc<StatusService>, _: Empty) -> Result<Profiles> {
+    let space = service.drive_space().await?;
+    let view = service.client.read().await?;
     let all = query::profiles(&view)?;
     let mut assigned = Vec::new();
     BucketConfigRow::scan(&view, &[Table::BucketConfig as u8], |(bucket, _), row| {
@@ -57,7 +58,8 @@ pub(super) async fn list((client, stores): (Client, Arc<Drives>), _: Empty) -> R
     let is_fitting_lrc = |geometry: Geometry| geometry.local_groups() > 0 && geometry.positions() <= drives;
     let is_current = by_id(ProfileId::STANDARD)
         .is_some_and(|row| row.drive_class.is_some() || row.geometry == recommended || is_fitting_lrc(row.geometry));
-    let mut usage = classes::usage(&view, &stores)?;
+    let mut usage = classes::usage(&view, &service.drives)?;
+    service.add_capacity(&mut usage, &space)?;
     let profiles = all.iter().map(|(_, ProfileRow { class, geometry, .. })| Profile {
         class: class.clone(),
         geometry: geometry.to_string(),
@@ -68,7 +70,8 @@ pub(super) async fn list((client, stores): (Client, Arc<Drives>), _: Empty) -> R
     Ok(Profiles { profiles: profiles.collect(), buckets, proposed: (!is_current).then(|| recommended.to_string()) })
 }
 
-pub(super) async fn put((client, stores): (Client, Arc<Drives>), request: PutProfileRequest) -> Result<Profiles> {
+pub(super) async fn put(service: Arc<StatusService>, request: PutProfileRequest) -> Result<Profiles> {
+    let client = service.client.clone();
     let PutProfileRequest { class, geometry, drive_class, allow_lower_redundancy: lowers } = request;
     if class.is_empty() {
         return Err(invalid("class must not be empty"));
@@ -101,21 +104,21 @@ pub(super) async fn put((client, stores): (Client, Arc<Drives>), request: PutPro
     for change in changes {
         commit(&client, vec![Operation::Profile(change)]).await?;
     }
-    list((client, stores), Empty {}).await
+    list(service, Empty {}).await
 }
 
-pub(super) async fn set_drive_class(storage: (Client, Arc<Drives>), request: SetDriveClassRequest) -> Result<Profiles> {
+pub(super) async fn set_drive_class(service: Arc<StatusService>, request: SetDriveClassRequest) -> Result<Profiles> {
     if !(1..=DRIVES_MAX).contains(&request.drives.len()) {
         return Err(invalid(format_args!("name 1 to {DRIVES_MAX} drives")));
     }
-    let (names, mut operations) = (Names::read(&storage.0.read().await?)?, Vec::new());
+    let (names, mut operations) = (Names::read(&service.client.read().await?)?, Vec::new());
     for name in &request.drives {
         let ((drive, _), drive_class) =
             (names.find_drive(name, None)?, Some(request.class.clone()).filter(|it| !it.is_empty()));
         operations.push(Operation::Profile(ProfileChange::SetDriveClass { drive, drive_class }));
     }
-    commit(&storage.0, operations).await?;
-    list(storage, Empty {}).await
+    commit(&service.client, operations).await?;
+    list(service, Empty {}).await
 }
 
 pub(super) async fn plan((client, drives): (Client, Arc<Drives>), request: ProfilePlanRequest) -> Result<ProfilePlan> {

@@ -144,9 +144,9 @@ pub(super) fn build(
     routes.add(api::LIST_LIMITS, client, limit::list);
     routes.add(api::GET_LIMITS, client, limit::get);
     routes.add(api::SET_LIMITS, client, limit::set);
-    routes.add(api::LIST_PROFILES, &storage, profile::list);
-    routes.add(api::PUT_PROFILE, &storage, profile::put);
-    routes.add(api::SET_DRIVE_CLASS, &storage, profile::set_drive_class);
+    routes.add(api::LIST_PROFILES, status, profile::list);
+    routes.add(api::PUT_PROFILE, status, profile::put);
+    routes.add(api::SET_DRIVE_CLASS, status, profile::set_drive_class);
     routes.add(api::PLAN_PROFILE, &storage, profile::plan);
     routes.add(api::APPLY_PROFILE, &storage, profile::apply);
     routes.add(api::GET_PLACEMENT, &storage, placement::get);

@@ -34,6 +34,7 @@ use cairn_core::{Clock, DriveId, Drives};
 use cairn_iam::SecretCipher;
 use cairn_jobs::Jobs;
 use cairn_metadata::{Client, MetadataNode};
+use cairn_placement::Topology;
 use cairn_repair::margins::{Damage, MarginTracker};
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
@@ -63,6 +64,7 @@ pub struct StatusService {
     pub cluster_view: Option<ClusterView>,
     pub(super) client: Client,
     pub(super) drives: Arc<Drives>,
+    pub(super) topology: Topology,
     secret_cipher: SecretCipher,
     repair_status: StatusTracker,
     repair_limiter: Arc<RateLimiter>,
@@ -139,6 +141,7 @@ impl StatusService {
             cluster_view: deps.cluster_view.clone(),
             client: deps.client.clone(),
             drives: deps.drives.clone(),
+            topology: Topology::new(deps.client.clone(), deps.drives.clone()),
             secret_cipher: deps.secret_cipher.clone(),
             repair_status: deps.repair_status.clone(),
             repair_limiter: deps.repair_limiter.clone(),

@@ -10,7 +10,8 @@ use minicbor::{Decode, Encode};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct StorageReport {
-    /// The physical disks below each data and metadata drive. Equal names mean the same disk, also on different nodes.
+    /// The physical disks below each data and metadata drive, and last its filesystem. Equal names mean the same disk, also
+    /// on different nodes.
     #[n(0)]
     pub disks: BTreeMap<DriveId, Vec<String>>,
     /// Why drives do not accept writes.
@@ -63,17 +64,18 @@ impl LogReport {
     }
 }
 
-/// Names the physical disks below a drive, or its filesystem if the system does not expose them.
+/// Names the physical disks below a drive, as far as the system exposes them, and last the filesystem or pool that holds
+/// its free space.
 pub(super) fn disk_names(dir: &DriveDir) -> Vec<String> {
     let location = device::locate(dir.identity().drive, dir.path());
     let mut names: Vec<String> = location.disks.into_iter().map(|disk| disk.name).collect();
+    names.extend(std::fs::metadata(dir.path()).map(|directory| directory.dev().to_string()));
     // Each ZFS dataset and btrfs subvolume has a device number of its own.
     names.extend(location.mount.and_then(|mount| match mount.filesystem.as_str() {
         "zfs" => mount.device.split('/').next().map(|pool| format!("zfs:{pool}")),
         "btrfs" => Some(mount.device),
         _ => None,
     }));
-    names.extend(std::fs::metadata(dir.path()).map(|directory| directory.dev().to_string()));
     // The names are unique within one running kernel, which several nodes may share.
     let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
     let machine = kernel.unwrap_or_else(|_| dir.identity().node.to_string());

@@ -38,6 +38,10 @@ pub fn register(registry: &mut Registry, status: &ClusterStatus) {
         each(|it| it.stored_bytes),
     );
     gauges(registry, "class_free_bytes", "Free space of the drives of a storage class", each(|it| Some(it.free_bytes)));
+    let usable = "Estimated bytes of objects that still fit in a storage class";
+    gauges(registry, "class_usable_bytes", usable, each(|it| it.usable_bytes));
+    let stranded = "Free space that a storage class cannot use, because it is on too few drives";
+    gauges(registry, "class_stranded_bytes", stranded, each(|it| it.stranded_bytes));
     gauges(registry, "class_full", "Whether a storage class refuses new data", each(|it| Some(it.full.into())));
     let lacking = "Whether a storage class uses all drives, because its drive class has too few";
     gauges(registry, "class_lacks_drives", lacking, each(|it| Some(it.lacks_drives.into())));

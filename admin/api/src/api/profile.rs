@@ -41,8 +41,14 @@ pub struct ClassUsage {
     pub lacks_drives: bool,
     /// The size of its chunks, including parity and history. Null if a profile is older than the ledger.
     pub stored_bytes: Option<u64>,
-    /// The free space of the drives that receive its data. Other storage classes may share them.
+    /// The free space of the drives that receive its data, with each filesystem counted once. Other storage classes may share them.
     pub free_bytes: u64,
+    /// An estimate of how many more bytes of objects fit, if no other class takes the space. Release 0.1.0 omits it.
+    #[serde(default)]
+    pub usable_bytes: Option<u64>,
+    /// The free space that is left then, because it is on too few drives for a stripe.
+    #[serde(default)]
+    pub stranded_bytes: Option<u64>,
     /// Whether too few of those drives have space for a new stripe.
     pub full: bool,
 }

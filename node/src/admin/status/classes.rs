@@ -1,23 +1,90 @@
-//! The drives, the stored bytes and the free space of each storage class.
+//! The drives, the stored bytes and the usable capacity of each storage class.
 
 use std::collections::BTreeMap;
 
 use cairn_admin_api::api::profile::ClassUsage;
-use cairn_core::Drives;
+use cairn_admin_api::api::status::ClusterStatus;
 use cairn_core::capacity::Fullness;
+use cairn_core::{DriveId, Drives};
 use cairn_metadata::query;
-use cairn_placement::Layout;
+use cairn_placement::{DriveSpace, Layout};
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileLedgerRow};
 use cairn_state_machine::rows::topology::DriveLedgerRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 
+use super::StatusService;
+use super::probe::Probes;
+use crate::admin::error::Result;
+use crate::drives::report::StorageReport;
+
+impl StatusService {
+    /// The free space of the drives that accept writes, as input for [`Layout::capacity`].
+    pub(in crate::admin) async fn drive_space(&self) -> Result<BTreeMap<DriveId, DriveSpace>> {
+        let probes = Probes::of_alive(self.cluster_view.as_ref()).await;
+        let usable = self.topology.usable(&*self.topology.layout()?);
+        let free =
+            usable.iter().filter_map(|drive| Some((drive, self.drives.get(drive).ok()?.health().available_bytes)));
+        let local = self.local_drives.report(None);
+        Ok(with_filesystems(free, probes.storage_reports().chain([&local])))
+    }
+
+    /// Completes the result of [`usage`].
+    pub(in crate::admin) fn add_capacity(
+        &self,
+        classes: &mut BTreeMap<String, ClassUsage>,
+        space: &BTreeMap<DriveId, DriveSpace>,
+    ) -> Result<()> {
+        let layout = self.topology.layout()?;
+        for (id, profile) in query::profiles(&self.client.read_stale())? {
+            let Some(usage) = classes.get_mut(&profile.class) else { continue };
+            let capacity = layout.capacity(id, profile.geometry, space);
+            usage.free_bytes = capacity.free_bytes;
+            usage.usable_bytes = Some(if usage.full { 0 } else { capacity.usable_bytes });
+            usage.stranded_bytes = Some(capacity.stranded_bytes);
+        }
+        Ok(())
+    }
+}
+
+/// Like [`StatusService::drive_space`], from what a status has already observed.
+pub(super) fn observed_space(
+    status: &ClusterStatus,
+    reports: &BTreeMap<String, StorageReport>,
+) -> BTreeMap<DriveId, DriveSpace> {
+    let writable = status.drives.iter().filter(|drive| drive.problem.is_none());
+    with_filesystems(
+        writable.filter_map(|drive| Some((drive.id.parse().ok()?, drive.available_bytes?))),
+        reports.values(),
+    )
+}
+
+/// A drive that no report describes counts as a filesystem of its own.
+fn with_filesystems<'a>(
+    free: impl Iterator<Item = (DriveId, u64)>,
+    reports: impl Iterator<Item = &'a StorageReport>,
+) -> BTreeMap<DriveId, DriveSpace> {
+    let disks: BTreeMap<_, _> = reports.flat_map(|report| &report.disks).collect();
+    let mut first_drives = BTreeMap::new();
+    let mut space = BTreeMap::new();
+    for (drive, free_bytes) in free {
+        let name = disks.get(&drive).and_then(|names| names.last());
+        let filesystem = name.map_or(drive, |name| *first_drives.entry(name).or_insert(drive));
+        space.insert(drive, DriveSpace { filesystem, free_bytes });
+    }
+    space
+}
+
+/// What can be known without the other nodes: the usable capacity is missing, and the free space is the sum over the drives.
 pub(in crate::admin) fn usage(
     rows: &impl RowSource,
     drives: &Drives,
 ) -> Result<BTreeMap<String, ClassUsage>, RowError> {
-    let (layout, states, profiles) = (Layout::read(rows)?, drive_states(rows)?, query::profiles(rows)?);
-    let (mut writable, mut total) = (Vec::new(), 0);
+    let layout = Layout::read(rows)?;
+    let states = drive_states(rows)?;
+    let profiles = query::profiles(rows)?;
+    let mut writable = Vec::new();
+    let mut total = 0;
     for &drive in states.keys() {
         total += DriveLedgerRow::get(rows, &drive)?.unwrap_or_default().bytes;
         let health = drives.get(drive).ok().filter(|_| layout.is_active(drive)).map(|store| store.health());
@@ -37,6 +104,8 @@ pub(in crate::admin) fn usage(
             drive_class: profile.drive_class,
             drives: states.keys().filter(|drive| layout.belongs(id, **drive)).count(),
             lacks_drives,
+            usable_bytes: None,
+            stranded_bytes: None,
             stored_bytes: stored[&id],
             full: with_space < used.clone().count() && profile.geometry.fit(with_space).is_none(),
             free_bytes: used.map(|(_, health)| health.available_bytes).fold(0, u64::saturating_add),

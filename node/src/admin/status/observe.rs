@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::probe::Probes;
 use super::verdict::{self, Observations};
-use super::{RPC_TIMEOUT, StatusService, durability};
+use super::{RPC_TIMEOUT, StatusService, classes, durability};
 use crate::admin::error::Result;
 use crate::admin::rpc::{self, RpcError};
 use crate::drives::names::Names;
@@ -100,6 +100,8 @@ impl StatusService {
             reports.extend(report.map(|report| (node.id.clone(), report)));
         }
         self.record_failures(&mut status, &reports, &unresponsive, &names);
+        let space = classes::observed_space(&status, &reports);
+        self.add_capacity(&mut status.classes, &space)?;
 
         let mut conditions = Conditions::read(&view)?;
         let failed = status.drives.iter().filter(|drive| drive.has_failed());

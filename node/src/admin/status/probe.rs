@@ -15,6 +15,7 @@ use cairn_metadata::MetadataStatus;
 use futures::future::join_all;
 
 use crate::admin::raft::snapshot_transfer;
+use crate::drives::report::StorageReport;
 use crate::peers::node_info::{self, Destination, NodeInfoResponse};
 use crate::peers::view::ClusterView;
 
@@ -73,6 +74,10 @@ impl Probes {
             Some(probe(cluster, id, address))
         });
         Self(join_all(probes).await.into_iter().collect())
+    }
+
+    pub fn storage_reports(&self) -> impl Iterator<Item = &StorageReport> {
+        self.0.values().flatten().filter_map(|response| response.storage.as_ref())
     }
 
     /// The result for a node; `None` if it was not probed.
