@@ -11,6 +11,7 @@ mod doctor;
 mod drain;
 mod drive;
 mod env;
+mod grammar;
 mod health;
 mod help;
 mod history;
@@ -41,6 +42,7 @@ mod unreadable;
 mod upgrade;
 mod zone;
 
+use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -139,6 +141,8 @@ enum Command {
     /// Counts all objects, versions, chunks and references at one log index while the server keeps running, and compares the result
     /// with the ledger, the counters that each operation updates. With --physical, also checks the chunks on the drives.
     ///
+    /// This is not an audit log. For who did what, see `cairn log tail`, `cairn trace` and the setting --access-log.
+    ///
     /// Exit code: 0 if everything matches, 3 if something differs or could not be checked, 1 if no node responds.
     #[command(after_help = "Examples:\n  cairn audit\n  cairn audit --physical --json")]
     Audit(audit::AuditArgs),
@@ -215,10 +219,10 @@ enum Command {
     /// List, add, replace and drain drives
     #[command(subcommand)]
     Drive(drive::DriveCommand),
-    /// Show bucket usage, set quotas, and read, rewind or fork a bucket's history
+    /// Add, list and remove buckets, and read, rewind or fork their history
     #[command(subcommand)]
     Bucket(bucket::BucketCommand),
-    /// Create, list, delete and schedule snapshots of a bucket
+    /// Add, list, remove and schedule snapshots of a bucket
     #[command(subcommand)]
     Snapshot(history::snapshot::SnapshotCommand),
     /// Change several objects of a bucket atomically
@@ -240,7 +244,7 @@ enum Command {
     /// Copy buckets and users from another S3 server
     #[command(subcommand)]
     Migrate(migrate::MigrateCommand),
-    /// Show and set rate limits and storage quotas
+    /// Show and set rate limits, storage quotas and the number of buckets
     #[command(subcommand)]
     Limit(limit::LimitCommand),
     /// List and set failure domains (zones)
@@ -267,7 +271,7 @@ enum Command {
     /// List Raft members, change voters and transfer leadership
     ///
     /// The leader maintains the number of voters automatically and replaces voters that have failed. It never promotes a node that was
-    /// removed with `cairn raft remove`, or one without the `metadata` role.
+    /// removed with `cairn raft rm`, or one without the `metadata` role.
     #[command(subcommand)]
     Raft(raft::RaftCommand),
     /// Show the releases of the nodes, and finalize an upgrade
@@ -341,7 +345,12 @@ enum Command {
 impl Cli {
     /// Parses the process's arguments. Exits after printing help or a usage error.
     pub fn from_arguments() -> Self {
-        Self::from_arg_matches_mut(&mut help::command().get_matches()).unwrap_or_else(|error| error.exit())
+        Self::parse_with(&mut help::command(), std::env::args_os().collect()).unwrap_or_else(|error| error.exit())
+    }
+
+    fn parse_with(definition: &mut clap::Command, arguments: Vec<OsString>) -> Result<Self, clap::Error> {
+        let arguments = grammar::move_shared_options(definition, arguments);
+        Self::from_arg_matches_mut(&mut definition.try_get_matches_from_mut(arguments)?)
     }
 
     /// Runs the command to completion.

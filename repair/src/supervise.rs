@@ -96,7 +96,7 @@ impl fmt::Display for HoldReason {
             Self::Disabled { is_one_machine } => write!(
                 f,
                 "no drive is declared lost, because --auto-heal is false: use `cairn drive replace`{}",
-                if *is_one_machine { "" } else { ", or `cairn node remove --gone` for a whole node" }
+                if *is_one_machine { "" } else { ", or `cairn node rm --gone` for a whole node" }
             ),
             Self::TooManyDrives { drives, tolerated } => write!(
                 f,

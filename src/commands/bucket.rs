@@ -1,33 +1,57 @@
-//! `cairn bucket`: usage, quotas and the per-account bucket limit.
+//! `cairn bucket`: adds, lists and removes buckets. The hidden `quota` and `limit` keep the options and the output of release 0.1.0.
 
 mod changes;
 
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use cairn_admin_api::api::bucket::{
-    Bucket, BucketLimitRequest, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest,
-};
+use cairn_admin_api::api::bucket::{Bucket, ListBucketsRequest, SetQuotaRequest};
+use cairn_admin_api::client::{Client, ClientError, HttpRequest};
 use cairn_admin_api::endpoints;
 use cairn_admin_api::format::{bytes, counted, timestamp};
-use cairn_core::WallTime;
+use cairn_core::{BucketName, WallTime};
 use cairn_loadgen::quantity::parse_size;
 use clap::{Args, Subcommand};
+use http::Method;
+use serde_json::json;
 
-use super::history;
+use super::{history, limit};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Table, or_dash};
 
 #[derive(Debug, Subcommand)]
 pub enum BucketCommand {
+    /// Create a bucket
+    ///
+    /// It belongs to the caller's account. The command also succeeds if that account has the bucket already.
+    #[command(after_help = "Example:\n  cairn bucket add photos")]
+    Add {
+        /// Bucket name
+        bucket: String,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
     /// List buckets with their exact object counts, sizes and quotas
     #[command(after_help = "Examples:\n  cairn bucket ls\n  cairn bucket ls --endpoint http://127.0.0.1:9000 --json")]
     Ls(ConnectionArgs),
     /// Show the usage of one bucket
-    #[command(after_help = "Example:\n  cairn bucket usage photos --json")]
-    Usage {
+    ///
+    /// To set its quota, use `cairn limit`.
+    #[command(alias = "usage", after_help = "Example:\n  cairn bucket show photos --json")]
+    Show {
         /// Bucket name
         bucket: String,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Remove an empty bucket and its configuration
+    #[command(after_help = "Example:\n  cairn bucket rm photos")]
+    Rm {
+        /// Bucket name
+        bucket: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         connection: ConnectionArgs,
     },
@@ -36,6 +60,7 @@ pub enum BucketCommand {
     /// A write that would exceed the quota fails with QuotaExceeded (403). The quota is checked at commit, so it is exact.
     /// Existing objects are kept, and requests that reduce usage always succeed.
     #[command(
+        hide = true,
         after_help = "Examples:\n  cairn bucket quota photos --bytes 500GiB --objects 1000000\n  cairn bucket quota photos          # show the quota\n  cairn bucket quota photos --none"
     )]
     Quota(QuotaArgs),
@@ -43,6 +68,7 @@ pub enum BucketCommand {
     ///
     /// The default is 10000. Creating more fails with TooManyBuckets (400); existing buckets are kept. The default account has no limit.
     #[command(
+        hide = true,
         after_help = "Examples:\n  cairn bucket limit\n  cairn bucket limit --max 100\n  cairn bucket limit --account research --max 0"
     )]
     Limit(LimitArgs),
@@ -91,22 +117,70 @@ pub struct LimitArgs {
 
 pub async fn run(command: BucketCommand) -> anyhow::Result<ExitCode> {
     match command {
+        BucketCommand::Add { bucket, connection } => add(&parse_name(&bucket)?, &connection).await?,
+        BucketCommand::Rm { bucket, yes, connection } => remove(&parse_name(&bucket)?, yes, &connection).await?,
         BucketCommand::Ls(args) => {
             let buckets = list(&args).await?;
             output::print(args.json, &buckets, render(&buckets))?;
         }
-        BucketCommand::Usage { bucket, connection } => print_one(&connection, &find(&connection, &bucket).await?)?,
+        BucketCommand::Show { bucket, connection } => print_one(&connection, &find(&connection, &bucket).await?)?,
         BucketCommand::Quota(args) => print_one(&args.connection, &quota(&args).await?)?,
-        BucketCommand::Limit(args) => limit(args).await?,
+        BucketCommand::Limit(LimitArgs { account, max, reset, connection }) => {
+            limit::bucket_limit(&connection, account, (reset || max.is_some()).then_some(max)).await?;
+        }
         BucketCommand::Changes(args) => changes::run(args).await?,
         BucketCommand::History(command) => return history::run(command).await,
     }
     Ok(ExitCode::SUCCESS)
 }
 
+fn parse_name(name: &str) -> anyhow::Result<BucketName> {
+    BucketName::new(name).with_context(|| format!("{name:?} is not a valid bucket name"))
+}
+
+/// Sends an S3 request for the bucket itself.
+async fn send(client: &Client, method: Method, bucket: &BucketName) -> Result<(), ClientError> {
+    let request = HttpRequest::s3(method, format!("/{bucket}"), String::new(), Vec::new().into());
+    client.send_any(&request).await.map(drop)
+}
+
+/// False also if the caller may not know.
+async fn exists(client: &Client, bucket: &BucketName) -> Result<bool, ClientError> {
+    match send(client, Method::HEAD, bucket).await {
+        Err(error) if matches!(error.status(), Some(403 | 404)) => Ok(false),
+        result => result.map(|()| true),
+    }
+}
+
+async fn add(bucket: &BucketName, connection: &ConnectionArgs) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    // In the default region, CreateBucket does not reveal that the caller has the bucket already.
+    let existed = exists(&client, bucket).await?;
+    let created = match send(&client, Method::PUT, bucket).await {
+        Err(error) if error.has_s3_code("BucketAlreadyOwnedByYou") => false,
+        result => result.map(|()| !existed).with_context(|| format!("cannot create bucket {bucket}"))?,
+    };
+    let text = if created { format!("Created bucket {bucket}\n") } else { format!("Bucket {bucket} exists already\n") };
+    Ok(output::print(connection.json, &json!({"name": bucket.as_str(), "created": created}), text)?)
+}
+
+async fn remove(bucket: &BucketName, yes: bool, connection: &ConnectionArgs) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    output::confirm(yes, &format!("Remove bucket {bucket} and its configuration?"))?;
+    match send(&client, Method::DELETE, bucket).await {
+        Err(error) if error.has_s3_code("NoSuchBucket") => anyhow::bail!("there is no bucket {bucket}"),
+        Err(error) if error.has_s3_code("BucketNotEmpty") => anyhow::bail!(
+            "bucket {bucket} is not empty: first delete its objects and their versions with an S3 client. `cairn bucket show {bucket}` counts them"
+        ),
+        result => result.with_context(|| format!("cannot remove bucket {bucket}"))?,
+    }
+    Ok(output::print(connection.json, &json!({"name": bucket.as_str()}), format!("Removed bucket {bucket}\n"))?)
+}
+
 async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Bucket>> {
     let client = connection.client()?;
-    let (mut buckets, mut after) = (Vec::new(), None);
+    let mut buckets = Vec::new();
+    let mut after = None;
     loop {
         let page = client.call(endpoints::LIST_BUCKETS, &ListBucketsRequest { after, from: None, limit: None }).await?;
         buckets.extend(page.buckets);
@@ -131,22 +205,6 @@ async fn quota(args: &QuotaArgs) -> anyhow::Result<Bucket> {
         return find(&args.connection, &args.bucket).await;
     }
     Ok(args.connection.client()?.call(endpoints::SET_QUOTA, &request).await?)
-}
-
-async fn limit(LimitArgs { account, max, reset, connection }: LimitArgs) -> anyhow::Result<()> {
-    let client = connection.client()?;
-    let response = if reset || max.is_some() {
-        client.call(endpoints::SET_BUCKET_LIMIT, &SetBucketLimitRequest { account, max }).await?
-    } else {
-        client.call(endpoints::GET_BUCKET_LIMIT, &BucketLimitRequest { account }).await?
-    };
-    let limit =
-        format!("{}{}", counted(response.limit, "bucket"), if response.inherited { " (the default)" } else { "" });
-    let text = match response.account.as_ref().zip(response.buckets) {
-        Some((account, buckets)) => format!("{account} may own {limit} and owns {buckets}\n"),
-        None => format!("Accounts without their own limit may own {limit}\n"),
-    };
-    Ok(output::print(connection.json, &response, text)?)
 }
 
 fn print_one(connection: &ConnectionArgs, bucket: &Bucket) -> std::io::Result<()> {

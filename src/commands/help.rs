@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use clap::{Command, CommandFactory as _};
 
-use super::Cli;
+use super::{Cli, grammar};
 use crate::output::Text;
 
 /// Appended to the help of commands that do not document their own exit codes.
@@ -44,7 +44,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
 
 /// The complete command-line definition.
 pub fn command() -> Command {
-    let command = with_exit_codes(Cli::command());
+    let command = with_exit_codes(grammar::apply(Cli::command()));
     // clap cannot group subcommands, so the list is written into the template.
     let mut groups = Text::default();
     for (heading, names) in GROUPS {

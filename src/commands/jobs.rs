@@ -23,8 +23,8 @@ pub struct JobsArgs {
 #[derive(Debug, Subcommand)]
 enum JobsCommand {
     /// List all background jobs (the default)
-    #[command(visible_alias = "ls", after_help = "Examples:\n  cairn jobs list\n  cairn jobs list --json")]
-    List(ConnectionArgs),
+    #[command(after_help = "Examples:\n  cairn jobs ls\n  cairn jobs ls --json")]
+    Ls(ConnectionArgs),
     /// Show a job's progress, its last error, and its state on each node
     #[command(after_help = "Example:\n  cairn jobs show expiration")]
     Show(JobArgs),
@@ -40,15 +40,15 @@ enum JobsCommand {
 
 #[derive(Debug, Args)]
 struct JobArgs {
-    /// Name of the job, as in `cairn jobs list`
+    /// Name of the job, as in `cairn jobs ls`
     name: String,
     #[command(flatten)]
     connection: ConnectionArgs,
 }
 
 pub async fn run(args: JobsArgs) -> anyhow::Result<ExitCode> {
-    match args.command.unwrap_or(JobsCommand::List(args.connection)) {
-        JobsCommand::List(connection) => {
+    match args.command.unwrap_or(JobsCommand::Ls(args.connection)) {
+        JobsCommand::Ls(connection) => {
             let list = fetch(&connection).await?;
             output::print(connection.json, &list, render_list(&list))?;
         }

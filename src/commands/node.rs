@@ -74,8 +74,8 @@ pub enum NodeCommand {
     /// The node must be down, and its data must be rebuilt on other nodes first. Its drives can rejoin only after they are erased.
     ///
     /// Exit code: 0 if the node was removed, 3 while its data is being rebuilt (run the command again, or use --wait), 1 on error.
-    #[command(after_help = "Examples:\n  cairn node remove 4f7a\n  cairn node remove 4f7a --gone --wait --yes")]
-    Remove(RemoveArgs),
+    #[command(after_help = "Examples:\n  cairn node rm 4f7a\n  cairn node rm 4f7a --gone --wait --yes")]
+    Rm(RemoveArgs),
 }
 
 #[derive(Debug, Args)]
@@ -120,7 +120,7 @@ pub async fn run(command: NodeCommand) -> anyhow::Result<ExitCode> {
         }
         NodeCommand::CanStop(args) => return can_stop::run(args).await,
         NodeCommand::Drain { node, args } => drain::run(node, args, drain::Scope::Node).await?,
-        NodeCommand::Remove(args) => {
+        NodeCommand::Rm(args) => {
             let removal = remove(&args).await?;
             output::print(args.connection.json, &removal, render_removal(&removal))?;
             return Ok(output::exit_code(removal.removed));

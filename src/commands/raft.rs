@@ -23,15 +23,15 @@ pub enum RaftCommand {
     Status(ConnectionArgs),
     /// Promote a member to voter once it has caught up
     ///
-    /// This also reverses `cairn raft remove`.
+    /// This also reverses `cairn raft rm`.
     #[command(after_help = "Example:\n  cairn raft add 17")]
     Add(MemberArgs),
     /// Demote a voter and exclude its node from voting until `cairn raft add`
     ///
     /// Another node is promoted first; the command fails if there is none. The demoted node continues to replicate the log and to
     /// serve requests. A member that is down is removed permanently: if its node returns, it gets a new member id and no vote.
-    #[command(after_help = "Examples:\n  cairn raft remove 17\n  cairn raft remove 17 --allow-fewer-voters")]
-    Remove {
+    #[command(after_help = "Examples:\n  cairn raft rm 17\n  cairn raft rm 17 --allow-fewer-voters")]
+    Rm {
         /// Proceed even if no other node can be promoted, which reduces fault tolerance
         #[arg(long)]
         allow_fewer_voters: bool,
@@ -63,7 +63,7 @@ pub async fn run(command: RaftCommand) -> anyhow::Result<ExitCode> {
     let connection = match &command {
         RaftCommand::Status(connection) => connection,
         RaftCommand::ConfirmClock(args) => return clock::run(args).await,
-        RaftCommand::Add(args) | RaftCommand::Remove { args, .. } | RaftCommand::Transfer(args) => &args.connection,
+        RaftCommand::Add(args) | RaftCommand::Rm { args, .. } | RaftCommand::Transfer(args) => &args.connection,
     };
     let client = connection.client()?;
     let (target, mut status) = match (find_leader(&client).await, &command) {
@@ -75,7 +75,7 @@ pub async fn run(command: RaftCommand) -> anyhow::Result<ExitCode> {
     let request = match &command {
         RaftCommand::Status(_) | RaftCommand::ConfirmClock(_) => None,
         RaftCommand::Add(args) => Some(raft::RaftCommand::AddVoter { member: status.find(&args.member)? }),
-        &RaftCommand::Remove { allow_fewer_voters, ref args } => {
+        &RaftCommand::Rm { allow_fewer_voters, ref args } => {
             Some(raft::RaftCommand::RemoveVoter { member: status.find(&args.member)?, allow_fewer_voters })
         }
         RaftCommand::Transfer(args) => {

@@ -37,14 +37,14 @@ pub enum SsoCommand {
     )]
     AddLdap(Box<LdapArgs>),
     /// List the identity providers
-    #[command(visible_alias = "ls", after_help = "Example:\n  cairn sso list")]
-    List(ConnectionArgs),
+    #[command(after_help = "Example:\n  cairn sso ls")]
+    Ls(ConnectionArgs),
     /// Show the settings of a provider, without its secret
     #[command(after_help = "Example:\n  cairn sso show id.example.org")]
     Show(ProviderArgs),
     /// Remove a provider, which ends all of its sessions
-    #[command(visible_alias = "rm", after_help = "Example:\n  cairn sso remove id.example.org")]
-    Remove(ProviderArgs),
+    #[command(after_help = "Example:\n  cairn sso rm id.example.org")]
+    Rm(ProviderArgs),
     /// End all sessions of a provider; its users can log in again
     #[command(after_help = "Example:\n  cairn sso revoke ldap")]
     Revoke(ProviderArgs),
@@ -181,12 +181,12 @@ pub async fn run(command: SsoCommand) -> anyhow::Result<ExitCode> {
     match command {
         SsoCommand::AddOidc(args) => add_oidc(*args).await?,
         SsoCommand::AddLdap(args) => add_ldap(*args).await?,
-        SsoCommand::List(connection) => list(&connection).await?,
+        SsoCommand::Ls(connection) => list(&connection).await?,
         SsoCommand::Show(args) => {
             let provider = args.connection.client()?.call(endpoints::GET_PROVIDER, &args.request()).await?;
             output::print(args.connection.json, &provider, render(&provider))?;
         }
-        SsoCommand::Remove(args) => {
+        SsoCommand::Rm(args) => {
             let request = args.request();
             args.connection.client()?.call(endpoints::REMOVE_PROVIDER, &request).await?;
             let text = format!("removed the provider {}, and ended its sessions\n", request.name);

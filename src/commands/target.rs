@@ -33,13 +33,13 @@ pub enum TargetCommand {
     )]
     Add(Box<AddArgs>),
     /// List the targets
-    #[command(visible_alias = "list", after_help = "Example:\n  cairn target ls")]
+    #[command(after_help = "Example:\n  cairn target ls")]
     Ls(ConnectionArgs),
     /// Connect to a target, and check its credentials
     #[command(after_help = "Example:\n  cairn target test hooks")]
     Test(NameArgs),
     /// Remove a target that no bucket uses
-    #[command(visible_alias = "remove", after_help = "Example:\n  cairn target rm hooks")]
+    #[command(after_help = "Example:\n  cairn target rm hooks")]
     Rm(NameArgs),
     /// Show the lag, progress and last error of each bucket and target
     ///

@@ -68,7 +68,7 @@ async fn history_page_matches_real_output() {
     let oldest = format!("i{}", cli(&server, "bucket history photos")["oldest"]["index"]);
     assert!(status == 410 && error["message"].as_str().unwrap().contains(&oldest), "{error}");
     s3.make_bucket("plain").await.ok();
-    testbed.assert_fails("one", "cairn snapshot create plain", &["cairn bucket history plain --window 7d"]);
+    testbed.assert_fails("one", "cairn snapshot add plain", &["cairn bucket history plain --window 7d"]);
     testbed.assert_fails("one", "cairn bucket diff photos 2999-01-01T00:00:00Z", &["future"]);
 
     // A rewind that a quota stops is announced by the plan, and reported by the exit code.

@@ -39,17 +39,17 @@ fn removed_node_cannot_rejoin_with_its_old_drives() {
     let testbed = &mut testbed;
     testbed.form(&["one", "two", "three", "four"], DISKS, &[]);
     testbed.run_ok("one", "cairn bench put --size 100KiB --concurrency 4 --duration 1s --keep");
-    let (cli_output, code) = testbed.run("one", "cairn node remove 10.0.0.4:7000 --gone --yes");
+    let (cli_output, code) = testbed.run("one", "cairn node rm 10.0.0.4:7000 --gone --yes");
     assert!(code == 1 && cli_output.contains("is alive"), "{cli_output}");
     testbed.kill("four");
-    let (cli_output, code) = testbed.run("one", "cairn node remove 10.0.0.4:7000 --gone");
+    let (cli_output, code) = testbed.run("one", "cairn node rm 10.0.0.4:7000 --gone");
     assert!(
         code == 1 && (cli_output.contains("--yes") || cli_output.contains("is alive")),
         "removal requires confirmation: {cli_output}"
     );
     let started = Instant::now();
     // Retry until the failure is detected.
-    while testbed.run("one", "cairn node remove 10.0.0.4:7000 --gone --wait --yes").1 != 0 {
+    while testbed.run("one", "cairn node rm 10.0.0.4:7000 --gone --wait --yes").1 != 0 {
         assert!(started.elapsed() < TIMEOUT, "the node was not removed");
         std::thread::sleep(Duration::from_millis(500));
     }

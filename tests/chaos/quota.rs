@@ -66,6 +66,19 @@ async fn bucket_limit_is_set_by_the_administrator_and_exempts_root() {
     assert_eq!(limit(&["--account", "tenant", "--max", "2"]), ("tenant may own 2 buckets and owns 1\n".to_owned(), 0));
     user.make_bucket("second").await.ok();
     assert_eq!(limit(&["--account", "missing", "--max", "2"]).1, 1);
+
+    let expect = |line: &str, part: &str| {
+        let (printed, code) = server.cli(&Vec::from_iter(line.split(' ')));
+        assert!(code == 0 && printed.matches(part).count() == 1, "{line}: {printed}");
+    };
+    expect("limit ls", "2 of 2");
+    expect("limit set --account tenant --max-buckets 3 --requests 100", "2 of 3");
+    expect("limit ls", "2 of 3");
+    expect("limit set --all-accounts --max-buckets 7", "7 buckets");
+    expect("limit show --all-accounts", "7 buckets");
+    expect("limit rm --account tenant", "2 of 3");
+    expect("limit rm --account tenant --max-buckets", "7 buckets (the default)");
+    expect("limit show --account tenant", "2 of 7");
     server.stop();
 }
 

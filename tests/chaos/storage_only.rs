@@ -143,7 +143,7 @@ async fn storage_only_nodes_are_operated_like_other_nodes() {
 
     testbed.run_ok("one", "cairn node drain 10.0.0.5:7000 --wait --yes");
     testbed.stop("five");
-    testbed.run_until_ok("one", "cairn node remove 10.0.0.5:7000 --wait --yes");
+    testbed.run_until_ok("one", "cairn node rm 10.0.0.5:7000 --wait --yes");
     assert!(testbed.start_expecting_failure("five").contains("it was removed from the cluster"));
     assert_readable(&s3, &bodies).await;
     assert_eq!(metadata_files(&testbed, "six"), 0);

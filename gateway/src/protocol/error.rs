@@ -285,7 +285,7 @@ fn rejection_error(rejection: &Rejection) -> S3Error {
             custom_error(StatusCode::BAD_REQUEST, "IdempotencyParameterMismatch", rejection.to_string())
         }
         Rejection::TooManyBuckets { .. } => {
-            S3Error::with_message(S3ErrorCode::TooManyBuckets, with_remedy(rejection, "cairn bucket limit"))
+            S3Error::with_message(S3ErrorCode::TooManyBuckets, with_remedy(rejection, "cairn limit set"))
         }
         Rejection::NoSuchUpload => s3_error!(NoSuchUpload),
         Rejection::BucketNotEmpty => s3_error!(BucketNotEmpty),

@@ -12,6 +12,7 @@ use cairn_state_machine::row::table_end;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Usage};
 use cairn_state_machine::rows::identity::{EntityId, EntityKind};
 use cairn_state_machine::rows::limit::{HistoryUsageRow, LimitRow, LimitScope, RateLimit};
+use cairn_state_machine::rows::owner::{EVERY_OWNER, OwnerRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 use cairn_state_machine::{Operation, Row, RowSource, Table};
 
@@ -24,7 +25,9 @@ const PAGE_MAX: usize = 1000;
 /// A lower limit is probably a mistake in the unit.
 const BANDWIDTH_MIN: u64 = KIB;
 
-/// A listing visits the entities by id, and then the buckets by name. This marks a position among the buckets.
+/// A listing visits the entities by id, the accounts that have only a bucket limit, and the buckets by name. These mark a position
+/// in the last two.
+const OWNER_CURSOR: &str = "owner:";
 const BUCKET_CURSOR: &str = "bucket:";
 
 pub(super) async fn get(client: Client, request: LimitsRequest) -> Result<Limits> {
@@ -51,7 +54,11 @@ pub(super) async fn set(client: Client, request: SetLimitsRequest) -> Result<Lim
 }
 
 pub(super) async fn list(client: Client, request: ListLimitsRequest) -> Result<LimitsPage> {
-    let (view, after) = (client.read().await?, request.after.unwrap_or_default());
+    let view = client.read().await?;
+    let after = request.after.unwrap_or_default();
+    if let Some(owner) = after.strip_prefix(OWNER_CURSOR) {
+        return list_owners(&view, owner);
+    }
     match after.strip_prefix(BUCKET_CURSOR) {
         Some(name) => list_buckets(&view, name),
         None => list_entities(&view, &after),
@@ -69,8 +76,32 @@ fn list_entities(view: &View, after: &str) -> Result<LimitsPage> {
         if keys.len() < PAGE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     let ids = keys.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let next = ids.get(PAGE_MAX - 1).map_or_else(|| BUCKET_CURSOR.to_owned(), EntityId::to_string);
+    let next = ids.get(PAGE_MAX - 1).map_or_else(|| OWNER_CURSOR.to_owned(), EntityId::to_string);
     let limits = ids.into_iter().map(|id| of_entity(view, &entity::require(view, id)?)).collect::<Result<_>>()?;
+    Ok(LimitsPage { limits, next: Some(next) })
+}
+
+/// An empty `after` skips exactly the row of [`EVERY_OWNER`].
+fn list_owners(view: &View, after: &str) -> Result<LimitsPage> {
+    let from = [OwnerRow::lookup_key(&after.to_owned()), vec![0]].concat();
+    let mut keys = Vec::new();
+    view.scan(&from, Some(&table_end(Table::Owner)), &mut |key, _| {
+        keys.push(OwnerRow::parse_key(key));
+        if keys.len() < PAGE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    let owners = keys.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let mut limits = Vec::new();
+    for owner in &owners {
+        if OwnerRow::get(view, owner)?.is_some_and(|row| row.bucket_limit.is_some())
+            && let Ok(id) = owner.parse::<EntityId>()
+            && LimitRow::get(view, &id)?.is_none()
+            && let Some(account) = entity::get(view, id)?
+        {
+            limits.push(of_entity(view, &account)?);
+        }
+    }
+    let next =
+        owners.get(PAGE_MAX - 1).map_or_else(|| BUCKET_CURSOR.to_owned(), |owner| format!("{OWNER_CURSOR}{owner}"));
     Ok(LimitsPage { limits, next: Some(next) })
 }
 
@@ -122,7 +153,13 @@ fn of_entity(view: &View, entity: &Stored) -> Result<Limits> {
     let limits = LimitRow::get(view, &entity.id)?.unwrap_or_default();
     let history = HistoryUsageRow::get(view, &entity.id)?.unwrap_or_default().bytes;
     let usage = usage.map(|live| Usage { bytes: live.bytes.saturating_add(history), ..live });
-    let described = describe(kind, (entity.name.clone(), entity.account.to_string()), limits, usage);
+    let mut described = describe(kind, entity.name.clone(), entity.account.to_string(), limits, usage);
+    if kind == LimitKind::Account && has_ledger {
+        let owner = OwnerRow::get(view, &entity.id.to_string())?.unwrap_or_default();
+        let every_owner = OwnerRow::get(view, &EVERY_OWNER.to_owned())?.unwrap_or_default();
+        described.max_buckets = Some(owner.effective_limit(&every_owner));
+        described.used_buckets = Some(owner.buckets);
+    }
     Ok(Limits { history_bytes: has_ledger.then_some(history), ..described })
 }
 
@@ -130,10 +167,10 @@ fn of_bucket(view: &View, id: BucketId, row: BucketRow) -> Result<Limits> {
     let ledger = BucketLedgerRow::get(view, &id)?.unwrap_or_default();
     let usage = Usage::of(&ledger, &BucketUploadsRow::get(view, &id)?.unwrap_or_default());
     let limits = LimitRow { rate: row.rate_limit.unwrap_or_default(), quota: row.quota.unwrap_or_default() };
-    Ok(describe(LimitKind::Bucket, (row.name.to_string(), row.owner), limits, Some(usage)))
+    Ok(describe(LimitKind::Bucket, row.name.to_string(), row.owner, limits, Some(usage)))
 }
 
-fn describe(kind: LimitKind, (name, account): (String, String), limits: LimitRow, usage: Option<Usage>) -> Limits {
+fn describe(kind: LimitKind, name: String, account: String, limits: LimitRow, usage: Option<Usage>) -> Limits {
     Limits {
         kind,
         name,
@@ -145,5 +182,7 @@ fn describe(kind: LimitKind, (name, account): (String, String), limits: LimitRow
         used_bytes: usage.map(|usage| usage.bytes),
         history_bytes: None,
         used_objects: usage.map(|usage| usage.objects),
+        max_buckets: None,
+        used_buckets: None,
     }
 }

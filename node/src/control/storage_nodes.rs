@@ -142,7 +142,7 @@ impl StorageNodeService {
             return Err(match after < before {
                 true => RegistryError::Rejected(format!(
                     "it is a voter, and no other node can replace it: there would be {} instead of {before}. Its log is \
-                     unchanged. Restore its roles, add a node with the role `metadata`, or run `cairn raft remove {node} \
+                     unchanged. Restore its roles, add a node with the role `metadata`, or run `cairn raft rm {node} \
                      --allow-fewer-voters` on another node",
                     counted(after, "voter")
                 )),

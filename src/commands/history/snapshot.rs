@@ -18,9 +18,9 @@ pub enum SnapshotCommand {
     ///
     /// The bucket needs history; see `cairn bucket history`.
     #[command(
-        after_help = "Examples:\n  cairn snapshot create photos before-import\n  cairn snapshot create photos evidence --at 2h --protected"
+        after_help = "Examples:\n  cairn snapshot add photos before-import\n  cairn snapshot add photos evidence --at 2h --protected"
     )]
-    Create {
+    Add {
         /// Bucket name
         bucket: String,
         /// A name of lower-case letters, digits and single hyphens [default: made from the time]
@@ -34,7 +34,7 @@ pub enum SnapshotCommand {
         connection: ConnectionArgs,
     },
     /// List the snapshots of a bucket, with the names under which S3 clients read them
-    #[command(alias = "list", after_help = "Example:\n  cairn snapshot ls photos")]
+    #[command(after_help = "Example:\n  cairn snapshot ls photos")]
     Ls {
         /// Bucket name
         bucket: String,
@@ -77,7 +77,7 @@ pub enum SnapshotCommand {
 
 pub async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
     match command {
-        SnapshotCommand::Create { bucket, name, at, protected, connection } => {
+        SnapshotCommand::Add { bucket, name, at, protected, connection } => {
             let request = CreateSnapshotRequest { bucket, name, at, protected };
             let snapshot = connection.client()?.call(endpoints::CREATE_SNAPSHOT, &request).await?;
             let text = format!("Created snapshot {}. S3 clients read it as s3://{}\n", snapshot.name, snapshot.alias);

@@ -17,14 +17,14 @@ pub enum AccountCommand {
     #[command(after_help = "Example:\n  cairn account add research --json")]
     Add(AccountArgs),
     /// List accounts
-    #[command(visible_alias = "ls", after_help = "Example:\n  cairn account list")]
-    List(ConnectionArgs),
+    #[command(after_help = "Example:\n  cairn account ls")]
+    Ls(ConnectionArgs),
     /// Show an account and its root keys
     #[command(after_help = "Example:\n  cairn account show research")]
     Show(AccountArgs),
     /// Remove an account that has no buckets, users, groups, roles or policies
-    #[command(visible_alias = "rm", after_help = "Example:\n  cairn account remove research")]
-    Remove {
+    #[command(after_help = "Example:\n  cairn account rm research")]
+    Rm {
         #[command(flatten)]
         account: AccountArgs,
         /// Do not ask for confirmation
@@ -50,9 +50,9 @@ pub async fn run(command: AccountCommand) -> anyhow::Result<()> {
             let text = render::new_key(&heading, &created.key, Some(target.endpoint.clone()));
             Ok(output::print(connection.json, &created, text)?)
         }
-        AccountCommand::List(connection) => list(&connection).await,
+        AccountCommand::Ls(connection) => list(&connection).await,
         AccountCommand::Show(args) => show(&args).await,
-        AccountCommand::Remove { account, yes } => {
+        AccountCommand::Rm { account, yes } => {
             show(&account).await?;
             let AccountArgs { name, connection } = account;
             output::confirm(yes, &format!("Remove account {name} and its root keys?"))?;

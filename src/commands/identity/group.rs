@@ -13,8 +13,8 @@ pub enum GroupCommand {
     )]
     Add(GrantArgs),
     /// List groups
-    #[command(visible_alias = "ls", after_help = "Example:\n  cairn group list --json")]
-    List(Scope),
+    #[command(after_help = "Example:\n  cairn group ls --json")]
+    Ls(Scope),
     /// Show a group's members and policies
     #[command(after_help = "Example:\n  cairn group show developers")]
     Show(Named),
@@ -25,11 +25,11 @@ pub enum GroupCommand {
     #[command(after_help = "Example:\n  cairn group add-user developers ada")]
     AddUser(MemberArgs),
     /// Remove a user from a group
-    #[command(after_help = "Example:\n  cairn group remove-user developers ada")]
-    RemoveUser(MemberArgs),
+    #[command(after_help = "Example:\n  cairn group rm-user developers ada")]
+    RmUser(MemberArgs),
     /// Remove a group that has no members
-    #[command(visible_alias = "rm", after_help = "Example:\n  cairn group remove developers")]
-    Remove(RemoveArgs),
+    #[command(after_help = "Example:\n  cairn group rm developers")]
+    Rm(RemoveArgs),
 }
 
 #[derive(Debug, Args)]
@@ -48,17 +48,17 @@ pub async fn run(command: GroupCommand) -> anyhow::Result<()> {
             let request = CreateRequest::new(named.request(Kind::Group));
             named.create(CreateRequest { changes: permissions.changes(), ..request }).await
         }
-        GroupCommand::List(scope) => scope.list(Kind::Group).await,
+        GroupCommand::Ls(scope) => scope.list(Kind::Group).await,
         GroupCommand::Show(named) => named.show(Kind::Group).await,
         GroupCommand::Grant(args) => args.grant(Kind::Group).await,
         GroupCommand::AddUser(MemberArgs { group, user, scope }) => {
             let done = format!("Group {group} now includes");
             Named { name: user, scope }.change(Kind::User, vec![Change::JoinGroup(group)], &done).await
         }
-        GroupCommand::RemoveUser(MemberArgs { group, user, scope }) => {
+        GroupCommand::RmUser(MemberArgs { group, user, scope }) => {
             let done = format!("Group {group} no longer includes");
             Named { name: user, scope }.change(Kind::User, vec![Change::LeaveGroup(group)], &done).await
         }
-        GroupCommand::Remove(args) => args.remove(Kind::Group).await,
+        GroupCommand::Rm(args) => args.remove(Kind::Group).await,
     }
 }

@@ -40,11 +40,8 @@ pub enum KeyCommand {
     /// List access keys with their status, expiry and last use
     ///
     /// Last use is recorded at most once an hour.
-    #[command(
-        visible_alias = "ls",
-        after_help = "Examples:\n  cairn key list\n  cairn key list app --json\n  cairn key list --root"
-    )]
-    List {
+    #[command(after_help = "Examples:\n  cairn key ls\n  cairn key ls app --json\n  cairn key ls --root")]
+    Ls {
         /// Name of a user [default: the root and all users of the account]
         user: Option<String>,
         /// List only the root keys
@@ -68,8 +65,8 @@ pub enum KeyCommand {
     /// Remove a key, and end the sessions that it created
     ///
     /// Shows the key and asks first. The last usable root key of the cluster cannot be removed.
-    #[command(visible_alias = "rm", after_help = "Example:\n  cairn key remove AKIA0123456789ABCDEF")]
-    Remove {
+    #[command(after_help = "Example:\n  cairn key rm AKIA0123456789ABCDEF")]
+    Rm {
         #[command(flatten)]
         key: KeyArgs,
         /// Proceed even if this key signs the request
@@ -95,10 +92,10 @@ pub async fn run(command: KeyCommand) -> anyhow::Result<()> {
             Named { name, scope }.change(Kind::User, vec![add_key(expires)], "Created a key for").await
         }
         KeyCommand::Add { user: None, scope, .. } => add_root(scope).await,
-        KeyCommand::List { user, root, scope } => list(user, root, scope).await,
+        KeyCommand::Ls { user, root, scope } => list(user, root, scope).await,
         KeyCommand::Disable { key, force } => set_active(&key, false, force).await,
         KeyCommand::Enable(key) => set_active(&key, true, false).await,
-        KeyCommand::Remove { key, force, yes } => remove(&key, force, yes).await,
+        KeyCommand::Rm { key, force, yes } => remove(&key, force, yes).await,
     }
 }
 

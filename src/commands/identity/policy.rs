@@ -35,8 +35,8 @@ pub enum PolicyCommand {
         file: PathBuf,
     },
     /// List built-in and managed policies
-    #[command(visible_alias = "ls", after_help = "Example:\n  cairn policy list --json")]
-    List(Scope),
+    #[command(after_help = "Example:\n  cairn policy ls --json")]
+    Ls(Scope),
     /// Show a policy's document and what it is attached to
     #[command(after_help = "Example:\n  cairn policy show CairnReadOnlyAccess")]
     Show(Named),
@@ -56,8 +56,8 @@ pub enum PolicyCommand {
     )]
     Check(CheckArgs),
     /// Remove a managed policy that is not attached
-    #[command(visible_alias = "rm", after_help = "Example:\n  cairn policy remove home-directories")]
-    Remove(RemoveArgs),
+    #[command(after_help = "Example:\n  cairn policy rm home-directories")]
+    Rm(RemoveArgs),
 }
 
 #[derive(Debug, Args)]
@@ -106,12 +106,12 @@ pub async fn run(command: PolicyCommand) -> anyhow::Result<ExitCode> {
         PolicyCommand::Update { named, file } => {
             named.change(Kind::Policy, vec![Change::SetDocument(read_document(&file)?)], "Updated").await?;
         }
-        PolicyCommand::List(scope) => scope.list(Kind::Policy).await?,
+        PolicyCommand::Ls(scope) => scope.list(Kind::Policy).await?,
         PolicyCommand::Show(named) => named.show(Kind::Policy).await?,
         PolicyCommand::Attach(args) => set_attachment(args, true).await?,
         PolicyCommand::Detach(args) => set_attachment(args, false).await?,
         PolicyCommand::Check(args) => return check(args).await,
-        PolicyCommand::Remove(args) => args.remove(Kind::Policy).await?,
+        PolicyCommand::Rm(args) => args.remove(Kind::Policy).await?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -33,8 +33,8 @@ pub enum RoleCommand {
         max_session: Option<Duration>,
     },
     /// List roles
-    #[command(visible_alias = "ls", after_help = "Example:\n  cairn role list --json")]
-    List(Scope),
+    #[command(after_help = "Example:\n  cairn role ls --json")]
+    Ls(Scope),
     /// Show a role's trust policy and permissions
     #[command(after_help = "Example:\n  cairn role show ci")]
     Show(Named),
@@ -55,8 +55,8 @@ pub enum RoleCommand {
     #[command(after_help = "Example:\n  cairn role revoke-sessions ci")]
     RevokeSessions(Named),
     /// Remove a role and end its sessions
-    #[command(visible_alias = "rm", after_help = "Example:\n  cairn role remove ci")]
-    Remove(RemoveArgs),
+    #[command(after_help = "Example:\n  cairn role rm ci")]
+    Rm(RemoveArgs),
 }
 
 #[derive(Debug, Args)]
@@ -96,7 +96,7 @@ pub async fn run(command: RoleCommand) -> anyhow::Result<()> {
             };
             named.create(request).await
         }
-        RoleCommand::List(scope) => scope.list(Kind::Role).await,
+        RoleCommand::Ls(scope) => scope.list(Kind::Role).await,
         RoleCommand::Show(named) => named.show(Kind::Role).await,
         RoleCommand::Grant(args) => args.grant(Kind::Role).await,
         RoleCommand::SetTrust { named, trust } => {
@@ -105,6 +105,6 @@ pub async fn run(command: RoleCommand) -> anyhow::Result<()> {
         RoleCommand::RevokeSessions(named) => {
             named.change(Kind::Role, vec![Change::RevokeSessions], "Revoked the sessions of").await
         }
-        RoleCommand::Remove(args) => args.remove(Kind::Role).await,
+        RoleCommand::Rm(args) => args.remove(Kind::Role).await,
     }
 }

@@ -33,11 +33,8 @@ pub enum UserCommand {
         no_key: bool,
     },
     /// List users
-    #[command(
-        visible_alias = "ls",
-        after_help = "Examples:\n  cairn user list\n  cairn user list --account research --json"
-    )]
-    List(Scope),
+    #[command(after_help = "Examples:\n  cairn user ls\n  cairn user ls --account research --json")]
+    Ls(Scope),
     /// Show a user's keys, groups and policies
     #[command(after_help = "Example:\n  cairn user show app")]
     Show(Named),
@@ -54,8 +51,8 @@ pub enum UserCommand {
     /// Remove a user with its keys and inline policies
     ///
     /// Shows the user and asks first. Buckets and objects belong to the account, and remain.
-    #[command(visible_alias = "rm", after_help = "Example:\n  cairn user remove app")]
-    Remove(RemoveArgs),
+    #[command(after_help = "Example:\n  cairn user rm app")]
+    Rm(RemoveArgs),
 }
 
 pub async fn run(command: UserCommand) -> anyhow::Result<()> {
@@ -66,12 +63,12 @@ pub async fn run(command: UserCommand) -> anyhow::Result<()> {
             changes.extend((!no_key).then(|| add_key(expires)));
             named.create(CreateRequest { changes, ..CreateRequest::new(named.request(Kind::User)) }).await
         }
-        UserCommand::List(scope) => scope.list(Kind::User).await,
+        UserCommand::Ls(scope) => scope.list(Kind::User).await,
         UserCommand::Show(named) => named.show(Kind::User).await,
         UserCommand::Grant(args) => args.grant(Kind::User).await,
         UserCommand::RevokeSessions(named) => {
             named.change(Kind::User, vec![Change::RevokeSessions], "Revoked the sessions of").await
         }
-        UserCommand::Remove(args) => args.remove(Kind::User).await,
+        UserCommand::Rm(args) => args.remove(Kind::User).await,
     }
 }

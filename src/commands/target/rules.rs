@@ -56,10 +56,10 @@ pub enum NotificationCommand {
         suffix: String,
     },
     /// List a bucket's notification rules
-    #[command(visible_alias = "list", after_help = "Example:\n  cairn notification ls photos")]
+    #[command(after_help = "Example:\n  cairn notification ls photos")]
     Ls(ListArgs),
     /// Remove a bucket's rules for a target, and discard the events that it has not received
-    #[command(visible_alias = "remove", after_help = "Example:\n  cairn notification rm photos hooks")]
+    #[command(after_help = "Example:\n  cairn notification rm photos hooks")]
     Rm(RuleArgs),
     /// Show the lag, progress and last error of notifications
     ///
@@ -92,10 +92,10 @@ pub enum ReplicationCommand {
         deletes: bool,
     },
     /// List a bucket's replication rules
-    #[command(visible_alias = "list", after_help = "Example:\n  cairn replication ls photos")]
+    #[command(after_help = "Example:\n  cairn replication ls photos")]
     Ls(ListArgs),
     /// Remove a bucket's rules for a target. The replica keeps its objects
-    #[command(visible_alias = "remove", after_help = "Example:\n  cairn replication rm photos site-b")]
+    #[command(after_help = "Example:\n  cairn replication rm photos site-b")]
     Rm(RuleArgs),
     /// Show the lag, progress and last error of replication
     ///

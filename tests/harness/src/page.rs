@@ -25,7 +25,7 @@ const READ_ONLY_COMMANDS: [&str; 13] = [
     "cairn drive ls",
     "cairn raft status",
     "cairn bucket ls",
-    "cairn bucket usage",
+    "cairn bucket show",
     "cairn node token",
     "cairn zone ls",
     "cairn secret status",

@@ -79,6 +79,10 @@ pub struct Limits {
     pub history_bytes: Option<u64>,
     /// The number of versions, delete markers, uploads and parts; null for a role and for the default account.
     pub used_objects: Option<u64>,
+    /// The limit on `used_buckets`, which may be inherited.
+    pub max_buckets: Option<u64>,
+    /// How many buckets it owns; null unless it is an account other than the default account.
+    pub used_buckets: Option<u64>,
 }
 
 /// Selects a page of limits.

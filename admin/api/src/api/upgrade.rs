@@ -49,7 +49,7 @@ impl UpgradeStatus {
     /// One reason for each node that is not known to support this version.
     pub fn blockers_of(&self, version: u8) -> Vec<String> {
         let blocker = |NodeRelease { name, version_max, .. }: &NodeRelease| match *version_max {
-            None => Some(format!("node {name} does not respond: start it, or remove it with `cairn node remove`")),
+            None => Some(format!("node {name} does not respond: start it, or remove it with `cairn node rm`")),
             Some(max) if max < version => Some(format!("node {name} supports only up to version {max}: upgrade it")),
             Some(_) => None,
         };

@@ -96,7 +96,7 @@ fn for_node(node: &Node) -> String {
         );
     }
     format!(
-        "Start node {name}, or check the network and firewall if it is running. If it is permanently lost, run `cairn node remove {} --gone`.",
+        "Start node {name}, or check the network and firewall if it is running. If it is permanently lost, run `cairn node rm {} --gone`.",
         // A node that replaced it may have the same address.
         node.id
     )

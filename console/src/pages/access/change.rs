@@ -46,7 +46,7 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
         }
         "leave" => (
             "Remove from a group",
-            form("Remove", Command::new("cairn group remove-user").arg(item).arg(target.name)).dangerous(),
+            form("Remove", Command::new("cairn group rm-user").arg(item).arg(target.name)).dangerous(),
             html! { p { "The policies of group " (named) " will no longer apply to " (target) "." } },
         ),
         "grant" => (

@@ -88,14 +88,14 @@ pub fn size(cx: &Context<'_>) -> Result<Option<u64>> {
 pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     let bucket = cx.required("bucket")?;
     let Bucket { quota_bytes, quota_objects, .. } = usage(cx, bucket).await?;
-    let mut command = Command::new("cairn bucket quota")
-        .arg(bucket)
+    let mut command = Command::new("cairn limit set")
+        .option("--bucket", bucket)
         .template("--bytes", "{size}{unit}")
         .field("--objects", "objects");
     for (field, flag, current) in [("size", "--bytes", quota_bytes), ("objects", "--objects", quota_objects)] {
         if current.is_some() {
-            command =
-                command.when(field, "", |it| it.words("&& cairn limit clear").option("--bucket", bucket).words(flag));
+            // Not `&&`: if both fields are empty, the first command has nothing to set.
+            command = command.when(field, "", |it| it.words("; cairn limit rm").option("--bucket", bucket).words(flag));
         }
     }
     let fields = html! {

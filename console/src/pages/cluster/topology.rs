@@ -150,7 +150,7 @@ pub async fn plan_removal(cx: &Context<'_>) -> Result<Reply> {
     let drives = map.drives_of(node);
     let in_use = drives.iter().filter(|drive| drive.state != DriveState::Lost).count();
     let (chunks, size) = drives.iter().fold((0, 0), |sum, drive| (sum.0 + drive.chunks, sum.1 + drive.bytes));
-    let command = Command::new("cairn node remove").arg(&node.id);
+    let command = Command::new("cairn node rm").arg(&node.id);
     let command = if in_use > 0 { command.words("--gone") } else { command };
     let form = Form::new(url!("node-remove", id = node.id, gone = in_use > 0), "Remove the node", command);
     let body = form.confirm(node.name()).fields(html! {

@@ -83,7 +83,7 @@ fn blockers(recovery: &Recovery, status: &ClusterStatus) -> Vec<String> {
     if !recovery.unlisted_drives.is_empty() {
         blockers.push(format!(
             "{} could not be listed and may hold data that is needed: attach each one or start its node. If it is gone \
-             for good, retire it with `cairn drive drain DRIVE`, or its node with `cairn node remove NODE --gone`",
+             for good, retire it with `cairn drive drain DRIVE`, or its node with `cairn node rm NODE --gone`",
             counted(recovery.unlisted_drives.len(), "drive")
         ));
     }

@@ -7,7 +7,7 @@
 //!   voter too many, and the most recently admitted one is demoted to learner.
 //! - Voters are spread over zones. A promotion goes to the zone with the fewest voters. If one zone has two voters more
 //!   than another zone with an eligible learner, a vote moves there.
-//! - A node excluded from voting (`cairn raft remove`) is never promoted. If it is a voter, a replacement is promoted
+//! - A node excluded from voting (`cairn raft rm`) is never promoted. If it is a voter, a replacement is promoted
 //!   first, if there is one. If it is the leader, it first transfers leadership. A failure meanwhile does not lower the
 //!   target either: a learner that is down is waited for, and a dead voter keeps its vote.
 //! - A voter whose node now runs as storage-only counts as dead, because that node runs no Raft member. So does one that gossip

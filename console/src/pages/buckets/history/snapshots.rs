@@ -59,7 +59,7 @@ fn row(cx: &Context<'_>, bucket: &str, snapshot: &BucketSnapshot) -> Markup {
 
 pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     let bucket = cx.required("bucket")?;
-    let command = Command::new("cairn snapshot create").arg(bucket).field("", "name").field("--at", "at");
+    let command = Command::new("cairn snapshot add").arg(bucket).field("", "name").field("--at", "at");
     let command = command.when("protected", "true", |it| it.words("--protected"));
     let fields = html! {
         (Field::text("name", "Name").placeholder("Made from the time").help("Lower-case letters, digits and single hyphens."))

@@ -1,0 +1,66 @@
+//! The rules that all commands share (ADR 0118). They are applied to the whole command tree, so no command declares them itself.
+
+#[cfg(test)]
+mod tests;
+
+use std::ffi::OsString;
+
+use clap::{Arg, ArgAction, Command};
+
+/// Each name that the help shows, and the hidden aliases that it has under every noun.
+const SYNONYMS: [(&str, &[&str]); 6] = [
+    ("ls", &["list"]),
+    ("show", &["info"]),
+    ("add", &["create"]),
+    ("rm", &["remove", "delete"]),
+    ("rm-user", &["remove-user"]),
+    ("jobs", &["job"]),
+];
+
+/// The options that may also precede the noun or the verb, without and with a value.
+const SHARED_SWITCHES: [&str; 3] = ["--json", "--yes", "-y"];
+const SHARED_OPTIONS: [&str; 3] = ["--dir", "--endpoint", "--ca"];
+
+/// Adds the aliases and `--yes` to a command and its subcommands.
+pub fn apply(command: Command) -> Command {
+    let mut command = command.mut_subcommands(apply);
+    if let Some((_, aliases)) = SYNONYMS.iter().find(|(name, _)| *name == command.get_name()) {
+        command = command.aliases(aliases.iter().copied());
+    }
+    if has_argument(&command, "yes") {
+        command.mut_arg("yes", |yes| yes.short('y'))
+    } else if has_argument(&command, "json") {
+        // A script need not know which commands ask.
+        command.arg(Arg::new("yes").long("yes").short('y').action(ArgAction::SetTrue).hide(true))
+    } else {
+        command
+    }
+}
+
+fn has_argument(command: &Command, id: &str) -> bool {
+    command.get_arguments().any(|argument| argument.get_id() == id)
+}
+
+/// Moves the shared options that precede a subcommand behind the last one. They cannot be global options of clap, because some
+/// commands lack them or define them differently.
+pub fn move_shared_options(mut command: &Command, arguments: Vec<OsString>) -> Vec<OsString> {
+    let mut arguments = arguments.into_iter();
+    let mut path = Vec::from_iter(arguments.next());
+    let mut rest = Vec::new();
+    while let Some(argument) = arguments.next() {
+        if let Some(subcommand) = command.find_subcommand(&argument) {
+            command = subcommand;
+            path.push(argument);
+            continue;
+        }
+        let text = argument.to_string_lossy().into_owned();
+        rest.push(argument);
+        match text.split_once('=') {
+            Some((name, _)) if SHARED_OPTIONS.contains(&name) => {}
+            None if SHARED_SWITCHES.contains(&text.as_str()) => {}
+            None if SHARED_OPTIONS.contains(&text.as_str()) => rest.extend(arguments.next()),
+            _ => break,
+        }
+    }
+    path.into_iter().chain(rest).chain(arguments).collect()
+}

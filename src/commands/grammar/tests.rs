@@ -1,0 +1,110 @@
+//! Checks the grammar on the whole command tree, and that the command lines of release 0.1.0 still parse.
+
+use clap::error::ErrorKind;
+
+use super::*;
+use crate::commands::{Cli, help};
+
+fn parse(definition: &mut Command, line: &str) -> Result<String, clap::Error> {
+    Cli::parse_with(definition, line.split_whitespace().map(OsString::from).collect()).map(|cli| format!("{cli:?}"))
+}
+
+fn walk(command: &Command, path: &str, visit: &mut dyn FnMut(&str, &Command)) {
+    for subcommand in command.get_subcommands() {
+        let path = format!("{path} {}", subcommand.get_name());
+        visit(&path, subcommand);
+        walk(subcommand, &path, visit);
+    }
+}
+
+fn lines(file: &str) -> impl Iterator<Item = &str> {
+    file.lines().filter(|line| !line.starts_with('#'))
+}
+
+#[test]
+fn every_noun_has_the_same_verbs_and_aliases() {
+    let other_verbs = ["list", "info", "get", "describe", "create", "new", "make", "remove", "delete", "del", "clear"];
+    walk(&help::command(), "cairn", &mut |path, command| {
+        let verb = command.get_name().split('-').next().unwrap();
+        assert!(!other_verbs.contains(&verb), "{path}: use ls, show, add or rm");
+        assert_eq!(command.get_visible_aliases().count(), 0, "{path}");
+        for (name, aliases) in SYNONYMS.iter().filter(|(name, _)| command.find_subcommand(name).is_some()) {
+            for alias in *aliases {
+                assert_eq!(command.find_subcommand(alias).map(Command::get_name), Some(*name), "{path} {alias}");
+            }
+        }
+    });
+}
+
+#[test]
+fn what_can_be_added_can_be_listed_and_removed() {
+    let mut missing = Vec::new();
+    walk(&help::command(), "cairn", &mut |path, command| {
+        if command.get_subcommands().any(|verb| verb.get_name().starts_with("add")) {
+            let absent = ["ls", "rm"].into_iter().filter(|verb| command.find_subcommand(verb).is_none());
+            missing.extend(absent.map(|verb| format!("{path} {verb}")));
+        }
+    });
+    missing.sort();
+    // A drive is drained or replaced, stripes refer to their profile for good, and the status of Raft lists its members.
+    assert_eq!(missing, ["cairn drive rm", "cairn profile rm", "cairn raft ls"]);
+}
+
+#[test]
+fn every_command_that_a_script_runs_accepts_yes() {
+    walk(&help::command(), "cairn", &mut |path, command| {
+        let option = |long: &str| command.get_arguments().find(|argument| argument.get_long() == Some(long));
+        assert_eq!(option("yes").and_then(Arg::get_short), option("json").map(|_| 'y'), "{path}");
+    });
+}
+
+#[test]
+fn limits_are_shown_in_one_place() {
+    walk(&help::command(), "cairn", &mut |path, command| {
+        let is_limit = ["limit", "quota"].iter().any(|word| command.get_name().contains(word));
+        assert!(!is_limit || command.is_hide_set() || path == "cairn limit", "{path}");
+    });
+}
+
+#[test]
+fn other_spellings_and_orders_mean_the_same() {
+    let mut definition = help::command();
+    for (other, canonical) in [
+        ("cairn jobs --json show expiration", "cairn jobs show expiration --json"),
+        ("cairn --json job", "cairn jobs --json"),
+        ("cairn --dir status bucket --ca=ls list", "cairn bucket ls --dir status --ca ls"),
+        ("cairn recover --json status", "cairn recover status --json"),
+        ("cairn -y user delete ls", "cairn user rm ls --yes"),
+        ("cairn bucket create photos --yes", "cairn bucket add photos"),
+        ("cairn limit clear --user app", "cairn limit rm --user app"),
+    ] {
+        assert_eq!(parse(&mut definition, other).unwrap(), parse(&mut definition, canonical).unwrap());
+    }
+    for invalid in ["cairn --json server", "cairn bucket --dir", "cairn --wait migrate status"] {
+        assert!(parse(&mut definition, invalid).is_err(), "{invalid}");
+    }
+}
+
+#[test]
+fn examples_of_release_0_1_0_parse() {
+    let mut definition = help::command();
+    for line in lines(include_str!("examples-0.1.0.txt")) {
+        parse(&mut definition, line).unwrap_or_else(|error| panic!("{line}: {error}"));
+    }
+}
+
+#[test]
+fn every_command_and_option_of_release_0_1_0_is_recognized() {
+    let mut definition = help::command();
+    for line in lines(include_str!("options-0.1.0.txt")) {
+        let (path, options) = line.split_once(':').unwrap();
+        for option in options.split_whitespace().chain([""]) {
+            let has_value = option.ends_with('=');
+            let line = format!("{path} {option}{}", if has_value { "1" } else { "" });
+            let Err(error) = parse(&mut definition, &line) else { continue };
+            let is_wrong_value =
+                has_value && matches!(error.kind(), ErrorKind::InvalidValue | ErrorKind::ValueValidation);
+            assert!(is_wrong_value || error.kind() == ErrorKind::MissingRequiredArgument, "{line}: {error}");
+        }
+    }
+}
