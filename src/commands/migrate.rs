@@ -92,7 +92,7 @@ pub enum MigrateCommand {
     ///
     /// The server first compares with the source once more, which lists both sides. The command fails if they differ. If it is
     /// interrupted, the server continues.
-    #[command(after_help = "Example:\n  cairn migrate finish photos --wait")]
+    #[command(after_help = "Examples:\n  cairn migrate finish photos --wait\n  cairn migrate finish --yes")]
     Finish {
         #[command(flatten)]
         control: ControlArgs,
@@ -102,13 +102,7 @@ pub enum MigrateCommand {
     },
     /// Stop a migration for good. What has been copied remains
     #[command(after_help = "Example:\n  cairn migrate cancel photos")]
-    Cancel {
-        #[command(flatten)]
-        control: ControlArgs,
-        /// Do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
-    },
+    Cancel(ControlArgs),
     /// Import users, groups, policies and keys from MinIO
     #[command(after_help = "Example:\n  cairn migrate iam old-iam-info.zip --dry-run")]
     Iam(iam::IamArgs),
@@ -116,9 +110,11 @@ pub enum MigrateCommand {
 
 #[derive(Debug, Args)]
 pub struct ControlArgs {
-    /// Destination buckets
-    #[arg(required = true)]
+    /// Destination buckets [default: all whose migration has not ended]
     buckets: Vec<String>,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
     /// Show progress until it is done
     #[arg(long)]
     wait: bool,
@@ -141,41 +137,61 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<ExitCode> {
         MigrateCommand::Verify { control, repair: false, .. } => change(control, MigrationAction::Verify).await,
         MigrateCommand::Verify { control, delete: false, .. } => change(control, MigrationAction::Repair).await,
         MigrateCommand::Verify { control, .. } => change(control, MigrationAction::RepairAndDelete).await,
-        MigrateCommand::Finish { control, force: false } => finish(control).await,
+        MigrateCommand::Finish { control, force: false } => change(control, MigrationAction::Finish).await,
         MigrateCommand::Finish { control, .. } => change(control, MigrationAction::ForceFinish).await,
-        MigrateCommand::Cancel { control, yes } => {
-            let prompt =
-                "Objects that are not copied yet will be missing, and the migration cannot be resumed. Cancel it?";
-            output::confirm(yes, prompt)?;
-            change(control, MigrationAction::Cancel).await
-        }
+        MigrateCommand::Cancel(control) => change(control, MigrationAction::Cancel).await,
         MigrateCommand::Iam(args) => iam::run(args).await,
     }
 }
 
-async fn send(client: &Client, buckets: &[String], action: MigrationAction) -> anyhow::Result<()> {
-    for bucket in buckets {
+async fn change(args: ControlArgs, action: MigrationAction) -> anyhow::Result<ExitCode> {
+    let ControlArgs { buckets, yes, wait, connection } = args;
+    let client = connection.client()?;
+    let is_named = !buckets.is_empty();
+    let buckets = if is_named { buckets } else { open_migrations(&client, action).await? };
+    let question = match action {
+        MigrationAction::Cancel => {
+            Some("Objects that are not copied yet will be missing, and a migration cannot be resumed. Cancel")
+        }
+        _ if is_named => None,
+        MigrationAction::Verify | MigrationAction::Repair => None,
+        MigrationAction::RepairAndDelete => Some("Delete what the source no longer has in"),
+        MigrationAction::Finish | MigrationAction::ForceFinish => Some("Nothing more can be copied afterwards. Finish"),
+    };
+    if let Some(question) = question {
+        output::confirm(yes, &format!("{question} the migration of {}?", buckets.join(", ")))?;
+    }
+    for bucket in &buckets {
         client.call(endpoints::CONTROL_MIGRATION, &ControlMigrationRequest { bucket: bucket.clone(), action }).await?;
     }
-    Ok(())
-}
-
-async fn change(
-    ControlArgs { buckets, wait, connection }: ControlArgs,
-    action: MigrationAction,
-) -> anyhow::Result<ExitCode> {
-    send(&connection.client()?, &buckets, action).await?;
-    Ok(output::exit_code(follow(&connection, &buckets, wait).await? || !wait))
-}
-
-/// Fails unless the server's final verification ends every migration.
-async fn finish(ControlArgs { buckets, wait, connection }: ControlArgs) -> anyhow::Result<ExitCode> {
-    let client = connection.client()?;
-    send(&client, &buckets, MigrationAction::Finish).await?;
-    if let Some(it) = wait_for_verification(&client, &buckets).await?.iter().find(|it| it.differences() > 0) {
+    // The server's final verification ends a migration only if it finds no difference.
+    if action == MigrationAction::Finish
+        && let Some(it) = wait_for_verification(&client, &buckets).await?.iter().find(|it| it.differences() > 0)
+    {
         anyhow::bail!("{}\n{}\nTo finish with these differences, add --force", describe(it), advice(it).join("\n"));
     }
     Ok(output::exit_code(follow(&connection, &buckets, wait).await? || !wait))
+}
+
+/// The buckets whose migration has not ended. Fails if one is not ready for the action, so that it is not applied to only some.
+async fn open_migrations(client: &Client, action: MigrationAction) -> anyhow::Result<Vec<String>> {
+    use MigrationAction::{Cancel, Finish, ForceFinish};
+    let mut buckets = Vec::new();
+    for Migration { bucket, state, .. } in list(client, &[]).await? {
+        let is_ready = match state {
+            MigrationState::Copying => action == Cancel,
+            MigrationState::Verifying => matches!(action, Cancel | Finish | ForceFinish),
+            MigrationState::Verified => true,
+            MigrationState::Ending | MigrationState::Finished | MigrationState::Cancelled => continue,
+        };
+        anyhow::ensure!(
+            is_ready,
+            "the migration of {bucket} is still {state}, so nothing was changed: name other buckets, or run `cairn migrate status --wait` first"
+        );
+        buckets.push(bucket);
+    }
+    anyhow::ensure!(!buckets.is_empty(), "no migration is in progress");
+    Ok(buckets)
 }
 
 async fn wait_for_verification(client: &Client, buckets: &[String]) -> anyhow::Result<Vec<Migration>> {
@@ -186,7 +202,8 @@ async fn wait_for_verification(client: &Client, buckets: &[String]) -> anyhow::R
             return Ok(migrations);
         };
         if let Some(error) = &running.last_error {
-            let (bucket, error) = (&running.bucket, output::escape(error));
+            let bucket = &running.bucket;
+            let error = output::escape(error);
             anyhow::bail!(
                 "cannot verify {bucket}: {error}. The server keeps trying, and finishes the migration if it finds no difference. \
                  To finish without verifying, add --force"
@@ -209,7 +226,8 @@ async fn list(client: &Client, buckets: &[String]) -> anyhow::Result<Vec<Migrati
 /// Prints migrations, after waiting for them if `wait` is set. Returns whether none needs attention.
 async fn follow(connection: &ConnectionArgs, buckets: &[String], wait: bool) -> anyhow::Result<bool> {
     use MigrationState::{Cancelled, Copying, Ending, Finished, Verifying};
-    let (client, mut progress) = (connection.client()?, Progress::new());
+    let client = connection.client()?;
+    let mut progress = Progress::new();
     let mut migrations = list(&client, buckets).await?;
     while let Some(running) = migrations.iter().find(|it| wait && matches!(it.state, Copying | Verifying | Ending)) {
         match running.expected.filter(|_| running.state == Copying && running.last_error.is_none()) {
@@ -270,7 +288,8 @@ fn advice(migration: &Migration) -> Vec<String> {
 
 async fn report(bucket: String, connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
     let report = connection.client()?.call(endpoints::MIGRATION_REPORT, &MigrationRequest { bucket }).await?;
-    let (MigrationReport { migration, findings }, mut text) = (&report, Text::default());
+    let MigrationReport { migration, findings } = &report;
+    let mut text = Text::default();
     text.line(describe(migration));
     for finding in findings {
         let reason = finding.reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));

@@ -220,7 +220,12 @@ async fn replica_is_verified_and_repaired_only_by_an_administrator() {
         assert_output(add_at("other", path, &key.secret_key), 1, "overlaps with that of the target site-b");
     }
     assert_output(add_at("other", "/replica/copies-2", &key.secret_key), 0, "only listing was tested");
-    assert_output(add_at("server", "", &key.secret_key), 0, "saved");
+    let whole_server = add_at("server", "", &key.secret_key);
+    assert!(
+        whole_server.1.contains("cairn migrate plan server") && !whole_server.1.contains("replica"),
+        "{whole_server:?}"
+    );
+    assert_output(whole_server, 0, "saved");
 
     s3.make_bucket("photos").await.ok();
     for key in ["a", "b"] {
@@ -261,4 +266,35 @@ async fn replica_is_verified_and_repaired_only_by_an_administrator() {
     assert_output(as_user(&owner, "replication rm photos site-b"), 0, "removed");
     assert_eq!(s3.request("GET", "/photos", "replication=", &[], Bytes::new()).await.status(), Some(404));
     operator.assert_not_revealed(&[&key.secret_key], "/replica/copies");
+}
+
+#[tokio::test]
+async fn refused_replica_is_shown_until_its_key_has_replica_access() {
+    let operator = Operator::start();
+    let s3 = operator.server.s3();
+    operator.expect("bucket add photos", 0, "Created");
+    let key = operator.json("user add site-a --bucket copies/a --access read-write");
+    let key: Credentials = serde_json::from_value(key).unwrap();
+    let add = format!(
+        "target add site-b s3 {}/copies/a --user {} --secret-file -",
+        operator.server.endpoint(),
+        key.access_key
+    );
+    assert_output(operator.run_with(&add, &key.secret_key, &[]), 1, "does not work");
+    assert_output(operator.run_with(&format!("{add} --skip-test"), &key.secret_key, &[]), 0, "not tested");
+    operator.expect("bucket add copies", 0, "Created");
+    operator.expect("replication add photos site-b --deletes", 0, "has a replication rule");
+    s3.put("photos", "k", "x".into()).await.ok();
+    eventually("the refusal is shown", async || {
+        operator.run_with("target failures site-b photos", "", &[]).1.contains("s3:ReplicateObject").then_some(())
+    })
+    .await;
+
+    operator.expect("user grant site-a --bucket copies/a --access replica", 0, "Changed");
+    operator.expect("target failures site-b photos --retry", 0, "sent again");
+    eventually("the object arrives", async || s3.get("copies", "a/k").await.is_success().then_some(())).await;
+    s3.delete("photos", "k").await.ok();
+    operator.expect("replication status --wait", 0, "up to date");
+    assert_eq!(s3.get("copies", "a/k").await.status(), Some(404));
+    operator.expect("target failures site-b photos", 0, "there are no failures");
 }

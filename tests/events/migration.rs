@@ -290,3 +290,39 @@ async fn moments_during_a_migration_are_refused() {
     assert_eq!(cli(&server, "bucket rewind data --to complete --yes --wait").await.1, 0);
     s3.get("data", "late").await.ok();
 }
+
+#[tokio::test]
+async fn all_buckets_are_planned_started_and_finished_together() {
+    let Some(minio) = Minio::start() else { return };
+    let home = tempfile::tempdir().unwrap();
+    for bucket in ["one", "two"] {
+        minio.s3().make_bucket(bucket).await.ok();
+    }
+    let quota = json!({"quota": 1 << 30, "size": 1 << 30, "quotatype": "hard"}).to_string();
+    send(&minio.s3(), "PUT", "/minio/admin/v3/set-bucket-quota", "bucket=two", quota).await;
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let mut target = json!({"name": "old", "kind": "s3", "url": minio.endpoint(), "user": Minio::ACCESS_KEY, "secret": Minio::SECRET_KEY});
+    target["buckets"] = json!(["one", "two"]);
+    server.s3().post_admin("targets", &target).await;
+
+    let (plan, _) = server.cli_async(&["migrate", "plan", "old"]).await;
+    for once in ["MinIO hides", "the quota", "the quota of 1.0 GiB"] {
+        assert_eq!(plan.matches(once).count(), 1, "{once}: {plan}");
+    }
+
+    // A refusal removes the destination only if the command has created it.
+    server.s3().make_bucket("existing").await.ok();
+    for (bucket, code) in [("fresh", 1), ("existing", 0)] {
+        assert_refused(&server, &format!("migrate start old one={bucket} --yes"), "may not use the target");
+        assert_eq!(cli(&server, &format!("bucket show {bucket}")).await.1, code, "{bucket}");
+    }
+
+    migrate(&server, "start old --yes --wait", 0).await;
+    assert_refused(&server, "bucket rm one --yes", "being migrated");
+    assert_refused(&server, "migrate finish", "--yes");
+    let (finished, _) = cli(&server, "migrate finish --yes --wait").await;
+    assert!((0..2).all(|index| finished[index]["state"] == "finished"), "{finished}");
+    assert_refused(&server, "migrate finish --yes", "no migration is in progress");
+    let remedy = plan.split('`').find_map(|it| it.strip_prefix("cairn ")).unwrap();
+    assert_eq!(cli(&server, remedy).await.0["bytes"], 1 << 30);
+}

@@ -1,5 +1,7 @@
 //! Copies the configuration of a bucket from the source of a migration.
 
+use cairn_admin_api::api::migration::StartMigrationRequest;
+use cairn_admin_api::endpoints;
 use cairn_core::BucketName;
 use cairn_gateway::{BucketSetting, OnMigration};
 use cairn_iam::policy::{Policy, PolicyKind, S3_ARN_PREFIX};
@@ -21,7 +23,7 @@ pub struct BucketCopy {
 }
 
 /// Recognizes MinIO by its fixed ACL, which has no owner and an element that S3 lacks. A proxy would replace its `Server` header.
-fn is_minio_acl(document: &str) -> bool {
+pub fn is_minio_acl(document: &str) -> bool {
     Element::parse(document.as_bytes()).is_some_and(|acl| {
         acl.text("Owner/ID").is_none_or(str::is_empty) && acl.get("AccessControlList/Grant/Grantee/Type").is_some()
     })
@@ -63,7 +65,7 @@ impl BucketCopy {
         Ok(copy)
     }
 
-    /// The subresources that [`Self::create`] sets.
+    /// The subresources that [`Self::start`] sets.
     pub fn copied(&self) -> Vec<&'static str> {
         self.documents.iter().map(|(subresource, _)| *subresource).collect()
     }
@@ -130,26 +132,42 @@ impl BucketCopy {
         Ok(Some(root.to_string()))
     }
 
-    /// Creates the destination, unless it exists and is empty, and configures it. It can be called again after a failure.
-    pub async fn create(&self, server: &dyn Transport, name: &BucketName) -> Result<()> {
+    /// Creates the destination, unless it exists and is empty, configures it, and starts the migration. After a failure, it removes a
+    /// bucket that it has created, and can be called again.
+    pub async fn start(&self, server: &dyn Transport, migration: &StartMigrationRequest) -> Result<()> {
+        let name = BucketName::new(&migration.bucket).map_err(|error| ServerError::Impossible(error.to_string()))?;
         let name = name.as_str();
-        let request = |method, subresource, body| bucket_request(method, name, subresource, body);
         let versions = transport::get(server, name, "versions").await?.map(|body| transport::xml(&body)).transpose()?;
-        match versions {
-            None => drop(server.send(&request(Method::PUT, "", String::new())).await?),
+        match &versions {
+            None => drop(server.send(&bucket_request(Method::PUT, name, "", String::new())).await?),
             // The source's lifecycle rules and policy must not apply to other data.
             Some(versions) if versions.get("Version").or(versions.get("DeleteMarker")).is_some() => {
                 return Err(ServerError::Impossible(format!("bucket {name} exists and is not empty")));
             }
             Some(_) => {}
         }
+        let started = match self.configure(server, name).await {
+            Ok(()) => transport::admin(server, endpoints::START_MIGRATION, migration).await.map(drop),
+            failed => failed,
+        };
+        // The server refuses this if the migration has started after all, or a client has written an object.
+        if let Err(error) = &started
+            && versions.is_none()
+            && let Err(reason) = server.send(&bucket_request(Method::DELETE, name, "", String::new())).await
+        {
+            return Err(ServerError::Impossible(format!("{error}; the new bucket {name} was not removed: {reason}")));
+        }
+        started
+    }
+
+    async fn configure(&self, server: &dyn Transport, name: &str) -> Result<()> {
         for (subresource, document) in &self.documents {
             let renamed = |document: String, end| {
                 let [old, new] = [self.source.as_str(), name].map(|bucket| format!("{S3_ARN_PREFIX}{bucket}{end}"));
                 document.replace(&old, &new)
             };
             let document = ['/', '"'].into_iter().filter(|_| *subresource == "policy").fold(document.clone(), renamed);
-            server.send(&request(Method::PUT, subresource, document)).await.map_err(|error| {
+            server.send(&bucket_request(Method::PUT, name, subresource, document)).await.map_err(|error| {
                 ServerError::Impossible(format!("cannot set {subresource} of bucket {name}: {error}"))
             })?;
         }

@@ -28,7 +28,7 @@ mod source;
 mod text;
 mod transport;
 
-pub use self::bucket_copy::BucketCopy;
+pub use self::bucket_copy::{BucketCopy, is_minio_acl};
 pub use self::export::export;
 pub use self::minio::MinioImport;
 pub use self::plan::{Action, Change, FieldChange, Report};

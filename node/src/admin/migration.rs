@@ -11,14 +11,15 @@ use cairn_admin_api::api::migration::{
 };
 use cairn_admin_api::api::repair::StalledJob;
 use cairn_admin_api::api::target::TargetRequest;
-use cairn_apply::BucketCopy;
+use cairn_apply::{BucketCopy, is_minio_acl};
 use cairn_core::{BucketId, BucketName};
 use cairn_events::Targets;
+use cairn_gateway::MINIO_ADMIN_PREFIX;
 use cairn_jobs::catalog;
 use cairn_metadata::{Client, View, query};
 use cairn_migration::SourceKeys;
 use cairn_s3_client::xml::Element;
-use cairn_s3_client::{RemoteBucket, S3Client, S3Error};
+use cairn_s3_client::{RemoteBucket, Request, S3Client, S3Error};
 use cairn_state_machine::operation::MigrationChange;
 use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
@@ -34,6 +35,9 @@ use super::target;
 
 /// How long a plan counts the source's objects.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a plan waits for the quota, which it can do without.
+const QUOTA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a handler waits for everything else that it needs from the source.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -96,6 +100,9 @@ pub(super) async fn plan(deps: Deps, request: PlanMigrationRequest) -> Result<Mi
     let documents: Vec<_> = BucketCopy::subresources().map(read).collect();
     let configuration = from_source(futures::future::try_join_all(documents)).await?.into_iter().collect();
     let mut plan = MigrationPlan { configuration, ..MigrationPlan::default() };
+    if plan.configuration.get("acl").is_some_and(|acl| is_minio_acl(&acl.body)) {
+        plan.quota = Some(minio_quota(source.client(), &request.source_bucket).await);
+    }
     let versioning = plan.configuration.get("versioning").and_then(|it| Element::parse(it.body.as_bytes()));
     let all_versions = !request.current_only && versioning.is_some_and(|it| it.text("Status").is_some());
     let (mut keys, deadline) = (SourceKeys::new(source, all_versions, None), Instant::now() + COUNT_TIMEOUT);
@@ -105,6 +112,16 @@ pub(super) async fn plan(deps: Deps, request: PlanMigrationRequest) -> Result<Mi
         plan.volume.bytes = versions.iter().map(|version| version.size).fold(plan.volume.bytes, u64::saturating_add);
     }
     Ok(plan)
+}
+
+/// A migration needs no access to MinIO's admin API, so a failure is only reported in the plan.
+async fn minio_quota(source: &S3Client, bucket: &str) -> SourceDocument {
+    let request = Request::new(Method::GET, format!("{MINIO_ADMIN_PREFIX}get-bucket-quota")).query("bucket", bucket);
+    match timeout(QUOTA_TIMEOUT, Box::pin(source.send(request))).await {
+        Ok(Ok(response)) => SourceDocument { status: 200, body: String::from_utf8_lossy(response.body()).into_owned() },
+        Ok(Err(error)) => SourceDocument { status: error.status, body: String::new() },
+        Err(_) => SourceDocument::default(),
+    }
 }
 
 pub(super) async fn start(deps: Deps, request: StartMigrationRequest) -> Result<Migration> {

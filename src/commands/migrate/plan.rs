@@ -1,9 +1,12 @@
 //! Plans the migration of buckets, and creates and starts them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use cairn_admin_api::api::migration::{MigrationState, MigrationVolume, PlanMigrationRequest, StartMigrationRequest};
+use cairn_admin_api::api::migration::{
+    MigrationState, MigrationVolume, PlanMigrationRequest, SourceDocument, StartMigrationRequest,
+};
 use cairn_admin_api::api::target::TargetRequest;
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::{bytes, counted};
@@ -55,15 +58,19 @@ async fn plan(
     };
     anyhow::ensure!(!names.is_empty(), "the source has no buckets");
     let migrations = client.call(endpoints::LIST_MIGRATIONS, &Empty {}).await?;
-    let (mut plans, mut progress) = (Vec::<BucketPlan>::new(), Progress::new());
+    let mut plans = Vec::<BucketPlan>::new();
+    let mut progress = Progress::new();
     for name in &names {
         let (source, bucket) = name.split_once('=').unwrap_or((name, name));
         BucketName::new(bucket)
             .with_context(|| format!("cannot create bucket {bucket:?}; rename it with BUCKET=NEW"))?;
         anyhow::ensure!(plans.iter().all(|plan| plan.bucket != bucket), "bucket {bucket} is named twice");
         progress.message(&format!("planning {bucket}"));
-        let (target, source_bucket) = (target.clone(), source.to_owned());
-        let request = PlanMigrationRequest { target, source_bucket, current_only: *current_only };
+        let request = PlanMigrationRequest {
+            target: target.clone(),
+            source_bucket: source.to_owned(),
+            current_only: *current_only,
+        };
         let plan = client.call(endpoints::PLAN_MIGRATION, &request).await?;
         let get = async |subresource: &'static str| {
             let document = plan.configuration.get(subresource).context("the server is older than this command")?;
@@ -74,27 +81,47 @@ async fn plan(
             (&it.target, &*it.source_bucket, &*it.bucket) == (&request.target, source, bucket)
                 && it.state != MigrationState::Cancelled
         });
-        let (is_started, is_finished) =
-            (existing.is_some(), existing.is_some_and(|it| it.state == MigrationState::Finished));
-        let (source_bucket, bucket, copied, omitted) =
-            (source.into(), bucket.into(), copy.copied(), copy.omitted.clone());
-        let (volume, is_complete) = (plan.volume, plan.is_complete);
+        let quota = plan.quota.as_ref().and_then(|quota| omitted_quota(quota, bucket));
         plans.push(BucketPlan {
-            source_bucket,
-            bucket,
-            volume,
-            is_complete,
-            is_started,
-            is_finished,
-            copied,
-            omitted,
+            source_bucket: source.into(),
+            bucket: bucket.into(),
+            volume: plan.volume,
+            is_complete: plan.is_complete,
+            is_started: existing.is_some(),
+            is_finished: existing.is_some_and(|it| it.state == MigrationState::Finished),
+            copied: copy.copied(),
+            omitted: copy.omitted.iter().cloned().chain(quota).collect(),
             copy,
         });
     }
     Ok(plans)
 }
 
+/// MinIO enforces a quota with a delay, so a bucket can exceed it, and a copied quota could stop the migration.
+fn omitted_quota(response: &SourceDocument, bucket: &str) -> Option<String> {
+    let Ok(quota) = serde_json::from_str::<serde_json::Value>(&response.body) else {
+        return Some(
+            "the quota, if there is one: reading it needs admin:GetBucketQuota and access to MinIO's admin API"
+                .to_owned(),
+        );
+    };
+    // `quota` is the former name of `size`.
+    let size = ["size", "quota"].into_iter().find_map(|field| quota[field].as_u64().filter(|size| *size > 0))?;
+    Some(format!(
+        "the quota of {}; after the migration, run `cairn limit set --bucket {bucket} --bytes {size}`",
+        bytes(size)
+    ))
+}
+
 fn render(plans: &[BucketPlan]) -> String {
+    // An omission that several buckets share is printed once, at the end.
+    let mut shared = BTreeMap::<&String, Vec<&str>>::new();
+    for plan in plans {
+        for omission in BTreeSet::from_iter(&plan.omitted) {
+            shared.entry(omission).or_default().push(&plan.bucket);
+        }
+    }
+    shared.retain(|_, buckets| buckets.len() > 1);
     let mut text = Text::default();
     for BucketPlan { source_bucket, bucket, volume, is_complete, is_started, is_finished, copied, omitted, .. } in plans
     {
@@ -104,12 +131,19 @@ fn render(plans: &[BucketPlan]) -> String {
             (_, true) => " (already started)",
             _ => "",
         };
-        let (versions, size) = (counted(volume.versions, "version"), bytes(volume.bytes));
+        let versions = counted(volume.versions, "version");
+        let size = bytes(volume.bytes);
         text.line(format!("{source_bucket} -> {bucket}: {bound}{versions}, {size}{note}"));
         if !copied.is_empty() {
             text.line(format!("  configuration: {}", copied.join(", ")));
         }
-        omitted.iter().for_each(|omitted| text.line(format!("  not copied: {}", output::escape(omitted))));
+        for omission in omitted.iter().filter(|omission| !shared.contains_key(omission)) {
+            text.line(format!("  not copied: {}", output::escape(omission)));
+        }
+    }
+    for (omission, buckets) in shared {
+        let buckets = if buckets.len() == plans.len() { "any bucket".to_owned() } else { buckets.join(", ") };
+        text.line(format!("not copied to {buckets}: {}", output::escape(omission)));
     }
     text.into()
 }
@@ -140,7 +174,6 @@ pub async fn start(args: &PlanArgs, no_read_through: bool, yes: bool) -> anyhow:
     let new: Vec<_> = plans.iter().filter(|plan| !plan.is_started).collect();
     output::confirm(yes || new.is_empty(), &format!("Migrate {}?", counted(new.len(), "bucket")))?;
     for plan in new {
-        plan.copy.create(&client, &BucketName::new(&plan.bucket)?).await?;
         let request = StartMigrationRequest {
             bucket: plan.bucket.clone(),
             target: args.target.clone(),
@@ -149,7 +182,7 @@ pub async fn start(args: &PlanArgs, no_read_through: bool, yes: bool) -> anyhow:
             no_read_through,
             expected: plan.is_complete.then_some(plan.volume),
         };
-        client.call(endpoints::START_MIGRATION, &request).await?;
+        plan.copy.start(&client, &request).await?;
     }
     Ok(plans.into_iter().map(|plan| plan.bucket).collect())
 }

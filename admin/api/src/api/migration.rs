@@ -36,6 +36,8 @@ pub struct MigrationPlan {
     pub is_complete: bool,
     /// The source's response for each of the bucket's subresources, such as `versioning`.
     pub configuration: BTreeMap<String, SourceDocument>,
+    /// MinIO's response to a request for the bucket's quota, with the status 0 if there was none. Null for other sources.
+    pub quota: Option<SourceDocument>,
 }
 
 /// A response of the source.
