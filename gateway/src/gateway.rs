@@ -58,13 +58,17 @@ use crate::request::route::Routes;
 use crate::request::service::{RequestBody, Service};
 use crate::request::subresource::Subresources;
 use crate::s3::bucket::changes::ChangeFeed;
-use crate::web::WebContext;
 use crate::web::console::ConsoleAddress;
+use crate::web::{WebContext, cors};
 
 #[derive(Debug, Clone)]
 pub struct GatewayConfig {
-    /// The region that signatures and CreateBucket must name. `None` accepts any region.
+    /// The region that buckets report, and that CreateBucket must name. `None` reports `us-east-1`, and accepts any region.
     pub region: Option<String>,
+    /// Whether a signature may name a region other than `region`.
+    pub accepts_other_regions: bool,
+    /// The origins that may send any request to a bucket without CORS rules. Each can contain one `*`.
+    pub cors_origins: Vec<String>,
     /// Base domains for virtual-hosted requests, in addition to `localhost`.
     pub domains: Vec<String>,
     /// Whether SigV2 is accepted. Older clients use it for presigned URLs.
@@ -113,6 +117,8 @@ impl Default for GatewayConfig {
     fn default() -> Self {
         Self {
             region: None,
+            accepts_other_regions: false,
+            cors_origins: Vec::new(),
             domains: Vec::new(),
             signature_v2: true,
             trusted_proxies: Vec::new(),
@@ -183,7 +189,8 @@ impl Gateway {
         let GatewayDeps { cluster: _, node, secret, client, drives, pool, faults, admin, directory, clock, entropy } =
             deps;
         let invalid_region = || ConfigError::Region(config.region.clone().unwrap_or_default());
-        let s3_config = s3s_config::build(config.region.as_deref()).ok_or_else(invalid_region)?;
+        let signed_region = config.region.clone().filter(|_| !config.accepts_other_regions);
+        let s3_config = s3s_config::build(signed_region.as_deref()).ok_or_else(invalid_region)?;
         let (transfers, documents) = (config.memory_bytes_max, config.memory_bytes_max.min(config.document_bytes_max));
         let small = (transfers / 8).max(BUDGET_BYTES_MIN);
         let [request, read, stream, write, parse, reply] =
@@ -215,7 +222,7 @@ impl Gateway {
         let authenticator = Arc::new(Authenticator {
             keys: Arc::clone(&keys),
             key_use: KeyUse::new(client.clone()),
-            region: config.region,
+            region: signed_region,
             budgets: Arc::clone(&budgets),
             allow_sigv2: config.signature_v2,
             hosts: hosts.clone(),
@@ -282,6 +289,7 @@ impl Gateway {
             clock,
             hosts,
             console: config.console,
+            default_cors: cors::default_rule(config.cors_origins),
             trusted_proxies: config.trusted_proxies,
             request_metrics,
             recorder,

@@ -1,9 +1,13 @@
 //! `cairn env`: prints the environment variables with which S3 clients connect as root.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use cairn_admin_api::client::{Target, Trust};
+use cairn_gateway::tls;
+use cairn_node::config::state_dir::read_nodes;
 use cairn_s3_client::signature::REGION;
 
 use crate::connection::ConnectionArgs;
@@ -11,15 +15,34 @@ use crate::output;
 
 pub fn run(args: &ConnectionArgs) -> anyhow::Result<ExitCode> {
     let target = args.local_targets()?.into_iter().next().context("no local node serves S3")?;
+    let ca_bundle = ca_bundle(&target).map(std::path::absolute).transpose()?;
+    let nodes = if args.endpoint.is_some() { Vec::new() } else { read_nodes(&args.directory())? };
+    let region = nodes.into_iter().find_map(|node| node.region).unwrap_or_else(|| REGION.to_owned());
     let mut variables = BTreeMap::from([
         ("AWS_ACCESS_KEY_ID", target.access_key),
         ("AWS_SECRET_ACCESS_KEY", target.secret_key),
         ("AWS_ENDPOINT_URL", target.endpoint),
-        ("AWS_DEFAULT_REGION", REGION.to_owned()),
+        ("AWS_DEFAULT_REGION", region),
     ]);
     variables.extend(target.session_token.map(|token| ("AWS_SESSION_TOKEN", token)));
+    variables.extend(ca_bundle.map(|path| ("AWS_CA_BUNDLE", path.display().to_string())));
     output::print(args.json, &variables, exports(&variables))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// A bundle replaces a client's roots, so a chain without its root, as from a public authority, must not become one.
+fn ca_bundle(target: &Target) -> Option<&PathBuf> {
+    match &target.trust {
+        Trust::Authorities(path) => Some(path),
+        Trust::Pinned(path) => match tls::contains_root(path) {
+            Ok(contains_root) => contains_root.then_some(path),
+            Err(error) => {
+                output::notice(format_args!("AWS_CA_BUNDLE is not set: {error}"));
+                None
+            }
+        },
+        Trust::System | Trust::Insecure => None,
+    }
 }
 
 /// Shell commands that set these variables.

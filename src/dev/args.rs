@@ -15,7 +15,17 @@ impl Scope for DevSettings {
     fn includes(key: &str) -> bool {
         let tables = ["tls.", "console.", "root_", "log.", "log_retention.", "backup.", "access_log.", "otlp."];
         tables.iter().any(|table| key.starts_with(table))
-            || ["memory", "signature_v2", "domains", "trusted_proxies", "default_buckets", "apply"].contains(&key)
+            || [
+                "memory",
+                "signature_v2",
+                "domains",
+                "region",
+                "cors_origins",
+                "trusted_proxies",
+                "default_buckets",
+                "apply",
+            ]
+            .contains(&key)
     }
 }
 

@@ -242,7 +242,7 @@ fn banner(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterSt
         lines.push(String::new());
     }
     lines.push(format!("eval \"$(cairn env --dir {})\"", dir.display()));
-    lines.push(format!("aws --endpoint-url http://{} --region us-east-1 s3 mb s3://stones", layout.node(1).s3));
+    lines.push(format!("aws --endpoint-url http://{} s3 mb s3://stones", layout.node(1).s3));
     lines.push(String::new());
     lines.push(format!("The nodes are also listed in {}. Press Ctrl-C to stop them.", nodes_path(dir).display()));
     lines.push(format!("Run `cairn status --dir {}` to check redundancy.", dir.display()));

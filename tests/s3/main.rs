@@ -7,6 +7,7 @@ mod apply;
 mod aws_cli;
 mod bench;
 mod boto3;
+mod commands;
 mod commit;
 mod encryption;
 mod identity;

@@ -197,6 +197,11 @@ pub fn load_roots(path: &Path) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
+/// Whether a file has a self-signed certificate, so that a client can use it as its certificate authorities.
+pub fn contains_root(path: &Path) -> Result<bool, TlsError> {
+    Ok(certificates(path)?.iter().any(|certificate| validity::is_self_issued(certificate) == Some(true)))
+}
+
 /// Loads the certificates in a file. Fails if there are none.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     parse(path, &read_bounded(path)?)

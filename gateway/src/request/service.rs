@@ -16,9 +16,10 @@ use cairn_core::{Clock, MonotonicTime};
 use cairn_metadata::Client;
 use cairn_objects::budget::OutOfMemory;
 use cairn_objects::transfer::{self, Transfer};
+use cairn_state_machine::rows::cors::CorsRule;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::{HeaderValue, Method, Request, Version, header, request};
+use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header, request};
 use hyper::body::Incoming;
 use ipnet::IpNet;
 use s3s::service::S3Service;
@@ -75,6 +76,8 @@ pub struct Service {
     pub clock: Arc<dyn Clock>,
     pub hosts: Hosts,
     pub console: Option<ConsoleAddress>,
+    /// The rule of the buckets that have none.
+    pub default_cors: Option<CorsRule>,
     pub trusted_proxies: Vec<IpNet>,
     pub request_metrics: RequestMetrics,
     pub recorder: Arc<Recorder>,
@@ -165,6 +168,7 @@ impl Service {
         transfer::wait_if_throttled().await;
         let cors_request = cors::CorsRequest::from_request(&self.web, &head.method, &head.uri, &head.headers);
         let cors_request = cors_request.filter(|_| head.method != Method::OPTIONS);
+        let default_cors = cors_request.as_ref().and_then(|_| self.default_cors(&head.uri, &head.headers));
         let repeatable = buffered::repeatable(&head, monitor);
         // Nothing may wait between building a response and accounting for it.
         let accounted = account(self.route(Request::from_parts(head, body), monitor).await);
@@ -178,7 +182,7 @@ impl Service {
             },
         };
         if let Some(cors_request) = cors_request {
-            Box::pin(cors::annotate(&self.web, &cors_request, &mut http_response)).await;
+            Box::pin(cors::annotate(&self.web, &cors_request, default_cors, &mut http_response)).await;
         }
         // A website's error page is an object, so the status does not decide. A short error document is not worth delaying.
         if monitor.pacer().is_some() && (http_response.status().is_success() || http_response.body().bytes().is_none())
@@ -225,7 +229,8 @@ impl Service {
             }
             None if *request.method() == Method::OPTIONS => {
                 monitor.set_operation(metrics::PREFLIGHT);
-                Box::pin(cors::preflight(&self.web, request.uri(), request.headers()))
+                let default_cors = self.default_cors(request.uri(), request.headers());
+                Box::pin(cors::preflight(&self.web, request.uri(), request.headers(), default_cors))
                     .await
                     .unwrap_or_else(response::from_error)
             }
@@ -285,8 +290,13 @@ impl Service {
         recording.finish(http_response)
     }
 
+    /// The path of MinIO's admin API is also that of a bucket named `minio`, whose default rule must not open that API to browsers.
+    fn default_cors(&self, uri: &Uri, headers: &HeaderMap) -> Option<&CorsRule> {
+        self.default_cors.as_ref().filter(|_| !admin_route::is_match(&self.hosts, uri, headers))
+    }
+
     fn region(&self) -> &str {
-        self.authenticator.region.as_deref().unwrap_or(DEFAULT_REGION)
+        self.fast_path.context.region.as_deref().unwrap_or(DEFAULT_REGION)
     }
 
     async fn s3(&self, request: Request<Body>, monitor: &BodyMonitor) -> HttpResponse {

@@ -67,15 +67,27 @@ impl CorsRequest {
         })
     }
 
-    async fn rules(&self, web: &WebContext) -> Result<Vec<CorsRule>, GatewayError> {
+    async fn rules(&self, web: &WebContext, default: Option<&CorsRule>) -> Result<Vec<CorsRule>, GatewayError> {
         let name = names::bucket(&self.bucket).map_err(|_| ObjectError::NoSuchBucket)?;
         let view = web.client.read().await?;
         let (id, _) = query::bucket_by_name(&view, &name)?.ok_or(ObjectError::NoSuchBucket)?;
         match BucketConfigRow::get(&view, &(id, ConfigKind::Cors))?.map(|row| row.config) {
             Some(BucketConfig::Cors(rules)) => Ok(rules),
-            _ => Ok(Vec::new()),
+            _ => Ok(Vec::from_iter(default.cloned())),
         }
     }
+}
+
+/// The rule that allows every request from these origins, if there are any.
+pub fn default_rule(origins: Vec<String>) -> Option<CorsRule> {
+    (!origins.is_empty()).then(|| CorsRule {
+        origins,
+        methods: ["GET", "HEAD", "PUT", "POST", "DELETE"].map(String::from).into(),
+        headers: vec!["*".to_owned()],
+        // A browser ignores `*` if the request has cookies, and a multipart upload needs the ETag.
+        exposed: vec!["ETag".to_owned(), "*".to_owned()],
+        ..CorsRule::default()
+    })
 }
 
 /// Matches a pattern with at most one `*`.
@@ -86,7 +98,12 @@ pub fn matches(pattern: &str, text: &str) -> bool {
     }
 }
 
-pub async fn preflight(web: &WebContext, uri: &Uri, headers: &HeaderMap) -> S3Result<HttpResponse> {
+pub async fn preflight(
+    web: &WebContext,
+    uri: &Uri,
+    headers: &HeaderMap,
+    default: Option<&CorsRule>,
+) -> S3Result<HttpResponse> {
     let bad = |message: &'static str| {
         let mut error = S3Error::with_message(S3ErrorCode::Custom("BadRequest".into()), message);
         error.set_status_code(StatusCode::BAD_REQUEST);
@@ -97,7 +114,7 @@ pub async fn preflight(web: &WebContext, uri: &Uri, headers: &HeaderMap) -> S3Re
     }
     let request =
         CorsRequest::from_request(web, &Method::OPTIONS, uri, headers).ok_or_else(|| s3_error!(MethodNotAllowed))?;
-    let rules = match request.rules(web).await {
+    let rules = match request.rules(web, default).await {
         Ok(rules) => rules,
         Err(GatewayError::Object(ObjectError::NoSuchBucket)) => {
             return Err(forbidden("CORSResponse: Bucket not found"));
@@ -132,8 +149,13 @@ fn forbidden(message: &'static str) -> S3Error {
 }
 
 /// Adds CORS headers to a response. If the rules cannot be read, none are added and the browser blocks the response.
-pub async fn annotate(web: &WebContext, request: &CorsRequest, response: &mut HttpResponse) {
-    match request.rules(web).await {
+pub async fn annotate(
+    web: &WebContext,
+    request: &CorsRequest,
+    default: Option<&CorsRule>,
+    response: &mut HttpResponse,
+) {
+    match request.rules(web, default).await {
         Ok(rules) => {
             let request = CorsRequest { headers: Vec::new(), ..request.clone() };
             if let Some((rule, origin)) = request.allowed_by(&rules) {

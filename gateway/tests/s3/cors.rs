@@ -1,5 +1,10 @@
 //! CORS: configuration, preflight requests and response headers.
 
+use cairn_core::BucketName;
+use cairn_gateway::GatewayConfig;
+use cairn_state_machine::Operation;
+use cairn_state_machine::operation::HistoryChange;
+
 use crate::support::client::{HttpClient, TestResponse};
 use crate::support::{Server, md5};
 
@@ -93,4 +98,40 @@ async fn responses_carry_cors_headers() {
     let denied = with("https://a.example.org").anonymous().send().await;
     denied.assert_error(403, "AccessDenied");
     assert_eq!(header_value(&denied, "access-control-allow-origin").as_deref(), Some("https://a.example.org"));
+}
+
+#[tokio::test]
+async fn default_origins_apply_only_to_buckets_without_rules() {
+    let config =
+        GatewayConfig { cors_origins: vec!["*".into()], memory_bytes_max: 64 << 20, ..GatewayConfig::default() };
+    let server = Server::with_config(6, config).await.with_bucket().await;
+    let http = &server.http;
+    let request = [
+        ("origin", "http://app"),
+        ("access-control-request-method", "DELETE"),
+        ("access-control-request-headers", "authorization"),
+    ];
+    let allowed = preflight(http, "/bucket/k", &request).await.ok();
+    assert_eq!(header_value(&allowed, "access-control-allow-headers").as_deref(), Some("authorization"));
+    assert_eq!(header_value(&allowed, "access-control-allow-credentials"), None);
+    let denied = http.request("GET", "/bucket/k").anonymous().header("origin", "http://app").send().await;
+    assert_eq!(header_value(&denied, "access-control-allow-origin").as_deref(), Some("*"));
+    denied.assert_error(403, "AccessDenied");
+
+    // Release 0.1.0 allowed this name.
+    http.put("/old", "").await.ok();
+    server.enable_history("old").await;
+    server.snapshot("old", "kept").await;
+    let undelete = Operation::History(server.id_of("old"), HistoryChange::Undelete(BucketName::new("minio").unwrap()));
+    http.delete("/old").await.ok();
+    crate::commit::apply(&server, undelete).await;
+    preflight(http, "/minio/k", &request).await.ok();
+    for target in ["/", "/.cairn/v1/status", "/minio/admin/v3/info"] {
+        let response = http.request("GET", target).header("origin", "http://app").send().await;
+        for response in [response, preflight(http, target, &request).await] {
+            assert_eq!(header_value(&response, "access-control-allow-origin"), None, "{target}");
+        }
+    }
+    put(http, RULES).await.ok();
+    preflight(http, "/bucket/k", &request).await.assert_error(403, "AccessForbidden");
 }

@@ -123,6 +123,9 @@ pub struct NodeConfig {
     pub auto_heal: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<String>,
+    pub region: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cors_origins: Vec<String>,
     #[serde(skip_serializing)]
     pub root_access_key: Option<Secret>,
     #[serde(skip_serializing)]
@@ -159,6 +162,17 @@ pub struct NodeConfig {
     pub timeouts: Timeouts,
 }
 
+fn is_region(name: &str) -> bool {
+    (1..=64).contains(&name.len()) && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+}
+
+/// Rejects what the `Origin` header of a browser would never match.
+fn is_origin_pattern(pattern: &str) -> bool {
+    let is_origin = pattern.split_once("://").is_some_and(|(_, host)| !host.is_empty() && !host.contains('/'));
+    let is_plain = pattern.bytes().all(|byte| byte.is_ascii_graphic() && !byte.is_ascii_uppercase());
+    pattern == "*" || (is_origin && is_plain && pattern.matches('*').count() <= 1)
+}
+
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -179,6 +193,8 @@ impl Default for NodeConfig {
             signature_v2: true,
             auto_heal: true,
             domains: Vec::new(),
+            region: None,
+            cors_origins: Vec::new(),
             root_access_key: None,
             root_secret_key: None,
             default_buckets: Vec::new(),
@@ -274,6 +290,16 @@ impl NodeConfig {
                 self.domains.iter().any(|name| name.parse::<Address>().map_or(true, |it| it.port().is_some())),
                 "domains",
                 "expected host names without a port, such as s3.example.org",
+            ),
+            (
+                !self.region.as_deref().is_none_or(is_region),
+                "region",
+                "expected up to 64 lower-case letters, digits and hyphens",
+            ),
+            (
+                !self.cors_origins.iter().all(|origin| is_origin_pattern(origin)),
+                "cors_origins",
+                "expected *, or origins in lower case without a path and with at most one *, such as https://*.example.org",
             ),
             (self.roles.is_empty(), "roles", "at least one role is required"),
             (self.zone.len() > 64, "zone", "at most 64 bytes"),
@@ -390,6 +416,10 @@ impl NodeConfig {
         GatewayConfig {
             signature_v2: self.signature_v2,
             domains: self.domains.clone(),
+            region: self.region.clone(),
+            // The `cairn` command, the console and `mc admin` sign without knowing the region.
+            accepts_other_regions: true,
+            cors_origins: self.cors_origins.clone(),
             trusted_proxies: trusted_proxy::networks(&self.trusted_proxies),
             drain_delay: Duration::from_secs(self.timeouts.shutdown_delay_seconds),
             ..GatewayConfig::default()

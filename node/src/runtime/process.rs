@@ -131,6 +131,7 @@ impl Process {
             pid: std::process::id(),
             s3: self.s3_endpoint(),
             certificate: self.gateway.config.tls.as_ref().map(|tls| tls.files().certificate.clone()),
+            region: self.config.region.clone(),
             peer: None,
             metrics: self.listeners.metrics_address.filter(|_| self.config.is_storage_only()),
         }

@@ -119,8 +119,8 @@ fn print_banner(process: &Process, runtime: &NodeRuntime, banner: &Banner, safet
     }
     terminal::print("");
     terminal::print(format_args!("eval \"$(cairn env --dir {})\"", state.display()));
-    terminal::print(format_args!("aws --endpoint-url {endpoint} --region us-east-1 s3 mb s3://stones"));
-    terminal::print(format_args!("aws --endpoint-url {endpoint} --region us-east-1 s3 cp README.md s3://stones/"));
+    terminal::print(format_args!("aws --endpoint-url {endpoint} s3 mb s3://stones"));
+    terminal::print(format_args!("aws --endpoint-url {endpoint} s3 cp README.md s3://stones/"));
     terminal::print("");
     terminal::print(format_args!(
         "Press Ctrl-C to stop. Run `cairn status --dir {}` to check redundancy.",

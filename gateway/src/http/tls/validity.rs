@@ -1,8 +1,8 @@
-//! Reads the expiry time of a certificate, so that operators can be warned in time. Validating the certificate is up to
+//! Reads the expiry time of a certificate, and whether it is its own issuer. Validating the certificate is up to
 //! clients.
 //!
 //! ```text
-//! Certificate { tbsCertificate { [version], serialNumber, signature, issuer, validity { notBefore, notAfter }, ... }, ... }
+//! Certificate { tbsCertificate { [version], serialNumber, signature, issuer, validity { notBefore, notAfter }, subject, ... }, ... }
 //! ```
 
 use cairn_core::WallTime;
@@ -15,16 +15,30 @@ const GENERALIZED_TIME: u8 = 0x18;
 
 /// Returns `notAfter`, or `None` if the certificate is malformed.
 pub fn valid_until(certificate: &[u8]) -> Option<WallTime> {
-    let (_, certificate, _) = take(certificate)?;
-    let (_, mut fields, _) = take(certificate)?;
-    let before = if fields.first() == Some(&VERSION) { 4 } else { 3 };
-    for _ in 0..before {
-        fields = take(fields)?.2;
-    }
+    let (_, _, fields) = take(from_issuer(certificate)?)?;
     let (_, validity, _) = take(fields)?;
     let (_, _, until) = take(validity)?;
     let (kind, until, _) = take(until)?;
     parse_time(kind, until)
+}
+
+/// Whether the issuer is the subject, or `None` if the certificate is malformed.
+pub fn is_self_issued(certificate: &[u8]) -> Option<bool> {
+    let (_, issuer, fields) = take(from_issuer(certificate)?)?;
+    let (_, _validity, fields) = take(fields)?;
+    let (_, subject, _) = take(fields)?;
+    Some(issuer == subject)
+}
+
+/// The issuer and the fields that follow it.
+fn from_issuer(certificate: &[u8]) -> Option<&[u8]> {
+    let (_, certificate, _) = take(certificate)?;
+    let (_, mut fields, _) = take(certificate)?;
+    let before = if fields.first() == Some(&VERSION) { 3 } else { 2 };
+    for _ in 0..before {
+        fields = take(fields)?.2;
+    }
+    Some(fields)
 }
 
 /// Splits off one DER value. Returns its tag, its content and the remaining bytes.
