@@ -240,7 +240,7 @@ fn without_auto_heal_only_an_operator_replaces_a_drive() {
             machine.fail(client, &[4]).await;
             let held = until(client, "a hold", |status| status.repair.hold_reason.is_some()).await;
             assert_eq!((state(&held, 4), held.durability.unwrap().healing), (Some(Active), Healing::Off));
-            assert!(held.repair.hold_reason.is_some_and(|reason| !reason.contains("node remove")));
+            assert!(held.repair.hold_reason.is_some_and(|reason| !reason.contains("node rm")));
             machine.replace(client, 4, 9).await;
             until_healed(client, 8).await;
         });

@@ -110,7 +110,7 @@ pub async fn delete_dialog(cx: &Context<'_>) -> Result<Reply> {
         return Ok(Reply::dialog(title, ui::notice(Tone::Warning, advice)));
     }
     let is_own = cx.login.principal.entity().is_some_and(|own| own.arn() == identity.summary.arn);
-    let (command, parts) = (target.command("remove").words("--yes"), removed_parts(&identity));
+    let (command, parts) = (target.command("rm").words("--yes"), removed_parts(&identity));
     let form = Form::new(target.url("identity-delete"), "Delete", command).confirm(target.name).fields(html! {
         p { "This deletes " (target) @if parts.is_empty() { "." } @else { ", together with:" } }
         @if !parts.is_empty() { ul { @for part in parts { li { (part) } } } }
