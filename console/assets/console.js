@@ -194,6 +194,8 @@ const cairn = (() => {
   }
 
   function updateCommand(form) {
+    // A disabled fieldset is neither validated nor submitted.
+    for (const group of all("fieldset[data-when]", form)) group.disabled = new FormData(form).get(group.dataset.when) !== group.dataset.equals;
     const data = new FormData(form);
     const values = (name) => {
       const entered = data.getAll(name).filter(Boolean).map(compact);

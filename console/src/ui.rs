@@ -11,7 +11,7 @@ use cairn_core::WallTime;
 use maud::{Markup, Render, html};
 
 pub use self::command::{Command, quote};
-pub use self::form::{Field, Form};
+pub use self::form::{Field, Form, fields_when};
 use crate::assets;
 use crate::error::Error;
 use crate::url::Url;

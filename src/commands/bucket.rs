@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::{history, limit};
 use crate::connection::ConnectionArgs;
-use crate::output::{self, Table, or_dash};
+use crate::output::{self, Table};
 
 #[derive(Debug, Subcommand)]
 pub enum BucketCommand {
@@ -226,7 +226,7 @@ fn render(buckets: &[Bucket]) -> String {
             &bucket.objects.to_string(),
             &bucket.versions.to_string(),
             &bytes(bucket.bytes),
-            &or_dash(bucket.history_bytes.map(bytes)),
+            &bucket.history_bytes.map_or_else(|| "off".to_owned(), bytes),
             &quota,
             &versioning,
             &timestamp(WallTime(bucket.created_ms)),

@@ -58,6 +58,11 @@ impl Form {
     }
 }
 
+/// Fields that are shown and submitted only while the field `name` has this value.
+pub fn fields_when(name: &str, value: &str, fields: impl Render) -> Markup {
+    html! { fieldset.stack data-when=(name) data-equals=(value) { (fields) } }
+}
+
 #[derive(Debug)]
 enum Control {
     Input(&'static str),

@@ -114,7 +114,7 @@ fn describe(view: &View, id: BucketId, row: BucketRow) -> Result<Bucket> {
         upload_parts: uploads.parts,
         quota_bytes: quota.bytes,
         quota_objects: quota.objects,
-        history_bytes: HistoryRow::get(view, &id)?.map(|history| history.bytes()),
+        history_bytes: HistoryRow::get(view, &id)?.filter(|it| it.settings.is_some()).map(|it| it.bytes()),
         filling: row.filling.is_some(),
     })
 }

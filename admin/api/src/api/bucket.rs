@@ -54,7 +54,7 @@ pub struct Bucket {
     pub quota_bytes: Option<u64>,
     /// The quota on the number of versions, delete markers, uploads and parts.
     pub quota_objects: Option<u64>,
-    /// The space that its history holds; null if it has none.
+    /// The space that its history holds; null if history is off.
     pub history_bytes: Option<u64>,
     /// Whether it is a fork that is not complete yet.
     pub filling: bool,

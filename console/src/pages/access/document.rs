@@ -38,7 +38,7 @@ const ACTIONS: [(&str, &str); 21] = [
     ("cancel uploads", "s3:AbortMultipartUpload"),
     ("list uploads", "s3:ListMultipartUploadParts s3:ListBucketMultipartUploads"),
     ("delete objects", "s3:DeleteObject"),
-    ("delete versions permanently", "s3:DeleteObjectVersion"),
+    ("delete versions", "s3:DeleteObjectVersion"),
     (
         "change tags",
         "s3:PutObjectTagging s3:PutObjectVersionTagging s3:DeleteObjectTagging s3:DeleteObjectVersionTagging",

@@ -4,8 +4,8 @@ use cairn_admin_api::format::{bytes, counted};
 use http::Method;
 use maud::{Markup, html};
 
-use super::quota;
 use super::setting::{self, State};
+use super::{history, quota};
 use crate::context::Context;
 use crate::error::Result;
 use crate::reply::Reply;
@@ -54,8 +54,12 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     };
     let command = Command::new("aws s3api delete-bucket").option("--bucket", bucket);
     let form = Form::new(url!("bucket-delete", bucket = bucket), "Delete bucket", command).confirm(bucket);
+    let has_history = history::if_visible(cx, bucket).await?.is_some_and(|history| history.settings.is_some());
     let body = html! {
         p { (state) " Its settings and incomplete uploads are deleted with it, and any account can then use its name." }
+        @if has_history {
+            p { "Its history stays. The bucket can be brought back until its window has passed and it has no snapshots." }
+        }
     };
     Ok(Reply::dialog(title, form.fields(body)))
 }

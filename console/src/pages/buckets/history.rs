@@ -8,7 +8,7 @@ pub(super) mod undelete;
 
 use cairn_admin_api::api::history::{BucketHistory, BucketRequest, BucketSnapshot, parse_moment};
 use cairn_admin_api::endpoints;
-use cairn_admin_api::format::bytes;
+use cairn_admin_api::format::{bytes, duration};
 use cairn_iam::history::{CREATE_SNAPSHOT, FORK_BUCKET, GET_HISTORY, READ_HISTORY, REWIND_BUCKET};
 use maud::{Markup, html};
 
@@ -32,6 +32,23 @@ pub async fn if_visible(cx: &Context<'_>, bucket: &str) -> Result<Option<BucketH
         return Ok(None);
     }
     get(cx, bucket).await.map(Some).or_else(|error| if error.is_denied() { Ok(None) } else { Err(error) })
+}
+
+/// Whether history can restore an object that is overwritten or deleted without leaving a version, as a sentence.
+pub async fn restorability(cx: &Context<'_>, bucket: &str) -> Result<String> {
+    let Some(history) = if_visible(cx, bucket).await? else {
+        return Ok("An overwritten or deleted object can be restored only if the bucket has history.".to_owned());
+    };
+    Ok(match history.settings.map(|settings| settings.window_seconds) {
+        None => "History is off, so an overwritten or deleted object cannot be restored.".to_owned(),
+        Some(0) => "An overwritten or deleted object can be restored only from a snapshot.".to_owned(),
+        Some(window) => {
+            format!(
+                "History can restore an overwritten or deleted object within its window of {}.",
+                duration::exact(window)
+            )
+        }
+    })
 }
 
 /// The snapshots, newest first.
@@ -92,7 +109,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
 }
 
 fn age(cx: &Context<'_>, time_ms: u64) -> String {
-    cairn_admin_api::format::duration::elapsed(cx.now_ms().saturating_sub(time_ms) / 1000)
+    duration::elapsed(cx.now_ms().saturating_sub(time_ms) / 1000)
 }
 
 fn limit_warning(history: &BucketHistory) -> Markup {

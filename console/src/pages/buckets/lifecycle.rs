@@ -121,8 +121,8 @@ fn warning(rule: &Value) -> Markup {
                     strong { "This rule deletes data, including data that already exists. " }
                     "Anything that is already old enough can be deleted within minutes."
                 }
-                @if expires { p { "Unless versioning is enabled, an expired object cannot be restored." } }
-                @if rule[NONCURRENT].is_object() { p { "A deleted noncurrent version cannot be restored." } }
+                @if expires { p { "Without versioning or history, an expired object cannot be restored." } }
+                @if rule[NONCURRENT].is_object() { p { "Without history, a deleted noncurrent version cannot be restored." } }
             }))
         }
     }

@@ -7,7 +7,7 @@ use http::Method;
 use maud::{Markup, html};
 
 use super::items::ItemList;
-use super::{deletion, editor, header, policy, profile, public_access, quota};
+use super::{deletion, editor, header, history, policy, profile, public_access, quota};
 use crate::context::Context;
 use crate::error::Result;
 use crate::reply::{Page, Reply, Section};
@@ -56,7 +56,8 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     {
         return Err(error);
     }
-    let (protection, quota, profile, storage, (warning, public), policy, access, management) = futures::join!(
+    let (history, protection, quota, profile, storage, (warning, public), policy, access, management) = futures::join!(
+        history::settings::row(cx, bucket).boxed(),
         rows(cx, bucket, Card::Protection),
         quota::row(cx, bucket).boxed(),
         profile::row(cx, bucket).boxed(),
@@ -69,7 +70,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     let body = html! {
         (header(cx, bucket, "Settings", html! {}))
         (warning)
-        (card("Data protection", protection))
+        (card("Data protection", [history].into_iter().chain(protection)))
         (card("Storage", [quota, profile].into_iter().chain(storage)))
         (card("Access", [public, policy].into_iter().chain(access)))
         (card("Management", management.into_iter().chain([deletion::row(bucket)])))

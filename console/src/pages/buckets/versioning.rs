@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use super::history;
 use super::setting::{self, State, summary};
 use crate::context::Context;
 use crate::error::Result;
@@ -10,18 +11,20 @@ use crate::ui::{Command, Form, Tone};
 use crate::url::url;
 
 pub async fn row(cx: &Context<'_>, bucket: &str) -> Markup {
-    let state = setting::get(cx, bucket, "versioning").await.map(|configuration| {
-        let status = configuration.text("Status");
-        let description = match status {
-            Some("Enabled") => summary(Tone::Good, "Enabled", "Overwritten and deleted objects can be restored."),
-            Some(_) => summary(Tone::Warning, "Suspended", "Existing versions are kept, but no new ones are added."),
-            None => summary(Tone::Neutral, "Off", "An overwritten or deleted object cannot be restored."),
-        };
-        let (verb, next) = if status == Some("Enabled") { ("Suspend", "Suspended") } else { ("Enable", "Enabled") };
-        let url = url!("bucket-versioning", bucket = bucket, status = next);
-        State { description, actions: setting::button(url, verb, "versioning") }
-    });
-    setting::row("Versioning", "Keeps earlier versions of objects.", state)
+    setting::row("Versioning", "Keeps earlier versions of objects.", state(cx, bucket).await)
+}
+
+async fn state(cx: &Context<'_>, bucket: &str) -> Result<State> {
+    let configuration = setting::get(cx, bucket, "versioning").await?;
+    let status = configuration.text("Status");
+    let description = match status {
+        Some("Enabled") => summary(Tone::Good, "Enabled", "Overwritten and deleted objects can be restored."),
+        Some(_) => summary(Tone::Warning, "Suspended", "Existing versions are kept, but no new ones are added."),
+        None => summary(Tone::Neutral, "Off", history::restorability(cx, bucket).await?),
+    };
+    let (verb, next) = if status == Some("Enabled") { ("Suspend", "Suspended") } else { ("Enable", "Enabled") };
+    let url = url!("bucket-versioning", bucket = bucket, status = next);
+    Ok(State { description, actions: setting::button(url, verb, "versioning") })
 }
 
 fn requested_status(cx: &Context<'_>) -> &'static str {
@@ -29,7 +32,8 @@ fn requested_status(cx: &Context<'_>) -> &'static str {
 }
 
 pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
-    let (bucket, status) = (cx.required("bucket")?, requested_status(cx));
+    let bucket = cx.required("bucket")?;
+    let status = requested_status(cx);
     let (label, explanation) = if status == "Enabled" {
         (
             "Enable versioning",
@@ -40,7 +44,7 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
         (
             "Suspend versioning",
             "Existing versions are kept. An object that is written from now on is lost when it is overwritten or \
-             deleted. A bucket with Object Lock cannot suspend versioning.",
+             deleted, unless history keeps it. A bucket with Object Lock cannot suspend versioning.",
         )
     };
     let command = Command::new("aws s3api put-bucket-versioning").option("--bucket", bucket);

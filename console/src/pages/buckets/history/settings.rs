@@ -15,35 +15,51 @@ use crate::reply::Reply;
 use crate::ui::{self, Command, Field, Form, Tone};
 use crate::url::url;
 
-pub fn card(cx: &Context<'_>, history: &BucketHistory) -> Markup {
-    let button = |route, verb, object| {
-        html! { @if cx.may(PUT_HISTORY) { (setting::button(url!(route, bucket = history.bucket), verb, object)) } }
-    };
-    let off = |consequence| setting::summary(Tone::Neutral, "Off", consequence);
-    let window = match history.settings {
-        Some(settings) => {
-            let [window, guaranteed] = [settings.window_seconds, settings.guaranteed_seconds].map(duration::exact);
-            let limit = settings.limit_bytes.map_or_else(|| "no limit".to_owned(), |it| format!("limit {}", bytes(it)));
-            State {
-                description: setting::summary(
-                    Tone::Good,
-                    "On",
-                    format!("Window {window}, guaranteed {guaranteed}, {limit}."),
-                ),
-                actions: html! {
-                    @if cx.may(OVERRIDE_HISTORY) { (button("history-off", "Switch off", "history")) }
-                    (button("history-settings", "Edit", "history"))
-                },
-            }
-        }
-        None => State {
+/// The window that a form proposes: one week.
+const DEFAULT_WINDOW_SECONDS: u64 = 7 * 24 * 3600;
+
+fn button(cx: &Context<'_>, history: &BucketHistory, route: &'static str, verb: &str, object: &str) -> Markup {
+    html! { @if cx.may(PUT_HISTORY) { (setting::button(url!(route, bucket = history.bucket), verb, object)) } }
+}
+
+fn off(consequence: &str) -> Markup {
+    setting::summary(Tone::Neutral, "Off", consequence)
+}
+
+fn window_state(cx: &Context<'_>, history: &BucketHistory) -> State {
+    let Some(settings) = history.settings else {
+        return State {
             description: off("Enable it to browse the past, restore deleted objects, take snapshots and rewind."),
-            actions: button("history-settings", "Enable", "history"),
-        },
+            actions: button(cx, history, "history-settings", "Enable", "history"),
+        };
     };
+    let window = duration::exact(settings.window_seconds);
+    let guaranteed = duration::exact(settings.guaranteed_seconds);
+    let limit = settings.limit_bytes.map_or_else(|| "no limit".to_owned(), |it| format!("limit {}", bytes(it)));
+    State {
+        description: setting::summary(Tone::Good, "On", format!("Window {window}, guaranteed {guaranteed}, {limit}.")),
+        actions: html! {
+            @if cx.may(OVERRIDE_HISTORY) { (button(cx, history, "history-off", "Switch off", "history")) }
+            (button(cx, history, "history-settings", "Edit", "history"))
+        },
+    }
+}
+
+fn window_row(state: Result<State>) -> Markup {
+    setting::row("History", "Keeps what is overwritten or deleted.", state)
+}
+
+/// The row on the Settings page.
+pub async fn row(cx: &Context<'_>, bucket: &str) -> Markup {
+    window_row(get(cx, bucket).await.map(|history| window_state(cx, &history)))
+}
+
+/// The card on the History page.
+pub fn card(cx: &Context<'_>, history: &BucketHistory) -> Markup {
     let schedule = match history.settings.and_then(|settings| settings.schedule) {
         Some(SnapshotSchedule { every_seconds, keep, protected }) => {
-            let (kind, every) = (if protected { "A protected" } else { "A" }, duration::exact(every_seconds));
+            let kind = if protected { "A protected" } else { "A" };
+            let every = duration::exact(every_seconds);
             setting::summary(Tone::Good, "On", format!("{kind} snapshot every {every}, keeping {keep}."))
         }
         None => off("Snapshots are taken only on request."),
@@ -53,16 +69,16 @@ pub fn card(cx: &Context<'_>, history: &BucketHistory) -> Markup {
         Some(seconds) => {
             setting::summary(Tone::Good, "On", format!("Changes are kept for {}.", duration::exact(seconds)))
         }
-        None => off("Changes are not recorded."),
+        None => off("Changes are recorded only while notifications, replication or listeners need them."),
     };
     let rows = html! {
         div.settings {
-            (setting::row("History", "Keeps what is overwritten or deleted.", Ok(window)))
+            (window_row(Ok(window_state(cx, history))))
             @if history.settings.is_some() {
-                @let state = State { description: schedule, actions: button("history-schedule", "Edit", "schedule") };
+                @let state = State { description: schedule, actions: button(cx, history, "history-schedule", "Edit", "schedule") };
                 (setting::row("Schedule", "Takes and deletes snapshots automatically.", Ok(state)))
             }
-            @let state = State { description: feed, actions: button("history-feed", "Edit", "change feed") };
+            @let state = State { description: feed, actions: button(cx, history, "history-feed", "Edit", "change feed") };
             (setting::row("Change feed", "Lets programs follow every change.", Ok(state)))
         }
     };
@@ -71,6 +87,12 @@ pub fn card(cx: &Context<'_>, history: &BucketHistory) -> Markup {
 
 fn duration_field(name: &'static str, label: &str, seconds: Option<u64>) -> Field {
     Field::text(name, label).value(seconds.map(duration::exact).unwrap_or_default())
+}
+
+pub fn window_field(current: Option<u64>) -> Field {
+    duration_field("window", "Window", current.or(Some(DEFAULT_WINDOW_SECONDS)))
+        .required()
+        .help("How long every moment stays readable, such as 12h or 7d. With 0, only snapshots are kept.")
 }
 
 fn seconds(cx: &Context<'_>, name: &str) -> Result<Option<u64>> {
@@ -92,15 +114,15 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
         .template("--limit", "{size}{unit}")
         .when("size", "", |it| it.words("--limit none"));
     let fields = html! {
-        (duration_field("window", "Window", current.map(|it| it.window_seconds)).required().placeholder("7d")
-            .help("How long every moment stays readable, such as 12h or 7d. With 0, only snapshots are kept."))
+        (window_field(current.map(|it| it.window_seconds)))
         (duration_field("guaranteed", "Guaranteed age", current.map(|it| it.guaranteed_seconds))
             .placeholder(if current.is_some() { "Unchanged" } else { "The window" })
             .help("At the limit or on full drives, writes are refused instead of giving up history younger than this."))
         (quota::size_fields("Limit", current.and_then(|it| it.limit_bytes)))
         small { "Only an administrator can lower the guaranteed age, raise the limit or switch history off, and where a quota applies, lengthen it." }
     };
-    Ok(Reply::dialog("History", Form::new(url!("history-settings", bucket = bucket), "Save", command).fields(fields)))
+    let title = if current.is_some() { "History" } else { "Enable history" };
+    Ok(Reply::dialog(title, Form::new(url!("history-settings", bucket = bucket), "Save", command).fields(fields)))
 }
 
 pub async fn save(cx: &Context<'_>) -> Result<Reply> {
