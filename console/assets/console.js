@@ -202,12 +202,14 @@ const cairn = (() => {
       return entered.length === 0 && form.elements.namedItem(name)?.required ? [name.toUpperCase()] : entered;
     };
     for (const part of all("[data-when]", form)) part.hidden = (data.get(part.dataset.when) ?? "") !== part.dataset.equals;
+    for (const part of all("[data-if-set]", form)) part.hidden = !data.get(part.dataset.ifSet);
     for (const part of all("[data-template]", form)) {
       const { flag, template, prefix = '""' } = part.dataset;
       let words = [JSON.parse(prefix)];
       template.split(/\{(\w+)\}/).forEach((piece, index) => {
         words = words.flatMap((word) => (index % 2 ? values(piece) : [piece]).map((value) => word + value));
       });
+      if ("lines" in part.dataset) words = words.flatMap((text) => text.split("\n").map((line) => line.trim())).filter(Boolean);
       part.textContent = words.map((word) => argument(part.closest("pre").textContent, flag, word)).join("");
     }
   }

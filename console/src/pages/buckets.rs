@@ -3,18 +3,23 @@
 mod cors;
 mod creation;
 mod deletion;
+mod document;
 mod encryption;
 mod export;
+mod filter;
 pub(super) mod history;
 mod items;
 mod json;
 mod lifecycle;
 mod list;
 mod lock;
+mod notifications;
 mod policy;
 mod profile;
 mod public_access;
 mod quota;
+mod replication;
+mod rule_targets;
 mod setting;
 mod settings;
 mod tags;
@@ -54,6 +59,8 @@ pub static ROUTES: &[Route] = routes![
     POST "bucket-item-review" => items::review,
     POST "bucket-item-back" => items::dialog,
     POST "bucket-item" => items::save,
+    GET "bucket-item-target" => items::target_dialog,
+    POST "bucket-item-target" => items::add_target,
     GET "bucket-item-remove" => items::removal_dialog,
     POST "bucket-item-remove" => items::remove,
     GET "bucket-policy" => policy::dialog,
@@ -104,14 +111,11 @@ fn editor(setting: BucketSetting) -> Option<(Card, Editor)> {
         BucketSetting::Tags => (Card::Management, Editor::List(&tags::TAGS)),
         BucketSetting::Lifecycle => (Card::Storage, Editor::List(&lifecycle::RULES)),
         BucketSetting::Cors => (Card::Access, Editor::List(&cors::RULES)),
+        BucketSetting::Notification => (Card::Transfers, Editor::List(&notifications::RULES)),
+        BucketSetting::Replication => (Card::Transfers, Editor::List(&replication::RULES)),
         // The page puts these first in their card, because they decide whether the bucket is public.
         BucketSetting::Policy | BucketSetting::PublicAccess => return None,
-        BucketSetting::Website
-        | BucketSetting::Ownership
-        | BucketSetting::Acl
-        | BucketSetting::Logging
-        | BucketSetting::Notification
-        | BucketSetting::Replication => return None,
+        BucketSetting::Website | BucketSetting::Ownership | BucketSetting::Acl | BucketSetting::Logging => return None,
     })
 }
 

@@ -2,6 +2,7 @@
 
 mod consumers;
 mod migrations;
+pub(super) mod target_form;
 mod targets;
 
 use cairn_admin_api::api::consumer::ListConsumersRequest;
@@ -41,7 +42,7 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
     let card =
         |title, body: Result<Markup>| ui::card(title, html! {}, body.unwrap_or_else(|error| ui::failure(&error)));
     let add = html! {
-        @if cx.may("cairn:PutTarget") { (ui::dialog_button(url!("target-add"), "primary", html! { (icon("plus")) "Add a target" })) }
+        @if cx.may(target_form::PUT_TARGET) { (ui::dialog_button(url!("target-add"), "primary", html! { (icon("plus")) "Add a target" })) }
     };
     let migrations = cx.admin(endpoints::LIST_MIGRATIONS, &Empty {}).await.map(|found| migrations::table(&found));
     let body = html! {

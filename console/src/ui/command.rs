@@ -64,6 +64,16 @@ impl Command {
         self.push(html! { span data-flag=(flag) data-prefix=(prefix) data-template=(template) {} })
     }
 
+    /// Like [`Self::field`], for a field in which each line is one value.
+    pub fn lines(self, flag: &'static str, name: &str) -> Self {
+        self.push(html! { span data-flag=(flag) data-template={ "{" (name) "}" } data-lines {} })
+    }
+
+    /// Appends `words` while the field `name` is checked or not empty. Its value is not shown, so it may be a secret.
+    pub fn if_set(self, name: &str, words: &'static str) -> Self {
+        self.push(html! { span data-if-set=(name) { " " (words) } })
+    }
+
     /// Appends `part` while the field `name` has this value. A checked box has the value `true`, and an unchecked one is empty.
     pub fn when(self, name: &str, value: &str, part: impl FnOnce(Self) -> Self) -> Self {
         let part = maud::PreEscaped(part(Self(String::new())).0);

@@ -111,6 +111,11 @@ impl Field {
         Self::new(name, label, Control::Input("password"))
     }
 
+    /// A password for another server. Browsers must not fill in the one of the console's login.
+    pub fn secret(name: &'static str, label: &str) -> Self {
+        Self::password(name, label).autocomplete("new-password")
+    }
+
     /// A whole number that is not negative.
     pub fn number(name: &'static str, label: &str) -> Self {
         Self::new(name, label, Control::Input("number"))

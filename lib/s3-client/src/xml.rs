@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 pub use self::scan::{text, texts};
 
 /// Elements that are repeated in XML, with their parent. In JSON they are an array whose name ends with `s`.
-const REPEATED: [(&str, &str); 11] = [
+const REPEATED: [(&str, &str); 15] = [
     ("CORSRule", "AllowedHeader"),
     ("CORSRule", "AllowedMethod"),
     ("CORSRule", "AllowedOrigin"),
@@ -24,9 +24,13 @@ const REPEATED: [(&str, &str); 11] = [
     ("Rule", "NoncurrentVersionTransition"),
     ("Rule", "Transition"),
     ("TagSet", "Tag"),
+    ("CloudFunctionConfiguration", "Event"),
+    ("QueueConfiguration", "Event"),
+    ("TopicConfiguration", "Event"),
+    ("S3Key", "FilterRule"),
 ];
 
-const NUMBERS_AND_BOOLEANS: [&str; 13] = [
+const NUMBERS_AND_BOOLEANS: [&str; 14] = [
     "BlockPublicAcls",
     "BlockPublicPolicy",
     "BucketKeyEnabled",
@@ -39,6 +43,7 @@ const NUMBERS_AND_BOOLEANS: [&str; 13] = [
     "NoncurrentDays",
     "ObjectSizeGreaterThan",
     "ObjectSizeLessThan",
+    "Priority",
     "RestrictPublicBuckets",
 ];
 

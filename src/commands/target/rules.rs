@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, anyhow, ensure};
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::consumer::{ConsumerKind, ListConsumersRequest, VerifyReplicaRequest};
-use cairn_admin_api::api::target::notification_arn;
+use cairn_admin_api::api::target::{notification_arn, target_in_arn};
 use cairn_admin_api::client::{Client, ClientError, HttpRequest};
 use cairn_core::BucketName;
 use cairn_s3_client::xml::{Element, to_xml};
@@ -177,12 +177,7 @@ fn arn_of(rule: &Element) -> Option<&str> {
 
 /// The name of the target in a rule's ARN.
 fn target_of(rule: &Element) -> Option<&str> {
-    let arn = arn_of(rule)?;
-    let is_account_id = |field: &&str| field.len() == 12 && field.bytes().all(|byte| byte.is_ascii_digit());
-    // It takes the place of the account, except in ARNs that have the form of AWS.
-    let account =
-        arn.split(':').nth(4).filter(|it| !(it.is_empty() || arn.starts_with("arn:aws:") && is_account_id(it)));
-    account.or(arn.rsplit(':').next())
+    target_in_arn(arn_of(rule)?)
 }
 
 /// The filter of a rule, in a form that does not depend on how the server writes it.

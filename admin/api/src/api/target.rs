@@ -26,6 +26,15 @@ pub fn notification_arn(target: &str) -> String {
     format!("arn:cairn:sqs::{target}:queue")
 }
 
+/// The name of the target in the ARN of a notification or replication rule.
+pub fn target_in_arn(arn: &str) -> Option<&str> {
+    let is_account_id = |field: &str| field.len() == 12 && field.bytes().all(|byte| byte.is_ascii_digit());
+    // It takes the place of the account, except in ARNs that have the form of AWS.
+    let account =
+        arn.split(':').nth(4).filter(|it| !(it.is_empty() || arn.starts_with("arn:aws:") && is_account_id(it)));
+    account.or(arn.rsplit(':').next())
+}
+
 /// Adds or replaces a target.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

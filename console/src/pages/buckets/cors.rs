@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use serde_json::Value;
 
+use super::document::PlainDocument;
 use super::items::ItemList;
 use super::json::{self, elements, text};
 use crate::context::Context;
@@ -15,10 +16,13 @@ pub static RULES: ItemList = ItemList {
     noun: "CORS rule",
     when_empty: "Scripts of other websites are blocked. The console needs no rule.",
     subresource: "cors",
-    xml_path: &["CORSConfiguration", "CORSRule"],
-    json_name: "CORSRules",
-    put_command: ("aws s3api put-bucket-cors", "--cors-configuration"),
-    delete_command: "aws s3api delete-bucket-cors",
+    document: &PlainDocument {
+        xml_path: &["CORSConfiguration", "CORSRule"],
+        json_name: "CORSRules",
+        put_command: ("aws s3api put-bucket-cors", "--cors-configuration"),
+        delete_command: "aws s3api delete-bucket-cors",
+    },
+    targets: None,
     unique_member: None,
     describe,
     warning: |_| html! { p { "A CORS rule grants no permission. Requests still need a signature or public access." } },
@@ -65,7 +69,7 @@ fn fields(rule: &Value) -> Markup {
         (Field::text("origins", "Origins").value(joined(&rule["AllowedOrigins"])).required()
             .placeholder("https://app.example.org")
             .help("Separate entries with commas. Each may contain one * as a wildcard."))
-        fieldset.cors-methods {
+        fieldset.choices {
             legend { "Methods" }
             @for method in METHODS { (Field::checkbox("methods", method, is_allowed(method)).value(method)) }
         }

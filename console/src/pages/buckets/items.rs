@@ -1,15 +1,18 @@
-//! Settings that are a list of items: lifecycle rules, CORS rules and tags.
+//! Settings that are a list of items: tags, and the rules for lifecycle, CORS, notifications and replication.
 //!
 //! S3 replaces such a list as a whole, so a change has two steps: the fields of one item, and then a review with the command that
 //! writes the resulting list. Every step checks that the list is still the one that the change began with.
 
 use maud::{Markup, html};
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use super::document::Document;
+use super::rule_targets::{self, RuleTargets};
 use super::setting::{self, State};
-use super::{json, settings};
+use super::settings;
 use crate::context::Context;
 use crate::error::{Error, Result};
+use crate::pages::transfers::target_form::{self, PUT_TARGET};
 use crate::reply::Reply;
 use crate::ui::{self, Command, Form};
 use crate::url::Url;
@@ -23,12 +26,9 @@ pub struct ItemList {
     /// What it means that the list is empty.
     pub when_empty: &'static str,
     pub subresource: &'static str,
-    /// The names of the XML elements from the root to an item.
-    pub xml_path: &'static [&'static str],
-    /// The name of the list in JSON.
-    pub json_name: &'static str,
-    pub put_command: (&'static str, &'static str),
-    pub delete_command: &'static str,
+    pub document: &'static dyn Document,
+    /// Set if each item names a target. The form then begins with the field `target`.
+    pub targets: Option<RuleTargets>,
     /// The member in which no two items may be equal.
     pub unique_member: Option<&'static str>,
     pub describe: fn(&Value) -> Markup,
@@ -41,42 +41,18 @@ pub struct ItemList {
 }
 
 impl ItemList {
-    async fn load(&self, cx: &Context<'_>, bucket: &str) -> Result<Vec<Value>> {
-        let root = setting::get(cx, bucket, self.subresource).await?;
-        let mut elements = vec![&root];
-        for name in self.xml_path.iter().skip(1) {
-            elements = elements.into_iter().flat_map(|parent| parent.all(name)).collect();
-        }
-        Ok(elements.into_iter().map(json::from_xml).collect())
-    }
-
-    async fn store(&self, cx: &Context<'_>, bucket: &str, items: &[Value]) -> Result<()> {
-        let Some((item_name, parents)) = self.xml_path.split_last().filter(|_| !items.is_empty()) else {
-            return setting::delete(cx, bucket, self.subresource).await;
-        };
-        let mut children: Vec<Element> = items.iter().map(|item| json::to_xml(item_name, item)).collect();
-        for name in parents.iter().rev() {
-            children = vec![Element { name: (*name).to_owned(), content: String::new(), children }];
-        }
-        let document: String = children.iter().map(Element::to_string).collect();
-        setting::put(cx, bucket, self.subresource, document).await
-    }
-
-    fn command(&self, bucket: &str, items: &[Value]) -> Command {
-        if items.is_empty() {
-            return Command::new(self.delete_command).option("--bucket", bucket);
-        }
-        let (words, flag) = self.put_command;
-        Command::new(words).option("--bucket", bucket).option(flag, json!({ self.json_name: items }))
-    }
-
     fn url(&self, route: &'static str, bucket: &str, revision: &str, index: Option<usize>) -> Url {
         let url = Url::new(route).with("bucket", bucket).with("list", self.subresource).with("revision", revision);
         index.into_iter().fold(url, |url, index| url.with("index", index))
     }
 
     pub async fn row(&self, cx: &Context<'_>, bucket: &str) -> Markup {
-        let state = self.load(cx, bucket).await.map(|items| {
+        let items = setting::get(cx, bucket, self.subresource).await.map(|root| self.document.items(&root));
+        let delivery = match &self.targets {
+            Some(targets) if items.as_ref().is_ok_and(|items| !items.is_empty()) => targets.delivery(cx, bucket).await,
+            _ => html! {},
+        };
+        let state = items.map(|items| {
             let revision = revision(&items);
             let button = |route, index: usize, verb: &str| {
                 let label = html! { (verb) span.visually-hidden { " " (self.noun) " " (index + 1) } };
@@ -92,6 +68,7 @@ impl ItemList {
                             (button("bucket-item", index, "Edit")) (button("bucket-item-remove", index, "Remove"))
                         }
                     } }
+                    (delivery)
                 }
             };
             let actions = setting::button(self.url("bucket-item", bucket, &revision, None), "Add", self.noun);
@@ -109,6 +86,8 @@ fn revision(items: &[Value]) -> String {
 struct Change<'a> {
     list: &'static ItemList,
     bucket: &'a str,
+    /// The stored configuration.
+    root: Element,
     items: Vec<Value>,
     revision: String,
     /// A valid index, or `None` for a new item.
@@ -120,14 +99,15 @@ impl<'a> Change<'a> {
         let bucket = cx.required("bucket")?;
         let list =
             settings::item_list(cx.required("list")?).ok_or_else(|| Error::invalid("there is no such setting"))?;
-        let items = list.load(cx, bucket).await?;
+        let root = setting::get(cx, bucket, list.subresource).await?;
+        let items = list.document.items(&root);
         let revision = revision(&items);
         let index = cx.parse::<usize>("index")?;
         setting::check_revision(cx, &revision)?;
         if index.is_some_and(|index| index >= items.len()) {
             return Err(Error::invalid(format!("there is no such {}", list.noun)));
         }
-        Ok(Self { list, bucket, items, revision, index })
+        Ok(Self { list, bucket, root, items, revision, index })
     }
 
     fn url(&self, route: &'static str) -> Url {
@@ -144,6 +124,22 @@ impl<'a> Change<'a> {
         items.splice(self.index.map_or(items.len()..items.len(), |index| index..index + 1), item);
         items
     }
+
+    fn command(&self, item: Option<Value>) -> Command {
+        self.list.document.command(self.bucket, &self.root, &self.result(item))
+    }
+
+    async fn store(&self, cx: &Context<'_>, item: Option<Value>) -> Result<()> {
+        match self.list.document.xml(&self.root, &self.result(item)) {
+            Some(root) => setting::put(cx, self.bucket, self.list.subresource, root.to_string()).await,
+            None => setting::delete(cx, self.bucket, self.list.subresource).await,
+        }
+    }
+
+    /// The consequence of a change that leaves a target without a rule.
+    fn unused_target_warning(&self, item: Option<Value>) -> Markup {
+        html! { @if let Some(targets) = &self.list.targets { (targets.unused_warning(self.original(), &self.result(item))) } }
+    }
 }
 
 /// The item that the review has shown.
@@ -153,10 +149,41 @@ fn reviewed(cx: &Context<'_>) -> Result<Value> {
 
 /// Shows the fields of an item. Going back from the review posts the item, so that nothing has to be entered again.
 pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
-    let change = Change::load(cx).await?;
+    item_dialog(cx, &Change::load(cx).await?, None).await
+}
+
+async fn item_dialog(cx: &Context<'_>, change: &Change<'_>, new_target: Option<&str>) -> Result<Reply> {
+    let list = change.list;
     let item = if cx.optional("item").is_some() { reviewed(cx)? } else { change.original().clone() };
-    let title = format!("{} {}", if change.index.is_some() { "Edit the" } else { "Add a" }, change.list.noun);
-    Ok(Reply::dialog(title, setting::review_form(change.url("bucket-item-review"), (change.list.fields)(&item))))
+    let mut chooser = html! {};
+    if let Some(targets) = &list.targets {
+        let selected = new_target.or((targets.name_in)(&item));
+        let choices = targets.choices(cx, change.bucket).await?;
+        if selected.is_none() && choices.as_ref().is_some_and(Vec::is_empty) && cx.may(PUT_TARGET) {
+            return Ok(targets.add_dialog(change.url("bucket-item-target"), change.bucket));
+        }
+        chooser = rule_targets::chooser(cx, choices, selected, change.url("bucket-item-target"));
+    }
+    let fields = html! {
+        @if let Some(name) = new_target { (ui::notice(ui::Tone::Good, html! { "Added the target " (ui::text(name)) "." })) }
+        (chooser)
+        ((list.fields)(&item))
+    };
+    let title = format!("{} {}", if change.index.is_some() { "Edit the" } else { "Add a" }, list.noun);
+    Ok(Reply::dialog(title, setting::review_form(change.url("bucket-item-review"), fields)))
+}
+
+pub async fn target_dialog(cx: &Context<'_>) -> Result<Reply> {
+    let change = Change::load(cx).await?;
+    let targets = change.list.targets.as_ref().ok_or_else(|| Error::invalid("this setting has no targets"))?;
+    Ok(targets.add_dialog(change.url("bucket-item-target"), change.bucket))
+}
+
+/// Adds a target, and continues with the item that needs it.
+pub async fn add_target(cx: &Context<'_>) -> Result<Reply> {
+    let change = Change::load(cx).await?;
+    let target = target_form::submit(cx).await?;
+    item_dialog(cx, &change, Some(&target.name)).await
 }
 
 pub async fn review(cx: &Context<'_>) -> Result<Reply> {
@@ -172,28 +199,32 @@ pub async fn review(cx: &Context<'_>) -> Result<Reply> {
         input type="hidden" name="item" value=(item.to_string());
         div.setting-item { ((list.describe)(&item)) }
         ((list.warning)(&item))
+        (change.unused_target_warning(Some(item.clone())))
     };
-    let form = Form::new(change.url("bucket-item"), "Save", list.command(change.bucket, &change.result(Some(item))));
+    let form = Form::new(change.url("bucket-item"), "Save", change.command(Some(item)));
     let form = form.secondary(change.url("bucket-item-back"), "Back");
     Ok(Reply::dialog(format!("Review the {}", list.noun), form.fields(fields)))
 }
 
 pub async fn save(cx: &Context<'_>) -> Result<Reply> {
     let change = Change::load(cx).await?;
-    change.list.store(cx, change.bucket, &change.result(Some(reviewed(cx)?))).await?;
+    change.store(cx, Some(reviewed(cx)?)).await?;
     Ok(Reply::done(format!("Saved the {}.", change.list.noun)))
 }
 
 pub async fn removal_dialog(cx: &Context<'_>) -> Result<Reply> {
     let change = Change::load(cx).await?;
-    let command = change.list.command(change.bucket, &change.result(None));
+    let command = change.command(None);
     let form = Form::new(change.url("bucket-item-remove"), "Remove", command).dangerous();
-    let body = form.fields(html! { div.setting-item { ((change.list.describe)(change.original())) } });
+    let body = form.fields(html! {
+        div.setting-item { ((change.list.describe)(change.original())) }
+        (change.unused_target_warning(None))
+    });
     Ok(Reply::dialog(format!("Remove the {}", change.list.noun), body))
 }
 
 pub async fn remove(cx: &Context<'_>) -> Result<Reply> {
     let change = Change::load(cx).await?;
-    change.list.store(cx, change.bucket, &change.result(None)).await?;
+    change.store(cx, None).await?;
     Ok(Reply::done(format!("Removed the {}.", change.list.noun)))
 }

@@ -1,13 +1,14 @@
 //! The lifecycle rules of a bucket. The form has no fields for tags, sizes, dates and further transitions, and keeps those of
 //! an existing rule.
 
-use cairn_admin_api::format::{bytes, counted};
+use cairn_admin_api::format::counted;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
+use super::document::PlainDocument;
+use super::filter;
 use super::items::ItemList;
-use super::json::{self, Object, elements, text};
-use super::setting::edited;
+use super::json::{self, elements, text};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::ui::{self, Field, Tone};
@@ -18,10 +19,13 @@ pub static RULES: ItemList = ItemList {
     noun: "lifecycle rule",
     when_empty: "Nothing is deleted automatically.",
     subresource: "lifecycle",
-    xml_path: &["LifecycleConfiguration", "Rule"],
-    json_name: "Rules",
-    put_command: ("aws s3api put-bucket-lifecycle-configuration", "--lifecycle-configuration"),
-    delete_command: "aws s3api delete-bucket-lifecycle",
+    document: &PlainDocument {
+        xml_path: &["LifecycleConfiguration", "Rule"],
+        json_name: "Rules",
+        put_command: ("aws s3api put-bucket-lifecycle-configuration", "--lifecycle-configuration"),
+        delete_command: "aws s3api delete-bucket-lifecycle",
+    },
+    targets: None,
     unique_member: Some("ID"),
     describe,
     warning,
@@ -38,37 +42,6 @@ const MOVES: [(&str, &str, [&str; 2]); 2] = [
     ("Transitions", "Days", ["move_days", "move_class"]),
     ("NoncurrentVersionTransitions", "NoncurrentDays", ["move_noncurrent_days", "move_noncurrent_class"]),
 ];
-
-/// The conditions of a rule in the form of an `And` filter, whichever of the three forms the rule has.
-fn conditions(rule: &Value) -> Value {
-    let filter = &rule["Filter"];
-    let mut conditions = json::members(filter.get("And").unwrap_or(filter));
-    if let Some(tag) = conditions.remove("Tag") {
-        conditions.insert("Tags".to_owned(), json!([tag]));
-    }
-    conditions.extend(rule.get("Prefix").map(|prefix| ("Prefix".to_owned(), prefix.clone())));
-    conditions.into()
-}
-
-/// The conditions other than the prefix, in words.
-fn other_conditions(conditions: &Value) -> Vec<String> {
-    let tags = elements(&conditions["Tags"]).iter();
-    let tags = tags.map(|tag| format!("tagged {}={}", text(&tag["Key"]), text(&tag["Value"])));
-    let size = |member: &str, words: &str| conditions[member].as_u64().map(|size| format!("{words} {}", bytes(size)));
-    tags.chain(size("ObjectSizeGreaterThan", "larger than")).chain(size("ObjectSizeLessThan", "smaller than")).collect()
-}
-
-fn scope(rule: &Value) -> Markup {
-    let conditions = conditions(rule);
-    let (prefix, others) = (text(&conditions["Prefix"]), other_conditions(&conditions));
-    html! {
-        @if prefix.is_empty() && others.is_empty() { "all objects in the bucket" } @else { "objects" }
-        @if !prefix.is_empty() { " whose key begins with " code { (ui::text(&prefix)) } }
-        @if !others.is_empty() {
-            @if !prefix.is_empty() { " and" } " that are " (ui::text(&others.join(" and ")))
-        }
-    }
-}
 
 fn actions(rule: &Value) -> Vec<String> {
     let days = |value: &Value| value.as_u64().map(|days| counted(days, "day"));
@@ -107,7 +80,7 @@ fn describe(rule: &Value) -> Markup {
             strong { (ui::text(&text(&rule["ID"]))) }
             @if rule["Status"] != "Enabled" { " " (ui::badge(Tone::Neutral, "Disabled")) }
         }
-        p { "Applies to " (scope(rule)) "." }
+        p { "Applies to " (filter::scope(rule)) "." }
         p.muted { (actions(rule).join(" ")) }
     }
 }
@@ -129,22 +102,15 @@ fn warning(rule: &Value) -> Markup {
 }
 
 fn fields(rule: &Value) -> Markup {
-    let conditions = conditions(rule);
-    let (others, expiration, noncurrent) = (other_conditions(&conditions), &rule["Expiration"], &rule[NONCURRENT]);
+    let expiration = &rule["Expiration"];
+    let noncurrent = &rule[NONCURRENT];
     let days = |name, label, value: &Value| Field::number(name, label).value(text(value)).placeholder("Never");
     let move_labels = [
         ["Move objects after (days)", "Storage class for objects"],
         ["Move noncurrent versions after (days)", "Storage class for noncurrent versions"],
     ];
     html! {
-        div.fields {
-            (Field::text("name", "Rule name").value(ui::printable(&text(&rule["ID"]))).required())
-            (Field::text("prefix", "Key prefix").value(ui::printable(&text(&conditions["Prefix"])))
-                .placeholder("All objects"))
-        }
-        @if !others.is_empty() {
-            p.muted { "The rule remains limited to objects that are " (ui::text(&others.join(" and "))) "." }
-        }
+        (filter::fields(rule))
         @if let Some(date) = expiration["Date"].as_str() {
             p.muted { "Objects expire from " (date) " on, unless you choose another expiration here." }
         }
@@ -177,17 +143,8 @@ fn edit(cx: &Context<'_>, original: &Value) -> Result<Value> {
         number => Ok(number),
     };
     let mut rule = json::members(original);
-    cx.required("name")?;
-    json::set(&mut rule, "ID", Some(edited(cx, "name", &text(&original["ID"]))));
     json::set(&mut rule, "Status", Some(if cx.flag("enabled") { "Enabled" } else { "Disabled" }));
-
-    let conditions = conditions(original);
-    let old_prefix = text(&conditions["Prefix"]);
-    let prefix = edited(cx, "prefix", &old_prefix);
-    if original.is_null() || prefix != old_prefix {
-        rule.remove("Prefix");
-        json::set(&mut rule, "Filter", Some(filter(json::members(&conditions), prefix)));
-    }
+    filter::edit(cx, original, &mut rule)?;
 
     let old = &original["Expiration"];
     let expiration = match (number("days")?, cx.flag("markers")) {
@@ -226,9 +183,4 @@ fn edit(cx: &Context<'_>, original: &Value) -> Result<Value> {
         return Err(Error::invalid("choose at least one thing that the rule deletes or moves"));
     }
     Ok(rule.into())
-}
-
-fn filter(mut conditions: Object, prefix: &str) -> Value {
-    conditions.insert("Prefix".to_owned(), prefix.into());
-    if conditions.len() == 1 { conditions.into() } else { json!({ "And": conditions }) }
 }

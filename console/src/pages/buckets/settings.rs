@@ -18,6 +18,7 @@ pub enum Card {
     Protection,
     Storage,
     Access,
+    Transfers,
     Management,
 }
 
@@ -56,7 +57,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     {
         return Err(error);
     }
-    let (history, protection, quota, profile, storage, (warning, public), policy, access, management) = futures::join!(
+    let (history, protection, quota, profile, storage, (warning, public), policy, access, transfers, management) = futures::join!(
         history::settings::row(cx, bucket).boxed(),
         rows(cx, bucket, Card::Protection),
         quota::row(cx, bucket).boxed(),
@@ -65,6 +66,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         public_access::warning_and_rows(cx, bucket).boxed(),
         policy::row(cx, bucket).boxed(),
         rows(cx, bucket, Card::Access),
+        rows(cx, bucket, Card::Transfers),
         rows(cx, bucket, Card::Management),
     );
     let body = html! {
@@ -73,6 +75,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         (card("Data protection", [history].into_iter().chain(protection)))
         (card("Storage", [quota, profile].into_iter().chain(storage)))
         (card("Access", [public, policy].into_iter().chain(access)))
+        (card("Transfers", transfers))
         (card("Management", management.into_iter().chain([deletion::row(bucket)])))
     };
     Ok(Page::new(Section::Buckets, format!("Settings of {bucket}"), body).into())

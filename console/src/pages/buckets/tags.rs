@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
+use super::document::PlainDocument;
 use super::items::ItemList;
 use super::json::text;
 use crate::context::Context;
@@ -15,10 +16,13 @@ pub static TAGS: ItemList = ItemList {
     noun: "tag",
     when_empty: "The bucket has no tags.",
     subresource: "tagging",
-    xml_path: &["Tagging", "TagSet", "Tag"],
-    json_name: "TagSet",
-    put_command: ("aws s3api put-bucket-tagging", "--tagging"),
-    delete_command: "aws s3api delete-bucket-tagging",
+    document: &PlainDocument {
+        xml_path: &["Tagging", "TagSet", "Tag"],
+        json_name: "TagSet",
+        put_command: ("aws s3api put-bucket-tagging", "--tagging"),
+        delete_command: "aws s3api delete-bucket-tagging",
+    },
+    targets: None,
     unique_member: Some("Key"),
     describe,
     warning: |_| html! {},

@@ -33,7 +33,7 @@ pub fn table(cx: &Context<'_>, page: &ConsumerPage) -> Markup {
     let next = page.next.as_ref().map(|next| url!("transfers", after = next));
     html! {
         @if page.consumers.is_empty() {
-            p.muted { "No bucket has a rule. Add one with " code { "cairn notification add" } " or " code { "cairn replication add" } "." }
+            p.muted { "No bucket has a rule. Add one in the settings of a " a href=(url!("buckets")) { "bucket" } "." }
         } @else {
             (ui::table("Consumers", &["Bucket", "Target", "State", "Lag|wide", "Sent|wide", "Actions|row-actions"], rows))
         }

@@ -1,14 +1,14 @@
 //! The list of targets, and the dialogs that add, test and remove one.
 
-use cairn_admin_api::api::target::{PutTargetRequest, Target, TargetRequest};
+use cairn_admin_api::api::target::{Target, TargetKind, TargetRequest};
 use cairn_admin_api::endpoints;
 use maud::{Markup, html};
 
-use super::details_button;
+use super::{details_button, target_form};
 use crate::context::Context;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::reply::Reply;
-use crate::ui::{self, Command, Field, Form, Tone, text};
+use crate::ui::{self, Command, Form, Tone, text};
 use crate::url::url;
 
 pub fn table(targets: &[Target]) -> Markup {
@@ -34,34 +34,12 @@ pub fn table(targets: &[Target]) -> Markup {
 }
 
 pub async fn add_dialog(_: &Context<'_>) -> Result<Reply> {
-    let command = Command::new("cairn target add").field("", "name").field("", "kind").field("", "url");
-    let kinds = [("webhook", "Webhook"), ("nats", "NATS JetStream"), ("kafka", "Kafka"), ("s3", "S3")];
-    let fields = html! {
-        (Field::text("name", "Name").required())
-        (Field::select("kind", "Kind", kinds))
-        (Field::text("url", "URL").required().help("https://HOST/PATH, nats://HOST/SUBJECT, kafka://HOST/TOPIC or https://HOST/BUCKET"))
-        (Field::text("user", "User or access key"))
-        (Field::password("secret", "Secret").autocomplete("new-password").help(
-            "The secret key, the password, or the key that signs the requests to a webhook. The command reads it from CAIRN_TARGET_SECRET."
-        ))
-        (Field::text("bucket", "Only for the bucket").placeholder("All buckets of the default account"))
-    };
-    let form =
-        Form::new(url!("target-add"), "Test and add", command.field("--user", "user").field("--bucket", "bucket"));
-    Ok(Reply::dialog("Add a target", form.fields(fields)))
+    let kinds = [TargetKind::Webhook, TargetKind::Nats, TargetKind::Kafka, TargetKind::S3];
+    Ok(Reply::dialog("Add a target", target_form::form(url!("target-add"), &kinds, "")))
 }
 
 pub async fn add(cx: &Context<'_>) -> Result<Reply> {
-    let request = PutTargetRequest {
-        name: cx.required("name")?.to_owned(),
-        kind: serde_json::from_value(cx.required("kind")?.into()).map_err(Error::invalid)?,
-        url: cx.required("url")?.trim().to_owned(),
-        user: cx.parse("user")?,
-        secret: cx.parse("secret")?,
-        buckets: Vec::from_iter(cx.parse("bucket")?),
-        ..PutTargetRequest::default()
-    };
-    Ok(Reply::done(format!("Added the target {}.", cx.admin(endpoints::PUT_TARGET, &request).await?.name)))
+    Ok(Reply::done(format!("Added the target {}.", target_form::submit(cx).await?.name)))
 }
 
 pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
