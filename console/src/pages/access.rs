@@ -10,6 +10,7 @@ mod identity;
 mod keys;
 mod lifecycle;
 mod list;
+mod reach;
 mod snippets;
 mod sso;
 mod target;
@@ -25,7 +26,16 @@ use crate::url::url;
 
 pub static ROUTES: &[Route] = routes![
     GET "access" => list::show,
-    GET "access-sso" => sso::show,
+    GET "access-sso" => sso::list,
+    GET "sso-provider" => sso::show,
+    GET "sso-oidc" => sso::oidc::dialog,
+    POST "sso-oidc" => sso::oidc::save,
+    GET "sso-ldap" => sso::ldap::dialog,
+    POST "sso-ldap" => sso::ldap::save,
+    GET "sso-revoke" => sso::revoke_dialog,
+    POST "sso-revoke" => sso::revoke,
+    GET "sso-remove" => sso::removal_dialog,
+    POST "sso-remove" => sso::remove,
     GET "access-check" => check::show,
     GET "identity" => identity::show,
     GET "identity-create" => lifecycle::create_dialog,

@@ -20,7 +20,7 @@ mod public_access;
 mod quota;
 mod replication;
 mod rule_targets;
-mod setting;
+pub(super) mod setting;
 mod settings;
 mod tags;
 mod versioning;

@@ -119,7 +119,12 @@ fn describe(stored: &Stored) -> IdentityProvider {
         Provider::Oidc(oidc) => {
             let OidcProvider { issuer, client_ids, ca_pem, key_set, grant_claim: claim, grants, .. } = oidc;
             let settings = OidcSettings { issuer, client_ids, ca_pem, key_set, claim, mapping: to_mapping(grants) };
-            IdentityProvider { oidc: Some(settings), has_secret: oidc.encrypted_bearer_token.is_some(), ..named }
+            IdentityProvider {
+                oidc: Some(settings),
+                has_secret: oidc.encrypted_bearer_token.is_some(),
+                has_client_secret: oidc.encrypted_client_secret.is_some(),
+                ..named
+            }
         }
         Provider::Ldap(ldap) => {
             let settings = LdapSettings {

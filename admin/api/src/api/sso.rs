@@ -50,6 +50,9 @@ pub struct IdentityProvider {
     pub ldap: Option<LdapSettings>,
     /// Whether a bearer token or a bind password is stored.
     pub has_secret: bool,
+    /// Whether the secret of an OpenID Connect client is stored.
+    #[serde(default)]
+    pub has_client_secret: bool,
 }
 
 /// An OpenID Connect provider.

@@ -93,7 +93,7 @@ pub fn statements(document: &str) -> Vec<Markup> {
 }
 
 /// A value, or the elements of a list.
-fn each(value: &Value) -> &[Value] {
+pub fn each(value: &Value) -> &[Value] {
     match value {
         Value::Null => &[],
         Value::Array(values) => values,
@@ -105,7 +105,7 @@ fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
 }
 
-fn strings(value: &Value) -> impl Iterator<Item = &str> {
+pub fn strings(value: &Value) -> impl Iterator<Item = &str> {
     each(value).iter().filter_map(Value::as_str)
 }
 

@@ -4,7 +4,7 @@ use cairn_admin_api::api::identity::{Identity, InlinePolicy, Kind};
 use maud::{Markup, html};
 
 use super::target::{Target, may, may_list, parse_kind, plural};
-use super::{document, keys};
+use super::{document, keys, reach};
 use crate::context::Context;
 use crate::error::Result;
 use crate::reply::{Page, Reply, Section};
@@ -13,7 +13,13 @@ use crate::url::{Url, url};
 
 pub async fn show(cx: &Context<'_>) -> Result<Reply> {
     let requested = Target::of(cx)?;
-    let (kind, identity) = (requested.kind, requested.get(cx).await?);
+    let kind = requested.kind;
+    let identity = requested.get(cx).await?;
+    let reach = if kind == Kind::Policy {
+        html! {}
+    } else {
+        reach::Reader::new(cx).card(&identity).await
+    };
     let view = View { cx, target: Target { kind, name: &identity.summary.name }, identity: &identity };
     let name = view.target.name;
     let body = html! {
@@ -22,6 +28,7 @@ pub async fn show(cx: &Context<'_>) -> Result<Reply> {
             @if !identity.summary.description.is_empty() { (text(&identity.summary.description)) }
         }, view.actions()))
         (view.properties())
+        (reach)
         @match kind {
             Kind::User => {
                 (keys::card(cx, Some(name), Ok(&identity.keys)))

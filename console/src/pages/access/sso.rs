@@ -1,68 +1,164 @@
-//! The identity providers. They are changed with `cairn sso`, because their settings include files and secrets.
+//! The identity providers: their list, the page of one, and the dialogs that end its sessions or remove it.
 
-use cairn_admin_api::api::sso::{ListProvidersRequest, ProviderSummary};
+mod fields;
+pub mod ldap;
+pub mod oidc;
+
+use cairn_admin_api::api::identity::Kind;
+use cairn_admin_api::api::sso::{
+    GrantMapping, IdentityProvider, ListProvidersRequest, ProviderRequest, ProviderSummary,
+};
 use cairn_admin_api::endpoints;
 use maud::{Markup, html};
 
+use super::target::Target;
 use super::{SSO_TAB, page};
 use crate::context::Context;
-use crate::error::Result;
-use crate::reply::Reply;
-use crate::ui::{self, text};
-use crate::url::url;
+use crate::error::{Error, Result};
+use crate::pages::buckets::setting;
+use crate::reply::{Page, Reply, Section};
+use crate::ui::{self, Command, Form, Tone, icon, text};
+use crate::url::{Url, url};
 
-const ADD_OIDC: &str = "cairn sso add-oidc https://id.example.org \\
-  --client-id cairn --client-secret-file secret \\
-  --claim groups --group engineering=developers";
+const MANAGE_SSO: &str = "cairn:ManageSso";
 
-const ADD_LDAP: &str = "cairn sso add-ldap ldaps://ldap.example.org \\
-  --bind-dn cn=cairn,dc=example,dc=org \\
-  --bind-password-file password \\
-  --user-base ou=people,dc=example,dc=org \\
-  --group-base ou=groups,dc=example,dc=org \\
-  --group engineering=developers";
+fn is_ldap(provider: &ProviderSummary) -> bool {
+    provider.url.starts_with("ldap")
+}
 
-pub async fn show(cx: &Context<'_>) -> Result<Reply> {
+pub async fn list(cx: &Context<'_>) -> Result<Reply> {
     let after = cx.optional("after");
     let listed = cx.admin(endpoints::LIST_PROVIDERS, &ListProvidersRequest { after: after.map(str::to_owned) }).await?;
+    let actions = html! {
+        @if cx.may(MANAGE_SSO) {
+            // A cluster has one directory.
+            @if !listed.providers.iter().any(is_ldap) {
+                (ui::dialog_button(url!("sso-ldap"), "", html! { (icon("plus")) "Add LDAP" }))
+            }
+            (ui::dialog_button(url!("sso-oidc"), "primary", html! { (icon("plus")) "Add OpenID Connect" }))
+        }
+    };
     let body = html! {
         div.card {
             @if listed.providers.is_empty() {
                 (ui::empty("log-in", "No identity providers", "With one, people and CI jobs need no stored keys."))
             } @else {
-                (table(&listed.providers))
+                (table(cx, &listed.providers))
             }
         }
         (ui::pager(after.map(|_| url!("access-sso")), listed.next.map(|next| url!("access-sso", after = next))))
-        @if cx.may("cairn:ManageSso") { (instructions(cx)) }
     };
-    Ok(page(cx, SSO_TAB, html! {}, body))
+    Ok(page(cx, SSO_TAB, actions, body))
 }
 
-fn table(providers: &[ProviderSummary]) -> Markup {
-    ui::table(
-        "Identity providers",
-        &["Name", "URL", "ARN|wide"],
-        html! {
-            @for ProviderSummary { name, arn, url } in providers {
-                tr { td { strong { (text(name)) } } td { (text(url)) } td.wide.muted.mono { (text(arn)) } }
+fn table(cx: &Context<'_>, providers: &[ProviderSummary]) -> Markup {
+    let may_open = cx.may("iam:GetOpenIDConnectProvider");
+    let rows = html! {
+        @for it in providers {
+            tr {
+                td { @if may_open { a href=(page_url(&it.name)) { (text(&it.name)) } } @else { (text(&it.name)) } }
+                td { @if is_ldap(it) { "LDAP" } @else { "OpenID Connect" } }
+                td.wide.muted { (text(&it.url)) }
             }
-        },
-    )
+        }
+    };
+    ui::table("Identity providers", &["Name", "Protocol", "URL|wide"], rows)
 }
 
-fn instructions(cx: &Context<'_>) -> Markup {
-    html! {
-        div.columns {
-            (ui::card("Add an OpenID Connect provider", html! {}, html! {
-                p.muted { "Register a client with this redirect URI. Then map the values of a claim to groups." }
-                (ui::copyable("Redirect URI", format!("{}oidc-callback", cx.address)))
-                (ui::copyable("Command for OpenID Connect", ADD_OIDC))
-            }))
-            (ui::card("Add an LDAP directory", html! {}, html! {
-                p.muted { "Users log in with their LDAP password. Map their LDAP groups to groups of this account." }
-                (ui::copyable("Command for LDAP", ADD_LDAP))
-            }))
-        }
+fn page_url(name: &str) -> Url {
+    url!("sso-provider", name = name)
+}
+
+fn request(cx: &Context<'_>) -> Result<ProviderRequest> {
+    Ok(ProviderRequest { name: cx.required("name")?.to_owned() })
+}
+
+fn revision(provider: &IdentityProvider) -> Result<String> {
+    Ok(setting::revision(&serde_json::to_string(provider).map_err(Error::internal)?))
+}
+
+/// The provider that a form edits, which is empty if the form adds one. It must not have changed since its page was shown.
+async fn edited_provider(cx: &Context<'_>) -> Result<IdentityProvider> {
+    if cx.optional("name").is_none() {
+        return Ok(IdentityProvider::default());
     }
+    let provider = cx.admin(endpoints::GET_PROVIDER, &request(cx)?).await?;
+    setting::check_revision(cx, &revision(&provider)?)?;
+    Ok(provider)
+}
+
+/// A link with the parameters of [`edited_provider`].
+fn form_url(route: &'static str, provider: &IdentityProvider) -> Result<Url> {
+    Ok(url!(route, name = provider.name, revision = revision(provider)?))
+}
+
+fn saved(provider: &IdentityProvider) -> Reply {
+    Reply::done_and_go(format!("Saved the provider {}.", provider.name), page_url(&provider.name))
+}
+
+pub async fn show(cx: &Context<'_>) -> Result<Reply> {
+    let provider = cx.admin(endpoints::GET_PROVIDER, &request(cx)?).await?;
+    let name = provider.name.as_str();
+    let edit = form_url(if provider.ldap.is_some() { "sso-ldap" } else { "sso-oidc" }, &provider)?;
+    let actions = html! {
+        @if cx.may(MANAGE_SSO) { (ui::dialog_button(edit, "", html! { (icon("pencil")) "Edit" })) }
+        @if cx.may("iam:RevokeOpenIDConnectProviderSessions") {
+            (ui::dialog_button(url!("sso-revoke", name = name), "", "Revoke sessions"))
+        }
+        @if cx.may("iam:DeleteOpenIDConnectProvider") { (ui::dialog_button(url!("sso-remove", name = name), "danger", "Remove")) }
+    };
+    let body = html! {
+        (ui::breadcrumbs([(SSO_TAB, url!("access-sso"))]))
+        (ui::header(text(name), "", actions))
+        @if let Some(settings) = &provider.oidc {
+            div.card { (oidc::properties(cx, &provider, settings)) }
+            @if settings.claim.is_some() { (mapping_card(cx, &settings.mapping)) }
+        }
+        @if let Some(settings) = &provider.ldap {
+            div.card { (ldap::properties(settings)) }
+            (mapping_card(cx, &settings.mapping))
+        }
+    };
+    Ok(Page::new(Section::Access, name, body).into())
+}
+
+fn mapping_card(cx: &Context<'_>, mapping: &GrantMapping) -> Markup {
+    let rows = html! {
+        @for (kind, rules) in [(Kind::Group, &mapping.groups), (Kind::Policy, &mapping.policies)] {
+            @for rule in rules {
+                tr {
+                    td { (text(&rule.value)) }
+                    td { (Target { kind, name: &rule.name }.link(cx)) " " small { (kind.to_string()) } }
+                }
+            }
+        }
+        @if mapping.by_name { tr { td.muted { "Any other" } td { "The group or policy of the same name" } } }
+    };
+    ui::card("Permissions", html! {}, ui::table("Mappings", &["Group at the provider", "Its members get"], rows))
+}
+
+pub async fn revoke_dialog(cx: &Context<'_>) -> Result<Reply> {
+    let name = cx.required("name")?;
+    let form = Form::new(url!("sso-revoke", name = name), "Revoke", Command::new("cairn sso revoke").arg(name));
+    let body = html! { p { "All logins and temporary credentials of this provider end. Its users can log in again." } };
+    Ok(Reply::dialog("Revoke sessions", form.dangerous().fields(body)))
+}
+
+pub async fn revoke(cx: &Context<'_>) -> Result<Reply> {
+    let request = request(cx)?;
+    cx.admin(endpoints::REVOKE_PROVIDER_SESSIONS, &request).await?;
+    Ok(Reply::done(format!("Revoked the sessions of {}.", request.name)))
+}
+
+pub async fn removal_dialog(cx: &Context<'_>) -> Result<Reply> {
+    let name = cx.required("name")?;
+    let form = Form::new(url!("sso-remove", name = name), "Remove", Command::new("cairn sso rm").arg(name));
+    let warning = "Its users can no longer log in, and their sessions end, including yours if you logged in with it.";
+    Ok(Reply::dialog("Remove the provider", form.confirm(name).fields(ui::notice(Tone::Danger, warning))))
+}
+
+pub async fn remove(cx: &Context<'_>) -> Result<Reply> {
+    let request = request(cx)?;
+    cx.admin(endpoints::REMOVE_PROVIDER, &request).await?;
+    Ok(Reply::done_and_go(format!("Removed the provider {}.", request.name), url!("access-sso")))
 }

@@ -248,13 +248,18 @@ impl Access<'_> {
         self.directory.providers.encrypt(url, secret, &*self.directory.entropy)
     }
 
-    fn put_provider(&mut self, name: &str, settings: Provider, replace: bool) -> Result<Stored> {
-        let detail = Detail::Provider(Box::new(settings));
+    fn put_provider(&mut self, name: &str, mut settings: Provider, replace: bool) -> Result<Stored> {
         if !replace || entity::find(self.view(), self.account(), EntityKind::Provider, name)?.is_none() {
-            return self.create(name, "/", Vec::new(), detail);
+            return self.create(name, "/", Vec::new(), Detail::Provider(Box::new(settings)));
         }
         let mut stored = self.open(EntityKind::Provider, name, "iam:UpdateOpenIDConnectProvider")?;
-        stored.row.entity.detail = detail;
+        // Only the IAM API can read and set thumbprints, so a replacement could not repeat them.
+        if let Detail::Provider(old) = &stored.detail
+            && let (Provider::Oidc(old), Provider::Oidc(new)) = (&**old, &mut settings)
+        {
+            new.thumbprints.clone_from(&old.thumbprints);
+        }
+        stored.row.entity.detail = Detail::Provider(Box::new(settings));
         self.save(&stored).map(|()| stored)
     }
 }
