@@ -22,6 +22,7 @@ mod limit;
 mod log;
 mod migrate;
 mod node;
+pub mod pasteable;
 mod placement;
 mod profile;
 mod quarantine;
@@ -109,15 +110,15 @@ enum Command {
     /// List, drain and remove nodes
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Show redundancy, drives and repair progress
+    /// Show whether the data is safe, how much more fits, and what to do next
     ///
-    /// Healing says what would follow the next drive failure. Estimate gives the durability: with N nines, the probability of losing any data within a year through independent drive failures is at most 1 in 10^N.
+    /// With --verbose, Healing says what would follow the next drive failure. Estimate gives the durability: with N nines, the probability of losing any data within a year through independent drive failures is at most 1 in 10^N.
     ///
     /// Exit code: 0 if the first line says SAFE or HEALTHY, 3 for any other verdict or if the cluster is full or has no quorum, 1 if no node responds.
     #[command(
-        after_help = "Examples:\n  cairn status --dir ./cairn-data\n  cairn status --endpoint http://127.0.0.1:9000 --json"
+        after_help = "Examples:\n  cairn status --dir ./cairn-data\n  cairn status --verbose\n  cairn status --endpoint http://127.0.0.1:9000 --json"
     )]
-    Status(ConnectionArgs),
+    Status(status::StatusArgs),
     /// Check that a server is ready, without credentials
     ///
     /// Finds the server on this machine through its state directory, CAIRN_LISTEN or CAIRN_CONFIG, and accepts any certificate from
@@ -456,7 +457,7 @@ mod tests {
     #[test]
     fn endpoint_and_dir_are_mutually_exclusive() {
         let status = |line: &str| match parse(line).unwrap() {
-            Command::Status(args) => args,
+            Command::Status(args) => args.connection,
             other => panic!("{other:?}"),
         };
         assert_eq!(status("cairn status --dir x").dir, Some(PathBuf::from("x")));

@@ -5,13 +5,14 @@
 use std::process::ExitCode;
 
 use cairn::commands::Cli;
+use cairn::commands::pasteable::with_connection;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     Cli::from_arguments().run().unwrap_or_else(|error| {
-        eprintln!("cairn: {}", one_line(&error));
+        eprintln!("cairn: {}", with_connection(&one_line(&error)));
         ExitCode::FAILURE
     })
 }

@@ -73,7 +73,7 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
     let client = target.s3()?;
     let name = client.url().bucket.as_deref();
     let refusal = match (name, &pending) {
-        (None, _) => Some("the target's URL names no bucket; correct it with `cairn target add --replace`"),
+        (None, _) => Some("the target's URL names no bucket; correct it with `cairn target add NAME s3 URL --replace`"),
         (_, Pending::Revoked) => Some("the target no longer admits this bucket"),
         _ => None,
     };

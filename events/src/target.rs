@@ -122,7 +122,7 @@ impl Targets {
         plaintext.ok().and_then(|plaintext| serde_json::from_slice(&plaintext).ok()).ok_or_else(|| {
             TargetError::invalid(format!(
                 "the settings of target {name} cannot be decrypted with this cluster secret; \
-                 add it again with `cairn target add --replace`"
+                 add it again with the --replace option of `cairn target add`"
             ))
         })
     }

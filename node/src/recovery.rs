@@ -160,7 +160,7 @@ pub enum Refusal {
     StorageOnly,
     #[error(
         "a standalone server has no other copy of its metadata. If some of its drives are lost, start it with --without ID,... \
-         and, if necessary, --accept-loss. If its log or rows are lost, run `cairn recover --scan`, or `cairn restore` with an \
+         and, if necessary, --accept-loss. If its log or rows are lost, run `cairn recover --scan`, or `cairn restore --from URL --key-file FILE` with an \
          external backup"
     )]
     Standalone,
@@ -189,7 +189,7 @@ pub enum Refusal {
     RunsElsewhere { node: NodeId, peer: SocketAddr },
     #[error(
         "neither this node ({0}) nor a running peer has a usable copy of the metadata. Start `cairn server` on the other \
-         survivors, or use `cairn recover --scan` or `cairn restore`"
+         survivors, or use `cairn recover --scan` or `cairn restore --from URL --key-file FILE`"
     )]
     NoCopy(String),
     #[error(
@@ -227,7 +227,7 @@ pub enum Refusal {
     MayBeApplied { index: u64, reasons: String },
     #[error(
         "{0} is a copy that a drill has used, and recovering it would stop production. Add --drill. Only if production is gone \
-         for good, remove the file cairn-drill from each drive, and run `cairn restore` or `cairn recover --scan`"
+         for good, remove the file cairn-drill from each drive, and run `cairn restore --from URL --key-file FILE` or `cairn recover --scan`"
     )]
     DrillDrive(PathBuf),
 }

@@ -12,6 +12,7 @@ pub mod renew;
 
 use std::path::{Path, PathBuf};
 
+use cairn_admin_api::format::shell::quote;
 use cairn_core::ClusterId;
 use cairn_gateway::tls::TlsError;
 use cairn_journal::files::FileSystem;
@@ -40,7 +41,7 @@ pub enum SetupError {
     #[error(
         "{path} already exists: start this node with `cairn server --config {path}`, even if its drives are new. To add another \
          node on this machine, use a different --dir",
-        path = .0.display()
+        path = quote(&.0.to_string_lossy())
     )]
     Exists(PathBuf),
     #[error(transparent)]

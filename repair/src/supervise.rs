@@ -95,8 +95,8 @@ impl fmt::Display for HoldReason {
         match self {
             Self::Disabled { is_one_machine } => write!(
                 f,
-                "no drive is declared lost, because --auto-heal is false: use `cairn drive replace`{}",
-                if *is_one_machine { "" } else { ", or `cairn node rm --gone` for a whole node" }
+                "no drive is declared lost, because --auto-heal is false: use `cairn drive replace DRIVE DIR`{}",
+                if *is_one_machine { "" } else { ", or `cairn node rm NODE --gone` for a whole node" }
             ),
             Self::TooManyDrives { drives, tolerated } => write!(
                 f,
@@ -105,7 +105,7 @@ impl fmt::Display for HoldReason {
             ),
             Self::StillNeeded => f.write_str(
                 "drives that accept no writes are not declared lost, because some data may be readable only with \
-                 them: add drives, and move the data with `cairn drive drain`",
+                 them: add drives, and move the data with `cairn drive drain DRIVE`",
             ),
             Self::TooManyFailures { nodes, domains, tolerated } => {
                 let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();

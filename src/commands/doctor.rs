@@ -21,6 +21,7 @@ use cairn_node::config::state_dir::read_nodes;
 use serde::Serialize;
 
 use super::kms;
+use super::pasteable::with_connection;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Text};
 
@@ -88,7 +89,7 @@ pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
         Err(ClientError::NoQuorum(report)) => Report::from(*report),
         Err(error) => return Err(error.into()),
     };
-    output::print(args.json, &report, render(&report))?;
+    output::print(args.json, &report, with_connection(&render(&report)))?;
     Ok(output::exit_code(report.healthy))
 }
 

@@ -306,7 +306,7 @@ async fn purge(PurgeArgs { bucket, key, prefix, id, yes, connection, .. }: Purge
     // An unset variable in a script must not purge the whole bucket.
     anyhow::ensure!(
         !key.is_empty(),
-        "the key or prefix is empty; to give up all history, use `cairn bucket history --off`"
+        "the key or prefix is empty; to give up all history, use `cairn bucket history {bucket} --off`"
     );
     let subject = if is_prefix { "all keys that start with " } else { "" };
     output::confirm(yes, &format!("Remove the past of {subject}{key:?} in {bucket} for good, also from snapshots?"))?;

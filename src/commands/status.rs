@@ -1,21 +1,34 @@
-//! `cairn status`: a one-screen summary that begins with whether the data is safe.
+//! `cairn status`: whether the data is safe and, if it is not, why and what to do. `--verbose` adds the details.
 
 mod degraded;
 
 use std::process::ExitCode;
 
+use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::repair::{RepairJob, RepairJobKind};
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::api::verdict::SafetyLevel;
+use cairn_admin_api::api::verdict::{SafetyLevel, Verdict};
 use cairn_admin_api::format::{
-    advice, backup, bytes, capacity, consumer, counted, counted_phrase, durability, jobs, safety,
+    advice, backup, bytes, capacity, causes, consumer, counted, counted_phrase, durability, jobs, safety,
 };
 use cairn_admin_api::{Empty, endpoints};
 
+use super::pasteable::with_connection;
 use crate::connection::ConnectionArgs;
 use crate::output::cluster::{drive_table, node_table, print_no_quorum};
 use crate::output::{self, Text};
 
-pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
+#[derive(Debug, clap::Args)]
+pub struct StatusArgs {
+    /// Also show every finding, the metadata, repair, backups, the durability estimate and the drives
+    #[arg(long, short)]
+    verbose: bool,
+    #[command(flatten)]
+    pub connection: ConnectionArgs,
+}
+
+pub async fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
+    let StatusArgs { verbose, connection: args } = args;
     let status = match args.client()?.call(endpoints::GET_STATUS, &Empty {}).await {
         Ok(status) => status,
         Err(error) => {
@@ -24,11 +37,72 @@ pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
             });
         }
     };
-    output::print(args.json, &status, render(&status))?;
+    let text = if verbose { render_verbose(&status) } else { render(&status) };
+    output::print(args.json, &status, with_connection(&text))?;
     Ok(output::exit_code(!status.verdict().needs_attention))
 }
 
+/// At most five lines if the cluster is healthy and has no warnings.
 fn render(status: &ClusterStatus) -> String {
+    let mut text = Text::default();
+    let verdict = status.verdict();
+    let headline = capacity::headline(&status.capacity, &safety::headline(&verdict));
+    text.line(&headline);
+    text.list(cairn_admin_api::format::recovery::warning(status));
+    text.list(capacity::findings(&status.capacity).iter().filter(|finding| !headline.contains(*finding)));
+    let causes = causes::causes(status);
+    text.list(causes.iter().map(|cause| cause.describe(status.as_of_ms)));
+    text.list(first_caveat(&verdict));
+
+    let metadata = match verdict.metadata.spare_drives() {
+        Some(drives) if Some(drives) < verdict.data.spare_drives() => {
+            format!("; the metadata survives the loss of {}", counted(drives, "more drive"))
+        }
+        _ => String::new(),
+    };
+    text.field("Data", format!("{} (STANDARD is {}){metadata}", redundancy(status), status.standard));
+    if !verdict.level.is_healthy() {
+        text.append(&degraded::render(&status.degraded, status.as_of_ms));
+    }
+    add_stored(&mut text, status);
+    let label = if status.nodes.len() > 1 { "Nodes" } else { "Drives" };
+    let members = if status.nodes.len() > 1 { nodes_summary(status) } else { drives_summary(status) };
+    let active = jobs::active(&status.repair.jobs);
+    let mut remedies = Vec::new();
+    if verdict.level.is_healthy() {
+        // Complete stripes may wait a day to be re-encoded.
+        let is_deferred = |job: &RepairJob| job.kind == RepairJobKind::Recode && job.blocked_by.is_some();
+        let running = active.filter(|job| !is_deferred(job)).map(jobs::summary);
+        text.field(label, running.fold(members, |line, job| format!("{line}; {job}")));
+        if status.repair.paused {
+            remedies.push(advice::RESUME_REPAIR.to_owned());
+        }
+    } else {
+        text.field(label, members);
+        for line in active.map(jobs::summary).chain(durability::pending_loss(status)) {
+            text.field("Repair", line);
+        }
+        remedies = advice::remedies(status);
+    }
+    add_advice(&mut text, status, remedies);
+    text.into()
+}
+
+/// The worst limitation of the installation. Its remedy can wait while something has failed.
+fn first_caveat(verdict: &Verdict) -> Option<String> {
+    let mut caveats = verdict.caveats();
+    let first = caveats.next()?;
+    let mut line = format!("{}.", first.message);
+    if let Some(remedy) = first.remedy.as_ref().filter(|_| verdict.level.is_healthy()) {
+        line = format!("{line} {remedy}");
+    }
+    Some(match caveats.count() {
+        0 => line,
+        more => format!("{line} `cairn doctor` lists {}.", counted(more, "more limitation")),
+    })
+}
+
+fn render_verbose(status: &ClusterStatus) -> String {
     let mut text = Text::default();
     let verdict = status.verdict();
     text.line(capacity::headline(&status.capacity, &safety::headline(&verdict)));
@@ -42,9 +116,7 @@ fn render(status: &ClusterStatus) -> String {
     if status.nodes.len() > 1 {
         add_nodes(&mut text, status);
     }
-    let stored = &status.stored;
-    let (objects, buckets) = (counted(stored.objects, "object"), counted(stored.buckets, "bucket"));
-    text.field("Stored", format!("{} in {objects}, {buckets}", bytes(stored.bytes)));
+    add_stored(&mut text, status);
     add_repair(&mut text, status);
     for (it, label) in status.backups.iter().zip(["Backup", ""]) {
         text.field(label, format!("{}: {}", it.target, backup::summary(it)));
@@ -58,6 +130,25 @@ fn render(status: &ClusterStatus) -> String {
         text.field("Estimate", durability::summary(estimate));
         text.field("", durability::assumptions(estimate));
     }
+    add_advice(&mut text, status, advice::remedies(status));
+    text.line("");
+    text.append(&drive_table(&status.drives));
+    text.into()
+}
+
+fn add_stored(text: &mut Text, status: &ClusterStatus) {
+    let stored = &status.stored;
+    let objects = counted(stored.objects, "object");
+    let mut parts = vec![format!("{} in {objects}, {}", bytes(stored.bytes), counted(stored.buckets, "bucket"))];
+    parts.extend(capacity::usable_bytes(status).map(|usable| format!("room for {} more", bytes(usable))));
+    parts.extend(
+        capacity::stranded_bytes(status)
+            .map(|stranded| format!("{} of free space is stranded on too few drives", bytes(stranded))),
+    );
+    text.field("Stored", parts.join("; "));
+}
+
+fn add_advice(text: &mut Text, status: &ClusterStatus, remedies: Vec<String>) {
     for warning in advice::damage_warnings(status).chain(advice::quarantine_warning(status)) {
         text.field("Warning", warning);
     }
@@ -65,12 +156,12 @@ fn render(status: &ClusterStatus) -> String {
         text.field("Warning", output::escape(&warning));
     }
     let backup_warnings: Vec<String> = status.backups.iter().filter_map(backup::advice).collect();
-    for advice in &status.advice {
+    for advice in status.advice.iter().filter(|advice| !remedies.contains(advice)) {
         text.field(if backup_warnings.contains(advice) { "Warning" } else { "Advice" }, advice);
     }
-    text.line("");
-    text.append(&drive_table(&status.drives));
-    text.into()
+    for remedy in remedies.into_iter().chain(capacity::remedy(&status.capacity)) {
+        text.field("Next", remedy);
+    }
 }
 
 /// For example, `, or 2 zones`.
@@ -78,10 +169,9 @@ fn alternative(count: Option<u8>, noun: &str) -> String {
     count.map_or_else(String::new, |count| format!(", or {}", counted(count, noun)))
 }
 
-fn add_data(text: &mut Text, status: &ClusterStatus) {
-    let data = &status.data;
+fn redundancy(status: &ClusterStatus) -> String {
     let margin = status.verdict().data;
-    let redundancy = match margin.drives {
+    match margin.drives {
         _ if status.verdict().level == SafetyLevel::Lost => "some data is lost".to_owned(),
         None => "is waiting for the redundancy check".to_owned(),
         Some(..0) => "some data may be unreadable until its drives return".to_owned(),
@@ -94,7 +184,12 @@ fn add_data(text: &mut Text, status: &ClusterStatus) {
             let zones = alternative(margin.zones, "zone");
             format!("survives the loss of {}{nodes}{zones}", counted(drives, "more drive"))
         }
-    };
+    }
+}
+
+fn add_data(text: &mut Text, status: &ClusterStatus) {
+    let data = &status.data;
+    let redundancy = redundancy(status);
     // Until a scan has counted the stripes, a zero would suggest data loss.
     let is_counted = data.stripes > 0 || !status.has_chunks();
     let stripes = if is_counted { counted(data.stripes, "stripe") + ", " } else { String::new() };
@@ -132,14 +227,19 @@ fn add_metadata(text: &mut Text, status: &ClusterStatus) {
     }
 }
 
-fn add_nodes(text: &mut Text, status: &ClusterStatus) {
+fn drives_summary(status: &ClusterStatus) -> String {
+    let working = status.drives.iter().filter(|drive| drive.state != DriveState::Lost && !drive.has_failed());
+    format!("{} of {} working", working.count(), status.drives.len())
+}
+
+fn nodes_summary(status: &ClusterStatus) -> String {
     let metadata = &status.metadata;
     let margin = status.verdict().metadata;
     let storage_only = match status.nodes.iter().filter(|node| node.storage_only).count() {
         0 => String::new(),
         count => format!(" ({count} storage-only)"),
     };
-    let line = format!(
+    format!(
         "{} of {} alive{storage_only}, {} (target {}), writes survive the loss of {} more{}",
         status.nodes.iter().filter(|node| node.is_alive()).count(),
         status.nodes.len(),
@@ -147,8 +247,11 @@ fn add_nodes(text: &mut Text, status: &ClusterStatus) {
         metadata.voters_target,
         margin.nodes.unwrap_or(0),
         alternative(margin.zones, "zone")
-    );
-    text.field("Nodes", line);
+    )
+}
+
+fn add_nodes(text: &mut Text, status: &ClusterStatus) {
+    text.field("Nodes", nodes_summary(status));
     for node in status.nodes.iter().filter(|node| !node.is_alive()) {
         text.field("", format!("{} is {}", node.name(), node.liveness));
     }
@@ -186,9 +289,9 @@ mod tests {
     fn transfers_are_shown_as_paused_during_a_recovery() {
         let mut status = ClusterStatus::default();
         status.transfers.migrations = 1;
-        assert!(render(&status).contains("Transfers 1 migration"));
+        assert!(render_verbose(&status).contains("Transfers 1 migration"));
         status.recovery = Some(cairn_admin_api::api::recovery::Recovery::default());
-        assert!(render(&status).contains("Transfers paused"));
+        assert!(render_verbose(&status).contains("Transfers paused"));
     }
 
     #[test]
@@ -197,7 +300,7 @@ mod tests {
         status.data.as_of_index = Some(1);
         assert!(render(&status).starts_with("NOT FULLY REDUNDANT"));
         status.data.stripes_lost = 1;
-        let text = render(&status);
+        let text = render_verbose(&status);
         assert!(text.starts_with("DATA LOST") && text.contains("cannot rebuild the lost data"), "{text}");
     }
 }

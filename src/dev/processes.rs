@@ -20,6 +20,7 @@ use std::time::Duration;
 use crate::dev::args::DevSettings;
 use anyhow::Context;
 use cairn_admin_api::format::counted;
+use cairn_admin_api::format::shell::quote;
 use cairn_core::clock::SystemClock;
 use cairn_node::config::console::ConsoleSettings;
 use cairn_node::config::node::NodeConfig;
@@ -245,7 +246,7 @@ fn banner(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterSt
     lines.push(format!("aws --endpoint-url http://{} s3 mb s3://stones", layout.node(1).s3));
     lines.push(String::new());
     lines.push(format!("The nodes are also listed in {}. Press Ctrl-C to stop them.", nodes_path(dir).display()));
-    lines.push(format!("Run `cairn status --dir {}` to check redundancy.", dir.display()));
+    lines.push(format!("Run `cairn status --dir {}` to check redundancy.", quote(&dir.to_string_lossy())));
     lines.join("\n")
 }
 

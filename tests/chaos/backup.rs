@@ -97,7 +97,7 @@ async fn directory_backup_follows_changes_and_verify_finds_tampering() {
         assert!(backup.ranges[0].last.index >= committed.last_change_index, "{backup:?} lacks {committed:?}");
     }
     expect(run(&server, "verify"), 0, "INTACT: external backup");
-    let (text, _) = server.cli(&["status"]);
+    let (text, _) = server.cli(&["status", "--verbose"]);
     assert!(text.lines().any(|line| line.contains("external: ") && line.ends_with(" ago")), "{text}");
 
     let (key, log) = (fs::read_to_string(home.path().join("key")).unwrap(), server.cli(&["log", "tail", "--json"]).0);

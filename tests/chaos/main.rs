@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod backup;
+mod capacity;
 mod change_feed;
 mod checked_client;
 mod clocks;

@@ -110,8 +110,8 @@ async fn cache_drive_can_be_deleted_at_any_time() {
     let server = start_with_rows(machine.launch(1), &mut model).await;
     assert!(files(&flash.join("cache")) > 0 && files(&flash.join("log")) == 0 && !flash.join("chunks").exists());
     assert_eq!(status(&server)["drives"].as_array().unwrap().len(), 3);
-    for command in ["status", "doctor"] {
-        let output = server.cli(&[command]).0;
+    for command in [&["status", "--verbose"][..], &["doctor"]] {
+        let output = server.cli(command).0;
         assert!(output.contains("2 copies on data drives, which commits still wait for"), "{output}");
     }
 

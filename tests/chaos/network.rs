@@ -194,7 +194,7 @@ fn cluster_is_consistent_under_faults() {
         report.tables.push(Table("Faults", rows));
         for node in (1..=count).filter(|_| report.failure.is_some()) {
             run.nodes.signal(node, rustix::process::Signal::CONT);
-            let status = run.nodes.cli(node, "status").1;
+            let status = run.nodes.cli(node, "status --verbose").1;
             std::fs::write(directory.join(format!("node-{node}.status")), status).unwrap();
         }
         report.finish(&directory);

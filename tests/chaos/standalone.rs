@@ -188,7 +188,7 @@ async fn server_heals_by_itself_and_accepts_a_new_disk_at_the_same_path() {
     model.write(&server.s3(), &mut generator, 4, 10).await;
     destroy(&drives[2]);
     until_node("the drive is rebuilt", async || {
-        let (text, code) = server.cli(&["status"]);
+        let (text, code) = server.cli(&["status", "--verbose"]);
         code == 0 && text.contains("disk-3 is lost") && text.contains("3 copies of the log on 6 drives")
     })
     .await;
@@ -201,7 +201,7 @@ async fn server_heals_by_itself_and_accepts_a_new_disk_at_the_same_path() {
     assert!(cli_ok(&server, &["doctor"]).contains("slow without a spare drive"));
     cli_ok(&server, &["drive", "replace", "disk-3", drives[2].to_str().unwrap()]);
     until_node("the old drive is removed", async || {
-        let text = cli_unchecked(&server, &["status"]);
+        let text = cli_unchecked(&server, &["status", "--verbose"]);
         text.contains("rebuilt on the others after 2 s")
             && text.contains("1 nine of durability")
             && !text.contains("is lost")
@@ -288,7 +288,7 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     Launch::server(CAIRN, &state, &drives[..5]).start().stop();
     // With `--accept-loss` the server starts.
     let server = Launch::server(CAIRN, &state, &drives[..3]).args(&["--without", &names, "--accept-loss"]).start();
-    let (text, _) = server.cli(&["status"]);
+    let (text, _) = server.cli(&["status", "--verbose"]);
     assert!(text.contains("disk-1"), "{text}");
     // At least one of the four data chunks is gone. A retry cannot help, so the status is not 503.
     let mut statuses = Vec::new();
@@ -303,7 +303,7 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     // Drives that return after all bring their chunks back, but do not undo the rollback.
     let server = Launch::server(CAIRN, &state, &drives).start();
     until_node("all drives are in service", async || {
-        let text = cli_unchecked(&server, &["status"]);
+        let text = cli_unchecked(&server, &["status", "--verbose"]);
         text.matches(" active ").count() == 6 && text.contains("of the log on 6 drives")
     })
     .await;

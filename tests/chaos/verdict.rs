@@ -88,6 +88,35 @@ async fn data_with_less_parity_than_its_profile_is_at_risk_until_it_is_re_encode
     assert_eq!(server.s3().get(BUCKET, "object").await.ok(), body());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_drive_is_one_cause_whose_remedy_can_be_pasted() {
+    let home = tempfile::Builder::new().prefix("Jo's disks").tempdir().unwrap();
+    let drives = disks(home.path(), 4);
+    let server = Launch::server(CAIRN, &home.path().join("state"), &drives[..3]).start();
+    let shell = |line: &str| {
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", &line.replacen("cairn", "\"$0\"", 1), CAIRN]).arg(server.dir()).arg(&drives[3]);
+        shell.output().unwrap()
+    };
+    store_object(&server.s3()).await;
+    server.wait_until_redundant(TIMEOUT);
+    assert_eq!(server.cli(&["status"]).0.lines().count(), 5);
+
+    destroy(&drives[0]);
+    status_when(&server, |status| status["drives"][0]["failed_since_ms"].is_u64());
+    let text = String::from_utf8(shell("cairn status --dir \"$1\"").stdout).unwrap();
+    let causes: Vec<&str> =
+        text.lines().filter(|it| it.starts_with("  - ") && !it.contains("share one disk")).collect();
+    assert!(matches!(causes[..], [cause] if cause.contains("disk-1") && cause.ends_with(" ago)")), "{text}");
+
+    fs::create_dir(&drives[3]).unwrap();
+    let remedy = text.split('`').find(|piece| piece.starts_with("cairn drive replace")).unwrap();
+    let output = shell(&remedy.replacen(" DIR", " \"$2\"", 1));
+    assert!(output.status.success(), "{remedy}: {output:?}");
+    let status = status_when(&server, |status| status["fully_redundant"] == true);
+    assert_eq!(status["drives"].as_array().unwrap().len(), 3);
+}
+
 #[test]
 fn mirror_is_safe_only_on_two_disks() {
     in_mount_namespace("verdict::mirror_is_safe_only_on_two_disks", move_mirror_to_two_disks);
@@ -100,13 +129,13 @@ fn move_mirror_to_two_disks(home: &Path) {
     tokio::runtime::Runtime::new().unwrap().block_on(async { store_object(&server.s3()).await });
     server.wait_until_redundant(TIMEOUT);
     expect(&server, "status", 0, "HEALTHY, but not protected against a disk failure\n  - all 2 drives share one disk");
-    expect(&server, "doctor", 0, "`cairn drive add DIR`, then `cairn drive drain DRIVE`");
+    expect(&server, "doctor", 0, "`cairn drive add DIR`, then `cairn drive drain ");
 
     add_drive(&server, &other_disk.join("disk-3"));
     assert_ne!(status_when(&server, |_| true)["verdict"]["level"], "safe", "the object has not moved");
     expect(&server, "drive drain disk-2 --yes --wait", 0, "");
     status_when(&server, |status| status["verdict"]["level"] == "safe");
-    expect(&server, "status", 0, "SAFE: fully redundant\n\n");
+    expect(&server, "status", 0, "SAFE: fully redundant\nData ");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -144,6 +173,9 @@ async fn margin_is_known_while_the_dead_repair_leader_holds_the_lease() {
             assert!(status["reasons"].to_string().contains(" is down\""), "{:#}", status["reasons"]);
         }
         status["data"].is_object()
+    });
+    cluster.wait_until("the time of the failure", TIMEOUT, |status| {
+        status["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(|node| node["down_since_ms"].is_u64()))
     });
     cluster.stop();
 }

@@ -50,6 +50,9 @@ def test_new_server_shows_first_steps_and_then_live_charts(server, tab):
     assert lines[1]["label"] == "Write" and any(lines[1]["values"])
     expect(tab.link("Create a bucket")).to_have_count(0)
 
+    expect(chart).to_be_in_viewport()
+    tab.expect_text("There is room for about")
+
     canvas = chart.locator("canvas").element_handle()
     tab.evaluate("cairn.refresh()")
     assert canvas.evaluate("canvas => canvas.isConnected")

@@ -471,11 +471,12 @@ fn state_machine_has_no_unchecked_sum_or_difference() {
 fn only_the_verdict_decides_on_safety() {
     let verdict = ["admin/api/src/api/verdict.rs", "node/src/admin/status/verdict"];
     // The fields that repeat the verdict, the means to make one, and what it is made from; each with its other legitimate users.
-    let rules: [(&str, &[&str]); 9] = [
+    let rules: [(&str, &[&str]); 10] = [
         (".fully_redundant", &[]),
         ("status.reasons", &[]),
         ("data.survives_", &[]),
         ("SafetyFinding {", &[]),
+        ("SafetyFinding::new", &[]),
         ("needs_attention:", &[]),
         (".set_verdict(", &["node/src/admin/status/observe.rs"]),
         (".margins(", &["node/src/admin/status/observe.rs"]),

@@ -4,6 +4,7 @@ pub mod advice;
 pub mod background;
 pub mod backup;
 pub mod capacity;
+pub mod causes;
 pub mod consumer;
 pub mod durability;
 pub mod duration;

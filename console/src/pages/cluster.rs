@@ -10,11 +10,11 @@ mod recovery;
 mod state;
 mod topology;
 mod upgrade;
+mod warning;
 
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::quorum::NoQuorumReport;
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::api::verdict::SafetyLevel;
 use cairn_admin_api::format::{bytes, counted, safety};
 use cairn_admin_api::{Empty, endpoints};
 use maud::{Markup, html};
@@ -29,10 +29,10 @@ use crate::url::{Url, url};
 
 const REFRESH_SECONDS: u32 = 2;
 
-/// Findings and jobs are below a small map, so that a failure does not push it off the screen.
+/// Jobs are below a small map, so that they do not push it off the screen.
 const SMALL_MAP_NODES_MAX: usize = 6;
 
-/// A failed node of a large cluster causes one message for each of its drives.
+/// A large failure must not push the map off the screen.
 const LIST_ITEMS_MAX: usize = 6;
 
 pub static ROUTES: &[Route] = routes![
@@ -64,12 +64,13 @@ pub static ROUTES: &[Route] = routes![
 async fn page(cx: &Context<'_>) -> Result<Reply> {
     let status = cx.admin(endpoints::GET_STATUS, &Empty {}).await?;
     let upgrade = upgrade::notice(cx, &status.upgrade);
-    let findings = html! { div.stack.findings { (findings(&status)) (upgrade) (overview::jobs(&status)) } };
+    let jobs = html! { div.stack.findings { (overview::jobs(&status)) } };
     let map = Map::new(&status).render(cx.parse("start")?.unwrap_or(0));
     let body = html! {
         (ui::header("Cluster", "Select a node or a drive for its details and actions.", actions(cx, &status)))
+        div.stack.findings { (findings(&status)) (upgrade) }
         (summary(&status))
-        @if status.nodes.len() <= SMALL_MAP_NODES_MAX { (map) (findings) } @else { (findings) (map) }
+        @if status.nodes.len() <= SMALL_MAP_NODES_MAX { (map) (jobs) } @else { (jobs) (map) }
         (classes::card(&status))
         (backup::card(&status.backups))
     };
@@ -124,14 +125,9 @@ fn summary(status: &ClusterStatus) -> Markup {
 }
 
 fn findings(status: &ClusterStatus) -> Markup {
-    let verdict = status.verdict();
     html! {
         (overview::recovery_banner(status))
-        @if !verdict.level.is_healthy() {
-            (ui::notice(if verdict.level >= SafetyLevel::AtRisk { Tone::Danger } else { Tone::Warning }, html! {
-                strong { (safety::sentence(status)) "." } (list(&verdict.problems()))
-            }))
-        }
+        (warning::notice(status))
         @if status.repair.paused {
             (ui::notice(Tone::Warning, html! {
                 strong { "Repair is paused. " } "No data is rebuilt or moved until it is resumed."
@@ -168,7 +164,7 @@ fn plan_dialog(title: &str, plan: Result<Markup>) -> Result<Reply> {
 fn list(items: &[String]) -> Markup {
     html! {
         ul {
-            @for item in items.iter().take(LIST_ITEMS_MAX) { li { (text(item)) } }
+            @for item in items.iter().take(LIST_ITEMS_MAX) { li { (ui::message(item)) } }
             @if items.len() > LIST_ITEMS_MAX { li { "and " (items.len() - LIST_ITEMS_MAX) " more" } }
         }
     }

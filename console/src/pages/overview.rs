@@ -6,6 +6,7 @@ mod safety;
 use cairn_admin_api::api::metrics::{Forecast, HistoryRequest, MetricsHistory};
 use cairn_admin_api::api::repair::{RepairJob, RepairJobKind};
 use cairn_admin_api::api::status::{ClusterStatus, Fullness};
+use cairn_admin_api::format::capacity::{stranded_bytes, usable_bytes};
 use cairn_admin_api::format::{bytes, counted, jobs as job_text, traffic};
 use cairn_admin_api::{Empty, endpoints};
 use maud::{Markup, html};
@@ -45,8 +46,8 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
             @if status.stored.buckets == 0 { (first_steps()) }
         }
         (stats(&status, history.as_ref().ok()))
-        div.columns { (safety::durability(&status)) (capacity(&status, &history)) }
         (charts::section(&history, range))
+        div.columns { (safety::durability(&status)) (capacity(&status, &history)) }
     };
     Ok(Page::new(Section::Overview, "Overview", body).script("charts.js").live(REFRESH_SECONDS).into())
 }
@@ -66,7 +67,8 @@ fn first_steps() -> Markup {
 }
 
 fn stats(status: &ClusterStatus, history: Option<&MetricsHistory>) -> Markup {
-    let (stored, now) = (&status.stored, history.map(|history| history.latest).unwrap_or_default());
+    let stored = &status.stored;
+    let now = history.map(|history| history.latest).unwrap_or_default();
     let working = status.capacity.drives.len();
     let alive = status.nodes.iter().filter(|node| node.is_alive()).count();
     let nodes = match status.nodes.len() {
@@ -79,6 +81,7 @@ fn stats(status: &ClusterStatus, history: Option<&MetricsHistory>) -> Markup {
     html! {
         div.stats {
             (ui::stat("Stored", bytes(stored.bytes), format!("in {}", counted(stored.buckets, "bucket"))))
+            @if let Some(usable) = usable_bytes(status) { (ui::stat("Usable", bytes(usable), "left for new objects")) }
             (ui::stat("Objects", ui::number(stored.objects), versions))
             (ui::stat("Active drives", format!("{working} of {}", status.drives.len()), nodes))
             (ui::stat("Requests", traffic::rate(now.rate(now.requests())), transferred))
@@ -102,6 +105,14 @@ fn capacity(status: &ClusterStatus, history: &Result<MetricsHistory>) -> Markup 
         div.usage {
             p { span { strong { (bytes(space.used_bytes)) } " used, with parity and garbage" } span { (bytes(space.free_bytes)) " free" } }
             (ui::bar(tone, "Used space", space.used_bytes as f64 / total.max(1) as f64))
+        }
+        @if let Some(usable) = usable_bytes(status) {
+            p {
+                "There is room for about " strong { (bytes(usable)) } " of new objects."
+                @if let Some(stranded) = stranded_bytes(status) {
+                    " " (bytes(stranded)) " of the free space is stranded, because it is on too few drives. Add a drive to use it."
+                }
+            }
         }
         @if is_urgent {
             (ui::notice(Tone::Warning, traffic::forecast(&space) + "."))

@@ -35,7 +35,7 @@ pub enum GatewayError {
     #[error("the range lies outside of {size} bytes")]
     InvalidRange { size: u64 },
     #[error(
-        "The rate limit of the {scope} is exceeded. Please reduce your request rate. The operator can raise the limit with `cairn limit set`."
+        "The rate limit of the {scope} is exceeded. Please reduce your request rate. The operator can raise the limit: see `cairn limit set --help`."
     )]
     Throttled { scope: &'static str, retry_after: std::time::Duration },
     #[error(transparent)]

@@ -188,6 +188,8 @@ pub struct Member {
     pub liveness: Liveness,
     /// When `liveness` last changed, on the local monotonic clock.
     pub since: MonotonicTime,
+    /// When its heartbeats stopped. `None` while it is alive, or if this node has not seen it alive.
+    pub silent_since: Option<MonotonicTime>,
     /// `None` until the node's info has been received, or if it could not be decoded.
     pub info: Option<NodeInfo>,
 }

@@ -23,6 +23,7 @@ use cairn_storage_node::{
     DamageSink, Drive, DriveDir, DriveOptions, FailedDrive, IndexKind, OpenError, Scrub, ScrubConfig,
 };
 use futures::future::join_all;
+use tokio::time::Instant;
 
 use crate::drives::fullness_log::FullnessLog;
 use crate::drives::locked::LockedDrives;
@@ -49,7 +50,11 @@ pub struct LocalDrives {
     metadata: Arc<MetadataDrives>,
     notices: Vec<String>,
     disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
+    failed_since: FailureTimes,
 }
+
+/// When each drive stopped accepting writes.
+type FailureTimes = Arc<Mutex<BTreeMap<DriveId, Instant>>>;
 
 #[derive(Debug)]
 struct OpenDrive {
@@ -131,6 +136,7 @@ impl LocalDrives {
             metadata,
             notices,
             disks: Mutex::default(),
+            failed_since: Arc::default(),
         };
         drives.opened().iter().for_each(|drive| drives.record_disks(drive.dir(), env));
         drives.metadata.usable().iter().for_each(|dir| drives.record_disks(dir, env));
@@ -159,7 +165,13 @@ impl LocalDrives {
         {
             log.runs_with_deleted_files = log.runs_with_deleted_files.max(location.runs).max(1);
         }
-        StorageReport { disks, log, problems }
+        let failed_for_ms = self
+            .failed_since
+            .lock()
+            .iter()
+            .map(|(drive, since)| (*drive, since.elapsed().as_millis() as u64))
+            .collect();
+        StorageReport { disks, log, problems, failed_for_ms }
     }
 
     pub fn metadata(&self) -> &MetadataDrives {
@@ -222,7 +234,7 @@ impl LocalDrives {
         for entry in &mut *self.entries() {
             assert!(entry.scrub.is_none(), "the scrub is already running");
             entry.scrub = Some(start_scrub(&entry.drive, env, damage));
-            monitor(&entry.drive);
+            monitor(&entry.drive, self.failed_since.clone());
         }
     }
 
@@ -231,7 +243,7 @@ impl LocalDrives {
         self.record_disks(drive.dir(), env);
         self.publish(drive.clone());
         let scrub = Some(start_scrub(&drive, env, damage));
-        monitor(&drive);
+        monitor(&drive, self.failed_since.clone());
         self.entries().push(OpenDrive { published: drive.clone(), drive, scrub, added: true, replaced: false });
     }
 
@@ -312,18 +324,25 @@ fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) -
 }
 
 /// Monitors a drive's files and free space while it is open.
-fn monitor(drive: &Arc<Drive>) {
+fn monitor(drive: &Arc<Drive>, failed_since: FailureTimes) {
     let drive = Arc::downgrade(drive);
     tokio::spawn(essential("drive monitor", async move {
         let mut fullness = FullnessLog::default();
         loop {
             tokio::time::sleep(MONITOR_INTERVAL).await;
             let Some(drive) = drive.upgrade() else { return };
-            if !drive.check_files().await {
+            let started = Instant::now();
+            let is_open = drive.check_files().await;
+            if drive.writable().is_ok() {
+                failed_since.lock().remove(&drive.drive());
+            } else {
+                failed_since.lock().entry(drive.drive()).or_insert(started);
+            }
+            if !is_open {
                 return;
             }
             if !drive.is_detached() {
-                fullness.observe(drive.dir().path(), &drive.health(), tokio::time::Instant::now());
+                fullness.observe(drive.dir().path(), &drive.health(), Instant::now());
             }
         }
     }));

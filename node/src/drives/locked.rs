@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairn_admin_api::format::shell::quote;
 use cairn_core::{ClusterId, DriveId, Geometry, NodeId};
 use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, Slot, require_capacity};
 
@@ -170,13 +171,16 @@ impl LockedDrives {
         let node = majority_node(&dirs.iter().map(|dir| dir.identity().node).collect::<Vec<_>>());
         let (mut dirs, moved): (Vec<_>, Vec<_>) = dirs.into_iter().partition(|dir| Some(dir.identity().node) == node);
         if dirs.iter().any(|dir| dir.identity().state == Formation::Formed) {
-            let reason = |reason| {
-                format!("{reason}: mount its disk, or format it with `cairn drive replace` or `cairn drive add`")
+            let reason = |path: &Path, reason| {
+                let path = quote(&path.to_string_lossy());
+                format!(
+                    "{reason}: mount its disk, or format it with `cairn drive replace {path} {path}`, or if it is an additional drive with `cairn drive add {path}`"
+                )
             };
             unusable.extend(blank.drain(..).map(|(path, description)| UnusableDir {
+                reason: reason(&path, description),
                 path,
                 drive: None,
-                reason: reason(description),
             }));
         } else if let Some(UnusableDir { path, reason, .. }) = unusable.first() {
             anyhow::bail!(

@@ -41,7 +41,8 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The problem of a metadata drive that was absent when its node received a new member id.
-pub const FOREIGN_LOG: &str = "it holds an earlier log of this node: empty it, and format it with `cairn drive add`";
+pub const FOREIGN_LOG: &str =
+    "it holds an earlier log of this node: empty it, and format it with `cairn drive add DIR`";
 
 /// A reconciliation failed and will be retried.
 #[derive(Debug, thiserror::Error)]

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_admin_api::api::metadata::{MetadataDrive, MetadataLocation};
+use cairn_admin_api::format::shell::quote;
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{ClusterId, DriveId, NodeId};
 use cairn_journal::FileSystem;
@@ -28,10 +29,10 @@ use crate::config::node::MetadataDriveSettings;
 use crate::drives::dev_layout::error_chain;
 use crate::environment::Environment;
 
-const FORMAT_ADVICE: &str = "mount its disk and restart, or format an empty directory there with `cairn drive add`";
+const FORMAT_ADVICE: &str = "mount its disk and restart, or format an empty directory there with `cairn drive add DIR`";
 
 const REPLACE_ADVICE: &str =
-    "check its disk and restart the node, or mount a new disk there and format it with `cairn drive add`";
+    "check its disk and restart the node, or mount a new disk there and format it with `cairn drive add DIR`";
 
 /// The directories do not allow a start. No existing drive was changed.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +57,7 @@ pub enum MetadataDriveError {
     SettingRemoved(PathBuf),
     #[error(
         "the operation log is on metadata drives, and none that holds it is present: reattach them and start again. If they \
-         are permanently lost, run `cairn recover --scan`, or `cairn restore` with an external backup. The log on the data \
+         are permanently lost, run `cairn recover --scan`, or `cairn restore --from URL --key-file FILE` with an external backup. The log on the data \
          drives is outdated, so no drive can be declared lost (docs/how-to/metadata-drives.md)"
     )]
     LogMissing,
@@ -191,7 +192,11 @@ impl MetadataDrives {
         let describe = |(path, slot): (&PathBuf, &Slot)| MetadataDrive {
             path: path.display().to_string(),
             id: slot.id().map(|id| id.to_string()),
-            problem: slot.problem.clone(),
+            // The code that detects a problem knows the drive only by its id.
+            problem: slot
+                .problem
+                .as_ref()
+                .map(|it| it.replace(" DIR`", &format!(" {}`", quote(&path.to_string_lossy())))),
         };
         self.slots().iter().map(describe).collect()
     }

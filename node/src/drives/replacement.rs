@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_admin_api::api::drive::AddedDrive;
+use cairn_admin_api::format::shell::quote;
 use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::scan::drive_states;
@@ -46,9 +47,9 @@ pub enum AddDriveError {
     Find(FindDriveError),
     /// The old drive is healthy and may hold the only copy of some data.
     #[error(
-        "{0} is healthy and accepts writes, so it cannot be replaced: use `cairn drive add` and `cairn drive drain`"
+        "{0} is healthy and accepts writes, so it cannot be replaced: use `cairn drive add DIR`, and then `cairn drive drain {1}`"
     )]
-    Healthy(String),
+    Healthy(String, DriveId),
     /// Declaring another drive lost could discard data that unreachable drives still hold.
     #[error(
         "{lost} drives would be lost and not yet rebuilt, but the data survives the loss of only {tolerated}: \
@@ -57,7 +58,7 @@ pub enum AddDriveError {
     TooManyLost { lost: usize, tolerated: usize },
     #[error("{0} does not exist: mount the new disk first")]
     MissingDirectory(PathBuf),
-    #[error("{0} is listed in --metadata-drives, so it cannot replace a drive: format it with `cairn drive add {0}`")]
+    #[error("{0} is listed in --metadata-drives, so it cannot replace a drive: format it with `cairn drive add {path}`", path = quote(&.0.to_string_lossy()))]
     MetadataPath(PathBuf),
     #[error(transparent)]
     Dir(#[from] DirError),
@@ -156,7 +157,7 @@ impl DriveAdder {
                 return Err(AddDriveError::TooManyLost { lost, tolerated });
             }
             if self.drives.get(old).is_ok_and(|store| store.writable().is_ok()) {
-                return Err(AddDriveError::Healthy(row.label.clone()));
+                return Err(AddDriveError::Healthy(row.label.clone(), old));
             }
         }
         let dir = self.format(new)?;
@@ -172,8 +173,9 @@ impl DriveAdder {
             }
             let change = |from, to| Operation::SetDriveState { drive, from, to };
             operations.extend(match row.state {
-                DriveState::Lost if self.member_record.is_some() => Vec::new(),
-                // Repair removes a drive that was declared lost in the same log entry that added another one.
+                // A storage-only node may not return a drive to service.
+                DriveState::Lost if self.log_drives.is_none() => Vec::new(),
+                // A drive counts as replaced if it was declared lost in the same log entry that added another one.
                 DriveState::Lost => vec![change(row.state, DriveState::Active), change(DriveState::Active, row.state)],
                 state => vec![change(state, DriveState::Lost)],
             });

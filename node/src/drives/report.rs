@@ -20,6 +20,9 @@ pub struct StorageReport {
     /// `None` if the node has no open log.
     #[n(2)]
     pub log: Option<LogReport>,
+    /// For how many milliseconds drives have not accepted writes, if that began while the node ran.
+    #[n(3)]
+    pub failed_for_ms: BTreeMap<DriveId, u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]

@@ -125,7 +125,8 @@ mod tests {
 
     fn members(generation: u64, liveness: Liveness) -> Arc<Members> {
         let node = NodeId(7);
-        let member = Member { node, generation, liveness, since: MonotonicTime(Duration::ZERO), info: None };
+        let member =
+            Member { node, generation, liveness, since: MonotonicTime(Duration::ZERO), silent_since: None, info: None };
         Arc::new(Members([(node, member)].into()))
     }
 

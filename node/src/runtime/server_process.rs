@@ -202,7 +202,7 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery) -> anyhow::Error {
     }
     if missing.is_none_or(|missing| missing.iter().any(is_attached)) && metadata_store::is_unusable(&error) {
         advice.push(
-            "if the metadata is permanently lost, rebuild it with `cairn recover --scan`, or with `cairn restore` from an \
+            "if the metadata is permanently lost, rebuild it with `cairn recover --scan`, or with `cairn restore --from URL --key-file FILE` from an \
              external backup"
                 .to_owned(),
         );

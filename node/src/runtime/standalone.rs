@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
+use cairn_admin_api::format::shell::quote;
 use cairn_core::NodeId;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -124,6 +125,6 @@ fn print_banner(process: &Process, runtime: &NodeRuntime, banner: &Banner, safet
     terminal::print("");
     terminal::print(format_args!(
         "Press Ctrl-C to stop. Run `cairn status --dir {}` to check redundancy.",
-        state.display()
+        quote(&state.to_string_lossy())
     ));
 }

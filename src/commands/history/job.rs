@@ -117,7 +117,9 @@ fn render_plan(bucket: &str, prefix: Option<&str>, plan: &RewindPlan) -> String 
         text.line(format!("Warning: {objects} a public ACL back."));
     }
     if plan.exceeds_quota() {
-        text.line("Warning: a quota will refuse some of the keys. The operator can raise it with `cairn limit set`.");
+        text.line(
+            "Warning: a quota will refuse some of the keys. The operator can raise it: see `cairn limit set --help`.",
+        );
     }
     text.into()
 }

@@ -250,7 +250,8 @@ impl Server {
 
     fn cli_command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.launch.program);
-        command.args(args).arg("--dir").arg(self.dir());
+        // With the variable, the commands in its output do not repeat the directory.
+        command.args(args).arg("--dir").arg(self.dir()).env("CAIRN_DIR", self.dir());
         command
     }
 

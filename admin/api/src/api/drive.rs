@@ -26,6 +26,9 @@ pub struct Drive {
     pub state: DriveState,
     /// Why it does not accept writes; null if it does.
     pub problem: Option<String>,
+    /// When it failed or was declared lost, in milliseconds since the Unix epoch; null if its node did not see the failure begin.
+    #[serde(default)]
+    pub failed_since_ms: Option<u64>,
     /// Whether the cause of `problem` is a lack of space.
     pub out_of_space: bool,
     /// The number of chunks that the metadata records on it.

@@ -14,6 +14,9 @@ pub struct Node {
     pub id: String,
     /// Its liveness, as seen by the reporting node.
     pub liveness: Liveness,
+    /// When its heartbeats stopped, in milliseconds since the Unix epoch, if the reporting node saw that. Only the status reports this.
+    #[serde(default)]
+    pub down_since_ms: Option<u64>,
     /// The address that other nodes connect to, if known.
     pub address: Option<String>,
     /// Its S3 endpoint, if known.

@@ -54,7 +54,7 @@ pub struct ClusterStatus {
     pub stored: Usage,
     /// All registered nodes.
     pub nodes: Vec<Node>,
-    /// All drives that have not been removed.
+    /// All drives that have not been removed, or replaced and rebuilt.
     pub drives: Vec<Drive>,
     /// The progress of the repair daemon.
     pub repair: RepairStatus,

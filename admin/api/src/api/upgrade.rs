@@ -48,8 +48,10 @@ impl UpgradeStatus {
 
     /// One reason for each node that is not known to support this version.
     pub fn blockers_of(&self, version: u8) -> Vec<String> {
-        let blocker = |NodeRelease { name, version_max, .. }: &NodeRelease| match *version_max {
-            None => Some(format!("node {name} does not respond: start it, or remove it with `cairn node rm`")),
+        let blocker = |NodeRelease { node, name, version_max, .. }: &NodeRelease| match *version_max {
+            None => {
+                Some(format!("node {name} does not respond: start it, or remove it with `cairn node rm {node} --gone`"))
+            }
             Some(max) if max < version => Some(format!("node {name} supports only up to version {max}: upgrade it")),
             Some(_) => None,
         };

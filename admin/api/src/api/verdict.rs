@@ -69,6 +69,12 @@ pub struct SafetyFinding {
     pub message: String,
     /// What to do; null if repair resolves it, or if `cairn doctor` derives the remedy from the drive or node.
     pub remedy: Option<String>,
+    /// The id of the node that is down or the drive that has failed, if it is about one.
+    #[serde(default)]
+    pub subject: Option<String>,
+    /// Whether it normally follows from such a failure, so that a summary that names one can omit it.
+    #[serde(default)]
+    pub is_effect: bool,
 }
 
 /// What a finding is about.
@@ -102,6 +108,13 @@ pub enum FindingKind {
     /// A kind that a later release has added.
     #[serde(other)]
     Other,
+}
+
+impl SafetyFinding {
+    /// A finding without a remedy or a subject.
+    pub fn new(kind: FindingKind, level: SafetyLevel, message: String) -> Self {
+        Self { kind, level, message, remedy: None, subject: None, is_effect: false }
+    }
 }
 
 impl SafetyLevel {
@@ -159,9 +172,7 @@ impl ClusterStatus {
             Verdict {
                 level,
                 needs_attention: !self.fully_redundant || self.capacity.is_full(),
-                findings: messages
-                    .map(|(level, message)| SafetyFinding { kind, level, message, remedy: None })
-                    .collect(),
+                findings: messages.map(|(level, message)| SafetyFinding::new(kind, level, message)).collect(),
                 data: SafetyMargin {
                     drives: data.survives_drives.map(i32::from),
                     nodes: data.survives_nodes,

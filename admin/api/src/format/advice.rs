@@ -11,6 +11,8 @@ use crate::api::quarantine::Quarantine;
 use crate::api::status::{ClusterStatus, ExcludedDrive};
 use crate::format::{bytes, counted};
 
+pub const RESUME_REPAIR: &str = "Repair is paused: run `cairn repair resume`.";
+
 /// The remedies, causes before consequences.
 pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let mut remedies: Vec<String> = status
@@ -23,16 +25,8 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     remedies.extend(verdict.findings.iter().filter(|it| !it.level.is_healthy()).filter_map(|it| it.remedy.clone()));
     remedies.extend(for_lost_metadata_drives(status));
     remedies.dedup();
-    // Drives of a node that is down need no remedy of their own.
-    let is_on_live_node = |drive: &&Drive| status.nodes.iter().all(|node| node.id != drive.node || node.is_alive());
-    let has_failed = |drive: &&Drive| {
-        drive.state != DriveState::Lost
-            && (drive.problem.is_some() || status.metadata.excluded_drives.contains_key(&drive.id))
-    };
-    let owner = |drive: &Drive| status.nodes.iter().find(|node| node.id == drive.node);
-    let remedy = |drive: &Drive| for_drive(drive, status.metadata.excluded_drives.get(&drive.id), owner(drive));
-    remedies.extend(status.drives.iter().filter(is_on_live_node).filter(has_failed).map(remedy));
-    let (data, repair) = (&status.data, &status.repair);
+    remedies.extend(status.drives.iter().filter_map(|drive| for_failed_drive(status, drive)));
+    let ClusterStatus { data, repair, .. } = status;
     let mut add = |applies: bool, remedy: &str| remedies.extend(applies.then(|| remedy.to_owned()));
     add(
         data.stripes_lost + data.stripes_unreachable > 0,
@@ -42,13 +36,18 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
         data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0,
         "Repair has no drive to rebuild on: add one with `cairn drive add DIR`.",
     );
-    add(repair.paused && !verdict.level.is_healthy(), "Repair is paused: run `cairn repair resume`.");
+    add(repair.paused && !verdict.level.is_healthy(), RESUME_REPAIR);
     let is_idle = repair.chunks_planned + repair.stripes_planned == 0;
-    let is_unrebuilt = |drive: &Drive| drive.state == DriveState::Lost && drive.chunks > 0;
-    add(
-        is_idle && data.stripes_to_reencode > 0 && status.drives.iter().any(is_unrebuilt),
-        "Too few drives remain to rebuild the widest stripes: replace the lost drive with `cairn drive replace DRIVE DIR`, or add one with `cairn drive add DIR`. Otherwise they are re-encoded later, by default after a day.",
-    );
+    let unrebuilt = status.drives.iter().find(|drive| drive.state == DriveState::Lost && drive.chunks > 0);
+    if let Some(lost) = unrebuilt.filter(|_| is_idle && data.stripes_to_reencode > 0) {
+        let replace = match is_on_live_node(status, lost) {
+            true => format!(", or replace the lost one with {}", replace_command(lost)),
+            false => String::new(),
+        };
+        remedies.push(format!(
+            "Too few drives remain to rebuild the widest stripes: add a drive with `cairn drive add DIR`{replace}. Otherwise they are re-encoded later, by default after a day."
+        ));
+    }
     if remedies.is_empty() && !verdict.level.is_healthy() {
         remedies.push(
             "Wait for repair to finish checking and rebuilding: `cairn repair status` shows its progress.".to_owned(),
@@ -102,18 +101,36 @@ fn for_node(node: &Node) -> String {
     )
 }
 
-/// The remedy for a drive that has a problem, or that the operation log has excluded.
-fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>, owner: Option<&Node>) -> String {
+fn is_on_live_node(status: &ClusterStatus, drive: &Drive) -> bool {
+    status.nodes.iter().all(|node| node.id != drive.node || node.is_alive())
+}
+
+/// The option that sends a command to the node of a drive, so that it works on any machine.
+fn node_option(drive: &Drive) -> String {
+    drive.address.as_ref().map_or_else(String::new, |_| format!(" --node {}", drive.node))
+}
+
+/// Commands name a drive by its id, because a path may need quotes or match several drives.
+fn replace_command(drive: &Drive) -> String {
+    format!("`cairn drive replace {} DIR{}`", drive.id, node_option(drive))
+}
+
+/// The remedy for a drive, if it has a problem or the operation log has excluded it. That of a node that is down covers its drives.
+fn for_failed_drive(status: &ClusterStatus, drive: &Drive) -> Option<String> {
+    let excluded = status.metadata.excluded_drives.get(&drive.id);
+    let has_failed = drive.state != DriveState::Lost && (drive.problem.is_some() || excluded.is_some());
+    (has_failed && is_on_live_node(status, drive)).then(|| for_drive(drive, excluded))
+}
+
+fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>) -> String {
+    let id = &drive.id;
     let name = &drive.label;
     if (drive.problem.is_none() || drive.out_of_space) && excluded.is_none_or(|excluded| excluded.out_of_space) {
         return format!(
             "{name} ran out of space: free some on its filesystem (docs/how-to/capacity.md), and restart its server if this persists."
         );
     }
-    let replace = match owner.filter(|owner| owner.storage_only) {
-        Some(owner) => format!("mount a new disk and run `cairn drive replace {name} DIR --node {}`", owner.name()),
-        None => format!("mount a new disk and run `cairn drive replace {name} DIR` on its machine"),
-    };
+    let replace = format!("mount a new disk at DIR and run {}", replace_command(drive));
     match drive.available_bytes {
         _ if drive.problem.as_ref().is_some_and(|problem| problem.contains(DETACHED)) => format!(
             "{name} is detached from its path. If the original directory still exists, or its disk is only unmounted, stop its server, put it back and start again. Otherwise {replace}. A restart closes deleted files for good, so if more drives have failed than the data tolerates, let repair copy from them first: do not restart until `cairn status` exits with 0."
@@ -129,7 +146,7 @@ fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>, owner: Option<&Nod
             "{name} is missing: check that its disk is mounted (`findmnt`), and restart its server once it is. If the disk has failed, {replace}."
         ),
         Some(_) => format!(
-            "Check the disk of {name} (`cairn drive identify {name}`, `dmesg`), and restart its server if the cause is gone. Otherwise {replace}."
+            "Check the disk of {name} (`cairn drive identify {id}`, `dmesg`), and restart its server if the cause is gone. Otherwise {replace}."
         ),
     }
 }
@@ -137,9 +154,11 @@ fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>, owner: Option<&Nod
 /// One warning for each drive in use that has returned damaged chunks.
 pub fn damage_warnings(status: &ClusterStatus) -> impl Iterator<Item = String> {
     status.drives.iter().filter(|drive| drive.damaged_chunks > 0 && drive.state != DriveState::Lost).map(|drive| {
-        let (name, chunks) = (&drive.label, counted(drive.damaged_chunks, "damaged chunk"));
+        let Drive { label: name, id, .. } = drive;
+        let chunks = counted(drive.damaged_chunks, "damaged chunk");
+        let node = node_option(drive);
         format!(
-            "{name} returned {chunks}: check the disk and consider replacing it (`cairn drive add DIR`, then `cairn drive drain {name}`)"
+            "{name} returned {chunks}: check the disk and consider replacing it (`cairn drive add DIR{node}`, then `cairn drive drain {id}`)"
         )
     })
 }

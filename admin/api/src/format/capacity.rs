@@ -1,6 +1,6 @@
 //! Describes full and nearly full drives, for `cairn status`, `cairn doctor` and the console.
 
-use crate::api::status::{Capacity, DriveCapacity, Fullness};
+use crate::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness};
 use crate::format::bytes;
 
 /// The first line of `cairn status`, given its statement about redundancy.
@@ -30,9 +30,20 @@ pub fn findings(capacity: &Capacity) -> Vec<String> {
     rejected.into_iter().chain(drives.map(describe)).collect()
 }
 
+/// How many more bytes of objects fit in STANDARD. A server of release 0.1.0 does not report it.
+pub fn usable_bytes(status: &ClusterStatus) -> Option<u64> {
+    status.classes.get("STANDARD")?.usable_bytes
+}
+
+/// The free space that STANDARD cannot use, unless it is the little that is left even on equal drives.
+pub fn stranded_bytes(status: &ClusterStatus) -> Option<u64> {
+    let standard = status.classes.get("STANDARD")?;
+    standard.stranded_bytes.filter(|stranded| *stranded > standard.free_bytes / 20)
+}
+
 pub fn remedy(capacity: &Capacity) -> Option<String> {
     const REMEDY: &str = "to free space: delete objects (in a versioned bucket, versions by id), remove other programs' files, \
-                          enlarge the filesystem, or add drives with `cairn drive add` and run `cairn rebalance apply`. Never delete \
+                          enlarge the filesystem, or add drives with `cairn drive add DIR` and run `cairn rebalance apply`. Never delete \
                           files in a drive's directory";
     (capacity.state != Fullness::Normal).then(|| REMEDY.to_owned())
 }

@@ -25,7 +25,9 @@ pub fn healing(status: &ClusterStatus, durability: &Durability) -> String {
             "not possible if one more drive fails: add a drive with `cairn drive add DIR`".to_owned()
         }
         Healing::NeedsSpace => "not possible if one more drive fails: free some space or add a drive".to_owned(),
-        Healing::Off => "off (`--auto-heal=false`): replace a failed drive with `cairn drive replace`".to_owned(),
+        Healing::Off => {
+            "off (`--auto-heal=false`): replace a failed drive with `cairn drive replace DRIVE DIR`".to_owned()
+        }
         Healing::Paused => "paused: run `cairn repair resume`".to_owned(),
     }
 }

@@ -13,7 +13,8 @@ pub fn drives(usage: &ClassUsage) -> String {
 /// What is wrong with the drive class of a storage class, and the remedy.
 pub fn problem(class: &str, usage: &ClassUsage) -> Option<String> {
     let drive_class = usage.drive_class.as_ref()?;
-    let remedy = "Add drives with `cairn drive set-class`, and run `cairn rebalance apply`";
+    let remedy =
+        format!("Add drives with `cairn drive set-class {drive_class} DRIVE`, and run `cairn rebalance apply`");
     if usage.lacks_drives {
         let drives = counted(usage.drives, "active drive");
         return Some(format!(
@@ -29,7 +30,7 @@ pub fn advice(status: &ClusterStatus) -> Vec<String> {
     if status.data.stripes_misplaced > 0 && !status.repair.rebalancing {
         let stripes = counted_phrase(status.data.stripes_misplaced, "stripe has", "stripes have");
         advice.push(format!(
-            "{stripes} chunks outside the drive class of the profile: `cairn rebalance apply` moves them, or `cairn profile apply` if they have more parity than the profile"
+            "{stripes} chunks outside the drive class of the profile: `cairn rebalance apply` moves them, or `cairn profile apply BUCKET CLASS` if they have more parity than the profile"
         ));
     }
     let is_used =
@@ -39,8 +40,8 @@ pub fn advice(status: &ClusterStatus) -> Vec<String> {
     if let Some(first) = unused.first() {
         let drives = counted_phrase(unused.len() as u64, "drive is", "drives are");
         advice.push(format!(
-            "{drives} in no profile's drive class, such as {}: see `cairn drive set-class` and `cairn profile add`",
-            first.label
+            "{drives} in no profile's drive class, such as {}: run `cairn drive set-class CLASS {}`, or see `cairn profile add --help`",
+first.label, first.id
         ));
     }
     advice

@@ -18,19 +18,21 @@ pub fn card(status: &ClusterStatus) -> Markup {
     if status.classes.iter().all(|(class, usage)| class == "STANDARD" && usage.drive_class.is_none()) {
         return html! {};
     }
+    let size = |size: Option<u64>| size.map_or_else(|| "Unknown".to_owned(), bytes);
     let rows = html! {
         @for (class, usage) in &status.classes {
             tr {
                 td { (text(class)) }
                 td { (text(&tiers::drives(usage))) }
-                td.number { (usage.stored_bytes.map_or_else(|| "Unknown".to_owned(), bytes)) }
-                td.number { (bytes(usage.free_bytes)) }
+                td.number { (size(usage.stored_bytes)) }
+                td.number { (size(usage.usable_bytes)) }
+                td.number { (size(usage.stranded_bytes)) }
             }
         }
     };
     let body = html! {
         @for advice in tiers::advice(status) { (ui::notice(Tone::Warning, ui::message(&advice))) }
-        (ui::table("Storage classes", &["Class", "Drives", "Stored, with parity|number", "Free|number"], rows))
+        (ui::table("Storage classes", &["Class", "Drives", "Stored, with parity|number", "Usable|number", "Stranded|number"], rows))
     };
     ui::card("Storage classes", html! {}, body)
 }

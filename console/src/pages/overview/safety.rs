@@ -2,6 +2,7 @@
 
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::{SafetyLevel, Verdict};
+use cairn_admin_api::format::causes::causes;
 use cairn_admin_api::format::safety::{sentence, standard_tolerance};
 use cairn_admin_api::format::{advice, capacity, durability};
 use maud::{Markup, html};
@@ -18,7 +19,9 @@ pub fn banner(status: &ClusterStatus) -> Markup {
     let verdict = status.verdict();
     let (tone, symbol) = match verdict.level {
         level if level >= SafetyLevel::AtRisk || status.capacity.refuses_data() => (Tone::Danger, icon("shield-x")),
-        SafetyLevel::Safe if !verdict.needs_attention => (Tone::Good, icon("shield-check")),
+        SafetyLevel::Safe if !verdict.needs_attention && verdict.findings.is_empty() => {
+            (Tone::Good, icon("shield-check"))
+        }
         SafetyLevel::Unknown => (Tone::Info, icon("hourglass")),
         _ => (Tone::Warning, icon("shield-alert")),
     };
@@ -55,7 +58,7 @@ pub fn banner(status: &ClusterStatus) -> Markup {
 fn problems_and_remedies(status: &ClusterStatus, verdict: &Verdict) -> (Vec<String>, Vec<String>) {
     let (mut problems, mut remedies) = match verdict.level {
         SafetyLevel::Unknown => (Vec::new(), Vec::new()),
-        _ => (verdict.problems(), advice::remedies(status)),
+        _ => (causes(status).iter().map(|cause| cause.describe(status.as_of_ms)).collect(), advice::remedies(status)),
     };
     problems.extend(capacity::findings(&status.capacity));
     problems.extend(advice::damage_warnings(status).chain(advice::quarantine_warning(status)));

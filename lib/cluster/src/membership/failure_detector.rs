@@ -175,7 +175,8 @@ impl FailureDetector {
     pub fn members(&self) -> Members {
         let member = |(&node, peer): (&NodeId, &Peer)| {
             let Peer { generation, liveness, since, .. } = *peer;
-            (node, Member { node, generation, liveness, since, info: peer.info.clone() })
+            let silent_since = (liveness != Liveness::Alive && !peer.samples.is_empty()).then_some(peer.last_heartbeat);
+            (node, Member { node, generation, liveness, since, silent_since, info: peer.info.clone() })
         };
         Members(self.peers.iter().map(member).collect())
     }

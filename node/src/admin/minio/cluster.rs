@@ -80,7 +80,7 @@ struct Quota {
 pub(super) async fn set_quota(call: Call) -> Result<Value> {
     let Quota { size, quota, rate, requests } = call.json()?;
     if rate != 0 || requests != 0 {
-        return Err(invalid("rates in a quota are not supported; use `cairn limit set`"));
+        return Err(invalid("rates in a quota are not supported; see `cairn limit set --help`"));
     }
     let bytes = Some([size, quota].into_iter().find(|bytes| *bytes != 0));
     let request = SetQuotaRequest { bucket: call.required("bucket")?.to_owned(), bytes, objects: None };

@@ -9,6 +9,7 @@ use cairn_core::{DriveId, Drives};
 use cairn_metadata::query;
 use cairn_placement::{DriveSpace, Layout};
 use cairn_repair::scan::drive_states;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileLedgerRow};
 use cairn_state_machine::rows::topology::DriveLedgerRow;
 use cairn_state_machine::{Row, RowError, RowSource};
@@ -36,11 +37,13 @@ impl StatusService {
         space: &BTreeMap<DriveId, DriveSpace>,
     ) -> Result<()> {
         let layout = self.topology.layout()?;
-        for (id, profile) in query::profiles(&self.client.read_stale())? {
+        let view = self.client.read_stale().into_rows_only();
+        let is_metadata_full = ClusterRow::get(&view, &())?.iter().flat_map(ClusterRow::full_nodes).next().is_some();
+        for (id, profile) in query::profiles(&view)? {
             let Some(usage) = classes.get_mut(&profile.class) else { continue };
             let capacity = layout.capacity(id, profile.geometry, space);
             usage.free_bytes = capacity.free_bytes;
-            usage.usable_bytes = Some(if usage.full { 0 } else { capacity.usable_bytes });
+            usage.usable_bytes = Some(if usage.full || is_metadata_full { 0 } else { capacity.usable_bytes });
             usage.stranded_bytes = Some(capacity.stranded_bytes);
         }
         Ok(())

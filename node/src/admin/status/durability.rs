@@ -2,14 +2,14 @@
 
 mod chain;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::durability::{Durability, Healing, NINES_MAX};
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::{FindingKind, SafetyLevel};
-use cairn_core::Geometry;
+use cairn_core::{DriveId, Geometry};
 use cairn_metadata::query;
 use cairn_repair::status::HealingReport;
 use cairn_state_machine::row::{Row, Table};
@@ -48,7 +48,12 @@ pub(super) fn assigned_geometries(rows: &impl RowSource) -> Result<Vec<Geometry>
 
 /// Assumes the widest and the weakest of STANDARD and the `assigned` geometries. `None` while the redundancy is unknown,
 /// or data is unreadable.
-pub(super) fn estimate(status: &ClusterStatus, assigned: &[Geometry], report: HealingReport) -> Option<Durability> {
+pub(super) fn estimate(
+    status: &ClusterStatus,
+    assigned: &[Geometry],
+    shared_disks: &[usize],
+    report: HealingReport,
+) -> Option<Durability> {
     let is_healthy = |drive: &&Drive| drive.state == DriveState::Active && drive.problem.is_none();
     let healthy: Vec<&Drive> = status.drives.iter().filter(is_healthy).collect();
     let standard: Geometry = status.standard.parse().ok()?;
@@ -100,9 +105,12 @@ pub(super) fn estimate(status: &ClusterStatus, assigned: &[Geometry], report: He
         rebuild_seconds: METADATA_COPY_SECONDS,
         ..data
     };
-    let (data, metadata) = (data.annual_loss_probability(), metadata.annual_loss_probability());
     let depends_on_one_disk =
         verdict.caveats().any(|it| it.kind == FindingKind::SharedDisk && it.level != SafetyLevel::Safe);
+    let disks = healthy.len().saturating_sub(shared_disks.iter().sum()) + shared_disks.len();
+    let survives_a_disk = !depends_on_one_disk && status.has_chunks();
+    let data = on_disks(data, disks, shared_disks, survives_a_disk).annual_loss_probability();
+    let metadata = on_disks(metadata, disks, shared_disks, !depends_on_one_disk).annual_loss_probability();
     let data = if depends_on_one_disk { data.max(f64::from(ANNUAL_FAILURE_PERCENT) / 100.0) } else { data };
     Some(Durability {
         nines: nines(data + metadata),
@@ -116,6 +124,33 @@ pub(super) fn estimate(status: &ClusterStatus, assigned: &[Geometry], report: He
         rebuild_bytes_per_second: rate,
         rate_is_measured: report.rebuild_bytes_per_second.is_some(),
     })
+}
+
+/// The number of working drives on each disk that has several, largest first. `disks` maps drives to their shared disk.
+pub(super) fn drives_per_shared_disk(status: &ClusterStatus, disks: &BTreeMap<DriveId, DriveId>) -> Vec<usize> {
+    let mut counts = BTreeMap::<DriveId, usize>::new();
+    let working = status.drives.iter().filter(|drive| drive.state != DriveState::Lost && !drive.has_failed());
+    let is_metadata_drive = |id: &&String| status.drives.iter().all(|drive| drive.id != **id);
+    let ids = working.map(|drive| &drive.id).chain(status.metadata.log_drives.iter().filter(is_metadata_drive));
+    for disk in ids.filter_map(|id| disks.get(&id.parse::<DriveId>().ok()?)) {
+        *counts.entry(*disk).or_default() += 1;
+    }
+    let mut counts: Vec<usize> = counts.into_values().filter(|count| *count > 1).collect();
+    counts.sort_unstable_by(|a, b| b.cmp(a));
+    counts
+}
+
+/// Restates a chain of drives as one of disks. It assumes that the disks with the most drives fail first, and that each of their
+/// drives holds a chunk of the same stripe, except that the verdict may have proven that any one disk can fail.
+fn on_disks(chain: Chain, disks: usize, shared_disks: &[usize], survives_a_disk: bool) -> Chain {
+    let Some(&largest) = shared_disks.first() else { return chain };
+    let margin = chain.tolerance - chain.missing;
+    let drives_on = |failed: usize| (0..failed).map(|disk| shared_disks.get(disk).unwrap_or(&1)).sum::<usize>();
+    let is_survived = |&failed: &usize| drives_on(failed) <= margin || (failed == 1 && survives_a_disk);
+    let tolerance = chain.missing + (1..=margin).take_while(is_survived).count();
+    let drives = chain.drives.min(disks + chain.missing).max(tolerance + 1);
+    let rebuild_seconds = chain.rebuild_seconds * largest as f64;
+    Chain { drives, drives_per_domain: 1.0, width: chain.width.min(drives), tolerance, rebuild_seconds, ..chain }
 }
 
 /// What follows if the largest of the healthy drives fails.
@@ -183,7 +218,7 @@ mod tests {
         let (grace, reencode_delay) = (Duration::from_secs(900), Duration::from_secs(86_400));
         let mut report = HealingReport { automatic: true, grace, reencode_delay, rebuild_bytes_per_second: None };
         change(&mut status, &mut report);
-        estimate(&status, assigned, report).unwrap()
+        estimate(&status, assigned, &[], report).unwrap()
     }
 
     #[test]
@@ -224,6 +259,17 @@ mod tests {
         assert!(after(4, 2).1.unwrap().ends_with("too few drives would remain"));
         assert!(after(6, 1).0.starts_with("automatic") && after(6, 2).0.ends_with("no redundancy left"));
         assert_eq!(after(6, 3).1, None);
+    }
+
+    #[test]
+    fn drives_on_one_disk_count_as_one() {
+        let mut seen = None;
+        server(8, |status, report| seen = Some((status.clone(), *report)));
+        let (status, report) = seen.unwrap();
+        let nines = |shared_disks: &[usize]| estimate(&status, &[], shared_disks, report).unwrap().data_nines;
+        assert_eq!(nines(&[]), 6);
+        assert_eq!(nines(&[2, 2, 2, 2]), 4, "4 * 3 * 0.02^2 * 7 days is 9e-5");
+        assert_eq!(nines(&[8]), 1);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use cairn_core::NodeId;
 use cairn_metadata::{MemberStatus, MetadataStatus};
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_state_machine::rows::topology::{DriveState, NodeRow};
+use cairn_state_machine::rows::topology::NodeRow;
 use cairn_state_machine::{RowError, RowSource};
 
 use crate::config::tls;
@@ -29,7 +29,7 @@ pub(in crate::admin) fn read(
     let members = &log.members;
     let leader = members.iter().find(|member| Some(member.member) == log.leader).map(|member| member.node);
     let mut drives: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for row in cairn_repair::scan::drive_states(rows)?.values().filter(|row| row.state != DriveState::Removed) {
+    for row in super::report::listed_drives(rows)?.values() {
         *drives.entry(row.node).or_default() += 1;
     }
     let mut nodes = Vec::new();
@@ -107,6 +107,7 @@ fn node(
         matched_index: member.and_then(|member| member.matched).map(|index| index.0),
         drives: 0,
         metadata: None,
+        down_since_ms: None,
         diverged: None,
         halted_at: None,
         metadata_error: None,

@@ -100,6 +100,7 @@ impl StatusService {
             reports.extend(report.map(|report| (node.id.clone(), report)));
         }
         self.record_failures(&mut status, &reports, &unresponsive, &names);
+        self.record_failure_times(&mut status, &reports);
         let space = classes::observed_space(&status, &reports);
         self.add_capacity(&mut status.classes, &space)?;
 
@@ -110,6 +111,7 @@ impl StatusService {
         conditions.disks = verdict::shared_disks(&reports);
         let margins = self.margins.margins(&conditions).await?;
         let assigned = durability::assigned_geometries(&view)?;
+        let shared_disks = durability::drives_per_shared_disk(&status, &conditions.disks);
         let verdict = verdict::assess(&Observations {
             status: &status,
             margins,
@@ -124,7 +126,8 @@ impl StatusService {
         });
         status.set_verdict(verdict);
         let healing = healing.or(self.repair_status.progress().healing);
-        status.durability = healing.and_then(|healing| durability::estimate(&status, &assigned, healing));
+        status.durability =
+            healing.and_then(|healing| durability::estimate(&status, &assigned, &shared_disks, healing));
         Ok((status, probes))
     }
 
@@ -137,6 +140,23 @@ impl StatusService {
             known.merge(&damage);
         }
         known.clone()
+    }
+
+    /// The ages are measured on monotonic clocks, so they are right even if the wall clocks of the nodes differ.
+    fn record_failure_times(&self, status: &mut ClusterStatus, reports: &BTreeMap<String, StorageReport>) {
+        let now_ms = status.as_of_ms;
+        for drive in status.drives.iter_mut().filter(|drive| drive.has_failed()) {
+            let age_ms =
+                drive.id.parse::<DriveId>().ok().and_then(|id| reports.get(&drive.node)?.failed_for_ms.get(&id));
+            drive.failed_since_ms = age_ms.map(|age_ms| now_ms.saturating_sub(*age_ms));
+        }
+        let Some(cluster) = &self.cluster_view else { return };
+        let members = cluster.members.borrow().clone();
+        for node in status.nodes.iter_mut().filter(|node| !node.responds()) {
+            let since = node.id.parse::<NodeId>().ok().and_then(|id| members.0.get(&id)?.silent_since);
+            let age = since.map(|since| self.clock.elapsed().since(since));
+            node.down_since_ms = age.map(|age| now_ms.saturating_sub(age.as_millis() as u64));
+        }
     }
 
     /// Adds the failures that a drive's own node, this node or the scan has seen, and the repair leader's requests have not.

@@ -1,5 +1,6 @@
 //! Builds the status from one view of the metadata and the state of the repair daemon.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
@@ -108,12 +109,30 @@ pub(in crate::admin) fn drive_state(state: topology::DriveState) -> DriveState {
     }
 }
 
+/// Omits the drives that are removed, and those that are replaced and rebuilt. Only a standalone server removes the latter.
+pub(super) fn listed_drives(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>, RowError> {
+    let all = cairn_repair::scan::drive_states(rows)?;
+    let mut listed = BTreeMap::new();
+    for (id, row) in all.iter().filter(|(_, row)| row.state != topology::DriveState::Removed) {
+        // A successor has taken its path, or was added by the log entry that declared it lost.
+        let is_successor = |other: &DriveRow| {
+            let has_same_path = !row.label.is_empty() && other.label == row.label;
+            other.state == topology::DriveState::Active
+                && other.node == row.node
+                && (has_same_path || other.since == row.since)
+        };
+        let is_replaced = row.state == topology::DriveState::Lost && all.values().any(is_successor);
+        if !is_replaced || DriveLedgerRow::get(rows, id)?.is_some_and(|ledger| ledger.chunks > 0) {
+            listed.insert(*id, row.clone());
+        }
+    }
+    Ok(listed)
+}
+
 fn drives(rows: &impl RowSource, sources: &Sources<'_>, names: &Names) -> Result<Vec<Drive>, RowError> {
     let mut drives = Vec::new();
-    for (id, row) in cairn_repair::scan::drive_states(rows)? {
-        if row.state != topology::DriveState::Removed {
-            drives.push(drive(id, row, DriveLedgerRow::get(rows, &id)?.unwrap_or_default(), sources, names));
-        }
+    for (id, row) in listed_drives(rows)? {
+        drives.push(drive(id, row, DriveLedgerRow::get(rows, &id)?.unwrap_or_default(), sources, names));
     }
     drives.sort_by(|a, b| (a.label.len(), &a.label, a.state).cmp(&(b.label.len(), &b.label, b.state)));
     Ok(drives)
@@ -138,6 +157,7 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
         class: row.class,
         node: row.node.to_string(),
         state,
+        failed_since_ms: (state == DriveState::Lost).then_some(row.changed.as_millis()),
         out_of_space: problem.as_deref().is_some_and(cairn_repair::is_out_of_space),
         problem: problem.map(|problem| names.replace_ids(&problem)),
         chunks: ledger.chunks,
@@ -238,7 +258,7 @@ fn repair(rows: &impl RowSource, progress: RepairProgress, sources: &Sources<'_>
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::BucketId;
+    use cairn_core::{BucketId, LogIndex, NodeId};
     use cairn_state_machine::MapRows;
 
     use super::*;
@@ -250,6 +270,31 @@ mod tests {
             |kind| job(RepairJob { kind, chunks_left: 1, ..RepairJob::default() }, false, &paused_jobs).blocked_by;
         assert!(reason(RepairJobKind::Profile).unwrap().contains("cairn jobs resume profile-change"));
         assert_eq!(reason(RepairJobKind::Rebuild), None);
+    }
+
+    #[test]
+    fn replaced_drive_is_listed_until_it_is_rebuilt() {
+        let is_listed = |node, label: &str, since, chunks| {
+            let new = DriveRow {
+                node: NodeId(1),
+                weight: 1,
+                state: topology::DriveState::Active,
+                since: LogIndex(9),
+                changed: WallTime(0),
+                label: "/a".to_owned(),
+                class: None,
+            };
+            let state = topology::DriveState::Lost;
+            let old =
+                DriveRow { node: NodeId(node), state, since: LogIndex(since), label: label.to_owned(), ..new.clone() };
+            let mut rows = MapRows::default();
+            rows.0.insert(DriveRow::key(&DriveId(1)), old.encode());
+            rows.0.insert(DriveRow::key(&DriveId(2)), new.encode());
+            rows.0.insert(DriveLedgerRow::key(&DriveId(1)), DriveLedgerRow { chunks, ..Default::default() }.encode());
+            listed_drives(&rows).unwrap().contains_key(&DriveId(1))
+        };
+        assert!(!is_listed(1, "/a", 5, 0) && !is_listed(1, "/b", 9, 0));
+        assert!(is_listed(1, "/a", 9, 1) && is_listed(1, "/b", 5, 0) && is_listed(2, "/a", 9, 0));
     }
 
     #[test]

@@ -49,11 +49,21 @@ struct Findings(Vec<SafetyFinding>);
 
 impl Findings {
     fn add(&mut self, kind: FindingKind, level: SafetyLevel, message: String) {
-        self.0.push(SafetyFinding { kind, level, message, remedy: None });
+        self.0.push(SafetyFinding::new(kind, level, message));
     }
 
     fn add_with_remedy(&mut self, kind: FindingKind, level: SafetyLevel, message: String, remedy: impl Into<String>) {
-        self.0.push(SafetyFinding { kind, level, message, remedy: Some(remedy.into()) });
+        self.0.push(SafetyFinding { remedy: Some(remedy.into()), ..SafetyFinding::new(kind, level, message) });
+    }
+
+    /// Adds the failure of the node or drive with this id.
+    fn add_failure(&mut self, kind: FindingKind, id: &str, message: String) {
+        self.0.push(SafetyFinding { subject: Some(id.to_owned()), ..SafetyFinding::new(kind, Degraded, message) });
+    }
+
+    /// Adds what normally follows from such a failure. Unreadable data is never omitted from a summary.
+    fn add_effect(&mut self, kind: FindingKind, level: SafetyLevel, message: String) {
+        self.0.push(SafetyFinding { is_effect: level <= AtRisk, ..SafetyFinding::new(kind, level, message) });
     }
 
     fn level(&self) -> SafetyLevel {
@@ -171,9 +181,7 @@ fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
             continue;
         }
         if let Some(index) = node.halted_at {
-            let message = format!(
-                "node {name} has halted, because applying log entry {index} panicked; `cairn doctor` has the remedy"
-            );
+            let message = format!("node {name} has halted, because applying log entry {index} panicked");
             let remedy = "The other nodes have applied the entry: start the halted node with their release. If it has that already, \
                           stop it, run `cairn recover rejoin` with its settings, and start it.";
             findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, remedy);
@@ -190,7 +198,7 @@ fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
         }
         if !node.is_alive() {
             let state = if node.responds() { "starting or stopping" } else { "down" };
-            findings.add(FindingKind::NodeDown, Degraded, format!("node {name} is {state}"));
+            findings.add_failure(FindingKind::NodeDown, &node.id, format!("node {name} is {state}"));
         } else if node.is_voter && node.storage_only {
             let message = format!("node {name} is a voter, but runs as a storage-only node");
             findings.add_with_remedy(FindingKind::NodeDown, Degraded, message, "Start it with its previous roles.");
@@ -204,10 +212,10 @@ fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
 fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
     let scan = &seen.status.data;
     if let Some(problem) = &seen.leader_problem {
-        findings.add(FindingKind::Unchecked, Unknown, problem.clone());
+        findings.add_effect(FindingKind::Unchecked, Unknown, problem.clone());
     } else if scan.as_of_index.is_none() || seen.margins.is_none() || seen.stripes().any(|(.., it)| it.disks.is_none())
     {
-        findings.add(FindingKind::Unchecked, Unknown, "the redundancy check has not finished".to_owned());
+        findings.add_effect(FindingKind::Unchecked, Unknown, "the redundancy check has not finished".to_owned());
     }
     let degraded = scan.stripes_degraded.saturating_sub(scan.stripes_lost + scan.stripes_unreachable);
     // The scan counts the chunks of a detached drive as missing, but they may still be copied out, or be mounted again.
@@ -237,7 +245,7 @@ fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
         (Degraded, seen.faults_waiting as u64, "chunk was", "chunks were", "reported as damaged and not checked yet"),
     ];
     for (level, count, one, many, rest) in counts.into_iter().filter(|(_, count, ..)| *count > 0) {
-        findings.add(FindingKind::ChunksMissing, level, format!("{} {rest}", counted_phrase(count, one, many)));
+        findings.add_effect(FindingKind::ChunksMissing, level, format!("{} {rest}", counted_phrase(count, one, many)));
     }
     if let Some(reason) = &seen.status.repair.hold_reason {
         findings.add(FindingKind::RepairBlocked, Degraded, reason.clone());
@@ -259,7 +267,7 @@ fn check_drives(status: &ClusterStatus, findings: &mut Findings) {
             }
             _ => continue,
         };
-        findings.add(FindingKind::DriveFailed, Degraded, message);
+        findings.add_failure(FindingKind::DriveFailed, &drive.id, message);
     }
 }
 
@@ -274,7 +282,7 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
         && shortfall(least) > findings.level()
     {
         let message = format!("some stripes lack chunks, and survive the loss of {}", counted(least, "more drive"));
-        findings.add(FindingKind::ChunksMissing, shortfall(least), message);
+        findings.add_effect(FindingKind::ChunksMissing, shortfall(least), message);
     }
     let usable = seen.status.drives.iter().filter(|it| it.state == DriveState::Active && it.problem.is_none()).count();
     let remedy = |wanted: Geometry| match wanted.fit(usable) {
@@ -324,15 +332,19 @@ fn check_disks(seen: &Observations<'_>, findings: &mut Findings) {
             format!("{} share one disk", Vec::from_iter(names).join(", "))
         }
     };
-    let Some(largest) = groups.values().max_by_key(|group| group.len()).map(describe) else { return };
+    let Some(largest) = groups.values().max_by_key(|group| group.len()) else { return };
     let others = match groups.len() - 1 {
         0 => String::new(),
         count => format!(" (other drives share {count} more)"),
     };
     let (level, effect) = if is_fatal { (Unprotected, "can lose data") } else { (Safe, "counts as several") };
-    let message = format!("{largest}{others}, so a disk failure {effect}");
-    let remedy =
-        "For data that matters, give each drive its own disk: `cairn drive add DIR`, then `cairn drive drain DRIVE`.";
+    let message = format!("{}{others}, so a disk failure {effect}", describe(largest));
+    let remedy = match largest.intersection(&drives).last() {
+        Some(drive) => {
+            format!("Give each drive its own disk: `cairn drive add DIR`, then `cairn drive drain {drive}`.")
+        }
+        None => "Give each metadata drive its own disk (docs/how-to/metadata-drives.md).".to_owned(),
+    };
     findings.add_with_remedy(FindingKind::SharedDisk, level, message, remedy);
 }
 

@@ -59,7 +59,7 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
         let missing: Vec<String> = read_only.missing.iter().map(ToString::to_string).collect();
         // A drive that is only full must not be declared lost.
         if missing.is_empty() || seen.status.metadata.excluded_drives.values().any(|drive| drive.out_of_space) {
-            problems.push(read_only.to_string());
+            findings.add(FindingKind::MetadataDegraded, Degraded, read_only.to_string());
         } else {
             let remedy = advice::for_read_only_log(&missing);
             findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, read_only.to_string(), remedy);
@@ -68,11 +68,16 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
     for (node, log) in nodes.iter().filter_map(|node| Some((node, seen.reports.get(&node.id)?.log.as_ref()?))) {
         let owner = if nodes.len() > 1 { format!(" of node {}", node.name()) } else { String::new() };
         let unexplained = log.failed.iter().filter(|drive| !log.excluded.contains_key(drive));
-        problems.extend(unexplained.map(|drive| format!("the operation log{owner} has lost its copies on {drive}")));
+        for drive in unexplained {
+            let message = format!("the operation log{owner} has lost its copies on {drive}");
+            findings.add_failure(FindingKind::MetadataDegraded, &drive.to_string(), message);
+        }
         for (drive, reason) in &log.excluded {
             let message = format!("the operation log{owner} does not use {drive}: {reason}");
-            if seen.status.metadata.excluded_drives.contains_key(&drive.to_string()) {
-                problems.push(message);
+            let id = drive.to_string();
+            let has_failed = seen.status.drives.iter().any(|drive| drive.id == id && drive.has_failed());
+            if has_failed || seen.status.metadata.excluded_drives.contains_key(&id) {
+                findings.add_failure(FindingKind::MetadataDegraded, &id, message);
             } else {
                 // The status lists only the repair leader's excluded drives, so no remedy can be derived from it.
                 let remedy = format!("Check the disks{owner} and their free space, and then restart that node.");
@@ -89,7 +94,7 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
         }
     }
     let voters = || nodes.iter().filter(|node| node.is_voter);
-    problems.into_iter().for_each(|problem| findings.add(FindingKind::MetadataDegraded, Degraded, problem));
+    problems.into_iter().for_each(|problem| findings.add_effect(FindingKind::MetadataDegraded, Degraded, problem));
     let has_failure = findings.0.iter().any(|finding| finding.kind == FindingKind::MetadataDegraded)
         || voters().any(|node| copies_left(seen, node, &BTreeSet::new()) == 0);
 
@@ -97,7 +102,11 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
     let wanted = seen.profiles_in_use().into_iter().map(|profile| seen.tolerance(profile)).max().unwrap_or(0);
     let is_exact = voters().all(|node| !node.is_alive() || seen.reports.contains_key(&node.id));
     if has_failure && survived == 0 && seen.tolerance(ProfileId::STANDARD) > 0 {
-        findings.add(FindingKind::MetadataDegraded, AtRisk, "the metadata may not survive another failure".to_owned());
+        findings.add_effect(
+            FindingKind::MetadataDegraded,
+            AtRisk,
+            "the metadata may not survive another failure".to_owned(),
+        );
     } else if !has_failure && is_exact && survived < wanted {
         let message =
             format!("the metadata survives the loss of {}, and the data of {wanted}", counted(survived, "drive"));

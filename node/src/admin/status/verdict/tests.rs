@@ -2,6 +2,7 @@
 
 use cairn_admin_api::api::node::{Liveness, Node};
 use cairn_admin_api::api::status::Fullness;
+use cairn_admin_api::format::causes::causes;
 use cairn_admin_api::format::safety::banner_lines;
 
 use super::*;
@@ -50,6 +51,54 @@ fn level_follows_the_margin_before_a_scan_has_noticed() {
     assert_eq!([2, 1, 0, -1].map(|drives| level("4+2", drives)), [Safe, Degraded, AtRisk, MayBeUnreadable]);
     assert_eq!([level("2+2", 2), level("2+1", 1), level("1+0", 0)], [Safe, Degraded, AtRisk]);
     assert_eq!(verdict(|status| status.data.stripes_lost = 1, |_| {}).level, Lost);
+}
+
+/// The causes, while the repair leader does not respond and stripes are degraded.
+fn causes_of(
+    change_status: impl FnOnce(&mut ClusterStatus),
+    change: impl FnOnce(&mut Observations<'_>),
+) -> Vec<String> {
+    let mut status = ClusterStatus::default();
+    let found = verdict(change_status, |seen| {
+        seen.margins = stripes("4+2", 0, 0);
+        seen.leader_problem = Some("no leader".to_owned());
+        change(seen);
+        status = seen.status.clone();
+    });
+    status.set_verdict(found);
+    causes(&status).iter().map(|cause| cause.describe(90_000)).collect()
+}
+
+#[test]
+fn node_with_lost_drives_is_one_cause() {
+    let kill = |status: &mut ClusterStatus| {
+        status.nodes[0].liveness = Liveness::Dead;
+        status.nodes[0].down_since_ms = Some(60_000);
+        for drive in &mut status.drives[..2] {
+            drive.state = DriveState::Lost;
+            drive.chunks = 1;
+        }
+    };
+    assert_eq!(causes_of(kill, |_| {}), ["node 0 is down, since 00:01 UTC (30 s ago)"]);
+}
+
+#[test]
+fn failed_drive_hides_neither_another_failure_nor_lost_data() {
+    let fail = |status: &mut ClusterStatus| {
+        status.drives[0].problem = Some("I/O error".to_owned());
+        status.data.stripes_lost = 1;
+    };
+    let found = causes_of(fail, |seen| {
+        log(seen, "0").failed.insert(DriveId(0));
+        log(seen, "1").failed.insert(DriveId(2));
+    });
+    let count = |words: &str| found.iter().filter(|cause| cause.contains(words)).count();
+    assert_eq!(["too few chunks", "I/O error", "log of node 0", "log of node 1"].map(count), [1, 1, 0, 1], "{found:?}");
+}
+
+#[test]
+fn effects_are_shown_if_no_failure_explains_them() {
+    assert_eq!(causes_of(|_| {}, |_| {}).len(), 2);
 }
 
 #[test]
