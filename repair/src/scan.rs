@@ -45,6 +45,7 @@ use cairn_placement::Layout;
 use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::repair::RepairSettingsRow;
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{RowError, RowSource};
@@ -74,6 +75,9 @@ pub const DRIVES_PER_PAGE: usize = 16;
 
 /// Maximum pages per request. The expected chunk names stay in memory until all drives have responded.
 const PAGES_MAX: usize = 16;
+
+const NO_SPACE: &str = "a drive has too little free space. If that persists, delete objects, or move data to emptier drives with \
+                        `cairn rebalance apply`";
 
 pub fn drive_states(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>, RowError> {
     let mut drives = BTreeMap::new();
@@ -197,10 +201,11 @@ where
             Some(policy) => policy,
             slot => {
                 let accepts_writes = |drive| drives.get(drive).is_ok_and(|store| store.writable().is_ok());
-                let policy = GeometryPolicy::new(standard_geometry(rows)?, &state.states, accepts_writes, now, config);
+                let states = without_waived_delays(rows, state.states.clone())?;
+                let policy = GeometryPolicy::new(standard_geometry(rows)?, &states, accepts_writes, now, config);
                 let policy =
                     policy.with_profiles(query::profiles(rows)?.into_iter().map(|(id, row)| (id, row.geometry)));
-                slot.insert(policy.with_classes(&state.layout, &state.states).with_detached(drives.detached()))
+                slot.insert(policy.with_classes(&state.layout, &states).with_detached(drives.detached()))
             }
         };
         if state.backup.is_none() && result.is_recovering {
@@ -239,20 +244,39 @@ where
         let is_rescue = |reshape: &Reshape| {
             reshape.margin == 0 && policy.as_ref().is_some_and(|policy| policy.has_detached(&reshape.row))
         };
-        result.plan.reshapes.retain(is_rescue);
+        // Nor should data without any parity.
+        let is_recovering = result.is_recovering;
+        let gains_parity =
+            |reshape: &Reshape| reshape.row.shape.geometry.tolerance() == 0 && reshape.to.tolerance() > 0;
+        result.plan.reshapes.retain(|reshape| is_rescue(reshape) || (gains_parity(reshape) && !is_recovering));
     }
     load_live_sizes(rows, &mut result.plan.reshapes).await?;
     let spare = policy.map_or(0, |policy| headroom(drives, policy.usable()));
-    let left = result.plan.truncate_reshapes(spare);
+    // One stripe may reach into the margin. Only then is garbage collection urgent, and frees the chunks that were replaced.
+    let first = result.plan.reshapes.first().filter(|_| spare > 0).map_or(0, Reshape::peak_bytes);
+    let left = result.plan.truncate_reshapes(spare.max(first));
     result.redundancy.stripes_needing_a_drive += left.iter().filter(|reshape| reshape.is_degraded()).count() as u64;
     result.recode_wait_reason = match (any_due, result.plan.reshapes.is_empty()) {
         (false, _) => result.plan.reshape_due.map(recode_delay),
         (true, false) => None,
         (true, true) if result.is_recovering => Some(RECOVERING.to_owned()),
         (true, true) if left.is_empty() => Some("a drive is not responding".to_owned()),
-        (true, true) => Some("a drive has too little free space".to_owned()),
+        (true, true) => Some(NO_SPACE.to_owned()),
     };
     Ok(result)
+}
+
+/// An operator who requests a scan or a rebalance accepts the drives as they are, so earlier changes count as long past.
+fn without_waived_delays(
+    rows: &impl RowSource,
+    mut states: BTreeMap<DriveId, DriveRow>,
+) -> Result<BTreeMap<DriveId, DriveRow>, RowError> {
+    let settings = RepairSettingsRow::get(rows, &())?.unwrap_or_default();
+    let requested = settings.scan_requested.max(settings.rebalance);
+    for row in states.values_mut().filter(|row| Some(row.since) <= requested) {
+        row.changed = WallTime(0);
+    }
+    Ok(states)
 }
 
 /// Explains the deliberate delay between a change of the drives and re-encoding.
@@ -261,7 +285,9 @@ fn recode_delay(left: std::time::Duration) -> String {
         seconds @ 0..7200 => format!("{} min", seconds.div_ceil(60).max(1)),
         seconds => format!("{} h", seconds.div_ceil(3600)),
     };
-    format!("the set of drives changed recently; starts within {left} if it stays the same")
+    format!(
+        "the set of drives changed recently; starts within {left} if it stays the same, or now with `cairn repair run`"
+    )
 }
 
 /// Fills in the live size of the stripes to re-encode, and drops those that were deleted during the scan. This is done only

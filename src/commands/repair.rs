@@ -35,6 +35,8 @@ pub enum RepairCommand {
     )]
     Throttle(ThrottleArgs),
     /// Start a repair scan now
+    ///
+    /// Also starts any re-encoding that is waiting because drives were added or lost recently.
     #[command(after_help = "Example:\n  cairn repair run && cairn repair status")]
     Run(ConnectionArgs),
     /// List or purge chunks that were written after the point to which the metadata was rolled back

@@ -153,11 +153,12 @@ async fn widening_resumes_after_crash_at_each_failpoint() {
         s3.put(BUCKET, &key, body.clone()).await.ok();
         written.insert(key, body);
     }
-    assert_eq!(server.cli(&["profile", "set-default", "4+2", "--yes"]).1, 0);
     server.stop();
-    for failpoint in
-        [Failpoint::ExtentsRead, Failpoint::StripeWritten, Failpoint::StripeReadBack, Failpoint::ExtentsMoved]
-    {
+    let server = with_failpoint(&launch, Failpoint::ExtentsRead).start();
+    // Re-encoding starts at once, so the server may crash before it responds.
+    server.cli(&["profile", "set-default", "4+2", "--yes"]);
+    assert_aborted(server.wait_for_exit(TIMEOUT), Failpoint::ExtentsRead);
+    for failpoint in [Failpoint::StripeWritten, Failpoint::StripeReadBack, Failpoint::ExtentsMoved] {
         assert_aborted(with_failpoint(&launch, failpoint).run_until_exit(TIMEOUT), failpoint);
     }
     let server = launch.start();

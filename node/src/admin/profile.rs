@@ -11,7 +11,7 @@ use cairn_admin_api::api::profile::{
 use cairn_core::{Drives, Geometry};
 use cairn_metadata::{Client, View, query};
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::operation::ProfileChange;
+use cairn_state_machine::operation::{ProfileChange, RepairCommand};
 use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile, ConfigKind};
@@ -104,6 +104,9 @@ pub(super) async fn put(service: Arc<StatusService>, request: PutProfileRequest)
     for change in changes {
         commit(&client, vec![Operation::Profile(change)]).await?;
     }
+    if from.is_some() {
+        reencode_now(&client).await?;
+    }
     list(service, Empty {}).await
 }
 
@@ -143,7 +146,14 @@ pub(super) async fn apply(
         allow_lower_redundancy: request.allow_lower_redundancy,
     });
     commit(&client, vec![Operation::PutBucketConfig { id, config }]).await?;
+    reencode_now(&client).await?;
     Ok(plan)
+}
+
+/// Ends the delay that follows a change of the drives.
+async fn reencode_now(client: &Client) -> Result<()> {
+    commit(client, vec![Operation::ControlRepair(RepairCommand::Run)]).await?;
+    Ok(())
 }
 
 fn active_drives(view: &View) -> Result<usize> {

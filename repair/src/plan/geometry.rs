@@ -10,7 +10,7 @@
 //!
 //! Delays are measured from the times in the drive rows, so they do not restart when another daemon takes over. Pure:
 //! it maps the drives and the time to an action for each stripe. The plan decides whether there is space to carry it
-//! out.
+//! out. The scan waives the delays for changes that precede an operator's request (ADR 0116).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -195,6 +195,7 @@ impl GeometryPolicy {
         let is_urgent = margin < 0 || (self.detached.len() > self.standard.tolerance() && self.has_detached(row));
         // A degraded stripe may use the drives of any class.
         match self.profile_geometry(row).fit(self.usable.len()).filter(is_as_strong) {
+            Some(to) if to.tolerance() > geometry.tolerance() => StripeAction::Reshape(to),
             Some(to) if to.positions() < geometry.positions() && is_urgent => StripeAction::Reshape(to),
             Some(to) if to.positions() < geometry.positions() => {
                 self.reshape_after(self.short_since(geometry.positions()), delay, to, free > 0)

@@ -8,9 +8,11 @@ use cairn_erasure::testing::DriveFault;
 use cairn_placement::Packing;
 use cairn_repair::status::jobs::RepairJobKind;
 use cairn_repair::{NodeLiveness, Redundancy, RepairConfig, RepairDaemon};
+use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
 
 use crate::cluster::{Daemon, TestCluster, run};
+use crate::settings::order;
 
 const UNAVAILABLE: Option<DriveFault> = Some(DriveFault::Unavailable);
 
@@ -184,6 +186,27 @@ fn obsolete_chunks_on_returning_drive_are_collected() {
         cluster.read_all().await;
         daemon.daemon.stop().await;
     });
+}
+
+#[test]
+fn operators_request_ends_the_delay_only_for_earlier_changes() {
+    for request in [RepairCommand::Run, RepairCommand::Rebalance] {
+        run(async move |cluster| {
+            cluster.set_fault(&[6], UNAVAILABLE);
+            cluster.put(Packing::Packed, &[("narrow", 90_000)]).await;
+            cluster.set_fault(&[6], None);
+            let deps = cluster.deps().await;
+            let daemon =
+                Daemon { status: deps.status.clone(), daemon: RepairDaemon::start(deps, RepairConfig::default()) };
+            order(cluster, request).await;
+            cluster.until(&daemon, "the stripe is 4+2", all("4+2")).await;
+            kill(cluster, &[6]);
+            cluster.until(&daemon, "a stripe to re-encode", |_, found| found.stripes_to_reshape == 1).await;
+            tokio::time::sleep(Duration::from_secs(120)).await;
+            assert!(cluster.geometries().keys().eq(["4+2"]));
+            daemon.daemon.stop().await;
+        });
+    }
 }
 
 #[test]

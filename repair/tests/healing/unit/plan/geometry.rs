@@ -89,6 +89,12 @@ fn stripes_narrow_after_an_hour_if_critical_and_otherwise_a_day() {
 }
 
 #[test]
+fn degraded_stripe_with_less_parity_than_its_profile_does_not_wait() {
+    let drives = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 100)];
+    assert_eq!(policy("2+2", &drives, 100).decide(&stripe("4+1"), &[4], &[]), to("2+2"));
+}
+
+#[test]
 fn rebuild_is_preferred_when_drives_are_free() {
     let seven = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 0), (Active, 0)];
     assert_eq!(policy("4+2", &seven, DAY).decide(&stripe("4+2"), &[5], &[]), StripeAction::Rebuild);
