@@ -15,6 +15,7 @@ pub(crate) mod names;
 pub(crate) mod opening;
 pub(crate) mod raft_identity;
 pub mod registry;
+pub(crate) mod remembered;
 pub(crate) mod replacement;
 pub mod report;
 pub mod topology;

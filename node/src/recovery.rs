@@ -27,6 +27,7 @@ use cairn_admin_api::format::bytes;
 use cairn_backup::Repository;
 use cairn_cluster::Network;
 use cairn_core::{ClusterId, LogIndex, NodeId};
+use cairn_journal::files::real::RealFs;
 use cairn_metadata::restore::RestoreProgress;
 pub use cairn_metadata::restore::RestoreTarget;
 pub use cairn_state_machine::rows::recovery::DRILL_REFUSAL;
@@ -42,6 +43,7 @@ use crate::config::cluster_file::ClusterFile;
 use crate::config::join_token::SharedSecret;
 use crate::config::node::{MetadataDriveSettings, NodeConfig};
 use crate::config::node_tls;
+use crate::drives::remembered;
 use crate::peers::seeds::Seeds;
 
 /// The stopped node on which a command runs.
@@ -59,17 +61,19 @@ pub struct RecoveryOptions {
 }
 
 impl RecoveryOptions {
-    pub async fn from_config(config: &NodeConfig) -> anyhow::Result<Self> {
+    pub async fn from_config(config: &NodeConfig, is_drill: bool) -> anyhow::Result<Self> {
         anyhow::ensure!(!config.is_storage_only(), Refusal::StorageOnly);
         config.require_keys_outside_drives()?;
         let saved = ClusterFile::read_if_present(&config.cluster_file_path())?;
+        // A drill changes only the copies that it is given.
+        let dirs = if is_drill { config.drives.clone() } else { remembered::resolve(&RealFs, config, &config.drives)? };
         Ok(Self {
-            dirs: config.drives.clone(),
+            dirs,
             metadata_drives: config.metadata_drive_settings(),
             secret: saved.map(SharedSecret::Token).or(config.shared_secret()?),
             peers: Seeds::resolve(config.peer_addresses()).await.addresses(),
             network: node_tls::connect_network(config.node_tls.as_ref())?,
-            is_drill: false,
+            is_drill,
         })
     }
 }

@@ -202,7 +202,7 @@ async fn rebuild<'a>(
     is_drill: bool,
 ) -> anyhow::Result<()> {
     let prepared = loop {
-        let options = RecoveryOptions { is_drill, ..RecoveryOptions::from_config(config).await? };
+        let options = RecoveryOptions::from_config(config, is_drill).await?;
         let bar = Mutex::new(Progress::new());
         // Scripts read standard output and standard error together.
         let show = |step: recovery::RecoveryProgress| {
@@ -247,7 +247,7 @@ async fn rebuild<'a>(
 }
 
 async fn rejoin(args: &OfflineArgs, config: &NodeConfig, env: &Environment) -> anyhow::Result<()> {
-    let rejoin = recovery::prepare_rejoin(env, RecoveryOptions::from_config(config).await?).await?;
+    let rejoin = recovery::prepare_rejoin(env, RecoveryOptions::from_config(config, false).await?).await?;
     let (plan, mut text) = (rejoin.plan.clone(), Text::default());
     text.field("Node", &plan.node.id);
     text.field("Metadata", describe(&plan.node));

@@ -89,6 +89,22 @@ pub enum DirState {
     Newer(u32),
 }
 
+impl DirState {
+    /// Fails unless the directory is missing or empty.
+    pub fn require_formattable(self, path: &Path) -> Result<(), DirError> {
+        let path = path.to_owned();
+        match self {
+            Self::Missing | Self::Empty => Ok(()),
+            Self::Drive { identity, .. } => {
+                Err(DirError::AlreadyADrive { path, drive: identity.drive, cluster: identity.cluster })
+            }
+            Self::Foreign(names) => Err(DirError::Foreign { path, names }),
+            Self::Corrupt(reason) => Err(DirError::Corrupt { file: path, reason }),
+            Self::Newer(found) => Err(DirError::Newer { path, found }),
+        }
+    }
+}
+
 /// Why a drive's directory could not be used. Existing contents were not modified.
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
@@ -225,11 +241,11 @@ impl DriveDir {
     pub fn format(files: Arc<dyn FileSystem>, path: &Path, identity: DriveIdentity) -> Result<Self, DirError> {
         // Check before the first write, so that a rejected directory does not even get a lock file. Check again under
         // the lock, since another process may have been formatting it.
-        ensure_formattable(Self::inspect(&*files, path)?, path)?;
+        Self::inspect(&*files, path)?.require_formattable(path)?;
         create_dir_durably(&*files, path)?;
         let root = files.open_dir(path).map_err(|error| io("open the directory", path, error))?;
         let lock = lock(&*root, path)?;
-        ensure_formattable(Self::inspect(&*root, path)?, path)?;
+        Self::inspect(&*root, path)?.require_formattable(path)?;
         let dir = Self::locked(files, root, path, identity, Vec::new(), lock)?;
         write_atomically(&*dir.files, path, IDENTITY, identity.encode())?;
         Ok(dir)
@@ -455,19 +471,6 @@ fn io(operation: &'static str, path: &Path, source: io::Error) -> DirError {
 
 fn load_reserve(files: &Arc<dyn FileSystem>, path: &Path) -> Result<Arc<Reserve>, DirError> {
     Reserve::load(files.clone(), path).map_err(|error| io("read the file", &path.join(RESERVE_FILE), error))
-}
-
-fn ensure_formattable(found: DirState, path: &Path) -> Result<(), DirError> {
-    let path = path.to_owned();
-    match found {
-        DirState::Missing | DirState::Empty => Ok(()),
-        DirState::Drive { identity, .. } => {
-            Err(DirError::AlreadyADrive { path, drive: identity.drive, cluster: identity.cluster })
-        }
-        DirState::Foreign(names) => Err(DirError::Foreign { path, names }),
-        DirState::Corrupt(reason) => Err(DirError::Corrupt { file: path, reason }),
-        DirState::Newer(found) => Err(DirError::Newer { path, found }),
-    }
 }
 
 fn expect_drive(found: DirState, path: &Path) -> Result<(DriveIdentity, Vec<String>), DirError> {

@@ -34,7 +34,6 @@ async fn failed_disk_is_rebuilt_automatically() {
     fs::create_dir(&second).unwrap();
     let (cli_output, code) = cluster.cli_on(node, &["drive", "add", second.to_str().unwrap()]);
     assert_eq!(code, 0, "{cli_output}");
-    cluster.configure(node, |config| config.drives.push(second.clone()));
     let mut model = Model::default();
     let gateways: Vec<S3> = nodes.iter().map(|node| cluster.s3(node)).collect();
     model.write_through(&gateways, &mut generator, 6, 120).await;

@@ -91,7 +91,7 @@ def test_drives_of_a_single_server(new_tab):
         expect(tab.get_by_role("alert")).to_contain_text("does not exist")
         new.mkdir()
         choose(tab, "Add the drive", "The drive was added")
-        tab.expect_text("Before the next start")
+        tab.expect_text("is in use")
         close(tab)
         expect(tab.locator(".tile").filter(has_text="disk <b>7")).to_be_visible()
 

@@ -45,7 +45,7 @@ pub fn require_state_outside_drives(dir: &Path, drives: &[PathBuf]) -> Result<()
 }
 
 /// Resolves symbolic links in the part of a path that exists, and `..` in the rest.
-fn resolve(path: &Path) -> PathBuf {
+pub(crate) fn resolve(path: &Path) -> PathBuf {
     let mut real = PathBuf::new();
     for component in std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).components() {
         if component == Component::ParentDir {

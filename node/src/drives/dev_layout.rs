@@ -69,6 +69,8 @@ fn list(paths: &[PathBuf]) -> String {
 pub struct Plan {
     pub total: u16,
     pub present: Vec<(u16, DriveIdentity)>,
+    /// The drives from `cairn drive add` that are present.
+    pub added: Vec<PathBuf>,
     pub to_format: Vec<u16>,
     /// The numbers of the unreadable drives, with their errors. Together with `to_format` there are at most m.
     pub failing: Vec<(u16, String)>,
@@ -142,7 +144,7 @@ pub fn plan(files: &dyn FileSystem, dir: &Path, requested: Option<u16>) -> Resul
     }
     let present = present.into_iter().filter_map(|number| Some((number, *drives.get(&number)?))).collect();
     let failing = failing.into_iter().map(|(number, error)| (number, error_chain(&error))).collect();
-    Ok(Plan { total, present, to_format: missing, failing, bootstrapped })
+    Ok(Plan { total, present, added: Vec::new(), to_format: missing, failing, bootstrapped })
 }
 
 pub fn error_chain(error: &dyn std::error::Error) -> String {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use cairn_admin_api::api::metadata::MetadataDrive;
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::task::essential;
-use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex};
+use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex, NodeId};
 use cairn_journal::WriterMode;
 use cairn_metadata::MetadataNode;
 use cairn_repair::scan::damage::{DamageRecord, DamageSet};
@@ -30,8 +30,9 @@ use crate::drives::locked::LockedDrives;
 use crate::drives::locked::UnusableDir;
 use crate::drives::metadata_drives::MetadataDrives;
 use crate::drives::opening::open_all;
+use crate::drives::remembered::{self, Change};
 use crate::drives::report::{LogReport, StorageReport, disk_names};
-use crate::drives::topology::MissingDrive;
+use crate::drives::topology::{MissingDrive, label};
 use crate::environment::Environment;
 
 /// How often each drive checks that its path still names its files.
@@ -51,6 +52,8 @@ pub struct LocalDrives {
     notices: Vec<String>,
     disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
     failed_since: FailureTimes,
+    node: NodeId,
+    state_dir: Option<PathBuf>,
 }
 
 /// When each drive stopped accepting writes.
@@ -137,6 +140,8 @@ impl LocalDrives {
             notices,
             disks: Mutex::default(),
             failed_since: Arc::default(),
+            node: locked.node(),
+            state_dir: env.state_dir.clone(),
         };
         drives.opened().iter().for_each(|drive| drives.record_disks(drive.dir(), env));
         drives.metadata.usable().iter().for_each(|dir| drives.record_disks(dir, env));
@@ -247,6 +252,20 @@ impl LocalDrives {
         self.entries().push(OpenDrive { published: drive.clone(), drive, scrub, added: true, replaced: false });
     }
 
+    /// Records a change of the drives for later starts.
+    pub async fn remember(&self, change: Change) -> std::io::Result<()> {
+        let open = self.opened().iter().map(|drive| drive.dir().path().to_owned()).collect();
+        remembered::record(self.state_dir.as_deref(), self.node, open, change).await
+    }
+
+    /// Lets later starts skip the path of a drive that is no longer needed, unless another drive has taken it.
+    pub async fn retire_path(&self, drive: DriveId, path: &str) {
+        let is_taken = self.opened().iter().any(|open| open.drive() != drive && label(open.dir()) == path);
+        if !is_taken && let Err(error) = self.remember(Change::Retire(path.into())).await {
+            tracing::warn!(path, %error, "cannot record that a drive is no longer used; remove it from the settings");
+        }
+    }
+
     pub fn substitute(&self, store: Arc<FailedDrive>) {
         let mut entries = self.entries();
         if let Some(entry) = entries.iter_mut().find(|entry| entry.drive.drive() == store.drive()) {
@@ -270,10 +289,12 @@ impl LocalDrives {
 
     /// Closes a drive that is no longer needed, so that its disk can be detached. Does nothing if it is not open.
     pub async fn release(&self, drive: DriveId) {
+        let path = self.opened().iter().find(|open| open.drive() == drive).map(|open| label(open.dir()));
+        let Some(path) = path else { return };
+        self.retire_path(drive, &path).await;
         let entry = self.entries().extract_if(.., |entry| entry.drive.drive() == drive).next();
         let Some(OpenDrive { drive, published, scrub, .. }) = entry else { return };
         self.sets().iter().for_each(|set| set.remove_if_same(&published));
-        let path = drive.dir().path().display().to_string();
         match close_drive(drive, scrub).await {
             Ok(()) => tracing::info!(path, "closed a drive that is no longer used; its disk can be detached"),
             Err(error) => {

@@ -59,6 +59,9 @@ impl LockedDrives {
                 Err(error) => return Err(error.into()),
             }
         }
+        for path in &plan.added {
+            dirs.push(Arc::new(DriveDir::open(env.files.clone(), path)?));
+        }
         if dirs.is_empty() && !plan.present.is_empty() {
             anyhow::bail!("none of the drives can be opened");
         }

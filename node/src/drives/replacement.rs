@@ -5,7 +5,7 @@
 //!                                                                                        -> the log moves to it
 //! ```
 //!
-//! A crash in between leaves a formatted drive that is not registered. The next start that lists it registers it.
+//! The path is remembered first. If a crash leaves a formatted drive that is not registered, the next start finds and registers it.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -31,6 +31,7 @@ use crate::drives::log_drives::LogDrives;
 use crate::drives::metadata_drives;
 use crate::drives::names::{FindDriveError, Names};
 use crate::drives::registry::{DriveRegistry, RegistryError, Selection};
+use crate::drives::remembered::Change;
 use crate::drives::topology::{label, new_drive};
 use crate::environment::Environment;
 
@@ -160,6 +161,9 @@ impl DriveAdder {
                 return Err(AddDriveError::Healthy(row.label.clone(), old));
             }
         }
+        self.require_formattable(new)?;
+        // A full state directory must not prevent the replacement of a drive.
+        let remembered = self.local.remember(Change::Add(new.to_owned())).await;
         let dir = self.format(new)?;
         let drive =
             Drive::open(dir.clone(), &drive_options(&self.env), self.env.clock.clone(), self.env.entropy.clone())?;
@@ -186,20 +190,19 @@ impl DriveAdder {
             // The old drive may resume, and a lost drive that works would return to service.
             let error = OpenError::Directory { drive: old, reason: "the drive has been replaced".to_owned() };
             self.local.substitute(Arc::new(FailedDrive::new(old, Path::new(&row.label), error)));
+            self.local.retire_path(old, &row.label).await;
         }
         let mut notes = Vec::from_iter(old.is_none().then(|| "It is a data drive, which stores chunks".to_owned()));
         if let Some(log_drives) = &self.log_drives {
             log_drives.add(&dir);
             notes.extend(log_drives.reconcile().await.err().map(|error| format!("{error}; will retry")));
         }
-        let change = match old {
-            Some((_, row)) if row.label == label(&dir) => None,
-            Some((_, row)) => Some(format!("replace {} with {}", row.label, new.display())),
-            None => Some(format!("list {} with the other drives", new.display())),
-        };
-        notes.extend(
-            change.map(|change| format!("Before the next start, {change} in the configuration or on the command line")),
-        );
+        notes.extend(remembered.err().map(|error| {
+            format!(
+                "The state directory cannot record the drive ({error}). Before the next start, list {} with the other drives",
+                new.display()
+            )
+        }));
         let is_other_in_service = |drive: DriveId| {
             old.is_none_or(|(old, _)| old != drive)
                 && rows.get(&drive).is_some_and(|row| matches!(row.state, DriveState::Active | DriveState::Draining))
@@ -237,11 +240,15 @@ impl DriveAdder {
         Ok(AddedDrive { drive: dir.identity().drive.to_string(), label: label(&dir), replaced: None, notes })
     }
 
-    fn format(&self, path: &Path) -> Result<Arc<DriveDir>, AddDriveError> {
-        if DriveDir::inspect(&*self.env.files, path)? == DirState::Missing {
-            return Err(AddDriveError::MissingDirectory(path.to_owned()));
+    fn require_formattable(&self, path: &Path) -> Result<(), AddDriveError> {
+        match DriveDir::inspect(&*self.env.files, path)? {
+            DirState::Missing => return Err(AddDriveError::MissingDirectory(path.to_owned())),
+            found => found.require_formattable(path)?,
         }
-        cairn_storage_node::require_capacity(&*self.env.files, path)?;
+        Ok(cairn_storage_node::require_capacity(&*self.env.files, path)?)
+    }
+
+    fn format(&self, path: &Path) -> Result<Arc<DriveDir>, AddDriveError> {
         let identity = DriveIdentity {
             cluster: self.cluster,
             node: self.node,

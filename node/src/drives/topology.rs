@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ use cairn_storage_node::{DriveDir, MemberRecord};
 use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::RaftIdentity;
 use crate::drives::registry::{DriveRegistry, RegistryError, Selection};
+use crate::drives::remembered::{self, Change};
+use crate::environment::Environment;
 use cairn_cluster::Pool;
 use cairn_oplog::RecoveryDirectives;
 
@@ -268,7 +271,12 @@ pub fn label(dir: &DriveDir) -> String {
 
 /// Stores this node's address and the paths of its drives in the metadata, if they have changed since its last start. They are
 /// only names, so a failure is logged and does not stop the start.
-pub async fn record_location(registry: &dyn DriveRegistry, locked: &LockedDrives, address: Option<SocketAddr>) {
+pub async fn record_location(
+    env: &Environment,
+    registry: &dyn DriveRegistry,
+    locked: &LockedDrives,
+    address: Option<SocketAddr>,
+) {
     let record = async {
         let view = registry.select(selection(locked)).await?;
         let (node, address, registered) =
@@ -282,11 +290,30 @@ pub async fn record_location(registry: &dyn DriveRegistry, locked: &LockedDrives
         if !unchanged && registry.read_only_reason().is_none() {
             registry.commit(vec![Operation::SetLocation(Location { node, address, drives })]).await?;
         }
-        anyhow::Ok(())
+        anyhow::Ok(retire_unused_paths(env, locked, &registered).await?)
     };
     if let Err(error) = record.await {
         tracing::warn!(%error, "cannot record this node's address and drive paths; the previous ones are shown until the next start");
     }
+}
+
+/// Stops expecting drives at remembered paths if they have moved, were given up, or were never registered.
+async fn retire_unused_paths(
+    env: &Environment,
+    locked: &LockedDrives,
+    registered: &BTreeMap<DriveId, DriveRow>,
+) -> std::io::Result<()> {
+    let open: BTreeMap<DriveId, PathBuf> =
+        locked.dirs().iter().chain(locked.moved()).map(|dir| (dir.identity().drive, label(dir).into())).collect();
+    let mut in_use = BTreeSet::new();
+    for (drive, row) in
+        registered.iter().filter(|(_, row)| row.node == locked.node() && row.state != DriveState::Removed)
+    {
+        let expected = (row.state != DriveState::Lost).then(|| PathBuf::from(&row.label));
+        in_use.extend(open.get(drive).cloned().or(expected));
+    }
+    remembered::record(env.state_dir.as_deref(), locked.node(), open.into_values().collect(), Change::InUse(in_use))
+        .await
 }
 
 /// The size of the filesystem in GiB, and at least 1. If the size cannot be queried, the weight is 1.

@@ -11,7 +11,7 @@ use cairn_state_machine::rows::lifecycle::Day;
 use crate::config::cluster_file::ClusterFile;
 use crate::config::node::NodeConfig;
 use crate::config::{key_files, master_keys};
-use crate::drives::dev_layout;
+use crate::drives::{dev_layout, remembered};
 use crate::fault_injection::lost_writes;
 use crate::runtime::main_loop::{self, Components, Mode};
 use crate::runtime::process::Process;
@@ -48,7 +48,11 @@ pub async fn run(config: NodeConfig, options: DevOptions) -> anyhow::Result<()> 
     let dir = config.state.clone();
     let mut process = Process::new(config)?;
     // Validate the directories before anything is created.
-    let plan = dev_layout::plan(&*process.env.files, &dir, options.drives)?;
+    let files = &*process.env.files;
+    let mut plan = dev_layout::plan(files, &dir, options.drives)?;
+    let numbered: Vec<PathBuf> = plan.present.iter().map(|(number, _)| dev_layout::path(&dir, *number)).collect();
+    plan.added = remembered::resolve(files, &process.config, &numbered)?;
+    plan.added.retain(|path| !numbered.contains(path) && remembered::identity(files, path).is_some());
     process.open().await?;
     let _nodes_file = NodesFileGuard { state: dir.clone() };
     let warnings = check_space(&*process.env.files, &dir, &plan)?;

@@ -47,7 +47,7 @@ impl Components {
 pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> anyhow::Result<()> {
     let mut policy = RestartPolicy::default();
     while let Some((components, reason)) = Box::pin(mode.start_and_serve(process)).await? {
-        process.config.drives.extend(components.added_drives());
+        let added = components.added_drives();
         match reason {
             StopReason::Exit(result) => {
                 let stopped = components.stop().await;
@@ -68,6 +68,7 @@ pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> anyhow:
                 terminal::notice(format_args!("{cause}; restarting with the working drives"));
             }
         }
+        process.find_drives(added)?;
     }
     Ok(())
 }

@@ -274,7 +274,7 @@ async fn finish_joining(
     } else {
         Vec::new()
     };
-    topology::record_location(&client, locked, Some(peers.info().address)).await;
+    topology::record_location(env, &client, locked, Some(peers.info().address)).await;
     peers.registration.serve(client.clone());
     let view = cluster_view(options, peers, store);
     let storage_nodes = StorageNodeService { client: client.clone(), raft: store.node.clone(), cluster: view.clone() };

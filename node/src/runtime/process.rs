@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use crate::config::node::NodeConfig;
 use crate::config::state_dir::RunningNode;
 use crate::config::tls::{self, TlsConfig};
 use crate::config::{key_files, master_keys};
+use crate::drives::remembered;
 use crate::environment::Environment;
 use crate::otlp::Exporter;
 use crate::request_log::access_log::AccessLog;
@@ -31,7 +33,9 @@ use crate::runtime::{NodeRuntime, ServerHandle, not_ready, service_manager, star
 use crate::{metrics, terminal};
 
 pub(super) struct Process {
+    /// Its drives include the remembered ones.
     pub config: NodeConfig,
+    listed_drives: Vec<PathBuf>,
     pub env: Environment,
     pub interrupt: Interrupt,
     pub startup: Arc<Startup>,
@@ -82,15 +86,29 @@ impl Process {
         }
         let gateway =
             if config.is_storage_only() { GatewayResources::default() } else { GatewayResources::load(&config)? };
-        Ok(Self {
+        let mut process = Self {
             env: Environment::real(&config)?,
+            listed_drives: config.drives.clone(),
             config,
             interrupt,
             startup: Arc::default(),
             not_ready: JoinSet::new(),
             gateway,
             listeners: Listeners::default(),
-        })
+        };
+        process.find_drives(Vec::new())?;
+        Ok(process)
+    }
+
+    /// Determines the directories for the next start. Those that this process has `added` are used even if it could not record them.
+    pub fn find_drives(&mut self, added: Vec<PathBuf>) -> anyhow::Result<()> {
+        for path in added {
+            if !remembered::contains(&self.listed_drives, &path) {
+                self.listed_drives.push(path);
+            }
+        }
+        self.config.drives = remembered::resolve(&*self.env.files, &self.config, &self.listed_drives)?;
+        Ok(())
     }
 
     /// Binds the addresses, and only then creates the state directory and the access log. Call it once.

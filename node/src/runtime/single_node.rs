@@ -87,7 +87,7 @@ impl NodeRuntime {
         let credentials = root_key::resolve(&env, &store, locked, root_key, String::new()).await?;
         let client = store.node.client(SessionKind::Gateway).await?;
         let changes = topology::reconcile_standalone(&client, locked, &policy).await?;
-        topology::record_location(&client, locked, None).await;
+        topology::record_location(&env, &client, locked, None).await;
         locked.mark_formed()?;
         let log_drives = log_drives(&env, locked, &store, &client, None);
         let mut notices = changes.notices;
@@ -95,11 +95,10 @@ impl NodeRuntime {
             Some(read_only) => notices.push(format!("serving reads only: {read_only}")),
             None => notices.extend(log_drives.reconcile().await.err().map(|error| error.to_string())),
         }
-        let tolerated = if policy.directives.accept_loss {
-            usize::from(locked.total())
-        } else {
-            Geometry::standard_for(usize::from(locked.total())).tolerance()
-        };
+        // The drives record only how many the server began with.
+        let total =
+            usize::from(locked.total()).max(locked.dirs().len() + locked.unusable().len() + changes.absent.len());
+        let tolerated = if policy.directives.accept_loss { total } else { Geometry::standard_for(total).tolerance() };
         let tolerated = tolerated + changes.unneeded;
         let local_drives = Arc::new(LocalDrives::open(&env, locked, &changes.absent, tolerated).await?);
         let drives = local_drives.stores();

@@ -159,7 +159,7 @@ impl StorageNode {
             never = explain => match never {},
         };
         let Unregistered { locked, identity, .. } = pending;
-        topology::record_location(&*self.registry, &locked, Some(self.peers.info().address)).await;
+        topology::record_location(&self.env, &*self.registry, &locked, Some(self.peers.info().address)).await;
         let drive_sets = (self.local_drives.clone(), self.local_drives.stores());
         let (registry, record, damage) = (self.registry.clone(), Some(identity.record()), self.damage.clone());
         let adder = DriveAdder::new(&self.env, &locked, registry, drive_sets, record, damage, None);

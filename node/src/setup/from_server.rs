@@ -19,6 +19,7 @@ use crate::config::sources::{ConfigError, Settings};
 use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
 use crate::drives::discovery::{self, DiscoveryError};
 use crate::drives::raft_identity::first_voter;
+use crate::drives::remembered::{self, RememberedError};
 use crate::setup::{CreatedFile, NodeSetup, SetupOptions};
 use cairn_admin_api::format::counted;
 
@@ -28,6 +29,8 @@ pub enum ConversionError {
     Start(#[from] DiscoveryError),
     #[error(transparent)]
     Dir(#[from] DirError),
+    #[error(transparent)]
+    Remembered(#[from] RememberedError),
     /// All drives are required; one left out could later start as the old standalone server.
     #[error("{} cannot be used ({reason}): the conversion needs all of the server's drives", path.display())]
     Unusable { path: PathBuf, reason: String },
@@ -58,7 +61,8 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
         return Err(StorageOnlyCreator.into());
     }
     let files = RealFs::shared();
-    let (drives, state) = (&options.config.drives, &options.config.state);
+    let state = &options.config.state;
+    let drives = &remembered::resolve(&*files, &options.config, &options.config.drives)?;
     let found = discovery::discover(&*files, drives, false)?;
     if let Some(without) = found.skipped.into_iter().next() {
         return Err(ConversionError::Unusable { path: without.path, reason: without.reason });
@@ -68,7 +72,7 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
         let path = path.to_owned();
         move |source| ConversionError::File { path, source }
     };
-    let config = NodeConfig { state: ".".into(), ..options.config.clone() };
+    let config = NodeConfig { state: ".".into(), drives: drives.clone(), ..options.config.clone() };
     let file = ClusterFile::read_if_present(&state.join(CLUSTER_FILE))?;
     let file = file.filter(|file| file.cluster == dirs[0].identity().cluster);
     let file = file.ok_or_else(|| ConversionError::NoClusterFile { state: state.to_owned() })?;
