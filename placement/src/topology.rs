@@ -215,6 +215,14 @@ impl Layout {
         own.zip(possible).is_some_and(|(own, possible)| own.0 >= possible.0.min(1) && own.1 >= possible.1.min(1))
     }
 
+    /// Whether stripes of `to` on these drives survive as many node and zone failures as those of `from`.
+    pub fn keeps_failure_domains(&self, mut drives: BTreeSet<DriveId>, from: Geometry, to: Geometry) -> bool {
+        drives.retain(|drive| self.is_active(*drive));
+        let drives = UsableDrives(drives);
+        let (nodes_before, zones_before) = self.survived(&drives, from).unwrap_or_default();
+        self.survived(&drives, to).is_some_and(|(nodes, zones)| nodes >= nodes_before && zones >= zones_before)
+    }
+
     /// The node failures and the zone failures that a stripe on these drives survives, or `None` if none fits.
     fn survived(&self, drives: &UsableDrives, requested: Geometry) -> Option<(usize, usize)> {
         let geometry = requested.fit(drives.count())?;

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use cairn_admin_api::api::drive::{
-    AddDriveRequest, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest, SetDriveClassRequest,
+    AddDriveRequest, AddedDrive, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest, SetDriveClassRequest,
 };
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::client::Client;
@@ -12,8 +13,10 @@ use cairn_admin_api::format::{bytes, counted_phrase};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::clock::SystemClock;
 use clap::Subcommand;
+use serde::Serialize;
 
 use super::drain::{self, DrainArgs};
+use super::profile::standard::{self, Offer, OfferArgs};
 use crate::connection::ConnectionArgs;
 use crate::output::cluster::{drive_table, print_no_quorum};
 use crate::output::{self, Table, Text, or_dash};
@@ -30,9 +33,12 @@ pub enum DriveCommand {
     Ls(ConnectionArgs),
     /// Add a drive to a running server or node
     ///
+    /// The server remembers the drive, so its settings need not change. If the drives now allow a better geometry, shows its
+    /// effect and asks whether to make it the default and re-encode the data. Without a terminal, only --yes does that.
+    ///
     /// A directory that is listed in the node's --metadata-drives becomes a metadata drive. Any other becomes a data drive.
     #[command(
-        after_help = "Examples:\n  cairn drive add /srv/disk-7 && cairn rebalance plan\n  cairn drive add /srv/disk-7 --node 10.0.0.4:7000"
+        after_help = "Examples:\n  cairn drive add /srv/disk-2\n  cairn drive add /srv/disk-3 --yes    # also change to the better geometry\n  cairn drive add /srv/disk-7 --node 10.0.0.4:7000"
     )]
     Add {
         /// An existing, empty directory on the new disk
@@ -41,6 +47,8 @@ pub enum DriveCommand {
         /// receives the command]
         #[arg(long)]
         node: Option<String>,
+        #[command(flatten)]
+        offer: OfferArgs,
         #[command(flatten)]
         connection: ConnectionArgs,
     },
@@ -103,6 +111,15 @@ pub enum DriveCommand {
     },
 }
 
+/// The JSON output of `cairn drive add`.
+#[derive(Serialize)]
+struct Addition {
+    #[serde(flatten)]
+    drive: AddedDrive,
+    #[serde(flatten)]
+    offer: Offer,
+}
+
 pub async fn run(command: DriveCommand) -> anyhow::Result<ExitCode> {
     match command {
         DriveCommand::Ls(args) => match args.client()?.call(endpoints::GET_STATUS, &Empty {}).await {
@@ -111,8 +128,19 @@ pub async fn run(command: DriveCommand) -> anyhow::Result<ExitCode> {
                 return print_no_quorum(args.json, error, |report| render_list(&report.drives, &report.nodes));
             }
         },
-        DriveCommand::Add { new, node, connection } => add(&connection, &new, None, node).await?,
-        DriveCommand::Replace { old, new, node, connection } => add(&connection, &new, Some(old), node).await?,
+        DriveCommand::Add { new, node, offer, connection } => {
+            let drive = add(&connection, &new, None, node).await?;
+            if !connection.json {
+                output::println(render_added(&drive).trim_end());
+            }
+            let offer = standard::offer(&connection.client()?, &offer, connection.json).await;
+            let offer = offer.with_context(|| format!("after adding {}", drive.label))?;
+            output::print(connection.json, &Addition { drive, offer }, String::new())?;
+        }
+        DriveCommand::Replace { old, new, node, connection } => {
+            let drive = add(&connection, &new, Some(old), node).await?;
+            output::print(connection.json, &drive, render_added(&drive))?;
+        }
         DriveCommand::Drain { drive, args } => drain::run(drive, args, drain::Scope::Drive).await?,
         DriveCommand::SetClass { class, drives, connection } => {
             let name = if class.is_empty() { "no class".to_owned() } else { format!("the class {class}") };
@@ -140,7 +168,7 @@ async fn add(
     path: &Path,
     replaces: Option<String>,
     node: Option<String>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<AddedDrive> {
     // The server has a different working directory.
     let path = if node.is_some() { path.to_owned() } else { std::path::absolute(path)? };
     let mut targets = connection.local_targets()?;
@@ -153,7 +181,10 @@ async fn add(
         targets = connection.targets()?;
     }
     let request = AddDriveRequest { path, replaces, node };
-    let added = Client::new(targets, SystemClock::start()).call(endpoints::ADD_DRIVE, &request).await?;
+    Ok(Client::new(targets, SystemClock::start()).call(endpoints::ADD_DRIVE, &request).await?)
+}
+
+fn render_added(added: &AddedDrive) -> String {
     let mut text = Text::default();
     let replaced =
         added.replaced.as_ref().map_or_else(String::new, |old| format!(" and replaces {old}, which is lost"));
@@ -161,7 +192,7 @@ async fn add(
     for note in &added.notes {
         text.line(format!("  {note}"));
     }
-    Ok(output::print(connection.json, &added, text.into())?)
+    text.into()
 }
 
 /// The drive table, followed by the metadata drives and by engine statistics for the drives of the reporting node.

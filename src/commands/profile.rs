@@ -1,5 +1,7 @@
 //! `cairn profile`: lists and changes storage profiles, and assigns them to buckets.
 
+pub(super) mod standard;
+
 use std::process::ExitCode;
 
 use cairn_admin_api::api::drive::DriveState;
@@ -33,7 +35,9 @@ pub enum ProfileCommand {
         #[command(flatten)]
         args: GeometryArgs,
     },
-    /// Change the geometry or the drives of STANDARD. Existing data keeps its geometry until it is re-encoded
+    /// Change the geometry or the drives of STANDARD
+    ///
+    /// Shows the effect and asks for confirmation. Existing data is re-encoded at once if that adds parity or widens its stripes.
     #[command(after_help = "Example:\n  cairn profile set-default 6+3 --yes")]
     SetDefault(GeometryArgs),
     /// Assign a profile to a bucket and re-encode its objects in the background
@@ -65,6 +69,9 @@ pub struct GeometryArgs {
     /// Use only the drives of this class (see `cairn drive set-class`), or with "" all drives [default: unchanged]
     #[arg(long, value_name = "NAME")]
     drive_class: Option<String>,
+    /// Show the progress until the existing data has been re-encoded
+    #[arg(long)]
+    wait: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -88,7 +95,7 @@ pub async fn run(command: ProfileCommand) -> anyhow::Result<ExitCode> {
 /// Adds a profile, or changes its geometry after confirmation.
 async fn put(
     class: String,
-    GeometryArgs { geometry, drive_class, yes, connection }: GeometryArgs,
+    GeometryArgs { geometry, drive_class, wait, yes, connection }: GeometryArgs,
 ) -> anyhow::Result<()> {
     let client = connection.client()?;
     let existing = client.call(endpoints::LIST_PROFILES, &Empty {}).await?.profiles;
@@ -101,10 +108,15 @@ async fn put(
     let (survives, geometry) = (geometry.tolerance(), geometry.to_string());
     if let Some(current) = existing.iter().find(|profile| profile.class == class && profile.geometry != geometry) {
         let drives = effective.as_ref().map_or_else(String::new, |name| format!(" on the drive class {name}"));
-        eprintln!("{class} will change from {} to {geometry}{drives}. This applies to new writes.", current.geometry);
-        eprintln!(
-            "Existing stripes with less parity are re-encoded now, and those that are narrower than {geometry} once the set of drives has been stable for a day."
-        );
+        eprintln!("{class} will change from {} to {geometry}{drives}.", current.geometry);
+        if class == "STANDARD" && drive_class.is_none() {
+            match standard::plan(&client, Some(geometry.clone())).await {
+                Ok(change) => change.iter().for_each(|change| eprintln!("{}", standard::render(change))),
+                Err(error) => output::notice(format_args!("cannot estimate the effect: {error:#}")),
+            }
+        } else {
+            eprintln!("Existing stripes are re-encoded now if that adds parity or widens them.");
+        }
         if survives < current.survives {
             eprintln!(
                 "New data will survive only {} instead of {}.",
@@ -115,7 +127,11 @@ async fn put(
         output::confirm(yes, "Continue?")?;
     }
     let request = PutProfileRequest { class, geometry, drive_class, allow_lower_redundancy: true };
-    let profiles = client.call(endpoints::PUT_PROFILE, &request).await?;
+    let mut profiles = client.call(endpoints::PUT_PROFILE, &request).await?;
+    if wait {
+        standard::wait_until_reencoded(&client).await?;
+        profiles = client.call(endpoints::LIST_PROFILES, &Empty {}).await?;
+    }
     if before.is_some_and(|before| before != effective) {
         output::notice("Existing data stays on its drives until you run `cairn rebalance apply`.");
     }

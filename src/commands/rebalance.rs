@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_admin_api::api::rebalance::{RebalancePlan, RebalanceRequest};
 use cairn_admin_api::api::repair::{RepairCommand, RepairJobKind};
 use cairn_admin_api::client::Client;
-use cairn_admin_api::format::{bytes, jobs};
+use cairn_admin_api::format::{bytes, counted, jobs};
 use cairn_admin_api::{Empty, endpoints};
 use clap::Subcommand;
 use serde::Serialize;
@@ -100,8 +100,24 @@ async fn print_plan(client: &Client, json: bool) -> anyhow::Result<RebalancePlan
         plan.merge(client.call(endpoints::PLAN_REBALANCE, &request).await?);
         if plan.next.is_none() {
             output::print(json, &TimedPlan { plan: &plan, seconds: plan.seconds() }, render(&plan))?;
+            if !json {
+                suggest_more_parity(client).await;
+            }
             return Ok(plan);
         }
+    }
+}
+
+/// An operator who has added a drive may expect redundancy from a rebalance.
+async fn suggest_more_parity(client: &Client) {
+    // It is only a hint, which needs another permission than the rebalance.
+    let Ok(Some(change)) = super::profile::standard::plan(client, None).await else { return };
+    if change.to.survives > change.from.survives && change.obstacle.is_none() {
+        output::println(format_args!(
+            "A rebalance adds no redundancy. To spread the data and survive the loss of {}, run `cairn profile set-default {}` instead.",
+            counted(change.to.survives, "drive"),
+            change.to.geometry
+        ));
     }
 }
 

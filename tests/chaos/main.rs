@@ -17,6 +17,7 @@ mod divergence;
 mod draining;
 mod formation;
 mod full;
+mod growing;
 mod halted;
 mod history;
 mod jobs_command;

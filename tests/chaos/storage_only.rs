@@ -134,6 +134,12 @@ async fn storage_only_nodes_are_operated_like_other_nodes() {
     let replace = "cairn drive replace disk-2 $(cd ../four/srv; pwd)/disk-3 --node 10.0.0.4:7000";
     assert!(testbed.run_ok("one", replace).contains("which is lost"));
     wait_until(&mut testbed, "the drive is rebuilt", is_healthy);
+    testbed.kill("four");
+    testbed.start("four");
+    let works = |drive: &&Value| drive["state"] == "active" && drive["problem"].is_null();
+    wait_until(&mut testbed, "the new drive is remembered", |it| {
+        is_healthy(it) && of_machine(&it["drives"], 4).filter(works).count() == 2
+    });
 
     testbed.kill("six");
     wait_until(&mut testbed, "its chunks are rebuilt", |it| chunks(it, 6) == 0 && it["fully_redundant"] == true);

@@ -139,6 +139,23 @@ def test_drives_of_a_single_server(new_tab):
         tab.goto("about:blank")
 
 
+def test_second_drive_is_offered_as_a_mirror(new_tab):
+    with Server("--drives", "1") as server:
+        store_objects(server)
+        tab = new_tab(server).log_in()
+        open_map(tab)
+        new = pathlib.Path(server.home, "second")
+        new.mkdir()
+        tab.open_dialog("Add a drive")
+        tab.enter({"Directory": str(new)})
+        choose(tab, "Add the drive", "The drive was added")
+        expect(tab.row("Afterwards: 1+1")).to_contain_text("1 drive")
+        tab.audit("cluster-better-profile")
+        assert server.cairn("profile", "ls")["profiles"][0]["geometry"] == "1+0"
+        tab.submit("Change the profile", "STANDARD is now 1+1")
+        assert server.cairn("profile", "ls")["profiles"][0]["geometry"] == "1+1"
+
+
 def test_map_shows_zones_nodes_and_roles(server, tab):
     local, others = processes(server)
     server.cairn("zone", "set", local["id"], "east")

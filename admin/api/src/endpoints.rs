@@ -297,6 +297,8 @@ endpoints! {
     PUT_PROFILE: POST "profiles", profile::PutProfileRequest => OK profile::Profiles, LONG, "cairn:PutProfile";
     /// Returns the cost of re-encoding a bucket, without changing anything.
     PLAN_PROFILE: GET "profiles/plan", profile::ProfilePlanRequest => OK profile::ProfilePlan, SHORT, "cairn:PlanProfile";
+    /// Returns the effect of a new geometry for STANDARD, without changing anything.
+    PLAN_STANDARD: GET "profiles/standard-plan", profile::StandardPlanRequest => OK profile::StandardPlan, LONG, "cairn:PlanProfile";
     /// Assigns a storage class to a bucket and starts re-encoding its objects.
     APPLY_PROFILE: POST "profiles/bucket", profile::ApplyProfileRequest => OK profile::ProfilePlan, LONG, "cairn:ApplyProfile";
 

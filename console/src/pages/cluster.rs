@@ -47,6 +47,7 @@ pub static ROUTES: &[Route] = routes![
     POST "drain" => topology::drain,
     GET "drive-add" => topology::plan_addition,
     POST "drive-add" => topology::add,
+    POST "standard-geometry" => topology::change_geometry,
     GET "node-remove" => topology::plan_removal,
     POST "node-remove" => topology::remove,
     GET "scrub" => maintenance::plan_scrub,

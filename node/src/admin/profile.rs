@@ -1,5 +1,7 @@
 //! Lists and changes storage profiles, and assigns them to buckets and to classes of drives.
 
+pub(super) mod standard;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 

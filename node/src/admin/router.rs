@@ -148,6 +148,7 @@ pub(super) fn build(
     routes.add(api::PUT_PROFILE, status, profile::put);
     routes.add(api::SET_DRIVE_CLASS, status, profile::set_drive_class);
     routes.add(api::PLAN_PROFILE, &storage, profile::plan);
+    routes.add(api::PLAN_STANDARD, status, profile::standard::plan);
     routes.add(api::APPLY_PROFILE, &storage, profile::apply);
     routes.add(api::GET_PLACEMENT, &storage, placement::get);
     routes.add(api::LIST_UNREADABLE, scanner, unreadable::list);

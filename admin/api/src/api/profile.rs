@@ -80,6 +80,13 @@ pub struct PutProfileRequest {
     pub allow_lower_redundancy: bool,
 }
 
+impl PutProfileRequest {
+    /// Changes the geometry of STANDARD, unless that lowers its redundancy.
+    pub fn standard(geometry: &str) -> Self {
+        Self { class: "STANDARD".to_owned(), geometry: geometry.to_owned(), ..Self::default() }
+    }
+}
+
 /// Selects a bucket and its new storage class.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProfilePlanRequest {
@@ -127,4 +134,44 @@ pub struct ProfilePlan {
     pub seconds: u64,
     /// Why the change is not possible.
     pub refused: Option<String>,
+}
+
+/// Selects a geometry for STANDARD.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StandardPlanRequest {
+    /// The geometry; by default, a better one that the drives allow.
+    pub geometry: Option<String>,
+}
+
+/// The plan for a new geometry of STANDARD.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StandardPlan {
+    /// Null if no geometry was requested, and the drives allow no better one.
+    pub change: Option<GeometryChange>,
+}
+
+/// The estimated effect and cost of a new geometry.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct GeometryChange {
+    /// The current geometry.
+    pub from: GeometryEffect,
+    /// The new geometry, once the data has been re-encoded.
+    pub to: GeometryEffect,
+    /// The size of the data to re-encode, without parity.
+    pub data_bytes: u64,
+    /// Why re-encoding could not finish, and what to do first.
+    pub obstacle: Option<String>,
+}
+
+/// What a geometry provides on the current drives.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct GeometryEffect {
+    /// The numbers of data and parity chunks, such as `2+1`.
+    pub geometry: String,
+    /// The number of drives that it needs.
+    pub drives: usize,
+    /// How many of them can fail without data loss.
+    pub survives: usize,
+    /// The size of the further objects that fit, after garbage collection.
+    pub usable_bytes: u64,
 }

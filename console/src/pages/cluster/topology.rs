@@ -3,6 +3,7 @@
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_admin_api::api::drive::{AddDriveRequest, Drive, DriveState};
 use cairn_admin_api::api::node::{Node, RemoveNodeRequest};
+use cairn_admin_api::api::profile::{GeometryChange, PutProfileRequest, StandardPlanRequest};
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::format::{bytes, counted, duration};
 use cairn_admin_api::{Empty, endpoints};
@@ -118,7 +119,8 @@ fn addition_form(node: &Node, old: Option<&Drive>) -> Markup {
                 li { (text(&old.label)) " is declared lost, and cannot be used again." }
                 li { (bytes(old.bytes)) " in " (counted(old.chunks, "chunk")) " will be rebuilt from other drives." }
             } @else {
-                li { "Existing data stays in place until you start a rebalance." }
+                li { "If the drives then allow a better profile, the next step offers it." }
+                li { "Otherwise existing data stays in place until you start a rebalance." }
             }
         }
         (Field::text("path", "Directory").required().placeholder("/srv/disk-7")
@@ -131,6 +133,13 @@ pub async fn add(cx: &Context<'_>) -> Result<Reply> {
     let node = Some(cx.required("node")?.to_owned());
     let (path, replaces) = (cx.required("path")?.into(), cx.optional("replaces").map(str::to_owned));
     let added = cx.admin(endpoints::ADD_DRIVE, &AddDriveRequest { path, replaces, node }).await?;
+    let mut offer = None;
+    if added.replaced.is_none() && cx.may("cairn:PlanProfile") && cx.may("cairn:PutProfile") {
+        offer = match cx.admin(endpoints::PLAN_STANDARD, &StandardPlanRequest::default()).await {
+            Ok(plan) => plan.change.as_ref().map(geometry_offer),
+            Err(error) => Some(html! { (ui::failure(&error)) (done_button()) }),
+        };
+    }
     let body = html! {
         (ui::notice(Tone::Good, html! {
             (text(&added.label)) " is in use"
@@ -139,9 +148,47 @@ pub async fn add(cx: &Context<'_>) -> Result<Reply> {
         @if !added.notes.is_empty() {
             (ui::notice(Tone::Warning, list(&added.notes)))
         }
-        div.form-buttons { button.primary type="button" data-close { "Done" } }
+        (offer.unwrap_or_else(done_button))
     };
     Ok(Reply::dialog("The drive was added", body))
+}
+
+fn done_button() -> Markup {
+    html! { div.form-buttons { button.primary type="button" data-close { "Done" } } }
+}
+
+fn geometry_offer(change: &GeometryChange) -> Markup {
+    let rows = html! {
+        @for (when, effect) in [("Now", &change.from), ("Afterwards", &change.to)] {
+            tr {
+                td { (when) ": " (text(&effect.geometry)) }
+                td { (counted(effect.survives, "drive")) }
+                td.number { (bytes(effect.usable_bytes)) }
+            }
+        }
+    };
+    let comparison = html! {
+        p { "This number of drives allows a better profile." }
+        (ui::table("Profiles", &["Geometry", "Survives the loss of", "Usable space left|number"], rows))
+    };
+    if let Some(obstacle) = &change.obstacle {
+        return html! { (comparison) (ui::notice(Tone::Warning, html! { (text(obstacle)) })) (done_button()) };
+    }
+    let geometry = &change.to.geometry;
+    let command = Command::new("cairn profile set-default").arg(geometry);
+    Form::new(url!("standard-geometry", geometry = geometry), "Change the profile", command).fields(html! {
+        (comparison)
+        p {
+            "The change re-encodes about " (bytes(change.data_bytes)) " while reads and writes continue. It needs "
+            (counted(change.to.drives, "drive")) ": cancel if you are about to add or drain another drive."
+        }
+    })
+}
+
+pub async fn change_geometry(cx: &Context<'_>) -> Result<Reply> {
+    let geometry = cx.required("geometry")?;
+    cx.admin(endpoints::PUT_PROFILE, &PutProfileRequest::standard(geometry)).await?;
+    Ok(Reply::done(format!("STANDARD is now {geometry}. This page shows the progress of re-encoding.")))
 }
 
 pub async fn plan_removal(cx: &Context<'_>) -> Result<Reply> {

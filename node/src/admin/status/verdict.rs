@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::DIVERGED_REMEDY;
+use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUnreadable, Safe, Unknown, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
@@ -276,6 +277,22 @@ fn shortfall(margin: i32) -> SafetyLevel {
     if margin > 0 { Degraded } else { AtRisk }
 }
 
+/// What it takes for weaker stripes to become `wanted`, if `usable` drives accept writes.
+fn reencoding_remedy(status: &ClusterStatus, wanted: Geometry, usable: usize) -> String {
+    if wanted.fit(usable).is_none() {
+        let step = match status.drives.iter().any(is_unavailable) {
+            true => "the data is re-encoded as soon as the failed ones are back or replaced",
+            false => "run `cairn drive add DIR`",
+        };
+        return format!("{wanted} needs at least {} drives: {step}.", wanted.tolerance() + 1);
+    }
+    let job = status.repair.jobs.iter().find(|job| job.kind == RepairJobKind::Recode);
+    match job.and_then(|job| job.blocked_by.as_ref()) {
+        Some(reason) => format!("Re-encoding as {wanted} is waiting: {reason}."),
+        None => format!("Wait for the data to be re-encoded as {wanted}: `cairn repair status` shows the progress."),
+    }
+}
+
 fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
     let incomplete = seen.stripes().filter(|(_, geometry, margin)| margin.drives < geometry.tolerance() as i32);
     if let Some(least) = incomplete.map(|(.., margin)| margin.drives).min()
@@ -285,10 +302,7 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
         findings.add_effect(FindingKind::ChunksMissing, shortfall(least), message);
     }
     let usable = seen.status.drives.iter().filter(|it| it.state == DriveState::Active && it.problem.is_none()).count();
-    let remedy = |wanted: Geometry| match wanted.fit(usable) {
-        Some(_) => format!("Wait for the data to be re-encoded as {wanted}: `cairn repair status` shows the progress."),
-        None => format!("{wanted} needs at least {} drives: run `cairn drive add DIR`.", wanted.tolerance() + 1),
-    };
+    let remedy = |wanted: Geometry| reencoding_remedy(seen.status, wanted, usable);
     let in_use = seen.profiles_in_use();
     for (id, (class, wanted)) in &seen.profiles {
         let weaker = || seen.stripes().filter(|(_, geometry, _)| geometry.tolerance() < wanted.tolerance());
@@ -308,7 +322,12 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
             let first = if usable < 2 { "Add a drive with `cairn drive add DIR`, and run" } else { "Run" };
             let command = if *id == ProfileId::STANDARD { "set-default" } else { &format!("add {class}") };
             let message = format!("{class} is {wanted}, which has no redundancy: a drive failure loses data");
-            let remedy = format!("{first} `cairn profile {command} {better}`.");
+            let remedy = match usable < 2 && *id == ProfileId::STANDARD {
+                true => {
+                    "Mount a second disk and run `cairn drive add DIR`, which offers to mirror the data.".to_owned()
+                }
+                false => format!("{first} `cairn profile {command} {better}`."),
+            };
             findings.add_with_remedy(FindingKind::NoParity, Unprotected, message, remedy);
         }
     }

@@ -110,8 +110,16 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
     } else if !has_failure && is_exact && survived < wanted {
         let message =
             format!("the metadata survives the loss of {}, and the data of {wanted}", counted(survived, "drive"));
-        let remedy =
-            "Add drives to the voters with `cairn drive add DIR`, or add nodes until there are three or five voters.";
+        let working = seen.status.drives.iter().filter(|drive| !super::is_unavailable(drive)).count();
+        let remedy = match nodes.len() {
+            1 if working as i32 > wanted => {
+                "Wait for the metadata to be copied to more drives, which starts within seconds."
+            }
+            1 => "The metadata is copied to more drives as soon as they are added or replaced.",
+            _ => {
+                "Add drives to the voters with `cairn drive add DIR`, or add nodes until there are three or five voters."
+            }
+        };
         findings.add_with_remedy(FindingKind::WeakMetadata, Unprotected, message, remedy);
     }
 }

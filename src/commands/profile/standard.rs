@@ -1,0 +1,161 @@
+//! Changing the geometry of STANDARD: its plan, the offer after `cairn drive add`, and the progress of re-encoding.
+
+use std::io::IsTerminal as _;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::profile::{GeometryChange, PutProfileRequest, StandardPlanRequest};
+use cairn_admin_api::api::repair::{RepairCommand, RepairJobKind};
+use cairn_admin_api::api::verdict::FindingKind;
+use cairn_admin_api::client::Client;
+use cairn_admin_api::format::{bytes, counted, jobs};
+use cairn_admin_api::{Empty, endpoints};
+use clap::Args;
+use serde::Serialize;
+
+use crate::output::{self, Progress, Table};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long to wait for the metadata and the verdict after the last stripe. They normally follow within five seconds.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Args)]
+pub struct OfferArgs {
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+    /// Do not wait until the data has been re-encoded
+    #[arg(long)]
+    no_wait: bool,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub struct Offer {
+    better_profile: Option<GeometryChange>,
+    profile_changed: bool,
+}
+
+/// The plan for `geometry`, or else for a better one that the drives allow.
+pub async fn plan(client: &Client, geometry: Option<String>) -> anyhow::Result<Option<GeometryChange>> {
+    Ok(client.call(endpoints::PLAN_STANDARD, &StandardPlanRequest { geometry }).await?.change)
+}
+
+pub fn render(change: &GeometryChange) -> String {
+    let mut table = Table::new(&["STANDARD", "GEOMETRY", "NEEDS", "SURVIVES THE LOSS OF", "USABLE SPACE LEFT"]);
+    for (when, effect) in [("now", &change.from), ("afterwards", &change.to)] {
+        table.row(&[
+            when,
+            &effect.geometry,
+            &counted(effect.drives, "drive"),
+            &counted(effect.survives, "drive"),
+            &bytes(effect.usable_bytes),
+        ]);
+    }
+    let outlook = match (&change.obstacle, change.data_bytes) {
+        (Some(obstacle), _) => obstacle.clone(),
+        (None, 0) => "No existing data needs to be re-encoded.".to_owned(),
+        (None, size) => format!("The change re-encodes about {}. Reads and writes continue.", bytes(size)),
+    };
+    table.render() + &output::escape(&outlook)
+}
+
+/// Offers the geometry that a new drive allows. Without consent it changes nothing and succeeds, as scripts expect.
+pub async fn offer(client: &Client, args: &OfferArgs, json: bool) -> anyhow::Result<Offer> {
+    let print = |text: &str| {
+        if !json {
+            output::println(text);
+        }
+    };
+    let change = match plan(client, None).await.context("cannot check for a better profile") {
+        Ok(Some(change)) => change,
+        Ok(None) => {
+            print("The profile stays the same. `cairn rebalance plan` shows whether existing data should move.");
+            return Ok(Offer::default());
+        }
+        Err(error) if args.yes => return Err(error),
+        // The server may run an earlier release, or the key may be allowed only to add drives.
+        Err(error) => {
+            output::notice(format_args!("{error:#}"));
+            return Ok(Offer::default());
+        }
+    };
+    let geometry = change.to.geometry.clone();
+    print(&format!("\nThis number of drives allows a better profile:\n{}", render(&change)));
+    if change.obstacle.is_some() {
+        print("The profile was not changed.");
+        return Ok(Offer { better_profile: Some(change), profile_changed: false });
+    }
+    let may_proceed = args.yes || (!json && std::io::stdout().is_terminal());
+    let prompt = format!("Change to {geometry}? Answer no if you are about to add or drain another drive.");
+    if !may_proceed || output::confirm(args.yes, &prompt).is_err() {
+        print(&format!(
+            "The profile was not changed. To change it, run `cairn profile set-default {geometry} --wait`."
+        ));
+        return Ok(Offer { better_profile: Some(change), profile_changed: false });
+    }
+    client.call(endpoints::PUT_PROFILE, &PutProfileRequest::standard(&geometry)).await?;
+    print(&format!("STANDARD is now {geometry}. Re-encoding runs in the background: see `cairn repair status`."));
+    if !args.no_wait {
+        wait_until_reencoded(client).await?;
+        print("The data has been re-encoded.");
+    }
+    Ok(Offer { better_profile: Some(change), profile_changed: true })
+}
+
+/// Returns a log index that the requested scan will have reached.
+async fn request_scan(client: &Client) -> anyhow::Result<u64> {
+    let index = client.call(endpoints::GET_STATUS, &Empty {}).await?.metadata.applied_index;
+    client.call(endpoints::CONTROL_REPAIR, &RepairCommand::Run).await?;
+    Ok(index + 1)
+}
+
+/// Shows the progress, and fails if re-encoding needs an operator.
+pub async fn wait_until_reencoded(client: &Client) -> anyhow::Result<()> {
+    let mut progress = Progress::new();
+    let mut index = request_scan(client).await?;
+    let mut blocked_at = None;
+    let mut finished = None;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
+        let verdict = status.verdict();
+        anyhow::ensure!(!status.repair.paused, "repair is paused: re-encoding continues after `cairn repair resume`");
+        anyhow::ensure!(
+            !status
+                .drives
+                .iter()
+                .any(|drive| drive.has_failed() || (drive.state == DriveState::Lost && drive.chunks > 0)),
+            "a drive is unavailable, which may delay re-encoding: see `cairn status`"
+        );
+        let job = jobs::active(&status.repair.jobs).find(|job| job.kind == RepairJobKind::Recode);
+        if status.data.as_of_index < Some(index) {
+            progress.message("counting the data to re-encode");
+        } else if let Some(job) = job {
+            progress.remaining(job.bytes_left, &jobs::summary(job));
+            // Garbage collection may make space. When it has finished, only a new scan shows whether it did.
+            let has_garbage =
+                status.drives.iter().any(|drive| drive.garbage_bytes > 0) && status.unfinished_recovery().is_none();
+            if let Some(reason) = job.blocked_by.as_ref().filter(|_| !has_garbage) {
+                anyhow::ensure!(
+                    blocked_at.replace(job.chunks_done) != Some(job.chunks_done),
+                    "re-encoding is waiting: {reason}"
+                );
+                index = request_scan(client).await?;
+            }
+        } else if status.data.stripes_to_reencode == 0 {
+            // In a cluster, weak metadata needs more voters, not time.
+            let is_weak =
+                status.nodes.len() == 1 && verdict.findings.iter().any(|it| it.kind == FindingKind::WeakMetadata);
+            if verdict.level.is_healthy() && !is_weak {
+                return Ok(());
+            }
+            anyhow::ensure!(
+                finished.get_or_insert_with(Instant::now).elapsed() < VERDICT_TIMEOUT,
+                "no data is left to re-encode, but the redundancy is not complete: see `cairn status`"
+            );
+            progress.message("checking the redundancy of the data and the metadata");
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! A small server grows on real filesystems of unequal size. Its operator runs only the commands that Cairn prints, and never
+//! changes the command line.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use cairn_core::units::MIB;
+use cairn_harness::disks::{in_mount_namespace, leave_free, mount};
+use cairn_harness::server::{Launch, Server};
+use cairn_harness::{S3, Seed};
+use serde_json::Value;
+
+use crate::workload::{BUCKET, Model};
+use crate::{CAIRN, destroy, long};
+
+const TIMEOUT: Duration = Duration::from_secs(180);
+
+const OBJECT_BYTES: u64 = 4 * MIB;
+
+/// Mounts a filesystem, and returns an empty directory on it.
+fn new_disk(home: &Path, name: &str, mebibytes: u64) -> PathBuf {
+    mount(&home.join(name), mebibytes * MIB);
+    let dir = home.join(name).join("cairn");
+    fs::create_dir(&dir).unwrap();
+    dir
+}
+
+/// The first command in `output` that begins with `words`.
+#[track_caller]
+fn printed(output: &str, words: &str) -> String {
+    let command = output.split('`').skip(1).step_by(2).find(|command| command.starts_with(words));
+    command.unwrap_or_else(|| panic!("`{words}` is not suggested in:\n{output}")).to_owned()
+}
+
+fn advised(server: &Server, words: &str, dir: &Path) -> String {
+    printed(&server.cli(&["status"]).0, words).replace("DIR", dir.to_str().unwrap())
+}
+
+/// Runs a command line, which must succeed. `--yes` stands for the reply to its prompt.
+async fn paste(server: &Server, command: &str) -> String {
+    let (output, code) = server.cli_async(&command.split(' ').skip(1).collect::<Vec<_>>()).await;
+    eprintln!("$ {command}\n{output}");
+    assert_eq!(code, 0);
+    output
+}
+
+fn status(server: &Server) -> Value {
+    serde_json::from_str(&server.cli(&["status", "--json"]).0).unwrap_or_default()
+}
+
+async fn status_when(server: &Server, holds: impl Fn(&Value) -> bool) -> Value {
+    let started = Instant::now();
+    loop {
+        let status: Value = serde_json::from_str(&server.cli_async(&["status", "--json"]).await.0).unwrap_or_default();
+        if holds(&status) {
+            return status;
+        }
+        assert!(started.elapsed() < TIMEOUT, "{status:#}");
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
+}
+
+async fn until_level(server: &Server, level: &str) -> Value {
+    status_when(server, |status| status["verdict"]["level"] == level).await
+}
+
+#[track_caller]
+fn assert_margins(status: &Value, drives: u64) {
+    let verdict = &status["verdict"];
+    assert!(verdict["data"]["drives"] == drives && verdict["metadata"]["drives"] == drives, "{verdict:#}");
+}
+
+/// Checks a verdict: after a crash, copies of the `survivors` alone must serve every object. Returns the restarted original.
+async fn prove_survival(server: Server, survivors: &[&PathBuf], model: &mut Model) -> Server {
+    let status = status(&server);
+    let launch = server.kill();
+    let home = tempfile::tempdir_in(launch.dir.parent().unwrap()).unwrap();
+    let copy = |from: &Path, name: &str| {
+        let to = home.path().join(name);
+        assert!(Command::new("cp").args(["-a", "--sparse=always"]).arg(from).arg(&to).status().unwrap().success());
+        to
+    };
+    let copies: Vec<PathBuf> =
+        survivors.iter().zip(0..).map(|(dir, number)| copy(dir, &format!("copy-{number}"))).collect();
+    let is_lost = |drive: &&Value| survivors.iter().all(|dir| drive["path"].as_str() != dir.to_str());
+    let lost = status["drives"].as_array().unwrap().iter().filter(|drive| drive["state"] == "active").filter(is_lost);
+    let lost: Vec<&str> = lost.map(|drive| drive["id"].as_str().unwrap()).collect();
+    let clone =
+        Launch::server(CAIRN, &copy(&launch.dir, "state"), &copies).args(&["--without", &lost.join(",")]).start();
+    model.verify(&clone.s3()).await;
+    read_back(&clone.s3(), 0..3).await;
+    // This fails if the clone has locked a drive that its copy of the state directory remembers.
+    launch.start()
+}
+
+fn body(number: u64) -> Bytes {
+    let mut bytes = vec![0; OBJECT_BYTES as usize];
+    blake3::Hasher::new().update(&number.to_be_bytes()).finalize_xof().fill(&mut bytes);
+    bytes.into()
+}
+
+/// Returns whether there was space for the object.
+async fn put(s3: &S3, number: u64) -> bool {
+    let response = s3.put(BUCKET, &number.to_string(), body(number)).await;
+    assert!(response.is_success() || response.status() == Some(507), "{response:?}");
+    response.is_success()
+}
+
+async fn read_back(s3: &S3, numbers: std::ops::Range<u64>) {
+    for number in numbers {
+        assert!(s3.get(BUCKET, &number.to_string()).await.ok() == body(number), "object {number} differs");
+    }
+}
+
+fn run(name: &str, test: impl AsyncFnOnce(&Path)) {
+    in_mount_namespace(name, |home| tokio::runtime::Runtime::new().unwrap().block_on(test(home)));
+}
+
+#[test]
+fn small_server_loses_no_write_in_its_life() {
+    run("growing::small_server_loses_no_write_in_its_life", live);
+}
+
+async fn live(home: &Path) {
+    let mut generator = Seed::take("a small server").generator();
+    let mut model = Model::default();
+
+    // One disk.
+    let first = new_disk(home, "first", 400);
+    let server = Launch::server(CAIRN, &home.join("state"), std::slice::from_ref(&first)).start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    assert_eq!(model.write(&server.s3(), &mut generator, 4, 10).await, 40);
+    assert!(put(&server.s3(), 0).await);
+    assert_margins(&until_level(&server, "unprotected").await, 0);
+
+    // A second disk makes a mirror.
+    let add = printed(&server.cli(&["status"]).0, "cairn drive add");
+    let add = |dir: &Path| add.replace("DIR", dir.to_str().unwrap());
+    let second = new_disk(home, "second", 520);
+    paste(&server, &format!("{} --yes", add(&second))).await;
+    assert_margins(&status(&server), 1);
+    until_level(&server, "safe").await;
+
+    // The only disk on the command line fails under writes, which also tests that verdict.
+    let s3 = server.s3();
+    let fail = async {
+        assert!(put(&s3, 1).await);
+        destroy(&first);
+    };
+    tokio::join!(model.write(&s3, &mut generator, 4, 20), fail);
+    let is_lost = |drive: &Value| drive["state"] == "lost";
+    status_when(&server, |status| status["drives"].as_array().is_some_and(|drives| drives.iter().any(is_lost))).await;
+    assert_eq!(model.write(&server.s3(), &mut generator, 4, 5).await, 20);
+    assert!(put(&server.s3(), 2).await);
+    let server = server.kill().start();
+    model.verify(&server.s3()).await;
+    assert_margins(&status_when(&server, |status| status["verdict"]["data"]["drives"].is_number()).await, 0);
+    assert_eq!(status(&server)["verdict"]["level"], "at_risk");
+
+    // It is replaced, and what was written meanwhile gets its second copy.
+    let replacement = new_disk(home, "replacement", 440);
+    paste(&server, &advised(&server, "cairn drive replace", &replacement)).await;
+    assert_margins(&until_level(&server, "safe").await, 1);
+    let server = prove_survival(server, &[&replacement], &mut model).await;
+
+    // A third disk, added by a script, changes the profile only on request.
+    let third = new_disk(home, "third", 360);
+    let offer = paste(&server, &add(&third)).await;
+    assert_eq!(status(&server)["standard"], "1+1");
+    paste(&server, &format!("{} --yes", printed(&offer, "cairn profile set-default 2+1"))).await;
+    let widened = status(&server);
+    assert_eq!(widened["data"]["stripes_narrow"], 0);
+    assert_margins(&widened, 1);
+    let server = prove_survival(server, &[&second, &third], &mut model).await;
+
+    // A fourth disk.
+    let fourth = new_disk(home, "fourth", 640);
+    paste(&server, &format!("{} --yes", add(&fourth))).await;
+    assert_margins(&status(&server), 2);
+    let server = prove_survival(server, &[&third, &fourth], &mut model).await;
+
+    if !long() {
+        for (disk, mebibytes) in [("second", 90), ("replacement", 80), ("third", 70), ("fourth", 120)] {
+            leave_free(&home.join(disk), mebibytes * MIB);
+        }
+    }
+    fill_and_free(&server, 3).await;
+    let server = server.kill().start();
+    assert_margins(&until_level(&server, "safe").await, 2);
+    model.verify(&server.s3()).await;
+    read_back(&server.s3(), 0..4).await;
+    paste(&server, "cairn audit --physical").await;
+}
+
+/// Writes objects from number `first` on until the server is full, deletes them, and writes that number again.
+async fn fill_and_free(server: &Server, first: u64) {
+    let s3 = server.s3();
+    let started = Instant::now();
+    let mut end = first;
+    loop {
+        while put(&s3, end).await {
+            end += 1;
+        }
+        // Garbage collection may still free the chunks that were re-encoded.
+        let (text, code) = server.cli(&["status"]);
+        if text.starts_with("FULL") {
+            assert!(code == 3 && text.to_lowercase().contains("delete objects"), "{text}");
+            break;
+        }
+        assert!(started.elapsed() < TIMEOUT, "{text}");
+    }
+    assert!(end > first);
+    assert_margins(&until_level(server, "safe").await, 2);
+    read_back(&s3, first..end).await;
+    for number in first..end {
+        s3.delete(BUCKET, &number.to_string()).await.ok();
+    }
+    status_when(server, |status| status["classes"]["STANDARD"]["usable_bytes"].as_u64() > Some(4 * OBJECT_BYTES)).await;
+    assert!(put(&s3, first).await);
+}
+
+async fn start_with_objects(home: &Path, disk_mebibytes: u64, objects: u64) -> Server {
+    let server = Launch::server(CAIRN, &home.join("state"), &[new_disk(home, "first", disk_mebibytes)]).start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    for number in 0..objects {
+        assert!(put(&server.s3(), number).await);
+    }
+    server
+}
+
+#[test]
+fn reencoding_that_does_not_fit_is_foreseen_and_harmless() {
+    run("growing::reencoding_that_does_not_fit_is_foreseen_and_harmless", async |home| {
+        let server = start_with_objects(home, 400, 20).await;
+        let offer = paste(&server, &format!("cairn drive add {} --yes", new_disk(home, "small", 200).display())).await;
+        assert!(offer.contains("does not fit"));
+        assert_eq!(status(&server)["standard"], "1+0");
+
+        paste(&server, &format!("{} --yes", printed(&offer, "cairn profile set-default"))).await;
+        let blocked =
+            status_when(&server, |status| status["verdict"].to_string().contains("too little free space")).await;
+        assert_eq!(blocked["verdict"]["level"], "at_risk");
+        assert!(put(&server.s3(), 20).await, "space must be left for clients");
+        read_back(&server.s3(), 0..21).await;
+    });
+}
+
+#[test]
+fn disk_that_is_mostly_full_is_mirrored_in_several_rounds() {
+    if !long() {
+        return;
+    }
+    run("growing::disk_that_is_mostly_full_is_mirrored_in_several_rounds", async |home| {
+        let server = start_with_objects(home, 400, 40).await;
+        let add = format!("cairn drive add {} --yes", new_disk(home, "second", 600).display());
+        tokio::time::timeout(TIMEOUT, paste(&server, &add)).await.unwrap();
+        assert_margins(&status(&server), 1);
+        read_back(&server.s3(), 0..40).await;
+    });
+}
