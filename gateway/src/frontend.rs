@@ -11,10 +11,14 @@ use cairn_iam::Principal;
 use cairn_identity::Caller;
 use cairn_identity::sso::Sso;
 use cairn_metadata::principal;
+pub use cairn_objects::budget::Reservation;
 use cairn_objects::transfer::{self, Transfer};
-use futures::FutureExt as _;
+use futures::channel::mpsc;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, SinkExt as _, StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use hyper::body::Incoming;
 pub use s3s::Body;
 
@@ -45,8 +49,19 @@ pub struct Client {
     has_tls: bool,
     service: Arc<Service>,
     transfer: Arc<Transfer>,
-    /// The bytes of internal responses for which no memory has been reserved yet.
-    unreserved: AtomicU64,
+    /// The bytes of internal responses for which no memory has been reserved yet. `None` if the front end reserves it.
+    unreserved: Option<AtomicU64>,
+}
+
+/// Writes the body of [`Client::stream`].
+#[derive(Debug)]
+pub struct BodySender(mpsc::Sender<Bytes>);
+
+impl BodySender {
+    /// Returns when the connection has taken the frame.
+    pub async fn send(&mut self, frame: Bytes) {
+        self.0.send(frame).await.expect("the producer is dropped with the body");
+    }
 }
 
 impl Client {
@@ -68,9 +83,10 @@ impl Client {
     /// A page is built from any number of reads, so their results count until it has been sent. The request may already hold
     /// memory of this budget, and therefore cannot wait.
     fn retain(&self, bytes: u64) -> Result<(), BodyError> {
-        if self.unreserved.fetch_add(bytes, Ordering::Relaxed) + bytes > buffered::UNRESERVED_BYTES_MAX {
-            let bytes = self.unreserved.swap(0, Ordering::Relaxed);
-            self.transfer.hold(self.service.budgets.request.try_reserve(bytes).ok_or(BodyError::OutOfMemory)?);
+        let Some(unreserved) = &self.unreserved else { return Ok(()) };
+        if unreserved.fetch_add(bytes, Ordering::Relaxed) + bytes > buffered::UNRESERVED_BYTES_MAX {
+            let bytes = unreserved.swap(0, Ordering::Relaxed);
+            self.transfer.hold(self.try_reserve(bytes).ok_or(BodyError::OutOfMemory)?);
         }
         Ok(())
     }
@@ -78,6 +94,44 @@ impl Client {
     /// Like [`Self::call`], for a response whose body is passed on to the client.
     pub async fn forward(&self, request: Request<Body>) -> Response<Body> {
         self.respond(request, Arc::clone(&self.transfer)).await
+    }
+
+    /// Like [`Self::call`], for a response whose body the front end reads frame by frame.
+    pub async fn open(&self, request: Request<Body>) -> Response<Body> {
+        let transfer = Arc::new(self.transfer.subrequest());
+        self.respond(request, Arc::clone(&transfer)).await.map(|body| {
+            let counted = body.inspect_ok(move |data| transfer.advance(data.len()));
+            Body::http_body_unsync(StreamBody::new(counted.map_ok(Frame::data)))
+        })
+    }
+
+    /// A client for the producer of a [stream](Self::stream). Its responses do not count until the end of the request, so the
+    /// producer must reserve what it keeps.
+    pub fn detach(&self) -> Self {
+        Self { service: Arc::clone(&self.service), transfer: Arc::clone(&self.transfer), unreserved: None, ..*self }
+    }
+
+    /// A response body that is produced while the client reads it, on behalf of this request. An error aborts the response.
+    pub fn stream<F, E>(&self, produce: impl FnOnce(BodySender) -> F) -> Body
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: core::error::Error + Send + Sync + 'static,
+    {
+        let (sender, frames) = mpsc::channel(0);
+        let producer = transfer::scope(Arc::clone(&self.transfer)).run(produce(BodySender(sender)));
+        let failure = producer.map(|result| stream::iter(result.err().map(Err))).flatten_stream();
+        let frames = stream::select(frames.map(Ok::<Bytes, E>), failure).map_ok(Frame::data);
+        Body::http_body_unsync(StreamBody::new(frames.boxed()))
+    }
+
+    /// Reserves memory for the state of this request, without waiting.
+    pub fn try_reserve(&self, bytes: u64) -> Option<Reservation> {
+        self.service.budgets.request.try_reserve(bytes)
+    }
+
+    /// Like [`Self::try_reserve`], but only while half of the budget stays free.
+    pub fn try_reserve_optional(&self, bytes: u64) -> Option<Reservation> {
+        self.service.budgets.request.try_reserve_optional(bytes)
     }
 
     async fn respond(&self, mut request: Request<Body>, transfer: Arc<Transfer>) -> Response<Body> {
@@ -94,7 +148,7 @@ impl Client {
     pub fn admit(&self, principal: &Principal) -> Result<(), BodyError> {
         transfer::set_share(principal.share());
         if let Some(bytes) = principal_bytes(principal) {
-            self.transfer.hold(self.service.budgets.request.try_reserve(bytes).ok_or(BodyError::OutOfMemory)?);
+            self.transfer.hold(self.try_reserve(bytes).ok_or(BodyError::OutOfMemory)?);
         }
         Ok(())
     }
@@ -152,7 +206,7 @@ impl Handler for FrontendHandler {
             has_tls,
             service: Arc::clone(&self.service),
             transfer: Arc::clone(&transfer),
-            unreserved: AtomicU64::new(0),
+            unreserved: Some(AtomicU64::new(0)),
         };
         let handled = Arc::clone(&self.frontend).handle(Request::from_parts(head, body.into()), client);
         let responding = async move {

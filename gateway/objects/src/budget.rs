@@ -77,7 +77,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 fn claim(bytes: u64) -> Claim {
     let transfer = transfer::current();
     let client = transfer.as_ref().map_or(Share::SERVER, |transfer| transfer.share());
-    Claim { client, bytes, transfer: transfer.as_ref().map(Arc::downgrade).unwrap_or_default() }
+    Claim { client, bytes, transfer: transfer.as_ref().map(transfer::Transfer::owner).unwrap_or_default() }
 }
 
 impl MemoryBudget {
@@ -187,6 +187,24 @@ mod tests {
             }
             budget.reserve(bytes).await
         })
+    }
+
+    #[tokio::test]
+    async fn memory_of_a_subrequest_is_reclaimed_from_its_slow_parent() {
+        let budget = MemoryBudget::new(64 * MIB, Duration::from_secs(60));
+        let parent = Arc::new(transfer::Transfer::default());
+        let reserving = transfer::scope(Arc::new(parent.subrequest())).run(async {
+            transfer::set_share(Share::new(b'a'.into(), b'a'.into()));
+            budget.reserve(48 * MIB).await
+        });
+        let _held = reserving.await.unwrap();
+        parent.begin_response();
+        parent.sample(Duration::from_secs(5), Duration::from_secs(60));
+        let mut waiting = Box::pin(reserve_as(&budget, "b", 20 * MIB));
+        assert!((&mut waiting).now_or_never().is_none());
+        budget.reclaim(Duration::from_secs(1));
+        budget.reclaim(Duration::from_secs(1));
+        assert!(parent.is_cancelled());
     }
 
     #[tokio::test]

@@ -9,7 +9,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -138,6 +138,8 @@ pub async fn in_turns<F: Future + Unpin>(mut read: F) -> F::Output {
 pub struct Transfer {
     source: Option<Source>,
     caller: OnceLock<Share>,
+    /// The request on whose behalf this internal one runs.
+    parent: Option<Weak<Self>>,
     /// Ends the HTTP/2 stream or the HTTP/1 connection.
     task: Option<AbortHandle>,
     throttle: Option<Arc<SourceThrottle>>,
@@ -178,9 +180,20 @@ impl Transfer {
 
     /// The transfer of an internal request on behalf of this one. It has no connection, but the same source, throttle
     /// and memory.
-    pub fn subrequest(&self) -> Self {
+    pub fn subrequest(self: &Arc<Self>) -> Self {
         let memory = Mutex::new(self.memory().clone());
-        Self { source: self.source, throttle: self.throttle.clone(), memory, ..Self::default() }
+        Self {
+            source: self.source,
+            throttle: self.throttle.clone(),
+            memory,
+            parent: Some(self.owner()),
+            ..Self::default()
+        }
+    }
+
+    /// The transfer that has the connection. Its client decides how long memory is held, so an eviction must cancel it.
+    pub(crate) fn owner(self: &Arc<Self>) -> Weak<Self> {
+        self.parent.clone().unwrap_or_else(|| Arc::downgrade(self))
     }
 
     pub fn source(&self) -> Option<Source> {

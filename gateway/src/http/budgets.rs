@@ -7,7 +7,7 @@ use cairn_objects::transfer::UNRESERVED_BYTES;
 #[derive(Debug)]
 pub struct Budgets {
     /// For what a request keeps while it uses the other budgets: large policies of its caller, a large signed chunk, or the form
-    /// and the internal responses of a page of the console.
+    /// and the internal responses of a page of the console, or the directory of a ZIP archive.
     pub request: MemoryBudget,
     /// For object data in response bodies.
     pub read: MemoryBudget,
