@@ -18,7 +18,8 @@ impl Requirement {
 }
 
 /// Conditions of writes that compare with the existing object.
-const IF_MATCH: &[&str] = &["if-match", "x-amz-if-match-last-modified-time", "x-amz-if-match-size"];
+const IF_MATCH: &[&str] =
+    &["if-match", "x-amz-if-match-last-modified-time", "x-amz-if-match-size", "x-cairn-if-revision"];
 
 /// The additional requirements that follow from a request's operation and headers.
 pub fn requirements(requirement: &Requirement, request_context: &RequestContext<'_>) -> Vec<Requirement> {

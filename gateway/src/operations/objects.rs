@@ -89,6 +89,7 @@ table! {
             "x-amz-if-match-last-modified-time",
             "x-amz-if-match-size",
             "x-amz-request-payer",
+            "x-cairn-if-revision",
             "x-cairn-replica",
         ])
         .conditions(&["if-match"])

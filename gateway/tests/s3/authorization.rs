@@ -271,11 +271,16 @@ async fn conditional_write_requires_read_permission() {
     for (name, value) in [("if-match", tag.as_str()), ("if-match", "\"x\""), ("x-amz-if-match-size", "4")] {
         delete_if(name, value).send().await.assert_error(403, "AccessDenied");
     }
+    let revision = http.get("/bucket/k").await.ok().header("x-cairn-revision").to_owned();
+    delete_if("x-cairn-if-revision", &revision).send().await.assert_error(403, "AccessDenied");
     let many = put(as_user(http.request("POST", "/bucket?delete=")), &listed).await.ok();
     assert_eq!(many.xml_all("Code"), ["AccessDenied"]);
     put(http.request("PUT", "/bucket?policy="), &allow("s3:*")).await.ok();
     put_if("\"x\"").send().await.assert_error(412, "PreconditionFailed");
     put_if(&tag).send().await.ok();
+    // The object was written again with the same ETag.
+    delete_if("x-cairn-if-revision", &revision).send().await.assert_error(412, "PreconditionFailed");
+    delete_if("x-cairn-if-revision", "").send().await.assert_error(400, "InvalidArgument");
     delete_if("x-amz-if-match-size", "5").send().await.assert_error(412, "PreconditionFailed");
     let many = put(as_user(http.request("POST", "/bucket?delete=")), &listed).await.ok();
     assert_eq!((many.xml_all("Key"), many.xml_all("Code").len()), (vec!["k".to_owned()], 0));

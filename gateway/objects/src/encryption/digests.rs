@@ -253,7 +253,8 @@ impl ObjectStore {
         let still_holds = requested.if_match.as_ref().is_none_or(matches)
             && !requested.if_none_match.as_ref().is_some_and(matches)
             && requested.size.is_none_or(|size| size == attributes.size)
-            && requested.modified.is_none();
+            && requested.modified.is_none()
+            && requested.revision.is_none();
         if still_holds { ObjectError::ConditionalConflict } else { ObjectError::PreconditionFailed }
     }
 }

@@ -16,6 +16,7 @@ use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::bucket_access::ObjectRef;
 use crate::authz::read_through::Dependency;
 use crate::context::Context;
+use crate::http::headers::text;
 use crate::http::request_notes;
 use crate::operations::requirements;
 use crate::protocol::error::{GatewayError, unexpected};
@@ -84,7 +85,7 @@ impl Deletion {
         }
         match &self.conditions.if_match {
             Some(_) => Err(ObjectError::NoSuchKey.into()),
-            // Size and time conditions only identify the object. If it is already gone, the delete succeeds.
+            // Size, time and revision conditions only identify the object. If it is already gone, the delete succeeds.
             None => Ok(DeleteResult { version_id: self.requested_version_id.clone(), marker: false }),
         }
     }
@@ -100,6 +101,8 @@ pub async fn delete(
     let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
     let modified = input.if_match_last_modified_time.as_ref();
     let mut conditions = preconditions::for_delete(input.if_match.as_ref(), input.if_match_size, modified)?;
+    let revision = text(authorized.headers(), "x-cairn-if-revision").map(str::parse).transpose();
+    conditions.revision = revision.map_err(|_| s3_error!(InvalidArgument, "x-cairn-if-revision is not a revision."))?;
     conditions.replica = replica::stamp(authorized.headers(), context)?;
     if conditions.replica.is_some() && version != VersionChoice::Newest {
         return Err(s3_error!(InvalidArgument, "The replica of a delete cannot name a version.").into());
