@@ -6,12 +6,13 @@
 //! - [`objects`]: version lookup
 //! - [`listing`] and [`versions`]: listing of keys and of all versions
 //! - [`uploads`]: multipart uploads in progress; [`parts`]: the parts of a completed object
-//! - [`moment`], [`mod@diff`], [`deleted`] and [`mod@changes`]: history and the change feed
+//! - [`moment`], [`mod@diff`], [`deleted`], [`mod@activity`] and [`mod@changes`]: history and the change feed
 //! - [`mod@consumers`]: targets, and what is yet to be delivered to them
 //! - [`stored`]: every row that holds a version
 //! - [`profiles`]: storage classes
 //! - [`locate`]: the storage locations of a byte range
 
+mod activity;
 mod buckets;
 mod changes;
 mod consumers;
@@ -33,6 +34,7 @@ mod versions;
 #[cfg(doc)]
 use cairn_state_machine::RowSource;
 
+pub use activity::{Activity, activity};
 pub use buckets::{bucket_by_name, buckets};
 pub use changes::{ChangesError, ChangesPage, ChangesRequest, changes};
 pub use consumers::{

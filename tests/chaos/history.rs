@@ -203,6 +203,8 @@ async fn every_history_endpoint_needs_its_actions_on_the_bucket() {
     for (prefix, status) in [("open/", 200), ("", 403)] {
         let fields = json!({"bucket": "live", "from": "first", "prefix": prefix});
         assert_eq!(call(&user, endpoints::DIFF_BUCKET.route, fields).await.0, status);
+        let fields = json!({"bucket": "live", "prefix": prefix});
+        assert_eq!(call(&user, endpoints::GET_BUCKET_ACTIVITY.route, fields).await.0, status);
     }
 }
 

@@ -233,6 +233,8 @@ endpoints! {
     CREATE_SNAPSHOT: POST "history/snapshots", history::CreateSnapshotRequest => CREATED history::BucketSnapshot, LONG, "cairn:CreateSnapshot";
     /// Deletes a snapshot.
     DELETE_SNAPSHOT: POST "history/snapshots/remove", history::SnapshotRequest => OK Empty, LONG, "cairn:DeleteSnapshot";
+    /// Returns up to 100 times at which keys changed.
+    GET_BUCKET_ACTIVITY: GET "history/activity", history::ActivityRequest => OK history::BucketActivity, SHORT, "cairn:ReadHistory";
     /// Returns a page of the keys that differ between two moments.
     DIFF_BUCKET: GET "history/diff", history::DiffRequest => OK history::DiffPage, SHORT, "cairn:ReadHistory";
     /// Returns a page of the deleted objects that history can restore.

@@ -171,7 +171,7 @@ fn is_pinned<S: RowSource + ?Sized>(rows: &S, bucket: BucketId, index: LogIndex)
 }
 
 /// The last index up to which the bucket's changes satisfy `holds`, by binary search.
-fn last_index_where<S: RowSource + ?Sized>(
+pub(super) fn last_index_where<S: RowSource + ?Sized>(
     (rows, present): (&S, LogIndex),
     (bucket, history): (BucketId, &HistoryRow),
     holds: impl Fn(StoredDate, LogIndex) -> bool,

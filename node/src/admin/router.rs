@@ -117,6 +117,7 @@ pub(super) fn build(
     routes.add_with_caller(api::LIST_SNAPSHOTS, &buckets, history::list_snapshots);
     routes.add_with_caller(api::CREATE_SNAPSHOT, &buckets, history::create_snapshot);
     routes.add_with_caller(api::DELETE_SNAPSHOT, &buckets, history::delete_snapshot);
+    routes.add_with_caller(api::GET_BUCKET_ACTIVITY, &buckets, history::diff::activity);
     routes.add_with_caller(api::DIFF_BUCKET, &buckets, history::diff::diff);
     routes.add_with_caller(api::LIST_DELETED_OBJECTS, &buckets, history::diff::deleted_objects);
     routes.add_with_caller(api::PLAN_REWIND, &buckets, history::diff::plan);

@@ -157,6 +157,24 @@ pub struct MomentAlias {
     pub alias: String,
 }
 
+/// Selects the keys whose changes are summarized.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ActivityRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// Only keys with this prefix.
+    pub prefix: Option<String>,
+}
+
+/// When keys changed. The readable past is divided into 100 intervals.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BucketActivity {
+    /// The first change in each interval that has one, in milliseconds since the Unix epoch.
+    pub times_ms: Vec<u64>,
+    /// Whether changes may be missing, because those outside the prefix were too many to search.
+    pub is_partial: bool,
+}
+
 /// Creates a snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

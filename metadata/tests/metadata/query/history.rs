@@ -291,3 +291,23 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn activity_has_the_first_change_of_each_interval_below_a_prefix() {
+    let mut bucket = Bucket::new();
+    let mut write = |folders: &[&str]| {
+        let names = folders.iter().flat_map(|folder| (0..100).map(move |number| format!("{folder}/{number}")));
+        bucket.commit(names.map(|name| bucket.put(&name, 1)).collect());
+        time_of(bucket.index)
+    };
+    let times = [write(&["a"]), write(&["b"]), write(&["b", "a"])];
+    let found = |prefix, now| {
+        let found = cairn_metadata::query::activity(&bucket.rows, bucket.index, bucket.id, prefix, now).unwrap();
+        assert!(!found.is_partial);
+        found.times
+    };
+    assert_eq!(found("", times[2]), times);
+    assert_eq!(found("a/", times[2]), [times[0], times[2]]);
+    assert!(found("c/", times[2]).is_empty());
+    assert_eq!(found("a/", WallTime(times[1].0 + WINDOW * 1000)), [times[2]], "the first has left the window");
+}

@@ -1,8 +1,8 @@
-//! Diffs, deleted objects, and the plan of a rewind, which is a diff from the present to an earlier moment.
+//! Diffs, the times of changes, deleted objects, and the plan of a rewind, which is a diff from the present to an earlier moment.
 
 use cairn_admin_api::api::history::{
-    DeletedObject, DeletedObjectPage, DeletedObjectsRequest, DiffPage, DiffRequest, KeyChange, KeyDiff,
-    PlanRewindRequest, ResolvedMoment, RewindPlan,
+    ActivityRequest, BucketActivity, DeletedObject, DeletedObjectPage, DeletedObjectsRequest, DiffPage, DiffRequest,
+    KeyChange, KeyDiff, PlanRewindRequest, ResolvedMoment, RewindPlan,
 };
 use cairn_core::{BucketId, LogIndex, ObjectKey};
 use cairn_iam::acl;
@@ -54,6 +54,15 @@ pub async fn diff(deps: Deps, caller: Caller, request: DiffRequest) -> Result<Di
     let to = request.to.map_or(Ok(now), |to| scope.resolve((id, &row), &to))?;
     let (entries, next) = page(&scope, (id, &prefix), [from.index, to.index], request.after)?;
     Ok(DiffPage { from, to, keys: entries.iter().map(describe).collect(), next })
+}
+
+pub async fn activity(deps: Deps, caller: Caller, request: ActivityRequest) -> Result<BucketActivity> {
+    let scope = deps.open(&caller).await?;
+    let prefix = request.prefix.unwrap_or_default();
+    let (bucket, _) = scope.listable_bucket(&request.bucket, &prefix)?;
+    let activity = query::activity(&scope.view, scope.view.index(), bucket, &prefix, scope.now)?;
+    let times_ms = activity.times.iter().map(|time| time.as_millis()).collect();
+    Ok(BucketActivity { times_ms, is_partial: activity.is_partial })
 }
 
 pub async fn deleted_objects(deps: Deps, caller: Caller, request: DeletedObjectsRequest) -> Result<DeletedObjectPage> {
