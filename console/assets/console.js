@@ -158,7 +158,7 @@ const cairn = (() => {
     if (isPost) await refresh({ submitted: form });
   }
 
-  on("submit", "form[method=post], form[data-fetch]", (form, event) => {
+  on("submit", "form[method=post]:not([data-download]), form[data-fetch]", (form, event) => {
     event.preventDefault();
     const button = event.submitter ?? form.querySelector("button:not([type=button])");
     whileBusy(button, () => submit(form, button)).catch((error) => {
@@ -167,6 +167,9 @@ const cairn = (() => {
       resultOf(form).scrollIntoView({ block: "nearest" });
     });
   });
+
+  // The form must still be in the document when the browser submits it.
+  on("submit", "form[data-download]", (form) => setTimeout(() => form.closest("dialog")?.close()));
 
   // Equivalent commands; see src/ui/command.rs.
 
@@ -198,19 +201,20 @@ const cairn = (() => {
     for (const group of all("fieldset[data-when]", form)) group.disabled = new FormData(form).get(group.dataset.when) !== group.dataset.equals;
     const data = new FormData(form);
     const values = (name) => {
+      if (name.endsWith("/")) return [data.get(name.slice(0, -1)).replace(/[^/]$/, "$&/")];
       const entered = data.getAll(name).filter(Boolean).map(compact);
       return entered.length === 0 && form.elements.namedItem(name)?.required ? [name.toUpperCase()] : entered;
     };
     for (const part of all("[data-when]", form)) part.hidden = (data.get(part.dataset.when) ?? "") !== part.dataset.equals;
     for (const part of all("[data-if-set]", form)) part.hidden = !data.get(part.dataset.ifSet);
     for (const part of all("[data-template]", form)) {
-      const { flag, template, prefix = '""' } = part.dataset;
+      const { flag, template, prefix = '""', suffix = '""' } = part.dataset;
       let words = [JSON.parse(prefix)];
-      template.split(/\{(\w+)\}/).forEach((piece, index) => {
+      template.split(/\{(\w+\/?)\}/).forEach((piece, index) => {
         words = words.flatMap((word) => (index % 2 ? values(piece) : [piece]).map((value) => word + value));
       });
       if ("lines" in part.dataset) words = words.flatMap((text) => text.split("\n").map((line) => line.trim())).filter(Boolean);
-      part.textContent = words.map((word) => argument(part.closest("pre").textContent, flag, word)).join("");
+      part.textContent = words.map((word) => argument(part.closest("pre").textContent, flag, word + JSON.parse(suffix))).join("");
     }
   }
 
@@ -326,5 +330,5 @@ const cairn = (() => {
     document.querySelector("form[data-submit-on-load]")?.requestSubmit();
   });
 
-  return { RequestError, element, enhance, logInAgain, notify, on, quote, refresh, request, showDialog };
+  return { RequestError, element, enhance, logInAgain, notify, on, quote, refresh, request, showDialog, whileBusy };
 })();

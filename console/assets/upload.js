@@ -1,60 +1,6 @@
-// The list of a folder: selection, search, the time slider and uploads. The routes are those of src/pages/objects/upload.rs.
+// Uploads into the folder that is shown. The routes are those of src/pages/objects/upload.rs.
 "use strict";
 
-// Selection and search
-(() => {
-  const boxes = () => [...document.querySelectorAll(".browser td input")];
-  const selected = () => boxes().filter((box) => box.checked);
-
-  function showSelection() {
-    const [count, button, all] = [selected().length, ...document.querySelectorAll("[data-selection], [data-select-all]")];
-    if (button) button.hidden = count === 0;
-    if (button) button.lastChild.textContent = `Delete ${count} selected`;
-    if (all) Object.assign(all, { checked: count === boxes().length, indeterminate: count > 0 && count < boxes().length });
-  }
-
-  cairn.on("change", "[data-select-all]", (all) => boxes().forEach((box) => (box.checked = all.checked)));
-  cairn.on("change", ".browser table", showSelection);
-  document.addEventListener("cairn:refresh", showSelection);
-  addEventListener("pageshow", showSelection);
-
-  cairn.on("click", "[data-selection]", (button) => {
-    const body = new URLSearchParams(selected().map((box) => [box.name, box.value]));
-    cairn.request(button.dataset.selection, { method: "POST", body }).then(
-      ({ dialog }) => cairn.showDialog(dialog),
-      (error) => cairn.notify(error.message, "danger"),
-    );
-  });
-
-  // A hidden field would not keep the control characters of the prefix.
-  cairn.on("submit", "[data-search]", (form, event) => {
-    event.preventDefault();
-    location.assign(`${form.dataset.search}&${new URLSearchParams(new FormData(form))}`);
-  });
-})();
-
-// The time slider of src/pages/objects/timeline.rs. It replaces the list in place, so that it keeps the focus.
-(() => {
-  function showTime(slider) {
-    const { value, max, form } = slider;
-    const output = form.querySelector("output");
-    output.replaceChildren(value === max ? "Now" : cairn.element("time", { dateTime: new Date(Number(value)).toISOString() }));
-    cairn.enhance(output);
-    slider.ariaValueText = output.textContent;
-  }
-
-  cairn.on("input", "[data-timeline] [type=range]", showTime);
-  cairn.on("change", "[data-timeline] [type=range]", ({ value, max, form }) => {
-    history.replaceState(null, "", `${form.dataset.timeline}${value === max ? "" : `&time=${value}`}`);
-    cairn.refresh();
-  });
-  addEventListener("pageshow", () => {
-    const slider = document.querySelector("[data-timeline] [type=range]");
-    if (slider) slider.ariaValueText = slider.form.querySelector("output").textContent;
-  });
-})();
-
-// Uploads
 (() => {
   const MIB = 1 << 20;
   const SINGLE_BYTES_MAX = 16 * MIB;

@@ -5,6 +5,7 @@
 mod s3;
 
 use core::ops::Deref;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_admin_api::client::{ClientError, HttpRequest};
@@ -18,7 +19,7 @@ use http::{Method, Request, Response, StatusCode, header};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::s3::{S3Request, alias};
+pub use self::s3::{S3Request, alias, with_retries};
 use crate::error::{Error, Result};
 use crate::visit::Visit;
 
@@ -29,7 +30,7 @@ const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 #[derive(Debug)]
 pub struct Context<'a> {
     visit: &'a Visit,
-    pub login: &'a Login,
+    pub login: &'a Arc<Login>,
     caller: Caller,
 }
 
@@ -38,6 +39,19 @@ impl Deref for Context<'_> {
 
     fn deref(&self) -> &Visit {
         self.visit
+    }
+}
+
+/// What a streamed response needs after its handler has returned.
+#[derive(Debug)]
+pub struct Detached {
+    visit: Visit,
+    login: Arc<Login>,
+}
+
+impl Detached {
+    pub fn context(&self) -> Context<'_> {
+        Context::new(&self.visit, &self.login)
     }
 }
 
@@ -53,8 +67,12 @@ struct Call<'a> {
 }
 
 impl<'a> Context<'a> {
-    pub fn new(visit: &'a Visit, login: &'a Login) -> Self {
+    pub fn new(visit: &'a Visit, login: &'a Arc<Login>) -> Self {
         Self { visit, login, caller: visit.client.caller(login.principal.clone()) }
+    }
+
+    pub fn detach(&self) -> Detached {
+        Detached { visit: self.visit.detach(), login: Arc::clone(self.login) }
     }
 
     /// Whether to offer something that needs this action. Unless its resource is the cluster, this is true if the user's own

@@ -8,6 +8,7 @@
 //! | `pages` | the pages and their actions |
 //! | `layout` | the frame around every page, with the menu |
 //! | `reply` | what a handler returns |
+//! | `zip` | the writer of ZIP archives |
 //! | `ui` | components: forms, tables, commands |
 //! | `assets` | style sheets, scripts and icons |
 //! | `context` | what a handler receives: parameters, permissions, and clients that sign as the user |
@@ -26,6 +27,7 @@ mod ui;
 mod url;
 mod visit;
 mod xml;
+mod zip;
 
 pub use self::config::{ConsoleConfig, InvalidUrl, PublicUrl};
 pub use self::server::Console;

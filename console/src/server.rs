@@ -37,12 +37,20 @@ pub struct Console {
 impl Console {
     pub fn new(config: ConsoleConfig, cluster: ClusterId, directory: Arc<Directory>, clock: Arc<dyn Clock>) -> Self {
         let cluster = blake3::hash(cluster.to_string().as_bytes()).to_hex()[..8].to_owned();
-        let site = Site { config, logins: Logins::new(directory), clock, cluster, login_counts: Default::default() };
+        let site = Site {
+            config,
+            logins: Logins::new(directory),
+            clock,
+            cluster,
+            login_counts: Default::default(),
+            archive_counts: Default::default(),
+        };
         Self { site: Arc::new(site) }
     }
 
     pub fn register_metrics(&self, registry: &mut Registry) {
         registry.register("console_logins", "Attempts to log in to the console", self.site.login_counts.clone());
+        registry.register("console_archives", "Downloads of ZIP archives", self.site.archive_counts.clone());
     }
 }
 
@@ -82,7 +90,7 @@ async fn serve(visit: &mut Visit) -> Result<Response<Body>> {
     let resumed = match site.logins.open_cookie(&visit.cookie(CookieKind::Login)?) {
         Ok(cookie) => {
             let report = visit.client.report_without_quorum().await;
-            site.logins.resume(cookie).map(|login| (login, report))
+            site.logins.resume(cookie).map(|login| (Arc::new(login), report))
         }
         Err(error) => Err(error),
     };

@@ -30,9 +30,9 @@ const FIELDS_MAX: usize = 1100;
 /// Enough for a few object keys with every byte escaped.
 const QUERY_BYTES_MAX: usize = 16 * 1024;
 
-/// The parameters that are part of an object key. Pages repeat them for each row or each folder, so they have the limit of a key.
-const KEY_PARAMETERS: [&str; 4] = ["bucket", "key", "prefix", "search"];
-const KEY_BYTES_MAX: usize = 1024;
+/// The parameters that are part of the name of an object. Pages repeat them for each row or each folder, so they have the limit of a key.
+const KEY_PARAMETERS: [&str; 5] = ["bucket", "key", "prefix", "search", "at"];
+pub const KEY_BYTES_MAX: usize = 1024;
 
 /// What all requests share.
 #[derive(Debug)]
@@ -44,6 +44,8 @@ pub struct Site {
     pub cluster: String,
     /// By method and result.
     pub login_counts: Family<[(&'static str, &'static str); 2], Counter>,
+    /// By result.
+    pub archive_counts: Family<[(&'static str, &'static str); 1], Counter>,
 }
 
 #[derive(Debug)]
@@ -83,6 +85,19 @@ impl Visit {
         }
         let parameters = parse_parameters(query.as_bytes())?;
         Ok(Self { site, client, head, address, parameters, body: Mutex::new(body), new_cookies: Mutex::default() })
+    }
+
+    /// A copy without the body, with a [detached](Client::detach) client.
+    pub fn detach(&self) -> Self {
+        Self {
+            site: Arc::clone(&self.site),
+            client: self.client.detach(),
+            head: self.head.clone(),
+            address: self.address.clone(),
+            parameters: self.parameters.clone(),
+            body: Mutex::default(),
+            new_cookies: Mutex::default(),
+        }
     }
 
     /// Adds the fields of a posted form to the parameters.

@@ -66,4 +66,6 @@ macro_rules! scripts {
     };
 }
 
-scripts!(access, activity, buckets, cluster, history, ldap, login, objects, oidc, overview, transfers, uploads);
+scripts!(
+    access, activity, buckets, cluster, history, ldap, login, objects, oidc, overview, selection, transfers, uploads
+);

@@ -1,9 +1,10 @@
 """Bucket history: the time slider, deleted objects, snapshots, diffs, rewinds, forks and deleted buckets."""
+import datetime
 import pathlib
 import re
 import time
 
-from fixtures import HOSTILE, expect, run_tests
+from fixtures import HOSTILE, expect, run_tests, wait_for
 
 
 def put(server, bucket, objects):
@@ -76,7 +77,8 @@ def test_slider_shows_a_read_only_past(server, tab):
     slider.press("Home")
     expect_names(tab, "changed.txt", "deleted.txt")
     tab.expect_text("Read-only")
-    expect(tab.locator(".browser [type=checkbox], [data-choose]")).to_have_count(0)
+    expect(tab.locator("[data-choose], [popovertarget]")).to_have_count(0)
+    expect(tab.locator(".selection-bar button")).to_have_text(["Download", "Copy"])
     expect(slider).to_be_focused()
     tab.audit("history-folder")
     slider.press("End")
@@ -101,6 +103,36 @@ def test_slider_shows_a_read_only_past(server, tab):
     tab.allow_failed_requests(410)
     assert tab.open("objects", bucket="slider", at="2h").status == 410
     tab.expect_text("the oldest readable one is")
+
+
+def test_marks_and_the_time_field_move_the_slider(server, tab):
+    create_bucket(server, "marks")
+    put(server, "marks", {"late/a": b""})
+    tab.open("objects", bucket="marks", prefix="never/")
+    expect(tab.locator("[data-change]")).to_have_count(0)
+    tab.open("objects", bucket="marks", prefix="late/")
+    tab.locator("[data-change]").click()
+    tab.expect_text("Nothing here at that moment")
+
+    written = server.s3.head_object(Bucket="marks", Key="late/a")["LastModified"]
+    wait_for(lambda: time.time() > written.timestamp() + 1)
+    server.s3.delete_object(Bucket="marks", Key="late/a")
+    with tab.context.browser.new_context(timezone_id="Asia/Tokyo", storage_state=tab.context.storage_state()) as context:
+        page = context.new_page()
+        page.goto(f"{server.url}objects?bucket=marks&prefix=late/")
+
+        def go(**offset):
+            local = written + datetime.timedelta(hours=9, **offset)
+            page.get_by_label("Date and time").fill(local.strftime("%Y-%m-%dT%H:%M:%S").removesuffix(":00"))
+            page.get_by_role("button", name="Go to this time").click()
+
+        go()
+        expect_names(page, "a")
+        go(days=-1)
+        expect(page.locator("#messages")).to_contain_text("The history begins on")
+        go(days=1)
+        expect(page.locator("output")).to_have_text("Now")
+        expect_names(page)
 
 
 def test_slider_works_without_scripts(server, tab):

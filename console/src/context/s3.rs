@@ -1,11 +1,13 @@
 //! Builds, signs and sends S3 requests.
 
+use core::time::Duration;
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use cairn_core::BucketName;
+use cairn_core::backoff::Backoff;
 use cairn_gateway::frontend::{Body, read_response};
 use cairn_s3_client::{ESCAPED, signature};
 use http::{Method, Response, StatusCode};
@@ -15,6 +17,9 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use super::{Call, Context, RESPONSE_BYTES_MAX, unreadable};
 use crate::error::{Error, Result};
 use crate::xml::Element;
+
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 #[must_use]
@@ -109,14 +114,13 @@ impl<'a> S3Request<'a> {
     /// Like [`Self::send`], for a response whose body is passed on to the browser.
     pub async fn forward(self) -> Result<Response<Body>> {
         self.invalid.map_or(Ok(()), Err)?;
-        let response = Box::pin(self.context.client.forward(self.context.build(self.call)?)).await;
-        if response.status().as_u16() < 400 {
-            return Ok(response);
-        }
-        let status = response.status();
-        let document =
-            read_response(response.into_body(), Arc::default(), RESPONSE_BYTES_MAX).await.map_err(unreadable)?;
-        Err(Error::from_response(status, &document))
+        successful(Box::pin(self.context.client.forward(self.context.build(self.call)?)).await).await
+    }
+
+    /// Like [`Self::send`], for a response whose body is read frame by frame.
+    pub async fn open(self) -> Result<Response<Body>> {
+        self.invalid.map_or(Ok(()), Err)?;
+        successful(Box::pin(self.context.client.open(self.context.build(self.call)?)).await).await
     }
 
     pub async fn bytes(self) -> Result<Bytes> {
@@ -154,6 +158,28 @@ impl<'a> S3Request<'a> {
             signature::Request { method: method.as_str(), host: &host, path: &path, query: &query, body: None };
         let query = context.signer().presign(request, context.site.clock.wall(), seconds);
         Ok(format!("{}{path}?{query}", endpoint.origin()))
+    }
+}
+
+async fn successful(response: Response<Body>) -> Result<Response<Body>> {
+    let status = response.status();
+    if status.as_u16() < 400 {
+        return Ok(response);
+    }
+    let document = read_response(response.into_body(), Arc::default(), RESPONSE_BYTES_MAX).await.map_err(unreadable)?;
+    Err(Error::from_response(status, &document))
+}
+
+/// Repeats a request that gets status 503, as S3 clients do. A rate limit or an election then only slows a long action.
+pub async fn with_retries<T, F: Future<Output = Result<T>>>(request: impl Fn() -> F) -> Result<T> {
+    let started = tokio::time::Instant::now();
+    let mut backoff = RETRY_BACKOFF;
+    loop {
+        match Box::pin(request()).await {
+            Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE && started.elapsed() < RETRY_TIMEOUT => {}
+            result => return result,
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

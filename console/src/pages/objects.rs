@@ -1,15 +1,20 @@
-//! The objects of a bucket: browsing, uploading, downloading, versions, the past and deletion.
+//! The objects of a bucket: browsing, uploading, downloading, copying, moving, versions, the past and deletion.
 
+mod archive;
 mod browse;
+mod copy;
 mod delete;
 mod deleted;
 mod details;
 mod download;
 mod incomplete;
 mod listing;
+mod order;
 mod placement;
 mod preview;
+mod relocate;
 mod restore;
+mod selection;
 mod share;
 mod tags;
 mod target;
@@ -28,6 +33,11 @@ pub static ROUTES: &[Route] = routes![
     GET "deleted-objects" => deleted::page,
     GET "object" => details::page,
     GET "download" => download::download,
+    GET "archive-plan" => archive::dialog,
+    POST "archive-plan" => archive::dialog,
+    POST "archive" => archive::download,
+    POST "relocate-plan" => relocate::dialog,
+    POST "relocate" => relocate::advance,
     GET "object-share" => share::dialog,
     POST "object-share" => share::create,
     GET "object-tag" => tags::dialog,

@@ -53,7 +53,7 @@ impl Command {
     }
 
     /// Like [`Self::field`], for one argument that is made of text and fields: `"Status={status}"`. The template must not contain
-    /// text that a client has chosen.
+    /// text that a client has chosen. `{name/}` is a folder: it may be empty, and otherwise gets a final slash.
     pub fn template(self, flag: &'static str, template: &str) -> Self {
         self.push(html! { span data-flag=(flag) data-template=(template) {} })
     }
@@ -72,6 +72,12 @@ impl Command {
     /// Appends `words` while the field `name` is checked or not empty. Its value is not shown, so it may be a secret.
     pub fn if_set(self, name: &str, words: &'static str) -> Self {
         self.push(html! { span data-if-set=(name) { " " (words) } })
+    }
+
+    /// Like [`Self::template`], for a positional argument that ends with any text.
+    pub fn suffixed_template(self, template: &str, suffix: &str) -> Self {
+        let suffix = serde_json::Value::from(suffix).to_string();
+        self.push(html! { span data-flag="" data-suffix=(suffix) data-template=(template) {} })
     }
 
     /// Appends `part` while the field `name` has this value. A checked box has the value `true`, and an unchecked one is empty.

@@ -16,6 +16,7 @@ pub struct Form {
     label: String,
     command: Command,
     is_dangerous: bool,
+    is_download: bool,
     confirmation: Option<String>,
     secondary: Option<(Url, &'static str)>,
 }
@@ -23,11 +24,24 @@ pub struct Form {
 impl Form {
     /// `label` is that of the submit button.
     pub fn new(action: Url, label: impl Into<String>, command: Command) -> Self {
-        Self { action, label: label.into(), command, is_dangerous: false, confirmation: None, secondary: None }
+        Self {
+            action,
+            label: label.into(),
+            command,
+            is_dangerous: false,
+            is_download: false,
+            confirmation: None,
+            secondary: None,
+        }
     }
 
     pub fn dangerous(self) -> Self {
         Self { is_dangerous: true, ..self }
+    }
+
+    /// Leaves the submission to the browser, which saves the response as a file.
+    pub fn download(self) -> Self {
+        Self { is_download: true, ..self }
     }
 
     /// Makes the user type a word, such as the name of what cannot be restored.
@@ -42,7 +56,7 @@ impl Form {
 
     pub fn fields(self, fields: Markup) -> Markup {
         html! {
-            form.form method="post" action=(self.action) data-confirm=[&self.confirmation] {
+            form.form method="post" action=(self.action) data-confirm=[&self.confirmation] data-download[self.is_download] {
                 (fields)
                 @if let Some(word) = &self.confirmation {
                     (Field::text("confirmation", &format!("Type {word} to confirm")).required())
@@ -83,6 +97,7 @@ pub struct Field {
     help: Option<Markup>,
     placeholder: Option<&'static str>,
     autocomplete: &'static str,
+    suggestions: Option<&'static str>,
     is_required: bool,
     has_focus: bool,
 }
@@ -98,6 +113,7 @@ impl Field {
             help: None,
             placeholder: None,
             autocomplete: "off",
+            suggestions: None,
             is_required: false,
             has_focus: false,
         }
@@ -157,6 +173,11 @@ impl Field {
         Self { autocomplete, ..self }
     }
 
+    /// `id` is that of a `datalist`.
+    pub fn suggestions(self, id: &'static str) -> Self {
+        Self { suggestions: Some(id), ..self }
+    }
+
     pub fn autofocus(self, has_focus: bool) -> Self {
         Self { has_focus, ..self }
     }
@@ -174,7 +195,8 @@ fn unique_id() -> String {
 
 impl Render for Field {
     fn render(&self) -> Markup {
-        let Self { name, label, control, value, help, placeholder, autocomplete, is_required, has_focus } = self;
+        let Self { name, label, control, value, help, placeholder, autocomplete, suggestions, is_required, has_focus } =
+            self;
         let id = unique_id();
         let help_id = help.as_ref().map(|_| format!("{id}-help"));
         html! {
@@ -182,7 +204,7 @@ impl Render for Field {
                 label for=(id) { (text(label)) }
                 @match control {
                     Control::Input(kind) => input id=(id) type=(kind) name=(name) value=(value) required[*is_required] autofocus[*has_focus]
-                        min=[(*kind == "number").then_some(0)] placeholder=[placeholder] autocomplete=(autocomplete)
+                        min=[(*kind == "number").then_some(0)] placeholder=[placeholder] autocomplete=(autocomplete) list=[suggestions]
                         autocapitalize="none" spellcheck="false" aria-describedby=[&help_id];
                     Control::Checkbox(is_checked) => input id=(id) type="checkbox" name=(name) value=(value)
                         checked[*is_checked] required[*is_required] aria-describedby=[&help_id];

@@ -1,4 +1,4 @@
-//! The list of a folder. `assets/upload.js` handles its selection, its search form, its time slider and its uploads.
+//! The list of a folder. `assets/browse.js` handles its selection, its menu, its search form and its time slider.
 
 use cairn_admin_api::format::bytes;
 use cairn_iam::history::READ_HISTORY;
@@ -7,6 +7,7 @@ use http::{Method, StatusCode};
 use maud::{Markup, html};
 
 use super::listing::{Entry, Listing, Position, Query, encode};
+use super::order::{Column, Order};
 use super::target::{Target, breadcrumbs, split_folder};
 use super::timeline::{self, Past};
 use super::{incomplete, upload};
@@ -28,12 +29,14 @@ struct View<'a> {
     versions: bool,
     /// A moment of the bucket's history, or `None` for the present.
     at: Option<&'a str>,
+    order: Order,
 }
 
 impl View<'_> {
     fn url(self, route: &'static str) -> Url {
         let versions = if self.versions { "true" } else { "" };
         url!(route, bucket = self.bucket, prefix = self.folder, versions = versions, at = self.at.unwrap_or_default())
+            .with("sort", self.order)
     }
 
     fn first_page(self) -> Url {
@@ -44,7 +47,8 @@ impl View<'_> {
 pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     // A search with a slash enters a folder. That is the way in for a user who may list only one prefix.
     let prefix = ["prefix", "search"].map(|name| cx.optional(name).unwrap_or_default()).concat();
-    let (bucket, (folder, search), versions) = (cx.required("bucket")?, split_folder(&prefix), cx.flag("versions"));
+    let bucket = cx.required("bucket")?;
+    let (folder, search) = split_folder(&prefix);
     let history = history::if_visible(cx, bucket).await;
     let known = history.as_ref().ok().and_then(Option::as_ref);
     if let Some(history) = known.filter(|history| history::is_filling(history)) {
@@ -53,14 +57,16 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     }
     let past = Past::of(cx, known).await?;
     let at = past.as_ref().map(|past| past.moment.as_str());
-    let (view, after) = (View { bucket, folder, search, versions: versions && at.is_none(), at }, Position::of(cx));
+    let view =
+        View { bucket, folder, search, versions: cx.flag("versions") && at.is_none(), at, order: Order::of(cx)? };
+    let after = Position::of(cx);
     let query = Query { bucket, at, prefix: &prefix, folders: true, versions: view.versions, limit: ROWS_PER_PAGE };
     let (listing, incomplete, is_public) =
         join3(query.page(cx, &after), incomplete::notice(cx, bucket, folder), buckets::is_known_public(cx, bucket))
             .await;
     let readable = known.filter(|history| history.settings.is_some() && cx.may(READ_HISTORY));
     let list = match listing {
-        Ok(listing) => list(view, listing, after.key.is_some()),
+        Ok(listing) => list(view, listing, &after),
         Err(error) if error.is_denied() => denied(view.versions),
         Err(error) if error.status == StatusCode::NOT_FOUND || error.status == StatusCode::BAD_REQUEST => {
             return Err(error);
@@ -87,9 +93,11 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
             }
             @if let Err(error) = &history { (ui::failure(error)) }
         }
-        @if let Some(history) = readable { (timeline::slider(cx, history, folder, past.as_ref()).await) }
+        @if let Some(history) = readable { (timeline::slider(cx, history, folder, view.order, past.as_ref()).await) }
         @if let Some(past) = &past { (past.notice("folder", View { at: None, ..view }.url("objects"))) }
         section.card.browser.past[at.is_some()] aria-label="Objects" { (toolbar(view, readable.is_some())) (list) }
+        div #row-menu popover role="group" aria-label="Actions" { (selection_buttons(view, true)) }
+        div.selection-bar role="group" aria-label="Selection" hidden { strong {} (selection_buttons(view, false)) }
         @if at.is_none() { (incomplete) }
     };
     Ok(Page::new(Section::Buckets, format!("{bucket}/{folder}"), body).script("upload.js").into())
@@ -100,9 +108,6 @@ fn toolbar(view: View<'_>, has_history: bool) -> Markup {
         div.card-header {
             (breadcrumbs(view.bucket, view.folder, view.at))
             div.actions {
-                button.danger type="button" data-selection=(view.url("selection-plan")) hidden {
-                    (icon("trash-2")) span {}
-                }
                 form role="search" data-search=(view.url("objects")) {
                     (icon("search"))
                     input type="search" name="search" value=(view.search) aria-label="Search by prefix"
@@ -119,9 +124,11 @@ fn toolbar(view: View<'_>, has_history: bool) -> Markup {
                 @if view.versions {
                     (ui::dialog_button(view.url("prefix-undelete"), "", html! { (icon("undo-2")) "Undo deletions" }))
                 }
+                @if !view.versions {
+                    (icon_button(view.url("archive-plan").with("all", true), "download", "Download this folder"))
+                }
                 @if !view.folder.is_empty() && view.at.is_none() {
-                    button.quiet.square type="button" data-dialog=(view.url("prefix-delete"))
-                        aria-label="Delete this folder" title="Delete this folder" { (icon("trash-2")) }
+                    (icon_button(view.url("prefix-delete"), "trash-2", "Delete this folder"))
                 }
             }
         }
@@ -136,22 +143,58 @@ fn denied(versions: bool) -> Markup {
     ui::empty("lock", "You may not list this folder", help)
 }
 
-fn list(view: View<'_>, Listing { folders, mut entries, next }: Listing, is_later_page: bool) -> Markup {
+/// The actions on a selection. `assets/browse.js` posts it to the URL of the button.
+fn selection_buttons(view: View<'_>, is_one_row: bool) -> Markup {
+    let button = |url: Url, symbol: &str, label: &str| {
+        html! {
+            button.quiet.danger[label == "Delete"] type="button" data-selection=(url) { (icon(symbol)) (label) }
+        }
+    };
+    let relocate = |action: &str| view.url("relocate-plan").with("action", action);
+    html! {
+        @if !view.versions {
+            @if !is_one_row { (button(view.url("archive-plan"), "download", "Download")) }
+            @if is_one_row && view.at.is_none() { (button(relocate("rename"), "pencil", "Rename")) }
+            (button(relocate("copy"), "copy", "Copy"))
+            @if view.at.is_none() { (button(relocate("move"), "move-right", "Move")) }
+        }
+        @if view.at.is_none() { (button(view.url("selection-plan"), "trash-2", "Delete")) }
+    }
+}
+
+fn headings(view: View<'_>, after: &Position) -> Markup {
+    let page = after.add_to(View { order: Order::default(), ..view }.first_page());
+    let columns =
+        [(Column::Name, "Name", ""), (Column::Size, "Size", "number"), (Column::Modified, "Modified", "wide")];
+    html! {
+        th { input type="checkbox" data-select-all aria-label="Select all"; }
+        @for (column, label, class) in columns {
+            @if view.versions { th class=(class) { (label) } } @else { (view.order.heading(column, label, class, &page)) }
+        }
+        th.row-actions { span { "Actions" } }
+    }
+}
+
+fn list(view: View<'_>, mut listing: Listing, after: &Position) -> Markup {
+    // The versions of a key stay together.
+    let is_sorted = !view.versions && view.order != Order::default();
+    if is_sorted {
+        view.order.sort(&mut listing);
+    }
+    let Listing { folders, mut entries, next } = listing;
+    let is_later_page = !after.is_start();
     // The empty object that "New folder" creates is the folder itself.
     entries.retain(|entry| view.versions || entry.key != view.folder || entry.size > 0);
     html! {
         @if folders.is_empty() && entries.is_empty() {
             (empty(view, is_later_page))
         } @else {
+            @if is_sorted && (is_later_page || next.is_some()) {
+                small { "Only this page is sorted. The pages follow each other by name." }
+            }
             div.table role="group" aria-label="Folders and objects" tabindex="0" {
                 table {
-                    thead { tr {
-                        @if view.at.is_none() { th { input type="checkbox" data-select-all aria-label="Select all"; } } @else { td {} }
-                        th { "Name" }
-                        th.number { "Size" }
-                        th.wide { "Modified" }
-                        th.row-actions { span { "Actions" } }
-                    } }
+                    thead { tr { (headings(view, after)) } }
                     tbody {
                         @for folder in &folders { (folder_row(view, folder)) }
                         @for entry in &entries { (object_row(view, entry)) }
@@ -180,17 +223,38 @@ fn empty(view: View<'_>, is_later_page: bool) -> Markup {
     }
 }
 
-fn checkbox(view: View<'_>, name: &str, value: &str, label: &str) -> Markup {
-    html! { @if view.at.is_none() { input type="checkbox" name=(name) value=(value) aria-label={ "Select " (ui::printable(label)) }; } }
+fn checkbox(name: &str, value: &str, label: &str) -> Markup {
+    html! { input type="checkbox" name=(name) value=(value) aria-label={ "Select " (ui::printable(label)) }; }
+}
+
+fn icon_button(dialog: Url, symbol: &str, label: &str) -> Markup {
+    html! { button.quiet.square type="button" data-dialog=(dialog) aria-label=(label) title=(label) { (icon(symbol)) } }
+}
+
+/// All rows share one menu.
+fn menu_button(view: View<'_>) -> Markup {
+    html! {
+        @if !view.versions && view.at.is_none() {
+            button.quiet.square type="button" popovertarget="row-menu" aria-label="More actions" title="More actions" {
+                (icon("ellipsis"))
+            }
+        }
+    }
 }
 
 fn folder_row(view: View<'_>, folder: &str) -> Markup {
     let name = folder.strip_prefix(view.folder).unwrap_or(folder);
     html! {
         tr.folder {
-            td { (checkbox(view, "folder", &encode(name), name)) }
+            td { (checkbox("folder", &encode(name), name)) }
             td { a href=(View { folder, ..view }.url("objects")) { (icon("folder")) (ui::text(name)) } }
-            td {} td.wide {} td {}
+            td {} td.wide {}
+            td.row-actions {
+                @if !view.versions {
+                    (icon_button(view.url("archive-plan").with("folder", encode(name)), "download", "Download as ZIP"))
+                }
+                (menu_button(view))
+            }
         }
     }
 }
@@ -203,7 +267,7 @@ fn object_row(view: View<'_>, entry: &Entry) -> Markup {
     let target = Target { bucket: view.bucket, key: &entry.key, version, at: view.at };
     html! {
         tr.noncurrent[!entry.is_latest] {
-            td { (checkbox(view, "object", &value, label)) }
+            td { (checkbox("object", &value, label)) }
             td {
                 a href=(target.url("object")) {
                     (icon(if entry.is_latest { "file" } else { "corner-down-right" })) (ui::text(label))
@@ -219,18 +283,21 @@ fn object_row(view: View<'_>, entry: &Entry) -> Markup {
             td.row-actions {
                 @if view.at.is_some() { (ui::dialog_button(target.url("object-restore"), "small", "Restore")) }
                 @if !entry.is_delete_marker {
-                    a.button.quiet.square href=(target.url("download")) aria-label="Download" { (icon("download")) }
+                    @if view.at.is_none() { (icon_button(target.url("object-share"), "link", "Share")) }
+                    a.button.quiet.square href=(target.url("download")) aria-label="Download" title="Download" { (icon("download")) }
                 } @else if entry.is_latest {
                     @let marker = Target { version: entry.version.as_deref(), ..target };
                     (ui::dialog_button(marker.url("object-delete").with("marker", true), "small", "Undo"))
                 }
+                (menu_button(view))
             }
         }
     }
 }
 
 pub async fn folder_dialog(cx: &Context<'_>) -> Result<Reply> {
-    let (bucket, prefix) = (cx.required("bucket")?, cx.optional("prefix").unwrap_or_default());
+    let bucket = cx.required("bucket")?;
+    let prefix = cx.optional("prefix").unwrap_or_default();
     let command = Command::new("aws s3api put-object").option("--bucket", bucket);
     let command = command.prefixed_template("--key", prefix, "{name}/");
     let help = "S3 stores a folder as an empty object whose key ends with a slash.";

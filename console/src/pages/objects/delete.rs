@@ -8,7 +8,8 @@ use http::{Method, StatusCode};
 use maud::{Markup, html};
 use serde_json::json;
 
-use super::listing::{Entry, Position, Query, decode};
+use super::listing::{Entry, Position, Query};
+use super::selection::{COUNTED_MAX, Selection};
 use super::target::{Target, split_folder};
 use super::versioning::Versioning;
 use crate::context::Context;
@@ -21,12 +22,6 @@ use crate::xml::XmlText;
 
 /// The limit of DeleteObjects.
 const BATCH_KEYS_MAX: usize = 1000;
-
-/// A plan stops counting after this many entries.
-const COUNTED_MAX: u64 = 5000;
-
-/// The most names that a plan shows.
-const NAMES_MAX: usize = 5;
 
 /// Lists the versions that the AWS CLI then deletes.
 const VERSIONS_QUERY: &str = "{Objects: [Versions, DeleteMarkers][].{Key: Key, VersionId: VersionId}}";
@@ -62,8 +57,10 @@ async fn consequence(cx: &Context<'_>, versioning: Versioning, versions: bool) -
 }
 
 pub async fn object_dialog(cx: &Context<'_>) -> Result<Reply> {
-    let (target, is_marker) = (Target::of(cx)?, cx.flag("marker"));
-    let (name, command) = (ui::text(target.name()), target.options(Command::new("aws s3api delete-object")));
+    let target = Target::of(cx)?;
+    let is_marker = cx.flag("marker");
+    let name = ui::text(target.name());
+    let command = target.options(Command::new("aws s3api delete-object"));
     // The parameter only chooses the wording, so the gateway must confirm that no data is deleted.
     if is_marker && target.head(cx).await.is_err_and(|error| error.status == StatusCode::METHOD_NOT_ALLOWED) {
         let form = Form::new(target.url("object-delete").with("marker", true), "Remove marker", command);
@@ -140,40 +137,32 @@ impl Tally {
 }
 
 impl<'a> Deletion<'a> {
-    fn of_prefix(cx: &'a Context<'_>) -> Result<Self> {
-        let (bucket, prefix) = (cx.required("bucket")?, cx.optional("prefix").unwrap_or_default());
-        if !split_folder(prefix).1.is_empty() {
-            return Err(Error::invalid("the prefix must end with a slash"));
+    fn new(cx: &Context<'_>, selection: &Selection<'a>) -> Result<Self> {
+        if selection.at.is_some() {
+            return Err(Error::invalid("the past is read-only"));
         }
+        let versions = cx.flag("versions");
+        let objects = selection.items.iter().filter(|item| !item.is_folder).map(|item| Entry {
+            key: item.key.clone(),
+            version: versions.then(|| item.version.clone()),
+            ..Entry::default()
+        });
         Ok(Self {
-            bucket,
-            prefix,
-            objects: Vec::new(),
-            folders: vec![prefix.to_owned()],
-            versions: cx.flag("versions"),
+            bucket: selection.bucket,
+            prefix: selection.prefix,
+            objects: objects.collect(),
+            folders: selection.items.iter().filter(|item| item.is_folder).map(|item| item.key.clone()).collect(),
+            versions,
             only_markers: false,
         })
     }
 
-    fn of_markers(cx: &'a Context<'_>) -> Result<Self> {
-        Ok(Self { versions: true, only_markers: true, ..Self::of_prefix(cx)? })
+    fn of_prefix(cx: &'a Context<'_>) -> Result<Self> {
+        Self::new(cx, &Selection::of_folder(cx)?)
     }
 
-    /// Reads the checkboxes of a folder's list.
-    fn of_selection(cx: &'a Context<'_>) -> Result<Self> {
-        let deletion = Self::of_prefix(cx)?;
-        let key = |name: &str| format!("{}{}", deletion.prefix, decode(name));
-        let object = |(name, version): (&str, &str)| Entry {
-            key: key(name),
-            version: deletion.versions.then(|| version.to_owned()),
-            ..Entry::default()
-        };
-        let objects: Vec<_> = cx.values("object").filter_map(|value| value.split_once('?')).map(object).collect();
-        let folders: Vec<_> = cx.values("folder").filter(|name| name.ends_with('/')).map(key).collect();
-        if !(1..=BATCH_KEYS_MAX).contains(&(objects.len() + folders.len())) {
-            return Err(Error::invalid(format!("select 1 to {BATCH_KEYS_MAX} objects or folders")));
-        }
-        Ok(Self { objects, folders, ..deletion })
+    fn of_markers(cx: &'a Context<'_>) -> Result<Self> {
+        Ok(Self { versions: true, only_markers: true, ..Self::of_prefix(cx)? })
     }
 
     fn url(&self, route: &'static str) -> Url {
@@ -195,7 +184,8 @@ impl<'a> Deletion<'a> {
 
     /// Describes the content of the folders, and returns its count if that is exact.
     async fn measure(&self, cx: &Context<'_>) -> Result<(String, Option<u64>)> {
-        let (mut count, mut size) = (0, 0);
+        let mut count = 0;
+        let mut size = 0;
         for folder in &self.folders {
             let mut next = Some(Position::default());
             while let Some(after) = next {
@@ -252,7 +242,8 @@ impl<'a> Deletion<'a> {
 
     /// Deletes one batch. `route` receives the next one, and `destination` is shown after the last.
     async fn advance(&self, cx: &Context<'_>, route: &'static str, destination: Option<Url>) -> Result<Reply> {
-        let (mut tally, total) = (Tally::of(cx)?, cx.parse::<u64>("total")?);
+        let mut tally = Tally::of(cx)?;
+        let total = cx.parse::<u64>("total")?;
         if !self.objects.is_empty() && cx.optional("index").is_none() {
             delete_batch(cx, self.bucket, &self.objects, &mut tally).await?;
         } else if let Some(folder) = self.folders.get(tally.folder) {
@@ -361,14 +352,12 @@ pub async fn undelete(cx: &Context<'_>) -> Result<Reply> {
 
 /// A POST, because a selection does not fit into a URL.
 pub async fn selection_dialog(cx: &Context<'_>) -> Result<Reply> {
-    let deletion = Deletion::of_selection(cx)?;
+    let selection = Selection::of(cx)?;
+    let deletion = Deletion::new(cx, &selection)?;
     let Deletion { objects, folders, .. } = &deletion;
     let (content, in_folders) = deletion.measure(cx).await?;
-    let names: Vec<_> = folders.iter().chain(objects.iter().map(|entry| &entry.key)).collect();
     let plan = html! {
-        @for name in ["object", "folder"] {
-            @for value in cx.values(name) { input type="hidden" name=(name) value=(value); }
-        }
+        (Selection::hidden_fields(cx))
         p {
             "This deletes "
             @if !objects.is_empty() { strong { (deletion.counted(objects.len() as u64)) } }
@@ -378,10 +367,7 @@ pub async fn selection_dialog(cx: &Context<'_>) -> Result<Reply> {
             }
             ":"
         }
-        ul {
-            @for name in names.iter().take(NAMES_MAX) { li { (ui::text(name)) } }
-            @if names.len() > NAMES_MAX { li.muted { "and " (names.len() - NAMES_MAX) " more" } }
-        }
+        (selection.names())
         (deletion.notes(cx, Versioning::of(cx, deletion.bucket).await?, in_folders).await?)
     };
     let total = in_folders.map(|count| count + objects.len() as u64);
@@ -391,5 +377,5 @@ pub async fn selection_dialog(cx: &Context<'_>) -> Result<Reply> {
 }
 
 pub async fn delete_selection(cx: &Context<'_>) -> Result<Reply> {
-    Deletion::of_selection(cx)?.advance(cx, "selection-delete", None).await
+    Deletion::new(cx, &Selection::of(cx)?)?.advance(cx, "selection-delete", None).await
 }

@@ -9,6 +9,9 @@ use crate::error::{Error, Result};
 use crate::reply::Reply;
 use crate::ui;
 
+/// The content security policy of every download.
+pub const SANDBOX: &str = "sandbox; default-src 'none'";
+
 const REQUEST_HEADERS: [&str; 6] =
     ["range", "if-range", "if-match", "if-none-match", "if-modified-since", "if-unmodified-since"];
 
@@ -51,7 +54,7 @@ pub fn media_type(stored: Option<&str>, key: &str) -> Option<&'static str> {
 }
 
 /// The value of `Content-Disposition` (RFC 6266).
-fn attachment(name: &str) -> String {
+pub fn attachment(name: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
     // A character that reverses the text could disguise the extension.
     let name = ui::printable(name).replace(['/', '\\'], "_");
@@ -76,7 +79,7 @@ pub async fn download(cx: &Context<'_>) -> Result<Reply> {
         .status(stored.status)
         .header(header::CONTENT_TYPE, HeaderValue::from_static(content_type.unwrap_or("application/octet-stream")))
         .header(header::CONTENT_DISPOSITION, attachment(target.name()))
-        .header(header::CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'");
+        .header(header::CONTENT_SECURITY_POLICY, SANDBOX);
     for name in RESPONSE_HEADERS {
         if let Some(value) = stored.headers.get(name) {
             response = response.header(name, value);

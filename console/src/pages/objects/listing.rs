@@ -29,17 +29,24 @@ pub struct Entry {
 pub struct Position {
     pub key: Option<String>,
     pub version: Option<String>,
+    /// Takes the place of the key after an empty page, which a long run of delete markers causes.
+    pub token: Option<String>,
 }
 
 impl Position {
     pub fn of(cx: &Context<'_>) -> Self {
         let parameter = |name| cx.optional(name).map(str::to_owned);
-        Self { key: parameter("after"), version: parameter("after_version") }
+        Self { key: parameter("after"), version: parameter("after_version"), token: parameter("token") }
     }
 
     pub fn add_to(&self, url: Url) -> Url {
         url.with("after", self.key.as_deref().unwrap_or_default())
             .with("after_version", self.version.as_deref().unwrap_or_default())
+            .with("token", self.token.as_deref().unwrap_or_default())
+    }
+
+    pub fn is_start(&self) -> bool {
+        *self == Self::default()
     }
 }
 
@@ -75,7 +82,10 @@ impl Query<'_> {
             let request = request.query("versions", "").optional_query("key-marker", after.key.as_deref());
             request.optional_query("version-id-marker", after.version.as_deref())
         } else {
-            request.query("list-type", "2").optional_query("start-after", after.key.as_deref())
+            request
+                .query("list-type", "2")
+                .optional_query("start-after", after.key.as_deref())
+                .optional_query("continuation-token", after.token.as_deref())
         };
         Ok(Listing::parse(&request.xml().await?))
     }
@@ -92,6 +102,7 @@ impl Listing {
         let next = (root.text("IsTruncated") == Some("true")).then(|| Position {
             key: root.text("NextKeyMarker").map(decode).or_else(last),
             version: root.text("NextVersionIdMarker").map(str::to_owned),
+            token: root.text("NextContinuationToken").filter(|_| last().is_none()).map(str::to_owned),
         });
         Self { folders, entries, next }
     }
@@ -130,6 +141,12 @@ pub fn milliseconds(text: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn empty_page_continues_at_its_token() {
+        let page = b"<R><IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken></R>";
+        assert_eq!(Listing::parse(&Element::parse(page).unwrap()).next.unwrap().token.as_deref(), Some("t"));
+    }
 
     #[test]
     fn delete_markers_are_ordered_among_the_versions() {

@@ -82,7 +82,7 @@ impl<'a> Target<'a> {
 
 /// The response headers of HeadObject.
 #[derive(Debug)]
-pub struct Head(HeaderMap);
+pub struct Head(pub HeaderMap);
 
 impl Head {
     pub fn get(&self, name: &str) -> Option<&str> {

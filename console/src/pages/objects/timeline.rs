@@ -1,10 +1,11 @@
-//! The time slider of a folder, and the notice on every page that shows the past. `assets/upload.js` makes the slider live.
+//! The time slider of a folder, and the notice on every page that shows the past. `assets/browse.js` makes the slider live.
 
-use cairn_admin_api::api::history::{BucketHistory, MomentRequest, moment_at};
+use cairn_admin_api::api::history::{ActivityRequest, BucketActivity, BucketHistory, MomentRequest, moment_at};
 use cairn_admin_api::endpoints;
 use cairn_core::WallTime;
 use maud::{Markup, html};
 
+use super::order::Order;
 use crate::context::Context;
 use crate::error::Result;
 use crate::pages::buckets::history;
@@ -25,7 +26,8 @@ pub struct Past {
 impl Past {
     /// Reads the moment `at`, or else the slider's `time`. The slider's last position, `end`, is the present.
     pub async fn of(cx: &Context<'_>, history: Option<&BucketHistory>) -> Result<Option<Self>> {
-        let (time, end) = (cx.parse::<u64>("time")?, cx.parse("end")?.unwrap_or(u64::MAX));
+        let time = cx.parse::<u64>("time")?;
+        let end = cx.parse("end")?.unwrap_or(u64::MAX);
         let time = time.filter(|time| *time < end && history.is_none_or(|it| *time < it.now.time_ms));
         let (at, time) = match (history::moment(cx, "at")?, time, history.and_then(|it| it.oldest)) {
             (Some(at), ..) => (at, None),
@@ -50,26 +52,74 @@ impl Past {
     }
 }
 
-pub async fn slider(cx: &Context<'_>, history: &BucketHistory, folder: &str, past: Option<&Past>) -> Markup {
+async fn activity(cx: &Context<'_>, bucket: &str, folder: &str) -> Result<BucketActivity> {
+    // A refresh keeps the slider that the page has.
+    if cx.is_fetch() {
+        return Ok(BucketActivity::default());
+    }
+    let request = ActivityRequest { bucket: bucket.to_owned(), prefix: Some(folder.to_owned()) };
+    match cx.admin(endpoints::GET_BUCKET_ACTIVITY, &request).await {
+        // The list explains that the user may not see this folder.
+        Err(error) if error.is_denied() => Ok(BucketActivity::default()),
+        result => result,
+    }
+}
+
+/// A mark for each time. The first rectangle is wide enough to click, and the script gives it a title.
+fn marks(times: &[u64], start: u64, end: u64) -> Markup {
+    html! {
+        svg.marks aria-hidden="true" {
+            @for time in times {
+                @let x = format!("{:.2}%", 100.0 * ((*time).clamp(start, end) - start) as f64 / (end - start) as f64);
+                svg x=(x) data-change=(time) {
+                    title {}
+                    rect x="-5" width="10" height="16" {}
+                    rect x="-1.5" y="4" width="3" height="12" rx="1.5" {}
+                }
+            }
+        }
+    }
+}
+
+pub async fn slider(
+    cx: &Context<'_>,
+    history: &BucketHistory,
+    folder: &str,
+    order: Order,
+    past: Option<&Past>,
+) -> Markup {
     let Some(oldest) = history.oldest else { return html! {} };
     let snapshots = match history::list_snapshots(cx, history).await {
         Ok(snapshots) => snapshots,
         Err(error) => return ui::failure(&error),
     };
     let step = history.now.time_ms.saturating_sub(oldest.time_ms).div_ceil(STEPS).max(1);
-    let (start, end) = (oldest.time_ms, oldest.time_ms + STEPS * step);
+    let start = oldest.time_ms;
+    let end = start + STEPS * step;
+    let activity = match activity(cx, &history.bucket, folder).await {
+        Ok(activity) => activity,
+        Err(error) => return ui::failure(&error),
+    };
     let hidden = html! {
         input type="hidden" name="bucket" value=(history.bucket);
         input type="hidden" name="prefix" value=(folder);
     };
-    let page = url!("objects", bucket = history.bucket, prefix = folder);
+    let page = url!("objects", bucket = history.bucket, prefix = folder, sort = order);
     html! {
         section.card.timeline aria-label="History" {
             form action="objects" data-timeline=(page) data-keep {
                 (hidden)
                 input type="hidden" name="end" value=(end);
-                small.wide { "Since " (ui::time(start)) }
+                small {
+                    span.wide { "Since " (ui::time(start)) }
+                    @if activity.is_partial {
+                        span.marks-legend { "Some changes" }
+                    } @else if !activity.times_ms.is_empty() {
+                        span.marks-legend { "Changes" }
+                    }
+                }
                 output aria-hidden="true" { @if let Some(past) = past { (ui::time(past.time_ms)) } @else { "Now" } }
+                (marks(&activity.times_ms, start, end))
                 input type="range" name="time" min=(start) max=(end) step=(step) list="snapshot-times" aria-label="Time"
                     value=(past.map_or(end, |past| past.time_ms)) autocomplete="off";
                 datalist #snapshot-times {
@@ -79,6 +129,11 @@ pub async fn slider(cx: &Context<'_>, history: &BucketHistory, folder: &str, pas
                 }
                 // The script hides this button.
                 button.small { "Show this time" }
+            }
+            // Only the script knows the browser's time zone.
+            form data-time-field data-keep {
+                input type="datetime-local" step="1" aria-label="Date and time" required;
+                button { "Go" span.visually-hidden { " to this time" } }
             }
             @if !snapshots.is_empty() {
                 form action="objects" data-search=(page) {

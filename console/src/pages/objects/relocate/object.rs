@@ -1,0 +1,110 @@
+//! Copies or moves one object.
+//!
+//! A move within a bucket is one atomic RenameObject. Between buckets it reads the source's revision, copies, and deletes only that
+//! revision. A revision never repeats, so the delete succeeds only if the copy has exactly what is deleted.
+
+use cairn_s3_client::ESCAPED;
+use http::{Method, StatusCode};
+use percent_encoding::utf8_percent_encode;
+
+use super::plan::{Action, Plan};
+use crate::context::{Context, with_retries};
+use crate::error::{Error, Result};
+use crate::pages::objects::copy::{COPY_BYTES_MAX, ObjectCopy, Parts};
+use crate::pages::objects::target::Target;
+use crate::url::Url;
+
+#[derive(Debug)]
+pub enum Outcome {
+    Done,
+    /// Nothing was changed, because the destination exists.
+    Exists,
+    Unfinished(Unfinished),
+}
+
+#[derive(Debug)]
+pub struct Unfinished {
+    pub parts: Parts,
+    /// That of the source before the first part.
+    revision: Option<String>,
+}
+
+impl Unfinished {
+    pub fn of(cx: &Context<'_>) -> Result<Option<Self>> {
+        Ok(Parts::of(cx)?.map(|parts| Self { parts, revision: cx.optional("revision").map(str::to_owned) }))
+    }
+
+    pub fn add_to(&self, url: Url) -> Url {
+        self.parts.add_to(url).with("revision", self.revision.as_deref().unwrap_or_default())
+    }
+}
+
+/// Only one object at a time can be unfinished, so only one that `is_alone` is copied in parts.
+pub async fn start(cx: &Context<'_>, plan: &Plan<'_>, key: &str, is_alone: bool) -> Result<Outcome> {
+    let destination = plan.destination(key);
+    let copy = plan.copy(key, &destination);
+    if plan.action != Action::Copy && copy.source.bucket == copy.destination.bucket {
+        return with_retries(|| rename(cx, &copy)).await;
+    }
+    let head = with_retries(|| copy.source.head(cx)).await?;
+    // This only saves copying the parts. The completion checks again.
+    if head.size() > COPY_BYTES_MAX && !copy.replaces && copy.destination.head(cx).await.is_ok() {
+        return Ok(Outcome::Exists);
+    }
+    let copied = if is_alone { copy.start(cx, &head).await } else { copy.copy_whole(cx, &head).await.map(|()| None) };
+    conclude(cx, plan, &copy, copied, head.get("x-cairn-revision").map(str::to_owned)).await
+}
+
+pub async fn resume(cx: &Context<'_>, plan: &Plan<'_>, key: &str, unfinished: Unfinished) -> Result<Outcome> {
+    let destination = plan.destination(key);
+    let copy = plan.copy(key, &destination);
+    let copied = copy.advance(cx, &unfinished.parts).await;
+    conclude(cx, plan, &copy, copied, unfinished.revision).await
+}
+
+async fn rename(cx: &Context<'_>, copy: &ObjectCopy<'_>) -> Result<Outcome> {
+    let Target { bucket, key, .. } = copy.source;
+    // The gateway removes the bucket's name from a source that starts with it.
+    let bucket = format!("{bucket}/");
+    let source =
+        format!("/{}{}", if key.starts_with(&bucket) { &bucket } else { "" }, utf8_percent_encode(key, ESCAPED));
+    let request =
+        copy.destination.request(cx, Method::PUT).query("renameObject", "").header("x-amz-rename-source", source);
+    let request = if copy.replaces { request } else { request.header("if-none-match", "*") };
+    match request.send().await {
+        Err(error) if error.status == StatusCode::PRECONDITION_FAILED => Ok(Outcome::Exists),
+        result => result.map(|_| Outcome::Done),
+    }
+}
+
+async fn conclude(
+    cx: &Context<'_>,
+    plan: &Plan<'_>,
+    copy: &ObjectCopy<'_>,
+    copied: Result<Option<Parts>>,
+    revision: Option<String>,
+) -> Result<Outcome> {
+    match copied {
+        Ok(Some(parts)) => Ok(Outcome::Unfinished(Unfinished { parts, revision })),
+        Ok(None) if plan.action == Action::Copy => Ok(Outcome::Done),
+        Ok(None) => delete_source(cx, copy.source, revision.as_deref()).await.map(|()| Outcome::Done),
+        // The error does not say which condition failed. A user who may only write the destination cannot check it.
+        Err(error) if error.status == StatusCode::PRECONDITION_FAILED => {
+            if copy.replaces || copy.destination.head(cx).await.is_err_and(|it| it.status == StatusCode::NOT_FOUND) {
+                return Err(Error::new(error.status, "it changed while it was being copied"));
+            }
+            Ok(Outcome::Exists)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+async fn delete_source(cx: &Context<'_>, source: Target<'_>, revision: Option<&str>) -> Result<()> {
+    let kept = |reason: &str| Error::new(StatusCode::CONFLICT, format!("it was copied, but not deleted: {reason}"));
+    let revision = revision.ok_or_else(|| kept("it had not been migrated yet"))?;
+    match with_retries(|| source.request(cx, Method::DELETE).header("x-cairn-if-revision", revision).send()).await {
+        Err(error) if error.status == StatusCode::PRECONDITION_FAILED => Err(kept("it has changed meanwhile")),
+        Err(error) if error.status.is_client_error() => Err(kept(&error.message)),
+        result => result.map(drop),
+    }
+}
