@@ -169,6 +169,11 @@ impl Client {
         self.inner.node.applied.stripe_observers.add(observer);
     }
 
+    /// See [`MetadataConfig::is_standalone`](crate::MetadataConfig::is_standalone).
+    pub fn is_standalone(&self) -> bool {
+        self.inner.node.config.is_standalone
+    }
+
     /// Returns the reason if this node is read-only, which lasts until it restarts.
     pub fn read_only(&self) -> Option<&NoWriteQuorum> {
         self.inner.node.read_only.as_deref()

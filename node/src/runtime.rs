@@ -17,6 +17,7 @@ mod accept_loss;
 pub mod console;
 pub mod dev_process;
 mod diverged;
+mod failover;
 pub mod fencing;
 pub mod file_limit;
 mod find_cluster;

@@ -168,6 +168,7 @@ impl StripePlacer {
             // Full drives are excluded after the selection, so that a full class does not fill the others.
             let (ring, usable) = layout.select(profile, self.usable(&layout).without(&failed), 0);
             let requested = layout.geometry(profile);
+            let requested = layout.plain_copies(&self.client, requested)?.unwrap_or(requested);
             let mut usable = usable.without(&full);
             // An earlier refusal never fails a write: if the drive is needed, it is tried again.
             let skipped = refusing.iter().filter(|drive| usable.contains(**drive)).count();

@@ -14,7 +14,9 @@ use cairn_core::lock::Mutex;
 use cairn_core::ring::RingDrive;
 use cairn_core::{DriveId, Drives, Geometry, LogIndex, NodeId, Ring};
 use cairn_metadata::Client;
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::row::table_end;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
@@ -146,6 +148,19 @@ impl Layout {
     /// A profile's geometry. A profile that was just created may not be known locally yet; STANDARD is used until then.
     pub fn geometry(&self, profile: ProfileId) -> Geometry {
         self.profiles.get(&profile).map_or(self.standard, |row| row.geometry)
+    }
+
+    /// What a standalone server writes if it has too few active drives for the tolerance of `requested`: a copy on each. That is
+    /// the exception to invariant 9. A drive that is merely full or failing is still active, and does not cause it.
+    pub fn plain_copies(&self, client: &Client, requested: Geometry) -> Result<Option<Geometry>, RowError> {
+        let active = self.active.drives.len();
+        if !(1..=requested.tolerance()).contains(&active) || !client.is_standalone() {
+            return Ok(None);
+        }
+        // Release 0.1.0 would not re-encode such a stripe.
+        let cluster = ClusterRow::get(&client.read_stale(), &())?;
+        let is_finalized = cluster.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION);
+        Ok(Geometry::new(1, active as u8 - 1).ok().filter(|_| is_finalized))
     }
 
     /// The ring of all active drives.

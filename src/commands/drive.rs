@@ -2,13 +2,15 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use cairn_admin_api::api::drive::{
-    AddDriveRequest, AddedDrive, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest, SetDriveClassRequest,
+    AddDriveRequest, AddedDrive, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest,
+    RESTARTING_FOR_REPLACEMENT, SetDriveClassRequest,
 };
 use cairn_admin_api::api::node::Node;
-use cairn_admin_api::client::Client;
+use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::format::{bytes, counted_phrase};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::clock::SystemClock;
@@ -20,6 +22,10 @@ use super::profile::standard::{self, Offer, OfferArgs};
 use crate::connection::ConnectionArgs;
 use crate::output::cluster::{drive_table, print_no_quorum};
 use crate::output::{self, Table, Text, or_dash};
+
+/// A read-only server restarts for a replacement. Once it has stopped accepting connections, the next request waits for it.
+const RESTART_RETRIES: u32 = 10;
+const RESTART_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub enum DriveCommand {
@@ -181,7 +187,16 @@ async fn add(
         targets = connection.targets()?;
     }
     let request = AddDriveRequest { path, replaces, node };
-    Ok(Client::new(targets, SystemClock::start()).call(endpoints::ADD_DRIVE, &request).await?)
+    let client = Client::new(targets, SystemClock::start());
+    for _ in 0..RESTART_RETRIES {
+        match client.call(endpoints::ADD_DRIVE, &request).await {
+            Err(ClientError::Api(error)) if error.message.ends_with(RESTARTING_FOR_REPLACEMENT) => {
+                tokio::time::sleep(RESTART_RETRY_DELAY).await;
+            }
+            result => return Ok(result?),
+        }
+    }
+    anyhow::bail!("the server is still read-only: run `cairn status`")
 }
 
 fn render_added(added: &AddedDrive) -> String {

@@ -66,11 +66,16 @@ fn absence_reason(drive: DriveId, directory: &Path) -> Option<String> {
 
 /// Locates a drive. This blocks, possibly for long if the disk hangs.
 pub fn locate(drive: DriveId, directory: &Path) -> DeviceLocation {
-    let mut location = DeviceLocation { problem: absence_reason(drive, directory), ..DeviceLocation::default() };
-    if location.problem.is_some() {
+    match absence_reason(drive, directory) {
         // Naming the disk at this path could make an operator pull a healthy one.
-        return location;
+        Some(problem) => DeviceLocation { problem: Some(problem), ..DeviceLocation::default() },
+        None => locate_directory(directory),
     }
+}
+
+/// Like [`locate`], for any directory.
+pub fn locate_directory(directory: &Path) -> DeviceLocation {
+    let mut location = DeviceLocation::default();
     let found = match fs::canonicalize(directory) {
         Ok(found) => found,
         Err(error) => {

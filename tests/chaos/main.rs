@@ -32,6 +32,7 @@ mod lost_drives;
 mod lost_writes;
 mod membership;
 mod metadata_drives;
+mod mirror;
 mod network;
 mod node_tls;
 mod packing;

@@ -170,9 +170,9 @@ async fn metadata_moves_to_its_drives_survives_their_loss_and_moves_back() {
     let second = status(&server)["nodes"][0]["metadata"]["metadata_drives"][1]["id"].clone();
     server.kill();
 
-    // Without one, the server serves reads until the drive is declared lost.
+    // Without one, a server that does not heal by itself serves reads until the drive is declared lost.
     destroy(machine.flash(2));
-    let server = machine.launch(3).start();
+    let server = machine.launch(3).args(&["--auto-heal=false"]).start();
     model.verify(&server.s3()).await;
     let remedy = format!("`--without {}`", second.as_str().unwrap());
     for command in ["status", "doctor"] {

@@ -17,9 +17,9 @@ use crate::workload::{BUCKET, Model};
 use crate::{CAIRN, destroy, long};
 
 /// Time allowed to restore full redundancy.
-const TIMEOUT: Duration = Duration::from_secs(90);
+pub const TIMEOUT: Duration = Duration::from_secs(90);
 
-fn disks(home: &Path, numbers: std::ops::RangeInclusive<usize>) -> Vec<PathBuf> {
+pub fn disks(home: &Path, numbers: std::ops::RangeInclusive<usize>) -> Vec<PathBuf> {
     numbers.map(|number| home.join(format!("disk-{number}"))).collect()
 }
 
@@ -32,7 +32,7 @@ async fn listed(s3: &S3) -> Vec<String> {
 }
 
 /// Runs a command that must succeed, and returns its output.
-fn cli_ok(server: &Server, args: &[&str]) -> String {
+pub fn cli_ok(server: &Server, args: &[&str]) -> String {
     let (cli_output, code) = server.cli(args);
     assert_eq!(code, 0, "{args:?}: {cli_output}");
     cli_output
@@ -211,7 +211,7 @@ async fn server_heals_by_itself_and_accepts_a_new_disk_at_the_same_path() {
 }
 
 /// Checks that startup fails with a one-line error containing `fragments`, and returns that line.
-fn assert_start_fails(launch: &Launch, fragments: &[&str]) -> String {
+pub fn assert_start_fails(launch: &Launch, fragments: &[&str]) -> String {
     let (status, cli_output) = launch.start_expecting_failure();
     assert!(!status.success(), "the server started");
     for fragment in fragments {
@@ -222,7 +222,7 @@ fn assert_start_fails(launch: &Launch, fragments: &[&str]) -> String {
     lines[0].to_owned()
 }
 
-fn copy_dir(from: &Path, to: &Path) {
+pub fn copy_dir(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap().success());
 }
 
@@ -357,7 +357,7 @@ async fn overwritten_log_is_recovered_as_the_error_advises() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_drive_server_is_read_only_until_missing_drive_is_excluded() {
+async fn two_drive_server_without_auto_heal_is_read_only_until_missing_drive_is_excluded() {
     let home = tempfile::tempdir().unwrap();
     let state = home.path().join("state");
     let drives = disks(home.path(), 1..=2);
@@ -367,7 +367,7 @@ async fn two_drive_server_is_read_only_until_missing_drive_is_excluded() {
     s3.put(BUCKET, "kept", Bytes::from_static(b"on both")).await.ok();
     server.stop();
     // One of two drives has all the data, but writes need both.
-    let server = Launch::server(CAIRN, &state, &drives[..1]).start();
+    let server = Launch::server(CAIRN, &state, &drives[..1]).args(&["--auto-heal=false"]).start();
     let s3 = server.s3();
     assert_eq!(s3.get(BUCKET, "kept").await.ok(), Bytes::from_static(b"on both"));
     assert_eq!(listed(&s3).await, ["kept"]);
@@ -382,7 +382,7 @@ async fn two_drive_server_is_read_only_until_missing_drive_is_excluded() {
     assert!(code == 3 && status_text.contains("metadata is read-only"), "{status_text}");
     let fresh = home.path().join("disk-3");
     fs::create_dir(&fresh).unwrap();
-    let (cli_output, code) = server.cli(&["drive", "replace", "disk-2", fresh.to_str().unwrap()]);
+    let (cli_output, code) = server.cli(&["drive", "replace", "disk-1", fresh.to_str().unwrap()]);
     assert!(
         code != 0 && fs::read_dir(&fresh).unwrap().next().is_none(),
         "the new drive must stay unformatted: {cli_output}"
@@ -402,10 +402,11 @@ async fn two_drive_server_is_read_only_until_missing_drive_is_excluded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_drive_server_serves_reads_after_a_drive_fails() {
+async fn two_drive_server_without_auto_heal_serves_reads_until_the_failed_drive_is_replaced() {
     let home = tempfile::tempdir().unwrap();
     let drives = disks(home.path(), 1..=2);
-    let server = Launch::server(CAIRN, &home.path().join("state"), &drives).args(&["--form"]).start();
+    let server =
+        Launch::server(CAIRN, &home.path().join("state"), &drives).args(&["--form", "--auto-heal=false"]).start();
     let s3 = server.s3();
     s3.make_bucket(BUCKET).await.ok();
     s3.put(BUCKET, "kept", Bytes::from_static(b"on both")).await.ok();
@@ -434,6 +435,10 @@ async fn two_drive_server_serves_reads_after_a_drive_fails() {
     assert_eq!(s3.get(BUCKET, "kept").await.ok(), Bytes::from_static(b"on both"));
     let (cli_output, code) = server.cli(&["status"]);
     assert!(code == 3 && cli_output.contains("metadata is read-only"), "{cli_output}");
+    fs::create_dir(&drives[1]).unwrap();
+    cli_ok(&server, &["drive", "replace", "disk-2", drives[1].to_str().unwrap()]);
+    server.s3().put(BUCKET, "new", vec![7; 1 << 20].into()).await.ok();
+    server.wait_until_redundant(TIMEOUT);
     assert!(!address_removed.is_finished(), "nodes.json must exist throughout");
     assert!(server.stop().1.success());
     tokio::time::timeout(TIMEOUT, address_removed).await.expect("nodes.json is removed on exit").unwrap();
@@ -467,7 +472,7 @@ fn free_ports(count: usize) -> Vec<u16> {
     taken.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
 }
 
-async fn until_node(what: &str, mut ready: impl AsyncFnMut() -> bool) {
+pub async fn until_node(what: &str, mut ready: impl AsyncFnMut() -> bool) {
     let started = std::time::Instant::now();
     while !ready().await {
         assert!(started.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?}: {what}");

@@ -73,6 +73,11 @@ pub enum OpLogError {
     /// Too many drives failed during startup. Retry when they are healthy.
     #[error("epoch {epoch} of the operation log could not be written to enough drives{}", Failures(failed))]
     NotStarted { epoch: EpochId, failed: Vec<DriveFailure> },
+    /// No epoch was forced.
+    #[error(
+        "cannot continue without the missing drives, because the witness in the state directory cannot be updated: {0}"
+    )]
+    Witness(Arc<std::io::Error>),
     /// The write quorum was lost. Appends in flight have an unknown outcome. Reopen the log when the drives are
     /// healthy.
     #[error("cannot write metadata, the operation log has stopped: {too_few}{}", Failures(failed))]

@@ -3,7 +3,7 @@
 //! The log is a sequence of groups. Records that arrive together (entries, truncations, votes, checkpoints) form one
 //! group (group commit). A group is written to r drives of the drive set in parallel, and is acknowledged when r drives
 //! have synced it and all earlier groups are acknowledged. The choice of drives is not recorded, because recovery scans
-//! all of them. No state outside the drives is needed.
+//! all of them. Only drives that continue without a write quorum need state outside them (`witness`).
 //!
 //! ```text
 //! append       queue -> group -> r journals -> acknowledge in order           (oplog, pipeline, in_flight)
@@ -56,6 +56,7 @@ mod scan;
 mod segments;
 mod start;
 mod stats;
+mod witness;
 
 #[cfg(test)]
 mod tests;
@@ -73,3 +74,4 @@ pub use recover::RecoveryDirectives;
 pub use recovered::{Recovered, StartReport};
 pub use rejection::RecoveryRejection;
 pub use stats::Stats;
+pub use witness::{Witness, WitnessRecord};

@@ -14,6 +14,7 @@ use crate::group::{GROUP_BODY_BYTES_MAX, GROUP_HEAD_BYTES_MAX};
 use crate::hedging::Timeouts;
 use crate::record::CONTROL_BYTES_MAX;
 use crate::recover::RecoveryDirectives;
+use crate::witness::Witness;
 
 /// Written to every segment, so that a chunk journal is never mistaken for a log.
 pub(crate) const OWNER: OwnerKind = OwnerKind(*b"oplog\0\0\0");
@@ -45,6 +46,8 @@ pub struct Options {
     pub acknowledged_min: GroupNumber,
     /// Opens the log read-only even if it has a write quorum. No epoch is written, so a loss that `directives` accept is not final.
     pub read_only: bool,
+    /// Opening the log consults and updates it. The caller records the epochs of reconfigurations.
+    pub witness: Option<Arc<dyn Witness>>,
     /// The size of a journal segment. Space is reclaimed in whole segments.
     pub segment_bytes: u64,
     /// The free space that must remain in the filesystem after a segment is allocated.
@@ -72,6 +75,7 @@ impl Options {
             directives: RecoveryDirectives::default(),
             acknowledged_min: GroupNumber::ZERO,
             read_only: false,
+            witness: None,
             segment_bytes: 64 * MIB,
             reserve_bytes: 0,
             cache_bytes: 32 << 20,

@@ -19,7 +19,10 @@ pub struct StartReport {
     pub epoch: EpochRecord,
     /// Whether the log was opened without a write quorum.
     pub read_only: bool,
-    /// Members of the drive set that are unavailable or have failed.
+    /// Whether the witness has confirmed that no epoch was forced on the missing drives.
+    pub is_witnessed: bool,
+    /// Members of the drive set that are unavailable or have failed. In a read-only log, also those of an interrupted change of the
+    /// drive set, if they prevent a write quorum.
     pub missing: Vec<DriveId>,
     /// Drives that contain the log of another cluster, node or voter. They were not modified.
     pub foreign: Vec<DriveId>,
@@ -34,10 +37,13 @@ pub struct StartReport {
 impl StartReport {
     pub(crate) fn of(started: &Started, present: &[DriveId]) -> Self {
         let has_failed = |drive: DriveId| started.failed.iter().any(|failure| failure.drive == drive);
+        let mut missing = started.epoch.missing(|drive| present.contains(&drive) && !has_failed(drive));
+        missing.extend(started.unmet.iter().filter(|drive| !started.epoch.quorum.contains(**drive)));
         Self {
             epoch: started.epoch.clone(),
             read_only: started.read_only,
-            missing: started.epoch.missing(|drive| present.contains(&drive) && !has_failed(drive)),
+            is_witnessed: started.is_witnessed,
+            missing,
             foreign: started.foreign.clone(),
             floor: started.kept.floor,
             last: started.kept.last,

@@ -29,6 +29,13 @@ pub enum RecoveryRejection {
          not cause this; a disk has lost data, or was replaced by an older copy"
     )]
     Shortened { last: GroupNumber },
+    /// The witness shows that the log has continued without the available drives.
+    #[error("these drives are stale: the operation log has continued without them, on {}", DriveList(current))]
+    Stale {
+        current: Vec<DriveId>,
+        /// The unavailable members of the stale drives' own drive set.
+        missing: Vec<DriveId>,
+    },
     /// Acknowledged groups may exist only on the missing drives.
     #[error(
         "too many drives of the operation log are missing or damaged (at most {missing_max} may be): {}",

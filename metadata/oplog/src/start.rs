@@ -1,6 +1,7 @@
 //! Executes the recovery plan. Each step on the left requires the condition on the right to be durable first:
 //!
 //! ```text
+//! force an epoch                 the witness, if there is one, has voted for its drives
 //! write the epoch to any drive   every kept group is on r drives of the new drive set
 //! write it to an old drive       it is on every joining drive
 //! write its first group          it is on r drives of its own quorum and of each prior quorum
@@ -25,6 +26,7 @@ use crate::options::{LogDrive, Options};
 use crate::recover::{Decision, GroupCopy, KeptGroups, RecoveryParams, StartPlan, decide};
 use crate::rejection::RecoveryRejection;
 use crate::scan::{DriveScan, ScannedGroup};
+use crate::witness::WitnessRecord;
 
 /// The most bytes of copied groups in one write.
 const COPY_BYTES_MAX: usize = 8 << 20;
@@ -42,6 +44,9 @@ pub(crate) struct Started {
     pub failed: Vec<DriveFailure>,
     pub copied: usize,
     pub read_only: bool,
+    /// The unavailable drives of the quorum that keeps the log read-only.
+    pub unmet: Vec<DriveId>,
+    pub is_witnessed: bool,
 }
 
 /// Scans the drives, makes the recovery decision and executes it.
@@ -75,6 +80,7 @@ fn decide_and_start(
     // corrupting data during recovery.
     let rounds = 64 + recovery.logs.len();
     let mut epoch = EpochId(0);
+    let witness = options.witness.as_ref().filter(|_| !options.directives.accept_loss);
     for _ in 0..rounds {
         epoch = EpochId(entropy.next_u64());
         let params = RecoveryParams {
@@ -85,19 +91,32 @@ fn decide_and_start(
             new_epoch: epoch,
             directives: options.directives.clone(),
         };
-        match require_end(decide(&recovery.scans, &params), options) {
+        let mut decision = decide(&recovery.scans, &params);
+        let base = recovery.base_of(&decision);
+        let record = witness.and_then(|witness| witness.read(&identity));
+        match record.zip(base.as_ref()).map_or(Ok(false), |(record, base)| record.confirms(&recovery.scans, base)) {
+            Ok(is_witnessed) => recovery.is_witnessed = is_witnessed,
+            Err(stale) => decision = Decision::Reject(stale),
+        }
+        match require_end(decision, options) {
             Decision::Reject(rejection) => return Err(OpLogError::Rejected { rejection, failed: recovery.failed }),
             Decision::ReadOnly(read_only_log) => {
-                return Ok(recovery.finish(&identity, read_only_log.kept, read_only_log.base, DriveMask::EMPTY));
+                let started = recovery.finish(&identity, read_only_log.kept, read_only_log.base, DriveMask::EMPTY);
+                return Ok(Started { unmet: read_only_log.missing, ..started });
             }
             Decision::Start(plan) if options.read_only => {
-                let base =
-                    recovery.scans.iter().flat_map(|scan| &scan.epochs).find(|it| Some(it.id) == plan.base).cloned();
                 let StartPlan { kept, epoch, .. } = *plan;
                 return Ok(recovery.finish(&identity, kept, base.unwrap_or(epoch), DriveMask::EMPTY));
             }
             Decision::Start(plan) => {
+                if let Some((witness, base)) = witness.zip(base).filter(|_| plan.epoch.forced) {
+                    let vote = WitnessRecord::vote_for(&plan.epoch, &base);
+                    witness.vote(&vote).map_err(|error| OpLogError::Witness(Arc::new(error)))?;
+                }
                 if let Some(has_epoch) = recovery.execute(&plan)? {
+                    if let Some(witness) = witness {
+                        witness.record(&WitnessRecord::of(&plan.epoch));
+                    }
                     let StartPlan { kept, epoch, .. } = *plan;
                     return Ok(recovery.finish(&identity, kept, epoch, has_epoch));
                 }
@@ -122,6 +141,7 @@ struct Recovery {
     failed: Vec<DriveFailure>,
     copied: usize,
     parallel: bool,
+    is_witnessed: bool,
 }
 
 impl Recovery {
@@ -134,7 +154,8 @@ impl Recovery {
         let parallel = writer_mode == WriterMode::Thread;
         let ids: Vec<DriveId> = drives.iter().map(|drive| drive.id).collect();
         let scanned = map_drives(drives, parallel, |drive| DriveLog::scan(drive, options, entropy));
-        let mut recovery = Self { logs: Vec::new(), scans: Vec::new(), failed: Vec::new(), copied: 0, parallel };
+        let mut recovery =
+            Self { logs: Vec::new(), scans: Vec::new(), failed: Vec::new(), copied: 0, parallel, is_witnessed: false };
         for (drive, scanned) in ids.into_iter().zip(scanned) {
             match scanned {
                 Ok((log, scan)) => {
@@ -146,6 +167,17 @@ impl Recovery {
             }
         }
         Ok(recovery)
+    }
+
+    /// The newest proven epoch.
+    fn base_of(&self, decision: &Decision) -> Option<EpochRecord> {
+        match decision {
+            Decision::Start(plan) => {
+                self.scans.iter().flat_map(|scan| &scan.epochs).find(|it| Some(it.id) == plan.base).cloned()
+            }
+            Decision::ReadOnly(log) => Some(log.base.clone()),
+            Decision::Reject(_) => None,
+        }
     }
 
     fn record_failure(&mut self, drive: DriveId, source: Arc<JournalError>) {
@@ -335,6 +367,8 @@ impl Recovery {
             foreign,
             failed: self.failed,
             copied: self.copied,
+            unmet: Vec::new(),
+            is_witnessed: self.is_witnessed,
         }
     }
 }

@@ -7,3 +7,4 @@ mod real_disks;
 mod reconfiguration;
 mod recovery;
 mod running;
+mod witness;

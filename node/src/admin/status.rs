@@ -107,8 +107,6 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
         }
     }
     status.advice.extend(status.repair.stalled_jobs.iter().map(|job| job.message.clone()));
-    let remedy = cairn_admin_api::format::advice::for_lost_metadata_drives(&status);
-    status.advice.extend(remedy);
     if cluster.is_none() {
         status.advice.extend(cairn_admin_api::format::advice::for_lost_drives(&status.drives));
     }

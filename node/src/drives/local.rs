@@ -26,6 +26,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::drives::fullness_log::FullnessLog;
+use crate::drives::hold::Hold;
 use crate::drives::locked::LockedDrives;
 use crate::drives::locked::UnusableDir;
 use crate::drives::metadata_drives::MetadataDrives;
@@ -33,6 +34,7 @@ use crate::drives::opening::open_all;
 use crate::drives::remembered::{self, Change};
 use crate::drives::report::{LogReport, StorageReport, disk_names};
 use crate::drives::topology::{MissingDrive, label};
+use crate::drives::witness::{WitnessFile, WitnessProblem};
 use crate::environment::Environment;
 
 /// How often each drive checks that its path still names its files.
@@ -49,6 +51,8 @@ pub struct LocalDrives {
     sets: Mutex<Vec<Arc<Drives>>>,
     /// Kept here so that their locks are released together with those of the data drives.
     metadata: Arc<MetadataDrives>,
+    witness: Option<Arc<WitnessFile>>,
+    hold: Option<Hold>,
     notices: Vec<String>,
     disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
     failed_since: FailureTimes,
@@ -136,6 +140,8 @@ impl LocalDrives {
             entries: Mutex::new(entries),
             failed: placeholders,
             sets: Mutex::default(),
+            witness: locked.witness().cloned(),
+            hold: locked.hold().cloned(),
             metadata,
             notices,
             disks: Mutex::default(),
@@ -153,6 +159,9 @@ impl LocalDrives {
         if env.writer_mode == WriterMode::Thread {
             let names = disk_names(dir);
             self.disks.lock().insert(dir.identity().drive, names);
+        }
+        if let Some(witness) = &self.witness {
+            witness.add_drive(dir);
         }
     }
 
@@ -177,6 +186,20 @@ impl LocalDrives {
             .map(|(drive, since)| (*drive, since.elapsed().as_millis() as u64))
             .collect();
         StorageReport { disks, log, problems, failed_for_ms }
+    }
+
+    pub fn witness_problem(&self) -> Option<WitnessProblem> {
+        self.witness.as_ref()?.problem()
+    }
+
+    /// Why a standalone server is read-only.
+    pub fn hold(&self) -> Option<&Hold> {
+        self.hold.as_ref()
+    }
+
+    pub fn read_only_remedy(&self) -> Option<String> {
+        let hold = self.hold()?;
+        Some(hold.remedy(self.failed.iter().map(|drive| drive.drive()).find(|drive| hold.missing.contains(drive))))
     }
 
     pub fn metadata(&self) -> &MetadataDrives {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use cairn_admin_api::format::shell::quote;
 use cairn_core::{ClusterId, DriveId, Geometry, NodeId};
+use cairn_oplog::DriveFailure;
 use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, Slot, require_capacity};
 
 use crate::config::cluster_file::ClusterFile;
@@ -13,7 +14,9 @@ use crate::config::cluster_secret::ClusterSecret;
 use crate::config::node::MetadataDriveSettings;
 use crate::drives::dev_layout::{self, Plan};
 use crate::drives::discovery::Discovery;
+use crate::drives::hold::Hold;
 use crate::drives::metadata_drives::{MetadataDriveError, MetadataDrives};
+use crate::drives::witness::WitnessFile;
 use crate::environment::Environment;
 
 #[derive(Debug)]
@@ -21,6 +24,9 @@ pub struct LockedDrives {
     dirs: Vec<Arc<DriveDir>>,
     moved: Vec<Arc<DriveDir>>,
     metadata: Arc<MetadataDrives>,
+    /// Only a standalone server that is going to serve has one: an offline command may work on copies of its drives.
+    witness: Option<Arc<WitnessFile>>,
+    hold: Option<Hold>,
     unusable: Vec<UnusableDir>,
     /// Directories of a standalone server whose identity cannot be read. Their drives already count as missing.
     unidentified: Vec<UnusableDir>,
@@ -86,6 +92,8 @@ impl LockedDrives {
             dirs,
             moved: Vec::new(),
             metadata: Arc::default(),
+            witness: None,
+            hold: None,
             unusable,
             unidentified: Vec::new(),
             secret: file.secret.clone(),
@@ -142,6 +150,8 @@ impl LockedDrives {
             dirs,
             moved: Vec::new(),
             metadata: Arc::default(),
+            witness: None,
+            hold: None,
             unusable,
             unidentified: unidentified.collect(),
             secret: file.secret.clone(),
@@ -211,6 +221,8 @@ impl LockedDrives {
             moved,
             unidentified: Vec::new(),
             metadata: Arc::default(),
+            witness: None,
+            hold: None,
             unusable,
             secret: secret.clone(),
             total: u16::try_from(paths.len()).unwrap_or(u16::MAX),
@@ -225,6 +237,46 @@ impl LockedDrives {
             Err(MetadataDriveError::Dir(error)) => Err(error.into()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    pub fn with_witness(self, env: &Environment) -> Self {
+        let Some(state_dir) = &env.state_dir else { return self };
+        let witness = WitnessFile::new(env.files.clone(), state_dir);
+        self.log_dirs().iter().for_each(|dir| witness.add_drive(dir));
+        Self { witness: Some(Arc::new(witness)), ..self }
+    }
+
+    pub fn witness(&self) -> Option<&Arc<WitnessFile>> {
+        self.witness.as_ref()
+    }
+
+    pub fn hold(&self) -> Option<&Hold> {
+        self.hold.as_ref()
+    }
+
+    pub fn set_hold(&mut self, hold: Hold) {
+        self.hold = Some(hold);
+    }
+
+    /// Treats the drives on which the log has failed as unusable, unless no data drive would remain. Returns whether there were any.
+    pub fn exclude(&mut self, failed: &[DriveFailure]) -> bool {
+        if self.dirs.iter().all(|dir| failed.iter().any(|failure| failure.drive == dir.identity().drive)) {
+            return false;
+        }
+        let before = self.log_dirs().len();
+        for DriveFailure { drive, source } in failed {
+            self.metadata.fail(*drive, source);
+            if let Some(position) = self.dirs.iter().position(|dir| dir.identity().drive == *drive) {
+                let path = self.dirs.remove(position).path().to_owned();
+                self.unusable.push(UnusableDir { path, drive: Some(*drive), reason: source.to_string() });
+            }
+        }
+        self.log_dirs().len() < before
+    }
+
+    /// Whether this is one of the usable data drives.
+    pub fn has(&self, drive: DriveId) -> bool {
+        self.dirs.iter().any(|dir| dir.identity().drive == drive)
     }
 
     pub fn cluster(&self) -> ClusterId {

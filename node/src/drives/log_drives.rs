@@ -12,15 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::metadata::{MetadataLayout, MetadataLocation};
-use cairn_admin_api::format::{advice, bytes};
+use cairn_admin_api::format::bytes;
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_journal::files::reserve::Reserves;
 use cairn_journal::{FileSystem as _, WriterMode};
 use cairn_metadata::{Client, MetadataNode};
-use cairn_oplog::{OpLog, Reconfiguration, ReconfigureError, copies_wanted};
+use cairn_oplog::{OpLog, Reconfiguration, ReconfigureError, WitnessRecord, copies_wanted};
 use cairn_repair::scan::drive_states;
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::ProfileRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
@@ -33,6 +35,7 @@ use crate::drives::layout::{self, LogLocation};
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
 use crate::drives::metadata_drives::{self, MetadataDrives, with_remedy};
+use crate::drives::witness::WitnessFile;
 
 /// The interval between reconciliations. It can be long, because a lost drive does not block the log meanwhile.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
@@ -53,6 +56,8 @@ pub enum ReconcileError {
     Change(#[from] ReconfigureError),
     #[error("no data drive can record which drives hold the operation log: {0}")]
     Marker(std::io::Error),
+    #[error("cannot update the witness in the state directory: {0}")]
+    Witness(std::io::Error),
 }
 
 /// What one reconciliation leaves for the next, and for the status.
@@ -79,6 +84,7 @@ pub struct LogDrives {
     /// The data drives.
     local: Mutex<BTreeMap<DriveId, LogLocation>>,
     metadata_drives: Arc<MetadataDrives>,
+    witness: Option<Arc<WitnessFile>>,
     /// The drives that are on hard disks.
     rotational: Mutex<BTreeSet<DriveId>>,
     writer_mode: WriterMode,
@@ -153,6 +159,7 @@ impl LogDrives {
             reserves,
             local: Mutex::default(),
             metadata_drives: locked.metadata().clone(),
+            witness: locked.witness().cloned(),
             rotational: Mutex::default(),
             writer_mode,
             progress: tokio::sync::Mutex::default(),
@@ -177,13 +184,6 @@ impl LogDrives {
     pub fn add_metadata_drive(&self, dir: Arc<DriveDir>) {
         self.reserves.insert(dir.reserve().clone());
         self.metadata_drives.insert(dir);
-    }
-
-    /// What makes the log writable again, if it is read-only because drives are missing.
-    pub fn read_only_remedy(&self) -> Option<String> {
-        let missing: Vec<String> = self.metadata.read_only()?.missing.iter().map(ToString::to_string).collect();
-        let is_full = self.log.stats().failures.iter().any(|failure| failure.is_full());
-        (!is_full).then(|| advice::for_read_only_log(&missing))
     }
 
     /// Gives up the drive that was at this path, so that its copies are not expected on a new one there.
@@ -216,7 +216,21 @@ impl LogDrives {
         let mut progress = self.progress.lock().await;
         let result = self.reconcile_with(&mut progress).await;
         self.publish(&progress);
-        result
+        let refreshed = self.refresh_witness().await;
+        result.and(refreshed)
+    }
+
+    /// Records a new epoch, and replaces a witness that has disappeared.
+    async fn refresh_witness(&self) -> Result<(), ReconcileError> {
+        let stats = self.log.stats();
+        let is_proven = stats.acknowledged > stats.epoch.kept;
+        let Some(witness) = self.witness.clone().filter(|_| is_proven && !stats.stopped) else { return Ok(()) };
+        let cluster = ClusterRow::get(&self.client.read_stale(), &())?;
+        if cluster.is_none_or(|cluster| cluster.machine_version < RELEASE_0_2_VERSION) {
+            return Ok(());
+        }
+        let record = WitnessRecord::of(&stats.epoch);
+        self.blocking(move || witness.refresh(&record)).await.map_err(ReconcileError::Witness)
     }
 
     async fn reconcile_with(&self, progress: &mut ReconcileState) -> Result<(), ReconcileError> {
@@ -478,7 +492,7 @@ impl LogDrives {
 }
 
 /// The highest parity of any profile.
-fn parity(rows: &impl RowSource) -> Result<u8, RowError> {
+pub fn parity(rows: &impl RowSource) -> Result<u8, RowError> {
     let table = Table::Profile;
     let (mut highest, mut failed) = (0, None);
     rows.scan(&[table as u8], Some(&table_end(table)), &mut |key, value| match ProfileRow::decode(key, value) {

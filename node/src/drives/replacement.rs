@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cairn_admin_api::api::drive::AddedDrive;
+use cairn_admin_api::api::drive::{AddedDrive, RESTARTING_FOR_REPLACEMENT};
 use cairn_admin_api::format::shell::quote;
 use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_repair::scan::damage::DamageSet;
@@ -136,7 +136,8 @@ impl DriveAdder {
             };
         }
         if let Some(read_only) = self.registry.read_only_reason() {
-            return Err(AddDriveError::Rejected(read_only));
+            self.release_hold(old, new, &read_only).await?;
+            return Err(AddDriveError::Unavailable(RESTARTING_FOR_REPLACEMENT.to_owned()));
         }
         let unavailable = |error: &dyn std::fmt::Display| AddDriveError::Unavailable(error.to_string());
         let view = self.registry.select(Selection { with_lost: true, ..Selection::new(self.node, []) }).await?;
@@ -218,6 +219,26 @@ impl DriveAdder {
         })
     }
 
+    /// Makes a read-only server restart without its missing drives, if `old` is one of them and that loses nothing.
+    async fn release_hold(&self, old: Option<&str>, new: &Path, read_only: &str) -> Result<(), AddDriveError> {
+        let refused =
+            || AddDriveError::Rejected(format!("{read_only}. {}", self.local.read_only_remedy().unwrap_or_default()));
+        let (hold, old) = self.local.hold().filter(|hold| hold.can_release()).zip(old).ok_or_else(refused)?;
+        let view = self.registry.select(Selection::new(self.node, [])).await?;
+        let names = Names::read(&view).map_err(|error| AddDriveError::Unavailable(error.to_string()))?;
+        let (old, _) = names.find_drive(old, Some(self.node)).map_err(AddDriveError::Find)?;
+        if !hold.missing.contains(&old) {
+            return Err(refused());
+        }
+        match DriveDir::inspect(&*self.env.files, new)? {
+            DirState::Empty => cairn_storage_node::require_capacity(&*self.env.files, new)?,
+            DirState::Missing => return Err(AddDriveError::MissingDirectory(new.to_owned())),
+            _ => return Err(AddDriveError::Rejected(format!("{} is not empty", new.display()))),
+        }
+        hold.released.cancel();
+        Ok(())
+    }
+
     /// Formats a directory in `--metadata-drives`. This needs no commit, so it also works while the log is read-only.
     async fn add_metadata_drive(&self, log_drives: &LogDrives, path: &Path) -> Result<AddedDrive, AddDriveError> {
         match DriveDir::inspect(&*self.env.files, path)? {
@@ -236,7 +257,7 @@ impl DriveAdder {
         };
         let note = self.local.metadata().location().map(|location| format!("Metadata: {}", location.summary()));
         let class = "It is a metadata drive, because it is listed in --metadata-drives".to_owned();
-        let notes = [Some(class), error.or(note), log_drives.read_only_remedy()].into_iter().flatten().collect();
+        let notes = [Some(class), error.or(note), self.local.read_only_remedy()].into_iter().flatten().collect();
         Ok(AddedDrive { drive: dir.identity().drive.to_string(), label: label(&dir), replaced: None, notes })
     }
 

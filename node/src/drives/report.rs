@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 use cairn_core::DriveId;
 use cairn_metadata::MetadataNode;
@@ -70,17 +71,22 @@ impl LogReport {
 /// Names the physical disks below a drive, as far as the system exposes them, and last the filesystem or pool that holds
 /// its free space.
 pub(super) fn disk_names(dir: &DriveDir) -> Vec<String> {
-    let location = device::locate(dir.identity().drive, dir.path());
+    let names = local_disk_names(device::locate(dir.identity().drive, dir.path()), dir.path());
+    // The names are unique within one running kernel, which several nodes may share.
+    let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    let machine = kernel.unwrap_or_else(|_| dir.identity().node.to_string());
+    names.iter().map(|name| format!("{}/{name}", machine.trim())).collect()
+}
+
+/// Like [`disk_names`], for any directory. The names are unique only on this machine.
+pub(super) fn local_disk_names(location: device::DeviceLocation, path: &Path) -> Vec<String> {
     let mut names: Vec<String> = location.disks.into_iter().map(|disk| disk.name).collect();
-    names.extend(std::fs::metadata(dir.path()).map(|directory| directory.dev().to_string()));
+    names.extend(std::fs::metadata(path).map(|directory| directory.dev().to_string()));
     // Each ZFS dataset and btrfs subvolume has a device number of its own.
     names.extend(location.mount.and_then(|mount| match mount.filesystem.as_str() {
         "zfs" => mount.device.split('/').next().map(|pool| format!("zfs:{pool}")),
         "btrfs" => Some(mount.device),
         _ => None,
     }));
-    // The names are unique within one running kernel, which several nodes may share.
-    let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    let machine = kernel.unwrap_or_else(|_| dir.identity().node.to_string());
-    names.iter().map(|name| format!("{}/{name}", machine.trim())).collect()
+    names
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_cluster::RemoteDrive;
 use cairn_core::units::GIB;
-use cairn_core::{ChunkStore as _, DriveId, Geometry, NodeId};
+use cairn_core::{ChunkStore as _, DriveId, EpochId, Geometry, NodeId};
 use cairn_metadata::Client;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::{DriveMove, Location, NewDrive};
@@ -68,11 +68,12 @@ pub struct Changes {
 }
 
 /// Reconciles a standalone server: declares missing drives lost if the policy says so, and registers new drives.
-/// Idempotent.
+/// Idempotent. The `dispensable` drives have failed, and neither the log nor any stripe needs them.
 pub async fn reconcile_standalone(
     client: &Client,
     locked: &LockedDrives,
     policy: &StartPolicy,
+    dispensable: &BTreeSet<DriveId>,
 ) -> anyhow::Result<Changes> {
     let view = client.read().await?;
     let registered = drive_states(&view)?;
@@ -100,10 +101,14 @@ pub async fn reconcile_standalone(
     let unused = unused.map(|(drive, dir)| format!("{} (drive {drive}) is no longer used: detach it", label(dir)));
     let notices: Vec<String> = returned.chain(unused).collect();
     let is_unusable = |drive: &DriveId| locked.unusable().iter().any(|failing| failing.drive == Some(*drive));
+    let is_writable = client.read_only().is_none();
     let mut missing: Vec<(DriveId, &DriveRow)> = registered
         .iter()
         .filter(|(drive, row)| {
-            row.node == locked.node() && !gone(row) && !present.contains_key(drive) && !is_unusable(drive)
+            row.node == locked.node()
+                && !gone(row)
+                && !present.contains_key(drive)
+                && (!is_unusable(drive) || (is_writable && dispensable.contains(drive)))
         })
         .map(|(&drive, row)| (drive, row))
         .collect();
@@ -112,11 +117,15 @@ pub async fn reconcile_standalone(
     // discard data that the missing drives still hold.
     let failing = registered.iter().filter(|(drive, row)| !gone(row) && is_unusable(drive)).count();
     let is_attached = |drive: &DriveId| present.contains_key(drive) || is_unusable(drive);
-    let unneeded = empty.iter().filter(|drive| gone(&registered[drive]) && is_attached(drive)).count();
+    let unneeded = empty.iter().filter(|drive| gone(&registered[drive]) && is_attached(drive)).count()
+        + dispensable.iter().filter(|drive| is_unusable(drive)).count();
     // Recovered rows may name any number of drives that were drained and detached later. Adoption finds their data, so they
     // do not prevent the start.
-    let counts =
-        |drive: &DriveId| !empty.contains(drive) && (!is_recovering || policy.directives.declared_lost.contains(drive));
+    let counts = |drive: &DriveId| {
+        !empty.contains(drive)
+            && !dispensable.contains(drive)
+            && (!is_recovering || policy.directives.declared_lost.contains(drive))
+    };
     let needed: Vec<_> = missing.iter().filter(|(drive, _)| counts(drive)).collect();
     let too_many = needed.len() + rebuilding.len() + failing > tolerated && !policy.directives.accept_loss;
     if !needed.is_empty() && too_many {
@@ -129,18 +138,19 @@ pub async fn reconcile_standalone(
         label: row.label.clone(),
         is_needed: counts(&drive),
     };
-    if client.read_only().is_some() {
+    if !is_writable {
         // The log is read-only, so run without the missing drives and leave new ones unregistered.
         return Ok(Changes { absent: missing.into_iter().map(missing_drive).collect(), unneeded, notices });
     }
     if policy.missing_drives == MissingDrivePolicy::Skip || is_recovering {
-        let (lost, gone): (Vec<_>, Vec<_>) =
-            missing.into_iter().partition(|(drive, _)| policy.directives.declared_lost.contains(drive));
+        let (lost, gone): (Vec<_>, Vec<_>) = missing
+            .into_iter()
+            .partition(|(drive, _)| policy.directives.declared_lost.contains(drive) || dispensable.contains(drive));
         missing = lost;
         absent.extend(gone.into_iter().map(missing_drive));
     } else if locked.unusable().iter().any(|failing| failing.drive.is_none()) {
         // A drive whose identity is unreadable may be any of the missing ones, so none of them is declared lost.
-        missing.clear();
+        missing.retain(|(drive, _)| dispensable.contains(drive));
     }
     let mut operations: Vec<Operation> = missing
         .iter()
@@ -332,4 +342,14 @@ pub struct StartPolicy {
     pub directives: RecoveryDirectives,
     /// The highest supported state machine version. Only upgrade tests lower it.
     pub state_machine_version: u8,
+    pub previous_run: PreviousRun,
+}
+
+/// What the process knows from before an in-process restart.
+#[derive(Debug, Clone, Default)]
+pub struct PreviousRun {
+    /// The last epoch of the log in which it wrote. Drives that have it are current.
+    pub epoch: Option<EpochId>,
+    /// The missing drives, if an operator is replacing one of them.
+    pub given_up: BTreeSet<DriveId>,
 }

@@ -5,17 +5,21 @@ use std::path::{Path, PathBuf};
 use cairn_admin_api::format;
 use cairn_core::NodeId;
 use cairn_journal::FileSystem;
+use cairn_metadata::NodeFailure;
+use cairn_oplog::{OpLogError, RecoveryRejection};
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::lifecycle::Day;
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::node::NodeConfig;
 use crate::config::{key_files, master_keys};
+use crate::drives::locked::LockedDrives;
 use crate::drives::{dev_layout, remembered};
 use crate::fault_injection::lost_writes;
+use crate::runtime::failover::MayBeStale;
 use crate::runtime::main_loop::{self, Components, Mode};
 use crate::runtime::process::Process;
-use crate::runtime::restart::StopReason;
+use crate::runtime::restart::{self, StopReason};
 use crate::runtime::standalone::{self, Banner, NodesFileGuard};
 use crate::runtime::{NodeRuntime, halted};
 
@@ -64,12 +68,20 @@ pub async fn run(config: NodeConfig, options: DevOptions) -> anyhow::Result<()> 
         cluster: key_files::load_or_create_cluster_file(&dir, identities, None, &*process.env.entropy)?,
         node: plan.present.first().map(|(_, drive)| drive.node),
         plan,
+        has_started: false,
         options,
         banner: Banner { drives: format!(", below {}", dir.display()), login_link: true, warnings },
     };
     let Err(error) = main_loop::run(&mut process, &mut dev).await else { return Ok(()) };
     let Some(node) = dev.node else { return Err(error) };
     let settings = format!("'{0}'/drive-* --state '{0}'", dir.display());
+    let is_stale =
+        matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Stale { .. }, .. }));
+    if is_stale || error.is::<MayBeStale>() {
+        anyhow::bail!(
+            "{error:#}. To override this, start the drives once with `cairn server {settings}` and follow its advice"
+        );
+    }
     halted::hold(&mut process, node, Some(&settings), error).await
 }
 
@@ -78,15 +90,29 @@ struct Dev {
     /// `None` until a new server has started.
     node: Option<NodeId>,
     plan: dev_layout::Plan,
+    has_started: bool,
     options: DevOptions,
     banner: Banner,
 }
 
 impl Mode for Dev {
-    /// A restart would replace failed drives with new directories, which the user should decide.
-    const RESTARTS_AFTER_FAILURE: bool = false;
+    /// Only two or four drives can lose the log's write quorum and still have all data.
+    fn restarts_after(&self, cause: &NodeFailure) -> bool {
+        matches!(cause, NodeFailure::Log(_)) && matches!(self.plan.total, 2 | 4)
+    }
 
     async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>> {
+        if std::mem::replace(&mut self.has_started, true) {
+            let Process { config, env, .. } = &*process;
+            // The user decides whether failed drives are replaced with new directories.
+            self.plan =
+                dev_layout::Plan { to_format: Vec::new(), ..dev_layout::plan(&*env.files, &config.state, None)? };
+            anyhow::ensure!(self.plan.bootstrapped, "all drives below {} are missing", config.state.display());
+            restart::retry_while_locked(|| {
+                LockedDrives::open_dev(env, &config.state, &self.plan, &self.cluster).map(drop)
+            })
+            .await?;
+        }
         let slow = standalone::print_if_slow();
         let runtime = NodeRuntime::start_dev(
             process.env.clone(),

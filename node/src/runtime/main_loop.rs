@@ -8,6 +8,8 @@
 
 use std::path::PathBuf;
 
+use cairn_metadata::NodeFailure;
+
 use crate::runtime::NodeRuntime;
 use crate::runtime::process::Process;
 use crate::runtime::restart::{self, RestartPolicy, StopReason};
@@ -16,7 +18,9 @@ use crate::terminal;
 
 /// What differs between `cairn dev`, a standalone server, a cluster node and a storage-only node.
 pub(super) trait Mode {
-    const RESTARTS_AFTER_FAILURE: bool = true;
+    fn restarts_after(&self, _cause: &NodeFailure) -> bool {
+        true
+    }
 
     /// Starts the components, and serves until they must be stopped. Returns `None` if a shutdown interrupted the start.
     async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>>;
@@ -48,6 +52,10 @@ pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> anyhow:
     let mut policy = RestartPolicy::default();
     while let Some((components, reason)) = Box::pin(mode.start_and_serve(process)).await? {
         let added = components.added_drives();
+        // The drives that caused the previous restart are gone, so another failure is not a repetition.
+        if matches!(&components, Components::Full(runtime) if runtime.store.was_forced()) {
+            policy = RestartPolicy::default();
+        }
         match reason {
             StopReason::Exit(result) => {
                 let stopped = components.stop().await;
@@ -62,7 +70,7 @@ pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> anyhow:
             }
             StopReason::Failed(cause) => {
                 let has_stopped = restart::stopped_completely(components.stop()).await;
-                if !has_stopped || !M::RESTARTS_AFTER_FAILURE || !policy.should_restart(&cause) {
+                if !has_stopped || !mode.restarts_after(&cause) || !policy.should_restart(&cause) {
                     return Err(cause.into());
                 }
                 terminal::notice(format_args!("{cause}; restarting with the working drives"));

@@ -15,8 +15,8 @@ use cairn_metadata::{
     StartMode,
 };
 use cairn_oplog::{
-    GroupNumber, LogIdentity, OpLog, OpLogError, Options, Recovered, RecoveryDirectives, RecoveryRejection, VoterId,
-    copies_wanted,
+    DriveFailure, GroupNumber, LogIdentity, OpLog, OpLogError, Options, Recovered, RecoveryDirectives,
+    RecoveryRejection, StartReport, VoterId, Witness, copies_wanted,
 };
 use cairn_state_machine::STATE_MACHINE_VERSION;
 use cairn_storage_node::MemberRecord;
@@ -85,6 +85,9 @@ impl RaftMemberConfig {
 pub struct MetadataStore {
     pub identity: LogIdentity,
     pub log: OpLog,
+    /// How the log was opened.
+    pub report: Arc<StartReport>,
+    pub failed_at_start: Vec<DriveFailure>,
     /// Drives that hold another member's log, which is left untouched.
     pub foreign: BTreeSet<DriveId>,
     /// The space reserves of the drives that hold the log and the runs.
@@ -144,6 +147,7 @@ impl MetadataStore {
             acknowledged_min: GroupNumber(acknowledged_min),
             read_only: accepts_loss || halted.is_some(),
             initialized: member.bootstrapped,
+            witness: locked.witness().map(|witness| witness.clone() as Arc<dyn Witness>),
             copies_wanted: copies,
             directives,
             cache_bytes: env.memory.log_cache as usize,
@@ -175,6 +179,8 @@ impl MetadataStore {
             config.applied_earlier_max = applied_earlier_max(&recovered, closed, applied);
         }
         let applied_max = config.applied_earlier_max;
+        let report = Arc::new(recovered.report.clone());
+        let failed_at_start = recovered.failed.clone();
         let is_writable = !recovered.report.read_only;
         config.version_max = member.state_machine_version;
         let rows = lsm_options(env, reserves.clone());
@@ -196,7 +202,7 @@ impl MetadataStore {
         if is_writable && matches!(started, Err(StartError::Stopped(NodeFailure::Panicked(_)))) {
             mark_closed(&markers, member.member, &log, applied_max).await;
         }
-        Ok(Self { identity, log, foreign, reserves, log_end, node: started?, markers })
+        Ok(Self { identity, log, report, failed_at_start, foreign, reserves, log_end, node: started?, markers })
     }
 
     /// Starts a member of a cluster, which gives up its log if that [is unusable](is_unusable).
@@ -269,6 +275,11 @@ impl MetadataStore {
             Err(error) if is_log_shortened(&error) && record.is_cluster_node() => start(true).await.map(Some),
             started => started.map(Some),
         }
+    }
+
+    /// Whether this start has dropped drives from a log that had no write quorum.
+    pub fn was_forced(&self) -> bool {
+        !self.report.read_only && self.report.epoch.forced
     }
 
     /// Waits until the member fails. A divergence is recorded at once, because the shutdown that follows may not complete.

@@ -9,9 +9,9 @@ use crate::config::key_files;
 use crate::config::node::NodeConfig;
 use crate::config::state_dir::CLUSTER_FILE;
 use crate::drives::discovery::{self, Discovery, DiscoveryError, SkippedDir};
+use crate::drives::hold::id_list;
 use crate::drives::locked::LockedDrives;
-use crate::drives::topology::MissingDrivePolicy;
-use crate::drives::topology::StartPolicy;
+use crate::drives::topology::{MissingDrivePolicy, PreviousRun, StartPolicy};
 use crate::runtime::NodeRuntime;
 use crate::runtime::halted;
 use crate::runtime::main_loop::{self, Components, Mode};
@@ -62,6 +62,7 @@ pub async fn run(config: NodeConfig, options: ServerOptions) -> anyhow::Result<(
         },
         is_secret_unconfirmed,
         state_machine_version: options.state_machine_version,
+        previous_run: PreviousRun::default(),
     };
     let Err(error) = main_loop::run(&mut process, &mut server).await else { return Ok(()) };
     halted::hold(&mut process, node, None, error).await
@@ -73,6 +74,7 @@ struct Server {
     first_drives: Option<(Discovery, LockedDrives)>,
     /// They apply only to the first start.
     directives: RecoveryDirectives,
+    previous_run: PreviousRun,
     is_secret_unconfirmed: bool,
     state_machine_version: u8,
 }
@@ -92,6 +94,7 @@ impl Mode for Server {
             missing_drives: MissingDrivePolicy::Skip,
             directives: std::mem::take(&mut self.directives),
             state_machine_version: self.state_machine_version,
+            previous_run: self.previous_run.clone(),
         };
         let root_key =
             RootKeySources { is_secret_unconfirmed: self.is_secret_unconfirmed, ..process.root_key_sources() };
@@ -117,7 +120,11 @@ impl Mode for Server {
         if config.cluster_secret.is_some() {
             warnings.push("this is a standalone server; for a cluster, add --peers".to_owned());
         }
-        Box::pin(standalone::serve(process, runtime, &Banner { warnings, ..Banner::default() })).await
+        let stopped = Box::pin(standalone::serve(process, runtime, &Banner { warnings, ..Banner::default() })).await?;
+        if let Some((Components::Full(runtime), _)) = &stopped {
+            runtime.update_previous_run(&mut self.previous_run);
+        }
+        Ok(stopped)
     }
 }
 
@@ -149,25 +156,12 @@ fn warnings(runtime: &NodeRuntime, discovery: &Discovery) -> Vec<String> {
         warnings
             .push("an empty directory is not used: mount its disk, or format it with `cairn drive add DIR`".to_owned());
     }
-    if let Some(read_only) = runtime.metadata().read_only() {
-        let missing_ids = id_list(&read_only.missing);
-        warnings.push(match runtime.metadata().status().log.failures.iter().find(|left| left.is_full()) {
-            Some(full) => format!("{full}; free some space there and start again"),
-            None => format!(
-                "restore the drives and start again. If they are permanently lost, start with --without \
-                 {missing_ids}; this loses no data"
-            ),
-        });
-    }
+    warnings.extend(runtime.local_drives.read_only_remedy());
     warnings
 }
 
 fn describe(skipped: &SkippedDir) -> String {
     format!("{} {}", skipped.path.display(), skipped.reason)
-}
-
-fn id_list(drives: &[DriveId]) -> String {
-    drives.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
 /// Adds remedies to a startup error caused by missing drives.
@@ -192,6 +186,23 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery) -> anyhow::Error {
              discards the changes and objects that depend on them",
             id_list(missing)
         ));
+    }
+    match error.downcast_ref() {
+        Some(OpLogError::Rejected { rejection: RecoveryRejection::Stale { missing, .. }, .. }) => {
+            let absent = id_list(missing.iter().filter(|drive| !is_attached(drive)));
+            let without = if absent.is_empty() { absent } else { format!("--without {absent} ") };
+            advice.push(format!(
+                "reattach the current drives. If they are permanently lost, start with {without}--accept-loss, which discards every \
+                 change since these drives were last used"
+            ));
+        }
+        Some(OpLogError::Rejected { rejection: RecoveryRejection::DivergentHistories { .. }, .. }) => {
+            let paths =
+                discovery.present.iter().map(|(path, identity)| format!("{} is {}", identity.drive, path.display()));
+            advice.extend(paths);
+            advice.push("unmount or move away the drives of the history that you give up, and start again".to_owned());
+        }
+        _ => {}
     }
     if metadata_store::is_log_shortened(&error) {
         advice.push(

@@ -15,11 +15,11 @@ use crate::config::credentials::Credentials;
 use crate::drives::dev_layout::Plan;
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
-use crate::drives::topology::{self, MissingDrivePolicy, StartPolicy};
+use crate::drives::topology::{self, MissingDrivePolicy, PreviousRun, StartPolicy};
 use crate::environment::Environment;
 use crate::runtime::metadata_store::MetadataStore;
 use crate::runtime::root_key::{self, RootKeySources};
-use crate::runtime::{CoreComponents, DriveAddition, NodeRuntime, accept_loss, halted, log_drives};
+use crate::runtime::{CoreComponents, DriveAddition, NodeRuntime, failover, halted, log_drives};
 
 impl NodeRuntime {
     /// Starts the single process of `cairn dev` according to `plan`. Missing drives are declared lost.
@@ -50,6 +50,7 @@ impl NodeRuntime {
             missing_drives: MissingDrivePolicy::DeclareLost,
             directives: RecoveryDirectives::default(),
             state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
+            previous_run: PreviousRun::default(),
         };
         Self::start_standalone(env, locked, policy, root_key, repair, gateway).await
     }
@@ -63,7 +64,8 @@ impl NodeRuntime {
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
-        let store = Box::pin(accept_loss::start_store(&env, &locked, &policy)).await?;
+        let mut locked = locked.with_witness(&env);
+        let store = Box::pin(failover::start_store(&env, &mut locked, &policy, repair.auto_heal)).await?;
         let starting = Self::start_on_store(env, &locked, store.clone(), policy, root_key, repair, gateway);
         halted::unless_halted(store, Box::pin(starting)).await
     }
@@ -86,7 +88,8 @@ impl NodeRuntime {
         let root_key = RootKeySources { saved: Some(saved), ..root_key };
         let credentials = root_key::resolve(&env, &store, locked, root_key, String::new()).await?;
         let client = store.node.client(SessionKind::Gateway).await?;
-        let changes = topology::reconcile_standalone(&client, locked, &policy).await?;
+        let dispensable = failover::dispensable_drives(&store, &client, locked).await?;
+        let changes = topology::reconcile_standalone(&client, locked, &policy, &dispensable).await?;
         topology::record_location(&env, &client, locked, None).await;
         locked.mark_formed()?;
         let log_drives = log_drives(&env, locked, &store, &client, None);

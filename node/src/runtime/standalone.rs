@@ -76,7 +76,11 @@ pub(super) async fn serve(
     let servers = process.start_servers(&runtime)?;
     print_banner(process, &runtime, banner, &safety);
     service_manager::ready(format_args!("Serving S3 on {}", process.s3_endpoint()));
-    let reason = Box::pin(process.serve(&runtime, servers, std::future::pending())).await;
+    let released = async {
+        runtime.hold_released().await;
+        StopReason::Restart("a missing drive is being replaced".to_owned())
+    };
+    let reason = Box::pin(process.serve(&runtime, servers, released)).await;
     Ok(Some((Components::Full(runtime), reason)))
 }
 

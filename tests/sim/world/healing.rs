@@ -76,6 +76,7 @@ impl Machine {
                 missing_drives: MissingDrivePolicy::Skip,
                 directives: cairn_oplog::RecoveryDirectives::default(),
                 state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
+                previous_run: Default::default(),
             };
             let (key, repair, gateway) = (RootKeySources::default(), self.repair.clone(), GatewayConfig::default());
             let server =

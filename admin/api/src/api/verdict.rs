@@ -105,6 +105,12 @@ pub enum FindingKind {
     WeakMetadata,
     /// A node's release does not report everything that a verdict needs.
     EarlierRelease,
+    /// A standalone server lacks drives of its log, and serves only reads.
+    ReadOnly,
+    /// A standalone server has so few drives left that it writes new data with less parity than its profile.
+    ReducedWrites,
+    /// A standalone server would stop writing if half of its drives failed.
+    NoWitness,
     /// A kind that a later release has added.
     #[serde(other)]
     Other,

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use cairn_core::chunk_store::{DETACHED, REPLACED_MARKER};
 
 use crate::api::drive::{Drive, DriveState};
-use crate::api::metadata::{MetadataLayout, MetadataLocation};
+use crate::api::metadata::MetadataLocation;
 use crate::api::node::{Liveness, Node};
 use crate::api::quarantine::Quarantine;
 use crate::api::status::{ClusterStatus, ExcludedDrive};
+use crate::api::verdict::FindingKind;
 use crate::format::{bytes, counted};
 
 pub const RESUME_REPAIR: &str = "Repair is paused: run `cairn repair resume`.";
@@ -22,8 +23,12 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
         .map(for_node)
         .collect();
     let verdict = status.verdict();
+    let finding = |kind: FindingKind| verdict.findings.iter().find(|it| it.kind == kind);
+    // The other remedies would be refused.
+    if let Some(remedy) = finding(FindingKind::ReadOnly).and_then(|it| it.remedy.clone()) {
+        return vec![remedy];
+    }
     remedies.extend(verdict.findings.iter().filter(|it| !it.level.is_healthy()).filter_map(|it| it.remedy.clone()));
-    remedies.extend(for_lost_metadata_drives(status));
     remedies.dedup();
     remedies.extend(status.drives.iter().filter_map(|drive| for_failed_drive(status, drive)));
     let ClusterStatus { data, repair, .. } = status;
@@ -33,7 +38,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
         "`cairn unreadable` lists the objects that cannot be read. They become readable when their drives return; otherwise upload them again from a replica or another copy. Metadata backups do not contain their data.",
     );
     add(
-        data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0,
+        data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0 && finding(FindingKind::ReducedWrites).is_none(),
         "Repair has no drive to rebuild on: add one with `cairn drive add DIR`.",
     );
     add(repair.paused && !verdict.level.is_healthy(), RESUME_REPAIR);
@@ -54,28 +59,6 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
         );
     }
     remedies
-}
-
-/// The remedy for a standalone server that is read-only because too few of its metadata drives are left.
-pub fn for_lost_metadata_drives(status: &ClusterStatus) -> Option<String> {
-    let ([node], log) = (&status.nodes[..], &status.metadata) else { return None };
-    let location = node.metadata.as_ref().filter(|location| location.layout == MetadataLayout::MetadataDrives)?;
-    let is_lost = |id: &&String| {
-        location.metadata_drives.iter().all(|drive| drive.id.as_ref() != Some(*id))
-            || log.excluded_drives.get(*id).is_some_and(|excluded| !excluded.out_of_space)
-    };
-    let lost: Vec<String> = log.log_drives.iter().filter(is_lost).cloned().collect();
-    // The location is a few seconds old, so after a move it may not describe the drive set yet.
-    let left = log.log_drives.len() - lost.len();
-    (!lost.is_empty() && (1..usize::from(log.copies)).contains(&left)).then(|| for_read_only_log(&lost))
-}
-
-/// The remedy for a standalone server whose operation log is complete, but cannot be written without these drives.
-pub fn for_read_only_log(missing: &[String]) -> String {
-    format!(
-        "Adding a drive does not make the metadata writable. Reattach the missing drives and restart the server. If they are permanently lost, restart it with `--without {}`; this loses no data.",
-        missing.join(",")
-    )
 }
 
 /// What to do with the lost drives of a standalone server that have been rebuilt.
@@ -170,9 +153,6 @@ pub fn drive_advice(status: &ClusterStatus) -> Vec<String> {
     for drive in &drives {
         let warnings = drive.engine.iter().flat_map(|engine| &engine.filesystem_warnings);
         advice.extend(warnings.map(|warning| format!("the filesystem of {}: {warning}", drive.label)));
-    }
-    if status.nodes.len() == 1 && drives.len() == 2 {
-        advice.push("only 2 drives: writes stop when one fails; with three they continue".to_owned());
     }
     advice
 }

@@ -306,7 +306,7 @@ async fn round(seed: u64) -> (u64, u64, u64) {
 }
 
 /// Returns the first seed and the number of seeds.
-fn seeds() -> (u64, u64) {
+pub(super) fn seeds() -> (u64, u64) {
     match std::env::var("CAIRN_SEED") {
         Ok(seed) => (seed.parse().expect("CAIRN_SEED is a number"), 1),
         Err(_) => {

@@ -8,8 +8,9 @@ use cairn_admin_api::api::node::Liveness;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_cluster::CallError;
 use cairn_cluster::service::Declined;
-use cairn_core::{DriveId, NodeId};
+use cairn_core::{DriveId, Geometry, NodeId};
 use cairn_metadata::query;
+use cairn_placement::Layout;
 use cairn_repair::execute::profile_change;
 use cairn_repair::margins::{Conditions, Damage};
 use cairn_repair::status::HealingReport;
@@ -122,6 +123,9 @@ impl StatusService {
             faults_waiting,
             leader_problem,
             read_only: self.client.read_only().cloned(),
+            read_only_remedy: self.local_drives.read_only_remedy(),
+            plain_copies: self.plain_copies(&view)?,
+            witness_problem: self.local_drives.witness_problem(),
             names,
         });
         status.set_verdict(verdict);
@@ -129,6 +133,16 @@ impl StatusService {
         status.durability =
             healing.and_then(|healing| durability::estimate(&status, &assigned, &shared_disks, healing));
         Ok((status, probes))
+    }
+
+    fn plain_copies(&self, rows: &impl RowSource) -> Result<Option<(String, Geometry)>> {
+        let layout = Layout::read(rows)?;
+        for (_, profile) in query::profiles(rows)? {
+            if let Some(copies) = layout.plain_copies(&self.client, profile.geometry)? {
+                return Ok(Some((profile.class, copies)));
+            }
+        }
+        Ok(None)
     }
 
     /// Keeps the known damage until another scan has finished, so that it outlasts the repair leader.

@@ -1,6 +1,7 @@
 //! Decides whether the data is safe. [`assess`] is pure, and is the only code that does so (docs/adr/0103-one-verdict.md).
 
 mod metadata;
+mod standalone;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,7 @@ use cairn_state_machine::rows::profile::ProfileId;
 
 use crate::drives::names::Names;
 use crate::drives::report::StorageReport;
+use crate::drives::witness::WitnessProblem;
 
 pub(super) struct Observations<'a> {
     /// The nodes and drives after all probes, and the counts of the last scan.
@@ -42,6 +44,10 @@ pub(super) struct Observations<'a> {
     pub leader_problem: Option<String>,
     /// Why the metadata is read-only.
     pub read_only: Option<NoWriteQuorum>,
+    pub read_only_remedy: Option<String>,
+    /// A storage class whose new stripes are plain copies, and their geometry.
+    pub plain_copies: Option<(String, Geometry)>,
+    pub witness_problem: Option<WitnessProblem>,
     pub names: Names,
 }
 
@@ -77,6 +83,7 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     let metadata = metadata::margin(seen);
     let data = data_margin(seen, metadata);
     check_excess(status, data.drives.into_iter().chain(metadata.drives), &mut findings);
+    standalone::check(seen, &mut findings);
     check_nodes(seen, &mut findings);
     check_scan(seen, &mut findings);
     check_drives(status, &mut findings);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyMargin};
-use cairn_admin_api::format::{advice, counted};
+use cairn_admin_api::format::counted;
 use cairn_core::DriveId;
 use cairn_state_machine::rows::profile::ProfileId;
 
@@ -56,13 +56,9 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
     let nodes = &seen.status.nodes;
     let mut problems = Vec::new();
     if let Some(read_only) = &seen.read_only {
-        let missing: Vec<String> = read_only.missing.iter().map(ToString::to_string).collect();
-        // A drive that is only full must not be declared lost.
-        if missing.is_empty() || seen.status.metadata.excluded_drives.values().any(|drive| drive.out_of_space) {
-            findings.add(FindingKind::MetadataDegraded, Degraded, read_only.to_string());
-        } else {
-            let remedy = advice::for_read_only_log(&missing);
-            findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, read_only.to_string(), remedy);
+        match &seen.read_only_remedy {
+            Some(remedy) => findings.add_with_remedy(FindingKind::ReadOnly, Degraded, read_only.to_string(), remedy),
+            None => problems.push(read_only.to_string()),
         }
     }
     for (node, log) in nodes.iter().filter_map(|node| Some((node, seen.reports.get(&node.id)?.log.as_ref()?))) {
@@ -95,7 +91,8 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
     }
     let voters = || nodes.iter().filter(|node| node.is_voter);
     problems.into_iter().for_each(|problem| findings.add_effect(FindingKind::MetadataDegraded, Degraded, problem));
-    let has_failure = findings.0.iter().any(|finding| finding.kind == FindingKind::MetadataDegraded)
+    let has_failure = seen.read_only.is_some()
+        || findings.0.iter().any(|finding| finding.kind == FindingKind::MetadataDegraded)
         || voters().any(|node| copies_left(seen, node, &BTreeSet::new()) == 0);
 
     let survived = drives_survived(seen, &BTreeSet::new());

@@ -30,6 +30,9 @@ fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&
         faults_waiting: 0,
         leader_problem: None,
         read_only: None,
+        read_only_remedy: None,
+        plain_copies: None,
+        witness_problem: None,
         names: Names::default(),
     };
     change(&mut seen);

@@ -1,0 +1,59 @@
+//! The verdict's findings about a standalone server that has lost half of its drives, or could not continue if it did (ADR 0115).
+
+use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::verdict::FindingKind;
+use cairn_admin_api::api::verdict::SafetyLevel::Safe;
+use cairn_admin_api::format::counted;
+
+use super::{Findings, Observations, shortfall};
+use crate::drives::witness::WitnessProblem;
+
+pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
+    if seen.read_only.is_none() {
+        check_new_data(seen, findings);
+        check_witness(seen, findings);
+    }
+}
+
+fn check_new_data(seen: &Observations<'_>, findings: &mut Findings) {
+    let Some((class, copies)) = &seen.plain_copies else { return };
+    let message = match copies.tolerance() {
+        0 => "NEW DATA HAS NO REDUNDANCY: only one drive is left, and all data is lost if it fails".to_owned(),
+        tolerance => format!(
+            "NEW DATA HAS REDUCED REDUNDANCY: too few drives are left for {class}, so it is stored as {copies} and survives the loss of {}",
+            counted(tolerance, "drive")
+        ),
+    };
+    let drives = &seen.status.drives;
+    let command = match drives.iter().filter(|drive| drive.state == DriveState::Lost).max_by_key(|drive| drive.chunks) {
+        Some(lost) => format!("`cairn drive replace {} DIR`", lost.id),
+        None => "`cairn drive add DIR`".to_owned(),
+    };
+    let remedy =
+        format!("Mount a new disk and run {command}. If the old disk works again, restart the server instead.");
+    findings.add_with_remedy(FindingKind::ReducedWrites, shortfall(copies.tolerance() as i32), message, remedy);
+}
+
+fn check_witness(seen: &Observations<'_>, findings: &mut Findings) {
+    let Some(problem) = &seen.witness_problem else { return };
+    let Some(log) = seen.reports.values().find_map(|report| report.log.as_ref()) else { return };
+    let failures = (log.drives.len() + 1).saturating_sub(usize::from(log.copies));
+    // The witness matters only if the log can lose its write quorum and still be complete.
+    if failures >= usize::from(log.copies) {
+        return;
+    }
+    let (cause, remedy) = match problem {
+        WitnessProblem::NotFinalized => ("the upgrade is not finalized".to_owned(), "Run `cairn upgrade finalize`."),
+        WitnessProblem::SharesDisk(drive) => (
+            format!("the state directory, which holds the witness, shares a disk with {drive}"),
+            "Stop the server, move its state directory to a disk that holds no drive, and name the new place with --state. \
+             Or add a disk with `cairn drive add DIR`.",
+        ),
+        WitnessProblem::Unwritable(error) => (
+            format!("the witness cannot be written ({error})"),
+            "Make the state directory writable, and free some space there.",
+        ),
+    };
+    let message = format!("writes would stop after the loss of {}, because {cause}", counted(failures, "drive"));
+    findings.add_with_remedy(FindingKind::NoWitness, Safe, message, remedy);
+}

@@ -1,0 +1,68 @@
+//! Why a standalone server that has lost half of its log's drives is read-only, instead of continuing without them.
+
+use std::collections::BTreeSet;
+
+use cairn_admin_api::format::counted;
+use cairn_core::DriveId;
+use tokio_util::sync::CancellationToken;
+
+#[derive(Debug, Clone)]
+pub struct Hold {
+    pub missing: BTreeSet<DriveId>,
+    pub reason: HoldReason,
+    /// Cancelled by `cairn drive replace`, which makes the server restart without the missing drives.
+    pub released: CancellationToken,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HoldReason {
+    Full,
+    /// The drives may be stale. Only a server whose upgrade is not finalized serves them, as release 0.1.0 did.
+    Unconfirmed,
+    Unreadable {
+        stripes: u64,
+    },
+    VoteFailed(String),
+    /// The drives are current, because this process saw the others fail.
+    NoWitness,
+    AutoHealOff,
+}
+
+impl Hold {
+    /// Whether giving up the missing drives is known to lose nothing.
+    pub fn can_release(&self) -> bool {
+        matches!(self.reason, HoldReason::NoWitness | HoldReason::AutoHealOff)
+    }
+
+    /// `data_drive` is one of the missing drives, unless they are metadata drives.
+    pub fn remedy(&self, data_drive: Option<DriveId>) -> String {
+        let without = format!(
+            "Reattach the missing drives and restart the server. If they are permanently lost, restart it with `--without {}`",
+            id_list(&self.missing)
+        );
+        let cause = match &self.reason {
+            HoldReason::Full => return "A drive is full: free some space on it, and restart the server.".to_owned(),
+            HoldReason::VoteFailed(error) => {
+                return format!("Make the state directory writable ({error}), and restart the server.");
+            }
+            HoldReason::Unconfirmed => {
+                return format!("{without}; if it has ever run on them alone, that loses the changes since then.");
+            }
+            HoldReason::Unreadable { stripes } => {
+                return format!("{without}; that gives up {}: see `cairn unreadable`.", counted(stripes, "stripe"));
+            }
+            HoldReason::NoWitness => "it has no usable witness",
+            HoldReason::AutoHealOff => "--auto-heal is false",
+        };
+        let replace = data_drive.map(|drive| format!(" Or replace them online: `cairn drive replace {drive} DIR`."));
+        format!(
+            "The server does not continue by itself, because {cause}. {without}; this loses no data.{}",
+            replace.unwrap_or_default()
+        )
+    }
+}
+
+/// As `--without` takes them.
+pub fn id_list<'a>(drives: impl IntoIterator<Item = &'a DriveId>) -> String {
+    drives.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}

@@ -1,0 +1,251 @@
+//! A standalone server's witness: the file `log-witness.json` in its state directory (ADR 0115, `docs/formats/oplog.md`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use cairn_core::lock::Mutex;
+use cairn_core::{ClusterId, DriveId, EpochId, NodeId};
+use cairn_journal::FileSystem;
+use cairn_journal::files::FileIdentity;
+use cairn_oplog::{LogIdentity, VoterId, Witness, WitnessRecord};
+use cairn_storage_node::{DriveDir, device};
+use serde::{Deserialize, Serialize};
+
+use crate::drives::report::local_disk_names;
+
+const FILE: &str = "log-witness.json";
+const TEMPORARY_FILE: &str = "log-witness.json.new";
+const VERSION: u8 = 1;
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// Held during a write. It outlives an in-process restart, so that a slow write from before cannot replace a vote.
+static WRITING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Contents {
+    version: u8,
+    cluster: ClusterId,
+    node: NodeId,
+    member: u64,
+    epoch: EpochId,
+    drives: BTreeSet<DriveId>,
+    /// False if the file would fail together with only some of the drives. It could then return with a stale one.
+    independent: bool,
+    /// Of the file itself, so that a copy from a backup is invalid.
+    inode: u64,
+    created: Option<(i64, u32)>,
+}
+
+impl Contents {
+    fn record(&self) -> WitnessRecord {
+        let log = LogIdentity { cluster: self.cluster, node: self.node, voter: VoterId(self.member) };
+        WitnessRecord { log, epoch: self.epoch, drives: self.drives.clone() }
+    }
+}
+
+/// Why the witness would not let the server continue on half of its drives.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WitnessProblem {
+    NotFinalized,
+    SharesDisk(DriveId),
+    Unwritable(String),
+}
+
+#[derive(Debug)]
+pub struct WitnessFile {
+    files: Arc<dyn FileSystem>,
+    dir: PathBuf,
+    own_disks: Vec<String>,
+    drive_disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
+    /// Whether the upgrade is known to be finalized. Release 0.1.0 would force an epoch without updating the file.
+    is_enabled: AtomicBool,
+    is_refreshing: AtomicBool,
+    problem: Mutex<Option<WitnessProblem>>,
+}
+
+impl WitnessFile {
+    pub fn new(files: Arc<dyn FileSystem>, dir: &Path) -> Self {
+        Self {
+            files,
+            dir: dir.to_owned(),
+            own_disks: local_disk_names(device::locate_directory(dir), dir),
+            drive_disks: Mutex::default(),
+            is_enabled: AtomicBool::new(false),
+            is_refreshing: AtomicBool::new(false),
+            problem: Mutex::new(Some(WitnessProblem::NotFinalized)),
+        }
+    }
+
+    pub fn path(&self) -> PathBuf {
+        self.dir.join(FILE)
+    }
+
+    /// Call it before the drive can join the log.
+    pub fn add_drive(&self, dir: &DriveDir) {
+        let drive = dir.identity().drive;
+        let disks = local_disk_names(device::locate(drive, dir.path()), dir.path());
+        self.drive_disks.lock().insert(drive, disks);
+    }
+
+    /// As of the last write. Needs no I/O.
+    pub fn problem(&self) -> Option<WitnessProblem> {
+        self.problem.lock().clone()
+    }
+
+    /// Whether the file may confirm that drives are current. Any valid file may show that they are stale.
+    pub fn is_independent(&self) -> bool {
+        self.load().is_ok_and(|contents| contents.independent)
+    }
+
+    /// Writes the file if it is missing or differs. The upgrade must be finalized.
+    pub fn refresh(&self, record: &WitnessRecord) {
+        self.is_enabled.store(true, Ordering::Relaxed);
+        // A disk that hangs must not take one more thread with each call.
+        if !self.is_refreshing.swap(true, Ordering::Acquire) {
+            self.record(record);
+            self.is_refreshing.store(false, Ordering::Release);
+        }
+    }
+
+    /// A drive that would fail together with the file while another one survives. If all share the disk, there is none.
+    fn tied_drive(&self, drives: &BTreeSet<DriveId>) -> Option<DriveId> {
+        let known = self.drive_disks.lock();
+        let members = || known.iter().filter(|(drive, _)| drives.contains(*drive));
+        let mut partial = self.own_disks.iter().filter(|disk| members().any(|(_, disks)| !disks.contains(disk)));
+        partial.find_map(|disk| members().find(|(_, disks)| disks.contains(disk)).map(|(drive, _)| *drive))
+    }
+
+    fn load(&self) -> io::Result<Contents> {
+        let file = self.files.open_read_only(&self.path())?;
+        let mut bytes = vec![0; file.len()?.min(FILE_BYTES_MAX) as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        let contents: Contents = serde_json::from_slice(&bytes)?;
+        let FileIdentity { inode, created, .. } = file.identity()?;
+        if contents.version != VERSION || contents.inode != inode || contents.created != created {
+            return Err(io::Error::other("it is a copy, or has another format version"));
+        }
+        Ok(contents)
+    }
+
+    fn store(&self, record: &WitnessRecord) -> io::Result<()> {
+        let temporary = self.dir.join(TEMPORARY_FILE);
+        self.remove_if_present(&temporary)?;
+        let file = self.files.create(&temporary)?;
+        let FileIdentity { inode, created, .. } = file.identity()?;
+        let contents = Contents {
+            version: VERSION,
+            cluster: record.log.cluster,
+            node: record.log.node,
+            member: record.log.voter.0,
+            epoch: record.epoch,
+            drives: record.drives.clone(),
+            independent: self.tied_drive(&record.drives).is_none(),
+            inode,
+            created,
+        };
+        file.write_all_vectored_at(&[serde_json::to_vec(&contents)?.into()], 0)?;
+        file.sync_data()?;
+        self.files.rename(&temporary, &self.path())?;
+        self.files.sync_dir(&self.dir)
+    }
+
+    fn remove_if_present(&self, path: &Path) -> io::Result<()> {
+        match self.files.remove(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+impl Witness for WitnessFile {
+    fn read(&self, log: &LogIdentity) -> Option<WitnessRecord> {
+        let loaded = self.load().inspect_err(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(%error, path = %self.path().display(), "ignoring the witness");
+            }
+        });
+        let record = loaded.ok().map(|contents| contents.record()).filter(|record| record.log == *log);
+        self.is_enabled.store(record.is_some(), Ordering::Relaxed);
+        record
+    }
+
+    fn vote(&self, record: &WitnessRecord) -> io::Result<()> {
+        let _writing = WRITING.lock();
+        if self.is_enabled.load(Ordering::Relaxed) {
+            let Err(error) = self.store(record) else { return Ok(()) };
+            tracing::warn!(%error, path = %self.path().display(), "cannot update the witness; removing it");
+        }
+        // Without a witness the other drives are refused too, and a removal needs no space.
+        self.remove_if_present(&self.path())?;
+        self.files.sync_dir(&self.dir)
+    }
+
+    fn record(&self, record: &WitnessRecord) {
+        if !self.is_enabled.load(Ordering::Relaxed) {
+            return;
+        }
+        let _writing = WRITING.lock();
+        let has_failed = matches!(self.problem(), Some(WitnessProblem::Unwritable(_)));
+        let is_current = !has_failed && self.load().is_ok_and(|contents| contents.record() == *record);
+        let stored = if is_current { Ok(()) } else { self.store(record) };
+        *self.problem.lock() = match stored {
+            Ok(()) => self.tied_drive(&record.drives).map(WitnessProblem::SharesDisk),
+            Err(error) => Some(WitnessProblem::Unwritable(format!("{}: {error}", self.path().display()))),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_journal::files::real::RealFs;
+
+    use super::*;
+
+    const LOG: LogIdentity = LogIdentity { cluster: ClusterId(1), node: NodeId(2), voter: VoterId(3) };
+
+    fn record(epoch: u64) -> WitnessRecord {
+        WitnessRecord { log: LOG, epoch: EpochId(epoch), drives: [DriveId(1), DriveId(2)].into() }
+    }
+
+    #[test]
+    fn copy_and_record_of_another_generation_are_invalid() {
+        let home = tempfile::tempdir().unwrap();
+        let witness = WitnessFile::new(RealFs::shared(), home.path());
+        witness.refresh(&record(1));
+        assert_eq!(witness.read(&LOG), Some(record(1)));
+        assert_eq!(witness.read(&LogIdentity { voter: VoterId(4), ..LOG }), None);
+        let backup = std::fs::read(witness.path()).unwrap();
+        witness.refresh(&record(2));
+        std::fs::write(witness.path(), backup).unwrap();
+        assert_eq!(witness.read(&LOG), None);
+    }
+
+    #[test]
+    fn vote_that_cannot_be_written_removes_the_record() {
+        let home = tempfile::tempdir().unwrap();
+        let witness = WitnessFile::new(RealFs::shared(), home.path());
+        witness.refresh(&record(1));
+        std::fs::create_dir_all(home.path().join(TEMPORARY_FILE).join("obstacle")).unwrap();
+        witness.record(&record(2));
+        assert!(matches!(witness.problem(), Some(WitnessProblem::Unwritable(_))));
+        witness.vote(&record(2)).unwrap();
+        assert_eq!(witness.read(&LOG), None);
+    }
+
+    #[test]
+    fn witness_is_tied_only_if_some_drive_would_outlive_it() {
+        let tied = |own: &[&str], first: &str, second: &str| {
+            let mut witness = WitnessFile::new(RealFs::shared(), Path::new("/"));
+            witness.own_disks = own.iter().map(ToString::to_string).collect();
+            *witness.drive_disks.lock() = [(DriveId(1), vec![first.into()]), (DriveId(2), vec![second.into()])].into();
+            witness.tied_drive(&record(1).drives)
+        };
+        assert_eq!(tied(&["sdc"], "sda", "sdb"), None);
+        assert_eq!(tied(&["sda"], "sda", "sda"), None);
+        assert_eq!(tied(&["sdb"], "sda", "sdb"), Some(DriveId(2)));
+        assert_eq!(tied(&["sda", "sdb"], "sda", "sdb"), Some(DriveId(1)), "half of a RAID 1 can be stale too");
+    }
+}

@@ -1,0 +1,200 @@
+//! Lets a standalone server continue on drives that have the complete log but no write quorum, such as one of two (ADR 0115).
+//!
+//! ```text
+//! open the log -> read-only -> are these drives current? --unknown--> refuse to start
+//!      ^                             | yes
+//!      |                       witness, auto-heal, all data readable? --no--> serve reads (`Hold`)
+//!      +---- without the others -----+ yes
+//! ```
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use cairn_admin_api::format::timestamp;
+use cairn_core::{DriveId, WallTime};
+use cairn_metadata::Client;
+use cairn_oplog::{DriveFailure, OpLogError};
+use cairn_repair::scan::{drive_states, scan_table};
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{Row, RowError, RowSource, Table};
+use tokio_util::sync::CancellationToken;
+
+use crate::drives::hold::{Hold, HoldReason, id_list};
+use crate::drives::locked::LockedDrives;
+use crate::drives::log_drives::parity;
+use crate::drives::topology::{PreviousRun, StartPolicy};
+use crate::environment::Environment;
+use crate::runtime::metadata_store::MetadataStore;
+use crate::runtime::{NodeRuntime, accept_loss};
+use crate::terminal;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the server may have continued on drives that are missing ({missing}), and the witness in the state directory cannot rule that \
+     out: it is missing, outdated or a copy, or shares a disk with a drive. The last change on the present drives is from {}. Reattach \
+     the others. If they are permanently lost, start with --without {missing} and lose any later changes",
+    timestamp(*last_change)
+)]
+pub(super) struct MayBeStale {
+    missing: String,
+    last_change: WallTime,
+}
+
+impl NodeRuntime {
+    /// Completes when an operator replaces a drive whose absence keeps the server read-only.
+    pub(super) async fn hold_released(&self) {
+        match self.local_drives.hold() {
+            Some(hold) => hold.released.cancelled().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Notes what the next start of this process needs to know.
+    pub(super) fn update_previous_run(&self, previous: &mut PreviousRun) {
+        if self.store.node.read_only().is_none() {
+            previous.epoch = Some(self.store.log.stats().epoch.id);
+        }
+        let released = self.local_drives.hold().filter(|hold| hold.released.is_cancelled());
+        previous.given_up = released.map(|hold| hold.missing.clone()).unwrap_or_default();
+    }
+}
+
+/// Starts the metadata. Records in `locked` which drives have failed meanwhile, and why the store is read-only if it is.
+pub(super) async fn start_store(
+    env: &Environment,
+    locked: &mut LockedDrives,
+    policy: &StartPolicy,
+    auto_heal: bool,
+) -> anyhow::Result<MetadataStore> {
+    let mut dropped = BTreeSet::<DriveId>::new();
+    let mut vote_error = None;
+    // Each round excludes or drops another drive, or is the last one.
+    loop {
+        let mut attempt = policy.clone();
+        attempt.directives.declared_lost.extend(&dropped);
+        let started = Box::pin(accept_loss::start_store(env, locked, &attempt)).await;
+        let Some(witness) = locked.witness().filter(|_| policy.bootstrapped).cloned() else { return started };
+        let store = match started {
+            Ok(store) => store,
+            Err(error) => {
+                let retries = match error.downcast_ref::<OpLogError>() {
+                    // A failing disk can often still be read.
+                    Some(OpLogError::NotStarted { failed, .. }) => {
+                        !policy.directives.accept_loss && locked.exclude(failed)
+                    }
+                    Some(OpLogError::Witness(cause)) if !dropped.is_empty() => {
+                        vote_error = Some(cause.to_string());
+                        dropped.clear();
+                        true
+                    }
+                    _ => false,
+                };
+                if retries {
+                    continue;
+                }
+                return Err(error);
+            }
+        };
+        if !store.report.read_only || store.node.halted().is_some() {
+            if store.was_forced() && dropped.is_empty() && !store.report.is_witnessed {
+                terminal::notice(
+                    "no witness confirms that these drives are current. If the server has ever run without them, the changes since \
+                     then are missing",
+                );
+            }
+            return Ok(store);
+        }
+        let missing: BTreeSet<DriveId> = store.report.missing.iter().copied().collect();
+        if missing.is_subset(&attempt.directives.declared_lost) {
+            return Ok(store);
+        }
+        let is_witnessed = store.report.is_witnessed && witness.is_independent();
+        let reason = match obstacle(&store, locked, policy, is_witnessed).await {
+            Ok(Some(reason)) => Some(reason),
+            Ok(None) if vote_error.is_some() => vote_error.take().map(HoldReason::VoteFailed),
+            Ok(None) if missing.is_subset(&policy.previous_run.given_up) => None,
+            Ok(None) if !is_witnessed => Some(HoldReason::NoWitness),
+            Ok(None) => (!auto_heal).then_some(HoldReason::AutoHealOff),
+            Err(error) => return store.stop().await.and(Err(error)),
+        };
+        if let Some(reason) = reason {
+            locked.set_hold(Hold { missing, reason, released: CancellationToken::new() });
+            return Ok(store);
+        }
+        terminal::notice(format_args!("the remaining drives are current; continuing without {}", id_list(&missing)));
+        locked.exclude(&store.failed_at_start);
+        store.stop().await?;
+        dropped.extend(missing);
+    }
+}
+
+/// Why dropping the missing drives of a read-only log could lose something. Fails if it must not even be read.
+async fn obstacle(
+    store: &MetadataStore,
+    locked: &LockedDrives,
+    policy: &StartPolicy,
+    is_witnessed: bool,
+) -> anyhow::Result<Option<HoldReason>> {
+    if store.failed_at_start.iter().any(DriveFailure::is_full)
+        || locked.unusable().iter().any(|dir| cairn_repair::is_out_of_space(&dir.reason))
+    {
+        return Ok(Some(HoldReason::Full));
+    }
+    // A read-only client has no session to close.
+    let client = store.node.client(SessionKind::Gateway).await?;
+    let view = client.read().await?;
+    let missing = &store.report.missing;
+    if !is_witnessed && policy.previous_run.epoch != Some(store.report.epoch.id) {
+        if ClusterRow::get(&view, &())?.is_some_and(|cluster| cluster.machine_version < RELEASE_0_2_VERSION) {
+            return Ok(Some(HoldReason::Unconfirmed));
+        }
+        return Err(MayBeStale { missing: id_list(missing), last_change: client.applied_time() }.into());
+    }
+    let stripes = stripes_needing(&view, locked, &missing.iter().copied().collect())?;
+    Ok((stripes > 0).then_some(HoldReason::Unreadable { stripes }))
+}
+
+/// The failed drives that the log has dropped or could drop, if no stripe needs them.
+///
+/// This follows from the log's drive set, so that a start also completes the work of one that crashed after forcing its epoch.
+pub(super) async fn dispensable_drives(
+    store: &MetadataStore,
+    client: &Client,
+    locked: &LockedDrives,
+) -> anyhow::Result<BTreeSet<DriveId>> {
+    if store.report.read_only {
+        return Ok(locked
+            .hold()
+            .filter(|hold| hold.can_release())
+            .map(|hold| hold.missing.clone())
+            .unwrap_or_default());
+    }
+    let view = client.read().await?;
+    let log_drives = &store.report.epoch.quorum.drive_set;
+    let is_reduced = log_drives.len() <= usize::from(parity(&view)?) || store.was_forced();
+    if !is_reduced || !log_drives.iter().all(|drive| locked.has(*drive)) || RecoveryRow::unfinished(&view)?.is_some() {
+        return Ok(BTreeSet::new());
+    }
+    let mut drives = drive_states(&view)?;
+    drives.retain(|drive, row| matches!(row.state, DriveState::Active | DriveState::Draining) && !locked.has(*drive));
+    let failed: BTreeSet<DriveId> = drives.into_keys().collect();
+    Ok(if failed.is_empty() || stripes_needing(&view, locked, &failed)? == 0 { failed } else { BTreeSet::new() })
+}
+
+/// Counts the stripes that have chunks on the `failed` drives, and cannot be decoded from the other attached ones.
+fn stripes_needing(rows: &impl RowSource, locked: &LockedDrives, failed: &BTreeSet<DriveId>) -> Result<u64, RowError> {
+    let mut count = 0;
+    scan_table::<StripeRow>(rows, Table::Stripe, &[Table::Stripe as u8], &mut |_, row| {
+        let drives = || row.positions.iter().map(|placed| placed.drive);
+        let gone = (0u8..).zip(drives()).filter(|(_, drive)| failed.contains(drive) || !locked.has(*drive));
+        let is_decodable = row.shape.geometry.is_decodable(gone.map(|(position, _)| position));
+        count += u64::from(!is_decodable && drives().any(|drive| failed.contains(&drive)));
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(count)
+}

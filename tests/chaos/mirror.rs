@@ -1,0 +1,245 @@
+//! A standalone server loses half of its drives: it keeps writing, and never serves a stale drive as current.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use cairn_harness::Seed;
+use cairn_harness::disks::{in_mount_namespace, mount};
+use cairn_harness::server::{Launch, Server};
+use serde_json::Value;
+
+use crate::standalone::{TIMEOUT, assert_start_fails, cli_ok, copy_dir, disks, until_node};
+use crate::workload::{BUCKET, Model};
+use crate::{CAIRN, destroy, long};
+
+struct Machine {
+    state: PathBuf,
+    drives: Vec<PathBuf>,
+}
+
+impl Machine {
+    fn new(home: &Path, drives: usize) -> Self {
+        Self { state: home.join("state"), drives: disks(home, 1..=drives) }
+    }
+
+    fn all(&self) -> Launch {
+        Launch::server(CAIRN, &self.state, &self.drives)
+    }
+
+    fn only(&self, drive: usize) -> Launch {
+        Launch::server(CAIRN, &self.state, &self.drives[drive..=drive])
+    }
+
+    fn witness(&self) -> PathBuf {
+        self.state.join("log-witness.json")
+    }
+}
+
+async fn form(launch: Launch) -> Server {
+    let server = launch.start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    put(&server, "before").await;
+    server
+}
+
+/// Too large to be stored inline.
+fn body(key: &str) -> Bytes {
+    key.repeat(50_000).into()
+}
+
+/// Retries as an S3 client would.
+async fn put(server: &Server, key: &str) {
+    until_node("a write succeeds", async || {
+        let response = server.s3().put(BUCKET, key, body(key)).await;
+        assert!(matches!(response.status(), None | Some(200 | 503)), "{response:?}");
+        response.is_success()
+    })
+    .await;
+}
+
+async fn assert_has(server: &Server, keys: &[&str]) {
+    for key in keys {
+        assert!(server.s3().get(BUCKET, key).await.ok() == body(key), "{key} differs");
+    }
+}
+
+fn finding(server: &Server, kind: &str) -> Option<Value> {
+    let status: Value = serde_json::from_str(&server.cli(&["status", "--json"]).0).ok()?;
+    status["verdict"]["findings"].as_array().unwrap().iter().find(|finding| finding["kind"] == kind).cloned()
+}
+
+fn word_after<'a>(text: &'a str, prefix: &str) -> &'a str {
+    text.split(prefix).nth(1).unwrap_or_else(|| panic!("{text}")).split(' ').next().unwrap()
+}
+
+/// Follows the remedy of a finding.
+fn replace(server: &Server, kind: &str, new: &Path) {
+    let remedy = finding(server, kind).unwrap()["remedy"].to_string();
+    fs::create_dir(new).unwrap();
+    cli_ok(server, &["drive", "replace", word_after(&remedy, "cairn drive replace "), new.to_str().unwrap()]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mirror_keeps_writing_and_is_replaced_online() {
+    let mut generator = Seed::take("a mirror under load").generator();
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(home.path(), 2);
+    let server = form(machine.all()).await;
+    assert_eq!(finding(&server, "no_witness"), None);
+    let mut model = Model::default();
+    for drive in &machine.drives {
+        let s3 = server.s3();
+        let fail = async {
+            put(&server, "during").await;
+            destroy(drive);
+        };
+        tokio::join!(model.write(&s3, &mut generator, 3, 8), fail);
+        put(&server, "after").await;
+        let (text, code) = server.cli(&["status"]);
+        assert!(code == 3 && text.starts_with("AT RISK") && text.contains("NEW DATA HAS NO REDUNDANCY"), "{text}");
+        model.verify(&server.s3()).await;
+        replace(&server, "reduced_writes", drive);
+        server.wait_until_redundant(TIMEOUT);
+    }
+    server.kill();
+    let server = machine.only(1).start();
+    model.verify(&server.s3()).await;
+    assert_has(&server, &["before", "during", "after"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn four_drives_keep_writing_after_losing_two() {
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(home.path(), 4);
+    let server = form(machine.all()).await;
+    machine.drives[..2].iter().for_each(destroy);
+    put(&server, "after").await;
+    assert!(finding(&server, "reduced_writes").unwrap()["message"].to_string().contains("1+1"));
+    replace(&server, "reduced_writes", &machine.drives[0]);
+    fs::create_dir(&machine.drives[1]).unwrap();
+    cli_ok(&server, &["drive", "add", machine.drives[1].to_str().unwrap()]);
+    server.wait_until_redundant(TIMEOUT);
+    server.kill();
+    machine.drives[2..].iter().for_each(destroy);
+    assert_has(&machine.all().start(), &["before", "after"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stale_drive_is_refused_until_it_has_rejoined() {
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(home.path(), 2);
+    form(machine.all()).await.kill();
+    put(&machine.only(0).start(), "first").await;
+    let error = assert_start_fails(&machine.only(1), &["are stale", "--accept-loss"]);
+    assert_start_fails(&machine.only(1).args(&["--without", word_after(&error, "--without ")]), &["are stale"]);
+
+    machine.all().start().wait_until_redundant(TIMEOUT);
+    let server = machine.only(1).start();
+    assert_has(&server, &["before", "first"]).await;
+    put(&server, "second").await;
+    server.kill();
+
+    let error = assert_start_fails(&machine.only(0), &["are stale"]);
+    let server = machine.only(0).args(&["--without", word_after(&error, "--without "), "--accept-loss"]).start();
+    assert_has(&server, &["before", "first"]).await;
+    assert_eq!(server.s3().get(BUCKET, "second").await.status(), Some(404));
+    put(&server, "third").await;
+    server.kill();
+    assert_start_fails(&machine.only(1), &["has continued on other drives"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn witness_from_a_backup_does_not_confirm_a_drive() {
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(home.path(), 2);
+    form(machine.all()).await.kill();
+    let backup = home.path().join("backup");
+    copy_dir(&machine.state, &backup);
+    put(&machine.only(0).start(), "first").await;
+    destroy(&machine.state);
+    copy_dir(&backup, &machine.state);
+    let error = assert_start_fails(&machine.only(1), &["may have continued", "The last change"]);
+    put(&machine.only(1).args(&["--without", word_after(&error, "--without ")]).start(), "second").await;
+    // Each drive now has a write quorum of its own.
+    assert_start_fails(&machine.only(0), &["are stale"]);
+    assert_start_fails(&machine.all(), &["divergent histories", "disk-1"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drive_that_has_the_only_copy_of_some_data_is_not_dropped() {
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(home.path(), 2);
+    form(machine.all()).await.kill();
+    let server = machine.only(0).start();
+    put(&server, "first").await;
+    cli_ok(&server, &["repair", "pause"]);
+    server.kill();
+    let server = machine.all().start();
+    until_node("the log is on both drives", async || {
+        let status: Value = serde_json::from_str(&server.cli(&["status", "--json"]).0).unwrap();
+        status["metadata"]["survives_drives"] == 1 && status["nodes"][0]["metadata"]["copies"] == 2
+    })
+    .await;
+    server.stop();
+    let server = machine.only(1).start();
+    assert!(finding(&server, "read_only").unwrap()["remedy"].to_string().contains("that gives up"));
+    server.kill();
+    assert_has(&machine.only(0).start(), &["before", "first"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn witness_is_written_only_once_the_upgrade_is_finalized() {
+    if !long() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(home.path(), 2);
+    form(machine.all().args(&["--state-machine-version", "10"])).await.kill();
+    assert!(finding(&machine.only(0).start(), "read_only").is_some());
+    let server = machine.all().start();
+    assert!(finding(&server, "no_witness").unwrap()["remedy"].to_string().contains("upgrade finalize"));
+    assert!(!machine.witness().exists());
+    cli_ok(&server, &["upgrade", "finalize", "--yes"]);
+    until_node("the witness is written", async || machine.witness().exists()).await;
+    server.kill();
+    put(&machine.only(0).start(), "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dev_server_with_two_drives_keeps_writing() {
+    let home = tempfile::tempdir().unwrap();
+    let server = form(Launch::dev(CAIRN, home.path()).args(&["--drives", "2"])).await;
+    destroy(home.path().join("drive-2"));
+    put(&server, "after").await;
+    let server = server.kill().start();
+    server.wait_until_redundant(TIMEOUT);
+    let launch = server.kill();
+    destroy(home.path().join("drive-1"));
+    assert_has(&launch.start(), &["before", "after"]).await;
+}
+
+#[test]
+fn witness_on_the_disk_of_one_drive_does_not_count() {
+    in_mount_namespace("mirror::witness_on_the_disk_of_one_drive_does_not_count", |home| {
+        mount(&home.join("other"), 512 << 20);
+        let machine = Machine { state: home.join("state"), drives: vec![home.join("one"), home.join("other/two")] };
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let server = form(machine.all()).await;
+            for command in ["status", "doctor"] {
+                let text = server.cli(&[command]).0;
+                assert!(text.contains("writes would stop") && text.contains("--state"), "{text}");
+            }
+            server.kill();
+            assert_start_fails(&machine.only(0), &["may have continued"]);
+
+            // A process that has seen the failure knows which drive is current.
+            let server = machine.all().start();
+            destroy(&machine.drives[1]);
+            until_node("it is read-only", async || finding(&server, "read_only").is_some()).await;
+            assert_has(&server, &["before"]).await;
+            replace(&server, "read_only", &machine.drives[1]);
+            put(&server, "after").await;
+        });
+    });
+}
