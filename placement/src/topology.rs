@@ -363,6 +363,16 @@ mod tests {
     }
 
     #[test]
+    fn wider_stripe_keeps_failure_domains_only_with_enough_nodes() {
+        for (nodes, keeps) in [(1, true), (2, false), (3, true)] {
+            let mut layout = Layout::read(&rows(&[DriveState::Active; 3])).unwrap();
+            layout.active.drives.values_mut().for_each(|it| it.node = NodeId(it.drive.0 % nodes));
+            let [mirror, wider] = [2, 3].map(Geometry::standard_for);
+            assert_eq!(layout.keeps_failure_domains(layout.active.all().0, mirror, wider), keeps, "{nodes} nodes");
+        }
+    }
+
+    #[test]
     fn missing_standard_profile_is_an_error() {
         let mut rows = rows(&[DriveState::Active]);
         rows.0.remove(&ProfileRow::key(&ProfileId::STANDARD));

@@ -113,11 +113,11 @@ async fn suggest_more_parity(client: &Client) {
     // It is only a hint, which needs another permission than the rebalance.
     let Ok(Some(change)) = super::profile::standard::plan(client, None).await else { return };
     if change.to.survives > change.from.survives && change.obstacle.is_none() {
-        output::println(format_args!(
+        output::println(super::pasteable::with_connection(&format!(
             "A rebalance adds no redundancy. To spread the data and survive the loss of {}, run `cairn profile set-default {}` instead.",
             counted(change.to.survives, "drive"),
             change.to.geometry
-        ));
+        )));
     }
 }
 

@@ -36,6 +36,7 @@ pub(super) struct Process {
     /// Its drives include the remembered ones.
     pub config: NodeConfig,
     listed_drives: Vec<PathBuf>,
+    added_drives: Vec<PathBuf>,
     pub env: Environment,
     pub interrupt: Interrupt,
     pub startup: Arc<Startup>,
@@ -89,6 +90,7 @@ impl Process {
         let mut process = Self {
             env: Environment::real(&config)?,
             listed_drives: config.drives.clone(),
+            added_drives: Vec::new(),
             config,
             interrupt,
             startup: Arc::default(),
@@ -102,12 +104,14 @@ impl Process {
 
     /// Determines the directories for the next start. Those that this process has `added` are used even if it could not record them.
     pub fn find_drives(&mut self, added: Vec<PathBuf>) -> anyhow::Result<()> {
-        for path in added {
-            if !remembered::contains(&self.listed_drives, &path) {
-                self.listed_drives.push(path);
+        let files = &*self.env.files;
+        self.added_drives.extend(added);
+        self.config.drives = remembered::resolve(files, &self.config, &self.listed_drives)?;
+        for path in &self.added_drives {
+            if !remembered::contains(&self.config.drives, path) && remembered::identity(files, path).is_some() {
+                self.config.drives.push(path.clone());
             }
         }
-        self.config.drives = remembered::resolve(&*self.env.files, &self.config, &self.listed_drives)?;
         Ok(())
     }
 

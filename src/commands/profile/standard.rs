@@ -14,6 +14,7 @@ use cairn_admin_api::{Empty, endpoints};
 use clap::Args;
 use serde::Serialize;
 
+use crate::commands::pasteable::with_connection;
 use crate::output::{self, Progress, Table};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -65,7 +66,7 @@ pub fn render(change: &GeometryChange) -> String {
 pub async fn offer(client: &Client, args: &OfferArgs, json: bool) -> anyhow::Result<Offer> {
     let print = |text: &str| {
         if !json {
-            output::println(text);
+            output::println(with_connection(text));
         }
     };
     let change = match plan(client, None).await.context("cannot check for a better profile") {
