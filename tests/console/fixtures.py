@@ -244,7 +244,7 @@ class Tab:
     def enter(self, values):
         """Fills in fields by their labels."""
         for label, value in values.items():
-            field = self.scope.get_by_label(label, exact=True)
+            field = self.scope.get_by_label(label, exact=True).locator("visible=true")
             if isinstance(value, bool):
                 field.set_checked(value)
             elif field.evaluate("field => field.tagName") == "SELECT":

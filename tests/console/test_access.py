@@ -343,4 +343,44 @@ def test_lists_are_paged(server, tab):
     expect(tab.link("team-00")).to_be_visible()
 
 
+def test_users_are_listed_with_what_they_can_reach(server, tab, new_tab):
+    server.cairn("group", "add", "analysts", "--policy", "AmazonS3ReadOnlyAccess")
+    server.cairn("user", "add", "ada", "--bucket", "photos/raw", "--access", "read-write")
+    server.cairn("group", "add-user", "analysts", "ada")
+    server.cairn("user", "add", "abel")
+    insecure = {"Bool": {"aws:SecureTransport": "false"}}
+    denials = policy(statement("Deny", "s3:*", "arn:aws:s3:::payroll/*"), statement("Deny", "s3:DeleteObject", Condition=insecure))
+    server.iam.put_group_policy(GroupName="analysts", PolicyName="limits", PolicyDocument=denials)
+    expected = ["All buckets read", "photos/raw/* read, write, delete",
+                "Denied All buckets delete (except by version) (conditional)", "Denied payroll read, write, delete"]
+    tab.open("access")
+    expect(tab.row("ada").get_by_role("listitem")).to_have_text(expected)
+    expect(tab.row("abel").get_by_role("listitem")).to_have_text(["None"])
+    tab.expect_text("Bucket policies, ACLs and assumed roles are not included")
+    tab.audit("access-reach")
+    tab.link("ada").click()
+    expect(tab.get_by_role("heading", level=1)).to_have_text("ada")
+    expect(tab.locator(".reach li")).to_have_text(expected)
+    tab.audit("access-reach-user")
+
+    for name, actions, state in [("no-groups", ["iam:List*", "iam:GetUser*"], "Incomplete"), ("no-users", "iam:ListUsers", "Unknown")]:
+        restricted = new_tab().log_in(server.new_user(name, actions))
+        restricted.open("access")
+        expect(restricted.row("ada")).to_contain_text(state)
+        assert "payroll" not in restricted.content()
+
+
+def test_list_of_users_reads_a_bounded_number_of_policies(server, tab):
+    document = policy(statement("Allow", "s3:GetObject"))
+    for user in (f"a-busy-{number:02}" for number in range(15)):
+        server.iam.create_user(UserName=user)
+        for number in range(10):
+            arn = server.iam.create_policy(PolicyName=f"{user}-{number}", PolicyDocument=document)["Policy"]["Arn"]
+            server.iam.attach_user_policy(UserName=user, PolicyArn=arn)
+    tab.open("access")
+    expect(tab.row("a-busy-14")).to_contain_text("too many policies for one page")
+    tab.link("a-busy-14").click()
+    expect(tab.locator(".reach li")).to_have_text(["All buckets read"])
+
+
 run_tests(globals())

@@ -400,6 +400,38 @@ def test_paging_and_search(server, tab):
     expect(tab.link("Next page")).to_have_count(0)
 
 
+def test_history_is_enabled_with_the_bucket(server, tab):
+    tab.open("buckets")
+    change(tab, "Create bucket", {"Bucket name": "with-past", "History": True})
+    expect(tab.get_by_label("Window")).to_have_value("7d")
+    tab.audit("bucket-create-history")
+    tab.enter({"Window": "a week"})
+    expect_error(tab, "Create bucket", "such as 30s")
+    assert error_code(server.s3.head_bucket, "with-past") == "404"
+    tab.enter({"Window": "2d"})
+    server.shell(tab.command().replace("with-past", "with-past-copy"))
+    tab.submit("Create bucket", "Created the bucket with-past.")
+    for bucket in ["with-past", "with-past-copy"]:
+        assert server.cairn("bucket", "history", bucket)["settings"]["window_seconds"] == 2 * 86400
+
+    server.cairn("bucket", "history", "--default", "--window", "3d")
+    tab.open("buckets")
+    change(tab, "Create bucket")
+    server.cairn("bucket", "history", "--default", "--off")
+    tab.expect_text("Every new bucket has history, with a window of 3d")
+
+
+def test_settings_say_what_history_can_restore(tab):
+    open_settings(tab, "restorable")
+    expect(setting(tab, "Versioning")).to_contain_text("cannot be restored")
+    change(tab, "Enable history")
+    save(tab, "History", "Window 7d")
+    expect(setting(tab, "Versioning")).to_contain_text("within its window of 7d")
+    tab.audit("bucket-settings-history")
+    change(tab, "Edit history", {"Window": "0", "Guaranteed age": "0"})
+    save(tab, "Versioning", "only from a snapshot")
+
+
 def test_export(server, tab):
     server.s3.create_bucket(Bucket="exported")
     server.s3.put_bucket_versioning(Bucket="exported", VersioningConfiguration={"Status": "Enabled"})

@@ -15,11 +15,15 @@ from sso_files import file
 IDP = Provider(name="127.0.0.1:0")
 
 
-def configure(server, secret=None):
+def register(server):
     """Registers a client, so that the provider checks the secret and the redirect URI."""
-    client = HTTP.post(f"{IDP.issuer}/oauth2/clients", json={"redirect_uris": [server.url + "oidc-callback"]}).json()
+    return HTTP.post(f"{IDP.issuer}/oauth2/clients", json={"redirect_uris": [server.url + "oidc-callback"]}).json()
+
+
+def configure(server, *flags, secret=None):
+    client = register(server)
     credentials = ["--client-id", client["client_id"], "--client-secret-file", file(secret or client["client_secret"])]
-    server.cairn("sso", "add-oidc", IDP.issuer, "--replace", *credentials, "--claim", "groups", "--policy", "staff=AmazonS3FullAccess")
+    return server.cairn("sso", "add-oidc", IDP.issuer, "--replace", *credentials, "--claim", "groups", "--policy", "staff=AmazonS3FullAccess", *flags)
 
 
 def set_user(subject, groups=("staff",), **claims):
@@ -86,13 +90,58 @@ def test_login_gives_temporary_credentials_until_it_is_revoked(server, new_tab):
         raise AssertionError("the credentials were not revoked")
 
 
-def test_provider_is_listed_with_the_redirect_uri(server, tab):
+def test_provider_is_added_with_the_form(server, tab, new_tab):
     configure(server)
     tab.open("access")
     tab.link("Single sign-on").click()
-    expect(tab.row(IDP.issuer)).to_be_visible()
+    tab.link(IDP.name).click()
+    tab.open_dialog("Remove")
+    tab.enter({f"Type {IDP.name} to confirm": IDP.name})
+    tab.submit("Remove", "Removed the provider")
+
+    tab.open_dialog("Add OpenID Connect")
     expect(tab.get_by_role("group", name="Redirect URI")).to_have_text(server.url + "oidc-callback")
+    client = register(server)
+    tab.enter({"Issuer": "http://127.0.0.1:1", "Client ID": client["client_id"], "Client secret": client["client_secret"],
+               "Map to policies": "staff=AmazonS3FullAccess\n\nall guests=readonly"})
+    tab.audit("sso-oidc")
+    tab.allow_failed_requests(409)
+    tab.button("Test and save").click()
+    tab.expect_text("was not saved")
+    tab.enter({"Issuer": IDP.issuer})
+    command = tab.command()
+    tab.submit("Test and save", "Saved the provider")
+    assert client["client_secret"] not in command + tab.url + tab.content()
+    tab.audit("sso-provider")
+    expect(log_in(new_tab(), "alice").button("Log out")).to_be_visible()
+
+    saved = server.cairn("sso", "show", IDP.name)
+    server.shell(command.replace("secret.txt", str(file(client["client_secret"]))) + " --replace")
+    assert server.cairn("sso", "show", IDP.name) == saved
+    tab.link("Single sign-on").click()
+    expect(tab.row(IDP.issuer)).to_be_visible()
     tab.audit("access-sso")
+
+
+def test_editing_a_provider_drops_nothing(server, tab):
+    unusual = ["--client-id", "other", "--by-name", "--policy", f" {HOSTILE}\n=readonly", "--bearer-token-file", file("t0ken")]
+    before = configure(server, *unusual)
+    server.iam.update_open_id_connect_provider_thumbprint(OpenIDConnectProviderArn=before["arn"], ThumbprintList=["a" * 40])
+    tab.open("sso-provider", name=IDP.name)
+    tab.open_dialog("Edit")
+    tab.enter({"Groups claim": "teams", "Remove the bearer token": True})
+    tab.allow_failed_requests(400, 409)
+    tab.button("Test and save").click()
+    tab.expect_text("enter the client secret again")
+    tab.enter({"Client secret": "rotated"})
+    tab.submit("Test and save", "Saved the provider")
+    assert server.cairn("sso", "show", IDP.name) == {**before, "oidc": {**before["oidc"], "claim": "teams"}, "has_secret": False}
+    assert server.iam.get_open_id_connect_provider(OpenIDConnectProviderArn=before["arn"])["ThumbprintList"] == ["a" * 40]
+
+    tab.open_dialog("Edit")
+    configure(server)
+    tab.button("Test and save").click()
+    tab.expect_text("has changed since you opened it")
 
 
 def test_callback_with_a_wrong_state_is_refused(server, new_tab):

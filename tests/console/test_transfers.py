@@ -9,16 +9,18 @@ def test_target_is_added_and_watched(server, tab):
     tab.link("Transfers").click()
     tab.open_dialog("Add a target")
     access_key, secret_key = server.root_key
-    tab.enter({"Name": "site-b", "Kind": "s3", "URL": f"{server.endpoint}/replica", "User or access key": access_key, "Secret": "wrong"})
+    tab.enter({"Name": "site-b", "Kind": "s3", "URL": f"{server.endpoint}/replica", "Access key": access_key, "Secret key": "wrong"})
     tab.allow_failed_requests(409)
     tab.button("Test and add").click()
     tab.expect_text("does not work")
-    tab.enter({"Secret": secret_key})
-    assert tab.command() == f"cairn target add site-b s3 {server.endpoint}/replica --user {access_key}", tab.command()
+    tab.enter({"Secret key": secret_key})
+    assert tab.command() == f"cairn target add site-b s3 {server.endpoint}/replica --user {access_key} --secret-file secret.txt", tab.command()
     tab.submit("Test and add", "Added the target site-b.")
 
     server.cairn("replication", "add", "photos", "site-b", "--deletes")
     server.cairn("replication", "status", "--wait")
+    # Replication records the changes of a bucket, but that is not history.
+    assert [bucket["history_bytes"] for bucket in server.cairn("bucket", "ls")] == [None, None]
     server.s3.put_object(Bucket="replica", Key=HOSTILE, Body=b"x")
     tab.open_dialog("Details of photos to site-b")
     tab.submit("Compare with the replica", "The comparison has started.")

@@ -14,7 +14,7 @@ pub static RULES: ItemList = ItemList {
     title: "CORS rules",
     help: "Let scripts of other websites send requests.",
     noun: "CORS rule",
-    when_empty: "Scripts of other websites are blocked. The console needs no rule.",
+    when_empty: "Scripts of other websites are blocked, unless the server allows them with --cors-origins. The console needs no rule.",
     subresource: "cors",
     document: &PlainDocument {
         xml_path: &["CORSConfiguration", "CORSRule"],
