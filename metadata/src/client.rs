@@ -17,7 +17,7 @@ use cairn_core::{BucketId, LogIndex, SessionId, WallTime, watch};
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
-use cairn_state_machine::{Operation, Outcome, Row, STATE_MACHINE_VERSION, admission};
+use cairn_state_machine::{Operation, Outcome, Row, RowError, STATE_MACHINE_VERSION, admission};
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -169,9 +169,11 @@ impl Client {
         self.inner.node.applied.stripe_observers.add(observer);
     }
 
-    /// See [`MetadataConfig::is_standalone`](crate::MetadataConfig::is_standalone).
-    pub fn is_standalone(&self) -> bool {
-        self.inner.node.config.is_standalone
+    /// See [`MetadataConfig::plain_copies`](crate::MetadataConfig::plain_copies). Release 0.1.0 would not re-encode such stripes, so
+    /// the upgrade must be finalized.
+    pub fn allows_plain_copies(&self) -> Result<bool, RowError> {
+        let is_finalized = |cluster: ClusterRow| cluster.machine_version >= RELEASE_0_2_VERSION;
+        Ok(self.inner.node.config.plain_copies && ClusterRow::get(&self.read_stale(), &())?.is_some_and(is_finalized))
     }
 
     /// Returns the reason if this node is read-only, which lasts until it restarts.

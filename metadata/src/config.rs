@@ -55,6 +55,8 @@ pub struct MetadataConfig {
     pub version_max: u8,
     /// Whether there has never been another member, so that the whole log is committed and is replayed during the start.
     pub is_standalone: bool,
+    /// Whether writers store a copy on each active drive if too few remain for a profile. Only a standalone server does (ADR 0115).
+    pub plain_copies: bool,
     /// Replays the log only up to the entry before this one, and takes no part in Raft. The log must be read-only.
     pub halted: Option<ApplyPanic>,
     /// No earlier run of this member has applied a later entry.
@@ -89,6 +91,7 @@ impl MetadataConfig {
             client_device_reads_max: 128,
             version_max: STATE_MACHINE_VERSION,
             is_standalone: false,
+            plain_copies: false,
             halted: None,
             applied_earlier_max: LogIndex(u64::MAX),
             panic_on_key: None,

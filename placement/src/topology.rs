@@ -14,9 +14,7 @@ use cairn_core::lock::Mutex;
 use cairn_core::ring::RingDrive;
 use cairn_core::{DriveId, Drives, Geometry, LogIndex, NodeId, Ring};
 use cairn_metadata::Client;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::row::table_end;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
@@ -154,13 +152,10 @@ impl Layout {
     /// the exception to invariant 9. A drive that is merely full or failing is still active, and does not cause it.
     pub fn plain_copies(&self, client: &Client, requested: Geometry) -> Result<Option<Geometry>, RowError> {
         let active = self.active.drives.len();
-        if !(1..=requested.tolerance()).contains(&active) || !client.is_standalone() {
+        if !(1..=requested.tolerance()).contains(&active) || !client.allows_plain_copies()? {
             return Ok(None);
         }
-        // Release 0.1.0 would not re-encode such a stripe.
-        let cluster = ClusterRow::get(&client.read_stale(), &())?;
-        let is_finalized = cluster.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION);
-        Ok(Geometry::new(1, active as u8 - 1).ok().filter(|_| is_finalized))
+        Ok(Geometry::new(1, active as u8 - 1).ok())
     }
 
     /// The ring of all active drives.

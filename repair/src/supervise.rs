@@ -158,6 +158,8 @@ pub struct ClusterState<'a> {
     pub rebuilding: usize,
     /// Whether drives may be declared lost.
     pub auto_heal: bool,
+    /// Whether writes continue on fewer drives than STANDARD needs.
+    pub plain_copies: bool,
 }
 
 pub fn decide(cluster: &ClusterState<'_>) -> Decision {
@@ -197,7 +199,7 @@ pub fn decide(cluster: &ClusterState<'_>) -> Decision {
     let active = |row: &DriveRow| row.state == DriveState::Active;
     let lost: BTreeSet<DriveId> = dead.iter().map(|change| change.drive).collect();
     let left = cluster.drives.iter().filter(|(drive, row)| active(row) && !lost.contains(drive)).count();
-    let required = tolerated + 1;
+    let required = if cluster.plain_copies { 1 } else { tolerated + 1 };
     let is_one_machine = cluster.liveness.len() == 1;
     if !cluster.auto_heal {
         decision.hold_reason = Some(HoldReason::Disabled { is_one_machine });
@@ -409,6 +411,7 @@ impl Supervisor {
             margin: least_margin(&self.status.redundancy()).min(standard.tolerance()),
             rebuilding,
             auto_heal: self.config.auto_heal,
+            plain_copies: self.client.allows_plain_copies()?,
         };
         let mut decision = decide(&cluster);
         decision.changes.retain(|change| failing.is_fresh() || !failed.contains(&change.drive));

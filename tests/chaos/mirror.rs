@@ -219,6 +219,18 @@ async fn dev_server_with_two_drives_keeps_writing() {
     assert_has(&launch.start(), &["before", "after"]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mirror_whose_log_is_not_affected_continues_after_the_grace_period() {
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(home.path(), 2);
+    let flash = format!("{}/flash-{{1..2}}", home.path().display());
+    let server = form(machine.all().args(&["--metadata-drives", &flash, "--grace-seconds", "2"])).await;
+    destroy(&machine.drives[1]);
+    put(&server, "after").await;
+    assert!(finding(&server, "reduced_writes").is_some());
+    assert_has(&server, &["before", "after"]).await;
+}
+
 #[test]
 fn witness_on_the_disk_of_one_drive_does_not_count() {
     in_mount_namespace("mirror::witness_on_the_disk_of_one_drive_does_not_count", |home| {

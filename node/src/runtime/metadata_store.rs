@@ -173,6 +173,7 @@ impl MetadataStore {
         config.reserves = Some(reserves.clone());
         config.allow_read_only = member.allow_read_only || halted.is_some();
         config.is_standalone = member.standalone && member.bootstrapped;
+        config.plain_copies = member.standalone;
         config.halted = halted;
         config.panic_on_key = crate::fault_injection::panic_on_key();
         if !accepts_loss {

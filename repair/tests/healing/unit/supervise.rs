@@ -71,6 +71,7 @@ impl Cluster {
             margin,
             rebuilding,
             auto_heal,
+            plain_copies: false,
         })
     }
 
