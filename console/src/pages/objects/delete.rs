@@ -29,7 +29,8 @@ const MARKERS_QUERY: &str = "{Objects: DeleteMarkers[?IsLatest].{Key: Key, Versi
 
 /// Says whether a deletion can be undone.
 async fn consequence(cx: &Context<'_>, versioning: Versioning, versions: bool) -> Result<Markup> {
-    let settings = history::if_visible(cx, cx.required("bucket")?).await?.and_then(|history| history.settings);
+    let history = history::if_visible(cx, cx.required("bucket")?).await?;
+    let settings = history.as_ref().and_then(|history| history.settings);
     if let Some(settings) = settings.filter(|settings| settings.window_seconds > 0) {
         let window = duration::exact(settings.window_seconds);
         let text =
@@ -53,7 +54,13 @@ async fn consequence(cx: &Context<'_>, versioning: Versioning, versions: bool) -
             (Tone::Danger, "Unless this bucket keeps versions, the deletion cannot be undone.")
         }
     };
-    Ok(ui::notice(tone, text))
+    let exception = match history {
+        _ if tone != Tone::Danger => "",
+        None => " If the bucket has history, an administrator may still be able to restore the data.",
+        Some(history) if history.snapshots > 0 => " Only what a snapshot contains can be restored.",
+        Some(_) => "",
+    };
+    Ok(ui::notice(tone, format!("{text}{exception}")))
 }
 
 pub async fn object_dialog(cx: &Context<'_>) -> Result<Reply> {

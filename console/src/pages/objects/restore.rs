@@ -38,7 +38,7 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
         @if source.at.is_some() {
             p.muted { "If an object with this key exists now, it is replaced, and history keeps it like any other." }
         } @else if versioning != Versioning::Enabled {
-            @let text = "While versioning is suspended, the copy permanently replaces the version with the id null.";
+            @let text = "While versioning is suspended, the copy replaces the version with the id null.";
             (ui::notice(Tone::Warning, text))
         }
     };
