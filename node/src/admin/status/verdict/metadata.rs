@@ -58,7 +58,7 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
     if let Some(read_only) = &seen.read_only {
         match &seen.read_only_remedy {
             Some(remedy) => findings.add_with_remedy(FindingKind::ReadOnly, Degraded, read_only.to_string(), remedy),
-            None => problems.push(read_only.to_string()),
+            None => findings.add(FindingKind::MetadataDegraded, Degraded, read_only.to_string()),
         }
     }
     for (node, log) in nodes.iter().filter_map(|node| Some((node, seen.reports.get(&node.id)?.log.as_ref()?))) {
