@@ -159,7 +159,8 @@ def test_folder_is_copied_in_batches_but_not_into_itself(server, tab):
     tab.route("**/relocate?*after=*", lambda route: held.append(route), times=1)
     tab.button("Copy").click()
     expect(tab.get_by_role("progressbar")).to_have_attribute("value", re.compile(r"0\.\d+"))
-    tab.audit("selection-copy")
+    if LONG:
+        tab.audit("selection-copy")
     wait_for(lambda: tab.title() and held)[0].continue_()
     expect(tab.locator("#messages")).to_contain_text("Copied 132 objects.")
     assert keys_of(server, "batches") == keys + ["b" + key[1:] for key in keys]
@@ -182,7 +183,7 @@ def test_move_between_buckets_deletes_only_what_it_copied(server, tab):
     tab.open("objects", bucket="source")
     choose(tab, "d/", "Move")
     tab.enter({"To bucket": "destination", "To folder": "in"})
-    assert tab.command() == "aws s3 mv --recursive s3://source/d/ s3://destination/in/d"
+    assert tab.command() == "aws s3 mv --recursive s3://source/d/ s3://destination/in/d/"
     tab.button("Move").click()
     tab.expect_text("Moved 1 object. Skipped 1 object whose destination exists.")
     assert contents(server, "source") == {"d/taken": "d/taken"}

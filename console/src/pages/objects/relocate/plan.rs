@@ -151,9 +151,11 @@ fn command(action: Action, selection: &Selection<'_>) -> Command {
         command = command.words(if action == Action::Copy { "s3 cp" } else { "s3 mv" });
         command = if item.is_folder { command.words("--recursive") } else { command };
         command = command.arg(selection.s3_uri(&item.key));
+        // With the slash, the AWS CLI recognizes and refuses a move of a folder onto itself.
+        let name = if item.is_folder { "{name}/" } else { "{name}" };
         command = match (action, selection.single()) {
-            (Action::Rename, _) => command.prefixed_template("", &selection.s3_uri(selection.prefix), "{name}"),
-            (_, Some(_)) => command.template("", "s3://{to_bucket}/{to_folder/}{name}"),
+            (Action::Rename, _) => command.prefixed_template("", &selection.s3_uri(selection.prefix), name),
+            (_, Some(_)) => command.template("", &["s3://{to_bucket}/{to_folder/}", name].concat()),
             (_, None) => command.suffixed_template("s3://{to_bucket}/{to_folder/}", selection.relative(&item.key)),
         };
     }
