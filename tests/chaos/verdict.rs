@@ -125,11 +125,13 @@ fn mirror_is_safe_only_on_two_disks() {
 fn move_mirror_to_two_disks(home: &Path) {
     let other_disk = home.join("other");
     mount(&other_disk, 1 << 30);
-    let server = Launch::server(CAIRN, &home.join("state"), &disks(home, 2)).start();
+    // The witness needs a disk that holds no drive.
+    mount(&home.join("system"), 64 << 20);
+    let server = Launch::server(CAIRN, &home.join("system/state"), &disks(home, 2)).start();
     tokio::runtime::Runtime::new().unwrap().block_on(async { store_object(&server.s3()).await });
     server.wait_until_redundant(TIMEOUT);
     expect(&server, "status", 0, "HEALTHY, but not protected against a disk failure\n  - all 2 drives share one disk");
-    expect(&server, "doctor", 0, "`cairn drive add DIR`, then `cairn drive drain ");
+    expect(&server, "doctor", 0, "`cairn drive add DIR`, keep the geometry, and run `cairn drive drain ");
 
     add_drive(&server, &other_disk.join("disk-3"));
     assert_ne!(status_when(&server, |_| true)["verdict"]["level"], "safe", "the object has not moved");

@@ -93,6 +93,15 @@ fn node_option(drive: &Drive) -> String {
     drive.address.as_ref().map_or_else(String::new, |_| format!(" --node {}", drive.node))
 }
 
+/// How to move a working drive's data to a new disk. With a wider geometry, the drain would be refused.
+pub fn for_moving(drive: &Drive) -> String {
+    format!(
+        "run `cairn drive add DIR{}`, keep the geometry, and run `cairn drive drain {}`",
+        node_option(drive),
+        drive.id
+    )
+}
+
 /// Commands name a drive by its id, because a path may need quotes or match several drives.
 fn replace_command(drive: &Drive) -> String {
     format!("`cairn drive replace {} DIR{}`", drive.id, node_option(drive))
@@ -137,11 +146,11 @@ fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>) -> String {
 /// One warning for each drive in use that has returned damaged chunks.
 pub fn damage_warnings(status: &ClusterStatus) -> impl Iterator<Item = String> {
     status.drives.iter().filter(|drive| drive.damaged_chunks > 0 && drive.state != DriveState::Lost).map(|drive| {
-        let Drive { label: name, id, .. } = drive;
         let chunks = counted(drive.damaged_chunks, "damaged chunk");
-        let node = node_option(drive);
         format!(
-            "{name} returned {chunks}: check the disk and consider replacing it (`cairn drive add DIR{node}`, then `cairn drive drain {id}`)"
+            "{} returned {chunks}: check the disk and consider replacing it. To do so, {}",
+            drive.label,
+            for_moving(drive)
         )
     })
 }

@@ -14,7 +14,7 @@ use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUnreadable, Safe, Unknown, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
-use cairn_admin_api::format::{counted, counted_phrase};
+use cairn_admin_api::format::{advice, counted, counted_phrase};
 use cairn_core::chunk_store::DETACHED;
 use cairn_core::{DriveId, Geometry};
 use cairn_metadata::NoWriteQuorum;
@@ -365,9 +365,11 @@ fn check_disks(seen: &Observations<'_>, findings: &mut Findings) {
     };
     let (level, effect) = if is_fatal { (Unprotected, "can lose data") } else { (Safe, "counts as several") };
     let message = format!("{}{others}, so a disk failure {effect}", describe(largest));
-    let remedy = match largest.intersection(&drives).last() {
+    let is_shared =
+        |drive: &&Drive| !is_unavailable(drive) && drive.id.parse().is_ok_and(|id: DriveId| largest.contains(&id));
+    let remedy = match seen.status.drives.iter().rfind(is_shared) {
         Some(drive) => {
-            format!("Give each drive its own disk: `cairn drive add DIR`, then `cairn drive drain {drive}`.")
+            format!("To give a drive its own disk, {}.", advice::for_moving(drive))
         }
         None => "Give each metadata drive its own disk (docs/how-to/metadata-drives.md).".to_owned(),
     };
