@@ -377,6 +377,14 @@ impl MetadataNode {
         self.inner.rows.runs_in(&former).len()
     }
 
+    /// The fewest copies that any run has, if that is less than `wanted`.
+    pub fn run_copies_below(&self, wanted: u8) -> Option<u8> {
+        let RunLocations { mut directories, former, .. } = self.inner.run_locations.borrow().clone();
+        directories.extend(former);
+        (0..wanted)
+            .find(|&copies| !self.inner.rows.under_replicated_runs(usize::from(copies) + 1, &directories).is_empty())
+    }
+
     /// Whether a run has no copy in the current locations yet. Until it has, the former drives must stay available.
     pub fn needs_former_run_locations(&self) -> bool {
         let directories = self.inner.run_locations.borrow().directories.clone();

@@ -21,8 +21,8 @@ pub struct StartReport {
     pub read_only: bool,
     /// Whether the witness has confirmed that no epoch was forced on the missing drives.
     pub is_witnessed: bool,
-    /// Members of the drive set that are unavailable or have failed. In a read-only log, also those of an interrupted change of the
-    /// drive set, if they prevent a write quorum.
+    /// Members of the drive set that are unavailable or have failed. In a read-only log, also any other drives that prevent a
+    /// write quorum, such as those of an interrupted change of the drive set.
     pub missing: Vec<DriveId>,
     /// Drives that contain the log of another cluster, node or voter. They were not modified.
     pub foreign: Vec<DriveId>,

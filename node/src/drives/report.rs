@@ -43,6 +43,9 @@ pub struct LogReport {
     pub under_replicated_parts: u64,
     #[n(5)]
     pub runs_with_deleted_files: u64,
+    /// The fewest copies of any run, if that is less than `copies`. Runs follow the log to a new drive in the background.
+    #[n(6)]
+    pub run_copies: Option<u8>,
 }
 
 impl LogReport {
@@ -64,6 +67,7 @@ impl LogReport {
             excluded: log.failures.iter().map(|failure| (failure.drive, failure.source.to_string())).collect(),
             under_replicated_parts: log.under_replicated as u64,
             runs_with_deleted_files: status.maintenance.runs_with_deleted_files as u64,
+            run_copies: node.run_copies_below(quorum.copies),
         }
     }
 }

@@ -30,6 +30,9 @@ pub struct Durability {
     pub rebuild_bytes_per_second: u64,
     /// Whether the repair leader has measured that rate. Otherwise it is an assumption.
     pub rate_is_measured: bool,
+    /// Whether writes continue, with a copy on each drive, once too few drives remain for their profile.
+    #[serde(default)]
+    pub plain_copies: bool,
 }
 
 /// What follows a drive failure.

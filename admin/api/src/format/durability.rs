@@ -43,11 +43,12 @@ pub fn pending_loss(status: &ClusterStatus) -> Option<String> {
     let standard: Geometry = status.standard.parse().ok()?;
     let left = status.drives.iter().filter(|drive| drive.state == DriveState::Active).count() - failed;
     let drives = counted(failed, "unavailable drive");
-    if left <= standard.tolerance() {
+    if left == 0 || (left <= standard.tolerance() && !status.durability?.plain_copies) {
         return Some(format!("{drives} will not be declared lost, because too few drives would remain"));
     }
     let repair = match left >= standard.positions() {
         true => "then the data is rebuilt on the other drives",
+        false if left <= standard.tolerance() => "then writes continue with less redundancy",
         false => "without a spare drive, the data is re-encoded later",
     };
     Some(format!("{drives} will be declared lost when the grace period of {grace} ends; {repair}"))

@@ -62,14 +62,18 @@ pub(super) fn plan_next_epoch(
     }
     let unmet = prior_quorums.iter().find(|prior_quorum| !prior_quorum.is_met(present));
     let unmet = unmet.or_else(|| (!quorum.is_met(is_available)).then_some(&quorum));
+    let missing_of = |unmet: &Quorum| {
+        let missing: Vec<_> = unmet.drive_set.iter().copied().filter(|&drive| !is_available(drive)).collect();
+        // A failing drive outside the drive set still counts toward the number of copies.
+        if missing.is_empty() { params.failing.iter().copied().collect() } else { missing }
+    };
     if let (Some(unmet), Some(base)) = (unmet, base) {
-        let missing = unmet.drive_set.iter().copied().filter(|&drive| !is_available(drive)).collect();
+        let missing = missing_of(unmet);
         let read_only_log = ReadOnlyLog { base: base.clone(), kept, unmet_quorum: unmet.clone(), missing };
         return Ok(Decision::ReadOnly(Box::new(read_only_log)));
     }
     if let Some(unmet) = unmet {
-        let missing: Vec<_> = unmet.drive_set.iter().copied().filter(|&drive| !is_available(drive)).collect();
-        let missing = if missing.is_empty() { params.failing.iter().copied().collect() } else { missing };
+        let missing = missing_of(unmet);
         return Err(RecoveryRejection::CannotInitialize { missing, missing_max: unmet.copies_len() - 1 });
     }
     if base.is_none() && params.failing.len() >= quorum.copies_len() {

@@ -123,6 +123,7 @@ pub(super) fn estimate(
         rebuild_seconds,
         rebuild_bytes_per_second: rate,
         rate_is_measured: report.rebuild_bytes_per_second.is_some(),
+        plain_copies: false,
     })
 }
 

@@ -132,6 +132,9 @@ impl StatusService {
         let healing = healing.or(self.repair_status.progress().healing);
         status.durability =
             healing.and_then(|healing| durability::estimate(&status, &assigned, &shared_disks, healing));
+        if let Some(durability) = &mut status.durability {
+            durability.plain_copies = self.client.allows_plain_copies()?;
+        }
         Ok((status, probes))
     }
 

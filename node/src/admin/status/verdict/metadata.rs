@@ -22,7 +22,9 @@ fn copies_left(seen: &Observations<'_>, node: &Node, also_failed: &BTreeSet<Driv
     // A start tolerates `copies - 1` missing drives, even after their entries have been copied to others.
     let lacks_a_copy = log.copies > 1 && log.under_replicated_parts + log.runs_with_deleted_files > 0;
     let further = log.drives.difference(&log.failed).filter(|drive| also_failed.contains(drive)).count();
-    usize::from(log.copies).saturating_sub(log.failed.len().max(lacks_a_copy.into()) + further)
+    // The node reads its runs, so each has a copy, if only on a drive that is leaving.
+    let uncopied = log.run_copies.map_or(0, |copies| log.copies.saturating_sub(copies.max(1)));
+    usize::from(log.copies).saturating_sub(log.failed.len().max(lacks_a_copy.into()).max(uncopied.into()) + further)
 }
 
 fn majority(seen: &Observations<'_>) -> usize {
@@ -87,6 +89,8 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
         if log.runs_with_deleted_files > 0 {
             let runs = counted(log.runs_with_deleted_files, "metadata run");
             problems.push(format!("files of {runs}{owner} were deleted from a drive and are being restored"));
+        } else if log.run_copies.is_some() {
+            problems.push(format!("some metadata runs{owner} are on fewer than {}", counted(log.copies, "drive")));
         }
     }
     let voters = || nodes.iter().filter(|node| node.is_voter);
@@ -108,10 +112,11 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
         let message =
             format!("the metadata survives the loss of {}, and the data of {wanted}", counted(survived, "drive"));
         let working = seen.status.drives.iter().filter(|drive| !super::is_unavailable(drive)).count();
+        if nodes.len() == 1 && working as i32 > wanted {
+            let remedy = "Wait for the metadata to be copied to more drives, which starts within seconds.";
+            return findings.add_with_remedy(FindingKind::WeakMetadata, super::shortfall(survived), message, remedy);
+        }
         let remedy = match nodes.len() {
-            1 if working as i32 > wanted => {
-                "Wait for the metadata to be copied to more drives, which starts within seconds."
-            }
             1 => "The metadata is copied to more drives as soon as they are added or replaced.",
             _ => {
                 "Add drives to the voters with `cairn drive add DIR`, or add nodes until there are three or five voters."

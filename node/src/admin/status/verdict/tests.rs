@@ -173,3 +173,14 @@ fn volume_that_spans_disks_joins_their_drives() {
         shared_disks(&[(String::new(), StorageReport { disks: disks.collect(), ..Default::default() })].into());
     assert_eq!((groups.len(), groups.values().collect::<BTreeSet<_>>().len()), (4, 1));
 }
+
+#[test]
+fn runs_that_have_not_been_copied_to_a_new_drive_lower_the_margin() {
+    let complete = verdict(|_| {}, |_| {});
+    let copying = verdict(
+        |_| {},
+        |seen| seen.reports.values_mut().flat_map(|it| &mut it.log).for_each(|log| log.run_copies = Some(1)),
+    );
+    assert_eq!(copying.level, Degraded);
+    assert!(copying.metadata.drives < complete.metadata.drives);
+}
