@@ -323,6 +323,10 @@ const cairn = (() => {
 
   document.addEventListener("DOMContentLoaded", () => {
     enhance(document);
+    // On a phone, the current tab can be beyond the edge.
+    for (const tab of all(".tabs [aria-current]")) {
+      tab.parentElement.scrollLeft += tab.getBoundingClientRect().right - tab.parentElement.getBoundingClientRect().right;
+    }
     scheduleRefresh();
     const message = sessionStorage.getItem("cairn-message");
     sessionStorage.removeItem("cairn-message");

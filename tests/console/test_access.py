@@ -352,7 +352,7 @@ def test_users_are_listed_with_what_they_can_reach(server, tab, new_tab):
     denials = policy(statement("Deny", "s3:*", "arn:aws:s3:::payroll/*"), statement("Deny", "s3:DeleteObject", Condition=insecure))
     server.iam.put_group_policy(GroupName="analysts", PolicyName="limits", PolicyDocument=denials)
     expected = ["All buckets read", "photos/raw/* read, write, delete",
-                "Denied All buckets delete (except by version) (conditional)", "Denied payroll read, write, delete"]
+                "Denied All buckets delete (except by version) Conditional", "Denied payroll read, write, delete"]
     tab.open("access")
     expect(tab.row("ada").get_by_role("listitem")).to_have_text(expected)
     expect(tab.row("abel").get_by_role("listitem")).to_have_text(["None"])

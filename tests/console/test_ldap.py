@@ -2,7 +2,7 @@
 import pathlib
 import sys
 
-from fixtures import expect, run_tests
+from fixtures import LONG, expect, run_tests
 
 sys.path.append(str(pathlib.Path(__file__).parents[1] / "s3/identity"))
 from ldap_server import GROUPS, LDAP, PEOPLE, running
@@ -25,38 +25,40 @@ def menu(tab):
     return tab.get_by_role("navigation", name="Main").get_by_role("link")
 
 
-def test_directory_is_added_and_edited_with_the_form(server, tab, new_tab):
-    tab.open("access-sso")
-    tab.open_dialog("Add LDAP")
-    tab.enter({"URL": LDAP, "Bind DN": "cn=lookup,dc=test", "Bind password": "wrong", "User base": PEOPLE, "Group base": GROUPS,
-               "Map to policies": f"cn=writers,{GROUPS}=readwrite"})
-    tab.audit("sso-ldap")
-    tab.allow_failed_requests(409)
-    tab.button("Test and save").click()
-    tab.expect_text("was not saved")
-    tab.enter({"Bind password": "lookup-secret"})
-    command = tab.command()
-    tab.submit("Test and save", "Saved the provider ldap")
-    alice = new_tab()
-    alice.open("login")
-    log_in(alice, "alice")
-    expect(alice.button("Log out")).to_be_visible()
+if LONG:
 
-    before = server.cairn("sso", "show", "ldap")["ldap"]
-    server.shell(command.replace("password.txt", str(file("lookup-secret"))) + " --replace --by-name --allow-plaintext")
-    tab.reload()
-    tab.open_dialog("Edit")
-    assert "lookup-secret" not in command + tab.content()
-    tab.get_by_text("More settings").click()
-    tab.enter({"Bind password": "lookup-secret", "User filter": "(cn={username})"})
-    tab.submit("Test and save", "Saved the provider ldap")
-    changes = {"user_filter": "(cn={username})", "allow_plaintext": True, "mapping": {**before["mapping"], "by_name": True}}
-    assert server.cairn("sso", "show", "ldap")["ldap"] == {**before, **changes}
+    def test_directory_is_added_and_edited_with_the_form(server, tab, new_tab):
+        tab.open("access-sso")
+        tab.open_dialog("Add LDAP")
+        tab.enter({"URL": LDAP, "Bind DN": "cn=lookup,dc=test", "Bind password": "wrong", "User base": PEOPLE, "Group base": GROUPS,
+                   "Map to policies": f"cn=writers,{GROUPS}=readwrite"})
+        tab.audit("sso-ldap")
+        tab.allow_failed_requests(409)
+        tab.button("Test and save").click()
+        tab.expect_text("was not saved")
+        tab.enter({"Bind password": "lookup-secret"})
+        command = tab.command()
+        tab.submit("Test and save", "Saved the provider ldap")
+        alice = new_tab()
+        alice.open("login")
+        log_in(alice, "alice")
+        expect(alice.button("Log out")).to_be_visible()
 
-    tab.open_dialog("Revoke sessions")
-    tab.submit("Revoke", "Revoked the sessions of ldap")
-    alice.open("credentials")
-    expect(alice.button("Log in with LDAP")).to_be_visible()
+        before = server.cairn("sso", "show", "ldap")["ldap"]
+        server.shell(command.replace("password.txt", str(file("lookup-secret"))) + " --replace --by-name --allow-plaintext")
+        tab.reload()
+        tab.open_dialog("Edit")
+        assert "lookup-secret" not in command + tab.content()
+        tab.get_by_text("More settings").click()
+        tab.enter({"Bind password": "lookup-secret", "User filter": "(cn={username})"})
+        tab.submit("Test and save", "Saved the provider ldap")
+        changes = {"user_filter": "(cn={username})", "allow_plaintext": True, "mapping": {**before["mapping"], "by_name": True}}
+        assert server.cairn("sso", "show", "ldap")["ldap"] == {**before, **changes}
+
+        tab.open_dialog("Revoke sessions")
+        tab.submit("Revoke", "Revoked the sessions of ldap")
+        alice.open("credentials")
+        expect(alice.button("Log in with LDAP")).to_be_visible()
 
 
 def test_menu_follows_the_mapped_group(server, new_tab):

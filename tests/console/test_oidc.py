@@ -6,7 +6,7 @@ import urllib.parse
 
 from botocore.exceptions import ClientError
 
-from fixtures import HOSTILE, expect, run_tests
+from fixtures import HOSTILE, LONG, expect, run_tests
 
 sys.path.append(str(pathlib.Path(__file__).parents[1] / "s3/identity"))
 from oidc_server import HTTP, Provider
@@ -123,25 +123,28 @@ def test_provider_is_added_with_the_form(server, tab, new_tab):
     tab.audit("access-sso")
 
 
-def test_editing_a_provider_drops_nothing(server, tab):
-    unusual = ["--client-id", "other", "--by-name", "--policy", f" {HOSTILE}\n=readonly", "--bearer-token-file", file("t0ken")]
-    before = configure(server, *unusual)
-    server.iam.update_open_id_connect_provider_thumbprint(OpenIDConnectProviderArn=before["arn"], ThumbprintList=["a" * 40])
-    tab.open("sso-provider", name=IDP.name)
-    tab.open_dialog("Edit")
-    tab.enter({"Groups claim": "teams", "Remove the bearer token": True})
-    tab.allow_failed_requests(400, 409)
-    tab.button("Test and save").click()
-    tab.expect_text("enter the client secret again")
-    tab.enter({"Client secret": "rotated"})
-    tab.submit("Test and save", "Saved the provider")
-    assert server.cairn("sso", "show", IDP.name) == {**before, "oidc": {**before["oidc"], "claim": "teams"}, "has_secret": False}
-    assert server.iam.get_open_id_connect_provider(OpenIDConnectProviderArn=before["arn"])["ThumbprintList"] == ["a" * 40]
+if LONG:
 
-    tab.open_dialog("Edit")
-    configure(server)
-    tab.button("Test and save").click()
-    tab.expect_text("has changed since you opened it")
+    def test_editing_a_provider_drops_nothing(server, tab):
+        unusual = ["--client-id", "other", "--by-name", "--policy", f" {HOSTILE}\n=readonly", "--bearer-token-file", file("t0ken")]
+        before = configure(server, *unusual)
+        server.iam.update_open_id_connect_provider_thumbprint(OpenIDConnectProviderArn=before["arn"], ThumbprintList=["a" * 40])
+        tab.open("sso-provider", name=IDP.name)
+        tab.open_dialog("Edit")
+        tab.enter({"Groups claim": "teams", "Remove the bearer token": True})
+        tab.allow_failed_requests(400, 409)
+        tab.button("Test and save").click()
+        tab.expect_text("enter the client secret again")
+        tab.audit("sso-oidc-edit")
+        tab.enter({"Client secret": "rotated"})
+        tab.submit("Test and save", "Saved the provider")
+        assert server.cairn("sso", "show", IDP.name) == {**before, "oidc": {**before["oidc"], "claim": "teams"}, "has_secret": False}
+        assert server.iam.get_open_id_connect_provider(OpenIDConnectProviderArn=before["arn"])["ThumbprintList"] == ["a" * 40]
+
+        tab.open_dialog("Edit")
+        configure(server)
+        tab.button("Test and save").click()
+        tab.expect_text("has changed since you opened it")
 
 
 def test_callback_with_a_wrong_state_is_refused(server, new_tab):

@@ -25,6 +25,12 @@ WEBHOOK_URL = f"http://127.0.0.1:{WEBHOOK.server_port}"
 threading.Thread(target=WEBHOOK.serve_forever, daemon=True).start()
 
 
+def add_webhook(server, name, *flags):
+    key = pathlib.Path(server.home, "signing.key")
+    key.write_text("s1gn")
+    server.cairn("target", "add", name, "webhook", WEBHOOK_URL, "--secret-file", key, *flags)
+
+
 def setting(tab, title):
     return tab.get_by_role("group", name=title, exact=True)
 
@@ -58,12 +64,12 @@ def test_first_notification_adds_its_target(server, tab):
     tab.open_dialog("Add notification rule")
     # A webhook has no user, so the server would refuse one that another kind has left behind.
     tab.enter({"Kind": "kafka", "User": "left-behind"})
-    tab.enter({"Kind": "webhook", "Name": "hooks", "URL": WEBHOOK_URL + "/broken", "Bearer token": "t0ken"})
+    tab.enter({"Kind": "webhook", "Name": "hooks", "URL": WEBHOOK_URL + "/broken", "Signing key": "s1gn", "Bearer token": "t0ken"})
     tab.allow_failed_requests(409)
     tab.button("Test and add").click()
     tab.expect_text("does not work")
     tab.enter({"URL": WEBHOOK_URL})
-    assert tab.command() == f"cairn target add hooks webhook {WEBHOOK_URL} --token-file token.txt --bucket photos", tab.command()
+    assert tab.command() == f"cairn target add hooks webhook {WEBHOOK_URL} --secret-file secret.txt --token-file token.txt --bucket photos", tab.command()
     tab.audit("rule-target")
     tab.button("Test and add").click()
     expect(tab.get_by_label("Target", exact=True)).to_have_value("hooks")
@@ -87,7 +93,7 @@ def test_first_notification_adds_its_target(server, tab):
 
 def test_editing_a_notification_keeps_its_form_and_the_other_rules(server, tab):
     server.s3.create_bucket(Bucket="mixed")
-    server.cairn("target", "add", "shared", "webhook", WEBHOOK_URL, "--bucket", "mixed")
+    add_webhook(server, "shared", "--bucket", "mixed")
     events = ["s3:ObjectCreated:Put", "s3:ObjectAccessed:*"]
     filters = [{"Name": "prefix", "Value": HOSTILE + "\n"}]
     topic = {"Id": HOSTILE, "TopicArn": "arn:aws:sns:us-east-1:000000000000:shared", "Events": events, "Filter": {"Key": {"FilterRules": filters}}}
@@ -113,7 +119,7 @@ def test_first_replication_adds_its_target(server, tab):
     for bucket in ["source", "replica"]:
         server.s3.create_bucket(Bucket=bucket)
     server.s3.put_object(Bucket="source", Key="old", Body=b"x")
-    key = server.cairn("user", "add", "site-a", "--bucket", "replica", "--access", "replica")["key"]
+    key = server.cairn("user", "add", "site-a", "--bucket", "replica", "--access", "replica")
     tab.open("bucket-settings", bucket="source")
     tab.open_dialog("Add replication rule")
     tab.enter({"Name": "site-b", "URL": f"{server.endpoint}/replica", "Access key": key["access_key"], "Secret key": key["secret_key"]})
@@ -171,7 +177,7 @@ def test_editing_a_replication_rule_keeps_what_has_no_field(server, tab):
 
 def test_user_who_may_not_list_targets_enters_a_name(server, new_tab):
     server.s3.create_bucket(Bucket="owned")
-    server.cairn("target", "add", "given", "webhook", WEBHOOK_URL, "--bucket", "owned")
+    add_webhook(server, "given", "--bucket", "owned")
     tab = new_tab().log_in(server.new_user("owner", "s3:*"))
     tab.open("bucket-settings", bucket="owned")
     expect(setting(tab, "Versioning")).to_contain_text("only if the bucket has history")
@@ -184,13 +190,13 @@ def test_user_who_may_not_list_targets_enters_a_name(server, new_tab):
 
 def test_another_target_is_added_from_the_rule(server, tab):
     server.s3.create_bucket(Bucket="second")
-    server.cairn("target", "add", "general", "webhook", WEBHOOK_URL)
-    server.cairn("target", "add", "foreign", "webhook", WEBHOOK_URL, "--bucket", "elsewhere")
+    add_webhook(server, "general")
+    add_webhook(server, "foreign", "--bucket", "elsewhere")
     tab.open("bucket-settings", bucket="second")
     tab.open_dialog("Add notification rule")
     expect(tab.scope.get_by_role("option")).to_have_text(["Choose a target", f"general ({WEBHOOK_URL})"])
     tab.button("New target").click()
-    tab.enter({"Name": "special", "URL": WEBHOOK_URL})
+    tab.enter({"Name": "special", "URL": WEBHOOK_URL, "Signing key": "s1gn"})
     tab.button("Test and add").click()
     expect(tab.get_by_label("Target", exact=True)).to_have_value("special")
 

@@ -150,7 +150,8 @@ fn items(entries: &Entries, is_denial: bool, entries_max: usize) -> Markup {
                     Objects::AllExcept(patterns) => { strong { "All except" } " " code { (text(patterns)) } }
                     Objects::Matching(pattern) => code { (text(pattern)) },
                 }
-                " " span.muted { (words(verbs, is_denial)) @if scope.has_condition { " (conditional)" } }
+                " " span.muted { (words(verbs, is_denial)) }
+                @if scope.has_condition { " " (ui::badge(Tone::Neutral, "Conditional")) }
             }
         }
         @if entries.is_truncated {

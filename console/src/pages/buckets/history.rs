@@ -40,7 +40,7 @@ pub async fn restorability(cx: &Context<'_>, bucket: &str) -> Result<String> {
         return Ok("An overwritten or deleted object can be restored only if the bucket has history.".to_owned());
     };
     Ok(match history.settings.map(|settings| settings.window_seconds) {
-        None => "History is off, so an overwritten or deleted object cannot be restored.".to_owned(),
+        None => "Without history, an overwritten or deleted object cannot be restored.".to_owned(),
         Some(0) => "An overwritten or deleted object can be restored only from a snapshot.".to_owned(),
         Some(window) => {
             format!(

@@ -91,6 +91,7 @@ fn describe(rule: &Value) -> Markup {
         p.muted {
             @if copies_existing(rule) { "Includes existing objects. " } @else { "Only new objects. " }
             @if replicates_deletes(rule) { "Replicates deletes." } @else { "Does not replicate deletes." }
+            @if let Some(priority) = rule["Priority"].as_i64() { " Priority " (priority) "." }
             @if let Some(class) = rule["Destination"]["StorageClass"].as_str() { " Storage class " (ui::text(class)) "." }
         }
     }
@@ -99,7 +100,10 @@ fn describe(rule: &Value) -> Markup {
 fn warning(rule: &Value) -> Markup {
     html! {
         @if rule["Status"] == "Enabled" {
-            p { "Objects with the same keys at the target can be overwritten." }
+            p {
+                "Objects with the same keys at the target can be overwritten. If several rules for this target select an object, \
+                 only the first with the highest priority applies."
+            }
             @if replicates_deletes(rule) {
                 (ui::notice(Tone::Warning, html! {
                     strong { "What is deleted here is also deleted at the replica. " }
@@ -117,7 +121,7 @@ fn fields(rule: &Value) -> Markup {
             (Field::text("class", "Storage class at the replica").value(text(&rule["Destination"]["StorageClass"]))
                 .placeholder("Its default"))
             (Field::text("priority", "Priority").value(text(&rule["Priority"])).placeholder("None")
-                .help("If rules overlap, the highest number applies."))
+                .help("Decides between rules for one target."))
         }
         (Field::checkbox("existing", "Copy existing objects", copies_existing(rule)))
         (Field::checkbox("deletes", "Replicate deletes", replicates_deletes(rule)).help("Includes those of lifecycle rules."))

@@ -35,7 +35,7 @@ fn credentials(kind: TargetKind) -> Markup {
         div.fields {
             @match kind {
                 TargetKind::Webhook => {
-                    (Field::secret("secret", "Signing key").placeholder("None"))
+                    (Field::secret("secret", "Signing key").required().help("Any long random text. The receiver verifies requests with it."))
                     (Field::secret("token", "Bearer token").placeholder("None"))
                 }
                 TargetKind::Nats | TargetKind::Kafka => {
@@ -80,7 +80,7 @@ pub fn form(action: Url, kinds: &[TargetKind], bucket: &str) -> Markup {
             } @else {
                 (Field::select("kind", "Kind", kinds.iter().map(|kind| (kind, label(*kind)))))
             }
-            (Field::text("only_bucket", "Only for the bucket").value(bucket).placeholder("All of the default account"))
+            (Field::text("only_bucket", "Only for the local bucket").value(bucket).placeholder("All of the default account"))
         }
         (Field::text("url", "URL").required().help(help))
         @for kind in kinds { (ui::fields_when("kind", &kind.to_string(), credentials(*kind))) }

@@ -63,7 +63,7 @@ impl Line for GrantRule {
 
 pub fn lines<T: Line>(name: &'static str, label: &str, values: &[T]) -> Field {
     let lines: Vec<String> = values.iter().map(T::to_line).collect();
-    Field::code(name, label, lines.len().clamp(2, 8)).value(lines.join("\n"))
+    Field::code(name, label, lines.len().clamp(3, 8)).value(lines.join("\n"))
 }
 
 /// The values of a [`lines`] field. An unchanged line keeps its original value, even if it would be parsed differently.
@@ -78,8 +78,8 @@ pub fn read_lines<T: Line>(cx: &Context<'_>, name: &str, originals: &[T]) -> Res
 pub fn mapping(mapping: &GrantMapping) -> Markup {
     html! {
         div.fields {
-            (lines("groups", "Map to groups", &mapping.groups).help("One on each line, such as engineering=developers."))
-            (lines("policies", "Map to policies", &mapping.policies).help("Such as staff=AmazonS3ReadOnlyAccess."))
+            (lines("groups", "Map to groups", &mapping.groups).help("One PROVIDER_GROUP=CAIRN_GROUP on each line."))
+            (lines("policies", "Map to policies", &mapping.policies).help("Likewise, such as staff=AmazonS3ReadOnlyAccess."))
         }
     }
 }

@@ -95,14 +95,16 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
         @if !exists {
             p.muted { "For logins to the console, first register a client with this redirect URI at the provider." }
             (redirect_uri(cx))
-            (Field::text("issuer", "Issuer").required().help("The URL exactly as it appears in tokens, such as https://id.example.org."))
+        }
+        div.fields {
+            @if !exists { (Field::text("issuer", "Issuer").required().help("Exactly as in tokens, such as https://id.example.org.")) }
+            (fields::text("claim", "Groups claim", settings.claim.as_deref().unwrap_or_default())
+                .help("Clear it if tokens only assume roles, as in CI jobs."))
         }
         div.fields {
             (fields::text("client_id", "Client ID", client_id).required())
             (CLIENT_SECRET.fields(provider.has_client_secret))
         }
-        (fields::text("claim", "Groups claim", settings.claim.as_deref().unwrap_or_default())
-            .help("The claim that lists the groups of a user. Clear it if tokens only assume roles, as in CI jobs."))
         (fields::mapping(&settings.mapping))
         details open[provider.has_secret] {
             summary { "More settings" }
