@@ -44,23 +44,27 @@ fn has_argument(command: &Command, id: &str) -> bool {
 /// Moves the shared options that precede a subcommand behind the last one. They cannot be global options of clap, because some
 /// commands lack them or define them differently.
 pub fn move_shared_options(mut command: &Command, arguments: Vec<OsString>) -> Vec<OsString> {
-    let mut arguments = arguments.into_iter();
+    let mut arguments = arguments.into_iter().peekable();
     let mut path = Vec::from_iter(arguments.next());
-    let mut rest = Vec::new();
-    while let Some(argument) = arguments.next() {
-        if let Some(subcommand) = command.find_subcommand(&argument) {
+    let mut shared = Vec::new();
+    while let Some(argument) = arguments.peek() {
+        if let Some(subcommand) = command.find_subcommand(argument) {
             command = subcommand;
-            path.push(argument);
+            path.extend(arguments.next());
             continue;
         }
-        let text = argument.to_string_lossy().into_owned();
-        rest.push(argument);
-        match text.split_once('=') {
-            Some((name, _)) if SHARED_OPTIONS.contains(&name) => {}
-            None if SHARED_SWITCHES.contains(&text.as_str()) => {}
-            None if SHARED_OPTIONS.contains(&text.as_str()) => rest.extend(arguments.next()),
+        let text = argument.to_str().unwrap_or_default();
+        let count = match text.split_once('=') {
+            Some((name, _)) if SHARED_OPTIONS.contains(&name) => 1,
+            None if SHARED_SWITCHES.contains(&text) => 1,
+            None if SHARED_OPTIONS.contains(&text) => 2,
             _ => break,
-        }
+        };
+        shared.extend(arguments.by_ref().take(count));
     }
-    path.into_iter().chain(rest).chain(arguments).collect()
+    // The subcommand is missing or unknown, and the error should say that.
+    if command.is_subcommand_required_set() {
+        shared.clear();
+    }
+    path.into_iter().chain(shared).chain(arguments).collect()
 }

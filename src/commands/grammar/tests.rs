@@ -80,6 +80,7 @@ fn other_spellings_and_orders_mean_the_same() {
     ] {
         assert_eq!(parse(&mut definition, other).unwrap(), parse(&mut definition, canonical).unwrap());
     }
+    assert_eq!(parse(&mut definition, "cairn --json bucket lss").unwrap_err().kind(), ErrorKind::InvalidSubcommand);
     for invalid in ["cairn --json server", "cairn bucket --dir", "cairn --wait migrate status"] {
         assert!(parse(&mut definition, invalid).is_err(), "{invalid}");
     }
