@@ -167,6 +167,15 @@ impl LogDrives {
         }
     }
 
+    /// Gives a new data drive the metadata reserve that the others have, so that its free space is not overstated at first.
+    pub async fn allocate_reserve(&self, dir: &DriveDir) {
+        let size = self.local().values().map(|drive| drive.reserve.usage().size_bytes).max().unwrap_or(0);
+        let reserve = dir.reserve().clone();
+        if let Err(error) = self.blocking(move || reserve.resize(size, u64::MAX)).await.and_then(|resized| resized) {
+            tracing::warn!(%error, path = %dir.path().display(), "cannot allocate the metadata reserve; will retry");
+        }
+    }
+
     /// Makes a local data drive available to the log.
     pub fn add(&self, dir: &DriveDir) {
         let local = LogLocation::of(dir);

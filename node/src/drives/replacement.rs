@@ -195,6 +195,7 @@ impl DriveAdder {
         }
         let mut notes = Vec::from_iter(old.is_none().then(|| "It is a data drive, which stores chunks".to_owned()));
         if let Some(log_drives) = &self.log_drives {
+            log_drives.allocate_reserve(&dir).await;
             log_drives.add(&dir);
             notes.extend(log_drives.reconcile().await.err().map(|error| format!("{error}; will retry")));
         }

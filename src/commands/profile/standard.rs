@@ -72,7 +72,7 @@ pub async fn offer(client: &Client, args: &OfferArgs, json: bool) -> anyhow::Res
     let change = match plan(client, None).await.context("cannot check for a better profile") {
         Ok(Some(change)) => change,
         Ok(None) => {
-            print("The profile stays the same. `cairn rebalance plan` shows whether existing data should move.");
+            print("No better profile is recommended. `cairn rebalance plan` shows whether existing data should move.");
             return Ok(Offer::default());
         }
         Err(error) if args.yes => return Err(error),
@@ -137,7 +137,8 @@ pub async fn wait_until_reencoded(client: &Client) -> anyhow::Result<()> {
             progress.remaining(job.bytes_left, &jobs::summary(job));
             // Garbage collection may make space. When it has finished, only a new scan shows whether it did.
             let has_garbage =
-                status.drives.iter().any(|drive| drive.garbage_bytes > 0) && status.unfinished_recovery().is_none();
+                status.drives.iter().any(|drive| drive.state == DriveState::Active && drive.garbage_bytes > 0)
+                    && status.unfinished_recovery().is_none();
             if let Some(reason) = job.blocked_by.as_ref().filter(|_| !has_garbage) {
                 anyhow::ensure!(
                     blocked_at.replace(job.chunks_done) != Some(job.chunks_done),
