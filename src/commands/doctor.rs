@@ -156,8 +156,9 @@ fn check_status(status: &ClusterStatus) -> Report {
     report.add((backups(true).collect(), Vec::new()));
     report.warnings.extend(consumer::warnings(&status.transfers).iter().map(|warning| output::escape(warning)));
     report.warnings.extend(verdict.caveats().map(|finding| match &finding.remedy {
-        Some(remedy) => format!("{}. {remedy}", finding.message),
-        None => finding.message.clone(),
+        // Failures come first: such a remedy may drain a drive that is needed now.
+        Some(remedy) if verdict.level.is_healthy() => format!("{}. {remedy}", finding.message),
+        _ => finding.message.clone(),
     }));
     report.warnings.extend(inactive_protections(&status.upgrade));
     report.advice.extend(advice::metadata_advice(status));

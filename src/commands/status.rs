@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::repair::{RepairJob, RepairJobKind};
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::api::verdict::{SafetyLevel, Verdict};
+use cairn_admin_api::api::verdict::{FindingKind, SafetyLevel, Verdict};
 use cairn_admin_api::format::{
     advice, backup, bytes, capacity, causes, consumer, counted, counted_phrase, durability, jobs, safety,
 };
@@ -62,7 +62,7 @@ fn render(status: &ClusterStatus) -> String {
     };
     text.field("Data", format!("{} (STANDARD is {}){metadata}", redundancy(status), status.standard));
     if !verdict.level.is_healthy() {
-        text.append(&degraded::render(&status.degraded, status.as_of_ms));
+        add_objects(&mut text, status);
     }
     add_stored(&mut text, status);
     let label = if status.nodes.len() > 1 { "Nodes" } else { "Drives" };
@@ -111,7 +111,7 @@ fn render_verbose(status: &ClusterStatus) -> String {
     text.list(verdict.findings.iter().map(|finding| &finding.message));
     text.line("");
     add_data(&mut text, status);
-    text.append(&degraded::render(&status.degraded, status.as_of_ms));
+    add_objects(&mut text, status);
     add_metadata(&mut text, status);
     if status.nodes.len() > 1 {
         add_nodes(&mut text, status);
@@ -134,6 +134,12 @@ fn render_verbose(status: &ClusterStatus) -> String {
     text.line("");
     text.append(&drive_table(&status.drives));
     text.into()
+}
+
+fn add_objects(text: &mut Text, status: &ClusterStatus) {
+    let is_weak = |kind| matches!(kind, FindingKind::BelowProfile | FindingKind::ReducedWrites);
+    let has_weak_stripes = status.verdict().findings.iter().any(|finding| is_weak(finding.kind));
+    text.append(&degraded::render(&status.degraded, has_weak_stripes, status.as_of_ms));
 }
 
 fn add_stored(text: &mut Text, status: &ClusterStatus) {

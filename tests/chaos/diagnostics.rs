@@ -202,7 +202,7 @@ fn an_unmounted_disk_has_no_free_space_and_a_remedy() {
     fs::rename(&drives[2], home.path().join("detached")).unwrap();
     fs::create_dir(&drives[2]).unwrap();
     let report = wait_for(|| server.cli(&["doctor"]).0, "does not accept writes");
-    let replace = format!("cairn drive replace {}", drives[2].display());
+    let replace = format!("cairn drive replace {} DIR", drive_at(&server, &drives[2])["id"].as_str().unwrap());
     assert!(report.contains("mounted") && report.contains(&replace), "{report}");
     assert_eq!(drive_at(&server, &drives[2])["available_bytes"], Value::Null);
     let (text, _) = server.cli(&["drive", "identify", "m3/c"]);

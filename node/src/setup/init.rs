@@ -62,6 +62,6 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
             },
         ],
         config: path,
-        next: Some("to add a machine, run `cairn node token` here and `cairn join` there"),
+        next: Some("to add a machine, run `cairn node token` here and `cairn join --token TOKEN DIR` there"),
     })
 }

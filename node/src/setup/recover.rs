@@ -25,7 +25,9 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
     if record.membership.is_none() {
         let path = drives[0].display();
         return Err(SetupError::Drives(match record.is_cluster_node() {
-            true => format!("{path} holds no metadata: run this on a node that does, and `cairn join` here"),
+            true => format!(
+                "{path} holds no metadata: run this on a node that does, and `cairn join --token TOKEN DIR` here"
+            ),
             false => format!("{path} is not the drive of a cluster node: start `cairn server`"),
         }));
     }
@@ -55,7 +57,7 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
         ],
         config: path,
         next: Some(
-            "then run `cairn join` on the other machines, with their drives and the token from `cairn node token`",
+            "then run `cairn join --token TOKEN DIR` on the other machines, with their drives and the token from `cairn node token`",
         ),
     })
 }

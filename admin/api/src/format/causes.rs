@@ -6,7 +6,7 @@ use crate::api::drive::{Drive, DriveState};
 use crate::api::node::Node;
 use crate::api::status::ClusterStatus;
 use crate::api::verdict::{FindingKind, SafetyFinding};
-use crate::format::{duration, timestamp};
+use crate::format::{counted, duration, timestamp};
 
 const DAY_SECONDS: u64 = 24 * 3600;
 
@@ -71,7 +71,7 @@ fn cause(subject: Option<Subject<'_>>, finding: SafetyFinding) -> Cause<'_> {
         }
         Some(Subject::Drive(drive)) => {
             if drive.state == DriveState::Lost && finding.kind == FindingKind::DriveFailed {
-                cause.message += ": the drive is lost";
+                cause.message = format!("{} is lost, with {} not rebuilt", drive.label, counted(drive.chunks, "chunk"));
             }
             cause.since_ms = drive.failed_since_ms;
         }

@@ -26,7 +26,8 @@ pub fn banner(status: &ClusterStatus) -> Markup {
         _ => (Tone::Warning, icon("shield-alert")),
     };
     let (problems, remedies) = problems_and_remedies(status, &verdict);
-    let improvements = verdict.caveats().filter_map(|caveat| caveat.remedy.clone());
+    let improvements =
+        verdict.caveats().filter(|_| verdict.level.is_healthy()).filter_map(|caveat| caveat.remedy.clone());
     let recommendations: Vec<String> =
         improvements.chain(status.advice.iter().cloned()).chain(advice::drive_advice(status)).collect();
     html! {

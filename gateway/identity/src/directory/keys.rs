@@ -139,7 +139,7 @@ impl Access<'_> {
             return Ok(());
         }
         Err(invalid(format!(
-            "a chosen access key must end with {suffix} in this account; `cairn key add` generates one, and an administrator of \
+            "a chosen access key must end with {suffix} in this account; `cairn key add USER` generates one, and an administrator of \
              the default account can choose any"
         )))
     }

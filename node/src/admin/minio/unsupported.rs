@@ -27,7 +27,7 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
     (&["accountinfo", "datausageinfo"], "`cairn bucket ls`"),
     (&["storageinfo"], "`cairn drive ls`"),
     (&["set-group-status", "set-user-or-group-policy"], "`cairn group` or `cairn user` to attach and detach policies"),
-    (&["v2/metrics", "metrics/v3", "prometheus"], "the Prometheus endpoint of `cairn server --metrics`"),
+    (&["v2/metrics", "metrics/v3", "prometheus"], "the Prometheus endpoint of `cairn server --metrics 0.0.0.0:9200`"),
     (&["top", "metrics", "bandwidth"], "`cairn top`"),
 ];
 

@@ -315,7 +315,12 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
         let weaker = || seen.stripes().filter(|(_, geometry, _)| geometry.tolerance() < wanted.tolerance());
         for (_, geometry, margin) in weaker().filter(|(profile, ..)| profile == id) {
             let message = format!("{class} is {wanted}, but some of its data is still stored as {geometry}");
-            findings.add_with_remedy(FindingKind::BelowProfile, shortfall(margin.drives), message, remedy(*wanted));
+            if seen.plain_copies.is_some() && wanted.fit(usable).is_none() {
+                // The finding about new data has the remedy.
+                findings.add_effect(FindingKind::BelowProfile, shortfall(margin.drives), message);
+            } else {
+                findings.add_with_remedy(FindingKind::BelowProfile, shortfall(margin.drives), message, remedy(*wanted));
+            }
         }
         // A stripe's row does not name its buckets, so any weaker stripe may hold their data.
         if let Some((bucket, _)) = seen.profile_changes.iter().find(|(_, profile)| profile == id)

@@ -108,9 +108,11 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
             AtRisk,
             "the metadata may not survive another failure".to_owned(),
         );
-    } else if !has_failure && is_exact && survived < wanted {
-        let message =
-            format!("the metadata survives the loss of {}, and the data of {wanted}", counted(survived, "drive"));
+    } else if !has_failure && is_exact && survived < wanted && seen.plain_copies.is_none() {
+        let message = format!(
+            "the metadata survives the loss of {}, but the profiles provide for {wanted}",
+            counted(survived, "drive")
+        );
         let working = seen.status.drives.iter().filter(|drive| !super::is_unavailable(drive)).count();
         if nodes.len() == 1 && working as i32 > wanted {
             let remedy = "Wait for the metadata to be copied to more drives, which starts within seconds.";

@@ -100,6 +100,23 @@ fn failed_drive_hides_neither_another_failure_nor_lost_data() {
 }
 
 #[test]
+fn plain_copies_add_one_cause_to_the_lost_drive() {
+    let lose = |status: &mut ClusterStatus| {
+        status.drives.truncate(2);
+        status.drives[0].state = DriveState::Lost;
+        status.drives[0].chunks = 1;
+    };
+    let found = causes_of(lose, |seen| {
+        seen.margins = stripes("1+0", 0, 0);
+        seen.plain_copies = Some(("STANDARD".to_owned(), "1+0".parse().unwrap()));
+    });
+    assert!(
+        matches!(&found[..], [new, drive] if new.starts_with("NEW DATA") && drive.contains("is lost")),
+        "{found:?}"
+    );
+}
+
+#[test]
 fn effects_are_shown_if_no_failure_explains_them() {
     assert_eq!(causes_of(|_| {}, |_| {}).len(), 2);
 }
