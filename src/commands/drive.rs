@@ -204,6 +204,11 @@ fn render_added(added: &AddedDrive) -> String {
     let replaced =
         added.replaced.as_ref().map_or_else(String::new, |old| format!(" and replaces {old}, which is lost"));
     text.line(format!("{} is drive {}{replaced}", added.label, added.drive));
+    if added.replaced.is_some() {
+        text.line(super::pasteable::with_connection(
+            "  Missing data is rebuilt in the background: `cairn status` shows the progress",
+        ));
+    }
     for note in &added.notes {
         text.line(format!("  {note}"));
     }

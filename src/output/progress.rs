@@ -26,9 +26,10 @@ impl Progress {
     pub fn remaining(&mut self, remaining: u64, text: &str) {
         self.total = self.total.max(remaining);
         let (done, total) = (self.total - remaining, self.total.max(1));
+        self.show("[{bar:24}] {wide_msg}", format!("{:3}% {text}", u128::from(done) * 100 / u128::from(total)));
+        // These draw the bar, so it must have its style by now.
         self.bar.set_length(total);
         self.bar.set_position(done);
-        self.show("[{bar:24}] {wide_msg}", format!("{:3}% {text}", u128::from(done) * 100 / u128::from(total)));
     }
 
     /// Reports an activity of unknown length.

@@ -129,6 +129,10 @@ fn refusal(error: &DrainPlanError, standard: Option<Geometry>) -> String {
             "{error}, or re-encode the existing {geometry} data as {standard} with `cairn profile apply BUCKET STANDARD` \
              for each bucket"
         ),
+        (DrainPlanError::TooFewDrives { left: left @ 2.., .. }, Some(standard)) => {
+            let narrower = standard.fit(*left).unwrap_or(Geometry::standard_for(*left));
+            format!("{error}, or narrow the profile with `cairn profile set-default {narrower}`")
+        }
         _ => error.to_string(),
     }
 }
@@ -153,7 +157,10 @@ mod tests {
     fn refusal_suggests_re_encoding_only_if_standard_fits() {
         let error = DrainPlanError::TooFewDrives { geometry: "6+3".parse().unwrap(), left: 8 };
         assert!(refusal(&error, "4+2".parse().ok()).contains("cairn profile apply BUCKET STANDARD"));
-        assert_eq!(refusal(&error, "6+3".parse().ok()), error.to_string());
+        assert_eq!(
+            refusal(&error, "6+3".parse().ok()),
+            format!("{error}, or narrow the profile with `cairn profile set-default 5+3`")
+        );
     }
 
     #[test]

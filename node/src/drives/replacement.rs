@@ -59,6 +59,11 @@ pub enum AddDriveError {
     TooManyLost { lost: usize, tolerated: usize },
     #[error("{0} does not exist: mount the new disk first")]
     MissingDirectory(PathBuf),
+    #[error(
+        "{0} already holds a drive of this server. If that had failed and works again, restart the server to use it; list the \
+         directory in the settings if its path has changed. A drive that was drained or replaced must be emptied first"
+    )]
+    OwnDrive(PathBuf),
     #[error("{0} is listed in --metadata-drives, so it cannot replace a drive: format it with `cairn drive add {path}`", path = quote(&.0.to_string_lossy()))]
     MetadataPath(PathBuf),
     #[error(transparent)]
@@ -265,6 +270,9 @@ impl DriveAdder {
     fn require_formattable(&self, path: &Path) -> Result<(), AddDriveError> {
         match DriveDir::inspect(&*self.env.files, path)? {
             DirState::Missing => return Err(AddDriveError::MissingDirectory(path.to_owned())),
+            DirState::Drive { identity, .. } if identity.node == self.node => {
+                return Err(AddDriveError::OwnDrive(path.to_owned()));
+            }
             found => found.require_formattable(path)?,
         }
         Ok(cairn_storage_node::require_capacity(&*self.env.files, path)?)

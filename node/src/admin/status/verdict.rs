@@ -291,7 +291,7 @@ fn reencoding_remedy(status: &ClusterStatus, wanted: Geometry, usable: usize) ->
             true => "the data is re-encoded as soon as the failed ones are back or replaced",
             false => "run `cairn drive add DIR`",
         };
-        return format!("{wanted} needs at least {} drives: {step}.", wanted.tolerance() + 1);
+        return format!("The redundancy of {wanted} takes at least {} working drives: {step}.", wanted.tolerance() + 1);
     }
     let job = status.repair.jobs.iter().find(|job| job.kind == RepairJobKind::Recode);
     match job.and_then(|job| job.blocked_by.as_ref()) {
@@ -315,8 +315,8 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
         let weaker = || seen.stripes().filter(|(_, geometry, _)| geometry.tolerance() < wanted.tolerance());
         for (_, geometry, margin) in weaker().filter(|(profile, ..)| profile == id) {
             let message = format!("{class} is {wanted}, but some of its data is still stored as {geometry}");
-            if seen.plain_copies.is_some() && wanted.fit(usable).is_none() {
-                // The finding about new data has the remedy.
+            if margin.drives < 0 || (seen.plain_copies.is_some() && wanted.fit(usable).is_none()) {
+                // The finding about unreadable or new data has the remedy.
                 findings.add_effect(FindingKind::BelowProfile, shortfall(margin.drives), message);
             } else {
                 findings.add_with_remedy(FindingKind::BelowProfile, shortfall(margin.drives), message, remedy(*wanted));
