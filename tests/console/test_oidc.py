@@ -6,7 +6,7 @@ import urllib.parse
 
 from botocore.exceptions import ClientError
 
-from fixtures import HOSTILE, LONG, expect, run_tests
+from fixtures import HOSTILE, LONG, PHONE, expect, run_tests
 
 sys.path.append(str(pathlib.Path(__file__).parents[1] / "s3/identity"))
 from oidc_server import HTTP, Provider
@@ -121,6 +121,9 @@ def test_provider_is_added_with_the_form(server, tab, new_tab):
     tab.link("Single sign-on").click()
     expect(tab.row(IDP.issuer)).to_be_visible()
     tab.audit("access-sso")
+    tab.set_viewport_size(PHONE)
+    tab.reload()
+    expect(tab.link("Single sign-on")).to_be_in_viewport(ratio=0.95)
 
 
 if LONG:
@@ -132,6 +135,7 @@ if LONG:
         tab.open("sso-provider", name=IDP.name)
         tab.open_dialog("Edit")
         tab.enter({"Groups claim": "teams", "Remove the bearer token": True})
+        assert "--client-secret-file" in tab.command() and "--bearer-token-file" not in tab.command()
         tab.allow_failed_requests(400, 409)
         tab.button("Test and save").click()
         tab.expect_text("enter the client secret again")

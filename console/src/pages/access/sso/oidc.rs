@@ -15,11 +15,21 @@ struct Secret {
     field: &'static str,
     label: &'static str,
     removal_field: &'static str,
+    flag: &'static str,
 }
 
-const CLIENT_SECRET: Secret =
-    Secret { field: "client_secret", label: "Client secret", removal_field: "no_client_secret" };
-const BEARER_TOKEN: Secret = Secret { field: "bearer_token", label: "Bearer token", removal_field: "no_bearer_token" };
+const CLIENT_SECRET: Secret = Secret {
+    field: "client_secret",
+    label: "Client secret",
+    removal_field: "no_client_secret",
+    flag: "--client-secret-file secret.txt",
+};
+const BEARER_TOKEN: Secret = Secret {
+    field: "bearer_token",
+    label: "Bearer token",
+    removal_field: "no_bearer_token",
+    flag: "--bearer-token-file token.txt",
+};
 
 impl Secret {
     fn fields(&self, is_stored: bool) -> Markup {
@@ -33,6 +43,15 @@ impl Secret {
             } @else {
                 (field.placeholder("None").help(fields::SECRET_HELP))
             }
+        }
+    }
+
+    /// Without the flag, the command would remove a stored secret.
+    fn flag(&self, command: Command, is_stored: bool) -> Command {
+        if is_stored {
+            command.when(self.removal_field, "", |it| it.words(self.flag))
+        } else {
+            command.if_set(self.field, self.flag)
         }
     }
 
@@ -84,13 +103,10 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
 
     let command = Command::new("cairn sso add-oidc");
     let command = if exists { command.arg(&settings.issuer) } else { command.field("", "issuer") };
-    let command = command
-        .field("--client-id", "client_id")
-        .lines("--client-id", "audiences")
-        .if_set(CLIENT_SECRET.field, "--client-secret-file secret.txt")
-        .if_set(BEARER_TOKEN.field, "--bearer-token-file token.txt")
-        .if_set("keys", "--keys jwks.json")
-        .field("--claim", "claim");
+    let command = command.field("--client-id", "client_id").lines("--client-id", "audiences");
+    let command = CLIENT_SECRET.flag(command, provider.has_client_secret);
+    let command =
+        BEARER_TOKEN.flag(command, provider.has_secret).if_set("keys", "--keys jwks.json").field("--claim", "claim");
     let body = html! {
         @if !exists {
             p.muted { "For logins to the console, first register a client with this redirect URI at the provider." }
