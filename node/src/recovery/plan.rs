@@ -167,7 +167,7 @@ impl Findings {
         }
         if self.is_external && !BackupRow::of(&restored.rows(), BackupTarget::External)?.enabled {
             plan.warnings.push(
-                "The external backup was not enabled at this point, so it will be off. Run `cairn backup enable URL` again once \
+                "The external backup was not enabled at this point, so it will be off. Run `cairn backup enable URL --key-file FILE` again once \
                  the recovery is finished."
                     .to_owned(),
             );
