@@ -130,7 +130,10 @@ impl BackupAccess {
             return Ok(repository.clone());
         }
         let unusable = |cause: &dyn std::fmt::Display| {
-            StoreError::Unavailable(format!("{}: {cause}; run `cairn backup enable URL --key-file FILE` again", destination.url))
+            StoreError::Unavailable(format!(
+                "{}: {cause}; run `cairn backup enable URL --key-file FILE` again",
+                destination.url
+            ))
         };
         let plaintext =
             secrets::decrypt(&self.settings_key, destination.url.as_bytes(), &destination.encrypted_secrets);

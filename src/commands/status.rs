@@ -18,6 +18,10 @@ use crate::connection::ConnectionArgs;
 use crate::output::cluster::{drive_table, node_table, print_no_quorum};
 use crate::output::{self, Text};
 
+/// Every reboot of a standalone server makes periods end a little later. Locks and lifecycle rules count in days, so a shorter
+/// delay is left to `--verbose`.
+const LATE_SECONDS_MIN: u64 = 24 * 3600;
+
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
     /// Also show every finding, the metadata, repair, backups, the durability estimate and the drives
@@ -84,7 +88,8 @@ fn render(status: &ClusterStatus) -> String {
         }
         remedies = advice::remedies(status);
     }
-    add_advice(&mut text, status, remedies);
+    let minor = status.clock.warning().filter(|_| status.clock.late_seconds < LATE_SECONDS_MIN);
+    add_advice(&mut text, status, remedies, minor.as_deref());
     text.into()
 }
 
@@ -130,7 +135,7 @@ fn render_verbose(status: &ClusterStatus) -> String {
         text.field("Estimate", durability::summary(estimate));
         text.field("", durability::assumptions(estimate));
     }
-    add_advice(&mut text, status, advice::remedies(status));
+    add_advice(&mut text, status, advice::remedies(status), None);
     text.line("");
     text.append(&drive_table(&status.drives));
     text.into()
@@ -154,7 +159,7 @@ fn add_stored(text: &mut Text, status: &ClusterStatus) {
     text.field("Stored", parts.join("; "));
 }
 
-fn add_advice(text: &mut Text, status: &ClusterStatus, remedies: Vec<String>) {
+fn add_advice(text: &mut Text, status: &ClusterStatus, remedies: Vec<String>, omitted: Option<&str>) {
     for warning in advice::damage_warnings(status).chain(advice::quarantine_warning(status)) {
         text.field("Warning", warning);
     }
@@ -162,7 +167,7 @@ fn add_advice(text: &mut Text, status: &ClusterStatus, remedies: Vec<String>) {
         text.field("Warning", output::escape(&warning));
     }
     let backup_warnings: Vec<String> = status.backups.iter().filter_map(backup::advice).collect();
-    for advice in status.advice.iter().filter(|advice| !remedies.contains(advice)) {
+    for advice in status.advice.iter().filter(|advice| !remedies.contains(advice) && Some(advice.as_str()) != omitted) {
         text.field(if backup_warnings.contains(advice) { "Warning" } else { "Advice" }, advice);
     }
     for remedy in remedies.into_iter().chain(capacity::remedy(&status.capacity)) {
@@ -235,7 +240,7 @@ fn add_metadata(text: &mut Text, status: &ClusterStatus) {
 
 fn drives_summary(status: &ClusterStatus) -> String {
     let working = status.drives.iter().filter(|drive| drive.state != DriveState::Lost && !drive.has_failed());
-    format!("{} of {} working", working.count(), status.drives.len())
+    format!("{} of {} working", working.count(), status.drives.iter().filter(|drive| !drive.replaced).count())
 }
 
 fn nodes_summary(status: &ClusterStatus) -> String {
@@ -298,6 +303,17 @@ mod tests {
         assert!(render_verbose(&status).contains("Transfers 1 migration"));
         status.recovery = Some(cairn_admin_api::api::recovery::Recovery::default());
         assert!(render_verbose(&status).contains("Transfers paused"));
+    }
+
+    #[test]
+    fn delay_from_a_reboot_is_only_in_the_verbose_status() {
+        let shown = |late_seconds| {
+            let mut status = ClusterStatus::default();
+            status.clock.late_seconds = late_seconds;
+            status.advice.extend(status.clock.findings());
+            [render(&status), render_verbose(&status)].map(|text| text.contains("confirm-clock"))
+        };
+        assert_eq!([180, LATE_SECONDS_MIN].map(shown), [[false, true], [true, true]]);
     }
 
     #[test]

@@ -25,7 +25,7 @@ fn launch(dir: &Path) -> Launch {
 /// Runs `cairn backup` with the words of `line`, and with the root key of `target` for S3. Returns all output and the exit code.
 fn run_with(server: &Path, line: &str, target: Option<&Server>) -> (String, i32) {
     let mut command = Command::new(CAIRN);
-    command.arg("backup").args(line.split(' ')).arg("--dir").arg(server).stdin(Stdio::null());
+    command.arg("backup").args(line.split(' ')).arg("--dir").arg(server).env("CAIRN_DIR", server).stdin(Stdio::null());
     command.current_dir(server.parent().unwrap()).env_remove("AWS_SESSION_TOKEN");
     if let Some(key) = target.map(Server::credentials) {
         command.env("AWS_ACCESS_KEY_ID", key.access_key).env("AWS_SECRET_ACCESS_KEY", key.secret_key);

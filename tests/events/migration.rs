@@ -27,7 +27,7 @@ async fn migrate(server: &Server, command: &str, expected_code: i32) -> Value {
 
 /// Runs a command that must fail with this text in its error.
 fn assert_refused(server: &Server, command: &str, expected: &str) {
-    let output = Command::new(CAIRN).args(command.split(' ')).arg("--dir").arg(server.dir()).output().unwrap();
+    let output = Command::new(CAIRN).args(command.split(' ')).env("CAIRN_DIR", server.dir()).output().unwrap();
     let is_expected = output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(expected);
     assert!(is_expected, "{command}: {output:?}");
 }

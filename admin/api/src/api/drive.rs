@@ -27,9 +27,12 @@ pub struct Drive {
     pub class: Option<String>,
     /// Its state in the metadata.
     pub state: DriveState,
+    /// Whether it is lost, and another drive has taken its place.
+    #[serde(default)]
+    pub replaced: bool,
     /// Why it does not accept writes; null if it does.
     pub problem: Option<String>,
-    /// When it failed or was declared lost, in milliseconds since the Unix epoch; null if its node did not see the failure begin.
+    /// When it failed, or was declared lost or replaced, in milliseconds since the Unix epoch; null if its node did not see the failure begin.
     #[serde(default)]
     pub failed_since_ms: Option<u64>,
     /// Whether the cause of `problem` is a lack of space.

@@ -45,7 +45,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let is_idle = repair.chunks_planned + repair.stripes_planned == 0;
     let unrebuilt = status.drives.iter().find(|drive| drive.state == DriveState::Lost && drive.chunks > 0);
     if let Some(lost) = unrebuilt.filter(|_| is_idle && data.stripes_to_reencode > 0) {
-        let replace = match is_on_live_node(status, lost) {
+        let replace = match is_on_live_node(status, lost) && !lost.replaced {
             true => format!(", or replace the lost one with {}", replace_command(lost)),
             false => String::new(),
         };

@@ -71,7 +71,9 @@ fn cause(subject: Option<Subject<'_>>, finding: SafetyFinding) -> Cause<'_> {
         }
         Some(Subject::Drive(drive)) => {
             if drive.state == DriveState::Lost && finding.kind == FindingKind::DriveFailed {
-                cause.message = format!("{} is lost, with {} not rebuilt", drive.label, counted(drive.chunks, "chunk"));
+                let state = if drive.replaced { "replaced" } else { "lost" };
+                cause.message =
+                    format!("{} is {state}, with {} not rebuilt", drive.label, counted(drive.chunks, "chunk"));
             }
             cause.since_ms = drive.failed_since_ms;
         }

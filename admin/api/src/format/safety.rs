@@ -71,8 +71,12 @@ pub fn sentence(status: &ClusterStatus) -> String {
 
 /// The lines of a startup banner. They omit what is normal just after a start.
 pub fn banner_lines(verdict: &Verdict) -> impl Iterator<Item = String> {
-    use FindingKind::{BelowProfile, NoParity, SharedDisk};
-    let lasting = verdict.findings.iter().filter(|it| matches!(it.kind, BelowProfile | NoParity | SharedDisk));
+    use FindingKind::{BelowProfile, DriveFailed, NoParity, ReducedWrites, SharedDisk};
+    let lacks_drives = verdict.findings.iter().any(|it| it.kind == ReducedWrites);
+    let lasting = verdict.findings.iter().filter(move |it| {
+        matches!(it.kind, BelowProfile | NoParity | ReducedWrites | SharedDisk)
+            || (lacks_drives && it.kind == DriveFailed)
+    });
     lasting.map(|finding| format!("  safety       {}", finding.message))
 }
 

@@ -46,7 +46,10 @@ fn describe(cause: &Cause<'_>) -> Markup {
             }
             Some(Subject::Drive(drive)) => {
                 "Drive " (text(&drive.label))
-                @if drive.state == DriveState::Lost { " is lost" (since) ", with " (counted(drive.chunks, "chunk")) " not rebuilt. " }
+                @if drive.state == DriveState::Lost {
+                    @if drive.replaced { " is replaced" } @else { " is lost" (since) }
+                    ", with " (counted(drive.chunks, "chunk")) " not rebuilt. "
+                }
                 @else if drive.has_failed() { " does not work" (since) ". Check its disk, or replace it. " }
                 @else { " cannot take all writes. Check its disk and its free space. " }
                 (ui::dialog_button(url!("drive", id = drive.id), "link", "Open the drive"))

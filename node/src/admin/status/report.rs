@@ -109,20 +109,23 @@ pub(in crate::admin) fn drive_state(state: topology::DriveState) -> DriveState {
     }
 }
 
+fn is_replaced(row: &DriveRow, all: &BTreeMap<DriveId, DriveRow>) -> bool {
+    // A successor has taken its path, or was added by the log entry that declared it lost.
+    let is_successor = |other: &DriveRow| {
+        let has_same_path = !row.label.is_empty() && other.label == row.label;
+        other.state == topology::DriveState::Active
+            && other.node == row.node
+            && (has_same_path || other.since == row.since)
+    };
+    row.state == topology::DriveState::Lost && all.values().any(is_successor)
+}
+
 /// Omits the drives that are removed, and those that are replaced and rebuilt. Only a standalone server removes the latter.
 pub(super) fn listed_drives(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>, RowError> {
     let all = cairn_repair::scan::drive_states(rows)?;
     let mut listed = BTreeMap::new();
     for (id, row) in all.iter().filter(|(_, row)| row.state != topology::DriveState::Removed) {
-        // A successor has taken its path, or was added by the log entry that declared it lost.
-        let is_successor = |other: &DriveRow| {
-            let has_same_path = !row.label.is_empty() && other.label == row.label;
-            other.state == topology::DriveState::Active
-                && other.node == row.node
-                && (has_same_path || other.since == row.since)
-        };
-        let is_replaced = row.state == topology::DriveState::Lost && all.values().any(is_successor);
-        if !is_replaced || DriveLedgerRow::get(rows, id)?.is_some_and(|ledger| ledger.chunks > 0) {
+        if !is_replaced(row, &all) || DriveLedgerRow::get(rows, id)?.is_some_and(|ledger| ledger.chunks > 0) {
             listed.insert(*id, row.clone());
         }
     }
@@ -131,8 +134,10 @@ pub(super) fn listed_drives(rows: &impl RowSource) -> Result<BTreeMap<DriveId, D
 
 fn drives(rows: &impl RowSource, sources: &Sources<'_>, names: &Names) -> Result<Vec<Drive>, RowError> {
     let mut drives = Vec::new();
-    for (id, row) in listed_drives(rows)? {
-        drives.push(drive(id, row, DriveLedgerRow::get(rows, &id)?.unwrap_or_default(), sources, names));
+    let listed = listed_drives(rows)?;
+    for (id, row) in &listed {
+        let ledger = DriveLedgerRow::get(rows, id)?.unwrap_or_default();
+        drives.push(Drive { replaced: is_replaced(row, &listed), ..drive(*id, row.clone(), ledger, sources, names) });
     }
     drives.sort_by(|a, b| (a.label.len(), &a.label, a.state).cmp(&(b.label.len(), &b.label, b.state)));
     Ok(drives)
@@ -157,6 +162,7 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
         class: row.class,
         node: row.node.to_string(),
         state,
+        replaced: false,
         failed_since_ms: (state == DriveState::Lost).then_some(row.changed.as_millis()),
         out_of_space: problem.as_deref().is_some_and(cairn_repair::is_out_of_space),
         problem: problem.map(|problem| names.replace_ids(&problem)),

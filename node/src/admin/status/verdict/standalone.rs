@@ -24,11 +24,10 @@ fn check_new_data(seen: &Observations<'_>, findings: &mut Findings) {
             counted(tolerance, "drive")
         ),
     };
-    let drives = &seen.status.drives;
-    let command = match drives.iter().filter(|drive| drive.state == DriveState::Lost).max_by_key(|drive| drive.chunks) {
-        Some(lost) => format!("`cairn drive replace {} DIR`", lost.id),
-        None => "`cairn drive add DIR`".to_owned(),
-    };
+    let lost = seen.status.drives.iter().filter(|drive| drive.state == DriveState::Lost && !drive.replaced);
+    let commands = lost.map(|drive| format!("`cairn drive replace {} DIR` for {}", drive.id, drive.label));
+    let command = commands.reduce(|first, next| format!("{first}, and {next}"));
+    let command = command.unwrap_or_else(|| "`cairn drive add DIR`".to_owned());
     let remedy =
         format!("Mount a new disk and run {command}. If the old disk works again, restart the server instead.");
     findings.add_with_remedy(FindingKind::ReducedWrites, shortfall(copies.tolerance() as i32), message, remedy);
