@@ -40,7 +40,7 @@ pub enum ProposeError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "metadata is read-only: writes need {copies} drives of the operation log and too few are present; \
-     restore the missing ones and restart. Missing drives: {}",
+     see `cairn status`. Missing drives: {}",
     list(missing)
 )]
 pub struct NoWriteQuorum {

@@ -61,3 +61,6 @@ pub use options::{DriveOptions, IndexKind};
 pub use reconcile::{OpenError, OpenProgress, OpenReport};
 pub use scrub::{DamageSink, Scrub, ScrubConfig, ScrubProgress};
 pub use stats::{DriveStats, Load, SpaceUsage};
+
+/// Begins the reason why a drive is not writable while one of its writes does not return.
+pub const HUNG: &str = "a write has hung";

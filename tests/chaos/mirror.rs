@@ -168,6 +168,9 @@ async fn witness_from_a_backup_does_not_confirm_a_drive() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drive_that_has_the_only_copy_of_some_data_is_not_dropped() {
+    if !long() {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     let machine = Machine::new(home.path(), 2);
     form(machine.all()).await.kill();
@@ -208,6 +211,9 @@ async fn witness_is_written_only_once_the_upgrade_is_finalized() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dev_server_with_two_drives_keeps_writing() {
+    if !long() {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     let server = form(Launch::dev(CAIRN, home.path()).args(&["--drives", "2"])).await;
     destroy(home.path().join("drive-2"));
@@ -221,6 +227,9 @@ async fn dev_server_with_two_drives_keeps_writing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirror_whose_log_is_not_affected_continues_after_the_grace_period() {
+    if !long() {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     let machine = Machine::new(home.path(), 2);
     let flash = format!("{}/flash-{{1..2}}", home.path().display());
@@ -229,6 +238,47 @@ async fn mirror_whose_log_is_not_affected_continues_after_the_grace_period() {
     put(&server, "after").await;
     assert!(finding(&server, "reduced_writes").is_some());
     assert_has(&server, &["before", "after"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drive_that_has_lost_the_end_of_its_log_does_not_overrule_the_complete_one() {
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(home.path(), 2);
+    let server = form(machine.all()).await;
+    let snapshot = home.path().join("snapshot");
+    // A hard link preserves the file's identity.
+    let earlier_witness = home.path().join("witness");
+    fs::hard_link(machine.witness(), &earlier_witness).unwrap();
+    copy_dir(&machine.drives[0].join("log"), &snapshot);
+    put(&server, "first").await;
+    put(&server, "second").await;
+    let recorded =
+        || serde_json::from_slice::<Value>(&fs::read(machine.witness()).unwrap()).unwrap()["acknowledged"].clone();
+    let before = recorded();
+    put(&server, "third").await;
+    until_node("the witness has advanced", async || recorded() != before).await;
+    server.kill();
+    destroy(machine.drives[0].join("log"));
+    copy_dir(&snapshot, &machine.drives[0].join("log"));
+    assert_start_fails(&machine.only(0), &["are stale"]);
+
+    // As if the server had crashed before it updated the witness.
+    fs::rename(&earlier_witness, machine.witness()).unwrap();
+    machine.only(0).start().kill();
+    assert_start_fails(&machine.all(), &["divergent histories"]);
+    let error = assert_start_fails(&machine.only(1), &["are stale"]);
+    let server = machine.only(1).args(&["--without", word_after(&error, "--without "), "--accept-loss"]).start();
+    assert_has(&server, &["before", "first", "second", "third"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_one_drive_does_not_drop_the_intact_other() {
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(home.path(), 2);
+    form(machine.all()).await.kill();
+    let copy = home.path().join("copy");
+    copy_dir(&machine.drives[0], &copy);
+    assert_start_fails(&Launch::server(CAIRN, &machine.state, &[copy]), &["disk-2 is intact but not listed"]);
 }
 
 #[test]

@@ -21,12 +21,12 @@ use crate::drive_log::{DriveLog, ScanError, StoredGroup};
 use crate::drive_mask::DriveMask;
 use crate::epoch::{EpochRecord, LogIdentity};
 use crate::error::{DriveFailure, OpLogError};
-use crate::group::{GroupDigest, GroupHead, GroupName, StoredName};
+use crate::group::{GroupDigest, GroupHead, GroupName, GroupNumber, StoredName};
 use crate::options::{LogDrive, Options};
 use crate::recover::{Decision, GroupCopy, KeptGroups, RecoveryParams, StartPlan, decide};
 use crate::rejection::RecoveryRejection;
 use crate::scan::{DriveScan, ScannedGroup};
-use crate::witness::WitnessRecord;
+use crate::witness::{WitnessRecord, check_returning_drives};
 
 /// The most bytes of copied groups in one write.
 const COPY_BYTES_MAX: usize = 8 << 20;
@@ -94,9 +94,12 @@ fn decide_and_start(
         let mut decision = decide(&recovery.scans, &params);
         let base = recovery.base_of(&decision);
         let record = witness.and_then(|witness| witness.read(&identity));
-        match record.zip(base.as_ref()).map_or(Ok(false), |(record, base)| record.confirms(&recovery.scans, base)) {
-            Ok(is_witnessed) => recovery.is_witnessed = is_witnessed,
-            Err(stale) => decision = Decision::Reject(stale),
+        if let Some((base, last)) = base.as_ref().zip(last_kept(&decision)).filter(|_| witness.is_some()) {
+            let confirmed = record.as_ref().map_or(Ok(false), |record| record.confirms(&recovery.scans, base, last));
+            match check_returning_drives(&recovery.scans, base).and(confirmed) {
+                Ok(is_witnessed) => recovery.is_witnessed = is_witnessed,
+                Err(rejection) => decision = Decision::Reject(rejection),
+            }
         }
         match require_end(decision, options) {
             Decision::Reject(rejection) => return Err(OpLogError::Rejected { rejection, failed: recovery.failed }),
@@ -126,12 +129,16 @@ fn decide_and_start(
     Err(OpLogError::NotStarted { epoch, failed: recovery.failed })
 }
 
+fn last_kept(decision: &Decision) -> Option<GroupNumber> {
+    match decision {
+        Decision::Start(plan) => Some(plan.kept.last),
+        Decision::ReadOnly(log) => Some(log.kept.last),
+        Decision::Reject(_) => None,
+    }
+}
+
 fn require_end(decision: Decision, options: &Options) -> Decision {
-    let last = match &decision {
-        Decision::Start(plan) => plan.kept.last,
-        Decision::ReadOnly(log) => log.kept.last,
-        Decision::Reject(_) => return decision,
-    };
+    let Some(last) = last_kept(&decision) else { return decision };
     if last < options.acknowledged_min { Decision::Reject(RecoveryRejection::Shortened { last }) } else { decision }
 }
 

@@ -36,28 +36,35 @@ impl Hold {
 
     /// `data_drive` is one of the missing drives, unless they are metadata drives.
     pub fn remedy(&self, data_drive: Option<DriveId>) -> String {
-        let without = format!(
-            "Reattach the missing drives and restart the server. If they are permanently lost, restart it with `--without {}`",
-            id_list(&self.missing)
-        );
+        let ids = id_list(&self.missing);
+        let restart =
+            "Reattach the missing drives and restart the server. If they are permanently lost, restart it with";
         let cause = match &self.reason {
             HoldReason::Full => return "A drive is full: free some space on it, and restart the server.".to_owned(),
             HoldReason::VoteFailed(error) => {
                 return format!("Make the state directory writable ({error}), and restart the server.");
             }
             HoldReason::Unconfirmed => {
-                return format!("{without}; if it has ever run on them alone, that loses the changes since then.");
+                return format!(
+                    "{restart} `--without {ids}`; if it has ever run on them alone, that loses the changes since then."
+                );
             }
             HoldReason::Unreadable { stripes } => {
-                return format!("{without}; that gives up {}: see `cairn unreadable`.", counted(stripes, "stripe"));
+                return format!(
+                    "{restart} `--without {ids} --accept-loss`; that gives up {}.",
+                    counted(stripes, "stripe")
+                );
             }
             HoldReason::NoWitness => "it has no usable witness",
             HoldReason::AutoHealOff => "--auto-heal is false",
         };
-        let replace = data_drive.map(|drive| format!(" Or replace them online: `cairn drive replace {drive} DIR`."));
+        let action = match data_drive {
+            Some(drive) => format!("Mount a new disk and run `cairn drive replace {drive} DIR`, or restart"),
+            None => "Restart".to_owned(),
+        };
         format!(
-            "The server does not continue by itself, because {cause}. {without}; this loses no data.{}",
-            replace.unwrap_or_default()
+            "{action} the server with the missing drives or with `--without {ids}`. This loses no data. It does not continue by itself, \
+             because {cause}."
         )
     }
 }

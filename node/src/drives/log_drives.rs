@@ -229,16 +229,22 @@ impl LogDrives {
         result.and(refreshed)
     }
 
-    /// Records a new epoch, and replaces a witness that has disappeared.
+    /// Records a new epoch and the end of the log, and replaces a witness that has disappeared.
     async fn refresh_witness(&self) -> Result<(), ReconcileError> {
         let stats = self.log.stats();
         let is_proven = stats.acknowledged > stats.epoch.kept;
-        let Some(witness) = self.witness.clone().filter(|_| is_proven && !stats.stopped) else { return Ok(()) };
+        let Some(witness) = self.witness.clone().filter(|_| is_proven && self.metadata.read_only().is_none()) else {
+            return Ok(());
+        };
         let cluster = ClusterRow::get(&self.client.read_stale(), &())?;
         if cluster.is_none_or(|cluster| cluster.machine_version < RELEASE_0_2_VERSION) {
             return Ok(());
         }
-        let record = WitnessRecord::of(&stats.epoch);
+        let mut record = WitnessRecord::of(&stats.epoch);
+        // Other drive sets are never complete without a write quorum, so they are spared the periodic write.
+        if record.drives.len() <= 2 * stats.epoch.missing_max() {
+            record.acknowledged = stats.acknowledged;
+        }
         self.blocking(move || witness.refresh(&record)).await.map_err(ReconcileError::Witness)
     }
 
@@ -473,13 +479,13 @@ impl LogDrives {
         loop {
             tokio::select! {
                 biased;
-                () = stop.cancelled() => return,
+                () = stop.cancelled() => break,
                 () = self.wake.notified() => {}
                 () = tokio::time::sleep(RECONCILE_INTERVAL) => {}
             }
             let result = tokio::select! {
                 biased;
-                () = stop.cancelled() => return,
+                () = stop.cancelled() => break,
                 result = async {
                     has_earlier_generations = has_earlier_generations && !self.delete_earlier_generations().await?;
                     self.reconcile().await?;
@@ -496,6 +502,9 @@ impl LogDrives {
                     }
                 }
             }
+        }
+        if let Err(error) = self.refresh_witness().await {
+            tracing::warn!(%error, "cannot record the end of the operation log");
         }
     }
 }

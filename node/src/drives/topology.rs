@@ -68,7 +68,7 @@ pub struct Changes {
 }
 
 /// Reconciles a standalone server: declares missing drives lost if the policy says so, and registers new drives.
-/// Idempotent. The `dispensable` drives have failed, and neither the log nor any stripe needs them.
+/// Idempotent. The `dispensable` drives have failed, and do not count against the tolerance.
 pub async fn reconcile_standalone(
     client: &Client,
     locked: &LockedDrives,

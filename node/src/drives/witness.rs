@@ -10,7 +10,7 @@ use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, DriveId, EpochId, NodeId};
 use cairn_journal::FileSystem;
 use cairn_journal::files::FileIdentity;
-use cairn_oplog::{LogIdentity, VoterId, Witness, WitnessRecord};
+use cairn_oplog::{GroupNumber, LogIdentity, VoterId, Witness, WitnessRecord};
 use cairn_storage_node::{DriveDir, device};
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,7 @@ struct Contents {
     member: u64,
     epoch: EpochId,
     drives: BTreeSet<DriveId>,
+    acknowledged: u64,
     /// False if the file would fail together with only some of the drives. It could then return with a stale one.
     independent: bool,
     /// Of the file itself, so that a copy from a backup is invalid.
@@ -42,7 +43,12 @@ struct Contents {
 impl Contents {
     fn record(&self) -> WitnessRecord {
         let log = LogIdentity { cluster: self.cluster, node: self.node, voter: VoterId(self.member) };
-        WitnessRecord { log, epoch: self.epoch, drives: self.drives.clone() }
+        WitnessRecord {
+            log,
+            epoch: self.epoch,
+            drives: self.drives.clone(),
+            acknowledged: GroupNumber(self.acknowledged),
+        }
     }
 }
 
@@ -142,6 +148,7 @@ impl WitnessFile {
             member: record.log.voter.0,
             epoch: record.epoch,
             drives: record.drives.clone(),
+            acknowledged: record.acknowledged.0,
             independent: self.tied_drive(&record.drives).is_none(),
             inode,
             created,
@@ -207,7 +214,12 @@ mod tests {
     const LOG: LogIdentity = LogIdentity { cluster: ClusterId(1), node: NodeId(2), voter: VoterId(3) };
 
     fn record(epoch: u64) -> WitnessRecord {
-        WitnessRecord { log: LOG, epoch: EpochId(epoch), drives: [DriveId(1), DriveId(2)].into() }
+        WitnessRecord {
+            log: LOG,
+            epoch: EpochId(epoch),
+            acknowledged: GroupNumber(7),
+            drives: [DriveId(1), DriveId(2)].into(),
+        }
     }
 
     #[test]

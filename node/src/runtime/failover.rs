@@ -9,11 +9,12 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use std::path::Path;
 
 use cairn_admin_api::format::timestamp;
 use cairn_core::{DriveId, WallTime};
 use cairn_metadata::Client;
-use cairn_oplog::{DriveFailure, OpLogError};
+use cairn_oplog::OpLogError;
 use cairn_repair::scan::{drive_states, scan_table};
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::rows::cluster::ClusterRow;
@@ -27,7 +28,8 @@ use tokio_util::sync::CancellationToken;
 use crate::drives::hold::{Hold, HoldReason, id_list};
 use crate::drives::locked::LockedDrives;
 use crate::drives::log_drives::parity;
-use crate::drives::topology::{PreviousRun, StartPolicy};
+use crate::drives::remembered;
+use crate::drives::topology::{PreviousRun, StartPolicy, label};
 use crate::environment::Environment;
 use crate::runtime::metadata_store::MetadataStore;
 use crate::runtime::{NodeRuntime, accept_loss};
@@ -114,7 +116,7 @@ pub(super) async fn start_store(
             return Ok(store);
         }
         let is_witnessed = store.report.is_witnessed && witness.is_independent();
-        let reason = match obstacle(&store, locked, policy, is_witnessed).await {
+        let reason = match obstacle(env, &store, locked, policy, is_witnessed).await {
             Ok(Some(reason)) => Some(reason),
             Ok(None) if vote_error.is_some() => vote_error.take().map(HoldReason::VoteFailed),
             Ok(None) if missing.is_subset(&policy.previous_run.given_up) => None,
@@ -135,31 +137,66 @@ pub(super) async fn start_store(
 
 /// Why dropping the missing drives of a read-only log could lose something. Fails if it must not even be read.
 async fn obstacle(
+    env: &Environment,
     store: &MetadataStore,
     locked: &LockedDrives,
     policy: &StartPolicy,
     is_witnessed: bool,
 ) -> anyhow::Result<Option<HoldReason>> {
-    if store.failed_at_start.iter().any(DriveFailure::is_full)
-        || locked.unusable().iter().any(|dir| cairn_repair::is_out_of_space(&dir.reason))
-    {
+    let missing = &store.report.missing;
+    let is_full = |drive: &DriveId| {
+        store.failed_at_start.iter().any(|failure| failure.drive == *drive && failure.is_full())
+            || locked
+                .unusable()
+                .iter()
+                .any(|dir| dir.drive == Some(*drive) && cairn_repair::is_out_of_space(&dir.reason))
+    };
+    if missing.iter().all(is_full) {
         return Ok(Some(HoldReason::Full));
     }
     // A read-only client has no session to close.
     let client = store.node.client(SessionKind::Gateway).await?;
     let view = client.read().await?;
-    let missing = &store.report.missing;
     if !is_witnessed && policy.previous_run.epoch != Some(store.report.epoch.id) {
         if ClusterRow::get(&view, &())?.is_some_and(|cluster| cluster.machine_version < RELEASE_0_2_VERSION) {
             return Ok(Some(HoldReason::Unconfirmed));
         }
         return Err(MayBeStale { missing: id_list(missing), last_change: client.applied_time() }.into());
     }
+    if missing.iter().any(is_full) {
+        return Ok(Some(HoldReason::Full));
+    }
+    refuse_if_left_behind(env, &view, locked, missing)?;
     let stripes = stripes_needing(&view, locked, &missing.iter().copied().collect())?;
     Ok((stripes > 0).then_some(HoldReason::Unreadable { stripes }))
 }
 
-/// The failed drives that the log has dropped or could drop, if no stripe needs them.
+/// Fails if the listed drives were moved or copied, and a missing one is intact at its old path.
+fn refuse_if_left_behind(
+    env: &Environment,
+    rows: &impl RowSource,
+    locked: &LockedDrives,
+    missing: &[DriveId],
+) -> anyhow::Result<()> {
+    let drives = drive_states(rows)?;
+    if locked.dirs().iter().any(|dir| drives.get(&dir.identity().drive).is_some_and(|row| row.label == label(dir))) {
+        return Ok(());
+    }
+    let is_listed = |drive: DriveId| locked.has(drive) || locked.unusable().iter().any(|dir| dir.drive == Some(drive));
+    for (drive, row) in drives.iter().filter(|(drive, _)| missing.contains(drive) && !is_listed(**drive)) {
+        anyhow::ensure!(
+            remembered::identity(&*env.files, Path::new(&row.label)).is_none_or(|found| found.drive != *drive),
+            "{} is intact but not listed, and the other drives were moved or copied. If they were moved, list it too. To give it \
+             up, start with --without {}",
+            row.label,
+            id_list(missing)
+        );
+    }
+    Ok(())
+}
+
+/// The failed drives that do not prevent the start: those that the log has dropped, if no stripe needs them, and those that a
+/// read-only server on current drives is waiting for.
 ///
 /// This follows from the log's drive set, so that a start also completes the work of one that crashed after forcing its epoch.
 pub(super) async fn dispensable_drives(
@@ -170,7 +207,7 @@ pub(super) async fn dispensable_drives(
     if store.report.read_only {
         return Ok(locked
             .hold()
-            .filter(|hold| hold.can_release())
+            .filter(|hold| !matches!(hold.reason, HoldReason::Full | HoldReason::Unconfirmed))
             .map(|hold| hold.missing.clone())
             .unwrap_or_default());
     }

@@ -87,6 +87,7 @@ pub(super) async fn serve(
 fn print_banner(process: &Process, runtime: &NodeRuntime, banner: &Banner, safety: &[String]) {
     let Banner { drives, login_link, warnings } = banner;
     let state = &process.config.state;
+    let dir = quote(&state.to_string_lossy());
     let endpoint = process.s3_endpoint();
     let standard = runtime.standard_geometry();
     terminal::print(format_args!("Cairn {} serves S3 on {endpoint}", env!("CARGO_PKG_VERSION")));
@@ -123,12 +124,9 @@ fn print_banner(process: &Process, runtime: &NodeRuntime, banner: &Banner, safet
         ));
     }
     terminal::print("");
-    terminal::print(format_args!("eval \"$(cairn env --dir {})\"", state.display()));
+    terminal::print(format_args!("eval \"$(cairn env --dir {dir})\""));
     terminal::print(format_args!("aws --endpoint-url {endpoint} s3 mb s3://stones"));
     terminal::print(format_args!("aws --endpoint-url {endpoint} s3 cp README.md s3://stones/"));
     terminal::print("");
-    terminal::print(format_args!(
-        "Press Ctrl-C to stop. Run `cairn status --dir {}` to check redundancy.",
-        quote(&state.to_string_lossy())
-    ));
+    terminal::print(format_args!("Press Ctrl-C to stop. Run `cairn status --dir {dir}` to check redundancy."));
 }

@@ -82,9 +82,7 @@ impl DriveInner {
     pub(super) fn write_status(&self) -> Result<(), Arc<str>> {
         self.dir.detached().map_or_else(|| self.faults.writable(), Err)?;
         match self.journal.busy_since().map(|since| self.clock.elapsed().since(since)) {
-            Some(busy) if busy >= WRITE_HANG_TIMEOUT => {
-                Err(format!("a write has hung for {} s", busy.as_secs()).into())
-            }
+            Some(busy) if busy >= WRITE_HANG_TIMEOUT => Err(format!("{} for {} s", crate::HUNG, busy.as_secs()).into()),
             _ => Ok(()),
         }
     }

@@ -5,7 +5,7 @@ use cairn_core::Geometry;
 use crate::api::drive::DriveState;
 use crate::api::durability::{Durability, Healing, NINES_MAX};
 use crate::api::status::ClusterStatus;
-use crate::api::verdict::SafetyLevel;
+use crate::api::verdict::{FindingKind, SafetyLevel};
 use crate::format::safety::standard_tolerance;
 use crate::format::{bytes, counted, duration};
 
@@ -36,6 +36,9 @@ pub fn healing(status: &ClusterStatus, durability: &Durability) -> String {
 pub fn pending_loss(status: &ClusterStatus) -> Option<String> {
     let grace = duration::elapsed(status.durability?.grace_seconds?);
     let failed = status.drives.iter().filter(|drive| drive.state == DriveState::Active && drive.has_failed()).count();
+    if status.verdict().findings.iter().any(|finding| finding.kind == FindingKind::ReadOnly) {
+        return None;
+    }
     // Repair reports a hold only after the grace period.
     if failed == 0 || status.repair.hold_reason.is_some() || status.verdict().level == SafetyLevel::MayBeUnreadable {
         return None;

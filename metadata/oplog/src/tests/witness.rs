@@ -141,6 +141,8 @@ impl Machine {
             return Outcome::Failed;
         }
         self.acknowledged.push((index, text));
+        let stats = log.stats();
+        self.witness.record(&WitnessRecord { acknowledged: stats.acknowledged, ..WitnessRecord::of(&stats.epoch) });
         Outcome::Wrote
     }
 }

@@ -2,8 +2,9 @@
 
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::verdict::FindingKind;
-use cairn_admin_api::api::verdict::SafetyLevel::Safe;
+use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Safe};
 use cairn_admin_api::format::counted;
+use cairn_storage_node::HUNG;
 
 use super::{Findings, Observations, shortfall};
 use crate::drives::witness::WitnessProblem;
@@ -12,6 +13,7 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
     if seen.read_only.is_none() {
         check_new_data(seen, findings);
         check_witness(seen, findings);
+        check_hung_log(seen, findings);
     }
 }
 
@@ -31,6 +33,25 @@ fn check_new_data(seen: &Observations<'_>, findings: &mut Findings) {
     let remedy =
         format!("Mount a new disk and run {command}. If the old disk works again, restart the server instead.");
     findings.add_with_remedy(FindingKind::ReducedWrites, shortfall(copies.tolerance() as i32), message, remedy);
+}
+
+/// The log waits for a drive that it cannot do without. Nothing can be committed then, not even a replacement.
+fn check_hung_log(seen: &Observations<'_>, findings: &mut Findings) {
+    let Some(report) = seen.reports.values().next().filter(|_| seen.status.nodes.len() == 1) else { return };
+    let Some(log) = report.log.as_ref().filter(|log| log.drives.len() - log.failed.len() < usize::from(log.copies))
+    else {
+        return;
+    };
+    let Some(drive) = log.drives.iter().find(|drive| report.problems.get(*drive).is_some_and(|it| it.contains(HUNG)))
+    else {
+        return;
+    };
+    let message = format!("writes have stopped, because the operation log waits for {drive}");
+    let remedy = format!(
+        "Check the disk of {} (`dmesg`). If it does not recover, disconnect or unmount it, and restart the server.",
+        seen.names.drive(*drive)
+    );
+    findings.add_with_remedy(FindingKind::ReadOnly, AtRisk, message, remedy);
 }
 
 fn check_witness(seen: &Observations<'_>, findings: &mut Findings) {
