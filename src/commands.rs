@@ -246,7 +246,7 @@ enum Command {
     #[command(subcommand)]
     Migrate(migrate::MigrateCommand),
     /// Show and set rate limits, storage quotas and the number of buckets
-    #[command(subcommand)]
+    #[command(subcommand, alias = "quota")]
     Limit(limit::LimitCommand),
     /// List and set failure domains (zones)
     #[command(subcommand)]
@@ -351,7 +351,8 @@ impl Cli {
 
     fn parse_with(definition: &mut clap::Command, arguments: Vec<OsString>) -> Result<Self, clap::Error> {
         let arguments = grammar::move_shared_options(definition, arguments);
-        Self::from_arg_matches_mut(&mut definition.try_get_matches_from_mut(arguments)?)
+        let matches = definition.try_get_matches_from_mut(&arguments);
+        Self::from_arg_matches_mut(&mut matches.map_err(|error| grammar::name_verbs(error, definition, &arguments))?)
     }
 
     /// Runs the command to completion.

@@ -15,19 +15,23 @@ use crate::output;
 
 pub fn run(args: &ConnectionArgs) -> anyhow::Result<ExitCode> {
     let target = args.local_targets()?.into_iter().next().context("no local node serves S3")?;
-    let ca_bundle = ca_bundle(&target).map(std::path::absolute).transpose()?;
-    let nodes = if args.endpoint.is_some() { Vec::new() } else { read_nodes(&args.directory())? };
-    let region = nodes.into_iter().find_map(|node| node.region).unwrap_or_else(|| REGION.to_owned());
-    let mut variables = BTreeMap::from([
-        ("AWS_ACCESS_KEY_ID", target.access_key),
-        ("AWS_SECRET_ACCESS_KEY", target.secret_key),
-        ("AWS_ENDPOINT_URL", target.endpoint),
-        ("AWS_DEFAULT_REGION", region),
-    ]);
+    let mut variables = server_variables(args, &target)?;
+    variables.insert("AWS_ACCESS_KEY_ID", target.access_key);
+    variables.insert("AWS_SECRET_ACCESS_KEY", target.secret_key);
     variables.extend(target.session_token.map(|token| ("AWS_SESSION_TOKEN", token)));
-    variables.extend(ca_bundle.map(|path| ("AWS_CA_BUNDLE", path.display().to_string())));
     output::print(args.json, &variables, exports(&variables))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The variables that are the same for every key.
+pub fn server_variables(args: &ConnectionArgs, target: &Target) -> anyhow::Result<BTreeMap<&'static str, String>> {
+    let nodes = if args.endpoint.is_some() { Vec::new() } else { read_nodes(&args.directory())? };
+    let region = nodes.into_iter().find_map(|node| node.region).unwrap_or_else(|| REGION.to_owned());
+    let mut variables = BTreeMap::from([("AWS_ENDPOINT_URL", target.endpoint.clone()), ("AWS_DEFAULT_REGION", region)]);
+    if let Some(path) = ca_bundle(target) {
+        variables.insert("AWS_CA_BUNDLE", std::path::absolute(path)?.display().to_string());
+    }
+    Ok(variables)
 }
 
 /// A bundle replaces a client's roots, so a chain without its root, as from a public authority, must not become one.

@@ -5,6 +5,7 @@ mod tests;
 
 use std::ffi::OsString;
 
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command};
 
 /// Each name that the help shows, and the hidden aliases that it has under every noun.
@@ -67,4 +68,20 @@ pub fn move_shared_options(mut command: &Command, arguments: Vec<OsString>) -> V
         shared.clear();
     }
     path.into_iter().chain(shared).chain(arguments).collect()
+}
+
+/// Adds the verbs of the noun to the error for an unknown one.
+pub fn name_verbs(mut error: clap::Error, definition: &Command, arguments: &[OsString]) -> clap::Error {
+    let nouns = arguments.iter().skip(1).scan(definition, |command, argument| {
+        *command = command.find_subcommand(argument)?;
+        Some(*command)
+    });
+    if error.kind() == ErrorKind::InvalidSubcommand
+        && let Some(noun) = nouns.last()
+    {
+        let verbs: Vec<_> = noun.get_subcommands().filter(|verb| !verb.is_hide_set()).map(Command::get_name).collect();
+        let tip = format!("the subcommands of '{}' are {}", noun.get_name(), verbs.join(", "));
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }

@@ -8,6 +8,7 @@ mod render;
 pub mod role;
 pub mod user;
 
+use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::Path;
 use std::time::Duration;
@@ -118,9 +119,9 @@ impl Scope {
         }
     }
 
-    /// The endpoint for the exports that are printed with a new key.
-    fn endpoint(&self) -> anyhow::Result<String> {
-        Ok(self.connection.local_targets()?.into_iter().next().context("no local node serves S3")?.endpoint)
+    fn server_variables(&self) -> anyhow::Result<BTreeMap<&'static str, String>> {
+        let targets = self.connection.local_targets()?;
+        super::env::server_variables(&self.connection, targets.first().context("no local node serves S3")?)
     }
 }
 
@@ -156,8 +157,7 @@ impl Named {
             value["access_key"] = key.access_key.as_str().into();
             value["secret_key"] = key.secret_key.as_str().into();
             value["expires_ms"] = key.expires_ms.into();
-            // An endpoint that cannot be determined must not cost the only copy of the secret.
-            text = render::new_key(&text, key, self.scope.endpoint().ok());
+            text = render::new_key(&text, key, self.scope.server_variables());
         }
         Ok(output::print(self.scope.connection.json, &value, text)?)
     }

@@ -39,6 +39,7 @@ async fn region_is_reported_but_not_required_in_signatures() {
     let server = fresh(&home).args(&["--drives", "1", "--region", "eu-west-1", "--default-buckets", "photos"]).start();
     assert_eq!(json(&server, "env")["AWS_DEFAULT_REGION"], "eu-west-1");
     assert_eq!(json(&server, "bucket add photos")["created"], false);
+    assert!(server.cli(&["user", "add", "app"]).0.contains("AWS_DEFAULT_REGION='eu-west-1'"));
     let location = server.s3().request("GET", "/photos", "location=", &[], Bytes::new()).await.ok();
     assert!(String::from_utf8_lossy(&location).contains(">eu-west-1<"), "{location:?}");
 }
@@ -55,6 +56,7 @@ fn certificate_file_is_the_ca_bundle_only_if_it_contains_a_root() {
     let server =
         fresh(&home).args(&["--drives", "1", "--tls-cert", &path("tls.crt"), "--tls-key", &path("tls.key")]).start();
     assert_eq!(json(&server, "env")["AWS_CA_BUNDLE"], path("tls.crt"));
+    assert!(server.cli(&["user", "add", "app"]).0.contains("AWS_CA_BUNDLE"));
 
     let mut authority = CertificateParams::default();
     authority.distinguished_name.push(DnType::CommonName, "authority");

@@ -92,7 +92,7 @@ async fn save(
         let provider = directory.run(caller, |access| access.dry_run(put)).await?;
         // Never a server error, or the client would repeat the test on every node.
         Box::pin(directory.test_provider(settings(&provider))).await.map_err(|error| {
-            conflict(format_args!("the provider {} does not work, and was not saved: {error}", provider.name))
+            conflict(format_args!("the provider {} does not work, and was not saved: {error}. To save it anyway, skip the test (--skip-test)", provider.name))
         })?;
     }
     Ok(describe(&directory.run(caller, |access| put(access)).await?))

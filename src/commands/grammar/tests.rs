@@ -1,7 +1,5 @@
 //! Checks the grammar on the whole command tree, and that the command lines of release 0.1.0 still parse.
 
-use clap::error::ErrorKind;
-
 use super::*;
 use crate::commands::{Cli, help};
 
@@ -76,7 +74,7 @@ fn other_spellings_and_orders_mean_the_same() {
         ("cairn recover --json status", "cairn recover status --json"),
         ("cairn -y user delete ls", "cairn user rm ls --yes"),
         ("cairn bucket create photos --yes", "cairn bucket add photos"),
-        ("cairn limit clear --user app", "cairn limit rm --user app"),
+        ("cairn quota clear --user app", "cairn limit rm --user app"),
     ] {
         assert_eq!(parse(&mut definition, other).unwrap(), parse(&mut definition, canonical).unwrap());
     }
@@ -84,6 +82,12 @@ fn other_spellings_and_orders_mean_the_same() {
     for invalid in ["cairn --json server", "cairn bucket --dir", "cairn --wait migrate status"] {
         assert!(parse(&mut definition, invalid).is_err(), "{invalid}");
     }
+}
+
+#[test]
+fn error_for_an_unknown_verb_names_the_others() {
+    let error = parse(&mut help::command(), "cairn drive rm d1").unwrap_err().to_string();
+    assert!(error.contains("drain"), "{error}");
 }
 
 #[test]

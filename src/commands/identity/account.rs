@@ -5,6 +5,7 @@ use cairn_admin_api::endpoints;
 use clap::{Args, Subcommand};
 
 use super::render;
+use crate::commands::env::server_variables;
 use crate::connection::ConnectionArgs;
 use crate::output;
 
@@ -47,7 +48,7 @@ pub async fn run(command: AccountCommand) -> anyhow::Result<()> {
             let client = connection.client()?;
             let (target, created) = client.call_any(endpoints::CREATE_ACCOUNT, &AccountRequest { name }).await?;
             let heading = format!("Created account {} ({}) with a root key", created.name, created.id);
-            let text = render::new_key(&heading, &created.key, Some(target.endpoint.clone()));
+            let text = render::new_key(&heading, &created.key, server_variables(&connection, target));
             Ok(output::print(connection.json, &created, text)?)
         }
         AccountCommand::Ls(connection) => list(&connection).await,

@@ -103,7 +103,7 @@ async fn add_root(scope: Scope) -> anyhow::Result<()> {
     let (connection, request) = (&scope.connection, AddRootKeyRequest { account: scope.account.clone() });
     let created = connection.client()?.call(endpoints::ADD_ROOT_KEY, &request).await?;
     let heading = format!("Created a root key of account {} ({})", created.name, created.id);
-    output::print(connection.json, &created, render::new_key(&heading, &created.key, scope.endpoint().ok()))?;
+    output::print(connection.json, &created, render::new_key(&heading, &created.key, scope.server_variables()))?;
     let dir = connection.directory();
     // Local commands switch to the new key, so that they can remove the old one.
     if created.id == DEFAULT_OWNER && connection.endpoint.is_none() && matches!(Credentials::read(&dir), Ok(Some(_))) {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use cairn_admin_api::api::identity::{Identity, Key, NewKey, Summary};
 use cairn_admin_api::format::timestamp;
 use cairn_core::WallTime;
-use cairn_s3_client::signature::REGION;
 
 use crate::commands::env::exports;
 use crate::output::{self, Table, Text, or_dash};
@@ -75,13 +74,14 @@ pub fn identity(identity: &Identity) -> String {
 }
 
 /// Everything but the exports is a comment, so that the whole text can be pasted into a shell.
-pub fn new_key(heading: &str, key: &NewKey, endpoint: Option<String>) -> String {
-    let mut variables = BTreeMap::from([
-        ("AWS_ACCESS_KEY_ID", key.access_key.clone()),
-        ("AWS_SECRET_ACCESS_KEY", key.secret_key.clone()),
-        ("AWS_DEFAULT_REGION", REGION.to_owned()),
-    ]);
-    variables.extend(endpoint.map(|endpoint| ("AWS_ENDPOINT_URL", endpoint)));
+pub fn new_key(heading: &str, key: &NewKey, server: anyhow::Result<BTreeMap<&str, String>>) -> String {
+    // A failure must not cost the only copy of the secret.
+    let mut variables = server.unwrap_or_else(|error| {
+        output::notice(format_args!("cannot determine the endpoint: {error}"));
+        BTreeMap::new()
+    });
+    variables.insert("AWS_ACCESS_KEY_ID", key.access_key.clone());
+    variables.insert("AWS_SECRET_ACCESS_KEY", key.secret_key.clone());
     let expiry = key.expires_ms.map(|ms| format!(" The key expires at {}.", time(Some(ms)))).unwrap_or_default();
     format!("# {}\n# The secret key is shown only once.{expiry}\n{}", heading.trim_end(), exports(&variables))
 }
