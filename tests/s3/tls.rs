@@ -112,3 +112,27 @@ fn certificate_is_verified_and_reloaded() {
     let (status, printed) = launch.start_expecting_failure();
     assert!(!status.success() && printed.contains("tls.crt") && printed.trim_end().lines().count() == 1, "{printed}");
 }
+
+#[test]
+fn self_signed_authority_is_accepted_as_a_server_only_with_its_name_and_dates() {
+    for (name, last_year, expected) in
+        [("127.0.0.1", 4000, None), ("other", 4000, Some("not valid for")), ("127.0.0.1", 2000, Some("expired"))]
+    {
+        let home = tempfile::tempdir().unwrap();
+        let at = |name: &str| home.path().join(name);
+        certify(home.path(), "unrelated.pem");
+        let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+        let key = KeyPair::generate().unwrap();
+        fs::write(at("tls.key"), key.serialize_pem()).unwrap();
+        fs::write(at("tls.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
+        let [certificate, key] = ["tls.crt", "tls.key"].map(|name| at(name).to_str().unwrap().to_owned());
+        let server = Launch::dev(CAIRN, &at("data"))
+            .args(&["--drives", "1", "--tls-cert", &certificate, "--tls-key", &key])
+            .start();
+        let (printed, succeeded) = list_buckets(&server, server.endpoint(), Some(&at("tls.crt")));
+        assert!(expected.map_or(succeeded, |reason| !succeeded && printed.contains(reason)), "{name}: {printed}");
+        assert!(!list_buckets(&server, server.endpoint(), Some(&at("unrelated.pem"))).1);
+    }
+}

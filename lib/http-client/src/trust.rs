@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::{
     CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     WantsVerifier,
@@ -21,7 +23,7 @@ const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub enum Trust {
     /// Those issued by the system's root certificates.
     System,
-    /// Those issued by the certificate authorities in a PEM file.
+    /// Those issued by the certificate authorities in a PEM file, and those authorities themselves.
     Authorities(PathBuf),
     /// Only the first certificate in a PEM file, regardless of its names. Used for a server on the same machine.
     Pinned(PathBuf),
@@ -74,10 +76,13 @@ impl Trust {
 
 fn authorities(certificates: Vec<CertificateDer<'static>>, origin: &Path) -> Result<ClientConfig, TrustError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates {
-        roots.add(certificate).map_err(|error| TrustError::new(origin, error))?;
+    for certificate in &certificates {
+        roots.add(certificate.clone()).map_err(|error| TrustError::new(origin, error))?;
     }
-    Ok(builder().with_root_certificates(roots).with_no_client_auth())
+    let standard = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(provider())).build();
+    let standard = standard.map_err(|error| TrustError::new(origin, error))?;
+    let verifier = Arc::new(AuthorityVerifier { standard, certificates });
+    Ok(builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
 /// Reads the certificates in a PEM file; there is at least one.
@@ -105,6 +110,61 @@ fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
 fn pinned(certificate: Option<CertificateDer<'static>>) -> ClientConfig {
     let verifier = Arc::new(PinnedVerifier { certificate, provider: provider() });
     builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
+}
+
+/// Also accepts a server that presents one of the trusted certificates itself, as OpenSSL does. `openssl req -x509` marks a
+/// self-signed certificate as an authority, which the standard verifier refuses in a server.
+#[derive(Debug)]
+struct AuthorityVerifier {
+    standard: Arc<WebPkiServerVerifier>,
+    certificates: Vec<CertificateDer<'static>>,
+}
+
+impl ServerCertVerifier for AuthorityVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        match self.standard.verify_server_cert(end_entity, intermediates, name, ocsp_response, now) {
+            // rustls does not export the type of this error. The dates are checked before it is raised, but the name is not.
+            Err(Error::InvalidCertificate(CertificateError::Other(reason)))
+                if format!("{reason:?}").contains("CaUsedAsEndEntity") =>
+            {
+                if !self.certificates.iter().any(|certificate| certificate[..] == end_entity[..]) {
+                    return Err(CertificateError::UnknownIssuer.into());
+                }
+                verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
+                Ok(ServerCertVerified::assertion())
+            }
+            result => result,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.standard.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.standard.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.standard.supported_verify_schemes()
+    }
 }
 
 /// Accepts one certificate, or any if none is pinned.
