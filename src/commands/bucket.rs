@@ -45,6 +45,8 @@ pub enum BucketCommand {
         connection: ConnectionArgs,
     },
     /// Remove an empty bucket and its configuration
+    ///
+    /// Incomplete uploads are aborted. Its history and snapshots cannot be read unless `cairn bucket undelete` brings it back.
     #[command(after_help = "Example:\n  cairn bucket rm photos")]
     Rm {
         /// Bucket name
@@ -166,7 +168,12 @@ async fn add(bucket: &BucketName, connection: &ConnectionArgs) -> anyhow::Result
 
 async fn remove(bucket: &BucketName, yes: bool, connection: &ConnectionArgs) -> anyhow::Result<()> {
     let client = connection.client()?;
-    output::confirm(yes, &format!("Remove bucket {bucket} and its configuration?"))?;
+    output::confirm(
+        yes,
+        &format!(
+            "Remove bucket {bucket}? Incomplete uploads are aborted, and any history and snapshots become unreadable."
+        ),
+    )?;
     match send(&client, Method::DELETE, bucket).await {
         Err(error) if error.has_s3_code("NoSuchBucket") => anyhow::bail!("there is no bucket {bucket}"),
         Err(error) if error.has_s3_code("BucketNotEmpty") => anyhow::bail!(
@@ -174,7 +181,11 @@ async fn remove(bucket: &BucketName, yes: bool, connection: &ConnectionArgs) -> 
         ),
         result => result.with_context(|| format!("cannot remove bucket {bucket}"))?,
     }
-    Ok(output::print(connection.json, &json!({"name": bucket.as_str()}), format!("Removed bucket {bucket}\n"))?)
+    Ok(output::print(
+        connection.json,
+        &json!({"name": bucket.as_str()}),
+        format!("Removed bucket {bucket}. If it has history, `cairn bucket undelete {bucket}` brings it back.\n"),
+    )?)
 }
 
 async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Bucket>> {

@@ -110,7 +110,7 @@ pub enum MigrateCommand {
 
 #[derive(Debug, Args)]
 pub struct ControlArgs {
-    /// Destination buckets [default: all whose migration has not ended]
+    /// Destination buckets; required to cancel, and with --force or --delete [default: all whose migration has not ended]
     buckets: Vec<String>,
     /// Do not ask for confirmation
     #[arg(long)]
@@ -148,15 +148,20 @@ async fn change(args: ControlArgs, action: MigrationAction) -> anyhow::Result<Ex
     let ControlArgs { buckets, yes, wait, connection } = args;
     let client = connection.client()?;
     let is_named = !buckets.is_empty();
+    // An empty shell variable must not give up the data of every migration.
+    let can_lose_data =
+        matches!(action, MigrationAction::Cancel | MigrationAction::ForceFinish | MigrationAction::RepairAndDelete);
+    anyhow::ensure!(
+        is_named || !can_lose_data,
+        "name the buckets, because this can lose data; `cairn migrate status` lists them"
+    );
     let buckets = if is_named { buckets } else { open_migrations(&client, action).await? };
     let question = match action {
         MigrationAction::Cancel => {
             Some("Objects that are not copied yet will be missing, and a migration cannot be resumed. Cancel")
         }
-        _ if is_named => None,
-        MigrationAction::Verify | MigrationAction::Repair => None,
-        MigrationAction::RepairAndDelete => Some("Delete what the source no longer has in"),
-        MigrationAction::Finish | MigrationAction::ForceFinish => Some("Nothing more can be copied afterwards. Finish"),
+        MigrationAction::Finish if !is_named => Some("Nothing more can be copied afterwards. Finish"),
+        _ => None,
     };
     if let Some(question) = question {
         output::confirm(yes, &format!("{question} the migration of {}?", buckets.join(", ")))?;
@@ -175,12 +180,11 @@ async fn change(args: ControlArgs, action: MigrationAction) -> anyhow::Result<Ex
 
 /// The buckets whose migration has not ended. Fails if one is not ready for the action, so that it is not applied to only some.
 async fn open_migrations(client: &Client, action: MigrationAction) -> anyhow::Result<Vec<String>> {
-    use MigrationAction::{Cancel, Finish, ForceFinish};
     let mut buckets = Vec::new();
     for Migration { bucket, state, .. } in list(client, &[]).await? {
         let is_ready = match state {
-            MigrationState::Copying => action == Cancel,
-            MigrationState::Verifying => matches!(action, Cancel | Finish | ForceFinish),
+            MigrationState::Copying => false,
+            MigrationState::Verifying => action == MigrationAction::Finish,
             MigrationState::Verified => true,
             MigrationState::Ending | MigrationState::Finished | MigrationState::Cancelled => continue,
         };

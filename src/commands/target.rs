@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use cairn_admin_api::api::consumer::{ConsumerRequest, ListConsumersRequest};
 use cairn_admin_api::api::target::{PutTargetRequest, Target, TargetKind, TargetRequest};
 use cairn_admin_api::client::Client;
-use cairn_admin_api::format::{counted, timestamp};
+use cairn_admin_api::format::timestamp;
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::WallTime;
 use cairn_loadgen::quantity::parse_size;
@@ -282,6 +282,8 @@ async fn current_error(client: &Client, consumer: ConsumerRequest) -> anyhow::Re
     };
     Ok(page.consumers.iter().find_map(|it| {
         let error = output::escape(it.last_error.as_ref()?);
-        Some(format!("sending fails and is being retried, with {} waiting: {error}", counted(it.lag_changes, "change")))
+        let hint =
+            if error.contains("s3:Replicate") { ". At the other site, give the key --access replica" } else { "" };
+        Some(format!("sending fails and is being retried: {}{hint}", error.trim_end_matches('.')))
     }))
 }

@@ -286,7 +286,8 @@ async fn refused_replica_is_shown_until_its_key_has_replica_access() {
     operator.expect("replication add photos site-b --deletes", 0, "has a replication rule");
     s3.put("photos", "k", "x".into()).await.ok();
     eventually("the refusal is shown", async || {
-        operator.run_with("target failures site-b photos", "", &[]).1.contains("s3:ReplicateObject").then_some(())
+        let (_, printed) = operator.run_with("target failures site-b photos", "", &[]);
+        (printed.contains("s3:ReplicateObject") && printed.contains("--access replica")).then_some(())
     })
     .await;
 

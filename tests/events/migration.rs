@@ -320,6 +320,9 @@ async fn all_buckets_are_planned_started_and_finished_together() {
     migrate(&server, "start old --yes --wait", 0).await;
     assert_refused(&server, "bucket rm one --yes", "being migrated");
     assert_refused(&server, "migrate finish", "--yes");
+    for command in ["cancel", "finish --force", "verify --repair --delete"] {
+        assert_refused(&server, &format!("migrate {command} --yes"), "name the buckets");
+    }
     let (finished, _) = cli(&server, "migrate finish --yes --wait").await;
     assert!((0..2).all(|index| finished[index]["state"] == "finished"), "{finished}");
     assert_refused(&server, "migrate finish --yes", "no migration is in progress");
