@@ -13,7 +13,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from fixtures import HOSTILE, LONG, Server, expect, fetch, run_tests, wait_for
+from fixtures import BEHIND_PROXY, HOSTILE, LONG, Server, expect, fetch, run_tests, wait_for
 
 REPORT = "CAIRN-REPORT.txt"
 
@@ -203,7 +203,7 @@ def test_page_is_sorted_and_a_row_is_shared(server, tab):
     assert fetch(tab.get_by_role("group", name="Link", exact=True).inner_text()).read() == b"ccc"
 
 
-if LONG:
+if LONG and not BEHIND_PROXY:
 
     def test_commands_copy_and_download_a_selection(server, tab):
         create_bucket(server, "commands", ["d/1", "it's {name}"])
