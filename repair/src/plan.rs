@@ -4,6 +4,7 @@ pub mod drain;
 pub mod geometry;
 pub mod rebalance;
 pub mod relocation;
+pub mod space;
 
 use std::collections::HashSet;
 use std::time::Duration;

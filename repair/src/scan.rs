@@ -47,7 +47,7 @@ use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
-use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 
@@ -58,6 +58,7 @@ use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::plan::geometry::{GeometryPolicy, StripeAction};
 use crate::plan::relocation::Relocator;
+use crate::plan::space::{self, DriveHeadroom};
 use crate::plan::{Orphan, Plan, Reshape};
 use crate::recovery::RECOVERING;
 use crate::scan::drive_timers::DriveStateTimers;
@@ -75,9 +76,6 @@ pub const DRIVES_PER_PAGE: usize = 16;
 
 /// Maximum pages per request. The expected chunk names stay in memory until all drives have responded.
 const PAGES_MAX: usize = 16;
-
-const NO_SPACE: &str = "a drive has too little free space. If that persists, delete objects, or move data to emptier drives with \
-                        `cairn rebalance apply`";
 
 pub fn drive_states(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>, RowError> {
     let mut drives = BTreeMap::new();
@@ -251,17 +249,15 @@ where
         result.plan.reshapes.retain(|reshape| is_rescue(reshape) || (gains_parity(reshape) && !is_recovering));
     }
     load_live_sizes(rows, &mut result.plan.reshapes).await?;
-    let spare = policy.map_or(0, |policy| headroom(drives, policy.usable()));
-    // One stripe may reach into the margin. Only then is garbage collection urgent, and frees the chunks that were replaced.
-    let first = result.plan.reshapes.first().filter(|_| spare > 0).map_or(0, Reshape::peak_bytes);
-    let left = result.plan.truncate_reshapes(spare.max(first));
+    let usable = policy.iter().flat_map(GeometryPolicy::usable).copied();
+    let left = space::limit(&mut result.plan, &headroom(rows, drives, usable)?);
     result.redundancy.stripes_needing_a_drive += left.iter().filter(|reshape| reshape.is_degraded()).count() as u64;
     result.recode_wait_reason = match (any_due, result.plan.reshapes.is_empty()) {
         (false, _) => result.plan.reshape_due.map(recode_delay),
         (true, false) => None,
         (true, true) if result.is_recovering => Some(RECOVERING.to_owned()),
         (true, true) if left.is_empty() => Some("a drive is not responding".to_owned()),
-        (true, true) => Some(NO_SPACE.to_owned()),
+        (true, true) => Some(space::wait_reason(&left)),
     };
     Ok(result)
 }
@@ -446,11 +442,21 @@ impl ScanResult {
     }
 }
 
-/// The bytes that a plan may write before any space is freed: the headroom of the fullest drive. This is conservative
-/// for separate filesystems and exact for a shared one. A truncated plan continues after garbage collection.
-fn headroom(drives: &Drives, usable: &BTreeSet<DriveId>) -> u64 {
-    let left = |drive: &DriveId| Some(spare_bytes(&drives.get(*drive).ok()?.health()));
-    usable.iter().filter_map(left).min().unwrap_or(0)
+fn headroom(
+    rows: &impl RowSource,
+    drives: &Drives,
+    usable: impl Iterator<Item = DriveId>,
+) -> Result<Vec<DriveHeadroom>, RowError> {
+    let mut all = Vec::new();
+    for (drive, health) in usable.filter_map(|drive| Some((drive, drives.get(drive).ok()?.health()))) {
+        all.push(DriveHeadroom {
+            drive,
+            available_bytes: health.available_bytes,
+            spare_bytes: spare_bytes(&health),
+            garbage_bytes: DriveLedgerRow::get(rows, &drive)?.unwrap_or_default().garbage_bytes,
+        });
+    }
+    Ok(all)
 }
 
 pub(crate) fn standard_geometry(rows: &impl RowSource) -> Result<Geometry, RowError> {

@@ -14,7 +14,6 @@ use cairn_admin_api::{Empty, endpoints};
 use cairn_core::Geometry;
 use clap::{Args, Subcommand};
 
-use super::pasteable::with_connection;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Table, Text, or_dash};
 use cairn_admin_api::format::duration;
@@ -112,9 +111,7 @@ async fn put(
         eprintln!("{class} will change from {} to {geometry}{drives}.", current.geometry);
         if class == "STANDARD" && drive_class.is_none() {
             match standard::plan(&client, Some(geometry.clone())).await {
-                Ok(change) => {
-                    change.iter().for_each(|change| eprintln!("{}", with_connection(&standard::render(change))))
-                }
+                Ok(change) => change.iter().for_each(standard::print_before_confirmation),
                 Err(error) => output::notice(format_args!("cannot estimate the effect: {error:#}")),
             }
         } else {

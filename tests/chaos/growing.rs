@@ -249,15 +249,30 @@ fn reencoding_that_does_not_fit_is_foreseen_and_harmless() {
 }
 
 #[test]
+fn full_disk_is_not_recommended_for_a_mirror() {
+    run("growing::full_disk_is_not_recommended_for_a_mirror", async |home| {
+        let server = start_with_objects(home, 400, 1).await;
+        leave_free(&home.join("first"), 36 * MIB);
+        paste(&server, &format!("cairn drive add {} --yes", new_disk(home, "second", 600).display())).await;
+        let verdict = until_level(&server, "unprotected").await["verdict"].to_string();
+        assert!(verdict.contains("too full") && !verdict.contains("set-default"), "{verdict}");
+        assert!(put(&server.s3(), 1).await);
+    });
+}
+
+#[test]
 fn disk_that_is_mostly_full_is_mirrored_in_several_rounds() {
     if !long() {
         return;
     }
     run("growing::disk_that_is_mostly_full_is_mirrored_in_several_rounds", async |home| {
-        let server = start_with_objects(home, 400, 40).await;
+        let server = start_with_objects(home, 400, 10).await;
+        // Less than the margin of background jobs is left for chunks.
+        let ballast = status(&server)["drives"][0]["available_bytes"].as_u64().unwrap() - 40 * MIB;
+        fs::write(home.join("first/ballast"), vec![1; ballast as usize]).unwrap();
         let add = format!("cairn drive add {} --yes", new_disk(home, "second", 600).display());
         tokio::time::timeout(TIMEOUT, paste(&server, &add)).await.unwrap();
         assert_margins(&status(&server), 1);
-        read_back(&server.s3(), 0..40).await;
+        read_back(&server.s3(), 0..10).await;
     });
 }

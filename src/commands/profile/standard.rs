@@ -43,7 +43,18 @@ pub async fn plan(client: &Client, geometry: Option<String>) -> anyhow::Result<O
     Ok(client.call(endpoints::PLAN_STANDARD, &StandardPlanRequest { geometry }).await?.change)
 }
 
-pub fn render(change: &GeometryChange) -> String {
+pub fn print_before_confirmation(change: &GeometryChange) {
+    eprintln!("{}", with_connection(&render(change)));
+    if change.obstacle.is_some() {
+        output::notice(with_connection(&format!(
+            "warning: changing the profile regardless cannot re-encode all data, and new writes may be refused. To undo the \
+             change, run `cairn profile set-default {}`",
+            change.from.geometry
+        )));
+    }
+}
+
+fn render(change: &GeometryChange) -> String {
     let mut table = Table::new(&["STANDARD", "GEOMETRY", "NEEDS", "SURVIVES THE LOSS OF", "USABLE SPACE LEFT"]);
     for (when, effect) in [("now", &change.from), ("afterwards", &change.to)] {
         table.row(&[

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use cairn_admin_api::api::profile::{GeometryChange, GeometryEffect, StandardPlan, StandardPlanRequest};
 use cairn_admin_api::format::bytes;
+use cairn_core::capacity::Fullness;
 use cairn_core::chunk_store::DriveHealth;
 use cairn_core::{DriveId, Geometry};
 use cairn_metadata::View;
@@ -119,7 +120,7 @@ fn estimate(
     let mut collected = BTreeMap::new();
     let mut emptied = BTreeMap::new();
     let mut headroom = Vec::new();
-    let mut nearly_full = None;
+    let mut full = None;
     for (&drive, own) in space {
         let filesystem = &filesystems[&own.filesystem];
         let free_now = own.free_bytes.saturating_add(filesystem.garbage_bytes);
@@ -128,19 +129,24 @@ fn estimate(
         emptied.insert(drive, DriveSpace { free_bytes: free_without_data, ..*own });
         let health = service.drives.get(drive).map_err(unavailable)?.health();
         let spare = |available_bytes| spare_bytes(&DriveHealth { available_bytes, ..health.clone() });
-        headroom.push(spare(free_without_data) / filesystem.drives);
-        if spare(free_now) == 0 && data_bytes > 0 {
-            nearly_full = Some(drive);
+        headroom.push(spare(free_without_data).max(filesystem.replaced_bytes) / filesystem.drives);
+        if (DriveHealth { available_bytes: free_now, ..health.clone() }).fullness() == Fullness::Full && data_bytes > 0
+        {
+            full = Some(drive);
         }
     }
     let retry = format!("then run `cairn profile set-default {geometry}`");
-    let obstacle = match nearly_full {
+    let obstacle = match full {
         _ if written.positions() > space.len() => {
             Some(format!("Too few drives accept writes for {geometry}. Add one with `cairn drive add DIR`, {retry}."))
         }
         _ if !fits(written, data_bytes, &headroom) => Some(format!(
             "{} of data does not fit on these drives as {written}. Delete objects or add a drive, {retry}.",
             bytes(data_bytes)
+        )),
+        Some(drive) if written.k() <= layout.standard.k() => Some(format!(
+            "{} is full, and would have to hold as much with {written}. Delete objects or add a drive, {retry}.",
+            Names::read(view)?.drive(drive)
         )),
         Some(drive) => Some(format!(
             "{} is too full to re-encode its data. Delete objects or move some with `cairn rebalance apply --wait`, {retry}.",
@@ -163,7 +169,7 @@ fn estimate(
 }
 
 /// A drive holds at most one chunk of each stripe, so its space counts only up to the size of one position.
-fn fits(geometry: Geometry, data_bytes: u64, headroom: &[u64]) -> bool {
+pub(in crate::admin) fn fits(geometry: Geometry, data_bytes: u64, headroom: &[u64]) -> bool {
     let position_bytes = data_bytes.div_ceil(geometry.k() as u64);
     headroom.iter().map(|&free| free.min(position_bytes)).sum::<u64>() >= position_bytes * geometry.positions() as u64
 }

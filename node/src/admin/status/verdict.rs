@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::DIVERGED_REMEDY;
 use cairn_admin_api::api::repair::RepairJobKind;
-use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::api::status::{ClusterStatus, Fullness};
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUnreadable, Safe, Unknown, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
 use cairn_admin_api::format::{advice, counted, counted_phrase};
@@ -21,6 +21,7 @@ use cairn_metadata::NoWriteQuorum;
 use cairn_repair::margins::{Margin, Margins};
 use cairn_state_machine::rows::profile::ProfileId;
 
+use crate::admin::profile::standard;
 use crate::drives::names::Names;
 use crate::drives::report::StorageReport;
 use crate::drives::witness::WitnessProblem;
@@ -300,6 +301,16 @@ fn reencoding_remedy(status: &ClusterStatus, wanted: Geometry, usable: usize) ->
     }
 }
 
+/// Whether data without parity could be re-encoded in this geometry, and leave space for new data.
+fn has_space_for(status: &ClusterStatus, geometry: Geometry) -> bool {
+    let working = || status.drives.iter().filter(|drive| !is_unavailable(drive));
+    let size = |drive: &Drive| drive.available_bytes.map_or(u64::MAX, |free| free.saturating_add(drive.bytes));
+    // A wider stripe relieves a full drive, but a mirror does not.
+    let stays_full = geometry.k() == 1 && status.capacity.drives.iter().any(|drive| drive.state == Fullness::Full);
+    !stays_full
+        && standard::fits(geometry, working().map(|drive| drive.bytes).sum(), &Vec::from_iter(working().map(size)))
+}
+
 fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
     let incomplete = seen.stripes().filter(|(_, geometry, margin)| margin.drives < geometry.tolerance() as i32);
     if let Some(least) = incomplete.map(|(.., margin)| margin.drives).min()
@@ -338,6 +349,9 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
                 true => {
                     "Mount a second disk and run `cairn drive add DIR`, which offers to mirror the data.".to_owned()
                 }
+                false if *id == ProfileId::STANDARD && !has_space_for(seen.status, better) => format!(
+                    "The drives are too full to store the data as {better}: delete objects, or run `cairn drive add DIR` with another disk."
+                ),
                 false => format!("{first} `cairn profile {command} {better}`."),
             };
             findings.add_with_remedy(FindingKind::NoParity, Unprotected, message, remedy);
