@@ -34,7 +34,7 @@ const DEFAULT_S3_PORT: u16 = 9000;
 
 const DEFAULT_PEER_PORT: u16 = 7000;
 
-const DRIVES_MAX: usize = 64;
+pub(crate) const DRIVES_MAX: usize = 64;
 
 const PEERS_MAX: usize = 256;
 

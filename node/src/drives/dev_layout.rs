@@ -70,7 +70,7 @@ pub struct Plan {
     pub total: u16,
     pub present: Vec<(u16, DriveIdentity)>,
     /// The drives from `cairn drive add` that are present.
-    pub added: Vec<PathBuf>,
+    pub added: Vec<(PathBuf, DriveIdentity)>,
     pub to_format: Vec<u16>,
     /// The numbers of the unreadable drives, with their errors. Together with `to_format` there are at most m.
     pub failing: Vec<(u16, String)>,
@@ -84,6 +84,16 @@ pub fn path(dir: &Path, number: u16) -> PathBuf {
 
 /// Inspects the directories below `dir` and plans the start.
 pub fn plan(files: &dyn FileSystem, dir: &Path, requested: Option<u16>) -> Result<Plan, DevLayoutError> {
+    plan_with_added(files, dir, requested, Vec::new())
+}
+
+/// Once the user has `added` drives, missing ones are no longer created again, and the metadata decides whether enough are left.
+pub fn plan_with_added(
+    files: &dyn FileSystem,
+    dir: &Path,
+    requested: Option<u16>,
+    added: Vec<(PathBuf, DriveIdentity)>,
+) -> Result<Plan, DevLayoutError> {
     let mut numbers: Vec<u16> = match files.list(dir) {
         Ok(entries) => entries.iter().filter_map(|entry| entry.name.strip_prefix("drive-")?.parse().ok()).collect(),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
@@ -114,10 +124,10 @@ pub fn plan(files: &dyn FileSystem, dir: &Path, requested: Option<u16>) -> Resul
         }
     }
     require_one_cluster(dir, &drives)?;
-    let bootstrapped = drives.values().any(|identity| identity.state == Formation::Formed);
+    let bootstrapped = !added.is_empty() || drives.values().any(|identity| identity.state == Formation::Formed);
     let total = drives.values().filter_map(|identity| identity.slot).map(|slot| slot.of).max();
     let total = total.or(requested).unwrap_or(DEFAULT_DRIVE_COUNT);
-    let (present, missing): (Vec<u16>, Vec<u16>) = {
+    let (present, mut missing): (Vec<u16>, Vec<u16>) = {
         let extra = drives.keys().copied().filter(|&number| number > total);
         let is_readable = |number: &u16| failing.iter().all(|(other, _)| other != number);
         (1..=total).chain(extra).filter(is_readable).partition(|number| drives.contains_key(number))
@@ -125,7 +135,9 @@ pub fn plan(files: &dyn FileSystem, dir: &Path, requested: Option<u16>) -> Resul
     if let Some(requested) = requested.filter(|&requested| requested != total) {
         return Err(DevLayoutError::DriveCountMismatch { dir: dir.to_owned(), total, requested });
     }
-    if bootstrapped {
+    if !added.is_empty() {
+        missing.clear();
+    } else if bootstrapped {
         let tolerated = Geometry::standard_for(usize::from(total)).tolerance();
         if missing.len() > tolerated {
             let missing = missing.into_iter().map(|number| path(dir, number)).collect();
@@ -144,7 +156,7 @@ pub fn plan(files: &dyn FileSystem, dir: &Path, requested: Option<u16>) -> Resul
     }
     let present = present.into_iter().filter_map(|number| Some((number, *drives.get(&number)?))).collect();
     let failing = failing.into_iter().map(|(number, error)| (number, error_chain(&error))).collect();
-    Ok(Plan { total, present, added: Vec::new(), to_format: missing, failing, bootstrapped })
+    Ok(Plan { total, present, added, to_format: missing, failing, bootstrapped })
 }
 
 pub fn error_chain(error: &dyn std::error::Error) -> String {

@@ -65,7 +65,7 @@ impl LockedDrives {
                 Err(error) => return Err(error.into()),
             }
         }
-        for path in &plan.added {
+        for (path, _) in &plan.added {
             dirs.push(Arc::new(DriveDir::open(env.files.clone(), path)?));
         }
         if dirs.is_empty() && !plan.present.is_empty() {

@@ -11,7 +11,7 @@ use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::lifecycle::Day;
 
 use crate::config::cluster_file::ClusterFile;
-use crate::config::node::NodeConfig;
+use crate::config::node::{DRIVES_MAX, NodeConfig};
 use crate::config::{key_files, master_keys};
 use crate::drives::locked::LockedDrives;
 use crate::drives::{dev_layout, remembered};
@@ -52,21 +52,18 @@ pub async fn run(config: NodeConfig, options: DevOptions) -> anyhow::Result<()> 
     let dir = config.state.clone();
     let mut process = Process::new(config)?;
     // Validate the directories before anything is created.
-    let files = &*process.env.files;
-    let mut plan = dev_layout::plan(files, &dir, options.drives)?;
-    let numbered: Vec<PathBuf> = plan.present.iter().map(|(number, _)| dev_layout::path(&dir, *number)).collect();
-    plan.added = remembered::resolve(files, &process.config, &numbered)?;
-    plan.added.retain(|path| !numbered.contains(path) && remembered::identity(files, path).is_some());
+    let plan = plan_start(&process, options.drives)?;
     process.open().await?;
     let _nodes_file = NodesFileGuard { state: dir.clone() };
     let warnings = check_space(&*process.env.files, &dir, &plan)?;
     let key_file = master_keys::create_if_missing(&dir, &*process.env.entropy)?;
     process.gateway.config.master_keys = master_keys::read(Some(&key_file), &[])?;
     process.gateway.config.lifecycle_day = options.lifecycle_day;
-    let identities = plan.present.iter().map(|(_, identity)| *identity);
+    let numbered = plan.present.iter().map(|(_, identity)| *identity);
+    let identities: Vec<_> = numbered.chain(plan.added.iter().map(|(_, identity)| *identity)).collect();
     let mut dev = Dev {
-        cluster: key_files::load_or_create_cluster_file(&dir, identities, None, &*process.env.entropy)?,
-        node: plan.present.first().map(|(_, drive)| drive.node),
+        cluster: key_files::load_or_create_cluster_file(&dir, identities.iter().copied(), None, &*process.env.entropy)?,
+        node: identities.first().map(|drive| drive.node),
         plan,
         has_started: false,
         options,
@@ -85,6 +82,16 @@ pub async fn run(config: NodeConfig, options: DevOptions) -> anyhow::Result<()> 
     halted::hold(&mut process, node, Some(&settings), error).await
 }
 
+fn plan_start(process: &Process, drives: Option<u16>) -> anyhow::Result<dev_layout::Plan> {
+    let files = &*process.env.files;
+    let dir = &process.config.state;
+    let numbered: Vec<PathBuf> = (1..=DRIVES_MAX as u16).map(|number| dev_layout::path(dir, number)).collect();
+    let added =
+        remembered::resolve(files, &process.config, &numbered)?.into_iter().filter(|path| !numbered.contains(path));
+    let added = added.filter_map(|path| remembered::identity(files, &path).map(|identity| (path, identity)));
+    Ok(dev_layout::plan_with_added(files, dir, drives, added.collect())?)
+}
+
 struct Dev {
     cluster: ClusterFile,
     /// `None` until a new server has started.
@@ -96,17 +103,16 @@ struct Dev {
 }
 
 impl Mode for Dev {
-    /// Only two or four drives can lose the log's write quorum and still have all data.
+    /// Only two or four drives can lose the log's write quorum and still have all data. Added drives change the number.
     fn restarts_after(&self, cause: &NodeFailure) -> bool {
-        matches!(cause, NodeFailure::Log(_)) && matches!(self.plan.total, 2 | 4)
+        matches!(cause, NodeFailure::Log(_)) && (matches!(self.plan.total, 2 | 4) || !self.plan.added.is_empty())
     }
 
     async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>> {
         if std::mem::replace(&mut self.has_started, true) {
             let Process { config, env, .. } = &*process;
             // The user decides whether failed drives are replaced with new directories.
-            self.plan =
-                dev_layout::Plan { to_format: Vec::new(), ..dev_layout::plan(&*env.files, &config.state, None)? };
+            self.plan = dev_layout::Plan { to_format: Vec::new(), ..plan_start(process, None)? };
             anyhow::ensure!(self.plan.bootstrapped, "all drives below {} are missing", config.state.display());
             restart::retry_while_locked(|| {
                 LockedDrives::open_dev(env, &config.state, &self.plan, &self.cluster).map(drop)
