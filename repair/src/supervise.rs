@@ -158,7 +158,7 @@ pub struct ClusterState<'a> {
     pub rebuilding: usize,
     /// Whether drives may be declared lost.
     pub auto_heal: bool,
-    /// Whether writes continue on fewer drives than STANDARD needs.
+    /// Whether writes continue on fewer drives than STANDARD needs, and the working drives have all data.
     pub plain_copies: bool,
 }
 
@@ -411,7 +411,7 @@ impl Supervisor {
             margin: least_margin(&self.status.redundancy()).min(standard.tolerance()),
             rebuilding,
             auto_heal: self.config.auto_heal,
-            plain_copies: self.client.allows_plain_copies()?,
+            plain_copies: self.client.allows_plain_copies()? && is_readable(&self.status.redundancy()),
         };
         let mut decision = decide(&cluster);
         decision.changes.retain(|change| failing.is_fresh() || !failed.contains(&change.drive));
@@ -458,8 +458,13 @@ impl Supervisor {
     }
 }
 
+/// Whether the last scan could read every stripe.
+fn is_readable(scan: &Redundancy) -> bool {
+    scan.as_of_index.is_some() && scan.stripes_lost + scan.stripes_unreachable == 0
+}
+
 fn least_margin(scan: &Redundancy) -> usize {
-    if scan.as_of_index.is_none() || scan.stripes_lost + scan.stripes_unreachable > 0 {
+    if !is_readable(scan) {
         return 0;
     }
     scan.stripes_by_margin.keys().next().map_or(usize::MAX, |&margin| margin.into())

@@ -233,11 +233,20 @@ async fn mirror_whose_log_is_not_affected_continues_after_the_grace_period() {
     let home = tempfile::tempdir().unwrap();
     let machine = Machine::new(home.path(), 2);
     let flash = format!("{}/flash-{{1..2}}", home.path().display());
-    let server = form(machine.all().args(&["--metadata-drives", &flash, "--grace-seconds", "2"])).await;
-    destroy(&machine.drives[1]);
+    let args = ["--metadata-drives", &flash, "--grace-seconds", "2"];
+    form(machine.all().args(&args)).await.stop();
+    let server = machine.only(0).args(&args).start();
     put(&server, "after").await;
     assert!(finding(&server, "reduced_writes").is_some());
     assert_has(&server, &["before", "after"]).await;
+    server.stop();
+
+    // The first drive now has the only copy of an object.
+    let server = machine.only(1).args(&args).start();
+    until_node("the drive is not declared lost", async || {
+        finding(&server, "repair_blocked").is_some_and(|it| it["message"].to_string().contains("only 1 would remain"))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
