@@ -250,6 +250,18 @@ mod tests {
     }
 
     #[test]
+    fn restart_is_discouraged_only_if_a_detached_drive_may_be_needed() {
+        let mut status = cluster(&[1, 2, 3]);
+        status.drives[0].problem = Some(cairn_core::chunk_store::DETACHED.to_owned());
+        status.data.stripes_needing_a_drive = 1;
+        for margin in [None, Some(0)] {
+            status.data.survives_drives = margin;
+            let remedies = check_status(&status).remedies;
+            assert_eq!((remedies.len(), remedies[0].contains("do not restart")), (1, margin.is_none()));
+        }
+    }
+
+    #[test]
     fn stripes_that_wait_for_re_encoding_call_for_a_drive() {
         let mut status = cluster(&[1, 2, 3]);
         (status.fully_redundant, status.drives[0].state, status.drives[0].chunks) = (false, DriveState::Lost, 1);

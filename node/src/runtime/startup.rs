@@ -84,8 +84,8 @@ impl Phase {
                 "This node is new: it waits until one of its peers belongs to a cluster, or all of them have started."
             }
             Self::Admission => {
-                "This node is starting without a usable log. Unless it is new, first check whether one of its drives is missing \
-                 or unmounted. It waits for the cluster to admit it, which needs a quorum of the existing \
+                "This node waits for the cluster to admit it, which is normal if it is new. Otherwise it is starting without a usable \
+                 log: first check whether one of its drives is missing or unmounted. Admission needs a quorum of the existing \
                  voters: if most of them have lost their drives, waiting does not help. See `cairn recover --help`."
             }
             Self::Diverged => {

@@ -20,7 +20,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
         .nodes
         .iter()
         .filter(|node| !node.is_alive() && node.diverged.is_none() && node.halted_at.is_none())
-        .map(for_node)
+        .map(|node| for_node(status, node))
         .collect();
     let verdict = status.verdict();
     let finding = |kind: FindingKind| verdict.findings.iter().find(|it| it.kind == kind);
@@ -31,6 +31,8 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     remedies.extend(verdict.findings.iter().filter(|it| !it.level.is_healthy()).filter_map(|it| it.remedy.clone()));
     remedies.dedup();
     remedies.extend(status.drives.iter().filter_map(|drive| for_failed_drive(status, drive)));
+    let offers_a_drive = finding(FindingKind::ReducedWrites).is_some()
+        || status.drives.iter().any(|drive| drive.has_failed() && is_on_live_node(status, drive));
     let ClusterStatus { data, repair, .. } = status;
     let mut add = |applies: bool, remedy: &str| remedies.extend(applies.then(|| remedy.to_owned()));
     add(
@@ -38,7 +40,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
         "`cairn unreadable` lists the objects that cannot be read. They become readable when their drives return; otherwise upload them again from a replica or another copy. Metadata backups do not contain their data.",
     );
     add(
-        data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0 && finding(FindingKind::ReducedWrites).is_none(),
+        data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0 && !offers_a_drive,
         "Repair has no drive to rebuild on: add one with `cairn drive add DIR`.",
     );
     add(repair.paused && !verdict.level.is_healthy(), RESUME_REPAIR);
@@ -70,18 +72,22 @@ pub fn for_lost_drives(drives: &[Drive]) -> impl Iterator<Item = String> {
     })
 }
 
-fn for_node(node: &Node) -> String {
+fn for_node(status: &ClusterStatus, node: &Node) -> String {
     let name = node.name();
     if node.liveness == Liveness::NotReady {
         return format!(
             "Node {name} is starting or stopping. If that persists, read its log: it may be in a restart loop."
         );
     }
-    format!(
-        "Start node {name}, or check the network and firewall if it is running. If it is permanently lost, run `cairn node rm {} --gone`.",
-        // A node that replaced it may have the same address.
-        node.id
-    )
+    // A node that replaced it may have the same address.
+    let remove = format!("`cairn node rm {} --gone --wait`", node.id);
+    if status.drives.iter().any(|drive| drive.node == node.id && drive.state != DriveState::Lost) {
+        format!(
+            "Start node {name}, or check the network and firewall if it is running. If it is permanently lost, run {remove}."
+        )
+    } else {
+        format!("Start node {name}, unless you have begun to remove it. To remove it, or to finish that, run {remove}.")
+    }
 }
 
 fn is_on_live_node(status: &ClusterStatus, drive: &Drive) -> bool {
@@ -111,10 +117,10 @@ fn replace_command(drive: &Drive) -> String {
 fn for_failed_drive(status: &ClusterStatus, drive: &Drive) -> Option<String> {
     let excluded = status.metadata.excluded_drives.get(&drive.id);
     let has_failed = drive.state != DriveState::Lost && (drive.problem.is_some() || excluded.is_some());
-    (has_failed && is_on_live_node(status, drive)).then(|| for_drive(drive, excluded))
+    (has_failed && is_on_live_node(status, drive)).then(|| for_drive(status, drive, excluded))
 }
 
-fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>) -> String {
+fn for_drive(status: &ClusterStatus, drive: &Drive, excluded: Option<&ExcludedDrive>) -> String {
     let id = &drive.id;
     let name = &drive.label;
     if (drive.problem.is_none() || drive.out_of_space) && excluded.is_none_or(|excluded| excluded.out_of_space) {
@@ -123,9 +129,16 @@ fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>) -> String {
         );
     }
     let replace = format!("mount a new disk at DIR and run {}", replace_command(drive));
+    let is_detached = drive.problem.as_ref().is_some_and(|problem| problem.contains(DETACHED));
+    let verdict = status.verdict();
+    let is_tolerated = verdict.data.drives.min(verdict.metadata.drives) >= Some(0);
     match drive.available_bytes {
-        _ if drive.problem.as_ref().is_some_and(|problem| problem.contains(DETACHED)) => format!(
-            "{name} is detached from its path. If the original directory still exists, or its disk is only unmounted, stop its server, put it back and start again. Otherwise {replace}. A restart closes deleted files for good, so if more drives have failed than the data tolerates, let repair copy from them first: do not restart until `cairn status` exits with 0."
+        _ if is_detached && is_tolerated => format!(
+            "{name} is detached from its path. If it was only moved or unmounted, stop its server, put it back and start again. Otherwise {replace}."
+        ),
+        _ if is_detached => format!(
+            "{name} is detached from its path, and may be needed. If it was deleted, a restart closes its files for good, so let repair copy from them first: run `cairn drive add DIR{}` with a new disk, and do not restart until `cairn status` exits with 0. If it was only moved or unmounted, stop its server, put it back and start again.",
+            node_option(drive)
         ),
         // The problem contains the command.
         None if drive.problem.as_ref().is_some_and(|problem| problem.contains(REPLACED_MARKER)) => format!(

@@ -57,7 +57,7 @@ pub fn sentence(status: &ClusterStatus) -> String {
             &format!("The cluster is not fully redundant: {} can fail without loss", counted(drives, "more drive"))
         }
         (SafetyLevel::Degraded, None) => "The cluster is not fully redundant",
-        (SafetyLevel::AtRisk, _) => "Your data is at risk: one more drive failure can lose some of it",
+        (SafetyLevel::AtRisk, _) => "Your data is at risk: one more drive failure can lose some or all of it",
         (SafetyLevel::MayBeUnreadable, _) => "More drives have failed than your data tolerates: some of it may be lost",
         (SafetyLevel::Diverged, _) => "A node has diverged: its metadata differs from that of the others",
         (SafetyLevel::Lost, _) => "Some of your data is lost",

@@ -70,7 +70,7 @@ pub async fn drive(cx: &Context<'_>) -> Result<Reply> {
         }
         (drive_actions(cx, drive, node))
     };
-    Ok(Reply::dialog(format!("Drive {}", drive_name(drive)), body))
+    Ok(Reply::dialog(format!("Drive {}", drive_name(drive, map.drives_of(node))), body))
 }
 
 fn scrub_progress(report: &DriveReport) -> Markup {

@@ -149,7 +149,7 @@ impl<'a> Map<'a> {
             html! { @if state != State::ACTIVE { (icon(state.symbol)) } }
         } else {
             html! {
-                span.tile-name { (icon(state.symbol)) (text(drive_name(drive))) }
+                span.tile-name { (icon(state.symbol)) (text(drive_name(drive, self.drives_of(node)))) }
                 span.tile-figures {
                     span { @if state == State::ACTIVE { (bytes(drive.bytes)) } @else { strong { (state.label) } } }
                     @if let Some(percent) = percent { span { "disk " (percent) "% full" } }
@@ -175,9 +175,11 @@ pub fn node_name(node: &Node) -> &str {
     node.address.as_deref().unwrap_or("This server")
 }
 
-/// The last component of its path.
-pub fn drive_name(drive: &Drive) -> &str {
-    drive.path.rsplit('/').find(|name| !name.is_empty()).unwrap_or(&drive.id)
+/// The last component of its path that the other paths of its node do not have, or else the whole path.
+pub fn drive_name<'a>(drive: &'a Drive, of_node: &[&Drive]) -> &'a str {
+    let others = || of_node.iter().filter(|other| other.path != drive.path).flat_map(|other| other.path.split('/'));
+    let unique = drive.path.rsplit('/').find(|name| !name.is_empty() && others().all(|other| other != *name));
+    unique.unwrap_or(if drive.path.is_empty() { &drive.id } else { &drive.path })
 }
 
 fn zone_heading(zone: &str, nodes: &[&Node], has_zones: bool) -> Markup {
@@ -215,6 +217,17 @@ fn legend(has_nodes: bool) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn drives_are_named_by_what_distinguishes_them() {
+        let name = |paths: [&str; 2]| {
+            let drives = paths.map(|path| Drive { path: path.to_owned(), ..Drive::default() });
+            drive_name(&drives[0], &drives.each_ref()).to_owned()
+        };
+        assert_eq!(name(["/srv/disk-1/cairn", "/srv/disk-2/cairn"]), "disk-1");
+        assert_eq!(name(["/srv/a", "/srv/b"]), "a");
+        assert_eq!(name(["/a/b", "/b/a"]), "/a/b");
+    }
 
     #[test]
     fn large_cluster_is_paged() {

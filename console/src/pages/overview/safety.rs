@@ -4,7 +4,7 @@ use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::{SafetyLevel, Verdict};
 use cairn_admin_api::format::causes::causes;
 use cairn_admin_api::format::safety::{sentence, standard_tolerance};
-use cairn_admin_api::format::{advice, capacity, durability};
+use cairn_admin_api::format::{advice, capacity, consumer, durability};
 use maud::{Markup, html};
 
 use crate::ui::{self, Tone, icon};
@@ -17,15 +17,15 @@ const MARKS_MAX: u8 = 8;
 
 pub fn banner(status: &ClusterStatus) -> Markup {
     let verdict = status.verdict();
+    let (problems, remedies) = problems_and_remedies(status, &verdict);
     let (tone, symbol) = match verdict.level {
         level if level >= SafetyLevel::AtRisk || status.capacity.refuses_data() => (Tone::Danger, icon("shield-x")),
-        SafetyLevel::Safe if !verdict.needs_attention && verdict.findings.is_empty() => {
+        SafetyLevel::Safe if !verdict.needs_attention && verdict.findings.is_empty() && problems.is_empty() => {
             (Tone::Good, icon("shield-check"))
         }
         SafetyLevel::Unknown => (Tone::Info, icon("hourglass")),
         _ => (Tone::Warning, icon("shield-alert")),
     };
-    let (problems, remedies) = problems_and_remedies(status, &verdict);
     let improvements =
         verdict.caveats().filter(|_| verdict.level.is_healthy()).filter_map(|caveat| caveat.remedy.clone());
     let recommendations: Vec<String> =
@@ -63,6 +63,7 @@ fn problems_and_remedies(status: &ClusterStatus, verdict: &Verdict) -> (Vec<Stri
     };
     problems.extend(capacity::findings(&status.capacity));
     problems.extend(advice::damage_warnings(status).chain(advice::quarantine_warning(status)));
+    problems.extend(consumer::warnings(&status.transfers));
     remedies.extend(capacity::remedy(&status.capacity));
     (problems, remedies)
 }

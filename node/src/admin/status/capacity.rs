@@ -3,6 +3,7 @@
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::{Capacity, ClusterStatus, DriveCapacity, Fullness};
+use cairn_admin_api::format::safety::standard_tolerance;
 use cairn_core::DriveId;
 use cairn_core::capacity;
 use cairn_state_machine::rows::cluster::ClusterRow;
@@ -12,8 +13,9 @@ use super::report::Sources;
 
 /// Why a job does not progress.
 const NO_SPACE: &str = "too few drives have free space";
+const NO_DRIVE: &str = "there is no drive to rebuild on";
 
-/// Fills in the capacity, and marks the repair jobs that cannot progress for lack of space.
+/// Fills in the capacity, and marks the repair jobs that cannot progress for lack of space or drives.
 pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &Sources<'_>) -> Result<(), RowError> {
     let measure = |drive: &Drive| {
         let health = sources.drives.get(drive.id.parse::<DriveId>().ok()?).ok()?.health();
@@ -48,6 +50,12 @@ pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &S
     for job in status.repair.jobs.iter_mut().filter(|job| job.chunks_left > 0 && is_blocked(job.kind)) {
         (job.bytes_per_second, job.seconds_left) = (None, None);
         job.blocked_by.get_or_insert_with(|| NO_SPACE.to_owned());
+    }
+    let is_too_few = standard_tolerance(status).is_some_and(|tolerance| drives.len() <= usize::from(tolerance));
+    for job in status.repair.jobs.iter_mut().filter(|job| job.kind == RepairJobKind::Rebuild && job.chunks_left > 0) {
+        if is_too_few {
+            job.blocked_by.get_or_insert_with(|| NO_DRIVE.to_owned());
+        }
     }
     let state = if full_nodes.is_empty() { fullest } else { Fullness::Full };
     status.capacity = Capacity { state, data_refused, full_nodes, drives };
