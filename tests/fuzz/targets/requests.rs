@@ -122,7 +122,7 @@ pub fn admin_samples() -> Vec<Vec<u8>> {
             let pairs =
                 parameters.filter(|it| it["in"] == "query" && (with_optional || it["required"] == true)).map(|it| {
                     let name = it["name"].as_str().unwrap();
-                    format!("{name}={}", example(name, &it["schema"]).to_string().trim_matches('"'))
+                    format!("{name}={}", example(name, &it["schema"]).to_string().trim_matches('"').replace('+', "%2B"))
                 });
             let body = operation.pointer("/requestBody/content/application~1json/schema");
             let body = body.map_or(String::new(), |schema| example("", schema).to_string());
