@@ -1,6 +1,8 @@
 """Makes the images in docs/images from a real cluster. It takes about four minutes, most of them to fill the charts.
 
     CAIRN=target/debug/cairn python tests/console/screenshots.py
+
+Install the font Inter first; on Debian, it is in the package fonts-inter.
 """
 import math
 import os
