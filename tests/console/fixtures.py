@@ -111,6 +111,7 @@ class Server:
     def __init__(self, *arguments):
         self.home = tempfile.mkdtemp(prefix="cairn-console-")
         self.dir = os.path.join(self.home, "data")
+        self.prepare_directory()
         self.proxy = Proxy() if BEHIND_PROXY else None
         arguments += ("--console-url", self.proxy.url) if self.proxy else ()
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "CAIRN_"))}
@@ -118,6 +119,9 @@ class Server:
         with self.log.open("w") as log:
             command = [CAIRN, "dev", "--dir", self.dir, "--listen", "127.0.0.1:0", *arguments]
             self.process = subprocess.Popen(command, stdout=log, stderr=log, env=self.environment)
+
+    def prepare_directory(self):
+        """Called before the server starts."""
 
     def __enter__(self):
         try:

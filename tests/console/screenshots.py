@@ -1,6 +1,6 @@
-"""Makes the images in docs/images from a real cluster. It takes about four minutes, most of them to fill the charts.
+"""Makes the images in docs/images from real servers. It takes about four minutes, most of them to fill the charts.
 
-    CAIRN=target/debug/cairn python tests/console/screenshots.py
+    CAIRN=target/debug/cairn unshare --map-root-user --mount python tests/console/screenshots.py
 
 Install the font Inter first; on Debian, it is in the package fonts-inter.
 """
@@ -9,12 +9,29 @@ import os
 import pathlib
 import re
 import signal
+import subprocess
 import time
 
 from fixtures import Server, Tab, chromium, expect
 
 IMAGES = pathlib.Path(__file__).parents[2] / "docs" / "images"
 TRAFFIC_SECONDS = 180
+
+
+class ServerWithDisks(Server):
+    """Each drive has its own filesystem. Otherwise the overview warns that they share a disk."""
+
+    def prepare_directory(self):
+        self.drives = [os.path.join(self.dir, f"drive-{number}") for number in range(1, 7)]
+        for drive in self.drives:
+            os.makedirs(drive)
+            subprocess.run(["mount", "-t", "tmpfs", "-o", "size=64G", "tmpfs", drive], check=True)
+
+    def __exit__(self, *error):
+        self.process.terminate()
+        self.process.wait()
+        subprocess.run(["umount", *self.drives], check=True)
+        super().__exit__(*error)
 
 
 def landscape():
@@ -54,11 +71,15 @@ def save(tab, name, height, scheme="light"):
     tab.screenshot(path=IMAGES / f"console-{name}.png", caret="initial")
 
 
-with Server("--processes", "7") as server, chromium() as browser:
+with ServerWithDisks() as server, chromium() as browser:
+    tab = Tab(browser, server).log_in()
     fill(server)
     generate_traffic(server)
+    save(tab, "overview", 649)
+
+with Server("--processes", "7") as server, chromium() as browser:
+    fill(server)
     tab = Tab(browser, server).log_in()
-    save(tab, "overview", 856)
     tab.open("objects", bucket="photos")
     save(tab, "objects", 700)
     tab.open("object", bucket="photos", key="2026/hills.svg")
