@@ -278,7 +278,7 @@ fn disk_that_is_mostly_full_is_mirrored_in_several_rounds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dev_server_starts_with_only_an_added_drive() {
+async fn dev_server_continues_with_only_an_added_drive() {
     let home = tempfile::tempdir().unwrap();
     let server = Launch::dev(CAIRN, &home.path().join("data")).args(&["--drives", "1"]).start();
     server.s3().make_bucket(BUCKET).await.ok();
@@ -286,8 +286,9 @@ async fn dev_server_starts_with_only_an_added_drive() {
     let added = home.path().join("added");
     fs::create_dir(&added).unwrap();
     paste(&server, &format!("cairn drive add {} --yes", added.display())).await;
-    let (launch, _) = server.stop();
     destroy(home.path().join("data/drive-1"));
+    until_node("the server writes again", async || put(&server.s3(), 1).await).await;
+    let (launch, _) = server.stop();
     let server = launch.start();
-    read_back(&server.s3(), 0..1).await;
+    read_back(&server.s3(), 0..2).await;
 }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use cairn_admin_api::format;
+use cairn_admin_api::format::shell::quote;
 use cairn_core::NodeId;
 use cairn_journal::FileSystem;
 use cairn_metadata::NodeFailure;
@@ -71,7 +72,7 @@ pub async fn run(config: NodeConfig, options: DevOptions) -> anyhow::Result<()> 
     };
     let Err(error) = main_loop::run(&mut process, &mut dev).await else { return Ok(()) };
     let Some(node) = dev.node else { return Err(error) };
-    let settings = format!("'{0}'/drive-* --state '{0}'", dir.display());
+    let settings = server_settings(&dir, &dev.plan);
     let is_stale =
         matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Stale { .. }, .. }));
     if is_stale || error.is::<MayBeStale>() {
@@ -80,6 +81,14 @@ pub async fn run(config: NodeConfig, options: DevOptions) -> anyhow::Result<()> 
         );
     }
     halted::hold(&mut process, node, Some(&settings), error).await
+}
+
+/// The arguments with which `cairn server` opens the same drives.
+fn server_settings(dir: &Path, plan: &dev_layout::Plan) -> String {
+    let numbered = (!plan.present.is_empty()).then(|| format!("'{}'/drive-*", dir.display()));
+    let added = plan.added.iter().map(|(path, _)| quote(&path.to_string_lossy()));
+    let drives: Vec<String> = numbered.into_iter().chain(added).collect();
+    format!("{} --state '{}'", drives.join(" "), dir.display())
 }
 
 fn plan_start(process: &Process, drives: Option<u16>) -> anyhow::Result<dev_layout::Plan> {
@@ -104,8 +113,9 @@ struct Dev {
 
 impl Mode for Dev {
     /// Only two or four drives can lose the log's write quorum and still have all data. Added drives change the number.
-    fn restarts_after(&self, cause: &NodeFailure) -> bool {
-        matches!(cause, NodeFailure::Log(_)) && (matches!(self.plan.total, 2 | 4) || !self.plan.added.is_empty())
+    fn restarts_after(&self, cause: &NodeFailure, added: &[PathBuf]) -> bool {
+        let has_added = !self.plan.added.is_empty() || !added.is_empty();
+        matches!(cause, NodeFailure::Log(_)) && (matches!(self.plan.total, 2 | 4) || has_added)
     }
 
     async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>> {

@@ -18,7 +18,8 @@ use crate::terminal;
 
 /// What differs between `cairn dev`, a standalone server, a cluster node and a storage-only node.
 pub(super) trait Mode {
-    fn restarts_after(&self, _cause: &NodeFailure) -> bool {
+    /// `added` lists the drives that were added since the last start.
+    fn restarts_after(&self, _cause: &NodeFailure, _added: &[PathBuf]) -> bool {
         true
     }
 
@@ -70,7 +71,7 @@ pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> anyhow:
             }
             StopReason::Failed(cause) => {
                 let has_stopped = restart::stopped_completely(components.stop()).await;
-                if !has_stopped || !mode.restarts_after(&cause) || !policy.should_restart(&cause) {
+                if !has_stopped || !mode.restarts_after(&cause, &added) || !policy.should_restart(&cause) {
                     return Err(cause.into());
                 }
                 terminal::notice(format_args!("{cause}; restarting with the working drives"));
