@@ -274,9 +274,11 @@ async fn drive_that_has_lost_the_end_of_its_log_does_not_overrule_the_complete_o
     // As if the server had crashed before it updated the witness.
     fs::rename(&earlier_witness, machine.witness()).unwrap();
     machine.only(0).start().kill();
-    assert_start_fails(&machine.all(), &["divergent histories"]);
-    let error = assert_start_fails(&machine.only(1), &["are stale"]);
-    let server = machine.only(1).args(&["--without", word_after(&error, "--without "), "--accept-loss"]).start();
+    assert_start_fails(&machine.all().args(&["--accept-loss"]), &["divergent histories"]);
+    assert_start_fails(&machine.only(1), &["are stale"]);
+    let error = assert_start_fails(&machine.all(), &["divergent histories", "disk-1 (where the server last ran"]);
+    let other = word_after(&error, "disk-2, unmount the other drives and start with --without ");
+    let server = machine.only(1).args(&["--without", other, "--accept-loss"]).start();
     assert_has(&server, &["before", "first", "second", "third"]).await;
 }
 

@@ -113,7 +113,7 @@ fn decide_and_start(
             }
             Decision::Start(plan) => {
                 if let Some((witness, base)) = witness.zip(base).filter(|_| plan.epoch.forced) {
-                    let vote = WitnessRecord::vote_for(&plan.epoch, &base);
+                    let vote = WitnessRecord::vote_for(&plan.epoch, &base, record.as_ref());
                     witness.vote(&vote).map_err(|error| OpLogError::Witness(Arc::new(error)))?;
                 }
                 if let Some(has_epoch) = recovery.execute(&plan)? {

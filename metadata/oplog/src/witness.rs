@@ -52,8 +52,9 @@ impl WitnessRecord {
         }
     }
 
-    pub(crate) fn vote_for(forced: &EpochRecord, base: &EpochRecord) -> Self {
-        let mut record = Self::of(base);
+    pub(crate) fn vote_for(forced: &EpochRecord, base: &EpochRecord, previous: Option<&Self>) -> Self {
+        let acknowledged = previous.filter(|it| it.epoch == base.id).map_or(base.kept, |it| it.acknowledged);
+        let mut record = Self { acknowledged, ..Self::of(base) };
         record.drives.retain(|drive| forced.quorum.contains(*drive));
         record
     }
@@ -72,12 +73,15 @@ impl WitnessRecord {
         let is_stale = if is_complete {
             self.drives.is_disjoint(&present)
         } else {
-            // If all of the record's drives are here and lack its epoch or its group, an operator has put older copies in their place.
+            // If all of the record's drives are here and lack its epoch, an operator has put older copies in their place.
             !base.descends_from(self.epoch) && !self.drives.is_subset(&present)
         };
         if is_stale {
             let current = self.drives.difference(&present).copied().collect();
             return Err(RecoveryRejection::Stale { current, missing: base.missing(|drive| present.contains(&drive)) });
+        }
+        if base.id == self.epoch && !is_complete {
+            return Err(RecoveryRejection::Shortened { last });
         }
         let mut survivors = present.iter().filter(|drive| base.quorum.contains(**drive));
         Ok(is_complete && survivors.all(|drive| self.drives.contains(drive)))

@@ -106,6 +106,11 @@ impl WitnessFile {
         self.load().is_ok_and(|contents| contents.independent)
     }
 
+    /// The drives on which the server last ran, or none without a valid file.
+    pub fn drives(&self) -> BTreeSet<DriveId> {
+        self.load().map(|contents| contents.drives).unwrap_or_default()
+    }
+
     /// Writes the file if it is missing or differs. The upgrade must be finalized.
     pub fn refresh(&self, record: &WitnessRecord) {
         self.is_enabled.store(true, Ordering::Relaxed);

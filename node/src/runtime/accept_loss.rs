@@ -3,7 +3,7 @@
 
 use cairn_core::LogIndex;
 use cairn_metadata::restore::{RestoreError, RestoreTarget};
-use cairn_oplog::{OpLogError, RecoveryDirectives};
+use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
 use cairn_state_machine::rows::recovery::{DRILL_PREFIX, RecoveryRow};
 use cairn_storage_node::MemberRecord;
 
@@ -67,5 +67,10 @@ fn copy_failed(error: &anyhow::Error) -> anyhow::Error {
 }
 
 fn has_remainder(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(OpLogError::Rejected { .. })) && !metadata_store::is_log_absent(error)
+    match error.downcast_ref::<OpLogError>() {
+        // The operator must choose one, by detaching the drives of the others.
+        Some(OpLogError::Rejected { rejection: RecoveryRejection::DivergentHistories { .. }, .. }) => false,
+        Some(OpLogError::Rejected { .. }) => !metadata_store::is_log_absent(error),
+        _ => false,
+    }
 }

@@ -12,6 +12,7 @@ use crate::drives::discovery::{self, Discovery, DiscoveryError, SkippedDir};
 use crate::drives::hold::id_list;
 use crate::drives::locked::LockedDrives;
 use crate::drives::topology::{MissingDrivePolicy, PreviousRun, StartPolicy};
+use crate::drives::witness::WitnessFile;
 use crate::runtime::NodeRuntime;
 use crate::runtime::halted;
 use crate::runtime::main_loop::{self, Components, Mode};
@@ -115,7 +116,7 @@ impl Mode for Server {
             let path = config.cluster_file_path();
             std::fs::remove_file(&path).with_context(|| path.display().to_string())?;
         }
-        let runtime = started.map_err(|error| add_advice(error, &discovery))?;
+        let runtime = started.map_err(|error| add_advice(error, &discovery, process))?;
         let mut warnings = warnings(&runtime, &discovery);
         if config.cluster_secret.is_some() {
             warnings.push("this is a standalone server; for a cluster, add --peers".to_owned());
@@ -164,8 +165,26 @@ fn describe(skipped: &SkippedDir) -> String {
     format!("{} {}", skipped.path.display(), skipped.reason)
 }
 
+/// How to continue with the history on these drives.
+fn keep_history(drives: &[DriveId], discovery: &Discovery, process: &Process) -> String {
+    let latest = WitnessFile::new(process.env.files.clone(), &process.config.state).drives();
+    let has_continued = drives.iter().any(|drive| latest.contains(drive));
+    let (own, others): (Vec<_>, Vec<_>) =
+        discovery.present.iter().partition(|(_, identity)| drives.contains(&identity.drive));
+    format!(
+        "to keep {}{}, unmount the other drives and start with --without {} --accept-loss",
+        own.iter().map(|(path, _)| path.display().to_string()).collect::<Vec<_>>().join(", "),
+        if has_continued {
+            " (where the server last ran, with all changes since the drives were separated)"
+        } else {
+            ""
+        },
+        id_list(others.iter().map(|(_, identity)| &identity.drive))
+    )
+}
+
 /// Adds remedies to a startup error caused by missing drives.
-fn add_advice(error: anyhow::Error, discovery: &Discovery) -> anyhow::Error {
+fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) -> anyhow::Error {
     // `halted::hold` recognizes this error by its type.
     if metadata_store::apply_panic(&error).is_some() {
         return error;
@@ -196,11 +215,9 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery) -> anyhow::Error {
                  change since these drives were last used"
             ));
         }
-        Some(OpLogError::Rejected { rejection: RecoveryRejection::DivergentHistories { .. }, .. }) => {
-            let paths =
-                discovery.present.iter().map(|(path, identity)| format!("{} is {}", identity.drive, path.display()));
-            advice.extend(paths);
-            advice.push("unmount or move away the drives of the history that you give up, and start again".to_owned());
+        Some(OpLogError::Rejected { rejection: RecoveryRejection::DivergentHistories { epochs }, .. }) => {
+            advice.extend(epochs.iter().map(|(_, drives)| keep_history(drives, discovery, process)));
+            return anyhow::anyhow!("{error:#}; each has changes that the other lacks; {}", advice.join("; "));
         }
         _ => {}
     }

@@ -204,6 +204,14 @@ async fn drive_with_its_own_quorum_is_refused_after_the_other_was_forced() {
     assert_eq!(machine.run(&[1]).await, Outcome::Stale);
 }
 
+#[tokio::test]
+async fn log_that_has_lost_its_end_on_all_drives_is_refused() {
+    let machine = Machine::new(1, 2).await;
+    machine.witness.stored.lock().as_mut().unwrap().acknowledged.0 += 1;
+    let opened = machine.fixture.open().await;
+    assert!(matches!(opened, Err(OpLogError::Rejected { rejection: RecoveryRejection::Shortened { .. }, .. })));
+}
+
 async fn random_life(seed: u64) -> Vec<Outcome> {
     let mut machine = Machine::new(seed, if seed.is_multiple_of(2) { 2 } else { 4 }).await;
     let mut outcomes = Vec::new();
