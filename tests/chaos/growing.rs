@@ -13,6 +13,7 @@ use cairn_harness::server::{Launch, Server};
 use cairn_harness::{S3, Seed};
 use serde_json::Value;
 
+use crate::standalone::until_node;
 use crate::workload::{BUCKET, Model};
 use crate::{CAIRN, destroy, long};
 
@@ -287,7 +288,7 @@ async fn dev_server_continues_with_only_an_added_drive() {
     fs::create_dir(&added).unwrap();
     paste(&server, &format!("cairn drive add {} --yes", added.display())).await;
     destroy(home.path().join("data/drive-1"));
-    until_node("the server writes again", async || put(&server.s3(), 1).await).await;
+    until_node("the server writes again", async || server.s3().put(BUCKET, "1", body(1)).await.is_success()).await;
     let (launch, _) = server.stop();
     let server = launch.start();
     read_back(&server.s3(), 0..2).await;
