@@ -244,9 +244,10 @@ where
         };
         // Nor should data without any parity.
         let is_recovering = result.is_recovering;
-        let gains_parity =
-            |reshape: &Reshape| reshape.row.shape.geometry.tolerance() == 0 && reshape.to.tolerance() > 0;
-        result.plan.reshapes.retain(|reshape| is_rescue(reshape) || (gains_parity(reshape) && !is_recovering));
+        result
+            .plan
+            .reshapes
+            .retain(|reshape| is_rescue(reshape) || (space::gains_first_parity(reshape) && !is_recovering));
     }
     load_live_sizes(rows, &mut result.plan.reshapes).await?;
     let usable = policy.iter().flat_map(GeometryPolicy::usable).copied();

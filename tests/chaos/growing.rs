@@ -235,7 +235,7 @@ async fn start_with_objects(home: &Path, disk_mebibytes: u64, objects: u64) -> S
 #[test]
 fn reencoding_that_does_not_fit_is_foreseen_and_harmless() {
     run("growing::reencoding_that_does_not_fit_is_foreseen_and_harmless", async |home| {
-        let server = start_with_objects(home, 400, 20).await;
+        let server = start_with_objects(home, 400, 30).await;
         let offer = paste(&server, &format!("cairn drive add {} --yes", new_disk(home, "small", 200).display())).await;
         assert!(offer.contains("does not fit"));
         assert_eq!(status(&server)["standard"], "1+0");
@@ -244,8 +244,34 @@ fn reencoding_that_does_not_fit_is_foreseen_and_harmless() {
         let blocked =
             status_when(&server, |status| status["verdict"].to_string().contains("too little free space")).await;
         assert_eq!(blocked["verdict"]["level"], "at_risk");
-        assert!(put(&server.s3(), 20).await, "space must be left for clients");
-        read_back(&server.s3(), 0..21).await;
+        assert!(put(&server.s3(), 30).await, "space must be left for clients");
+        read_back(&server.s3(), 0..31).await;
+    });
+}
+
+#[test]
+fn data_without_parity_is_mirrored_into_the_margin() {
+    run("growing::data_without_parity_is_mirrored_into_the_margin", async |home| {
+        let server = start_with_objects(home, 400, 18).await;
+        paste(&server, &format!("cairn drive add {}", new_disk(home, "small", 200).display())).await;
+        paste(&server, "cairn profile set-default 1+1 --yes").await;
+        assert_margins(&until_level(&server, "safe").await, 1);
+        read_back(&server.s3(), 0..18).await;
+    });
+}
+
+#[test]
+fn full_disk_does_not_hold_up_a_mirror_on_two_others() {
+    run("growing::full_disk_does_not_hold_up_a_mirror_on_two_others", async |home| {
+        let server = start_with_objects(home, 400, 6).await;
+        let ballast = status(&server)["drives"][0]["available_bytes"].as_u64().unwrap();
+        fs::write(home.join("first/ballast"), vec![1; ballast as usize]).unwrap();
+        for name in ["second", "third"] {
+            paste(&server, &format!("cairn drive add {}", new_disk(home, name, 300).display())).await;
+        }
+        paste(&server, "cairn profile set-default 1+1 --yes").await;
+        assert_margins(&until_level(&server, "safe").await, 1);
+        read_back(&server.s3(), 0..6).await;
     });
 }
 

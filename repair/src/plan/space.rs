@@ -2,6 +2,9 @@
 //!
 //! While every drive has space beyond the clients' margin, any stripe may use it. Otherwise a stripe may borrow up to half of a
 //! margin, if it frees as much on that drive afterwards. So a nearly full disk can still be mirrored or widened.
+//!
+//! Data without parity is more urgent. It may keep a part of a margin if all of it fits there, and does not wait for a drive that
+//! it can do without.
 
 use std::time::Duration;
 
@@ -22,21 +25,41 @@ pub struct DriveHeadroom {
 /// Removes and returns the re-encodings that must wait. The fullest drive sets the budget, which is conservative for separate
 /// filesystems and exact for a shared one.
 pub fn limit(plan: &mut Plan, drives: &[DriveHeadroom]) -> Vec<Reshape> {
+    let drives = limiting_drives(plan, drives);
     let low: Vec<&DriveHeadroom> = drives.iter().filter(|drive| drive.spare_bytes == 0).collect();
-    let grows = |reshape: &mut Reshape| !low.iter().all(|it| frees_as_much(reshape, it.drive));
-    let mut left: Vec<Reshape> = plan.reshapes.extract_if(.., grows).collect();
     let lendable = |drive: &DriveHeadroom| drive.available_bytes.saturating_sub(drive.garbage_bytes);
+    let urgent_bytes: u64 = plan.reshapes.iter().filter(|reshape| gains_first_parity(reshape)).map(chunk_bytes).sum();
+    let may_use = |reshape: &Reshape, drive: &DriveHeadroom| {
+        frees_as_much(reshape, drive.drive) || (gains_first_parity(reshape) && urgent_bytes <= lendable(drive))
+    };
+    let mut left: Vec<Reshape> =
+        plan.reshapes.extract_if(.., |reshape| !low.iter().all(|it| may_use(reshape, it))).collect();
     let budgets =
         drives.iter().map(|drive| if drive.spare_bytes > 0 { drive.spare_bytes } else { lendable(drive) / 2 });
     // One stripe may exceed the budget. Garbage collection is not urgent until a drive has reached its margin.
-    let has_space =
-        |reshape: &&Reshape| low.iter().all(|drive| lendable(drive) >= reshape.bytes / reshape.to.k() as u64);
+    let has_space = |reshape: &&Reshape| low.iter().all(|drive| lendable(drive) >= chunk_bytes(reshape));
     let first = plan.reshapes.first().filter(has_space).map_or(0, Reshape::peak_bytes);
     left.extend(plan.truncate_reshapes(budgets.min().map_or(0, |budget| budget.max(first))));
     if !left.is_empty() && low.iter().any(|drive| drive.garbage_bytes > 0) {
         plan.schedule_reshape(Duration::ZERO);
     }
     left
+}
+
+/// The drives whose free space limits the plan. A write goes around a full drive if enough others have space.
+fn limiting_drives(plan: &Plan, drives: &[DriveHeadroom]) -> Vec<DriveHeadroom> {
+    let with_spare: Vec<DriveHeadroom> = drives.iter().copied().filter(|drive| drive.spare_bytes > 0).collect();
+    let suffice = plan.reshapes.iter().all(|it| gains_first_parity(it) && it.to.positions() <= with_spare.len());
+    if suffice { with_spare } else { drives.to_vec() }
+}
+
+pub(crate) fn gains_first_parity(reshape: &Reshape) -> bool {
+    reshape.row.shape.geometry.tolerance() == 0 && reshape.to.tolerance() > 0
+}
+
+/// The size of one new chunk.
+fn chunk_bytes(reshape: &Reshape) -> u64 {
+    reshape.bytes / reshape.to.k() as u64
 }
 
 /// Whether the drive has a chunk of the stripe that is at least as large as a new one.
