@@ -29,8 +29,10 @@ pub fn limit(plan: &mut Plan, drives: &[DriveHeadroom]) -> Vec<Reshape> {
     let low: Vec<&DriveHeadroom> = drives.iter().filter(|drive| drive.spare_bytes == 0).collect();
     let lendable = |drive: &DriveHeadroom| drive.available_bytes.saturating_sub(drive.garbage_bytes);
     let urgent_bytes: u64 = plan.reshapes.iter().filter(|reshape| gains_first_parity(reshape)).map(chunk_bytes).sum();
+    let is_complete = !plan.truncated;
     let may_use = |reshape: &Reshape, drive: &DriveHeadroom| {
-        frees_as_much(reshape, drive.drive) || (gains_first_parity(reshape) && urgent_bytes <= lendable(drive))
+        frees_as_much(reshape, drive.drive)
+            || (gains_first_parity(reshape) && is_complete && urgent_bytes <= lendable(drive))
     };
     let mut left: Vec<Reshape> =
         plan.reshapes.extract_if(.., |reshape| !low.iter().all(|it| may_use(reshape, it))).collect();
