@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn every_command_in_a_message_parses() {
         let mut cairn = help::command();
-        for command in ["cairn drive add", "cairn drive mend {id}", "cairn status --loud"] {
+        for command in ["cairn drive add", "cairn drive polish {id}", "cairn status --loud"] {
             assert!(problem(&mut cairn, command, false).is_some(), "{command}");
         }
         let mut sources = Vec::new();
