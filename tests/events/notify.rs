@@ -32,6 +32,8 @@ enum Behavior {
     /// Responds only after the behavior has changed.
     Hang,
     Fail(Reply),
+    /// Responds with 400 once, and then accepts.
+    RefuseOnce,
     /// Takes the events, but closes the connection without a response.
     LoseResponse,
 }
@@ -57,6 +59,10 @@ impl Receiver {
             let behavior = *changed.wait_while(behavior.lock().unwrap(), |it| *it == Behavior::Hang).unwrap();
             match behavior {
                 Behavior::Fail(reply) => return reply,
+                Behavior::RefuseOnce => {
+                    *shared.0.lock().unwrap() = Behavior::Accept;
+                    return Reply::Status(400);
+                }
                 _ if body.contains("poison") => return Reply::Status(422),
                 _ => records.lock().unwrap().extend(records_in(body.as_bytes())),
             }
@@ -182,6 +188,17 @@ async fn webhook_receives_the_selected_events_in_the_format_of_aws() {
     assert!(put["eventTime"].as_str().is_some_and(|time| time.len() == 24 && time.ends_with('Z')), "{put}");
     assert!(records[1]["s3"]["object"]["versionId"].is_string() && records[2]["s3"]["object"]["size"].is_null());
     consumer_until(&s3, "hook", |it| it["sent"] == 3 && it["lag_changes"] == 0).await;
+}
+
+#[tokio::test]
+async fn event_is_delivered_if_the_webhook_is_repaired_just_after_refusing_it() {
+    let (_home, _server, s3) = start();
+    let receiver = Receiver::of_new_bucket(&s3, "repaired").await;
+    receiver.set(Behavior::RefuseOnce);
+    put_all(&s3, "repaired", &["1"]).await;
+    let consumer = consumer_until(&s3, "repaired", |it| it["sent"] == 1 || it["failures"] == 1).await;
+    assert_eq!(consumer["failures"], 0);
+    receiver.until("1").await;
 }
 
 #[tokio::test]

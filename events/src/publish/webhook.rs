@@ -50,10 +50,13 @@ impl Webhook {
 
     pub async fn publish(&self, messages: &[Message]) -> Result<(), TargetError> {
         let body = document(messages);
-        let sent = self.post(&format!("msg_{}", &blake3::hash(body.as_bytes()).to_hex()[..32]), body).await;
+        let id = format!("msg_{}", &blake3::hash(body.as_bytes()).to_hex()[..32]);
+        let sent = self.post(&id, body).await;
         // Many receivers respond to a wrong signature with 400. That must delay the events, not discard them.
         if messages.len() == 1 && matches!(sent, Err(TargetError::Refused(_))) {
             self.test().await?;
+            // The receiver may have been repaired just before the test.
+            return self.post(&id, document(messages)).await;
         }
         sent
     }
