@@ -428,6 +428,9 @@ fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resu
 /// Runs a server until it shuts down.
 fn serve(log: &LogConfig, server: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
     logging::init(log)?;
+    if let Some(warning) = cairn_platform::startup_warning() {
+        tracing::warn!("{warning}");
+    }
     cairn_node::runtime::file_limit::raise_limit();
     let runtime = Builder::new_multi_thread().enable_all().build()?;
     cairn_core::task::set_exit_on_panic(true);

@@ -7,6 +7,8 @@ use std::process::ExitCode;
 use cairn::commands::Cli;
 use cairn::commands::pasteable::with_connection;
 
+// On macOS, jemalloc has no background thread to return memory (ADR 0122).
+#[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

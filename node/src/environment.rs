@@ -17,7 +17,7 @@ use cairn_journal::{FileSystem, WriterMode};
 
 use crate::config::log_retention::LogRetention;
 use crate::config::node::NodeConfig;
-use crate::memory::{MemoryPlan, machine};
+use crate::memory::MemoryPlan;
 
 /// Assumed if the machine's memory is unknown.
 const MACHINE_BYTES_DEFAULT: u64 = 2 * GIB;
@@ -49,8 +49,8 @@ impl Environment {
     /// The real interfaces.
     pub fn real(config: &NodeConfig) -> anyhow::Result<Self> {
         let memory = match config.memory_bytes()? {
-            Some(bytes) => MemoryPlan::new(bytes).on_machine(machine::memory_bytes()),
-            None => MemoryPlan::for_machine(machine::memory_bytes().unwrap_or(MACHINE_BYTES_DEFAULT)),
+            Some(bytes) => MemoryPlan::new(bytes).on_machine(cairn_platform::memory::limit_bytes()),
+            None => MemoryPlan::for_machine(cairn_platform::memory::limit_bytes().unwrap_or(MACHINE_BYTES_DEFAULT)),
         };
         Ok(Self {
             memory,

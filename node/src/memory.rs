@@ -2,8 +2,6 @@
 //!
 //! Every part is a limit, and nothing is allocated until it is used.
 
-pub mod machine;
-
 use cairn_admin_api::format::{bytes, counted};
 use cairn_core::units::{GIB, MIB, TIB};
 use cairn_lsm::LsmSizes;

@@ -111,11 +111,11 @@ impl History {
         let series = series.await.unwrap_or_default();
         let mut history = NodeHistory { series, used_bytes: self.used_bytes(), ..NodeHistory::default() };
         // Device numbers are unique within one running kernel.
-        let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
+        let kernel = cairn_platform::device::kernel_id();
         for drive in self.drives.opened() {
             let (health, Ok(directory)) = (drive.health(), std::fs::metadata(drive.dir().path())) else { continue };
             let machine = kernel.clone().unwrap_or_else(|| drive.dir().identity().node.to_string());
-            let free = history.filesystems.entry(format!("{}/{}", machine.trim(), directory.dev())).or_default();
+            let free = history.filesystems.entry(format!("{machine}/{}", directory.dev())).or_default();
             *free = health.available_bytes.max(*free);
             history.drives += 1;
         }

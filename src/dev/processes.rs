@@ -13,7 +13,7 @@ mod layout;
 mod ports;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use cairn_node::config::node::NodeConfig;
 use cairn_node::config::settings::{self, Kind};
 use cairn_node::config::sources::Scope as _;
 use cairn_node::runtime::{console, halted};
+use cairn_platform::process::{has_exited, has_path_argument};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -279,25 +280,9 @@ fn signal_all(pids: &[Pid], signal: Signal) {
     }
 }
 
-/// Whether a process has exited and released its resources, including its sockets. A zombie counts as exited.
-pub fn has_exited(pid: u32) -> bool {
-    // The state follows the program name, which is in parentheses and may contain any bytes.
-    let state = std::fs::read(format!("/proc/{pid}/stat")).ok().and_then(|stat| {
-        let name_end = stat.iter().rposition(|&byte| byte == b')')?;
-        stat.get(name_end + 2).copied()
-    });
-    state.is_none_or(|state| matches!(state, b'Z' | b'X'))
-}
-
-/// Returns the pid only if it belongs to a node of this directory, because pids are reused. A zombie has no command
-/// line and is skipped.
+/// Returns the pid only if it belongs to a node of this directory, because pids are reused.
 fn node_pid(pid: u32, layout: &Layout) -> Option<Pid> {
-    let line = std::fs::read(PathBuf::from(format!("/proc/{pid}/cmdline"))).ok()?;
-    let ours = line.split(|&byte| byte == 0).any(|argument| {
-        let argument: &std::ffi::OsStr = std::os::unix::ffi::OsStrExt::from_bytes(argument);
-        layout.nodes().iter().any(|spec| std::path::absolute(Path::new(argument)).is_ok_and(|path| path == spec.config))
-    });
-    if !ours {
+    if !layout.nodes().iter().any(|spec| has_path_argument(pid, &spec.config)) {
         return None;
     }
     Pid::from_raw(i32::try_from(pid).ok()?)

@@ -113,6 +113,8 @@ pub(crate) fn open(
 fn probe_file_system(dir: &DriveDir) -> Option<FsCapabilities> {
     let drive = dir.identity().drive;
     match FsCapabilities::probe(&**dir.files(), dir.path()) {
+        // The server's startup warning covers all drives.
+        Ok(capabilities) if cairn_platform::is_portable() => Some(capabilities),
         Ok(capabilities) => {
             for lacks in capabilities.warnings() {
                 tracing::warn!(%drive, path = %dir.path().display(), lacks, "the filesystem lacks a recommended capability");

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod build;
+mod platform;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -37,10 +38,11 @@ const FOLDER_ORDER: &[&str] = &[
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core", "cairn-s3-client"]),
-    ("cairn-journal", &["cairn-core"]),
+    ("cairn-platform", &[]),
+    ("cairn-journal", &["cairn-core", "cairn-platform"]),
     ("cairn-cluster", &["cairn-core"]),
     ("cairn-erasure", &["cairn-core"]),
-    ("cairn-storage-node", &["cairn-core", "cairn-journal", "cairn-jobs"]),
+    ("cairn-storage-node", &["cairn-core", "cairn-journal", "cairn-jobs", "cairn-platform"]),
     ("cairn-state-machine", &["cairn-core"]),
     ("cairn-oplog", &["cairn-core", "cairn-journal"]),
     ("cairn-lsm", &["cairn-core", "cairn-journal"]),
@@ -74,6 +76,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "cairn-iam",
             "cairn-identity",
             "cairn-objects",
+            "cairn-platform",
         ],
     ),
     (
@@ -163,6 +166,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "cairn-lsm",
             "cairn-metadata",
             "cairn-oplog",
+            "cairn-platform",
             "cairn-placement",
             "cairn-repair",
             "cairn-state-machine",
@@ -202,7 +206,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cairn-fuzz", &[]),
     ("cairn-repair-tests", &[]),
     ("cairn-gateway-tests", &[]),
-    ("cairn-harness", &["cairn", "cairn-core", "cairn-journal", "cairn-node", "cairn-s3-client", "cairn-http-client"]),
+    (
+        "cairn-harness",
+        &["cairn-core", "cairn-journal", "cairn-node", "cairn-platform", "cairn-s3-client", "cairn-http-client"],
+    ),
 ];
 
 fn root() -> &'static Path {

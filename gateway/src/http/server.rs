@@ -325,7 +325,7 @@ async fn accept(listener: &TcpListener, secure: bool) -> (TcpStream, Peer) {
                     tracing::debug!(%error, "connection closed before it was served");
                     continue;
                 }
-                if let Err(error) = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+                if let Err(error) = cairn_platform::network::limit_unsent_bytes(&stream, UNSENT_BYTES_MAX) {
                     tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT");
                 }
                 return (stream, Peer { address: peer.ip(), secure });

@@ -4,8 +4,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::io::Errno;
-
 use crate::format::Newer;
 use crate::location::RecordLocation;
 use crate::name::RecordName;
@@ -64,10 +62,7 @@ pub enum JournalError {
 impl JournalError {
     /// Whether the error concerns specific blocks and not the whole device, so that other records may be readable.
     pub fn is_media_error(&self) -> bool {
-        let Self::Io { source, .. } = self else { return false };
-        // Failed transfer, medium error, target error, and checksum failures in lower layers.
-        let bad = [Errno::IO, Errno::NODATA, Errno::REMOTEIO, Errno::ILSEQ, Errno::BADMSG, Errno::UCLEAN];
-        Errno::from_io_error(source).is_some_and(|errno| bad.contains(&errno))
+        matches!(self, Self::Io { source, .. } if cairn_platform::device::is_media_error(source))
     }
 
     pub(crate) fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {

@@ -11,6 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+pub use cairn_platform::file_identity::FileIdentity;
 
 mod aligned;
 pub mod capabilities;
@@ -38,15 +39,6 @@ pub fn is_detached(error: &io::Error) -> bool {
 
 fn relative_to<'a>(dir: &Path, path: &'a Path) -> io::Result<&'a Path> {
     path.strip_prefix(dir).map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "the path is outside the directory"))
-}
-
-/// Distinguishes a file or directory from all others, also from its copies. It survives a rename.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FileIdentity {
-    pub device: u64,
-    pub inode: u64,
-    /// Seconds and nanoseconds, if known. It tells a copy on another device from the same disk under a new device number.
-    pub created: Option<(i64, u32)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

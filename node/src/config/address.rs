@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize};
@@ -97,8 +97,7 @@ impl From<Address> for String {
 
 /// The address that listens on all interfaces, for IPv4 and, if this machine has it, IPv6.
 pub fn all_interfaces(port: u16) -> SocketAddr {
-    let is_ipv6_only = std::fs::read("/proc/sys/net/ipv6/bindv6only").is_ok_and(|value| value.starts_with(b"1"));
-    let is_dual_stack = !is_ipv6_only && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
+    let is_dual_stack = cairn_platform::network::is_dual_stack();
     SocketAddr::new(
         if is_dual_stack { IpAddr::from(Ipv6Addr::UNSPECIFIED) } else { Ipv4Addr::UNSPECIFIED.into() },
         port,

@@ -9,6 +9,9 @@ use cairn_metadata::MetadataNode;
 use cairn_storage_node::{DriveDir, device};
 use minicbor::{Decode, Encode};
 
+/// The name of every disk on a platform that cannot identify disks. Two filesystems may be on the same one.
+pub(super) const UNKNOWN_DISK: &str = "unknown";
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct StorageReport {
     /// The physical disks below each data and metadata drive, and last its filesystem. Equal names mean the same disk, also
@@ -77,14 +80,14 @@ impl LogReport {
 pub(super) fn disk_names(dir: &DriveDir) -> Vec<String> {
     let names = local_disk_names(device::locate(dir.identity().drive, dir.path()), dir.path());
     // The names are unique within one running kernel, which several nodes may share.
-    let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    let machine = kernel.unwrap_or_else(|_| dir.identity().node.to_string());
-    names.iter().map(|name| format!("{}/{name}", machine.trim())).collect()
+    let machine = cairn_platform::device::kernel_id().unwrap_or_else(|| dir.identity().node.to_string());
+    names.iter().map(|name| format!("{machine}/{name}")).collect()
 }
 
 /// Like [`disk_names`], for any directory. The names are unique only on this machine.
 pub(super) fn local_disk_names(location: device::DeviceLocation, path: &Path) -> Vec<String> {
     let mut names: Vec<String> = location.disks.into_iter().map(|disk| disk.name).collect();
+    names.extend(cairn_platform::is_portable().then(|| UNKNOWN_DISK.to_owned()));
     names.extend(std::fs::metadata(path).map(|directory| directory.dev().to_string()));
     // Each ZFS dataset and btrfs subvolume has a device number of its own.
     names.extend(location.mount.and_then(|mount| match mount.filesystem.as_str() {

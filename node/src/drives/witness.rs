@@ -14,7 +14,7 @@ use cairn_oplog::{GroupNumber, LogIdentity, VoterId, Witness, WitnessRecord};
 use cairn_storage_node::{DriveDir, device};
 use serde::{Deserialize, Serialize};
 
-use crate::drives::report::local_disk_names;
+use crate::drives::report::{UNKNOWN_DISK, local_disk_names};
 
 const FILE: &str = "log-witness.json";
 const TEMPORARY_FILE: &str = "log-witness.json.new";
@@ -125,6 +125,11 @@ impl WitnessFile {
     fn tied_drive(&self, drives: &BTreeSet<DriveId>) -> Option<DriveId> {
         let known = self.drive_disks.lock();
         let members = || known.iter().filter(|(drive, _)| drives.contains(*drive));
+        if self.own_disks.iter().any(|disk| disk == UNKNOWN_DISK) {
+            // Unless the drives are on one filesystem, any of them may be the only one on the file's disk.
+            let (first, first_disks) = members().next()?;
+            return members().any(|(_, disks)| disks != first_disks).then_some(*first);
+        }
         let mut partial = self.own_disks.iter().filter(|disk| members().any(|(_, disks)| !disks.contains(disk)));
         partial.find_map(|disk| members().find(|(_, disks)| disks.contains(disk)).map(|(drive, _)| *drive))
     }
@@ -264,5 +269,7 @@ mod tests {
         assert_eq!(tied(&["sda"], "sda", "sda"), None);
         assert_eq!(tied(&["sdb"], "sda", "sdb"), Some(DriveId(2)));
         assert_eq!(tied(&["sda", "sdb"], "sda", "sdb"), Some(DriveId(1)), "half of a RAID 1 can be stale too");
+        assert_eq!(tied(&[UNKNOWN_DISK, "3"], "1", "2"), Some(DriveId(1)), "filesystems may share an unknown disk");
+        assert_eq!(tied(&[UNKNOWN_DISK, "3"], "1", "1"), None);
     }
 }

@@ -67,7 +67,7 @@ impl ConsoleListener {
             url: settings.url.clone(),
             s3_url: settings.s3_url.clone(),
             s3_port: s3.map(|s3| s3.port()),
-            host_name: std::fs::read_to_string("/proc/sys/kernel/hostname").ok().map(|name| name.trim().to_owned()),
+            host_name: Some(cairn_platform::network::host_name()),
         };
         let has_s3_host = address.ip().is_unspecified() || s3.is_some_and(|s3| s3.ip() == address.ip());
         Ok(Some(Self { listener, address, has_s3_host, config }))

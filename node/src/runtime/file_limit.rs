@@ -1,12 +1,10 @@
 //! The limit on open files, and the part of it that clients may use.
 
 use cairn_gateway::frontend;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 
-/// Raises the soft limit, which is often 1,024, to the hard limit.
 pub fn raise_limit() {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+    if let Err(error) = cairn_platform::process::raise_file_limit() {
         tracing::warn!(%error, "could not raise the limit on open files");
     }
 }

@@ -5,10 +5,11 @@
 use std::ffi::OsStr;
 use std::fmt::Display;
 use std::io;
-use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
+
+use cairn_platform::network::abstract_address;
 
 /// Sending blocks while the service manager's queue is full, as it can be at boot. A lost `READY=1` would leave
 /// `systemctl start` waiting forever, so the send waits, but a hung service manager must not stop the server.
@@ -48,7 +49,7 @@ fn notify(message: &str) {
 /// `socket` is a path, or an abstract name after an `@`.
 fn send(socket: &OsStr, message: &str) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
+        Some(name) => abstract_address(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };
     let sender = UnixDatagram::unbound()?;
@@ -64,7 +65,7 @@ mod tests {
     fn message_reaches_a_path_and_an_abstract_name() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify").display().to_string();
-        let addresses = [SocketAddr::from_pathname(&path), SocketAddr::from_abstract_name(&path)];
+        let addresses = [SocketAddr::from_pathname(&path), abstract_address(path.as_bytes())];
         for (socket, address) in [path.clone(), format!("@{path}")].iter().zip(addresses) {
             let receiver = UnixDatagram::bind_addr(&address.unwrap()).unwrap();
             send(socket.as_ref(), "READY=1").unwrap();

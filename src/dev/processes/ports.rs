@@ -1,13 +1,11 @@
 //! Chooses the ports on which the node processes will listen.
 //!
-//! A port is unbound until its node starts, and again while that node is down. Each port is therefore claimed with an
-//! abstract Unix socket, which the kernel releases when this process exits, so that no development cluster chooses it
-//! twice.
+//! A port is unbound until its node starts, and again while that node is down. Each port is therefore claimed by binding
+//! the UDP port of the same number, which nodes do not use and which the kernel releases when this process exits, so that
+//! no development cluster chooses it twice.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{self, UnixDatagram};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 
 use cairn_core::entropy::SystemEntropy;
 
@@ -23,13 +21,13 @@ const ATTEMPTS: usize = 64;
 #[derive(Debug)]
 pub struct Port {
     pub address: SocketAddr,
-    _claim: UnixDatagram,
+    _claim: UdpSocket,
 }
 
 impl Port {
     fn claim(address: SocketAddr) -> Result<Self, LayoutError> {
         let claimed = || -> io::Result<Self> {
-            let claim = UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(format!("cairn-dev {address}"))?)?;
+            let claim = UdpSocket::bind(address)?;
             // Claim first, because this test binds the port briefly.
             TcpListener::bind(address)?;
             Ok(Self { address, _claim: claim })

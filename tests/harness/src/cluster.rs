@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use cairn::dev::processes::has_exited;
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::sources::Settings;
 use cairn_node::config::state_dir::{RunningNode, read_nodes};
+use cairn_platform::process::has_exited;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::s3::S3;

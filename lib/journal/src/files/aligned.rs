@@ -6,9 +6,9 @@
 use std::io;
 
 use cairn_core::lock::{Mutex, MutexGuard};
-use memmap2::{Advice, MmapMut};
+use memmap2::MmapMut;
 
-/// Alignment of offsets, lengths and memory: the largest common sector size.
+/// Alignment of offsets, lengths and memory: the largest common sector size. The kernel's page size does not matter.
 pub const ALIGNMENT: u64 = 4096;
 
 /// Also the size of the largest buffer.
@@ -63,8 +63,7 @@ pub fn with_temporary<T>(length: usize, use_buffer: impl FnOnce(&mut [u8]) -> T)
 fn huge_page() -> io::Result<&'static mut [u8]> {
     // Map twice the size, so that the mapping contains an aligned page. Untouched memory costs nothing.
     let memory = MmapMut::map_anon(2 * HUGE_PAGE_BYTES)?;
-    // Small pages are slower but work.
-    memory.advise(Advice::HugePage).unwrap_or_default();
+    cairn_platform::memory::prefer_huge_pages(&memory);
     Ok(aligned(&mut Box::leak(Box::new(memory))[..], HUGE_PAGE_BYTES, HUGE_PAGE_BYTES))
 }
 

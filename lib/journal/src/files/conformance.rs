@@ -204,7 +204,7 @@ fn lengths(files: &dyn FileSystem, dir: &Path) {
     assert_eq!(contents(&*file)[10..], [0; 10], "truncated data does not reappear");
     file.allocate(1 << 20).unwrap();
     assert_eq!(file.len().unwrap(), 1 << 20);
-    assert!(file.allocated_bytes().unwrap() >= 1 << 20);
+    assert!(file.allocated_bytes().unwrap() >= 1 << 20 || cairn_platform::is_portable());
     file.allocate(4096).unwrap();
     assert_eq!(file.len().unwrap(), 1 << 20, "allocating never shortens");
     assert_eq!(contents(&*file)[..10], long[..10]);

@@ -1,19 +1,20 @@
 //! The implementation of the filesystem interface on the operating system.
 
 use std::fs;
-use std::io::{self, IoSlice, IoSliceMut};
-use std::num::NonZeroU64;
-use std::os::fd::{AsFd, AsRawFd};
+use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use rustix::fs::{Advice, CWD, FallocateFlags, FlockOperation, Mode, OFlags, SeekFrom, StatVfs};
-use rustix::io::{Errno, ReadWriteFlags};
+use cairn_platform::file_identity::identity_at;
+use cairn_platform::{page_cache, space};
+use rustix::fs::{AtFlags, CWD, FlockOperation, StatVfs};
+use rustix::io::Errno;
 
-use self::directory::{RealDirectory, identity_at};
+use self::directory::RealDirectory;
 use super::{DirEntry, File, FileIdentity, FileSystem, Space, direct};
 
 mod directory;
@@ -73,10 +74,7 @@ impl FileSystem for RealFs {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        match fs::remove_file(path) {
-            Err(error) if error.kind() == io::ErrorKind::IsADirectory => fs::remove_dir(path),
-            removed => removed,
-        }
+        remove_at(CWD, path)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
@@ -97,12 +95,24 @@ impl FileSystem for RealFs {
     }
 }
 
+/// Removes a file or an empty directory.
+fn remove_at(base: impl AsFd, name: &Path) -> io::Result<()> {
+    match rustix::fs::unlinkat(&base, name, AtFlags::empty()) {
+        // For a directory, Linux returns the first error and macOS the second.
+        Err(error @ (Errno::ISDIR | Errno::PERM)) => match rustix::fs::unlinkat(&base, name, AtFlags::REMOVEDIR) {
+            Err(Errno::NOTDIR) => Err(error.into()),
+            removed => Ok(removed?),
+        },
+        removed => Ok(removed?),
+    }
+}
+
 fn space_of(stat: &StatVfs) -> Space {
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     Space { available_bytes: bytes(stat.f_bavail), total_bytes: bytes(stat.f_blocks) }
 }
 
-/// IOV_MAX on Linux.
+/// IOV_MAX on Linux and macOS.
 const PARTS_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -115,14 +125,7 @@ struct RealFile {
 impl RealFile {
     fn direct(&self) -> io::Result<&fs::File> {
         if self.direct.get().is_none() {
-            // Reopen through /proc, which works even if the file was renamed or removed.
-            let path = PathBuf::from(format!("/proc/self/fd/{}", self.file.as_raw_fd()));
-            let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
-            let opened = match rustix::fs::open(&path, flags, Mode::empty()) {
-                Ok(descriptor) => Some(fs::File::from(descriptor)),
-                Err(Errno::INVAL | Errno::NOENT | Errno::OPNOTSUPP) => None,
-                Err(error) => return Err(error.into()),
-            };
+            let opened = page_cache::reopen_direct(&self.file)?;
             // If two threads raced, the second descriptor is closed.
             drop(self.direct.set(opened));
         }
@@ -167,24 +170,11 @@ impl File for RealFile {
     }
 
     fn read_exact_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
-        let mut filled = 0;
-        while filled < buffer.len() {
-            let slice = &mut [IoSliceMut::new(&mut buffer[filled..])];
-            match rustix::io::preadv2(&self.file, slice, offset + filled as u64, ReadWriteFlags::NOWAIT) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(read) => filled += read,
-                Err(Errno::INTR) => {}
-                // A cache miss, or `RWF_NOWAIT` is not supported.
-                Err(Errno::AGAIN | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => return Ok(false),
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(true)
+        page_cache::read_exact_at(&self.file, buffer, offset)
     }
 
     fn prefetch(&self, offset: u64, length: u64) {
-        // The advice is optional, so errors are ignored.
-        rustix::fs::fadvise(&self.file, offset, NonZeroU64::new(length), Advice::WillNeed).unwrap_or_default();
+        page_cache::prefetch(&self.file, offset, length);
     }
 
     fn read_exact_at_direct(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
@@ -201,31 +191,16 @@ impl File for RealFile {
     }
 
     fn allocate_range(&self, offset: u64, length: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), offset, length) {
-            Ok(()) => Ok(()),
-            // Without fallocate the space is not reserved, and a later write may fail with an ordinary error.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) if self.len()? < offset + length => self.file.set_len(offset + length),
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        space::allocate(&self.file, offset, length)
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        match rustix::fs::fallocate(&self.file, flags, offset, length) {
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => Err(io::ErrorKind::Unsupported.into()),
-            result => Ok(result?),
-        }
+        space::punch(&self.file, offset, length)
     }
 
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
         // Moving the file cursor is harmless, because all I/O is positional.
-        match rustix::fs::seek(&self.file, SeekFrom::Data(offset)) {
-            Ok(data) => Ok(Some(data)),
-            Err(Errno::NXIO) => Ok(None),
-            Err(Errno::INVAL | Errno::OPNOTSUPP) => Err(io::ErrorKind::Unsupported.into()),
-            Err(error) => Err(error.into()),
-        }
+        space::next_data(&self.file, offset)
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {

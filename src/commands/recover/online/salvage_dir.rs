@@ -89,7 +89,7 @@ impl SalvageDir {
     pub fn sync(self) -> io::Result<()> {
         match fs::remove_file(self.path.join(PARTIAL)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => Ok(rustix::fs::syncfs(&self.manifest)?),
+            _ => cairn_platform::sync::sync_tree(&self.path, &self.manifest),
         }
     }
 }

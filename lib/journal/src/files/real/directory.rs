@@ -1,16 +1,17 @@
-//! An open directory of the operating system, and the identity of files.
+//! An open directory of the operating system.
 
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, StatxFlags};
+use cairn_platform::file_identity::{descriptor_path, identity_at};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
-use super::{FILE_MODE, RealFile, SYNCS, space_of};
+use super::{FILE_MODE, RealFile, SYNCS, remove_at, space_of};
 use crate::files::{DirEntry, File, FileIdentity, FileSystem, Space, relative_to};
 
 /// Resolves the paths at and below `path` through the descriptor.
@@ -18,30 +19,6 @@ use crate::files::{DirEntry, File, FileIdentity, FileSystem, Space, relative_to}
 pub(super) struct RealDirectory {
     path: PathBuf,
     descriptor: OwnedFd,
-}
-
-/// An empty `path` names `base` itself.
-pub(super) fn identity_at(base: impl AsFd, path: &Path) -> io::Result<FileIdentity> {
-    // Requesting the modification time would make the kernel record a precise one at the next write.
-    let wanted = StatxFlags::TYPE | StatxFlags::INO | StatxFlags::BTIME;
-    match rustix::fs::statx(&base, path, AtFlags::EMPTY_PATH, wanted) {
-        Ok(found) => {
-            // On overlayfs, the first change of a directory gives it a new creation time.
-            let has_time = found.stx_mask & StatxFlags::BTIME.bits() != 0
-                && FileType::from_raw_mode(found.stx_mode.into()) != FileType::Directory;
-            Ok(FileIdentity {
-                device: rustix::fs::makedev(found.stx_dev_major, found.stx_dev_minor),
-                inode: found.stx_ino,
-                created: has_time.then_some((found.stx_btime.tv_sec, found.stx_btime.tv_nsec)),
-            })
-        }
-        Err(Errno::NOSYS) => {
-            let found = rustix::fs::statat(&base, path, AtFlags::EMPTY_PATH)?;
-            Ok(FileIdentity { device: found.st_dev, inode: found.st_ino, created: None })
-        }
-        Err(Errno::NOTDIR | Errno::LOOP) => Err(io::ErrorKind::NotFound.into()),
-        Err(error) => Err(error.into()),
-    }
 }
 
 impl RealDirectory {
@@ -57,7 +34,7 @@ impl RealDirectory {
     }
 
     fn descriptor_of(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-        let mode = Mode::from_raw_mode(FILE_MODE);
+        let mode = Mode::from_raw_mode(FILE_MODE as _);
         Ok(rustix::fs::openat(&self.descriptor, self.name(path)?, flags | OFlags::CLOEXEC, mode)?)
     }
 
@@ -119,11 +96,7 @@ impl FileSystem for RealDirectory {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let name = self.name(path)?;
-        match rustix::fs::unlinkat(&self.descriptor, name, AtFlags::empty()) {
-            Err(Errno::ISDIR) => Ok(rustix::fs::unlinkat(&self.descriptor, name, AtFlags::REMOVEDIR)?),
-            removed => Ok(removed?),
-        }
+        remove_at(&self.descriptor, self.name(path)?)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
@@ -134,7 +107,7 @@ impl FileSystem for RealDirectory {
     fn space(&self, path: &Path) -> io::Result<Space> {
         Ok(space_of(&match path == self.path {
             true => rustix::fs::fstatvfs(&self.descriptor)?,
-            false => rustix::fs::fstatvfs(self.descriptor_of(path, OFlags::PATH)?)?,
+            false => rustix::fs::fstatvfs(self.descriptor_of(path, OFlags::RDONLY)?)?,
         }))
     }
 
@@ -147,9 +120,8 @@ impl FileSystem for RealDirectory {
     }
 
     fn system_path(&self, path: &Path) -> PathBuf {
-        let base = PathBuf::from(format!("/proc/self/fd/{}", self.descriptor.as_raw_fd()));
-        match self.name(path) {
-            Ok(name) if base.exists() => base.join(name),
+        match (descriptor_path(&self.descriptor), self.name(path)) {
+            (Some(base), Ok(name)) if base.exists() => base.join(name),
             _ => path.to_owned(),
         }
     }

@@ -1,11 +1,24 @@
-//! Finds how much memory this process may use: the machine's RAM, or the lowest limit of its control groups.
+//! The size of the machine's memory, and huge pages.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use cairn_core::units::KIB;
+/// Asks the kernel to back a mapping with huge pages.
+pub fn prefer_huge_pages(memory: &memmap2::MmapMut) {
+    #[cfg(target_os = "linux")]
+    if !crate::is_portable() {
+        // Small pages are slower but work.
+        memory.advise(memmap2::Advice::HugePage).unwrap_or_default();
+    }
+}
 
-/// `None` if `/proc` is not available.
-pub fn memory_bytes() -> Option<u64> {
+/// How much memory this process may use, if known: the machine's RAM, or the lowest limit of its control groups.
+pub fn limit_bytes() -> Option<u64> {
+    if crate::is_portable() {
+        // Only macOS has this variable.
+        let output = Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output().ok()?;
+        return str::from_utf8(&output.stdout).ok()?.trim().parse().ok();
+    }
     // Most of these files do not exist, which means that there is no limit.
     lowest_limit(|path| std::fs::read_to_string(path).ok())
 }
@@ -13,7 +26,7 @@ pub fn memory_bytes() -> Option<u64> {
 fn lowest_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let ram = read(Path::new("/proc/meminfo")).and_then(|text| {
         let kib = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?.split_whitespace().next()?;
-        kib.parse::<u64>().ok()?.checked_mul(KIB)
+        kib.parse::<u64>().ok()?.checked_mul(1024)
     });
     let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     // An unlimited group has `max` in version 2, and a huge number in version 1.

@@ -1,0 +1,108 @@
+//! The resources of this process, and the state of others.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::{fs, io};
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, setrlimit, test_kill_process};
+
+/// `OPEN_MAX` of macOS. Its hard limit is "unlimited", but it may refuse or ignore a soft limit above this one.
+const PORTABLE_OPEN_FILES: u64 = 10_240;
+
+/// Raises the soft limit on open files, which is often 1,024 on Linux and 256 on macOS.
+pub fn raise_file_limit() -> io::Result<()> {
+    let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else { return Ok(()) };
+    let raised = match crate::is_portable() {
+        true => Some(PORTABLE_OPEN_FILES.max(current).min(maximum.unwrap_or(u64::MAX))),
+        false => maximum,
+    };
+    Ok(setrlimit(Resource::Nofile, Rlimit { current: raised, maximum })?)
+}
+
+/// Whether a process has exited and released its resources, including its sockets. A zombie counts as exited.
+pub fn has_exited(pid: u32) -> bool {
+    if crate::is_portable() {
+        let valid = i32::try_from(pid).ok().and_then(Pid::from_raw);
+        return valid.is_none_or(|pid| test_kill_process(pid) == Err(Errno::SRCH))
+            || ps(pid, "stat=").is_some_and(|state| state.starts_with('Z'));
+    }
+    // The state follows the program name, which is in parentheses and may contain any bytes.
+    let state = fs::read(format!("/proc/{pid}/stat")).ok().and_then(|stat| {
+        let name_end = stat.iter().rposition(|&byte| byte == b')')?;
+        stat.get(name_end + 2).copied()
+    });
+    state.is_none_or(|state| matches!(state, b'Z' | b'X'))
+}
+
+/// Whether a process is known to run with an argument that names this absolute path. A zombie has no arguments.
+pub fn has_path_argument(pid: u32, path: &Path) -> bool {
+    if crate::is_portable() {
+        // `ps` joins the arguments with spaces, which the path may contain too.
+        return ps(pid, "args=").is_some_and(|line| format!("{line} ").contains(&format!(" {} ", path.display())));
+    }
+    let names_path = |argument| std::path::absolute(OsStr::from_bytes(argument)).is_ok_and(|named| named == path);
+    let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    line.split(|&byte| byte == 0).any(names_path)
+}
+
+/// One column that `ps` prints for a process. It is empty if the process does not exist.
+fn ps(pid: u32, column: &str) -> Option<String> {
+    let output = Command::new("/bin/ps").args(["-ww", "-o", column, "-p", &pid.to_string()]).output().ok()?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+#[derive(Debug)]
+pub struct Usage {
+    pub cpu_seconds: f64,
+    pub resident_bytes: u64,
+    pub threads: u64,
+    pub open_files: Option<u64>,
+}
+
+/// The resources that this process uses. The fallback does not know them.
+pub fn usage() -> Option<Usage> {
+    if crate::is_portable() {
+        return None;
+    }
+    let stat = Stat::parse(&fs::read_to_string("/proc/self/stat").ok()?)?;
+    Some(Usage {
+        cpu_seconds: stat.cpu_ticks as f64 / rustix::param::clock_ticks_per_second() as f64,
+        resident_bytes: stat.resident_pages * rustix::param::page_size() as u64,
+        threads: stat.threads,
+        open_files: fs::read_dir("/proc/self/fd").ok().map(|open| open.count() as u64),
+    })
+}
+
+/// Selected fields of `/proc/self/stat`.
+#[derive(Debug, PartialEq, Eq)]
+struct Stat {
+    cpu_ticks: u64,
+    threads: u64,
+    resident_pages: u64,
+}
+
+impl Stat {
+    /// The program name is in parentheses and may contain any character, so fields are counted from the last
+    /// parenthesis.
+    fn parse(line: &str) -> Option<Self> {
+        let fields: Vec<&str> = line.rsplit_once(')')?.1.split_whitespace().collect();
+        let field = |number: usize| fields.get(number)?.parse::<u64>().ok();
+        Some(Self { cpu_ticks: field(11)? + field(12)?, threads: field(17)?, resident_pages: field(21)? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_are_counted_after_the_program_name() {
+        let line =
+            "42 (a) b) S 1 42 42 0 -1 4194560 900 0 0 0 150 25 0 0 20 0 7 0 1000 1073741824 2500 18446744073709551615";
+        assert_eq!(Stat::parse(line), Some(Stat { cpu_ticks: 175, threads: 7, resident_pages: 2500 }));
+        assert_eq!(Stat::parse("42 (a) S 1"), None);
+    }
+}
