@@ -30,7 +30,8 @@ pub enum BackupError {
     SeveralTimelines(String),
     #[error(
         "the backup files {first} and {second} differ in entry {index}, so two copies of the cluster have written them, and \
-         later points may belong to either. On a running cluster, start a new backup with `cairn backup enable URL --key-file FILE` and a new location"
+         later points may belong to either. On a running cluster, start a new backup with `cairn backup enable URL --key-file FILE` \
+         (URL is a new location, and FILE is your backup key)"
     )]
     Forked { first: String, second: String, index: u64 },
     /// The text is the evidence.

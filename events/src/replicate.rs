@@ -73,8 +73,12 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
     let client = target.s3()?;
     let name = client.url().bucket.as_deref();
     let refusal = match (name, &pending) {
-        (None, _) => Some("the target's URL names no bucket; correct it with `cairn target add NAME s3 URL --replace`"),
-        (_, Pending::Revoked) => Some("the target no longer admits this bucket"),
+        (None, _) => Some(format!(
+            "the target's URL names no bucket; correct it with `cairn target add {} s3 URL --replace` and its credentials \
+             (URL is that of the replica's bucket)",
+            target.name
+        )),
+        (_, Pending::Revoked) => Some("the target no longer admits this bucket".to_owned()),
         _ => None,
     };
     let worker = Worker {
@@ -91,7 +95,7 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
         key_released: Notify::new(),
     };
     if let Some(reason) = refusal {
-        worker.report(|progress| progress.error = Some(reason.to_owned())).await?;
+        worker.report(|progress| progress.error = Some(reason.clone())).await?;
         return Err(TargetError::invalid(reason).into());
     }
     let result = tokio::select! {

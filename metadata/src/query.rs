@@ -35,7 +35,7 @@ mod versions;
 use cairn_state_machine::RowSource;
 
 pub use activity::{Activity, activity};
-pub use buckets::{bucket_by_name, buckets};
+pub use buckets::{bucket_by_name, bucket_label, buckets};
 pub use changes::{ChangesError, ChangesPage, ChangesRequest, changes};
 pub use consumers::{
     ConsumerId, Lag, Pending, ReplicationStatus, Rollback, consumers, failures, lag, needs_comparison, pending,

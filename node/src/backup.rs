@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use cairn_admin_api::format::shell::quote;
 use cairn_backup::store::{DriveStore, Location, LocationError, RedundancyScan, S3Access, StoreContext, StoreError};
 use cairn_backup::{BackupDaemon, BackupDeps, BackupError, BackupKey, Repository};
 use cairn_core::lock::Mutex;
@@ -131,8 +132,9 @@ impl BackupAccess {
         }
         let unusable = |cause: &dyn std::fmt::Display| {
             StoreError::Unavailable(format!(
-                "{}: {cause}; run `cairn backup enable URL --key-file FILE` again",
-                destination.url
+                "{}: {cause}; run `cairn backup enable {} --key-file FILE` again (FILE is your backup key)",
+                destination.url,
+                quote(&destination.url)
             ))
         };
         let plaintext =

@@ -163,9 +163,9 @@ pub enum Refusal {
     #[error("a storage-only node holds no metadata, and joins a recovered cluster by itself: run this on another node")]
     StorageOnly,
     #[error(
-        "a standalone server has no other copy of its metadata. If some of its drives are lost, start it with --without ID,... \
-         and, if necessary, --accept-loss. If its log or rows are lost, run `cairn recover --scan`, or `cairn restore --from URL --key-file FILE` with an \
-         external backup"
+        "a standalone server has no other copy of its metadata. If some of its drives are lost, start it with the --without that its start prints \
+         and, if necessary, --accept-loss. If its log or rows are lost, run `cairn recover --scan`, or `cairn restore --from URL --key-file FILE` \
+         (URL is an external backup, and FILE is its key)"
     )]
     Standalone,
     #[error(
@@ -193,7 +193,8 @@ pub enum Refusal {
     RunsElsewhere { node: NodeId, peer: SocketAddr },
     #[error(
         "neither this node ({0}) nor a running peer has a usable copy of the metadata. Start `cairn server` on the other \
-         survivors, or use `cairn recover --scan` or `cairn restore --from URL --key-file FILE`"
+         survivors, or use `cairn recover --scan` or `cairn restore --from URL --key-file FILE` \
+         (URL is an external backup, and FILE is its key)"
     )]
     NoCopy(String),
     #[error(
@@ -231,7 +232,8 @@ pub enum Refusal {
     MayBeApplied { index: u64, reasons: String },
     #[error(
         "{0} is a copy that a drill has used, and recovering it would stop production. Add --drill. Only if production is gone \
-         for good, remove the file cairn-drill from each drive, and run `cairn restore --from URL --key-file FILE` or `cairn recover --scan`"
+         for good, remove the file cairn-drill from each drive, and run `cairn restore --from URL --key-file FILE` \
+         (URL is an external backup, and FILE is its key) or `cairn recover --scan`"
     )]
     DrillDrive(PathBuf),
 }

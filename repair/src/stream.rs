@@ -300,8 +300,10 @@ impl RepairStream {
 
     fn record_no_drive(&self, job: RepairJobKind, chunks: u64) {
         let other = if job == RepairJobKind::Rebuild { "" } else { "other " };
-        let reason =
-            format!("no {other}eligible drive has free space for these stripes; add one with `cairn drive add DIR`");
+        let reason = format!(
+            "no {other}eligible drive has free space for these stripes; add one with `cairn drive add DIR` \
+             (DIR is an empty directory on a new disk)"
+        );
         self.deps.status.jobs().set_wait_reason(job, reason);
         if job == RepairJobKind::Rebuild {
             self.deps.status.update(|progress| {

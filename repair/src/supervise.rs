@@ -68,11 +68,11 @@ pub struct DriveStateChange {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HoldReason {
     /// The operator has switched automatic healing off.
-    Disabled { is_one_machine: bool },
+    Disabled,
     /// More drives of a single machine are unreadable or still being rebuilt than a stripe tolerates.
     TooManyDrives { drives: usize, tolerated: usize },
-    /// Repair does not read lost drives, and might need these.
-    StillNeeded,
+    /// Repair does not read lost drives, and might need those that are read-only, of which this is the first.
+    StillNeeded(DriveId),
     /// More failure domains are down at once than a stripe tolerates.
     TooManyFailures {
         nodes: Vec<NodeId>,
@@ -93,19 +93,15 @@ pub enum HoldReason {
 impl fmt::Display for HoldReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Disabled { is_one_machine } => write!(
-                f,
-                "no drive is declared lost, because --auto-heal is false: use `cairn drive replace DRIVE DIR`{}",
-                if *is_one_machine { "" } else { ", or `cairn node rm NODE --gone` for a whole node" }
-            ),
+            Self::Disabled => f.write_str("no drive is declared lost, because --auto-heal is false: `cairn doctor` prints the command for each failure"),
             Self::TooManyDrives { drives, tolerated } => write!(
                 f,
                 "{drives} drives have failed, but data tolerates the loss of only {tolerated}. No drive is declared \
                  lost until some of them return: check their cables and mounts, and follow the advice of `cairn doctor`"
             ),
-            Self::StillNeeded => f.write_str(
+            Self::StillNeeded(first) => write!(f,
                 "drives that accept no writes are not declared lost, because some data may be readable only with \
-                 them: add drives, and move the data with `cairn drive drain DRIVE`",
+                 them: add drives, and move the data, beginning with `cairn drive drain {first}`",
             ),
             Self::TooManyFailures { nodes, domains, tolerated } => {
                 let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
@@ -179,9 +175,7 @@ pub fn decide(cluster: &ClusterState<'_>) -> Decision {
         })
         .map(|(&drive, row)| DriveStateChange { drive, from: row.state, to: DriveState::Lost })
         .collect();
-    if dead.is_empty() {
-        return decision;
-    }
+    let Some(first) = dead.first().map(|change| change.drive) else { return decision };
     // The margin may not reflect the other failures yet, because a dead drive still lists its chunks from memory.
     let drives = cluster.failing.len() + cluster.rebuilding;
     if cluster.read_only.len() + drives > cluster.margin {
@@ -202,11 +196,11 @@ pub fn decide(cluster: &ClusterState<'_>) -> Decision {
     let required = if cluster.plain_copies { 1 } else { tolerated + 1 };
     let is_one_machine = cluster.liveness.len() == 1;
     if !cluster.auto_heal {
-        decision.hold_reason = Some(HoldReason::Disabled { is_one_machine });
+        decision.hold_reason = Some(HoldReason::Disabled);
     } else if is_one_machine && drives > tolerated {
         decision.hold_reason = Some(HoldReason::TooManyDrives { drives, tolerated });
     } else if dead.is_empty() {
-        decision.hold_reason = Some(HoldReason::StillNeeded);
+        decision.hold_reason = Some(HoldReason::StillNeeded(first));
     } else if domains > tolerated {
         decision.hold_reason =
             Some(HoldReason::TooManyFailures { nodes: down.into_iter().collect(), domains, tolerated });

@@ -269,8 +269,8 @@ async fn undelete(UndeleteArgs { bucket, id, name, connection }: UndeleteArgs) -
         let history = client.call(endpoints::UNDELETE_BUCKET, &UndeleteRequest { bucket, id, name }).await?;
         let (name, state) = (&history.bucket, render(&history));
         let text = format!(
-            "Bucket {name} is back, empty and private.\n{state}To find a time before its objects were deleted: cairn bucket changes {name}\n\
-             To refill it: cairn bucket rewind {name} --to TIME\n"
+            "Bucket {name} is back, empty and private.\n{state}To find a time before its objects were deleted: `cairn bucket changes {name}`\n\
+             To refill it: `cairn bucket rewind {name} --to TIME` (TIME is the one that you choose)\n"
         );
         return Ok(output::print(connection.json, &history, text)?);
     }

@@ -114,8 +114,31 @@ mod tests {
         (!is_acceptable).then_some(text)
     }
 
+    /// The placeholders for values that only the operator knows or chooses.
+    const UNKNOWN_VALUES: [&str; 7] = ["DIR", "FILE", "NAME", "TIME", "TOKEN", "URL", "ZONE"];
+
+    /// A placeholder that the `rest` of the message does not explain. One for names that Cairn knows also needs their listing.
+    fn unexplained_placeholder<'a>(command: &'a str, rest: &str) -> Option<&'a str> {
+        let fixed_parts = command.split(['{', '}']).step_by(2);
+        let words = fixed_parts.flat_map(|part| part.split([' ', '/', ':', '=', ',', '.', '[', ']']));
+        let is_placeholder = |word: &&str| {
+            word.starts_with(|it: char| it.is_ascii_uppercase() || it == '<') && !["STANDARD", "COMMAND"].contains(word)
+        };
+        words.filter(is_placeholder).find(|word| {
+            !(rest.contains(&format!("{word} is ")) && (UNKNOWN_VALUES.contains(word) || rest.contains(" ls`")))
+        })
+    }
+
     #[test]
-    fn every_command_in_a_message_parses() {
+    fn placeholder_needs_an_explanation_and_a_known_name_a_listing() {
+        assert_eq!(unexplained_placeholder("cairn drive add DIR{}", ""), Some("DIR"));
+        assert_eq!(unexplained_placeholder("cairn drive replace {ID} DIR", "DIR is new"), None);
+        assert_eq!(unexplained_placeholder("cairn drive drain DRIVE", "DRIVE is old"), Some("DRIVE"));
+        assert_eq!(unexplained_placeholder("cairn drive drain DRIVE", "DRIVE is in `cairn drive ls`"), None);
+    }
+
+    #[test]
+    fn every_command_in_a_message_can_be_pasted() {
         let mut cairn = help::command();
         for command in ["cairn drive add", "cairn drive polish {id}", "cairn status --loud"] {
             assert!(problem(&mut cairn, command, false).is_some(), "{command}");
@@ -129,10 +152,14 @@ mod tests {
             // These are not remedies: the counterparts of `mc admin` commands, and the descriptions of settings.
             let lists_names = path.ends_with("minio/unsupported.rs") || path.ends_with("config/settings.rs");
             for (start, _) in code.match_indices("`cairn ") {
-                let command = code[start + 1..].split('`').next().unwrap();
+                let (command, rest) = code[start + 1..].split_once('`').unwrap();
+                let rest = rest.split('"').next().unwrap();
                 let is_name = lists_names
                     || [" see ", " of ", " that ", " for "].iter().any(|word| code[..start].ends_with(word));
-                let problem = problem(&mut cairn, command, is_name);
+                let problem = problem(&mut cairn, command, is_name).or_else(|| {
+                    let word = unexplained_placeholder(command, rest)?;
+                    Some(format!("print the value of {word}, or add \"{word} is ...\" (ADR 0117)"))
+                });
                 wrong.extend(problem.map(|problem| format!("{}: `{command}`\n{problem}", path.display())));
                 count += 1;
             }

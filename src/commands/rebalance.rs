@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_admin_api::api::rebalance::{RebalancePlan, RebalanceRequest};
 use cairn_admin_api::api::repair::{RepairCommand, RepairJobKind};
 use cairn_admin_api::client::Client;
+use cairn_admin_api::format::tiers::APPLY_PROFILES;
 use cairn_admin_api::format::{bytes, counted, jobs};
 use cairn_admin_api::{Empty, endpoints};
 use clap::Subcommand;
@@ -65,7 +66,7 @@ pub async fn run(command: RebalanceCommand) -> anyhow::Result<ExitCode> {
                 }
                 output::notice(format_args!(
                     "The plan omits stripes that have more chunks than their drive class has drives. A rebalance re-encodes \
-                     those that keep their redundancy; `cairn profile apply BUCKET CLASS` also re-encodes the others."
+                     those that keep their redundancy; {APPLY_PROFILES} also re-encodes the others."
                 ));
             }
             output::confirm(yes, "Continue?")?;

@@ -213,7 +213,7 @@ fn advice(target: &Target) -> String {
         TargetKind::S3 => {
             // Replication requires a bucket in the URL.
             if S3Url::parse(&target.url).is_ok_and(|url| url.bucket.is_some()) {
-                text.line(format!("to replicate to it, run `cairn replication add BUCKET {name}`"));
+                text.line(format!("to replicate to it, run `cairn replication add BUCKET {name}` (BUCKET is your choice from `cairn bucket ls`)"));
                 text.line("  only listing was tested; `cairn replication status` then shows whether writes succeed");
             }
             text.line(format!("to migrate from it, begin with `cairn migrate plan {name}`"));

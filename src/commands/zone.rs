@@ -109,7 +109,8 @@ fn render(zones: &Zones) -> String {
     }
     let summary = match (zones.data_survives, zones.metadata_survives) {
         _ if zones.zones.len() < 2 => {
-            "there is only one zone: assign nodes to failure domains with `cairn zone set NODE ZONE`\n".to_owned()
+            "there is only one zone: assign nodes to failure domains with `cairn zone set NODE ZONE` (NODE is each one in \
+             `cairn node ls`, and ZONE is your name for its rack or site)\n".to_owned()
         }
         (Some(data), Some(metadata)) => format!(
             "data survives the loss of {}, and writes survive the loss of {metadata}\n",

@@ -243,7 +243,7 @@ fn banner(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterSt
         lines.extend(console);
         lines.push(String::new());
     }
-    lines.push(format!("eval \"$(cairn env --dir {})\"", dir.display()));
+    lines.push(format!("eval \"$(cairn env --dir {})\"", quote(&dir.to_string_lossy())));
     lines.push(format!("aws --endpoint-url http://{} s3 mb s3://stones", layout.node(1).s3));
     lines.push(String::new());
     lines.push(format!("The nodes are also listed in {}. Press Ctrl-C to stop them.", nodes_path(dir).display()));

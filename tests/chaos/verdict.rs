@@ -131,7 +131,12 @@ fn move_mirror_to_two_disks(home: &Path) {
     tokio::runtime::Runtime::new().unwrap().block_on(async { store_object(&server.s3()).await });
     server.wait_until_redundant(TIMEOUT);
     expect(&server, "status", 0, "HEALTHY, but not protected against a disk failure\n  - all 2 drives share one disk");
-    expect(&server, "doctor", 0, "`cairn drive add DIR`, keep the geometry, and run `cairn drive drain ");
+    expect(
+        &server,
+        "doctor",
+        0,
+        "`cairn drive add DIR` (DIR is an empty directory on a new disk), keep the geometry, and run `cairn drive drain ",
+    );
 
     add_drive(&server, &other_disk.join("disk-3"));
     assert_ne!(status_when(&server, |_| true)["verdict"]["level"], "safe", "the object has not moved");

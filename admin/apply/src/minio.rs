@@ -84,7 +84,11 @@ impl MinioImport {
         let table = |name: &str| {
             let name = format!("iam-assets/{name}.json");
             let content = zip::file(&archive, &name).map_err(|error| invalid(&error))?;
-            let missing = || invalid(&format!("it has no {name}; create it with `mc admin cluster iam export ALIAS`"));
+            let missing = || {
+                invalid(&format!(
+                    "it has no {name}; create it with `mc admin cluster iam export ALIAS` (ALIAS is your name for the server in `mc alias ls`)"
+                ))
+            };
             let parsed = serde_json::from_slice::<Option<Table>>(&content.ok_or_else(missing)?);
             parsed.map(Option::unwrap_or_default).map_err(|_| invalid(&format!("{name} is malformed")))
         };

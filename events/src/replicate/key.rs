@@ -37,10 +37,10 @@ const IN_TRANSIT_ATTEMPTS_MAX: u32 = 14;
 const STILL_IN_TRANSIT: &str = "the target has yet to replicate its own change of this key; retry when it has";
 
 const NEWER_THAN_ROLLBACK: &str = "the replica has a later change, which this cluster may have lost in a rollback. Copy it \
-                                   back, or discard it with `cairn replication verify BUCKET TARGET --repair`";
+                                   back, or discard it with";
 
 const CHANGED_BY_COPY: &str = "a clone or a lost history of this cluster has changed the replica. Stop the clone, copy back what \
-                               you need, and run `cairn replication verify BUCKET TARGET --repair`";
+                               you need, and run";
 
 const DATE_IS_AHEAD: &str = "its retention was extended while the clocks were ahead; run `cairn raft confirm-clock`";
 
@@ -174,6 +174,13 @@ impl Worker<'_> {
         Ok(rule.map(|rule| Local { newest, rule, may_await_import, rollback, has_rival, clock }))
     }
 
+    /// A failure that lasts until an administrator repairs the replica. The command for that follows `advice`.
+    fn needs_repair(&self, advice: &str) -> Result<AttemptError, WorkerError> {
+        let (bucket, target) = &self.id;
+        let bucket = query::bucket_label(&self.deps.client.read_stale(), *bucket)?;
+        Ok(AttemptError::Permanent(format!("{advice} `cairn replication verify {bucket} {target} --repair`")))
+    }
+
     pub(super) async fn slots(&self, count: u32) -> FairPermit {
         self.target.slots.acquire(self.share, count.into()).await
     }
@@ -273,13 +280,13 @@ impl Worker<'_> {
         let row = object.as_ref().map(|(row, ..)| *row);
         let is_only_copy = sent.as_ref().zip(rollback).is_some_and(|(sent, rollback)| sent.is_only_copy(rollback, row));
         if (is_only_copy && repair != Some(Repair::All)) || (undone.is_some() && is_replica_later == Some(true)) {
-            return Err(AttemptError::Permanent(NEWER_THAN_ROLLBACK.to_owned()));
+            return Err(self.needs_repair(NEWER_THAN_ROLLBACK)?);
         }
         let is_unrequested_repair = undone.is_some() && repair == Some(Repair::Objects);
         // Both histories use the same positions, so any replica may be newer than the object that a client has deleted.
         let is_client_delete = repair.is_none() && object.is_none() && remote.is_some();
         if has_rival && (is_unrequested_repair || is_client_delete) && !is_contested {
-            return Err(AttemptError::Permanent(CHANGED_BY_COPY.to_owned()));
+            return Err(self.needs_repair(CHANGED_BY_COPY)?);
         }
         if newest.is_none() && remote.as_ref().is_some_and(state::is_in_transit) {
             return Err(AttemptError::InTransit);
@@ -328,7 +335,7 @@ impl Worker<'_> {
         if matches!(result, Err(AttemptError::Superseded)) {
             task.overrides = may_override || recovery.is_some() && !task.overrides;
             if undone.is_some() && !task.overrides && !is_contested && is_present {
-                return Err(AttemptError::Permanent(NEWER_THAN_ROLLBACK.to_owned()));
+                return Err(self.needs_repair(NEWER_THAN_ROLLBACK)?);
             }
         }
         self.reporter.delivered(result?);

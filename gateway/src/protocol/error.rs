@@ -265,9 +265,11 @@ fn rejection_error(rejection: &Rejection) -> S3Error {
             "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration"
         ),
         Rejection::QuotaExceeded { .. } | Rejection::EntityQuotaExceeded { .. } => {
-            quota_exceeded(with_remedy(rejection, "cairn limit set"))
+            quota_exceeded(with_remedy(rejection, "`cairn limit set --help`"))
         }
-        Rejection::HistoryFull { .. } => quota_exceeded(with_remedy(rejection, "cairn bucket history --limit")),
+        Rejection::HistoryFull { .. } => {
+            quota_exceeded(with_remedy(rejection, "--limit in `cairn bucket history --help`"))
+        }
         Rejection::UsageLimitExceeded { .. } | Rejection::ForeignUpload | Rejection::HistoryQuotaExceeded { .. } => {
             quota_exceeded(rejection.to_string())
         }
@@ -285,7 +287,7 @@ fn rejection_error(rejection: &Rejection) -> S3Error {
             custom_error(StatusCode::BAD_REQUEST, "IdempotencyParameterMismatch", rejection.to_string())
         }
         Rejection::TooManyBuckets { .. } => {
-            S3Error::with_message(S3ErrorCode::TooManyBuckets, with_remedy(rejection, "cairn limit set"))
+            S3Error::with_message(S3ErrorCode::TooManyBuckets, with_remedy(rejection, "`cairn limit set --help`"))
         }
         Rejection::NoSuchUpload => s3_error!(NoSuchUpload),
         Rejection::BucketNotEmpty => s3_error!(BucketNotEmpty),
@@ -396,8 +398,8 @@ fn quota_exceeded(message: String) -> S3Error {
     custom_error(StatusCode::FORBIDDEN, "QuotaExceeded", message)
 }
 
-fn with_remedy(limit: &Rejection, command: &str) -> String {
-    format!("{limit}; the operator can raise the limit with `{command}`")
+fn with_remedy(limit: &Rejection, help: &str) -> String {
+    format!("{limit}; the operator can raise the limit: see {help}")
 }
 
 /// The error for reading a delete marker: NoSuchKey if it is the current version, and MethodNotAllowed if it was

@@ -15,6 +15,11 @@ pub fn bucket_by_name<S: RowSource + ?Sized>(
     Ok(Some((id, bucket(rows, id)?)))
 }
 
+/// A bucket's name for messages, or its id if it has been deleted.
+pub fn bucket_label<S: RowSource + ?Sized>(rows: &S, id: BucketId) -> Result<String, RowError> {
+    Ok(BucketRow::get(rows, &id)?.map_or_else(|| id.to_string(), |row| row.name.to_string()))
+}
+
 /// Up to `limit` buckets whose names are greater than `after`, in name order.
 pub fn buckets<S: RowSource + ?Sized>(
     rows: &S,

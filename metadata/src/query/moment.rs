@@ -93,19 +93,19 @@ pub enum MomentError {
     /// The rows at `index` are readable, but a key that they lack may have existed.
     #[error(
         "the bucket was being migrated at that moment, which lacks the objects that were still at the source; {}",
-        migration_advice(*end)
+        migration_advice(bucket, *end)
     )]
-    Migrating { index: LogIndex, end: Option<LogIndex> },
+    Migrating { bucket: String, index: LogIndex, end: Option<LogIndex> },
     #[error("the bucket has no snapshot named {0}")]
     NoSuchSnapshot(String),
     #[error(transparent)]
     Rows(#[from] RowError),
 }
 
-fn migration_advice(end: Option<LogIndex>) -> String {
+fn migration_advice(bucket: &str, end: Option<LogIndex>) -> String {
     match end {
         Some(end) => format!("use {} or a later moment", Moment::Index(end)),
-        None => "run `cairn migrate finish BUCKET --wait`, and use a moment after that".to_owned(),
+        None => format!("run `cairn migrate finish {bucket} --wait`, and use a moment after that"),
     }
 }
 
@@ -132,7 +132,8 @@ pub fn resolve_moment<S: RowSource + ?Sized>(
                 .fold(index, Ord::max);
         }
         if period.contains(index) {
-            return Err(MomentError::Migrating { index, end: period.end.map(|(end, _)| end) });
+            let bucket = super::bucket_label(rows, bucket)?;
+            return Err(MomentError::Migrating { bucket, index, end: period.end.map(|(end, _)| end) });
         }
     }
     Ok(index)

@@ -127,7 +127,7 @@ fn refusal(error: &DrainPlanError, standard: Option<Geometry>) -> String {
     match (error, standard) {
         (DrainPlanError::TooFewDrives { geometry, left }, Some(standard)) if standard.positions() <= *left => format!(
             "{error}, or re-encode the existing {geometry} data as {standard} with `cairn profile apply BUCKET STANDARD` \
-             for each bucket"
+             (BUCKET is each one in `cairn bucket ls`)"
         ),
         (DrainPlanError::TooFewDrives { left: left @ 2.., .. }, Some(standard)) => {
             let narrower = standard.fit(*left).unwrap_or(Geometry::standard_for(*left));

@@ -65,7 +65,7 @@ pub(super) async fn rotate(directory: Arc<NodeDirectory>, request: RotateSecretR
         node: node.id.clone(),
         address: node.address.clone(),
         fingerprints: Vec::new(),
-        problem: Some("skipped: when it is back, run `cairn secret renew --token TOKEN` there".to_owned()),
+        problem: Some("skipped: when it is back, run `cairn secret renew --token TOKEN` there (TOKEN is the output of `cairn node token`)".to_owned()),
     }));
     Ok(status)
 }
@@ -83,7 +83,7 @@ async fn next_secret(cluster: &ClusterView, nodes: &[&Node]) -> Result<(Fingerpr
     let replies = broadcast(cluster, nodes, &SecretRequest::Get).await;
     if let Some(failure) = first_failure(&replies) {
         return Err(conflict(format_args!(
-            "nothing was changed, because a node is unavailable: {failure}. Start it, or skip it with --without and run `cairn secret renew --token TOKEN` there afterwards"
+            "nothing was changed, because a node is unavailable: {failure}. Start it, or skip it with --without and run `cairn secret renew --token TOKEN` there afterwards (TOKEN is the output of `cairn node token`)"
         )));
     }
     if let Some(rotation) = rotation_in_progress(&replies) {

@@ -39,7 +39,7 @@ pub enum ClusterFileError {
     /// A node cannot start without it.
     #[error(
         "{path} is missing. Set the cluster secret, restore the file from a backup, or run `cairn secret renew --token TOKEN` \
-         with the output of `cairn node token` on another node. If no node has it any more, see `cairn init --recover`"
+         (TOKEN is the output of `cairn node token` on another node). If no node has it any more, see `cairn init --recover`"
     )]
     Missing { path: PathBuf },
     /// It does not belong to the drives.

@@ -133,7 +133,7 @@ impl PeerSecrets {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the cluster has changed its secret while this node was down: run `cairn secret renew --token TOKEN` \
-     here, with the output of `cairn node token` on any other node"
+     here. TOKEN is the output of `cairn node token` on any other node"
 )]
 pub struct OutdatedSecret;
 

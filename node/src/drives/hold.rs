@@ -59,7 +59,9 @@ impl Hold {
             HoldReason::AutoHealOff => "--auto-heal is false",
         };
         let action = match data_drive {
-            Some(drive) => format!("Mount a new disk and run `cairn drive replace {drive} DIR`, or restart"),
+            Some(drive) => {
+                format!("Run `cairn drive replace {drive} DIR` (DIR is an empty directory on a new disk), or restart")
+            }
             None => "Restart".to_owned(),
         };
         format!(

@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 use crate::drives::layout::{self, LogLocation};
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
-use crate::drives::metadata_drives::{self, MetadataDrives, with_remedy};
+use crate::drives::metadata_drives::{self, MetadataDrives};
 use crate::drives::witness::WitnessFile;
 
 /// The interval between reconciliations. It can be long, because a lost drive does not block the log meanwhile.
@@ -44,8 +44,7 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The problem of a metadata drive that was absent when its node received a new member id.
-pub const FOREIGN_LOG: &str =
-    "it holds an earlier log of this node: empty it, and format it with `cairn drive add DIR`";
+pub const FOREIGN_LOG: &str = "it holds an earlier log of this node, and must be emptied";
 
 /// A reconciliation failed and will be retried.
 #[derive(Debug, thiserror::Error)]
@@ -252,7 +251,7 @@ impl LogDrives {
         let stats = self.log.stats();
         let current = layout::class_of(&stats.epoch.quorum, &self.all_drives());
         for failure in stats.failures.iter().filter(|failure| !failure.is_full()) {
-            self.metadata_drives.fail(failure.drive, with_remedy(&failure.source));
+            self.metadata_drives.fail(failure.drive, &failure.source);
         }
         let holds_runs = self.check_metadata_drives(current).await;
         let (local, fast) = (self.local().clone(), self.usable_metadata_drives());
@@ -294,7 +293,7 @@ impl LogDrives {
         let changed = self.log.reconfigure(Reconfiguration { available, leaving, copies_wanted: copies }).await;
         match &changed {
             Err(ReconfigureError::Drive(failure)) => {
-                self.metadata_drives.fail(failure.drive, with_remedy(&failure.source));
+                self.metadata_drives.fail(failure.drive, &failure.source);
             }
             Err(ReconfigureError::Foreign { drive }) => self.metadata_drives.fail(*drive, FOREIGN_LOG),
             _ => {}
@@ -319,7 +318,7 @@ impl LogDrives {
         for dir in self.metadata_drives.usable() {
             let drive = dir.identity().drive;
             let checked = self.blocking(move || metadata_drives::check(&dir, class == DriveClass::Data)).await;
-            match checked.map_err(with_remedy).and_then(|checked| checked) {
+            match checked.map_err(|error| error.to_string()).and_then(|checked| checked) {
                 Ok(holds) => holds_runs |= holds,
                 Err(problem) => self.metadata_drives.fail(drive, problem),
             }

@@ -29,11 +29,6 @@ use crate::config::node::MetadataDriveSettings;
 use crate::drives::dev_layout::error_chain;
 use crate::environment::Environment;
 
-const FORMAT_ADVICE: &str = "mount its disk and restart, or format an empty directory there with `cairn drive add DIR`";
-
-const REPLACE_ADVICE: &str =
-    "check its disk and restart the node, or mount a new disk there and format it with `cairn drive add DIR`";
-
 /// The directories do not allow a start. No existing drive was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum MetadataDriveError {
@@ -57,7 +52,8 @@ pub enum MetadataDriveError {
     SettingRemoved(PathBuf),
     #[error(
         "the operation log is on metadata drives, and none that holds it is present: reattach them and start again. If they \
-         are permanently lost, run `cairn recover --scan`, or `cairn restore --from URL --key-file FILE` with an external backup. The log on the data \
+         are permanently lost, run `cairn recover --scan`, or `cairn restore --from URL --key-file FILE` \
+         (URL is an external backup, and FILE is its key). The log on the data \
          drives is outdated, so no drive can be declared lost (docs/how-to/metadata-drives.md)"
     )]
     LogMissing,
@@ -102,7 +98,7 @@ impl MetadataDrives {
                 }
                 _ => DriveDir::open(env.files.clone(), path),
             });
-            let problem = |problem: String| Slot { dir: None, problem: Some(problem) };
+            let problem = |problem: &str| Slot { dir: None, problem: Some(with_remedy(problem, path)) };
             let slot = match opened {
                 Ok(dir) => {
                     dir.require(owner.cluster, None)?;
@@ -114,10 +110,10 @@ impl MetadataDrives {
                     }
                     Slot { dir: Some(Arc::new(dir)), problem: None }
                 }
-                Err(DirError::Missing(_)) => problem(format!("the directory does not exist: {FORMAT_ADVICE}")),
-                Err(DirError::NotADrive(_)) => problem(format!("the directory is empty: {FORMAT_ADVICE}")),
+                Err(DirError::Missing(_)) => problem("the directory does not exist"),
+                Err(DirError::NotADrive(_)) => problem("the directory is empty"),
                 Err(error @ (DirError::Io { .. } | DirError::Corrupt { .. })) if !is_new => {
-                    problem(with_remedy(error_chain(&error)))
+                    problem(&error_chain(&error))
                 }
                 Err(error) => return Err(error.into()),
             };
@@ -166,7 +162,7 @@ impl MetadataDrives {
         for (path, slot) in
             self.slots().iter_mut().filter(|(_, slot)| slot.id() == Some(drive) && slot.problem.is_none())
         {
-            let problem = slot.problem.insert(problem.to_string()).as_str();
+            let problem = slot.problem.insert(with_remedy(&problem.to_string(), path)).as_str();
             tracing::warn!(path = %path.display(), problem, "a metadata drive is no longer used");
         }
     }
@@ -192,11 +188,7 @@ impl MetadataDrives {
         let describe = |(path, slot): (&PathBuf, &Slot)| MetadataDrive {
             path: path.display().to_string(),
             id: slot.id().map(|id| id.to_string()),
-            // The code that detects a problem knows the drive only by its id.
-            problem: slot
-                .problem
-                .as_ref()
-                .map(|it| it.replace(" DIR`", &format!(" {}`", quote(&path.to_string_lossy())))),
+            problem: slot.problem.clone(),
         };
         self.slots().iter().map(describe).collect()
     }
@@ -217,9 +209,12 @@ impl Slot {
     }
 }
 
-/// The problem of a drive on which I/O has failed.
-pub fn with_remedy(error: impl std::fmt::Display) -> String {
-    format!("{error}; {REPLACE_ADVICE}")
+fn with_remedy(problem: &str, path: &Path) -> String {
+    format!(
+        "{problem}; format an empty directory there with `cairn drive add {}`. If the drive was only unavailable, mount its disk \
+         and restart the node instead",
+        quote(&path.to_string_lossy())
+    )
 }
 
 pub fn format(env: &Environment, path: &Path, cluster: ClusterId, node: NodeId) -> Result<DriveDir, DirError> {
@@ -243,7 +238,7 @@ pub fn check(dir: &DriveDir, is_cache: bool) -> Result<bool, String> {
     let (files, cache) = (dir.reserve(), dir.run_cache());
     dir.check();
     if let Some(reason) = dir.detached() {
-        return Err(format!("{reason}: {FORMAT_ADVICE}"));
+        return Err(reason.to_string());
     }
     let tidied = match files.list(&cache) {
         Ok(entries) if !is_cache => entries.iter().try_for_each(|entry| files.remove(&cache.join(&entry.name))),

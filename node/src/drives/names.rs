@@ -49,7 +49,8 @@ impl Names {
         self.address(row.node).map_or_else(|| row.label.clone(), |address| format!("{address}:{}", row.label))
     }
 
-    /// Replaces the ids of known nodes and drives by their names. For messages from lower layers, which know only ids.
+    /// Replaces the ids of known nodes and drives by their names. For messages from lower layers, which know only ids. Commands in
+    /// backticks keep theirs, because a name may need quotes or match several drives.
     pub fn replace_ids(&self, text: &str) -> String {
         let name = |word: &str| {
             let word = Some(word).filter(|word| word.len() == ID_DIGITS)?;
@@ -57,9 +58,12 @@ impl Names {
             drive.map(|drive| self.drive(drive)).or_else(|| self.address(word.parse().ok()?).map(str::to_owned))
         };
         let is_separator = |character: char| !character.is_ascii_alphanumeric();
+        let mut is_command = false;
         let replace = |piece: &str| {
             let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
-            name(word).unwrap_or_else(|| word.to_owned()) + separator
+            let name = name(word).filter(|_| !is_command);
+            is_command ^= separator == "`";
+            name.unwrap_or_else(|| word.to_owned()) + separator
         };
         text.split_inclusive(is_separator).map(replace).collect()
     }
@@ -167,6 +171,12 @@ mod tests {
         assert_eq!(names.find_drive(&DriveId(5).to_string(), None).unwrap().0, DriveId(5));
         names.drives.insert(DriveId(6), DriveRow { node: NodeId(12), ..lost });
         assert!(matches!(names.find_drive("m2/c", None), Err(FindDriveError::Ambiguous { .. })));
+    }
+
+    #[test]
+    fn commands_keep_their_ids() {
+        let command = format!("`cairn drive drain {}`", DriveId(3));
+        assert_eq!(names().replace_ids(&format!("{command} on {}", NodeId(11))), format!("{command} on 10.0.0.1:7000"));
     }
 
     #[test]

@@ -48,7 +48,7 @@ pub enum AddDriveError {
     Find(FindDriveError),
     /// The old drive is healthy and may hold the only copy of some data.
     #[error(
-        "{0} is healthy and accepts writes, so it cannot be replaced: run `cairn drive add DIR`, keep the geometry, and run `cairn drive drain {1}`"
+        "{0} is healthy and accepts writes, so it cannot be replaced: run `cairn drive add DIR` (DIR is an empty directory on a new disk), keep the geometry, and run `cairn drive drain {1}`"
     )]
     Healthy(String, DriveId),
     /// Declaring another drive lost could discard data that unreachable drives still hold.

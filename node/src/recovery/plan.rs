@@ -168,7 +168,7 @@ impl Findings {
         if self.is_external && !BackupRow::of(&restored.rows(), BackupTarget::External)?.enabled {
             plan.warnings.push(
                 "The external backup was not enabled at this point, so it will be off. Run `cairn backup enable URL --key-file FILE` again once \
-                 the recovery is finished."
+                 the recovery is finished. URL is the location that you choose, and FILE is your backup key."
                     .to_owned(),
             );
         }
@@ -291,7 +291,7 @@ fn next_steps(is_standalone: bool, has_secret: bool) -> Vec<String> {
     };
     let rest = [
         "Run `cairn recover status` to see which objects are unreadable and which data is unknown.",
-        "Run `cairn recover salvage DIR` to save the objects that were written after the recovered point.",
+        "Run `cairn recover salvage DIR` to save the objects that were written after the recovered point. DIR is a new directory for them.",
         FINISH_STEP,
     ];
     [start].into_iter().chain((!is_standalone).then_some(REJOIN_STEP)).chain(rest).map(str::to_owned).collect()

@@ -61,7 +61,8 @@ fn copy_failed(error: &anyhow::Error) -> anyhow::Error {
     };
     anyhow::anyhow!(
         "cannot copy the remaining metadata: {cause}. Nothing was changed. Reattach any missing drives, and start without \
-         --without and --accept-loss. If the metadata is permanently lost, use `cairn restore --from URL --key-file FILE` with an external backup, or \
+         --without and --accept-loss. If the metadata is permanently lost, use `cairn restore --from URL --key-file FILE` \
+         (URL is an external backup, and FILE is its key), or \
          `cairn recover --scan`, which needs enough drives to read the backup on them"
     )
 }

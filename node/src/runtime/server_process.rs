@@ -1,6 +1,7 @@
 //! The mode of a standalone server, with all roles in one process.
 
 use anyhow::Context as _;
+use cairn_admin_api::format::shell::quote;
 use cairn_core::DriveId;
 use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
 
@@ -153,9 +154,11 @@ fn lock(process: &Process, discovery: &Discovery, cluster: &ClusterFile) -> anyh
 /// Warnings about missing drives, with their remedies.
 fn warnings(runtime: &NodeRuntime, discovery: &Discovery) -> Vec<String> {
     let mut warnings: Vec<String> = discovery.skipped.iter().map(describe).collect();
-    if discovery.skipped.iter().any(|skipped| !skipped.io_error) {
-        warnings
-            .push("an empty directory is not used: mount its disk, or format it with `cairn drive add DIR`".to_owned());
+    for skipped in discovery.skipped.iter().filter(|skipped| !skipped.io_error) {
+        let path = quote(&skipped.path.to_string_lossy());
+        warnings.push(format!(
+            "an empty directory is not used: mount its disk, or format it with `cairn drive add {path}`"
+        ));
     }
     warnings.extend(runtime.local_drives.read_only_remedy());
     warnings
@@ -230,8 +233,8 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) ->
     }
     if missing.is_none_or(|missing| missing.iter().any(is_attached)) && metadata_store::is_unusable(&error) {
         advice.push(
-            "if the metadata is permanently lost, rebuild it with `cairn recover --scan`, or with `cairn restore --from URL --key-file FILE` from an \
-             external backup"
+            "if the metadata is permanently lost, rebuild it with `cairn recover --scan`, or with `cairn restore --from URL --key-file FILE` \
+             (URL is an external backup, and FILE is its key)"
                 .to_owned(),
         );
     }

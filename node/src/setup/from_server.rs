@@ -34,7 +34,7 @@ pub enum ConversionError {
     /// All drives are required; one left out could later start as the old standalone server.
     #[error("{} cannot be used ({reason}): the conversion needs all of the server's drives", path.display())]
     Unusable { path: PathBuf, reason: String },
-    #[error("{} already belongs to a cluster node: start it with `cairn server --config FILE`", path.display())]
+    #[error("{} already belongs to a cluster node: start it with `cairn server --config FILE` (FILE is that node's configuration)", path.display())]
     Node { path: PathBuf },
     #[error(transparent)]
     Cluster(#[from] ClusterFileError),

@@ -62,6 +62,8 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
             },
         ],
         config: path,
-        next: Some("to add a machine, run `cairn node token` here and `cairn join --token TOKEN DIR` there"),
+        next: Some(
+            "to add a machine, run `cairn join --token TOKEN DIR` there. DIR is each of its drives, and TOKEN is the output of `cairn node token` here",
+        ),
     })
 }

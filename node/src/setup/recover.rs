@@ -26,7 +26,8 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
         let path = drives[0].display();
         return Err(SetupError::Drives(match record.is_cluster_node() {
             true => format!(
-                "{path} holds no metadata: run this on a node that does, and `cairn join --token TOKEN DIR` here"
+                "{path} holds no metadata: run this on a node that does, and `cairn join --token TOKEN DIR` here. DIR is each drive, \
+         and TOKEN is the output of `cairn node token` there"
             ),
             false => format!("{path} is not the drive of a cluster node: start `cairn server`"),
         }));
@@ -57,7 +58,7 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
         ],
         config: path,
         next: Some(
-            "then run `cairn join --token TOKEN DIR` on the other machines, with their drives and the token from `cairn node token`",
+            "then run `cairn join --token TOKEN DIR` on the other machines. DIR is each of their drives, and TOKEN is the output of `cairn node token`",
         ),
     })
 }

@@ -129,7 +129,7 @@ pub async fn take_over(yes: bool, connection: &ConnectionArgs) -> anyhow::Result
             .to_owned(),
     };
     let replicas = "any replicas are being compared, because the other copy may have changed them: see `cairn replication \
-                    status BUCKET --wait`. If a repair of a replica was already running, run `cairn replication verify BUCKET TARGET` after it\n";
+                    status`. If a repair of a replica was already running, repeat it afterwards\n";
     Ok(output::print(connection.json, &taken, text + replicas)?)
 }
 

@@ -251,9 +251,7 @@ fn with_advice(error: anyhow::Error, kind: ConsumerKind) -> anyhow::Error {
     }
     let replica = match kind {
         ConsumerKind::Notification => "",
-        ConsumerKind::Replication => {
-            ". Each replica needs a target of its own: `cairn target add NAME s3 https://HOST/BUCKET[/PREFIX]`"
-        }
+        ConsumerKind::Replication => ". Each replica needs a target of its own: see `cairn target add --help`",
     };
     anyhow!(
         "{error}\nAn administrator can list the targets, and the local buckets that may use them, with `cairn target ls`{replica}"

@@ -12,6 +12,8 @@ use crate::api::status::{ClusterStatus, ExcludedDrive};
 use crate::api::verdict::FindingKind;
 use crate::format::{bytes, counted};
 
+pub const ADD_DRIVE: &str = "`cairn drive add DIR` (DIR is an empty directory on a new disk)";
+
 pub const RESUME_REPAIR: &str = "Repair is paused: run `cairn repair resume`.";
 
 /// The remedies, causes before consequences.
@@ -41,7 +43,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     );
     add(
         data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0 && !offers_a_drive,
-        "Repair has no drive to rebuild on: add one with `cairn drive add DIR`.",
+        &format!("Repair has no drive to rebuild on: add one with {ADD_DRIVE}."),
     );
     add(repair.paused && !verdict.level.is_healthy(), RESUME_REPAIR);
     let is_idle = repair.chunks_planned + repair.stripes_planned == 0;
@@ -52,7 +54,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
             false => String::new(),
         };
         remedies.push(format!(
-            "Too few drives remain to rebuild the widest stripes: add a drive with `cairn drive add DIR`{replace}. Otherwise they are re-encoded later, by default after a day."
+            "Too few drives remain to rebuild the widest stripes: add a drive with {ADD_DRIVE}{replace}. Otherwise they are re-encoded later, by default after a day."
         ));
     }
     if remedies.is_empty() && !verdict.level.is_healthy() {
@@ -67,7 +69,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
 pub fn for_lost_drives(drives: &[Drive]) -> impl Iterator<Item = String> {
     drives.iter().filter(|drive| drive.state == DriveState::Lost && drive.chunks == 0).map(|Drive { label, id, .. }| {
         format!(
-            "{label} is lost, and no data depends on it: replace it with `cairn drive replace {id} DIR`, or remove it with `cairn drive drain {id} --wait`"
+            "{label} is lost, and no data depends on it: replace it with `cairn drive replace {id} DIR` (DIR is an empty directory on a new disk), or remove it with `cairn drive drain {id} --wait`"
         )
     })
 }
@@ -101,16 +103,17 @@ fn node_option(drive: &Drive) -> String {
 
 /// How to move a working drive's data to a new disk. With a wider geometry, the drain would be refused.
 pub fn for_moving(drive: &Drive) -> String {
-    format!(
-        "run `cairn drive add DIR{}`, keep the geometry, and run `cairn drive drain {}`",
-        node_option(drive),
-        drive.id
-    )
+    format!("run {}, keep the geometry, and run `cairn drive drain {}`", add_command(drive), drive.id)
+}
+
+/// The command that adds a drive to the node of this one.
+fn add_command(drive: &Drive) -> String {
+    format!("`cairn drive add DIR{}` (DIR is an empty directory on a new disk)", node_option(drive))
 }
 
 /// Commands name a drive by its id, because a path may need quotes or match several drives.
-fn replace_command(drive: &Drive) -> String {
-    format!("`cairn drive replace {} DIR{}`", drive.id, node_option(drive))
+pub fn replace_command(drive: &Drive) -> String {
+    format!("`cairn drive replace {} DIR{}` (DIR is an empty directory on a new disk)", drive.id, node_option(drive))
 }
 
 /// The remedy for a drive, if it has a problem or the operation log has excluded it. That of a node that is down covers its drives.
@@ -128,7 +131,7 @@ fn for_drive(status: &ClusterStatus, drive: &Drive, excluded: Option<&ExcludedDr
             "{name} ran out of space: free some on its filesystem (docs/how-to/capacity.md), and restart its server if this persists."
         );
     }
-    let replace = format!("mount a new disk at DIR and run {}", replace_command(drive));
+    let replace = format!("run {}", replace_command(drive));
     let is_detached = drive.problem.as_ref().is_some_and(|problem| problem.contains(DETACHED));
     let verdict = status.verdict();
     let is_tolerated = verdict.data.drives.min(verdict.metadata.drives) >= Some(0);
@@ -137,8 +140,8 @@ fn for_drive(status: &ClusterStatus, drive: &Drive, excluded: Option<&ExcludedDr
             "{name} is detached from its path. If it was only moved or unmounted, stop its server, put it back and start again. Otherwise {replace}."
         ),
         _ if is_detached => format!(
-            "{name} is detached from its path, and may be needed. If it was deleted, a restart closes its files for good, so let repair copy from them first: run `cairn drive add DIR{}` with a new disk, and do not restart until `cairn status` exits with 0. If it was only moved or unmounted, stop its server, put it back and start again.",
-            node_option(drive)
+            "{name} is detached from its path, and may be needed. If it was deleted, a restart closes its files for good, so let repair copy from them first: run {}, and do not restart until `cairn status` exits with 0. If it was only moved or unmounted, stop its server, put it back and start again.",
+            add_command(drive)
         ),
         // The problem contains the command.
         None if drive.problem.as_ref().is_some_and(|problem| problem.contains(REPLACED_MARKER)) => format!(

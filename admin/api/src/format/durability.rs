@@ -6,6 +6,7 @@ use crate::api::drive::DriveState;
 use crate::api::durability::{Durability, Healing, NINES_MAX};
 use crate::api::status::ClusterStatus;
 use crate::api::verdict::{FindingKind, SafetyLevel};
+use crate::format::advice::ADD_DRIVE;
 use crate::format::safety::standard_tolerance;
 use crate::format::{bytes, counted, duration};
 
@@ -22,11 +23,12 @@ pub fn healing(status: &ClusterStatus, durability: &Durability) -> String {
         ),
         Healing::NeedsDrive if standard_tolerance(status) == Some(0) => "not possible without parity".to_owned(),
         Healing::NeedsDrive => {
-            "not possible if one more drive fails: add a drive with `cairn drive add DIR`".to_owned()
+            format!("not possible if one more drive fails: add a drive with {ADD_DRIVE}")
         }
         Healing::NeedsSpace => "not possible if one more drive fails: free some space or add a drive".to_owned(),
         Healing::Off => {
-            "off (`--auto-heal=false`): replace a failed drive with `cairn drive replace DRIVE DIR`".to_owned()
+            "off (`--auto-heal=false`): when a drive fails, `cairn doctor` prints the command that replaces it"
+                .to_owned()
         }
         Healing::Paused => "paused: run `cairn repair resume`".to_owned(),
     }

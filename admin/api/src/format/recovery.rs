@@ -87,7 +87,7 @@ fn salvage(unknown: &UnknownData) -> Option<String> {
             _ => format!("; {encrypted_objects} encrypted and {incomplete_objects} incomplete cannot"),
         };
         format!(
-            "{}{} can be salvaged with `cairn recover salvage DIR`{rest}",
+            "{}{} can be salvaged with `cairn recover salvage DIR` (DIR is a new directory for them){rest}",
             if unknown.approximate { "about " } else { "" },
             objects_and_parts(complete_objects)
         )

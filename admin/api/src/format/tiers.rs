@@ -5,6 +5,10 @@ use crate::api::profile::ClassUsage;
 use crate::api::status::ClusterStatus;
 use crate::format::{counted, counted_phrase};
 
+/// A stripe's row does not name its buckets.
+pub const APPLY_PROFILES: &str =
+    "`cairn profile apply BUCKET CLASS` (BUCKET is each one in `cairn bucket ls`, and CLASS is its storage class)";
+
 /// For example, `6 hdd`.
 pub fn drives(usage: &ClassUsage) -> String {
     usage.drive_class.as_ref().map_or_else(|| "all".to_owned(), |class| format!("{} {class}", usage.drives))
@@ -13,8 +17,9 @@ pub fn drives(usage: &ClassUsage) -> String {
 /// What is wrong with the drive class of a storage class, and the remedy.
 pub fn problem(class: &str, usage: &ClassUsage) -> Option<String> {
     let drive_class = usage.drive_class.as_ref()?;
-    let remedy =
-        format!("Add drives with `cairn drive set-class {drive_class} DRIVE`, and run `cairn rebalance apply`");
+    let remedy = format!(
+        "Add drives with `cairn drive set-class {drive_class} DRIVE` (DRIVE is your choice from `cairn drive ls`), and run `cairn rebalance apply`"
+    );
     if usage.lacks_drives {
         let drives = counted(usage.drives, "active drive");
         return Some(format!(
@@ -30,18 +35,20 @@ pub fn advice(status: &ClusterStatus) -> Vec<String> {
     if status.data.stripes_misplaced > 0 && !status.repair.rebalancing {
         let stripes = counted_phrase(status.data.stripes_misplaced, "stripe has", "stripes have");
         advice.push(format!(
-            "{stripes} chunks outside the drive class of the profile: `cairn rebalance apply` moves them, or `cairn profile apply BUCKET CLASS` if they have more parity than the profile"
+            "{stripes} chunks outside the drive class of the profile: `cairn rebalance apply` moves them, or, if they have more parity than the profile, {APPLY_PROFILES}"
         ));
     }
     let is_used =
         |drive: &&Drive| status.classes.values().any(|it| it.drive_class.is_none() || it.drive_class == drive.class);
     let unused: Vec<_> =
         status.drives.iter().filter(|drive| drive.state == DriveState::Active && !is_used(drive)).collect();
-    if let Some(first) = unused.first() {
+    if let Some(first) = unused.first()
+        && let Some(class) = status.classes.values().find_map(|usage| usage.drive_class.as_ref())
+    {
         let drives = counted_phrase(unused.len() as u64, "drive is", "drives are");
         advice.push(format!(
-            "{drives} in no profile's drive class, such as {}: run `cairn drive set-class CLASS {}`, or see `cairn profile add --help`",
-first.label, first.id
+            "{drives} in no profile's drive class, such as {}: assign one, for example with `cairn drive set-class {class} {}`, or see `cairn profile add --help`",
+            first.label, first.id
         ));
     }
     advice

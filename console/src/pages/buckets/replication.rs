@@ -27,7 +27,7 @@ pub static RULES: ItemList = ItemList {
         kinds: &[TargetKind::S3],
         name_in: target,
         introduction: "The target is the bucket that holds the replica. If that is on another Cairn, create its key there \
-                       with `cairn user add NAME --bucket BUCKET --access replica`.",
+                       with `cairn user add NAME --bucket BUCKET --access replica`. NAME is a new name, and BUCKET is the replica in its `cairn bucket ls`.",
         when_unused: "The replica keeps its objects, but receives no more changes, including those that are waiting.",
     }),
     unique_member: Some("ID"),

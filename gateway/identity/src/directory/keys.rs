@@ -105,7 +105,7 @@ impl Access<'_> {
         names::access_key(id).and(names::secret_key(secret)).and(self.check_expiry(expires))?;
         let existing = AccessKeyRow::get(&self.view, &id.to_owned())?;
         if existing.as_ref().is_none_or(|key| key.owner != owner.id) {
-            self.check_chosen_id(id)?;
+            self.check_chosen_id(user, id)?;
         }
         let Some(key) = existing else {
             self.push_key(&owner, id, secret, expires);
@@ -133,13 +133,13 @@ impl Access<'_> {
         format!("@{}", self.account())
     }
 
-    fn check_chosen_id(&self, id: &str) -> Result<()> {
+    fn check_chosen_id(&self, user: &str, id: &str) -> Result<()> {
         let suffix = self.key_id_suffix();
         if id.ends_with(&suffix) {
             return Ok(());
         }
         Err(invalid(format!(
-            "a chosen access key must end with {suffix} in this account; `cairn key add USER` generates one, and an administrator of \
+            "a chosen access key must end with {suffix} in this account; `cairn key add {user}` generates one, and an administrator of \
              the default account can choose any"
         )))
     }

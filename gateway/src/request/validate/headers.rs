@@ -34,7 +34,7 @@ pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
         if FOREIGN_HEADERS.iter().any(|prefix| name.starts_with(prefix)) {
             return Err(s3_error!(
                 NotImplemented,
-                "The header {name} is not implemented. Snapshots are created with \"cairn snapshot add\", and read as \
+                "The header {name} is not implemented. To create a snapshot, see `cairn snapshot add --help`. It is read as \
                  the bucket BUCKET--SNAPSHOT-s3alias."
             ));
         }

@@ -188,8 +188,10 @@ fn read(decision: &Decision, request: &ChangesRequest<'_>) -> Result<ChangesPage
     let page = if has_feed { query::changes((view, view.index()), request) } else { Err(ChangesError::NoFeed) };
     page.map_err(|error| match error {
         ChangesError::NoFeed => {
-            let message = "The bucket has no change feed. Enable one with \"cairn bucket history BUCKET --feed 24h\".";
-            custom_error(StatusCode::NOT_FOUND, "NoSuchChangeFeed", message.into()).into()
+            let bucket = &decision.target().row.name;
+            let message =
+                format!("The bucket has no change feed. Enable one with `cairn bucket history {bucket} --feed 24h`.");
+            custom_error(StatusCode::NOT_FOUND, "NoSuchChangeFeed", message).into()
         }
         ChangesError::Expired { oldest } => {
             let oldest = cursor(request.bucket, oldest);

@@ -82,7 +82,7 @@ pub async fn take_over(service: Arc<BackupService>, _: Empty) -> Result<TakenOve
     if !supports_claims(&view)? {
         return Err(conflict(
             "a takeover writes files that the previous release does not know: run `cairn upgrade finalize` first, or `cairn \
-             backup enable URL --key-file FILE` with a new location",
+             backup enable URL --key-file FILE` (URL is a new location, and FILE is your backup key)",
         ));
     }
     let generation = RecoveryRow::get(&view, &())?.map_or(LogIndex(0), |recovery| recovery.generation);

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use cairn_admin_api::api::node::{Liveness, NodeRemoval, RemoveNodeRequest};
+use cairn_admin_api::format::shell::quote;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::Operation;
 use cairn_state_machine::row::Row;
@@ -29,7 +30,8 @@ pub(in crate::admin) async fn remove(nodes: Arc<NodeDirectory>, request: RemoveN
     if matches!(node.liveness, Liveness::Alive | Liveness::NotReady) {
         return Err(conflict(format_args!(
             "node {name} is alive: stop it before removing it. To keep full redundancy, first move its data with \
-             `cairn node drain {name} --wait`"
+             `cairn node drain {} --wait`",
+            quote(&name)
         )));
     }
     let view = client.read().await?;

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cairn_admin_api::api::profile::{GeometryChange, GeometryEffect, StandardPlan, StandardPlanRequest};
+use cairn_admin_api::format::advice::ADD_DRIVE;
 use cairn_admin_api::format::bytes;
 use cairn_core::capacity::Fullness;
 use cairn_core::chunk_store::DriveHealth;
@@ -138,7 +139,7 @@ fn estimate(
     let retry = format!("then run `cairn profile set-default {geometry}`");
     let obstacle = match full {
         _ if written.positions() > space.len() => {
-            Some(format!("Too few drives accept writes for {geometry}. Add one with `cairn drive add DIR`, {retry}."))
+            Some(format!("Too few drives accept writes for {geometry}. Add one with {ADD_DRIVE}, {retry}."))
         }
         _ if !fits(written, data_bytes, &headroom) => Some(format!(
             "{} of data does not fit on these drives as {written}. Delete objects or add a drive, {retry}.",

@@ -1,7 +1,9 @@
 //! The recovery in the status: what adoption has found, and whether the recovery is ready to be finished.
 
+use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::recovery::{Adoption, AdoptionState, ChunkCount, Recovery, UnknownData};
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::format::shell::quote;
 use cairn_admin_api::format::{counted, timestamp};
 use cairn_core::{LogIndex, WriteId};
 use cairn_repair::recovery::{self, AdoptionReport, drives_in_use};
@@ -80,10 +82,16 @@ fn blockers(recovery: &Recovery, status: &ClusterStatus) -> Vec<String> {
         return vec![format!("the adoption pass is not complete: run `{remedy}`")];
     }
     let mut blockers = Vec::new();
-    if !recovery.unlisted_drives.is_empty() {
+    if let Some(first) = recovery.unlisted_drives.first() {
+        let retire = match status.drives.iter().find(|drive| drive.label == *first && drive.state != DriveState::Lost) {
+            Some(Drive { id, node, address: Some(_), .. }) => {
+                format!("`cairn drive drain {id}`, or its node with `cairn node rm {node} --gone`")
+            }
+            drive => format!("`cairn drive drain {}`", quote(drive.map_or(first, |drive| &drive.id))),
+        };
         blockers.push(format!(
-            "{} could not be listed and may hold data that is needed: attach each one or start its node. If it is gone \
-             for good, retire it with `cairn drive drain DRIVE`, or its node with `cairn node rm NODE --gone`",
+            "{} could not be listed and may hold data that is needed: attach each one or start its node. If {first} is gone \
+             for good, retire it with {retire}",
             counted(recovery.unlisted_drives.len(), "drive")
         ));
     }

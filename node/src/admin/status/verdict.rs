@@ -14,6 +14,7 @@ use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::{ClusterStatus, Fullness};
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUnreadable, Safe, Unknown, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
+use cairn_admin_api::format::advice::ADD_DRIVE;
 use cairn_admin_api::format::{advice, counted, counted_phrase};
 use cairn_core::chunk_store::DETACHED;
 use cairn_core::{DriveId, Geometry};
@@ -290,7 +291,7 @@ fn reencoding_remedy(status: &ClusterStatus, wanted: Geometry, usable: usize) ->
     if wanted.fit(usable).is_none() {
         let step = match status.drives.iter().any(is_unavailable) {
             true => "the data is re-encoded as soon as the failed ones are back or replaced",
-            false => "run `cairn drive add DIR`",
+            false => &format!("run {ADD_DRIVE}"),
         };
         return format!("The redundancy of {wanted} takes at least {} working drives: {step}.", wanted.tolerance() + 1);
     }
@@ -342,15 +343,15 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
         }
         if wanted.tolerance() == 0 && in_use.contains(id) {
             let better = Geometry::standard_for(usable.max(2));
-            let first = if usable < 2 { "Add a drive with `cairn drive add DIR`, and run" } else { "Run" };
+            let first = if usable < 2 { &format!("Add a drive with {ADD_DRIVE}, and run") } else { "Run" };
             let command = if *id == ProfileId::STANDARD { "set-default" } else { &format!("add {class}") };
             let message = format!("{class} is {wanted}, which has no redundancy: a drive failure loses data");
             let remedy = match usable < 2 && *id == ProfileId::STANDARD {
                 true => {
-                    "Mount a second disk and run `cairn drive add DIR`, which offers to mirror the data.".to_owned()
+                    format!("Run {ADD_DRIVE}, which offers to mirror the data.")
                 }
                 false if *id == ProfileId::STANDARD && !has_space_for(seen.status, better) => format!(
-                    "The drives are too full to store the data as {better}: delete objects, or run `cairn drive add DIR` with another disk."
+                    "The drives are too full to store the data as {better}: delete objects, or run {ADD_DRIVE}."
                 ),
                 false => format!("{first} `cairn profile {command} {better}`."),
             };

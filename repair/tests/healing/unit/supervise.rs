@@ -149,7 +149,10 @@ fn read_only_drives_are_lost_only_if_every_stripe_can_spare_them() {
     let mut cluster = Cluster::new(6, 2, "4+2");
     cluster.read_only = [10, 20].map(DriveId).into();
     (cluster.failed, cluster.margin) = (cluster.read_only.clone(), 1);
-    assert_eq!(cluster.decide(), Decision { changes: Vec::new(), hold_reason: Some(HoldReason::StillNeeded) });
+    assert_eq!(
+        cluster.decide(),
+        Decision { changes: Vec::new(), hold_reason: Some(HoldReason::StillNeeded(DriveId(10))) }
+    );
     cluster.set_liveness(&[6], NodeLiveness::Dead);
     assert_eq!(cluster.step(), [(60, DriveState::Lost), (61, DriveState::Lost)], "they do not delay other repairs");
     (cluster.margin, cluster.rebuilding) = (2, 1);
@@ -168,7 +171,7 @@ fn without_auto_heal_drives_are_only_reactivated() {
     cluster.set_liveness(&[2], NodeLiveness::Dead);
     cluster.recovered.insert(DriveId(10));
     assert_eq!(cluster.step(), [(10, DriveState::Active)]);
-    assert!(matches!(cluster.decide().hold_reason, Some(HoldReason::Disabled { .. })));
+    assert!(matches!(cluster.decide().hold_reason, Some(HoldReason::Disabled)));
 }
 
 #[test]

@@ -121,7 +121,7 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
         let remedy = match nodes.len() {
             1 => "The metadata is copied to more drives as soon as they are added or replaced.",
             _ => {
-                "Add drives to the voters with `cairn drive add DIR`, or add nodes until there are three or five voters."
+                "Add drives to the voters with `cairn drive add DIR` (DIR is an empty directory on a new disk), or add nodes until there are three or five voters."
             }
         };
         findings.add_with_remedy(FindingKind::WeakMetadata, Unprotected, message, remedy);

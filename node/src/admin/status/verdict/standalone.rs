@@ -3,6 +3,7 @@
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::verdict::FindingKind;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Safe};
+use cairn_admin_api::format::advice::{ADD_DRIVE, replace_command};
 use cairn_admin_api::format::counted;
 use cairn_storage_node::HUNG;
 
@@ -27,11 +28,10 @@ fn check_new_data(seen: &Observations<'_>, findings: &mut Findings) {
         ),
     };
     let lost = seen.status.drives.iter().filter(|drive| drive.state == DriveState::Lost && !drive.replaced);
-    let commands = lost.map(|drive| format!("`cairn drive replace {} DIR` for {}", drive.id, drive.label));
+    let commands = lost.map(|drive| format!("{} for {}", replace_command(drive), drive.label));
     let command = commands.reduce(|first, next| format!("{first}, and {next}"));
-    let command = command.unwrap_or_else(|| "`cairn drive add DIR`".to_owned());
-    let remedy =
-        format!("Mount a new disk and run {command}. If the old disk works again, restart the server instead.");
+    let command = command.unwrap_or_else(|| ADD_DRIVE.to_owned());
+    let remedy = format!("Run {command}. If the old disk works again, restart the server instead.");
     findings.add_with_remedy(FindingKind::ReducedWrites, shortfall(copies.tolerance() as i32), message, remedy);
 }
 
@@ -67,7 +67,7 @@ fn check_witness(seen: &Observations<'_>, findings: &mut Findings) {
         WitnessProblem::SharesDisk(drive) => (
             format!("the state directory, which holds the witness, shares a disk with {drive}"),
             "Stop the server, move its state directory to a disk that holds no drive, and name the new place with --state. \
-             Or add a disk with `cairn drive add DIR`.",
+             Or add a disk with `cairn drive add DIR` (DIR is an empty directory on a new disk).",
         ),
         WitnessProblem::Unwritable(error) => (
             format!("the witness cannot be written ({error})"),
