@@ -130,9 +130,9 @@ impl ServerCertVerifier for AuthorityVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self.standard.verify_server_cert(end_entity, intermediates, name, ocsp_response, now) {
-            // rustls does not export the type of this error. The dates are checked before it is raised, but the name is not.
+            // The dates are checked before this error is raised, but the name is not.
             Err(Error::InvalidCertificate(CertificateError::Other(reason)))
-                if format!("{reason:?}").contains("CaUsedAsEndEntity") =>
+                if matches!(reason.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
             {
                 if !self.certificates.iter().any(|certificate| certificate[..] == end_entity[..]) {
                     return Err(CertificateError::UnknownIssuer.into());
