@@ -177,7 +177,7 @@ fn mc_shows_health_sets_quotas_and_explains_unsupported_commands() {
     root.ok("quota clear s/photos");
     root.ok("cp file s/photos/second");
 
-    root.fails("admin trace s", "use `cairn trace`");
+    root.fails("admin trace s", " not supported by Cairn; use `cairn trace`");
     root.fails("admin heal s", "use `cairn repair`");
     root.fails("admin config get s region", "not supported by Cairn");
     root.fails("admin kms key status s", "use `cairn kms`");

@@ -120,8 +120,8 @@ pub(super) fn refuse(method: &Method, path: &str) -> Option<Response<Bytes>> {
     }
     let message = unsupported::message(path)?;
     if path.strip_prefix(MINIO_ADMIN_PREFIX) == Some("trace") {
-        // `mc admin trace` discards the body of an error response, but prints a time that it cannot parse.
-        return Some(json_response(StatusCode::OK, &json!({ "time": message })));
+        // `mc admin trace` discards the body of an error response, but prints the path of a record. It fails when the stream ends.
+        return Some(json_response(StatusCode::OK, &json!({ "type": 1, "path": message })));
     }
     Some(error_response(StatusCode::NOT_IMPLEMENTED, "NotImplemented", &message))
 }
