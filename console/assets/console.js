@@ -214,7 +214,10 @@ const cairn = (() => {
         words = words.flatMap((word) => (index % 2 ? values(piece) : [piece]).map((value) => word + value));
       });
       if ("lines" in part.dataset) words = words.flatMap((text) => text.split("\n").map((line) => line.trim())).filter(Boolean);
+      const hidesQuery = "secretQuery" in part.dataset && words[0]?.includes("?");
+      if (hidesQuery) words = [words[0].replace(/\?.*/s, "?")];
       part.textContent = words.map((word) => argument(part.closest("pre").textContent, flag, word + JSON.parse(suffix))).join("");
+      if (hidesQuery) part.append('"$(cat query.txt)"');
     }
   }
 

@@ -16,6 +16,8 @@ pub struct ConsoleConfig {
     pub s3_port: Option<u16>,
     /// The name of this machine. Over plain HTTP, the console rejects names that it does not know.
     pub host_name: Option<String>,
+    /// The region in snippets, if one is configured.
+    pub region: Option<String>,
 }
 
 /// An HTTP or HTTPS URL without a query, in the form in which browsers send it.

@@ -170,6 +170,10 @@ impl Visit {
         self.site.clock.wall().as_millis()
     }
 
+    pub fn region(&self) -> Option<&str> {
+        self.site.config.region.as_deref()
+    }
+
     /// The S3 endpoint as the browser reaches it. `None` if this node has none, and none is configured.
     pub fn s3_endpoint(&self) -> Option<PublicUrl> {
         let config = &self.site.config;

@@ -82,6 +82,7 @@ def test_new_user_gets_a_working_key_that_is_shown_once(server, tab):
     tab.button("Create").click()
     assert "['photos']" in server.shell("python -c " + shlex.quote(shown(tab, "For boto3").replace("console.test", "127.0.0.1")))
     assert f"endpoint={server.endpoint} " in shown(tab, "For rclone").replace("console.test", "127.0.0.1")
+    assert "region=eu-west-1 " in shown(tab, "For rclone")
     tab.audit("access-new-key")
     key = take_key(tab)
     s3 = server.client("s3", key)
@@ -383,4 +384,4 @@ def test_list_of_users_reads_a_bounded_number_of_policies(server, tab):
     expect(tab.locator(".reach li")).to_have_text(["All buckets read"])
 
 
-run_tests(globals())
+run_tests(globals(), "--region", "eu-west-1")

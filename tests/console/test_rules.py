@@ -68,6 +68,8 @@ def test_first_notification_adds_its_target(server, tab):
     tab.allow_failed_requests(409)
     tab.button("Test and add").click()
     tab.expect_text("does not work")
+    tab.enter({"URL": WEBHOOK_URL + "?code=s3cret"})
+    assert f""" '{WEBHOOK_URL}?'"$(cat query.txt)" --secret-file""" in tab.command(), tab.command()
     tab.enter({"URL": WEBHOOK_URL})
     assert tab.command() == f"cairn target add hooks webhook {WEBHOOK_URL} --secret-file secret.txt --token-file token.txt --bucket photos", tab.command()
     tab.audit("rule-target")

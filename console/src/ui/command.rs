@@ -69,6 +69,11 @@ impl Command {
         self.push(html! { span data-flag=(flag) data-template={ "{" (name) "}" } data-lines {} })
     }
 
+    /// Like [`Self::field`], for a positional URL. Its query may be a secret, so the command reads that from a file.
+    pub fn url_field(self, name: &str) -> Self {
+        self.push(html! { span data-flag="" data-template={ "{" (name) "}" } data-secret-query {} })
+    }
+
     /// Appends `words` while the field `name` is checked or not empty. Its value is not shown, so it may be a secret.
     pub fn if_set(self, name: &str, words: &'static str) -> Self {
         self.push(html! { span data-if-set=(name) { " " (words) } })

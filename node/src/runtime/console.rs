@@ -45,6 +45,7 @@ impl ConsoleListener {
     /// Returns `None` if there is to be no console. Call it after binding S3 and metrics, so that the default port does not take theirs.
     pub async fn bind(
         settings: &ConsoleSettings,
+        region: Option<String>,
         OtherAddresses { s3, peer }: OtherAddresses,
         bind_explicit: impl AsyncFnOnce(SocketAddr) -> io::Result<TcpListener>,
     ) -> anyhow::Result<Option<Self>> {
@@ -64,6 +65,7 @@ impl ConsoleListener {
         };
         let (address, s3) = (listener.local_addr()?, s3.map(|(_, bound)| bound));
         let config = ConsoleConfig {
+            region,
             url: settings.url.clone(),
             s3_url: settings.s3_url.clone(),
             s3_port: s3.map(|s3| s3.port()),

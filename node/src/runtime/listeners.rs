@@ -47,7 +47,10 @@ impl Listeners {
                 peer: config.is_cluster_node().then(|| config.peer_listen_address()),
             };
             listeners.console =
-                ConsoleListener::bind(&config.console, others, async |address| bind(address, timeout).await).await?;
+                ConsoleListener::bind(&config.console, config.region.clone(), others, async |address| {
+                    bind(address, timeout).await
+                })
+                .await?;
         }
         Ok(listeners)
     }

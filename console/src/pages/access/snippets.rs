@@ -16,7 +16,7 @@ const BOTO3: [&str; 5] =
 
 pub fn snippets(cx: &Context<'_>, (access_key, secret_key): (&str, &str), token: Option<&str>) -> Markup {
     let endpoint = cx.s3_endpoint().map_or_else(|| "S3_ENDPOINT".to_owned(), |endpoint| endpoint.origin());
-    let values = [Some(access_key), Some(secret_key), token, Some(&endpoint), Some(REGION)];
+    let values = [Some(access_key), Some(secret_key), token, Some(&endpoint), cx.region().or(Some(REGION))];
     let settings = |names: [&str; 5], line: fn(&str, &str) -> String| -> String {
         names.into_iter().zip(values).filter_map(|(name, value)| Some(line(name, value?))).collect()
     };

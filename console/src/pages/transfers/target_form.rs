@@ -62,7 +62,7 @@ pub fn form(action: Url, kinds: &[TargetKind], bucket: &str) -> Markup {
     let command = Command::new("cairn target add")
         .field("", "name")
         .field("", "kind")
-        .field("", "url")
+        .url_field("url")
         .field("--user", "user")
         .if_set("secret", "--secret-file secret.txt")
         .if_set("token", "--token-file token.txt")
@@ -88,7 +88,7 @@ pub fn form(action: Url, kinds: &[TargetKind], bucket: &str) -> Markup {
             summary { "More settings" }
             (Field::code("ca", "CA certificates", 3).help("In PEM format. They replace the roots of the system."))
         }
-        small { "Secrets are stored encrypted and never shown again. The command reads them from files." }
+        small { "Secrets, including the query of a webhook's URL, are stored encrypted and never shown again. The command reads them from files." }
     };
     Form::new(action, "Test and add", command).fields(fields)
 }
