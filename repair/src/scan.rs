@@ -65,7 +65,6 @@ use crate::scan::drive_timers::DriveStateTimers;
 use crate::status::Redundancy;
 use crate::status::health::{Health, Unavailable};
 use crate::status::jobs::{Amount, Backlog, RepairJobKind};
-use crate::throttle::headroom::spare_bytes;
 
 /// Number of stripes or chunks read at a time.
 pub const PAGE: usize = 1024;
@@ -251,14 +250,15 @@ where
     }
     load_live_sizes(rows, &mut result.plan.reshapes).await?;
     let usable = policy.iter().flat_map(GeometryPolicy::usable).copied();
-    let left = space::limit(&mut result.plan, &headroom(rows, drives, usable)?);
+    let headroom = headroom(rows, drives, usable)?;
+    let left = space::limit(&mut result.plan, &headroom);
     result.redundancy.stripes_needing_a_drive += left.iter().filter(|reshape| reshape.is_degraded()).count() as u64;
     result.recode_wait_reason = match (any_due, result.plan.reshapes.is_empty()) {
         (false, _) => result.plan.reshape_due.map(recode_delay),
         (true, false) => None,
         (true, true) if result.is_recovering => Some(RECOVERING.to_owned()),
         (true, true) if left.is_empty() => Some("a drive is not responding".to_owned()),
-        (true, true) => Some(space::wait_reason(&left)),
+        (true, true) => Some(space::wait_reason(&left, &headroom)),
     };
     Ok(result)
 }
@@ -450,12 +450,8 @@ fn headroom(
 ) -> Result<Vec<DriveHeadroom>, RowError> {
     let mut all = Vec::new();
     for (drive, health) in usable.filter_map(|drive| Some((drive, drives.get(drive).ok()?.health()))) {
-        all.push(DriveHeadroom {
-            drive,
-            available_bytes: health.available_bytes,
-            spare_bytes: spare_bytes(&health),
-            garbage_bytes: DriveLedgerRow::get(rows, &drive)?.unwrap_or_default().garbage_bytes,
-        });
+        let ledger = DriveLedgerRow::get(rows, &drive)?.unwrap_or_default();
+        all.push(DriveHeadroom::new(drive, &health, ledger.garbage_bytes));
     }
     Ok(all)
 }

@@ -253,8 +253,9 @@ fn reencoding_that_does_not_fit_is_foreseen_and_harmless() {
 fn data_without_parity_is_mirrored_into_the_margin() {
     run("growing::data_without_parity_is_mirrored_into_the_margin", async |home| {
         let server = start_with_objects(home, 400, 18).await;
-        paste(&server, &format!("cairn drive add {}", new_disk(home, "small", 200).display())).await;
-        paste(&server, "cairn profile set-default 1+1 --yes").await;
+        let offer = paste(&server, &format!("cairn drive add {}", new_disk(home, "small", 200).display())).await;
+        assert!(offer.contains("The change re-encodes"));
+        paste(&server, &format!("{} --yes", advised(&server, "cairn profile set-default", home))).await;
         assert_margins(&until_level(&server, "safe").await, 1);
         read_back(&server.s3(), 0..18).await;
     });
@@ -269,7 +270,7 @@ fn full_disk_does_not_hold_up_a_mirror_on_two_others() {
         for name in ["second", "third"] {
             paste(&server, &format!("cairn drive add {}", new_disk(home, name, 300).display())).await;
         }
-        paste(&server, "cairn profile set-default 1+1 --yes").await;
+        assert!(paste(&server, "cairn profile set-default 1+1 --yes").await.contains("The change re-encodes"));
         assert_margins(&until_level(&server, "safe").await, 1);
         read_back(&server.s3(), 0..6).await;
     });
@@ -285,6 +286,48 @@ fn full_disk_is_not_recommended_for_a_mirror() {
         assert!(verdict.contains("too full") && !verdict.contains("set-default"), "{verdict}");
         assert!(put(&server.s3(), 1).await);
     });
+}
+
+#[test]
+fn full_survivor_is_mirrored_again_after_the_printed_remedy() {
+    if !long() {
+        return;
+    }
+    run("growing::full_survivor_is_mirrored_again_after_the_printed_remedy", async |home| {
+        let disks = ["first", "second"].map(|name| new_disk(home, name, 200));
+        let server = Launch::server(CAIRN, &home.join("state"), &disks).start();
+        server.s3().make_bucket(BUCKET).await.ok();
+        destroy(&disks[1]);
+        status_when(&server, |status| status["verdict"].to_string().contains("NEW DATA HAS NO REDUNDANCY")).await;
+        let mut end = 0;
+        while put(&server.s3(), end).await {
+            end += 1;
+        }
+        paste(&server, &advised(&server, "cairn drive replace", &new_disk(home, "new", 400))).await;
+        let cause = format!("{} has too little free space", disks[0].display());
+        status_when(&server, |status| status["verdict"].to_string().contains(&cause)).await;
+        let (text, _) = server.cli(&["status"]);
+        assert!(text.contains("at least 4 MiB free on it"), "{text}");
+
+        for number in 0..2 {
+            server.s3().delete(BUCKET, &number.to_string()).await.ok();
+        }
+        paste(&server, &printed(&text, "cairn repair run")).await;
+        assert_margins(&until_level(&server, "safe").await, 1);
+        read_back(&server.s3(), 2..end).await;
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rebuild_on_two_of_three_drives_says_that_it_needs_a_drive() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Launch::dev(CAIRN, &home.path().join("data")).args(&["--drives", "3"]).start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    assert!(put(&server.s3(), 0).await);
+    destroy(home.path().join("data/drive-1"));
+    status_when(&server, |status| status["verdict"]["level"] == "at_risk").await;
+    paste(&server, "cairn repair run").await;
+    status_when(&server, |status| status["repair"]["jobs"].to_string().contains("no drive to rebuild on")).await;
 }
 
 #[test]

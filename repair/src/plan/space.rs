@@ -1,4 +1,5 @@
-//! Limits the re-encodings of a plan to the free space. New chunks are written before garbage collection frees the old ones.
+//! Decides whether re-encoding has the space that it needs: [`limit`] for one plan, and [`forecast`] for all that a change of geometry
+//! would take. New chunks are written before garbage collection frees the old ones.
 //!
 //! While every drive has space beyond the clients' margin, any stripe may use it. Otherwise a stripe may borrow up to half of a
 //! margin, if it frees as much on that drive afterwards. So a nearly full disk can still be mirrored or widened.
@@ -8,38 +9,66 @@
 
 use std::time::Duration;
 
-use cairn_core::DriveId;
+use cairn_core::chunk_store::DriveHealth;
+use cairn_core::units::MIB;
+use cairn_core::{DriveId, Geometry};
 
 use super::{Plan, Reshape};
+use crate::throttle::headroom::margin_bytes;
 
 /// The space of a drive that may receive chunks.
 #[derive(Debug, Clone, Copy)]
 pub struct DriveHeadroom {
     pub drive: DriveId,
     pub available_bytes: u64,
-    /// The part of that which is beyond the margin.
-    pub spare_bytes: u64,
+    /// How much of that is left to clients.
+    pub margin_bytes: u64,
     pub garbage_bytes: u64,
+}
+
+impl DriveHeadroom {
+    pub fn new(drive: DriveId, health: &DriveHealth, garbage_bytes: u64) -> Self {
+        Self { drive, available_bytes: health.available_bytes, margin_bytes: margin_bytes(health), garbage_bytes }
+    }
+
+    fn spare_bytes(&self) -> u64 {
+        self.available_bytes.saturating_sub(self.margin_bytes)
+    }
+
+    fn lendable_bytes(&self) -> u64 {
+        self.available_bytes.saturating_sub(self.garbage_bytes)
+    }
+
+    /// How much of the free space re-encoding may keep.
+    fn growth_bytes_max(&self, is_urgent: bool) -> u64 {
+        if is_urgent { self.lendable_bytes() } else { self.spare_bytes() }
+    }
+
+    /// Whether a new chunk fits beside the old one.
+    fn can_start(&self, chunk_bytes: u64) -> bool {
+        self.spare_bytes() > 0 || self.lendable_bytes() >= chunk_bytes
+    }
 }
 
 /// Removes and returns the re-encodings that must wait. The fullest drive sets the budget, which is conservative for separate
 /// filesystems and exact for a shared one.
 pub fn limit(plan: &mut Plan, drives: &[DriveHeadroom]) -> Vec<Reshape> {
-    let drives = limiting_drives(plan, drives);
-    let low: Vec<&DriveHeadroom> = drives.iter().filter(|drive| drive.spare_bytes == 0).collect();
-    let lendable = |drive: &DriveHeadroom| drive.available_bytes.saturating_sub(drive.garbage_bytes);
+    let positions = plan.reshapes.iter().map(|reshape| reshape.to.positions()).max().unwrap_or(0);
+    let drives = limiting_drives(drives, positions, plan.reshapes.iter().all(gains_first_parity));
+    let low: Vec<&DriveHeadroom> = drives.iter().filter(|drive| drive.spare_bytes() == 0).collect();
     let urgent_bytes: u64 = plan.reshapes.iter().filter(|reshape| gains_first_parity(reshape)).map(chunk_bytes).sum();
     let is_complete = !plan.truncated;
     let may_use = |reshape: &Reshape, drive: &DriveHeadroom| {
         frees_as_much(reshape, drive.drive)
-            || (gains_first_parity(reshape) && is_complete && urgent_bytes <= lendable(drive))
+            || (gains_first_parity(reshape) && is_complete && urgent_bytes <= drive.growth_bytes_max(true))
     };
     let mut left: Vec<Reshape> =
         plan.reshapes.extract_if(.., |reshape| !low.iter().all(|it| may_use(reshape, it))).collect();
-    let budgets =
-        drives.iter().map(|drive| if drive.spare_bytes > 0 { drive.spare_bytes } else { lendable(drive) / 2 });
+    let budgets = drives
+        .iter()
+        .map(|drive| if drive.spare_bytes() > 0 { drive.spare_bytes() } else { drive.lendable_bytes() / 2 });
     // One stripe may exceed the budget. Garbage collection is not urgent until a drive has reached its margin.
-    let has_space = |reshape: &&Reshape| low.iter().all(|drive| lendable(drive) >= chunk_bytes(reshape));
+    let has_space = |reshape: &&Reshape| drives.iter().all(|drive| drive.can_start(chunk_bytes(reshape)));
     let first = plan.reshapes.first().filter(has_space).map_or(0, Reshape::peak_bytes);
     left.extend(plan.truncate_reshapes(budgets.min().map_or(0, |budget| budget.max(first))));
     if !left.is_empty() && low.iter().any(|drive| drive.garbage_bytes > 0) {
@@ -48,11 +77,59 @@ pub fn limit(plan: &mut Plan, drives: &[DriveHeadroom]) -> Vec<Reshape> {
     left
 }
 
-/// The drives whose free space limits the plan. A write goes around a full drive if enough others have space.
-fn limiting_drives(plan: &Plan, drives: &[DriveHeadroom]) -> Vec<DriveHeadroom> {
-    let with_spare: Vec<DriveHeadroom> = drives.iter().copied().filter(|drive| drive.spare_bytes > 0).collect();
-    let suffice = plan.reshapes.iter().all(|it| gains_first_parity(it) && it.to.positions() <= with_spare.len());
-    if suffice { with_spare } else { drives.to_vec() }
+/// The drives whose free space limits re-encoding. An urgent write goes around a full drive if enough others have space.
+fn limiting_drives(drives: &[DriveHeadroom], positions: usize, is_urgent: bool) -> Vec<DriveHeadroom> {
+    let with_spare: Vec<DriveHeadroom> = drives.iter().copied().filter(|drive| drive.spare_bytes() > 0).collect();
+    if is_urgent && positions <= with_spare.len() { with_spare } else { drives.to_vec() }
+}
+
+/// The stripes that a change of geometry would re-encode.
+#[derive(Debug, Clone, Copy)]
+pub struct Reencoding {
+    pub to: Geometry,
+    /// Their data, without parity.
+    pub data_bytes: u64,
+    /// The data of the largest one.
+    pub stripe_bytes_max: u64,
+    /// Whether any of them has parity already.
+    pub has_parity: bool,
+}
+
+/// A drive's filesystem after garbage collection.
+#[derive(Debug, Clone, Copy)]
+pub struct DriveOutlook {
+    pub headroom: DriveHeadroom,
+    /// The chunks on the filesystem that re-encoding would free.
+    pub replaced_bytes: u64,
+    /// The number of drives on the filesystem.
+    pub drives: u64,
+}
+
+/// Why re-encoding would not finish.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shortage {
+    /// The drives cannot hold the result.
+    Capacity,
+    /// This drive has no space for the first new chunk.
+    FullDrive(DriveId),
+}
+
+/// Whether successive plans would finish under [`limit`], with the best placement.
+pub fn forecast(work: &Reencoding, drives: &[DriveOutlook]) -> Result<(), Shortage> {
+    let is_urgent = !work.has_parity && work.to.tolerance() > 0;
+    let position_bytes = work.data_bytes.div_ceil(work.to.k() as u64);
+    let capacity = |drive: &DriveOutlook| {
+        let bytes = drive.replaced_bytes.saturating_add(drive.headroom.growth_bytes_max(is_urgent));
+        // A drive holds at most one chunk of each stripe.
+        (bytes / drive.drives).min(position_bytes)
+    };
+    if drives.iter().map(capacity).sum::<u64>() < position_bytes * work.to.positions() as u64 {
+        return Err(Shortage::Capacity);
+    }
+    let headroom: Vec<DriveHeadroom> = drives.iter().map(|drive| drive.headroom).collect();
+    let limiting = limiting_drives(&headroom, work.to.positions(), is_urgent);
+    let full = limiting.iter().find(|drive| !drive.can_start(work.stripe_bytes_max / work.to.k() as u64));
+    full.map_or(Ok(()), |full| Err(Shortage::FullDrive(full.drive)))
 }
 
 pub(crate) fn gains_first_parity(reshape: &Reshape) -> bool {
@@ -70,11 +147,24 @@ fn frees_as_much(reshape: &Reshape, drive: DriveId) -> bool {
 }
 
 /// Why these re-encodings wait, and what helps.
-pub(crate) fn wait_reason(left: &[Reshape]) -> String {
+pub(crate) fn wait_reason(left: &[Reshape], drives: &[DriveHeadroom]) -> String {
+    let Some(fullest) = drives.iter().min_by_key(|drive| (drive.spare_bytes(), drive.available_bytes)) else {
+        return "no drive accepts writes".to_owned();
+    };
+    let drive = fullest.drive;
+    let remedy = if left.iter().all(|reshape| frees_as_much(reshape, drive)) {
+        let mebibytes = left.iter().map(chunk_bytes).max().unwrap_or(0).div_ceil(MIB);
+        format!("delete objects until `cairn drive ls` shows at least {mebibytes} MiB free on it")
+    } else {
+        "delete objects or add a drive".to_owned()
+    };
     // Only a wider stripe takes less of each drive. Other data would have to return to the drive that a rebalance has relieved.
     let rebalance = match left.iter().any(|reshape| reshape.to.k() > reshape.row.shape.geometry.k()) {
         true => ". If another drive is much emptier, `cairn rebalance apply` also helps",
         false => "",
     };
-    format!("a drive has too little free space. If that persists, delete objects or add a drive{rebalance}")
+    format!(
+        "{drive} has too little free space for the new chunks, which are written before the old ones are freed. If that persists, \
+         {remedy}, and run `cairn repair run`{rebalance}"
+    )
 }

@@ -19,10 +19,13 @@ const MARGIN_BYTES_MIN: u64 = 48 * MIB;
 /// More than clients fill while garbage becomes due.
 const MARGIN_BYTES_MAX: u64 = 3 * GIB;
 
+pub(crate) fn margin_bytes(health: &DriveHealth) -> u64 {
+    (health.total_bytes / MARGIN_DIVISOR).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX)
+}
+
 /// The free space of a drive beyond that margin.
-pub fn spare_bytes(health: &DriveHealth) -> u64 {
-    let margin = (health.total_bytes / MARGIN_DIVISOR).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
-    health.available_bytes.saturating_sub(margin)
+pub(crate) fn spare_bytes(health: &DriveHealth) -> u64 {
+    health.available_bytes.saturating_sub(margin_bytes(health))
 }
 
 /// The space of the active drives that respond and accept writes.

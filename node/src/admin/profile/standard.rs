@@ -12,14 +12,14 @@ use cairn_core::chunk_store::DriveHealth;
 use cairn_core::{DriveId, Geometry};
 use cairn_metadata::View;
 use cairn_placement::{DriveSpace, Layout};
+use cairn_repair::plan::space::{DriveHeadroom, DriveOutlook, Reencoding, Shortage, forecast};
 use cairn_repair::scan::scan_table;
-use cairn_repair::throttle::headroom::spare_bytes;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveLedgerRow;
 use cairn_state_machine::{Row, Table};
 
-use crate::admin::error::{Result, invalid, unavailable};
+use crate::admin::error::{Result, invalid};
 use crate::admin::status::StatusService;
 use crate::drives::names::Names;
 
@@ -34,6 +34,8 @@ struct Sample {
     replaced_bytes: u64,
     /// Their data, without parity.
     data_bytes: u64,
+    stripe_bytes_max: u64,
+    has_parity: bool,
 }
 
 impl Sample {
@@ -47,6 +49,8 @@ impl Sample {
             if row.profile() == ProfileId::STANDARD && improves(from, to) {
                 sample.replaced_bytes += stored_bytes;
                 sample.data_bytes += row.shape.data_bytes();
+                sample.stripe_bytes_max = sample.stripe_bytes_max.max(row.shape.data_bytes());
+                sample.has_parity |= from.tolerance() > 0;
             }
             stripes += 1;
             Ok(if stripes < SAMPLE_STRIPES_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
@@ -78,12 +82,30 @@ pub(in crate::admin) async fn plan(service: Arc<StatusService>, request: Standar
     // This comes first, so that a drive that was just added is known.
     let view = service.client.read().await?;
     let layout = Layout::read(&view)?;
-    let mut space = service.drive_space().await?;
-    space.retain(|drive, _| layout.lacks_drives(ProfileId::STANDARD) || layout.belongs(ProfileId::STANDARD, *drive));
+    let space = of_standard(&layout, service.drive_space().await?);
     let Some(geometry) = requested.or_else(|| recommend(&layout, &space)) else { return Ok(StandardPlan::default()) };
-    let change = estimate(&service, &view, &layout, &space, geometry)?;
+    let mut change = estimate(&service, &view, &layout, &space, geometry)?;
+    change.obstacle = change.obstacle.map(|it| format!("{it}, then run `cairn profile set-default {geometry}`."));
     let is_better = change.to.survives > change.from.survives || change.to.usable_bytes > change.from.usable_bytes;
     Ok(StandardPlan { change: (requested.is_some() || is_better).then_some(change) })
+}
+
+/// What speaks against a change to `geometry`, and its remedy, without a final period.
+pub(in crate::admin) fn obstacle(
+    service: &StatusService,
+    view: &View,
+    mut space: BTreeMap<DriveId, DriveSpace>,
+    geometry: Geometry,
+) -> Result<Option<String>> {
+    let layout = service.topology.layout()?;
+    let usable: BTreeSet<DriveId> = service.topology.usable(&layout).iter().collect();
+    space.retain(|drive, _| usable.contains(drive));
+    Ok(estimate(service, view, &layout, &of_standard(&layout, space), geometry)?.obstacle)
+}
+
+fn of_standard(layout: &Layout, mut space: BTreeMap<DriveId, DriveSpace>) -> BTreeMap<DriveId, DriveSpace> {
+    space.retain(|drive, _| layout.lacks_drives(ProfileId::STANDARD) || layout.belongs(ProfileId::STANDARD, *drive));
+    space
 }
 
 /// The geometry that a new installation on these drives would get, unless it protects the data less in any way.
@@ -120,40 +142,53 @@ fn estimate(
     }
     let mut collected = BTreeMap::new();
     let mut emptied = BTreeMap::new();
-    let mut headroom = Vec::new();
-    let mut full = None;
+    let mut outlooks = Vec::new();
+    let mut full = Vec::new();
     for (&drive, own) in space {
         let filesystem = &filesystems[&own.filesystem];
         let free_now = own.free_bytes.saturating_add(filesystem.garbage_bytes);
         let free_without_data = free_now.saturating_add(filesystem.replaced_bytes);
         collected.insert(drive, DriveSpace { free_bytes: free_now, ..*own });
         emptied.insert(drive, DriveSpace { free_bytes: free_without_data, ..*own });
-        let health = service.drives.get(drive).map_err(unavailable)?.health();
-        let spare = |available_bytes| spare_bytes(&DriveHealth { available_bytes, ..health.clone() });
-        headroom.push(spare(free_without_data).max(filesystem.replaced_bytes) / filesystem.drives);
-        if (DriveHealth { available_bytes: free_now, ..health.clone() }).fullness() == Fullness::Full && data_bytes > 0
-        {
-            full = Some(drive);
-        }
+        // A drive that has just been closed offers no space.
+        let Ok(store) = service.drives.get(drive) else { continue };
+        let health = DriveHealth { available_bytes: free_now, ..store.health() };
+        outlooks.push(DriveOutlook {
+            headroom: DriveHeadroom::new(drive, &health, 0),
+            replaced_bytes: filesystem.replaced_bytes,
+            drives: filesystem.drives,
+        });
+        full.extend((health.fullness() == Fullness::Full).then_some(drive));
     }
-    let retry = format!("then run `cairn profile set-default {geometry}`");
-    let obstacle = match full {
+    let work = Reencoding {
+        to: written,
+        data_bytes,
+        stripe_bytes_max: sample.stripe_bytes_max,
+        has_parity: sample.has_parity,
+    };
+    // Only a wider stripe relieves a full drive.
+    let is_wider = written.k() > layout.standard.k();
+    let refuses_writes = !is_wider && written.fit(space.len() - full.len()).is_none();
+    let names = Names::read(view)?;
+    let make_space = format!("Delete objects or add a drive with {ADD_DRIVE}");
+    let obstacle = match forecast(&work, &outlooks) {
         _ if written.positions() > space.len() => {
-            Some(format!("Too few drives accept writes for {geometry}. Add one with {ADD_DRIVE}, {retry}."))
+            Some(format!("Too few drives accept writes for {geometry}. Add one with {ADD_DRIVE}"))
         }
-        _ if !fits(written, data_bytes, &headroom) => Some(format!(
-            "{} of data does not fit on these drives as {written}. Delete objects or add a drive, {retry}.",
-            bytes(data_bytes)
-        )),
-        Some(drive) if written.k() <= layout.standard.k() => Some(format!(
-            "{} is full, and would have to hold as much with {written}. Delete objects or add a drive, {retry}.",
-            Names::read(view)?.drive(drive)
-        )),
-        Some(drive) => Some(format!(
-            "{} is too full to re-encode its data. Delete objects or move some with `cairn rebalance apply --wait`, {retry}.",
-            Names::read(view)?.drive(drive)
-        )),
-        None => None,
+        Err(Shortage::Capacity) => {
+            Some(format!("{} of data does not fit on these drives as {written}. {make_space}", bytes(data_bytes)))
+        }
+        Err(Shortage::FullDrive(drive)) => {
+            let remedy =
+                if is_wider { "Delete objects or move some with `cairn rebalance apply --wait`" } else { &make_space };
+            Some(format!("{} is too full to re-encode its data. {remedy}", names.drive(drive)))
+        }
+        Ok(()) => full.first().filter(|_| refuses_writes).map(|drive| {
+            format!(
+                "{} is too full for new data, which {written} would have to refuse. {make_space}",
+                names.drive(*drive)
+            )
+        }),
     };
     let effect = |geometry: Geometry, space: &BTreeMap<DriveId, DriveSpace>, used_bytes: u64| GeometryEffect {
         geometry: geometry.to_string(),
@@ -167,23 +202,4 @@ fn estimate(
         data_bytes,
         obstacle,
     })
-}
-
-/// A drive holds at most one chunk of each stripe, so its space counts only up to the size of one position.
-pub(in crate::admin) fn fits(geometry: Geometry, data_bytes: u64, headroom: &[u64]) -> bool {
-    let position_bytes = data_bytes.div_ceil(geometry.k() as u64);
-    headroom.iter().map(|&free| free.min(position_bytes)).sum::<u64>() >= position_bytes * geometry.positions() as u64
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn large_drive_does_not_make_up_for_a_small_one() {
-        let mirror = Geometry::standard_for(2);
-        assert!(fits(mirror, 100, &[100, 1000]));
-        assert!(!fits(mirror, 100, &[99, 1000]));
-        assert!(fits(mirror, 100, &[50, 50, 1000]));
-    }
 }

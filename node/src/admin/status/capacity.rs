@@ -42,10 +42,13 @@ pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &S
     let with_space = drives.iter().filter(|drive| drive.state != Fullness::Full).count();
     let data_refused = status.classes.get("STANDARD").is_some_and(|standard| standard.full);
 
+    let has_failed = status.repair.last_failure.is_some();
     let is_blocked = |kind: RepairJobKind| match kind {
         RepairJobKind::Collect | RepairJobKind::Transition => false,
         RepairJobKind::Rebuild | RepairJobKind::Drain | RepairJobKind::Rebalance => data_refused && with_space == 0,
-        RepairJobKind::Recode | RepairJobKind::Profile | RepairJobKind::Compact | RepairJobKind::Pack => data_refused,
+        // It needs less space than clients do, and the scan reports if it lacks that.
+        RepairJobKind::Recode => data_refused && has_failed,
+        RepairJobKind::Profile | RepairJobKind::Compact | RepairJobKind::Pack => data_refused,
     };
     for job in status.repair.jobs.iter_mut().filter(|job| job.chunks_left > 0 && is_blocked(job.kind)) {
         (job.bytes_per_second, job.seconds_left) = (None, None);
@@ -53,7 +56,7 @@ pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &S
     }
     let is_too_few = standard_tolerance(status).is_some_and(|tolerance| drives.len() <= usize::from(tolerance));
     for job in status.repair.jobs.iter_mut().filter(|job| job.kind == RepairJobKind::Rebuild && job.chunks_left > 0) {
-        if is_too_few {
+        if is_too_few || (status.data.stripes_needing_a_drive > 0 && status.repair.chunks_planned == 0) {
             job.blocked_by.get_or_insert_with(|| NO_DRIVE.to_owned());
         }
     }

@@ -6,6 +6,7 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::node::Liveness;
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::format::safety::standard_tolerance;
 use cairn_cluster::CallError;
 use cairn_cluster::service::Declined;
 use cairn_core::{DriveId, Geometry, NodeId};
@@ -23,6 +24,7 @@ use super::probe::Probes;
 use super::verdict::{self, Observations};
 use super::{RPC_TIMEOUT, StatusService, classes, durability};
 use crate::admin::error::Result;
+use crate::admin::profile::standard;
 use crate::admin::rpc::{self, RpcError};
 use crate::drives::names::Names;
 use crate::drives::report::StorageReport;
@@ -113,6 +115,12 @@ impl StatusService {
         let margins = self.margins.margins(&conditions).await?;
         let assigned = durability::assigned_geometries(&view)?;
         let shared_disks = durability::drives_per_shared_disk(&status, &conditions.disks);
+        let parity_obstacle = match verdict::first_parity(&status) {
+            Some(geometry) if standard_tolerance(&status) == Some(0) => {
+                standard::obstacle(self, &view, space, geometry)?
+            }
+            _ => None,
+        };
         let verdict = verdict::assess(&Observations {
             status: &status,
             margins,
@@ -125,6 +133,7 @@ impl StatusService {
             read_only: self.client.read_only().cloned(),
             read_only_remedy: self.local_drives.read_only_remedy(),
             plain_copies: self.plain_copies(&view)?,
+            parity_obstacle,
             witness_problem: self.local_drives.witness_problem(),
             names,
         });

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::DIVERGED_REMEDY;
 use cairn_admin_api::api::repair::RepairJobKind;
-use cairn_admin_api::api::status::{ClusterStatus, Fullness};
+use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUnreadable, Safe, Unknown, Unprotected};
 use cairn_admin_api::api::verdict::{FindingKind, SafetyFinding, SafetyLevel, SafetyMargin, Verdict};
 use cairn_admin_api::format::advice::ADD_DRIVE;
@@ -22,7 +22,6 @@ use cairn_metadata::NoWriteQuorum;
 use cairn_repair::margins::{Margin, Margins};
 use cairn_state_machine::rows::profile::ProfileId;
 
-use crate::admin::profile::standard;
 use crate::drives::names::Names;
 use crate::drives::report::StorageReport;
 use crate::drives::witness::WitnessProblem;
@@ -49,6 +48,8 @@ pub(super) struct Observations<'a> {
     pub read_only_remedy: Option<String>,
     /// A storage class whose new stripes are plain copies, and their geometry.
     pub plain_copies: Option<(String, Geometry)>,
+    /// Why STANDARD, which has no parity, should not be changed to [`first_parity`] yet.
+    pub parity_obstacle: Option<String>,
     pub witness_problem: Option<WitnessProblem>,
     pub names: Names,
 }
@@ -302,14 +303,14 @@ fn reencoding_remedy(status: &ClusterStatus, wanted: Geometry, usable: usize) ->
     }
 }
 
-/// Whether data without parity could be re-encoded in this geometry, and leave space for new data.
-fn has_space_for(status: &ClusterStatus, geometry: Geometry) -> bool {
-    let working = || status.drives.iter().filter(|drive| !is_unavailable(drive));
-    let size = |drive: &Drive| drive.available_bytes.map_or(u64::MAX, |free| free.saturating_add(drive.bytes));
-    // A wider stripe relieves a full drive, but a mirror does not.
-    let stays_full = geometry.k() == 1 && status.capacity.drives.iter().any(|drive| drive.state == Fullness::Full);
-    !stays_full
-        && standard::fits(geometry, working().map(|drive| drive.bytes).sum(), &Vec::from_iter(working().map(size)))
+fn usable_drives(status: &ClusterStatus) -> usize {
+    status.drives.iter().filter(|it| it.state == DriveState::Active && it.problem.is_none()).count()
+}
+
+/// The geometry to recommend for a profile without parity, if there are enough drives.
+pub(super) fn first_parity(status: &ClusterStatus) -> Option<Geometry> {
+    let usable = usable_drives(status);
+    (usable >= 2).then(|| Geometry::standard_for(usable))
 }
 
 fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
@@ -320,7 +321,7 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
         let message = format!("some stripes lack chunks, and survive the loss of {}", counted(least, "more drive"));
         findings.add_effect(FindingKind::ChunksMissing, shortfall(least), message);
     }
-    let usable = seen.status.drives.iter().filter(|it| it.state == DriveState::Active && it.problem.is_none()).count();
+    let usable = usable_drives(seen.status);
     let remedy = |wanted: Geometry| reencoding_remedy(seen.status, wanted, usable);
     let in_use = seen.profiles_in_use();
     for (id, (class, wanted)) in &seen.profiles {
@@ -342,18 +343,13 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
             findings.add_with_remedy(FindingKind::BelowProfile, Degraded, message, remedy(*wanted));
         }
         if wanted.tolerance() == 0 && in_use.contains(id) {
-            let better = Geometry::standard_for(usable.max(2));
-            let first = if usable < 2 { &format!("Add a drive with {ADD_DRIVE}, and run") } else { "Run" };
-            let command = if *id == ProfileId::STANDARD { "set-default" } else { &format!("add {class}") };
             let message = format!("{class} is {wanted}, which has no redundancy: a drive failure loses data");
-            let remedy = match usable < 2 && *id == ProfileId::STANDARD {
-                true => {
-                    format!("Run {ADD_DRIVE}, which offers to mirror the data.")
-                }
-                false if *id == ProfileId::STANDARD && !has_space_for(seen.status, better) => format!(
-                    "The drives are too full to store the data as {better}: delete objects, or run {ADD_DRIVE}."
-                ),
-                false => format!("{first} `cairn profile {command} {better}`."),
+            let remedy = match (*id == ProfileId::STANDARD, first_parity(seen.status), &seen.parity_obstacle) {
+                (true, None, _) => format!("Run {ADD_DRIVE}, which offers to mirror the data."),
+                (true, Some(_), Some(obstacle)) => format!("{obstacle}."),
+                (true, Some(better), None) => format!("Run `cairn profile set-default {better}`."),
+                (false, None, _) => format!("Add a drive with {ADD_DRIVE}, and run `cairn profile add {class} 1+1`."),
+                (false, Some(better), _) => format!("Run `cairn profile add {class} {better}`."),
             };
             findings.add_with_remedy(FindingKind::NoParity, Unprotected, message, remedy);
         }

@@ -2,6 +2,7 @@
 
 mod geometry;
 mod rebalance;
+mod space;
 
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
 use cairn_core::units::MIB;

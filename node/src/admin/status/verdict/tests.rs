@@ -32,6 +32,7 @@ fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&
         read_only: None,
         read_only_remedy: None,
         plain_copies: None,
+        parity_obstacle: None,
         witness_problem: None,
         names: Names::default(),
     };
