@@ -16,9 +16,11 @@ COPY --from=build --chown=65532:65532 /image/data /data
 LABEL org.opencontainers.image.title=Cairn org.opencontainers.image.licenses=Apache-2.0
 # Numeric, so that Kubernetes can verify runAsNonRoot.
 USER 65532:65532
-ENV PATH=/usr/bin CAIRN_STATE=/data/state CAIRN_LISTEN=:9000
+ENV PATH=/usr/bin CAIRN_STATE=/data/state CAIRN_LISTEN=:9000 TMPDIR=/data
 # S3, the console, and traffic between nodes.
 EXPOSE 9000 9100 7000
 HEALTHCHECK --interval=5s --timeout=5s --start-period=5m CMD ["cairn", "health"]
 ENTRYPOINT ["cairn"]
-CMD ["server", "/data/drive"]
+# The default command is in a variable, for CI services that can set nothing else.
+ENV CAIRN_COMMAND="server /data/drive"
+CMD ["--command-from-env"]

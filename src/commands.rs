@@ -73,8 +73,10 @@ enum Command {
     ///
     /// The first start creates the directories, a cluster and credentials; later starts reuse them. If drive directories are
     /// missing, up to the number of parity chunks, they are replaced and rebuilt. With --processes, runs a multi-process cluster.
+    ///
+    /// With --temp, runs a throw-away server for tests. Any number of them can run side by side.
     #[command(
-        after_help = "Examples:\n  cairn dev\n  cairn dev --dir /srv/cairn --listen 127.0.0.1:9000 --drives 6\n  cairn dev --listen 127.0.0.1:0      # select a free port and print it\n  cairn dev --processes 6             # six nodes on ports 9000 to 9005; kill any two"
+        after_help = "Examples:\n  cairn dev\n  cairn dev --temp --default-buckets test\n  cairn dev --temp --listen 127.0.0.1:0 --seed fixtures --json --exit-with-parent\n  cairn dev --dir /srv/cairn --listen 127.0.0.1:9000 --drives 6\n  cairn dev --listen 127.0.0.1:0      # select a free port and print it\n  cairn dev --processes 6             # six nodes on ports 9000 to 9005; kill any two"
     )]
     Dev(dev::DevArgs),
     /// Run a server on this machine's drives, alone or as a node of a cluster
@@ -84,7 +86,7 @@ enum Command {
     /// For a cluster, run the same command with --peers and the same secret on every node, in any order. The cluster forms once all
     /// listed peers are running and empty. A node that is started later joins it.
     #[command(
-        after_help = "Examples:\n  cairn server '/srv/disk-{1..6}'\n  cairn server --peers cairn-1,cairn-2,cairn-3 --cluster-secret-file /etc/cairn/secret '/srv/disk-{1..4}'\n  cairn server --config /etc/cairn/cairn.toml"
+        after_help = "Examples:\n  cairn server ./data\n  cairn server '/srv/disk-{1..6}'\n  cairn server --peers cairn-1,cairn-2,cairn-3 --cluster-secret-file /etc/cairn/secret '/srv/disk-{1..4}'\n  cairn server --config /etc/cairn/cairn.toml"
     )]
     Server(server::ServerArgs),
     /// Create a cluster's first node, or convert a standalone server
@@ -346,7 +348,13 @@ enum Command {
 impl Cli {
     /// Parses the process's arguments. Exits after printing help or a usage error.
     pub fn from_arguments() -> Self {
-        Self::parse_with(&mut help::command(), std::env::args_os().collect()).unwrap_or_else(|error| error.exit())
+        let mut arguments: Vec<OsString> = std::env::args_os().collect();
+        // The default command of the container image, for platforms on which only variables can be set.
+        if arguments.len() == 2 && arguments[1] == "--command-from-env" {
+            arguments.pop();
+            arguments.extend(std::env::var("CAIRN_COMMAND").unwrap_or_default().split_whitespace().map(OsString::from));
+        }
+        Self::parse_with(&mut help::command(), arguments).unwrap_or_else(|error| error.exit())
     }
 
     fn parse_with(definition: &mut clap::Command, arguments: Vec<OsString>) -> Result<Self, clap::Error> {
@@ -358,9 +366,9 @@ impl Cli {
     /// Runs the command to completion.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self.command {
-            Command::Dev(args) => {
-                let config = args.settings.resolve()?;
-                serve(&config.log.clone(), dev::run(args, config))
+            Command::Dev(mut args) => {
+                let (config, options, _temporary_dir) = dev::prepare(&mut args)?;
+                serve(&config.log.clone(), dev::run(args, config, options))
             }
             Command::Server(args) => server::run(args),
             Command::Init(args) => setup::init(&args),
@@ -474,6 +482,9 @@ mod tests {
         assert!(parse("cairn dev --listen nowhere").is_err());
         assert!(parse("cairn dev --listen localhost:9000").is_ok());
         assert!(parse("cairn dev --processes 6 --drives 6").is_err());
+        for flags in ["--temp --dir x", "--temp --drives 2", "--temp --processes 3", "--seed x", "--seed x --dir y"] {
+            assert!(parse(&format!("cairn dev {flags}")).is_err(), "{flags}");
+        }
     }
 
     #[test]

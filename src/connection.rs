@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use cairn_admin_api::client::{Client, Target, Trust};
+use cairn_admin_api::format::shell::quote;
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::clock::SystemClock;
 use cairn_node::config::credentials::{Credentials, CredentialsError};
@@ -11,6 +12,7 @@ use cairn_node::config::node::DEFAULT_STATE_DIR;
 use cairn_node::config::peers_file;
 use cairn_node::config::sources::Settings;
 use cairn_node::config::state_dir::{CLUSTER_FILE, NODE_FILE, RunningNode, StateFileError, read_nodes};
+use cairn_node::drives::user_state;
 use clap::Args;
 use serde::Serialize;
 
@@ -19,8 +21,8 @@ pub const NODE_DIR_DEFAULT: &str = "/etc/cairn";
 
 #[derive(Debug, Args)]
 pub struct ConnectionArgs {
-    /// Directory of a server on this machine, from which the endpoint and credentials are read
-    /// [default: CAIRN_DIR, CAIRN_STATE, or the first of ./cairn-data, /etc/cairn and /var/lib/cairn with a running server]
+    /// State directory of a server on this machine, from which the endpoint and credentials are read
+    /// [default: CAIRN_DIR, CAIRN_STATE, or the first of ./cairn-data, /etc/cairn, /var/lib/cairn and the user's own with a running server]
     #[arg(long, alias = "state", value_name = "DIR", conflicts_with = "endpoint")]
     pub dir: Option<PathBuf>,
     /// Server URL. Credentials are read from CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or from AWS_ACCESS_KEY_ID,
@@ -41,6 +43,8 @@ pub enum DiscoveryError {
         "no server is running in {0}, or it is still starting or waiting for its peers (see its output): start one with `cairn dev` or `cairn server`, or use --dir or --endpoint"
     )]
     NotRunning(String),
+    #[error("several servers are running: choose one with {}", .0.join(" or "))]
+    Several(Vec<String>),
     #[error("the node in {dir} is storage-only, or has no gateway for another reason: {advice}")]
     NoGateway { dir: String, advice: String },
     #[error(transparent)]
@@ -97,7 +101,10 @@ impl ConnectionArgs {
         let not_running = || DiscoveryError::NotRunning(dir.display().to_string());
         let nodes = read_nodes(&dir)?;
         if nodes.is_empty() {
-            return Err(not_running());
+            let choices: Vec<String> =
+                user_state::running().iter().map(|dir| format!("--dir {}", quote(&dir.to_string_lossy()))).collect();
+            let is_ambiguous = named_directory(self.dir.clone()).is_none() && choices.len() > 1;
+            return Err(if is_ambiguous { DiscoveryError::Several(choices) } else { not_running() });
         }
         if nodes.iter().all(|node| node.s3.is_empty()) {
             let advice = peers_file::advice(&peers_file::read(&dir));
@@ -121,15 +128,25 @@ impl ConnectionArgs {
 
 /// The state directory of the server on this machine, unless one is given.
 pub fn state_directory(given: Option<PathBuf>) -> PathBuf {
+    if let Some(dir) = named_directory(given) {
+        // It may be a drive of one of this user's servers.
+        let is_state = dir.join(CLUSTER_FILE).exists();
+        let of_drive = if is_state { None } else { user_state::find(std::slice::from_ref(&dir)).ok().flatten() };
+        return of_drive.unwrap_or(dir);
+    }
+    let defaults = ["./cairn-data", NODE_DIR_DEFAULT, DEFAULT_STATE_DIR].map(PathBuf::from);
+    let with = |file: &str| defaults.iter().find(|dir| dir.join(file).exists()).cloned();
+    let only_running = || <[PathBuf; 1]>::try_from(user_state::running()).ok().map(|[dir]| dir);
+    let found = with("nodes.json").or_else(only_running).or_else(|| with(NODE_FILE)).or_else(|| with(CLUSTER_FILE));
+    found.unwrap_or_else(|| defaults[0].clone())
+}
+
+/// The directory that a flag or a variable selects.
+fn named_directory(given: Option<PathBuf>) -> Option<PathBuf> {
     let variable = |name| std::env::var_os(name).filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    given.or_else(|| variable("CAIRN_DIR")).or_else(|| variable("CAIRN_STATE")).unwrap_or_else(|| {
-        // A file that cannot be used is the server's problem; the defaults may still be right.
-        let configured = variable("CAIRN_CONFIG").and_then(|file| Settings::from_file(&file).resolve().ok());
-        let defaults = ["./cairn-data", NODE_DIR_DEFAULT, DEFAULT_STATE_DIR].map(PathBuf::from);
-        let with = |file: &str| defaults.iter().find(|dir| dir.join(file).exists());
-        let found = with("nodes.json").or_else(|| with(NODE_FILE)).or_else(|| with(CLUSTER_FILE));
-        configured.map_or_else(|| found.unwrap_or(&defaults[0]).clone(), |config| config.state)
-    })
+    // A file that cannot be used is the server's problem; the defaults may still be right.
+    let configured = || Some(Settings::from_file(&variable("CAIRN_CONFIG")?).resolve().ok()?.state);
+    given.or_else(|| variable("CAIRN_DIR")).or_else(|| variable("CAIRN_STATE")).or_else(configured)
 }
 
 #[derive(Debug, Serialize)]

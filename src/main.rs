@@ -2,6 +2,7 @@
 //!
 //! Exit codes: 0 success, 1 failure, 2 usage error, 3 the command ran and found a problem (see the help of each command).
 
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use cairn::commands::Cli;
@@ -14,7 +15,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     Cli::from_arguments().run().unwrap_or_else(|error| {
-        eprintln!("cairn: {}", with_connection(&one_line(&error)));
+        // Standard error may be closed.
+        writeln!(std::io::stderr(), "cairn: {}", with_connection(&one_line(&error))).unwrap_or_default();
         ExitCode::FAILURE
     })
 }

@@ -20,4 +20,5 @@ pub(crate) mod remembered;
 pub(crate) mod replacement;
 pub mod report;
 pub mod topology;
+pub mod user_state;
 pub mod witness;

@@ -8,7 +8,7 @@ use cairn_backup::BackupConfig;
 use cairn_backup::store::StoreContext;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
-use cairn_core::units::GIB;
+use cairn_core::units::{GIB, MIB};
 use cairn_core::{Clock, Entropy};
 use cairn_erasure::CodingPool;
 use cairn_jobs::Jobs;
@@ -21,6 +21,8 @@ use crate::memory::MemoryPlan;
 
 /// Assumed if the machine's memory is unknown.
 const MACHINE_BYTES_DEFAULT: u64 = 2 * GIB;
+
+const TEMPORARY_SEGMENT_BYTES: u64 = 2 * MIB;
 
 /// The real interfaces in production, and simulated ones in a simulation.
 #[derive(Debug, Clone)]
@@ -43,6 +45,8 @@ pub struct Environment {
     pub webhooks: Option<Arc<dyn cairn_events::WebhookSink>>,
     /// `None` reaches S3 targets over the network.
     pub s3_transport: Option<Arc<dyn cairn_s3_client::S3Transport>>,
+    /// A temporary server keeps no metadata reserve, and preallocates little.
+    pub is_temporary: bool,
 }
 
 impl Environment {
@@ -65,12 +69,18 @@ impl Environment {
             jobs: Jobs::default(),
             webhooks: None,
             s3_transport: None,
+            is_temporary: config.is_temporary,
         })
     }
 
     /// For opening external backups. Call it once: each has its own limit on threads.
     pub fn backup_context(&self) -> StoreContext {
         StoreContext::new(self.files.clone(), self.writer_mode, self.clock.clone(), self.entropy.clone())
+    }
+
+    /// The size of a journal's segments while it is small.
+    pub(crate) fn initial_segment_bytes(&self, default: u64) -> u64 {
+        if self.is_temporary { TEMPORARY_SEGMENT_BYTES } else { default }
     }
 
     pub(crate) fn coding_pool(&self) -> CodingPool {

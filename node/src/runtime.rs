@@ -44,6 +44,7 @@ mod standalone;
 pub mod startup;
 pub mod startup_setup;
 pub mod storage_node;
+pub mod temporary;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     /// Commands that run a server or print a script have no JSON output.
-    const WITHOUT_JSON: [&str; 4] = ["cairn dev", "cairn server", "cairn completions", "cairn man"];
+    const WITHOUT_JSON: [&str; 3] = ["cairn server", "cairn completions", "cairn man"];
 
     /// Collects every runnable command with its full name.
     fn collect_runnable(command: &Command, name: String, found: &mut Vec<(String, Command)>) {

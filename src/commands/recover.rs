@@ -12,6 +12,7 @@ use cairn_core::lock::Mutex;
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::ranges;
 use cairn_node::config::sources::Settings;
+use cairn_node::drives::user_state;
 use cairn_node::environment::Environment;
 use cairn_node::recovery::{self, NodeReport, Plan, PointChoice, RecoveryOptions, RestoreTarget, Source, parse_target};
 use clap::{Args, Subcommand};
@@ -118,7 +119,7 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     let to_scan = match (args.command, args.scan) {
         (Some(RecoverCommand::Online(command)), _) => return super::block_on(online::run(command)),
         (Some(RecoverCommand::Rejoin(args)), _) => {
-            let (config, env) = args.load()?;
+            let (config, env) = args.load(&[])?;
             return super::serve(&config.log, rejoin(&args, &config, &env));
         }
         (None, None) => None,
@@ -132,7 +133,7 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
             Some(dirs)
         }
     };
-    let (config, env) = args.offline.load()?;
+    let (config, env) = args.offline.load(to_scan.as_deref().unwrap_or_default())?;
     let source = |point| match (to_scan.clone(), args.before) {
         (Some(dirs), _) => Source::Scan { dirs, point },
         (None, Some(index)) => Source::Before { index: LogIndex(index), accept_loss: args.accept_loss },
@@ -143,7 +144,7 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
-    let (config, env) = args.offline.load()?;
+    let (config, env) = args.offline.load(&[])?;
     let mut from = args.from.clone();
     if !from.contains("://") && Path::new(&from).is_relative() {
         from = std::fs::canonicalize(&from).with_context(|| format!("--from {from}"))?.display().to_string();
@@ -159,8 +160,13 @@ fn point_choice(to: Option<RestoreTarget>, timeline: Option<u64>) -> PointChoice
 }
 
 impl OfflineArgs {
-    fn load(&self) -> anyhow::Result<(NodeConfig, Environment)> {
-        let config = self.settings.resolve()?;
+    fn load(&self, scanned: &[PathBuf]) -> anyhow::Result<(NodeConfig, Environment)> {
+        let mut config = self.settings.resolve()?;
+        if self.settings.allows_user_state()
+            && let Some(state) = user_state::find(&[&config.drives[..], scanned].concat())?
+        {
+            config.state = state;
+        }
         let env = Environment::real(&config)?;
         Ok((config, env))
     }

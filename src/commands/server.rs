@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use cairn_core::DriveId;
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::sources::Settings;
+use cairn_node::drives::user_state;
 use cairn_node::runtime::node_process::{self, NodeOptions};
 use cairn_node::runtime::server_process::{self, ServerOptions};
 use cairn_state_machine::STATE_MACHINE_VERSION;
@@ -53,8 +54,11 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
         exit_on_stdin_close,
         settings,
     } = args;
-    let config = settings.resolve()?;
+    let mut config = settings.resolve()?;
     config.require_complete()?;
+    if settings.allows_user_state() {
+        config.state = user_state::choose(&config.drives, form)?;
+    }
     if config.is_cluster_node() {
         anyhow::ensure!(
             without.is_empty(),

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::join_token::JoinToken;
 use cairn_node::config::sources::{Scope, Settings};
+use cairn_node::drives::user_state;
 use cairn_node::runtime::node_process::NodeOptions;
 use cairn_node::setup::{self, NodeSetup, SetupOptions};
 use clap::Args;
@@ -88,10 +89,15 @@ impl SetupArgs {
 }
 
 pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
-    let options = args.setup.options()?;
+    let mut options = args.setup.options()?;
     let node = if args.recover {
         setup::recover::run(&options)?
     } else if args.from_server {
+        if args.setup.settings.allows_user_state()
+            && let Some(state) = user_state::find(&options.config.drives)?
+        {
+            options.config.state = state;
+        }
         setup::from_server::run(&options)?
     } else {
         setup::init::run(&options)?

@@ -35,8 +35,22 @@ pub struct DevArgs {
     #[arg(long, default_value = "./cairn-data", value_name = "DIR")]
     pub dir: PathBuf,
     /// Address of the S3 endpoint. Port 0 selects a free port and prints it
-    #[arg(long, default_value = "127.0.0.1:9000", value_name = "HOST:PORT", value_parser = address::parse_listen)]
-    pub listen: SocketAddr,
+    /// [default: 127.0.0.1:9000; with --temp, any free port if that is in use]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address::parse_listen)]
+    pub listen: Option<SocketAddr>,
+    /// Use one drive in a temporary directory, and delete it at exit. The root key defaults to `cairn` with the secret `cairn-secret`,
+    /// and --memory to 1GiB. Settings in environment variables are ignored, except those of the log
+    #[arg(long, conflicts_with_all = ["dir", "drives", "processes"])]
+    pub temp: bool,
+    /// With --temp: create a bucket for each subdirectory of DIR, and fill it with the files below that
+    #[arg(long, value_name = "DIR", requires = "temp", conflicts_with_all = ["dir", "drives", "processes"])]
+    pub seed: Option<PathBuf>,
+    /// With --temp: when ready, print one line of JSON with endpoint, access_key and secret_key instead of the banner
+    #[arg(long, requires = "temp", conflicts_with_all = ["dir", "drives", "processes"])]
+    pub json: bool,
+    /// Stop when the parent process exits. Give its PID if it may exit before the server has started
+    #[arg(long, value_name = "PID", require_equals = true, conflicts_with = "processes", value_parser = clap::value_parser!(u32).range(1..))]
+    pub exit_with_parent: Option<Option<u32>>,
     /// Address of the unauthenticated Prometheus and health endpoints [default: off]
     #[arg(long, value_name = "HOST:PORT", value_parser = address::parse_listen, conflicts_with = "processes")]
     pub metrics: Option<SocketAddr>,

@@ -77,7 +77,7 @@ pub async fn run(args: DevArgs, config: NodeConfig, processes: u16) -> anyhow::R
     anyhow::ensure!(config.tls.is_none(), "--processes does not support TLS");
     // The nodes apply the setup. An invalid one is reported once, before their directories are created.
     cairn_node::runtime::startup_setup::load(&config)?;
-    let layout = Layout::prepare(&args.dir, processes, args.listen, &config)?;
+    let layout = Layout::prepare(&args.dir, processes, config.s3_address(), &config)?;
     let mut exits = tokio::select! {
         biased;
         _ = interrupt.recv() => return Ok(()),

@@ -24,6 +24,8 @@ pub struct DriveOptions {
     /// The segment size. `None` derives it from the drive's size, with smaller segments while the drive is nearly
     /// empty.
     pub segment_bytes: Option<u64>,
+    /// The size of those smaller segments. A segment is longer if its first chunk needs that.
+    pub initial_segment_bytes: u64,
     /// The space that the chunk journal leaves free for metadata and its reserve. `None` means one segment plus 5% of
     /// the drive, with the latter capped at 1 GiB.
     pub reserve_bytes: Option<u64>,
@@ -45,6 +47,7 @@ impl Default for DriveOptions {
             writer_mode: WriterMode::Thread,
             index: IndexKind::Memory,
             segment_bytes: None,
+            initial_segment_bytes: Self::SEGMENT_BYTES_MIN,
             reserve_bytes: None,
             queue_bytes: JournalHandle::QUEUE_BYTES,
             head_cache_bytes: 8 << 20,
@@ -65,7 +68,7 @@ impl DriveOptions {
     }
 
     pub(crate) fn segment_bytes_first(&self) -> u64 {
-        self.segment_bytes.unwrap_or(Self::SEGMENT_BYTES_MIN)
+        self.segment_bytes.unwrap_or(self.initial_segment_bytes)
     }
 
     pub(crate) fn reserve_bytes(&self, drive_bytes: u64) -> u64 {

@@ -116,6 +116,7 @@ impl World {
             backup: crate::rare_backups(),
             webhooks: None,
             s3_transport: None,
+            is_temporary: false,
         }
     }
 

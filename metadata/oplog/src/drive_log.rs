@@ -19,9 +19,6 @@ use crate::group::{GroupDecodeError, GroupDigest, GroupHead, GroupName, GroupNum
 use crate::options::{LOG_DIR, LogDrive, OWNER, Options};
 use crate::scan::{DriveScan, ScannedGroup};
 
-/// The segment size while the log is small.
-const FIRST_SEGMENT_BYTES: u64 = 16 << 20;
-
 #[derive(Debug)]
 pub(crate) struct DriveLog {
     pub drive: LogDrive,
@@ -107,7 +104,7 @@ impl DriveLog {
     ) -> Result<(Self, DriveScan), ScanError> {
         let mut journal_options = JournalOptions::new(OWNER, options.clock.clone(), entropy.clone());
         journal_options.segment_bytes = options.segment_bytes;
-        journal_options.initial_segment_bytes = options.segment_bytes.min(FIRST_SEGMENT_BYTES);
+        journal_options.initial_segment_bytes = options.segment_bytes.min(options.initial_segment_bytes);
         journal_options.reserve_bytes = options.reserve_bytes;
         // The log has its own entry cache, so the page cache would only hold r more copies.
         journal_options.cached_bytes_max = 0;

@@ -50,6 +50,8 @@ pub struct Options {
     pub witness: Option<Arc<dyn Witness>>,
     /// The size of a journal segment. Space is reclaimed in whole segments.
     pub segment_bytes: u64,
+    /// The segment size while the log is small.
+    pub initial_segment_bytes: u64,
     /// The free space that must remain in the filesystem after a segment is allocated.
     pub reserve_bytes: u64,
     /// The size of the entry cache. Entries that are not yet durable may exceed it.
@@ -77,6 +79,7 @@ impl Options {
             read_only: false,
             witness: None,
             segment_bytes: 64 * MIB,
+            initial_segment_bytes: 16 * MIB,
             reserve_bytes: 0,
             cache_bytes: 32 << 20,
             queue_bytes: 64 << 20,

@@ -19,7 +19,7 @@ use crate::config::state_dir::CLUSTER_FILE;
 /// A key file or its directory would be stolen together with a drive.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{path} is inside the drive {drive}: keys must not be stored on a data drive. Choose a location on another disk",
+    "{path} is inside the drive {drive}: keys must not be stored on a data drive. Choose a location outside it, preferably on another disk",
     path = path.display(),
     drive = drive.display()
 )]

@@ -160,6 +160,9 @@ pub struct NodeConfig {
     #[serde(skip_serializing_if = "is_default")]
     pub console: ConsoleSettings,
     pub timeouts: Timeouts,
+    /// Set only by `cairn dev --temp`.
+    #[serde(skip)]
+    pub is_temporary: bool,
 }
 
 fn is_region(name: &str) -> bool {
@@ -217,6 +220,7 @@ impl Default for NodeConfig {
             otlp: OtlpConfig::default(),
             console: ConsoleSettings::default(),
             timeouts: Timeouts::default(),
+            is_temporary: false,
         }
     }
 }

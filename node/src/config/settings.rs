@@ -60,7 +60,7 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
         row("metadata_cache_only", "metadata-cache-only", Boolean, "BOOL",
             "Use --metadata-drives only as a cache, however many there are. For ephemeral disks, and before removing them [default: false]"),
         row("state", "state", Path, "DIR",
-            "Directory for key files and the server's address; must not be on a data drive. Back up its cluster.json, which is needed to decrypt access keys [default: /var/lib/cairn]"),
+            "Directory for key files and the server's address; must not be on a data drive. Back up its cluster.json, which is needed to decrypt access keys [default: /var/lib/cairn; for a standalone server of a user who cannot write there, a directory in ~/.local/state/cairn]"),
         row("memory", "memory", Text, "SIZE",
             "Memory budget of the process, such as `4GiB`, from which all caches and buffers are sized; at least 512MiB [default: three quarters of the RAM or of the cgroup's limit]"),
         row("index_cache_mib", "index-cache-mib", Number, "MIB",

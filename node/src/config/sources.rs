@@ -74,6 +74,19 @@ impl Settings {
 }
 
 impl<S: Scope> Settings<S> {
+    /// Drops the settings that come from the environment, except those of the log. Returns the names of their variables.
+    pub fn ignore_environment(&mut self) -> Vec<String> {
+        let is_ignored = |key: &String, given: &mut Given| {
+            !key.starts_with("log.") && settings::find(key).is_some_and(|setting| setting.variable() == given.origin)
+        };
+        self.values.extract_if(.., is_ignored).map(|(_, given)| given.origin).collect()
+    }
+
+    /// Whether the state directory may be the user's own: there is no `--state`, no `--peers` and no configuration file.
+    pub fn allows_user_state(&self) -> bool {
+        self.file.is_none() && !self.values.contains_key("state") && !self.values.contains_key("peers")
+    }
+
     pub fn resolve(&self) -> Result<NodeConfig, ConfigError> {
         let mut values = self.file.as_deref().map(read_file).transpose()?.unwrap_or_default();
         // A secret and its file are one setting, so either overrides both.

@@ -38,7 +38,7 @@ pub enum DiscoveryError {
     /// There is no drive, although the server has run before.
     #[error(
         "none of these directories holds a drive: {}. Are the disks mounted? To create a new cluster on \
-         them, use --form",
+         them, use --form, or another --state if the earlier server is still in use. For a throw-away server, run `cairn dev --temp`",
         list(.0)
     )]
     NoDrives(Vec<PathBuf>),

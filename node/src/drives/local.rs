@@ -359,7 +359,9 @@ pub fn drive_options(env: &Environment) -> DriveOptions {
         .index_cache_mib
         .map_or(IndexKind::Memory, |mib| IndexKind::Sled { cache_bytes: u64::from(mib.get()) << 20 });
     let head_cache_bytes = env.memory.head_cache as usize;
-    DriveOptions { writer_mode: env.writer_mode, index, head_cache_bytes, ..DriveOptions::default() }
+    let default = DriveOptions::default();
+    let initial_segment_bytes = env.initial_segment_bytes(default.initial_segment_bytes);
+    DriveOptions { writer_mode: env.writer_mode, index, head_cache_bytes, initial_segment_bytes, ..default }
 }
 
 fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) -> Scrub {

@@ -22,6 +22,7 @@ use crate::runtime::main_loop::{self, Components, Mode};
 use crate::runtime::process::Process;
 use crate::runtime::restart::{self, StopReason};
 use crate::runtime::standalone::{self, Banner, NodesFileGuard};
+use crate::runtime::temporary::{Parent, Seed};
 use crate::runtime::{NodeRuntime, halted};
 
 /// The minimum free space per drive: enough for a journal segment, a log segment and the runs.
@@ -46,12 +47,20 @@ pub struct DevOptions {
     pub lifecycle_day: Day,
     /// For tests: the label of a drive that acknowledges writes without storing them.
     pub lose_writes_on: Option<String>,
+    pub seed: Option<Seed>,
+    /// The server stops when this process exits.
+    pub parent: Option<Parent>,
+    /// Prints one line of JSON instead of the banner.
+    pub json: bool,
 }
 
 /// Runs until a shutdown signal or a failure.
-pub async fn run(config: NodeConfig, options: DevOptions) -> anyhow::Result<()> {
+pub async fn run(mut config: NodeConfig, mut options: DevOptions) -> anyhow::Result<()> {
     let dir = config.state.clone();
+    config.default_buckets.extend(options.seed.iter().flat_map(Seed::buckets).cloned());
     let mut process = Process::new(config)?;
+    process.gateway.seed = options.seed.take();
+    process.interrupt.parent = options.parent.take();
     // Validate the directories before anything is created.
     let plan = plan_start(&process, options.drives)?;
     process.open().await?;
@@ -67,11 +76,12 @@ pub async fn run(config: NodeConfig, options: DevOptions) -> anyhow::Result<()> 
         node: identities.first().map(|drive| drive.node),
         plan,
         has_started: false,
+        banner: Banner { drives: format!(", below {}", dir.display()), login_link: true, warnings, json: options.json },
         options,
-        banner: Banner { drives: format!(", below {}", dir.display()), login_link: true, warnings },
     };
     let Err(error) = main_loop::run(&mut process, &mut dev).await else { return Ok(()) };
-    let Some(node) = dev.node else { return Err(error) };
+    // The drive of a temporary server does not remain for a recovery.
+    let Some(node) = dev.node.filter(|_| !process.config.is_temporary) else { return Err(error) };
     let settings = server_settings(&dir, &dev.plan);
     let is_stale =
         matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Stale { .. }, .. }));
@@ -129,7 +139,7 @@ impl Mode for Dev {
             })
             .await?;
         }
-        let slow = standalone::print_if_slow();
+        let slow = (!self.options.json).then(standalone::print_if_slow);
         let runtime = NodeRuntime::start_dev(
             process.env.clone(),
             &process.config.state,

@@ -1,18 +1,23 @@
-//! Requests to shut down: SIGINT, SIGTERM and, if that is enabled, the end of standard input.
+//! Requests to shut down: SIGINT, SIGTERM and, if they are enabled, the exit of the parent and the end of standard input.
 
 use std::io;
 use std::os::fd::AsFd as _;
 
 use anyhow::Context as _;
+use futures::future::OptionFuture;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::runtime::temporary::Parent;
 
 pub(super) struct Interrupt {
     sigint: Signal,
     sigterm: Signal,
     /// Standard input must then be a pipe, because a blocking read on a thread would delay the exit.
     pub on_stdin_close: bool,
+    /// Its exit counts as a signal.
+    pub parent: Option<Parent>,
 }
 
 impl Interrupt {
@@ -22,6 +27,7 @@ impl Interrupt {
             sigint: signal(SignalKind::interrupt())?,
             sigterm: signal(SignalKind::terminate())?,
             on_stdin_close: false,
+            parent: None,
         })
     }
 
@@ -29,6 +35,7 @@ impl Interrupt {
         tokio::select! {
             _ = self.sigint.recv() => {}
             _ = self.sigterm.recv() => {}
+            Some(()) = OptionFuture::from(self.parent.as_ref().map(Parent::exited)) => {}
         }
     }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
 use crate::config::node::{NodeConfig, Role};
@@ -14,6 +14,9 @@ use crate::runtime::console::{ConsoleListener, OtherAddresses};
 /// How long a cluster node retries an address that is in use: a killed predecessor releases it only after all its threads have exited.
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 const BIND_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// A loopback port that does not refuse a connection within this time is in use.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct Listeners {
@@ -31,7 +34,10 @@ impl Listeners {
         let mut listeners = Self::default();
         if config.has_role(Role::Gateway) {
             let address = config.s3_address();
-            let listener = bind(address, timeout).await.with_context(|| format!("cannot serve S3 on {address}"))?;
+            let is_port_optional = config.is_temporary && config.listen.is_none();
+            let bound = if is_port_optional { bind_preferred(address).await } else { bind(address, timeout).await };
+            let listener =
+                bound.with_context(|| format!("cannot serve S3 on {address} (--listen selects another address)"))?;
             listeners.s3_address = Some(listener.local_addr()?);
             listeners.s3 = Some(listener);
         }
@@ -54,6 +60,16 @@ impl Listeners {
         }
         Ok(listeners)
     }
+}
+
+/// Binds this port if it is free, and otherwise any.
+async fn bind_preferred(address: SocketAddr) -> io::Result<TcpListener> {
+    // On macOS, binding succeeds although another server listens on all interfaces, and takes over that server's local clients.
+    let is_refused = matches!(tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Err(_)));
+    if is_refused && let Ok(listener) = TcpListener::bind(address).await {
+        return Ok(listener);
+    }
+    TcpListener::bind((address.ip(), 0)).await
 }
 
 async fn bind(address: SocketAddr, timeout: Duration) -> io::Result<TcpListener> {

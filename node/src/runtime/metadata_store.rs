@@ -143,6 +143,7 @@ impl MetadataStore {
         let applied = LogMarker::Applied.read(locked, member.member)?;
         let acknowledged_min =
             if accepts_loss { 0 } else { closed.filter(|_| member.bootstrapped).unwrap_or(0).max(recorded_end) };
+        let default = Options::new(env.clock.clone());
         let options = Options {
             acknowledged_min: GroupNumber(acknowledged_min),
             read_only: accepts_loss || halted.is_some(),
@@ -152,7 +153,8 @@ impl MetadataStore {
             directives,
             cache_bytes: env.memory.log_cache as usize,
             queue_bytes: env.memory.log_queue as usize,
-            ..Options::new(env.clock.clone())
+            initial_segment_bytes: env.initial_segment_bytes(default.initial_segment_bytes),
+            ..default
         };
         let drives = dirs.iter().map(|dir| LogLocation::of(dir).log_drive());
         let opened = OpLog::open(drives.collect(), identity, options, env.entropy.clone(), env.writer_mode).await;
@@ -170,7 +172,7 @@ impl MetadataStore {
         (config.start_mode, config.peers, config.sessions) = (member.start_mode, member.peers, member.sessions);
         let reserves = Arc::new(Reserves::default());
         drives.into_iter().for_each(|drive| reserves.insert(drive.reserve));
-        config.reserves = Some(reserves.clone());
+        config.reserves = (!env.is_temporary).then(|| reserves.clone());
         config.allow_read_only = member.allow_read_only || halted.is_some();
         config.is_standalone = member.standalone && member.bootstrapped;
         config.plain_copies = member.standalone;

@@ -29,6 +29,7 @@ use crate::runtime::listeners::Listeners;
 use crate::runtime::restart::{self, StopReason};
 use crate::runtime::root_key::RootKeySources;
 use crate::runtime::startup::Startup;
+use crate::runtime::temporary::{self, Seed};
 use crate::runtime::{NodeRuntime, ServerHandle, not_ready, service_manager, startup_setup};
 use crate::{metrics, terminal};
 
@@ -51,6 +52,7 @@ pub(super) struct GatewayResources {
     pub config: GatewayConfig,
     root_key: Option<Credentials>,
     setup: Setup,
+    pub seed: Option<Seed>,
     _traces: Option<Exporter>,
     access_log: Option<AccessLog>,
 }
@@ -65,7 +67,7 @@ impl GatewayResources {
         let traces = config.otlp.start()?;
         let sampler = traces.as_ref().map(|traces| traces.sampler());
         let config = GatewayConfig { master_keys, tls, sampler, ..config.gateway() };
-        Ok(Self { config, root_key, setup, _traces: traces, access_log: None })
+        Ok(Self { config, root_key, setup, seed: None, _traces: traces, access_log: None })
     }
 }
 
@@ -80,6 +82,9 @@ impl Process {
     pub fn new(config: NodeConfig) -> anyhow::Result<Self> {
         let interrupt = Interrupt::install()?;
         config.require_keys_outside_drives()?;
+        if !config.is_temporary {
+            config.all_drives().iter().chain([&config.state]).try_for_each(|dir| temporary::require_permanent(dir))?;
+        }
         if config.memtable_dir.is_some() {
             terminal::notice(
                 "--memtable-dir is obsolete and ignored: memtables are always in memory. Remove the setting",
@@ -176,7 +181,8 @@ impl Process {
 
     /// See [`startup_setup::apply`].
     pub async fn apply_setup(&mut self, runtime: NodeRuntime) -> anyhow::Result<Option<Box<NodeRuntime>>> {
-        let applying = startup_setup::apply(runtime, &mut self.gateway.setup, self.interrupt.signal());
+        let applying =
+            startup_setup::apply(runtime, &mut self.gateway.setup, self.gateway.seed.take(), self.interrupt.signal());
         Ok(Box::pin(applying).await?.map(Box::new))
     }
 
@@ -207,7 +213,7 @@ impl Process {
             never = runtime.record_metrics_history(&self.config.state) => match never {},
             never = &mut metrics_server => match never {},
         };
-        if !self.config.is_cluster_node() {
+        if !self.config.is_cluster_node() && !self.config.is_temporary {
             terminal::notice("waiting for running requests to finish");
         }
         let is_exiting = matches!(reason, StopReason::Exit(_));

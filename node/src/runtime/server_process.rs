@@ -13,6 +13,7 @@ use crate::drives::discovery::{self, Discovery, DiscoveryError, SkippedDir};
 use crate::drives::hold::id_list;
 use crate::drives::locked::LockedDrives;
 use crate::drives::topology::{MissingDrivePolicy, PreviousRun, StartPolicy};
+use crate::drives::user_state;
 use crate::drives::witness::WitnessFile;
 use crate::runtime::NodeRuntime;
 use crate::runtime::halted;
@@ -53,6 +54,7 @@ pub async fn run(config: NodeConfig, options: ServerOptions) -> anyhow::Result<(
     let secret = config.shared_secret()?;
     let cluster = key_files::load_or_create_cluster_file(&config.state, identities, secret.as_ref(), &*env.entropy)?;
     let locked = lock(&process, &discovery, &cluster)?;
+    user_state::record_paths(&config.state, &config.drives)?;
     let node = locked.node();
     let mut server = Server {
         cluster,

@@ -1,6 +1,6 @@
 //! What a standalone `cairn server` and `cairn dev` share: `nodes.json` and the startup banner.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write as _};
 use std::path::PathBuf;
 
 use anyhow::Context as _;
@@ -55,6 +55,8 @@ pub(super) struct Banner {
     /// Whether it has a link that logs in to the console as root. A production server must not write one to its log.
     pub login_link: bool,
     pub warnings: Vec<String>,
+    /// Whether one line of JSON replaces it.
+    pub json: bool,
 }
 
 /// Applies the setup, announces the server and serves.
@@ -68,24 +70,52 @@ pub(super) async fn serve(
         runtime.credentials().write(state)?;
     }
     let Some(runtime) = process.apply_setup(runtime).await? else { return Ok(None) };
-    let safety: Vec<String> = match runtime.admin.status().cluster().await {
-        Ok(status) => cairn_admin_api::format::safety::banner_lines(&status.verdict()).collect(),
-        Err(error) => vec![format!("  safety       unknown: {error}")],
-    };
+    let safety = safety_lines(process, &runtime).await;
     record(process, runtime.node())?;
     let servers = process.start_servers(&runtime)?;
-    print_banner(process, &runtime, banner, &safety);
+    let announced = if banner.json {
+        print_json(process, &runtime, banner)
+    } else {
+        print_banner(process, &runtime, banner, &safety);
+        Ok(())
+    };
     service_manager::ready(format_args!("Serving S3 on {}", process.s3_endpoint()));
-    let released = async {
+    let other_reason = async {
+        if announced.is_err() {
+            return StopReason::Exit(announced);
+        }
         runtime.hold_released().await;
         StopReason::Restart("a missing drive is being replaced".to_owned())
     };
-    let reason = Box::pin(process.serve(&runtime, servers, released)).await;
+    let reason = Box::pin(process.serve(&runtime, servers, other_reason)).await;
     Ok(Some((Components::Full(runtime), reason)))
 }
 
+async fn safety_lines(process: &Process, runtime: &NodeRuntime) -> Vec<String> {
+    if process.config.is_temporary {
+        return vec!["  temporary    all data is deleted when this server stops".to_owned()];
+    }
+    match runtime.admin.status().cluster().await {
+        Ok(status) => cairn_admin_api::format::safety::banner_lines(&status.verdict()).collect(),
+        Err(error) => vec![format!("  safety       unknown: {error}")],
+    }
+}
+
+/// Fails if the reader has gone away, which would leave a server that no client knows.
+fn print_json(process: &Process, runtime: &NodeRuntime, banner: &Banner) -> anyhow::Result<()> {
+    #[derive(serde::Serialize)]
+    struct Ready<'a> {
+        endpoint: String,
+        #[serde(flatten)]
+        key: &'a Credentials,
+    }
+    runtime.notices().iter().chain(&banner.warnings).for_each(terminal::notice);
+    let line = serde_json::to_string(&Ready { endpoint: process.s3_endpoint(), key: runtime.credentials() })?;
+    writeln!(std::io::stdout(), "{line}").context("cannot print the endpoint to standard output")
+}
+
 fn print_banner(process: &Process, runtime: &NodeRuntime, banner: &Banner, safety: &[String]) {
-    let Banner { drives, login_link, warnings } = banner;
+    let Banner { drives, login_link, warnings, .. } = banner;
     let state = &process.config.state;
     let dir = quote(&state.to_string_lossy());
     let endpoint = process.s3_endpoint();

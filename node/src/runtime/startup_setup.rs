@@ -1,8 +1,9 @@
-//! Applies `--apply` and `--default-buckets` before the node serves S3, so that a client that waits for readiness finds its buckets.
+//! Applies `--apply`, `--default-buckets` and `--seed` before the node serves S3, so that a client that waits for readiness finds its buckets.
 //!
 //! The requests are signed with the root key and passed to the gateway without a socket, so TLS and the listen address do not matter.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -10,14 +11,18 @@ use bytes::Bytes;
 use cairn_admin_api::client::{ClientError, HttpRequest};
 use cairn_apply::{Setup, Transport};
 use cairn_core::BucketName;
+use cairn_gateway::Gateway;
 use cairn_gateway::frontend::{Peer, read_response};
+use cairn_http_client::{HttpError, Reach};
 use cairn_s3_client::signature::{self, Signer};
+use cairn_s3_client::{S3Access, S3Client, S3Transport};
 use futures::future::BoxFuture;
 use http::header;
 use http_body_util::Full;
 
 use crate::config::node::NodeConfig;
 use crate::runtime::NodeRuntime;
+use crate::runtime::temporary::Seed;
 use crate::terminal;
 
 /// How often a setup is tried while the cluster is unavailable, for example during an election.
@@ -43,11 +48,19 @@ pub fn load(config: &NodeConfig) -> anyhow::Result<Setup> {
 pub async fn apply(
     runtime: NodeRuntime,
     setup: &mut Setup,
+    seed: Option<Seed>,
     interrupt: impl Future<Output = ()>,
 ) -> anyhow::Result<Option<NodeRuntime>> {
+    let applying = async {
+        apply_with_retries(&runtime, setup).await?;
+        match seed {
+            Some(seed) => seed.upload(&root_client(&runtime)?).await,
+            None => Ok(()),
+        }
+    };
     let is_applied = tokio::select! {
         biased;
-        applied = Box::pin(apply_with_retries(&runtime, setup)) => applied.map(|()| true),
+        applied = Box::pin(applying) => applied.map(|()| true),
         () = interrupt => Ok(false),
     };
     if let Ok(true) = is_applied {
@@ -95,19 +108,37 @@ impl Transport for NodeRuntime {
                 signature::Request { method: method.as_str(), host: "localhost", path, query, body: Some(body) };
             let request = Signer::new(&key.access_key, &key.secret_key)
                 .build("", signed, &[], now)
-                .header(header::CONTENT_LENGTH, body.len())
-                .header(header::USER_AGENT, "cairn-startup")
-                .extension(Peer { address: Ipv4Addr::LOCALHOST.into(), secure: true });
-            let request = request.body(Full::new(body.clone())).map_err(|error| failed(error.to_string()))?;
-            let (head, body) = self.gateway().handle(request).await.into_parts();
-            let body = read_response(body, Default::default(), RESPONSE_BYTES_MAX)
-                .await
-                .map_err(|error| failed(error.to_string()))?;
+                .header(header::CONTENT_LENGTH, body.len());
+            let request = request.body(body.clone()).map_err(|error| failed(error.to_string()))?;
+            let response = InProcess(self.gateway().clone()).send(request).await;
+            let (head, body) = response.map_err(|error| failed(error.to_string()))?.into_parts();
             if head.status.is_success() {
                 Ok(body)
             } else {
                 Err(ClientError::from_response(ENDPOINT, head.status, &body))
             }
+        })
+    }
+}
+
+fn root_client(runtime: &NodeRuntime) -> anyhow::Result<S3Client> {
+    let key = runtime.credentials().clone();
+    let access = S3Access { access_key: key.access_key, secret_key: key.secret_key.into(), ..S3Access::default() };
+    let client = S3Client::new("http://localhost", access, Reach::Public, runtime.admin.status().clock.clone())?;
+    Ok(client.with_transport(Some(Arc::new(InProcess(runtime.gateway().clone())))))
+}
+
+#[derive(Debug)]
+struct InProcess(Gateway);
+
+impl S3Transport for InProcess {
+    fn send(&self, mut request: http::Request<Bytes>) -> BoxFuture<'_, Result<http::Response<Bytes>, HttpError>> {
+        request.headers_mut().insert(header::USER_AGENT, header::HeaderValue::from_static("cairn-startup"));
+        request.extensions_mut().insert(Peer { address: Ipv4Addr::LOCALHOST.into(), secure: true });
+        Box::pin(async move {
+            let (head, body) = self.0.handle(request.map(Full::new)).await.into_parts();
+            let body = read_response(body, Default::default(), RESPONSE_BYTES_MAX).await;
+            Ok(http::Response::from_parts(head, body.map_err(|error| HttpError::Transport(error.to_string()))?))
         })
     }
 }

@@ -474,6 +474,7 @@ impl Machine {
             backup: self.backup.get(),
             webhooks: Some(self.env.webhook.clone()),
             s3_transport: Some(self.env.remote_site.clone()),
+            is_temporary: false,
         }
     }
 

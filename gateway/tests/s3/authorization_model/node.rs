@@ -48,6 +48,7 @@ impl Node {
             backup: Default::default(),
             webhooks: None,
             s3_transport: Some(s3_transport),
+            is_temporary: false,
         };
         let dir = Path::new("/model");
         let plan = dev_layout::plan(&*env.files, dir, Some(1)).unwrap();
