@@ -37,6 +37,7 @@ mod network;
 mod node_tls;
 mod packing;
 mod pages;
+mod platforms;
 mod profiles;
 mod quota;
 mod recover;
@@ -66,6 +67,11 @@ mod workload;
 use cairn_harness::long;
 
 const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
+
+/// The program for the tests of formats, which can be a build for another processor (`docs/reference/platforms.md`).
+fn cross_program() -> String {
+    std::env::var("CAIRN_CROSS_PROGRAM").unwrap_or_else(|_| CAIRN.to_owned())
+}
 
 /// Removes a drive directory under a running server. Retries, because the server may create files concurrently.
 fn destroy(disk: impl AsRef<std::path::Path>) {

@@ -17,7 +17,7 @@ use cairn_harness::{S3, Server};
 use cairn_node::config::credentials::Credentials;
 use serde::{Deserialize, Serialize};
 
-use crate::CAIRN;
+use crate::cross_program;
 
 const DRIVES: usize = 8;
 
@@ -104,7 +104,8 @@ fn drives(home: &Path) -> Vec<PathBuf> {
 
 fn launch(home: &Path) -> Launch {
     let master_keys = home.join("state/master.keys");
-    Launch::server(CAIRN, &home.join("state"), &drives(home)).args(&["--master-keys", master_keys.to_str().unwrap()])
+    Launch::server(&cross_program(), &home.join("state"), &drives(home))
+        .args(&["--master-keys", master_keys.to_str().unwrap()])
 }
 
 async fn cli(server: &Server, line: &str) -> String {
@@ -154,7 +155,7 @@ async fn data_of_every_release_is_read_without_two_drives() {
 fn backups_of_every_release_can_be_restored() {
     for (home, _) in releases() {
         for source in [&["restore", "--from", "backup", "--key-file", "backup.key"][..], &["recover", "--scan"]] {
-            let mut command = Command::new(CAIRN);
+            let mut command = Command::new(cross_program());
             command.arg(source[0]).args(drives(home.path())).args(["--state", "state", "--dry-run"]).args(&source[1..]);
             let plan = String::from_utf8(run(command.current_dir(home.path()))).unwrap();
             assert!(plan.contains("up to index") && !plan.contains("Damaged"), "{plan}");

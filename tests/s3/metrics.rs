@@ -50,7 +50,8 @@ async fn idle_connections_do_not_block_a_scraper() {
 #[tokio::test]
 async fn metrics_report_requests_and_redundancy() {
     let home = tempfile::tempdir().unwrap();
-    let server = fresh(&home).args(&["--metrics", "127.0.0.1:0"]).start();
+    // The portable fallback omits the `process_*` metrics, which the dashboard uses.
+    let server = fresh(&home).env("CAIRN_PORTABLE", "0").args(&["--metrics", "127.0.0.1:0"]).start();
     let address = server.metrics();
     assert!(address.ends_with("/metrics"), "{address}");
     let s3 = server.s3();

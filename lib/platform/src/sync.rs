@@ -30,3 +30,17 @@ fn sync_each(dir: &Path) -> io::Result<()> {
     }
     File::open(dir)?.sync_all()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fallback_does_not_follow_links() {
+        let home = tempfile::tempdir().unwrap();
+        fs::create_dir(home.path().join("dir")).unwrap();
+        fs::write(home.path().join("dir/file"), "data").unwrap();
+        std::os::unix::fs::symlink("missing", home.path().join("dir/link")).unwrap();
+        sync_each(home.path()).unwrap();
+    }
+}

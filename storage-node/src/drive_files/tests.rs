@@ -144,7 +144,9 @@ fn names_change_in_the_original_before_a_swap_is_noticed() {
     files.remove(&path.join(segment(0))).unwrap();
     files.create(&path.join("log/new")).unwrap();
     fs::write(files.system_path(&path.join("index/new")), "").unwrap();
-    fixture.shell("test -e disk/$CLOSED; test ! -e old/$CLOSED; test -e old/log/new; test -e old/index/new");
+    fixture.shell("test -e disk/$CLOSED; test ! -e old/$CLOSED; test -e old/log/new");
+    // The portable fallback has no path that follows an open directory.
+    fixture.shell(if cairn_platform::is_portable() { "test -e disk/index/new" } else { "test -e old/index/new" });
     assert!(is_detached(&files.sync_dir(&fixture.dir.log()).unwrap_err()));
 }
 

@@ -17,6 +17,15 @@ fn real_fs_conforms() {
     conforms(&RealFs, dir.path());
 }
 
+/// The fallbacks are selected once for each process.
+#[test]
+fn portable_fallbacks_conform() {
+    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+    command.args(["conformance::real_", "acknowledged_records_survive_reopen_on_real_disk"]);
+    let output = command.env("CAIRN_PORTABLE", "1").output().unwrap();
+    assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(" 3 passed"), "{output:?}");
+}
+
 #[test]
 fn faulty_fs_conforms() {
     conforms(&FaultyFs::new(1, FaultPlan::default()), Path::new("/somewhere"));

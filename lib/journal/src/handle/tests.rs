@@ -194,7 +194,10 @@ fn acknowledged_records_survive_reopen_on_real_disk() {
             let (number, location) = all.remove(0);
             let before = handle.usage();
             assert!(handle.punch(location, name(number)).await.unwrap());
-            assert_eq!(handle.usage().punched_bytes, before.punched_bytes + location.stored_bytes());
+            match cairn_platform::is_portable() {
+                true => assert_eq!(handle.usage().punched_bytes, 0, "no space is freed without holes"),
+                false => assert_eq!(handle.usage().punched_bytes, before.punched_bytes + location.stored_bytes()),
+            }
             if round > 0 {
                 handle.close().await.unwrap();
             } else {
