@@ -180,7 +180,8 @@ impl Shipper {
 
     async fn run(mut self, stop: CancellationToken) {
         let (mut due, mut configured) = (Instant::now() + self.config.interval, None);
-        while stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL.min(self.config.interval))).await.is_some() {
+        let idle = self.client().idle().clone();
+        while stop.run_until_cancelled(idle.sleep(POLL_INTERVAL.min(self.config.interval))).await.is_some() {
             let settings = match self.assignment(&self.client().read_stale()) {
                 Ok(Some(Assignment { row, .. })) => row.destination.map(|_| row.configured),
                 Ok(None) => {
@@ -336,7 +337,7 @@ impl Shipper {
     /// The progress of a backup that cannot keep up.
     fn behind(&self, before: &BackupProgress, mut reason: String) -> BackupProgress {
         let now = self.client().confirmed_time();
-        let since = before.failure.as_ref().map_or(self.client().applied_time(), |failure| failure.since);
+        let since = before.failure.as_ref().map_or(self.client().estimated_time(), |failure| failure.since);
         let releases = self.client().is_reclaim_urgent() || since <= earlier(now, hold_limit(self.target));
         if releases && before.hold.is_some() {
             tracing::warn!(

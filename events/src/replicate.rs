@@ -191,7 +191,7 @@ impl Worker<'_> {
                 continue;
             }
             if row.retry.is_none() && row.running_comparison().is_none() {
-                tokio::time::sleep(POLL_INTERVAL).await;
+                self.deps.client.idle().sleep(POLL_INTERVAL).await;
                 continue;
             }
             // The local rows may not have the last report yet.

@@ -96,7 +96,7 @@ impl<T: Transfer> Job for Supervisor<T> {
     }
 
     async fn wait(&mut self) {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        self.deps.client.idle().sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -2,6 +2,7 @@
 //! snapshot. Periods in which the cluster was down are not made up for.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use cairn_core::{BucketId, WallTime};
 use cairn_metadata::View;
@@ -36,6 +37,12 @@ impl Schedules {
         let is_due = previous.0.get(&bucket) != Some(&state);
         self.0.extend((!is_due).then_some((bucket, state)));
         Ok(is_due)
+    }
+
+    /// The time until the next period of any schedule begins.
+    pub(super) fn until_next_period(&self, now: WallTime) -> Option<Duration> {
+        let next = self.0.values().map(|(schedule, period, _)| (period + 1).saturating_mul(schedule.every)).min()?;
+        Some(Duration::from_secs(next).saturating_sub(Duration::from_millis(now.as_millis())))
     }
 
     pub(super) fn next_step(

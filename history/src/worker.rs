@@ -17,7 +17,7 @@ use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::job::{JobRow, JobState};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::{Operation, Outcome, Rejection, Row, RowError, Table};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::job;
 use crate::schedule::Schedules;
@@ -141,7 +141,17 @@ impl Job for HistoryWorker {
     async fn wait(&mut self) {
         let Some(next_scan) = self.next_scan else { return };
         sleep_until(next_scan).await;
-        if self.postponed.is_empty() && self.queue.is_empty() && self.applied.changed().await.is_err() {
+        if !self.postponed.is_empty() || !self.queue.is_empty() {
+            return;
+        }
+        // A snapshot that waited for the next write to an idle server would include that write.
+        if self.client().idle().is_enabled()
+            && let Some(delay) = self.schedules.until_next_period(self.client().estimated_time())
+            && timeout(delay, self.applied.clone().changed()).await.is_err()
+        {
+            self.client().idle().record_activity();
+        }
+        if self.applied.changed().await.is_err() {
             // The metadata has stopped.
             std::future::pending::<()>().await;
         }

@@ -39,6 +39,10 @@ pub(crate) fn due(
         }
         ControlFlow::Continue(())
     })?;
+    // A shortened day cannot wait for the hourly entry of an idle server.
+    if !found.is_empty() && context.config.lifecycle_day != Day::default() {
+        client.idle().record_activity();
+    }
     Ok(found)
 }
 

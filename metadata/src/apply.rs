@@ -114,6 +114,7 @@ impl Applier {
                 applied.row_cache().invalidate_changed(index, &effects);
                 rows.apply(index, &effects).map_err(|error| rows_failed(index, &error))?;
             }
+            config.idle.record_entry(needs_backup);
             Ok(AppliedEntry {
                 position,
                 entry_bytes,

@@ -11,6 +11,7 @@ pub mod view;
 
 use std::sync::{Arc, Weak};
 
+use cairn_core::idle::IdleTracker;
 use cairn_core::lock::Mutex;
 use cairn_core::spans::{self, Step};
 use cairn_core::{BucketId, LogIndex, SessionId, WallTime, watch};
@@ -144,9 +145,28 @@ impl Client {
         self.inner.node.applied.confirmed_time()
     }
 
-    /// The date of the last entry applied on this node. Session renewals advance it in an idle cluster.
+    /// The date of the last entry applied on this node. Session renewals advance it, on an idle standalone server once an hour.
     pub fn applied_time(&self) -> WallTime {
         self.inner.node.applied.times().date
+    }
+
+    /// Approximately the date that an entry would get now. Never end a period by it.
+    pub fn estimated_time(&self) -> WallTime {
+        self.inner.node.estimated_time()
+    }
+
+    pub fn idle(&self) -> &IdleTracker {
+        &self.inner.node.config.idle
+    }
+
+    /// Ends idleness. A dormant server first commits an empty entry, which reveals the log drives that have failed meanwhile.
+    pub async fn resume(&self) -> Result<(), ProposeError> {
+        let written = match self.idle().is_dormant() && self.read_only().is_none() {
+            true => self.inner.node.proposer.without_session(&[]).await.map(drop),
+            false => Ok(()),
+        };
+        self.idle().record_activity();
+        written
     }
 
     /// The last index applied on this node. Rows read at this index are still current here.

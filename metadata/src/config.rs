@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::idle::IdleTracker;
 use cairn_core::units::{GIB, MIB};
 use cairn_core::{LogIndex, NodeId};
 use cairn_journal::files::reserve::Reserves;
@@ -57,6 +58,8 @@ pub struct MetadataConfig {
     pub is_standalone: bool,
     /// Whether writers store a copy on each active drive if too few remain for a profile. Only a standalone server does (ADR 0115).
     pub plain_copies: bool,
+    /// May be enabled only if no other member can join while this node runs.
+    pub idle: IdleTracker,
     /// Replays the log only up to the entry before this one, and takes no part in Raft. The log must be read-only.
     pub halted: Option<ApplyPanic>,
     /// No earlier run of this member has applied a later entry.
@@ -92,6 +95,7 @@ impl MetadataConfig {
             version_max: STATE_MACHINE_VERSION,
             is_standalone: false,
             plain_copies: false,
+            idle: IdleTracker::default(),
             halted: None,
             applied_earlier_max: LogIndex(u64::MAX),
             panic_on_key: None,

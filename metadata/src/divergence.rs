@@ -267,7 +267,7 @@ pub(crate) async fn wait_for_agreement(node: &Node) {
 pub(crate) async fn compare_periodically(node: Arc<Node>) {
     let rounds = async {
         while !node.failure.has_failed() {
-            tokio::time::sleep(COMPARE_INTERVAL).await;
+            node.config.idle.sleep(COMPARE_INTERVAL).await;
             compare_with_members(&node).await;
         }
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::lock::Mutex;
 use cairn_core::watch::{self, channel};
-use cairn_core::{Clock, Entropy, LogIndex, NodeId, SessionId};
+use cairn_core::{Clock, Entropy, LogIndex, NodeId, SessionId, WallTime};
 use cairn_lsm::{CacheStatus, LsmOptions, LsmStore, ReadClass, RunSet};
 use cairn_oplog::{OpLog, Recovered};
 use cairn_state_machine::rows::cluster::ClusterRow;
@@ -70,6 +70,8 @@ pub struct Inner {
     pub(crate) run_locations: watch::Sender<RunLocations>,
     /// Every session that this process has started, including ended ones. Grows by 8 bytes per session.
     own_sessions: Mutex<BTreeSet<SessionId>>,
+    /// The sessions that have skipped a renewal on an idle server since the reaper's last check. They count as renewed.
+    pub(crate) idle_sessions: Mutex<BTreeSet<SessionId>>,
     /// Members whose state hash differs from ours at the leader's probe, which also reaches those of release 0.1.0.
     pub(crate) diverged: Mutex<BTreeSet<u64>>,
     pub(crate) histories: Arc<HistoryComparer>,
@@ -93,6 +95,12 @@ impl Inner {
             _ = self.failure.wait() => false,
             () = tokio::time::sleep(self.config.request_timeout) => false,
         }
+    }
+
+    pub(crate) fn estimated_time(&self) -> WallTime {
+        let date = self.applied.times().date;
+        let elapsed_ms = self.config.idle.since_last_entry().as_millis() as u64;
+        WallTime(date.0.saturating_add(elapsed_ms))
     }
 
     pub(crate) fn own_sessions(&self) -> BTreeSet<SessionId> {
@@ -197,7 +205,7 @@ impl MetadataNode {
             entropy: entropy.clone(),
             timeout: config.request_timeout,
         };
-        let (proposer, queue) = Proposer::new(leader.clone(), read_only.clone());
+        let (proposer, queue) = Proposer::new(leader.clone(), read_only.clone(), config.idle.clone());
         let stopping = tasks.stopping();
         let store = Arc::new(RunStore {
             locations: run_locations.subscribe(),
@@ -257,6 +265,7 @@ impl MetadataNode {
             maintenance_report: report,
             run_locations,
             own_sessions: Mutex::default(),
+            idle_sessions: Mutex::default(),
             diverged: Mutex::default(),
             histories,
             swept,

@@ -198,7 +198,7 @@ impl Raft {
         let start = openraft::Raft::new(config.voter, Arc::new(raft_config), network, store, state_machine);
         let start = Runtime::seeded(seed, start);
         let raft = Box::pin(start).await.map_err(|error| RaftStartError::Raft(error.to_string()))?;
-        let leadership = watch_leadership(&raft, failure, tasks);
+        let leadership = watch_leadership(&raft, config, failure, tasks);
         let started = Self {
             voter: Voter { node: config.node },
             id: config.voter,
@@ -385,11 +385,13 @@ fn raft_config(config: &MetadataConfig) -> Result<Config, openraft::ConfigError>
 /// Publishes leadership changes, and fails the node if Raft stops unexpectedly.
 fn watch_leadership(
     raft: &openraft::Raft<TypeConfig, StateMachine>,
+    config: &MetadataConfig,
     failure: FailureSignal,
     tasks: &Tasks,
 ) -> Receiver<Leadership> {
     let (sender, receiver) = channel(Leadership::default());
     let mut metrics = raft.server_metrics();
+    let standalone = config.idle.is_enabled().then(|| raft.clone());
     let stopping = tasks.stopping();
     tasks.spawn(async move {
         loop {
@@ -402,6 +404,10 @@ fn watch_leadership(
                 let members = metrics.membership_config.nodes().count();
                 Leadership { leader, node: member.map(|voter| voter.node), term, voters, members }
             };
+            // Ticks drive only elections and heartbeats.
+            if let Some(raft) = &standalone {
+                raft.runtime_config().tick(now.leader.is_none() || now.members > 1);
+            }
             sender.send_if_modified(|known| {
                 let changed = *known != now;
                 *known = now;

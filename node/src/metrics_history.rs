@@ -39,6 +39,7 @@ const TIMER_MARGIN_MS: u64 = 20;
 #[derive(Debug)]
 enum Command {
     Record { time: u64, sample: Sample },
+    RecordInMemory { time: u64, sample: Sample },
     Read { range: Range, now: u64, reply: oneshot::Sender<Series> },
 }
 
@@ -85,7 +86,13 @@ impl History {
             let now = self.clock.elapsed();
             let seconds = now.since(std::mem::replace(&mut previous, now)).as_secs_f64().round().max(1.0) as u64;
             let sample = Sample { seconds, used_bytes: self.used_bytes(), ..self.counters.take() };
-            if let Err(error) = sender.try_send(Command::Record { time: self.now().saturating_sub(1), sample }) {
+            let time = self.now().saturating_sub(1);
+            // The state directory may be on a data disk.
+            let command = match self.drives.idle().is_dormant() && sample.counts.iter().all(|count| *count == 0) {
+                true => Command::RecordInMemory { time, sample },
+                false => Command::Record { time, sample },
+            };
+            if let Err(error) = sender.try_send(command) {
                 tracing::debug!(%error, "dropped a sample of the metrics history");
             }
         }
@@ -127,6 +134,7 @@ fn serve(mut store: Store, commands: &mut mpsc::Receiver<Command>) {
     while let Some(command) = commands.blocking_recv() {
         match command {
             Command::Record { time, sample } => store.record(time, sample),
+            Command::RecordInMemory { time, sample } => store.record_in_memory(time, sample),
             Command::Read { reply, .. } if reply.is_closed() => {}
             Command::Read { range, now, reply } => drop(reply.send(store.read(range, now))),
         }

@@ -246,12 +246,18 @@ impl MainLoop {
                 Next::Again => {}
                 Next::Idle(due) => {
                     let timeout = due.map_or(interval, |due| interval.min(due.max(retry)));
-                    if self.wait(timeout).await.is_break() {
+                    let pause = async {
+                        tokio::time::sleep(timeout).await;
+                        if due.is_none() {
+                            self.deps.client.idle().wait_while_dormant().await;
+                        }
+                    };
+                    if self.wait(pause).await.is_break() {
                         break;
                     }
                 }
                 Next::Retry => {
-                    if self.wait(retry).await.is_break() {
+                    if self.wait(tokio::time::sleep(retry)).await.is_break() {
                         break;
                     }
                 }
@@ -267,12 +273,12 @@ impl MainLoop {
     }
 
     /// Waits until the next pass is due.
-    async fn wait(&self, timeout: Duration) -> ControlFlow<()> {
+    async fn wait(&self, pause: impl Future<Output = ()>) -> ControlFlow<()> {
         tokio::select! {
             biased;
             () = self.stop.cancelled() => ControlFlow::Break(()),
             () = self.wake.notified() => ControlFlow::Continue(()),
-            () = tokio::time::sleep(timeout) => ControlFlow::Continue(()),
+            () = pause => ControlFlow::Continue(()),
         }
     }
 

@@ -292,6 +292,7 @@ impl Supervisor {
             } else {
                 self.cx.report(&self.status.progress().hold_reason.map_or(Step::Idle, Step::Blocked));
             }
+            self.stop.run_until_cancelled(self.client.idle().delay_poll()).await;
         }
     }
 

@@ -21,6 +21,9 @@ use crate::repository::Repository;
 /// How often the store is listed again, which finds files that have disappeared.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(600);
 
+/// A listing reads the drives, so a dormant server leaves it to a round that follows a log entry.
+const DORMANT_LISTING_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+
 /// The minimum time for which an external backup keeps the history that a finished recovery has replaced.
 const RECOVERY_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -51,8 +54,8 @@ impl<'a> Round<'a> {
         repository: Repository,
         known: Option<Listing>,
     ) -> Result<Self, BackupError> {
-        let is_fresh =
-            |it: &Listing| it.configured == assignment.row.configured && it.listed.elapsed() < LISTING_AGE_MAX;
+        let age_max = if shipper.client().idle().is_dormant() { DORMANT_LISTING_AGE_MAX } else { LISTING_AGE_MAX };
+        let is_fresh = |it: &Listing| it.configured == assignment.row.configured && it.listed.elapsed() < age_max;
         let mut known = known.filter(is_fresh);
         let mut round = Self {
             shipper,

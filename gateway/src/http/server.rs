@@ -23,7 +23,7 @@ use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -38,6 +38,9 @@ use crate::http::tls::Tls;
 
 /// How often the watchdog runs. It counts rounds and not time, so a stall of the server is not held against clients.
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The rounds that the watchdog skips while there is no connection. Requests from the console use the budgets without one.
+const IDLE_ROUNDS_MAX: u32 = 20;
 
 /// The maximum number of request headers. S3 allows 2 KiB of metadata, which may be hundreds of short pairs.
 const HEADERS_MAX: usize = 512;
@@ -110,6 +113,7 @@ struct Server {
     throttle: Arc<Throttle>,
     connections: Slots<Connection>,
     streams: Slots<StreamOccupant>,
+    connected: Notify,
     stopping: CancellationToken,
 }
 
@@ -131,6 +135,7 @@ pub fn serve(
         throttle: Arc::default(),
         connections,
         streams,
+        connected: Notify::new(),
         stopping: CancellationToken::new(),
     });
     Box::pin(async move {
@@ -161,7 +166,16 @@ impl Server {
             let evicted = budgets.iter().map(|budget| budget.reclaim(WATCHDOG_INTERVAL)).sum();
             metrics.evictions(Resource::Memory).inc_by(evicted);
             metrics.connections.set(connections.len() as i64);
-            metrics.reserved_bytes.set(budgets.iter().map(|budget| budget.reserved()).sum::<u64>() as i64);
+            let reserved: u64 = budgets.iter().map(|budget| budget.reserved()).sum();
+            metrics.reserved_bytes.set(reserved as i64);
+            if connections.is_empty() && reserved == 0 {
+                let started = tokio::time::Instant::now();
+                tokio::time::timeout(IDLE_ROUNDS_MAX * WATCHDOG_INTERVAL, self.connected.notified())
+                    .await
+                    .unwrap_or_default();
+                let skipped = started.elapsed().div_duration_f32(WATCHDOG_INTERVAL) as u32;
+                (0..skipped.min(IDLE_ROUNDS_MAX)).for_each(|_| self.throttle.tick());
+            }
         }
     }
 
@@ -181,6 +195,7 @@ impl Server {
         let connection = Connection::new(peer.address.into(), task, &self.throttle);
         let slot = self.connections.admit(peer.address.into(), connection.clone());
         let Some(slot) = self.record_admission(slot, Resource::Connection) else { return };
+        self.connected.notify_one();
         let serving = Box::pin(Arc::clone(self).serve_connection(stream, peer, connection, watcher));
         running.spawn(async move {
             if Abortable::new(serving, registration).await.is_err() {

@@ -13,6 +13,7 @@
 //! - [`clock`], [`entropy`]: the interfaces to time and randomness
 //! - [`watch`]: a deterministic watch channel
 //! - [`backoff`]: delays between retries
+//! - [`idle`]: slower polling on an idle standalone server
 //! - [`lock`]: locks that stay usable after a panic
 //! - [`task`]: what happens when a long-lived task panics
 //! - [`latency`]: latency histograms
@@ -32,6 +33,7 @@ pub mod clock;
 mod debug;
 pub mod entropy;
 pub mod geometry;
+pub mod idle;
 mod ids;
 pub mod latency;
 pub mod lock;

@@ -138,7 +138,10 @@ impl<J: Job> Driver<J> {
             match (result, &mut job) {
                 (Ok(Step::More), _) => {}
                 (Ok(_), Some(job)) => cx.stop.run_until_cancelled(job.wait()).await.unwrap_or_default(),
-                (Ok(_), None) => cx.sleep(GATE_INTERVAL).await,
+                (Ok(_), None) => {
+                    let idle = cx.instance.store.as_ref().map(|store| store.idle()).unwrap_or_default();
+                    cx.stop.run_until_cancelled(idle.sleep(GATE_INTERVAL)).await;
+                }
                 (Err(_), _) => cx.sleep(backoff.next_delay()).await,
             }
             save_at = Instant::now() + SAVE_INTERVAL;

@@ -1,5 +1,6 @@
 //! The interface to the cluster's leases, pauses and cursors.
 
+use cairn_core::idle::IdleTracker;
 use futures::future::BoxFuture;
 
 use crate::catalog::JobSpec;
@@ -26,6 +27,11 @@ impl Gate {
 pub trait JobStore: std::fmt::Debug + Send + Sync {
     /// May be slightly stale. That is enough to start work, because the state machine validates every change.
     fn gate(&self, job: &JobSpec) -> Result<Gate, JobError>;
+
+    /// Paces the polling of a closed gate.
+    fn idle(&self) -> IdleTracker {
+        IdleTracker::default()
+    }
 
     /// Empty if none is stored.
     fn cursor(&self, job: &JobSpec) -> Result<Vec<u8>, JobError>;

@@ -226,6 +226,6 @@ impl<V: BucketVisitor> Job for BucketWalk<V> {
     }
 
     async fn wait(&mut self) {
-        tokio::time::sleep(self.interval).await;
+        self.client.idle().sleep(self.interval).await;
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_core::idle::IdleTracker;
 use cairn_jobs::{Gate, JobError, JobSpec, JobStore, Jobs, RepairPause, Runner, RunsOn};
 use cairn_metadata::Client;
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
@@ -48,6 +49,10 @@ impl JobStore for RowStore {
             RepairPause::Stops => Gate::Paused(REPAIR_PAUSED.to_owned()),
             RepairPause::MovesNoData => Gate::MovesNoData(REPAIR_PAUSED),
         })
+    }
+
+    fn idle(&self) -> IdleTracker {
+        self.0.idle().clone()
     }
 
     /// Rows that show this session's lease also have the last cursor of its predecessor.

@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::idle::IdleTracker;
 use cairn_core::lock::{Mutex, MutexGuard, RwLock};
 use cairn_core::task::essential;
 use cairn_core::{Clock, DriveId, Entropy};
@@ -391,6 +392,10 @@ impl fmt::Debug for OpLog {
 }
 
 impl Shared {
+    pub(crate) fn idle(&self) -> IdleTracker {
+        self.options.idle.clone()
+    }
+
     pub fn pipeline(&self) -> MutexGuard<'_, Pipeline> {
         self.pipeline.lock()
     }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::idle::IdleTracker;
 use cairn_core::units::MIB;
 use cairn_core::{Clock, DriveId};
 use cairn_journal::{BLOCK_BYTES, FileSystem, OwnerKind};
@@ -65,6 +66,8 @@ pub struct Options {
     pub hedge_after: Duration,
     /// A drive that has not completed a write after this long, while other drives have, is excluded.
     pub drive_timeout: Duration,
+    /// Paces the checks of the drives.
+    pub idle: IdleTracker,
     pub clock: Arc<dyn Clock>,
 }
 
@@ -86,6 +89,7 @@ impl Options {
             groups_in_flight: 1,
             hedge_after: Duration::from_millis(250),
             drive_timeout: Duration::from_secs(30),
+            idle: IdleTracker::default(),
             clock,
         }
     }

@@ -98,8 +98,9 @@ pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<CopyTask>) -> GroupNum
 
 /// Periodically checks that a drive's files still exist, and whether a drive that was full has space again.
 pub(crate) async fn monitor_drive(log: Weak<Shared>, drive: usize) {
+    let Some(idle) = log.upgrade().map(|shared| shared.idle()) else { return };
     loop {
-        tokio::time::sleep(DRIVE_CHECK_INTERVAL).await;
+        idle.sleep(DRIVE_CHECK_INTERVAL).await;
         let Some(handle) = log.upgrade().and_then(|shared| shared.drive(drive).handle().cloned()) else { return };
         let checked = handle.check().await;
         let Some(shared) = log.upgrade() else { return };

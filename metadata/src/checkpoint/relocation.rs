@@ -15,7 +15,8 @@ pub(crate) async fn run(store: Arc<RunStore>) {
         tokio::select! {
             biased;
             () = store.stopping.cancelled() => return,
-            () = tokio::time::sleep(if has_more { Duration::from_millis(1) } else { INTERVAL }) => {}
+            () = tokio::time::sleep(Duration::from_millis(1)), if has_more => {}
+            () = store.config.idle.sleep(INTERVAL), if !has_more => {}
         }
     }
 }

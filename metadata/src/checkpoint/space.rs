@@ -126,7 +126,7 @@ pub(crate) async fn monitor(node: Arc<Node>, reserves: Arc<Reserves>, locations:
         loop {
             let locations = locations.borrow().clone();
             check(&node, &reserves, &locations).await;
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            node.config.idle.sleep(CHECK_INTERVAL).await;
         }
     };
     let reporting = async {
@@ -134,7 +134,7 @@ pub(crate) async fn monitor(node: Arc<Node>, reserves: Arc<Reserves>, locations:
             if let Err(error) = report(&node).await {
                 tracing::error!(%error, "cannot read which nodes are full");
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            node.config.idle.sleep(CHECK_INTERVAL).await;
         }
     };
     let stopping = node.tasks.stopping();
@@ -180,6 +180,8 @@ async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations) {
     }
     if full {
         state.cluster_full.store(true, Ordering::Relaxed);
+        // Refused writes cause no wake-up, and must be accepted as soon as there is space.
+        node.config.idle.wake();
     }
     *state.full_directories.lock() = full_directories;
     node.applied.set_low_space(drives.iter().any(|(_, measured)| measured.low));

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
+use cairn_core::idle::IdleTracker;
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::{Operation, Outcome, Rejection, RequestId};
 use minicbor::{Decode, Encode};
@@ -53,6 +54,12 @@ const FORWARDS_IN_FLIGHT_MAX: u32 = 4;
 /// Capacity of the proposal queue: several sessions' worth at 1,024 requests each. Together with the proposal size
 /// limit, it bounds memory use.
 const QUEUE_MAX: usize = 4096;
+
+/// Added to the timeout of a proposal if the disks may have to spin up, which takes up to 15 seconds.
+const SPIN_UP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A disk is assumed to keep spinning for this long after a write.
+const SPIN_DOWN_AFTER_MIN: Duration = Duration::from_secs(60);
 
 pub type ProposalResult = Result<ProposalResponse, WriteError>;
 
@@ -103,6 +110,7 @@ pub struct Proposer {
     queue: mpsc::Sender<QueuedProposal>,
     leader: LeaderClient,
     read_only: Option<Arc<NoWriteQuorum>>,
+    idle: IdleTracker,
 }
 
 /// Releases a request number when dropped.
@@ -120,9 +128,14 @@ impl Drop for RequestNumberGuard<'_> {
 
 impl Proposer {
     /// Returns a proposer and the queue to pass to [`run_batcher`].
-    pub(crate) fn new(leader: LeaderClient, read_only: Option<Arc<NoWriteQuorum>>) -> (Self, Queue) {
+    pub(crate) fn new(leader: LeaderClient, read_only: Option<Arc<NoWriteQuorum>>, idle: IdleTracker) -> (Self, Queue) {
         let (queue, waiting) = mpsc::channel(QUEUE_MAX);
-        (Self { queue, leader, read_only }, Queue(waiting))
+        (Self { queue, leader, read_only, idle }, Queue(waiting))
+    }
+
+    fn timeout(&self) -> Duration {
+        let may_spin_up = self.idle.since_last_entry() >= SPIN_DOWN_AFTER_MIN;
+        self.leader.timeout + if may_spin_up { SPIN_UP_TIMEOUT } else { Duration::ZERO }
     }
 
     /// Proposes idempotent operations, which need no session.
@@ -140,7 +153,7 @@ impl Proposer {
         let (reply, response) = oneshot::channel();
         let waiting = QueuedProposal { origin: Origin::Operator(confirmation), operations, reply };
         self.queue.try_send(waiting).map_err(|_| ProposeError::Overloaded)?;
-        match tokio::time::timeout(self.leader.timeout, response).await {
+        match tokio::time::timeout(self.timeout(), response).await {
             Ok(Ok(Ok(_))) => Ok(()),
             _ => Err(ProposeError::Unavailable("the leader has changed or has no quorum; run `cairn status`".into())),
         }
@@ -185,12 +198,12 @@ impl Proposer {
         // Once the proposal is queued it may commit, so a timeout then means that the outcome is unknown.
         let mut submitted = false;
         let attempt = self.attempt(session, operations, &mut submitted);
-        match tokio::time::timeout(self.leader.timeout, attempt).await {
+        let timeout = self.timeout();
+        match tokio::time::timeout(timeout, attempt).await {
             Ok(result) => result,
-            Err(_) if submitted => Err(ProposeError::Unavailable(format!(
-                "no quorum confirmed it within {:?}; run `cairn status`",
-                self.leader.timeout
-            ))),
+            Err(_) if submitted => {
+                Err(ProposeError::Unavailable(format!("no quorum confirmed it within {timeout:?}; run `cairn status`")))
+            }
             Err(_) => Err(ProposeError::Overloaded),
         }
     }

@@ -15,7 +15,11 @@ use crate::client::session::Session;
 use crate::client::session::watermarks::Watermarks;
 use crate::client::view::RowsAt;
 use crate::error::ProposeError;
+use crate::leader::clock::{CLOCK_TOLERANCE_MS, SLACK_MS};
 use crate::node::Inner as Node;
+
+/// The time between two entries of an idle standalone server, and so the most that its confirmed time falls behind.
+const IDLE_ENTRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The last published watermarks and when they were published.
 #[derive(Debug, Clone, Copy)]
@@ -36,7 +40,7 @@ pub(super) async fn renew(client: Weak<Inner>, node: Arc<Node>, shutdown: Cancel
             // The node accepts no more proposals. The session expires, or the next startup ends it.
             () = stopping.cancelled() => return,
             () = shutdown.cancelled() => break,
-            () = tokio::time::sleep(node.config.sessions.renew_interval_min) => {}
+            () = node.config.idle.sleep(node.config.sessions.renew_interval_min) => {}
         }
         let Some(client) = client.upgrade() else { break };
         let current = client.current();
@@ -46,7 +50,15 @@ pub(super) async fn renew(client: Weak<Inner>, node: Arc<Node>, shutdown: Cancel
         }
         let publishable = session.publishable(|| node.rows.applied());
         let garbage = || has_garbage_between(&node, last.published.read_watermark, publishable.read_watermark);
-        if !is_due(last, publishable, node.config.sessions.renew_interval_max, garbage) {
+        if has_clock_stepped(&node) {
+            node.config.idle.record_activity();
+        }
+        let mut interval_max = node.config.sessions.renew_interval_max;
+        if node.config.idle.is_idle() && node.config.idle.since_last_entry() < IDLE_ENTRY_INTERVAL {
+            node.idle_sessions.lock().insert(session.id());
+            interval_max = Duration::MAX;
+        }
+        if !is_due(last, publishable, interval_max, garbage) {
             continue;
         }
         match publish(&node, &session).await {
@@ -57,6 +69,7 @@ pub(super) async fn renew(client: Weak<Inner>, node: Arc<Node>, shutdown: Cancel
                 }
             }
             Err(RenewError::Propose(error)) => {
+                node.config.idle.record_activity();
                 tracing::warn!(%error, session = %session.id(), "cannot renew the metadata session; retrying");
             }
         }
@@ -64,6 +77,13 @@ pub(super) async fn renew(client: Weak<Inner>, node: Arc<Node>, shutdown: Cancel
     // The session may have been replaced since the last iteration.
     let session = client.upgrade().map_or(session, |client| client.current());
     end(&node, &session).await;
+}
+
+/// Whether the wall clock disagrees with the log. Only entries record and correct that, so the server must not be idle.
+fn has_clock_stepped(node: &Node) -> bool {
+    let wall = node.clock.wall().0;
+    wall.saturating_add(SLACK_MS) < node.applied.times().date.0
+        || wall.abs_diff(node.estimated_time().0) > CLOCK_TOLERANCE_MS
 }
 
 /// The watermarks implied by a session's registration.

@@ -21,7 +21,7 @@ use self::confirm::{Confirmation, Gap};
 use self::reading::{Agreement, Now, Reading, RunningTime};
 
 /// Smaller steps of a clock are ordinary adjustments.
-const SLACK_MS: u64 = 5_000;
+pub(crate) const SLACK_MS: u64 = 5_000;
 
 /// Clocks that differ by more than this disagree, and a log time that is further off is reported.
 pub const CLOCK_TOLERANCE_MS: u64 = 60_000;

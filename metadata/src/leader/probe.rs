@@ -90,7 +90,7 @@ pub(crate) async fn probe_members(node: Arc<Node>) {
             tokio::select! {
                 biased;
                 () = stopping.cancelled() => return,
-                () = tokio::time::sleep(PROBE_INTERVAL) => {}
+                () = node.config.idle.sleep(PROBE_INTERVAL) => {}
                 changed = leadership.changed() => if changed.is_err() { return },
             }
         }

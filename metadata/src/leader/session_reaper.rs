@@ -55,7 +55,7 @@ pub(crate) async fn reap_expired_sessions(node: Arc<Node>) {
             tokio::select! {
                 biased;
                 () = stopping.cancelled() => return,
-                () = tokio::time::sleep(interval) => {}
+                () = node.config.idle.sleep(interval) => {}
                 changed = leadership.changed() => if changed.is_err() { return },
             }
         }
@@ -123,7 +123,9 @@ async fn end_expired(node: &Node, expiry: &mut ExpiryTracker) {
             return;
         }
     };
-    let renewals: Vec<_> = sessions.iter().map(|(id, row)| (*id, row.renewed)).collect();
+    let idle = std::mem::take(&mut *node.idle_sessions.lock());
+    let renewals: Vec<_> =
+        sessions.iter().filter(|(id, _)| !idle.contains(id)).map(|(id, row)| (*id, row.renewed)).collect();
     let expired = expiry.observe(node.clock.elapsed(), node.config.sessions.timeout, &renewals);
     for (id, renewed) in &expired {
         tracing::warn!(session = %id, %renewed, "ending a metadata session that was not renewed in time");

@@ -74,8 +74,10 @@ pub struct StatusService {
     margins: MarginTracker,
 }
 
-/// The status for an operator, with advice.
+/// The status for an operator, with advice. Unlike metrics and health checks, it wakes the disks of an idle server.
 pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<ClusterStatus> {
+    service.local_drives.check_if_delayed().await;
+    service.client.resume().await?;
     let cluster = service.cluster_view.as_ref();
     let (mut status, probes) = service.assessed(rpc::remote_repair_leader(&service.repair_status, cluster)).await?;
     for (drive, count) in service.local_drives.damaged() {

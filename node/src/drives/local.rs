@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::metadata::MetadataDrive;
+use cairn_core::idle::IdleTracker;
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::task::essential;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex, NodeId};
@@ -56,6 +57,8 @@ pub struct LocalDrives {
     notices: Vec<String>,
     disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
     failed_since: FailureTimes,
+    /// Set when the monitors start.
+    idle: Mutex<IdleTracker>,
     node: NodeId,
     state_dir: Option<PathBuf>,
 }
@@ -146,6 +149,7 @@ impl LocalDrives {
             notices,
             disks: Mutex::default(),
             failed_since: Arc::default(),
+            idle: Mutex::default(),
             node: locked.node(),
             state_dir: env.state_dir.clone(),
         };
@@ -258,11 +262,30 @@ impl LocalDrives {
     }
 
     /// Starts the periodic scrub and the health monitor of every drive. Damage is reported to repair.
-    pub fn start_scrubs(&self, env: &Environment, damage: &Arc<DamageSet>) {
+    pub fn start_scrubs(&self, env: &Environment, damage: &Arc<DamageSet>, idle: IdleTracker) {
+        *self.idle.lock() = idle;
         for entry in &mut *self.entries() {
             assert!(entry.scrub.is_none(), "the scrub is already running");
             entry.scrub = Some(start_scrub(&entry.drive, env, damage));
-            monitor(&entry.drive, self.failed_since.clone());
+            monitor(&entry.drive, self.failed_since.clone(), self.idle());
+        }
+    }
+
+    pub fn idle(&self) -> IdleTracker {
+        self.idle.lock().clone()
+    }
+
+    /// Runs the checks that the monitors of an idle server have delayed.
+    pub async fn check_if_delayed(&self) {
+        let idle = self.idle();
+        let is_delayed = idle.delays_polls();
+        idle.wake();
+        if is_delayed {
+            let drives = self.opened();
+            let checks = join_all(drives.iter().map(|drive| drive.check_files()));
+            if tokio::time::timeout(MONITOR_INTERVAL, checks).await.is_err() {
+                tracing::debug!("a drive is slow to check its files; its monitor will report the result");
+            }
         }
     }
 
@@ -271,7 +294,7 @@ impl LocalDrives {
         self.record_disks(drive.dir(), env);
         self.publish(drive.clone());
         let scrub = Some(start_scrub(&drive, env, damage));
-        monitor(&drive, self.failed_since.clone());
+        monitor(&drive, self.failed_since.clone(), self.idle());
         self.entries().push(OpenDrive { published: drive.clone(), drive, scrub, added: true, replaced: false });
     }
 
@@ -370,12 +393,12 @@ fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) -
 }
 
 /// Monitors a drive's files and free space while it is open.
-fn monitor(drive: &Arc<Drive>, failed_since: FailureTimes) {
+fn monitor(drive: &Arc<Drive>, failed_since: FailureTimes, idle: IdleTracker) {
     let drive = Arc::downgrade(drive);
     tokio::spawn(essential("drive monitor", async move {
         let mut fullness = FullnessLog::default();
         loop {
-            tokio::time::sleep(MONITOR_INTERVAL).await;
+            idle.sleep(MONITOR_INTERVAL).await;
             let Some(drive) = drive.upgrade() else { return };
             let started = Instant::now();
             let is_open = drive.check_files().await;
@@ -383,6 +406,8 @@ fn monitor(drive: &Arc<Drive>, failed_since: FailureTimes) {
                 failed_since.lock().remove(&drive.drive());
             } else {
                 failed_since.lock().entry(drive.drive()).or_insert(started);
+                // Supervision and failover must not be delayed.
+                idle.wake();
             }
             if !is_open {
                 return;

@@ -480,7 +480,7 @@ impl LogDrives {
                 biased;
                 () = stop.cancelled() => break,
                 () = self.wake.notified() => {}
-                () = tokio::time::sleep(RECONCILE_INTERVAL) => {}
+                () = self.client.idle().sleep(RECONCILE_INTERVAL) => {}
             }
             let result = tokio::select! {
                 biased;

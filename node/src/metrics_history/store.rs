@@ -45,16 +45,21 @@ impl Store {
         Self { directory, ..Self::default() }
     }
 
-    pub fn record(&mut self, now: u64, sample: Sample) {
+    /// The next [`Self::record`] saves it.
+    pub fn record_in_memory(&mut self, now: u64, sample: Sample) {
         for tier in Tier::ALL {
             self.unsaved.entry((tier, now - now % tier.step())).or_default().append(&sample);
         }
         self.latest = sample;
+        self.unsaved.retain(|(tier, time), _| time.abs_diff(now) < UNSAVED_STEPS_MAX * tier.step());
+    }
+
+    pub fn record(&mut self, now: u64, sample: Sample) {
+        self.record_in_memory(now, sample);
         self.samples_until_retry = self.samples_until_retry.saturating_sub(1);
         if let Err(error) = catch_panic(|| self.save(now)) {
             self.close(&error);
         }
-        self.unsaved.retain(|(tier, time), _| time.abs_diff(now) < UNSAVED_STEPS_MAX * tier.step());
     }
 
     fn open(&mut self) -> Result<(), DatabaseError> {

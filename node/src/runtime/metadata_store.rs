@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use cairn_core::idle::IdleTracker;
 use cairn_core::{DriveId, Geometry, LogIndex};
 use cairn_journal::WriterMode;
 use cairn_journal::files::reserve::Reserves;
@@ -144,7 +145,9 @@ impl MetadataStore {
         let acknowledged_min =
             if accepts_loss { 0 } else { closed.filter(|_| member.bootstrapped).unwrap_or(0).max(recorded_end) };
         let default = Options::new(env.clock.clone());
+        let idle = if member.standalone { IdleTracker::standalone() } else { IdleTracker::default() };
         let options = Options {
+            idle: idle.clone(),
             acknowledged_min: GroupNumber(acknowledged_min),
             read_only: accepts_loss || halted.is_some(),
             initialized: member.bootstrapped,
@@ -176,6 +179,7 @@ impl MetadataStore {
         config.allow_read_only = member.allow_read_only || halted.is_some();
         config.is_standalone = member.standalone && member.bootstrapped;
         config.plain_copies = member.standalone;
+        config.idle = idle;
         config.halted = halted;
         config.panic_on_key = crate::fault_injection::panic_on_key();
         if !accepts_loss {

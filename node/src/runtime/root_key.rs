@@ -203,7 +203,7 @@ fn is_disabled(rows: &impl RowSource, secret_cipher: &SecretCipher, key: &Creden
 pub(super) async fn keep_saved(client: &Client, secret_cipher: &SecretCipher, dir: &Path) -> Infallible {
     let mut failing = false;
     loop {
-        tokio::time::sleep(SAVED_KEY_INTERVAL).await;
+        client.idle().sleep(SAVED_KEY_INTERVAL).await;
         let result = update_saved(client, secret_cipher, dir).await;
         if let (Err(error), false) = (&result, failing) {
             tracing::warn!(%error, dir = %dir.display(), "cannot update the root key in credentials.json");

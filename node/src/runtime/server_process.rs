@@ -103,15 +103,12 @@ impl Mode for Server {
         let root_key =
             RootKeySources { is_secret_unconfirmed: self.is_secret_unconfirmed, ..process.root_key_sources() };
         let Process { config, env, gateway, .. } = &*process;
+        let mut repair = config.repair();
+        // A disk may have to spin up first.
+        repair.drive_timeout *= 2;
         let slow = standalone::print_if_slow();
-        let starting = NodeRuntime::start_standalone(
-            env.clone(),
-            locked,
-            policy,
-            root_key,
-            config.repair(),
-            gateway.config.clone(),
-        );
+        let starting =
+            NodeRuntime::start_standalone(env.clone(), locked, policy, root_key, repair, gateway.config.clone());
         let started = Box::pin(starting).await;
         drop(slow);
         if started.as_ref().is_err_and(|error| error.is::<WrongSecret>()) {

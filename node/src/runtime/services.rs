@@ -47,7 +47,7 @@ impl NodeRuntime {
         // Background work cannot run while the metadata is read-only.
         let writable = core.store.node.read_only().is_none();
 
-        core.local_drives.start_scrubs(env, &shared.damage);
+        core.local_drives.start_scrubs(env, &shared.damage, core.client.idle().clone());
         let liveness = core.peers.as_ref().map(|peers| peers.liveness(shared.repair_status.clone()));
         let damage_reporter = writable.then(|| shared.start_damage_reporter(repair.as_ref()));
         let backups = Arc::new(BackupAccess::new(env, locked, shared.placer(&core.client), repair.is_some()));

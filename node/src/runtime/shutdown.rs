@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-/// The timeout for each component. The total must stay below a service manager's stop timeout.
-const COMPONENT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The timeout for each component, which lets a disk spin up. The total must stay below a service manager's stop timeout.
+const COMPONENT_TIMEOUT: Duration = Duration::from_secs(18);
 
 /// The components that did not stop. They end with the process. Acknowledged writes are safe, and the next start
 /// recovers whatever was not closed.

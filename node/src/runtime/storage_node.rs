@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_cluster::Members;
+use cairn_core::idle::IdleTracker;
 use cairn_core::units::MIB;
 use cairn_core::{ChunkStore as _, NodeId, watch};
 use cairn_repair::MoveWorker;
@@ -98,7 +99,7 @@ impl StorageNode {
                 local_drives.close().await?;
             };
             let damage = Arc::new(DamageSet::default());
-            local_drives.start_scrubs(&env, &damage);
+            local_drives.start_scrubs(&env, &damage, IdleTracker::default());
             let history = History::new(local_drives.clone(), env.clock.clone());
             let admin = Arc::new(StorageAdmin {
                 local_drives: local_drives.clone(),

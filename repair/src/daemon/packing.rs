@@ -23,7 +23,7 @@ impl Job for Packing {
     }
 
     async fn wait(&mut self) {
-        tokio::time::sleep(self.0.config.pack_interval).await;
+        self.0.stripes.client.idle().sleep(self.0.config.pack_interval).await;
     }
 }
 

@@ -81,5 +81,6 @@ pub(super) async fn watch(
             }
             Err(error) => tracing::warn!(%error, "cannot read the repair settings"),
         }
+        stop.run_until_cancelled(client.idle().delay_poll()).await;
     }
 }

@@ -224,7 +224,8 @@ impl Job for Compaction {
     }
 
     async fn wait(&mut self) {
-        tokio::time::sleep(self.context.config.gc_interval.min(self.context.config.compact_interval)).await;
+        let RewriteContext { config, stripes, .. } = &self.context;
+        stripes.client.idle().sleep(config.gc_interval.min(config.compact_interval)).await;
     }
 }
 
@@ -250,7 +251,8 @@ impl Compaction {
             self.last_regular = None;
         }
         let started = clock.elapsed();
-        let regular = self.last_regular.is_none_or(|at| started.since(at) >= config.compact_interval);
+        let is_dormant = self.context.stripes.client.idle().is_dormant();
+        let regular = self.last_regular.is_none_or(|at| started.since(at) >= config.compact_interval && !is_dormant);
         // Rows that cannot be read are reported by the regular pass.
         let state = self.urgent_state(cx, self.lacks_space).ok().flatten();
         let has_changed = state.is_some() && (state != self.scanned || cursor.0.is_some());

@@ -87,7 +87,7 @@ struct Finding {
 impl Adopter {
     pub async fn run(self) {
         let (mut last, mut adopted, mut delay) = (None, Adopted::default(), self.config.supervise_interval);
-        while self.stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() {
+        while self.stop.run_until_cancelled(self.deps.client.idle().sleep(delay)).await.is_some() {
             delay = self.config.supervise_interval;
             match self.stop.run_until_cancelled(Box::pin(self.pass_if_due(&mut last, &mut adopted))).await {
                 None | Some(Ok(())) => self.cx.report(&Step::Idle),

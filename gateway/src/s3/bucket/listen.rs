@@ -105,7 +105,7 @@ impl Listener {
     async fn authorize_and_mark(&self) -> Result<Decision, GatewayError> {
         let (decision, client) = (self.authorize().await?, &self.feed.authorizer.client);
         let marked = HistoryRow::get(decision.view(), &self.bucket)?.and_then(|history| history.listened);
-        let age = marked.map(|time| client.applied_time().as_millis().saturating_sub(time.as_millis()));
+        let age = marked.map(|time| client.estimated_time().as_millis().saturating_sub(time.as_millis()));
         if age.is_some_and(|age| age < LISTEN_SECONDS * 1000 / 4) {
             return Ok(decision);
         }

@@ -79,6 +79,7 @@ impl StatusService {
         &self,
         leader: Option<(&ClusterView, NodeId)>,
     ) -> Result<(ClusterStatus, Probes)> {
+        self.local_drives.check_if_delayed().await;
         let cluster = self.cluster_view.as_ref();
         let (report, probes) = futures::join!(Box::pin(self.report_from(leader)), Probes::of_alive(cluster));
         let (RepairReport { mut status, damage, unresponsive, faults_waiting, healing }, leader_problem) = report?;
