@@ -3,6 +3,7 @@
 #   docker build -f deploy/Dockerfile -t cairn:0.1.0 .
 #
 # The checks in tests/deploy read this file and carry out every instruction after `cargo build`.
+# The release workflow replaces the stage `build` with a directory, so that the image has the program that it has tested.
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /src

@@ -3,15 +3,15 @@ name: CI
 on:
   push:
     branches: [main]
-    tags: ["v*"]
   pull_request:
+  workflow_call:
   workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
@@ -37,27 +37,3 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: .ci/run ${{ runner.arch != 'X64' && '--allow-skips' || '' }}
-
-  artifacts:
-    if: github.event_name != 'pull_request'
-    needs: check
-    strategy:
-      matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm]
-    runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
-    # The program runs on the C library of this image and on later ones.
-    container: rust:1.95-bookworm
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      # The chart is the same for both architectures.
-      - if: runner.arch == 'X64'
-        uses: azure/setup-helm@v4
-      - run: deploy/release
-      - uses: actions/upload-artifact@v4
-        with:
-          name: cairn-${{ runner.arch }}
-          path: target/dist
-          if-no-files-found: error

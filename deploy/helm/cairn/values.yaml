@@ -1,7 +1,7 @@
 # See docs/how-to/kubernetes.md.
 
 image:
-  # Required. No image is published: build deploy/Dockerfile and push it to your registry.
+  # Required. The chart of a release has a default. Otherwise, build deploy/Dockerfile and push it to your registry.
   repository: ""
   # Default: the chart's appVersion.
   tag: ""

@@ -1,0 +1,213 @@
+# Pushing a tag publishes a release. A manual run builds and tests the same files, but publishes nothing. See RELEASING.md.
+#
+# The jobs that compile or run the code of dependencies have no permission to write.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+env:
+  REGISTRY: ${{ vars.CONTAINER_REGISTRY }}
+  DEBFULLNAME: ${{ vars.DEBFULLNAME }}
+  DEBEMAIL: ${{ vars.DEBEMAIL }}
+
+jobs:
+  prepare:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      image: ${{ steps.variables.outputs.image }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: variables
+        run: |
+          : "${REGISTRY:?set CONTAINER_REGISTRY; see RELEASING.md}" "${DEBFULLNAME:?see RELEASING.md}" "${DEBEMAIL:?see RELEASING.md}"
+          echo "image=$REGISTRY/${GITHUB_REPOSITORY,,}" >>"$GITHUB_OUTPUT"
+      - if: github.event_name == 'push'
+        run: deploy/check-tag "$GITHUB_REF_NAME"
+
+  test:
+    needs: prepare
+    uses: ./.github/workflows/ci.yml
+
+  linux:
+    needs: prepare
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 180
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    env:
+      IMAGE: ${{ needs.prepare.outputs.image }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      # The files of the archives get the time of the commit, and the checkout belongs to another user.
+      - run: git config --global --add safe.directory "$PWD"
+      - run: apt-get update -qq && apt-get install -y -qq --no-install-recommends python3-pip python3-venv
+      # The chart is the same for all platforms.
+      - if: runner.arch == 'X64'
+        uses: azure/setup-helm@v4
+      - run: deploy/release --image "$IMAGE" --glibc 2.34 tarball sbom deb wheel ${{ runner.arch == 'X64' && 'chart' || '' }}
+      - run: tests/deploy/wheel target/dist/*.whl
+      # An artifact does not preserve permissions and empty directories, but an archive in it does.
+      - run: deploy/assemble-image target/installed/cairn target/image && tar -C target -cf tree.tar image
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist-linux-${{ runner.arch }}
+          path: target/dist
+          if-no-files-found: error
+      - uses: actions/upload-artifact@v4
+        with:
+          name: tree-${{ runner.arch }}
+          path: tree.tar
+
+  macos:
+    needs: prepare
+    runs-on: macos-15
+    timeout-minutes: 180
+    env:
+      MACOSX_DEPLOYMENT_TARGET: "11.0"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: |
+          brew install bash coreutils gnu-tar
+          printf '%s\n' "$(brew --prefix)"/opt/{coreutils,gnu-tar}/libexec/gnubin >>"$GITHUB_PATH"
+      - run: deploy/release tarball sbom wheel
+      - run: tests/deploy/wheel target/dist/*.whl
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist-macos-${{ runner.arch }}
+          path: target/dist
+          if-no-files-found: error
+
+  image:
+    needs: linux
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          name: tree-${{ runner.arch }}
+      - name: Build the image and wait until it is healthy
+        run: |
+          image=cairn:$(dpkg --print-architecture)
+          mkdir tree
+          tar -C tree -xpf tree.tar
+          docker buildx build --file deploy/Dockerfile --build-context build=tree --provenance=false --load --tag "$image" \
+            --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
+            --label "org.opencontainers.image.revision=$GITHUB_SHA" .
+          docker run --detach --name cairn --volume data:/data "$image"
+          trap 'docker logs cairn' ERR
+          timeout 120 sh -c 'until docker exec cairn cairn health; do sleep 1; done'
+          docker save --output image.tar "$image"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image-${{ runner.arch }}
+          path: image.tar
+
+  publish:
+    if: github.event_name == 'push'
+    needs: [prepare, test, linux, macos, image]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    environment: release
+    permissions:
+      contents: write # the release
+      packages: write # the image and the chart
+      id-token: write # the signature of the provenance
+      attestations: write
+    env:
+      IMAGE: ${{ needs.prepare.outputs.image }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Refuse to replace the image of a published release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          gh api --paginate "repos/$GITHUB_REPOSITORY/releases" --jq '.[].tag_name' >tags
+          if grep -qxF "$GITHUB_REF_NAME" tags; then echo "release $GITHUB_REF_NAME exists" >&2 && exit 1; fi
+      - uses: actions/download-artifact@v5
+        with:
+          path: artifacts
+      - run: deploy/merge-artifacts dist artifacts/dist-*
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-path: dist/*
+      - name: Push the image and the chart
+        id: push
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          docker login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          helm registry login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          for file in artifacts/image-*/image.tar; do docker load --input "$file"; done
+          for architecture in amd64 arm64; do
+            docker tag "cairn:$architecture" "$IMAGE:$version-$architecture"
+            docker push "$IMAGE:$version-$architecture"
+          done
+          docker buildx imagetools create --tag "$IMAGE:$version" "$IMAGE:$version"-{amd64,arm64}
+          digest=$(docker buildx imagetools inspect "$IMAGE:$version" --format '{{json .Manifest}}' | jq -er .digest)
+          echo "digest=$digest" >>"$GITHUB_OUTPUT"
+          helm push "dist/cairn-$version.tgz" "oci://$IMAGE/charts"
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-name: ${{ env.IMAGE }}
+          subject-digest: ${{ steps.push.outputs.digest }}
+          push-to-registry: true
+      - name: Create the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          IS_PRERELEASE: ${{ contains(github.ref_name, '-') }}
+        run: |
+          deploy/check-tag "$GITHUB_REF_NAME" >notes.md
+          gh release create "$GITHUB_REF_NAME" --verify-tag --prerelease="$IS_PRERELEASE" --notes-file notes.md dist/*
+
+  pypi:
+    if: vars.PUBLISH_TO_PYPI == 'true'
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    environment: pypi
+    permissions:
+      id-token: write # trusted publishing
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          pattern: dist-*
+          path: artifacts
+      - run: mkdir dist && cp artifacts/*/*.whl dist
+      - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          # A repeated job completes a partial upload.
+          skip-existing: true
