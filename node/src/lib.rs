@@ -19,3 +19,5 @@ pub mod request_log;
 pub mod runtime;
 pub mod setup;
 mod terminal;
+
+pub use metrics::listener::MetricsSource;

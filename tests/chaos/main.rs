@@ -20,6 +20,7 @@ mod full;
 mod growing;
 mod halted;
 mod history;
+mod idle;
 mod jobs_command;
 mod key_files;
 mod kill;

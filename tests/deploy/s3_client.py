@@ -31,8 +31,8 @@ def get(host, port, path, tls=False):
 
 
 class Client:
-    def __init__(self, host, key, tls=False):
-        self.host, self.key, self.connection = f"{host}:9000", key, connect(host, 9000, tls)
+    def __init__(self, host, key, tls=False, port=9000):
+        self.host, self.key, self.connection = f"{host}:{port}", key, connect(host, port, tls)
 
     def request(self, method, path, body=b"", headers=None):
         """Returns the body of a response with status 200. `path` is percent-encoded and has no query."""

@@ -14,7 +14,7 @@
 //! - [`upgrade`]: an upgrade of the state machine
 //! - [`workload`], [`model`], [`identity`], [`history`] and [`notifications`]: clients; [`invariants`] and [`verdict`]: continuous checks
 
-mod clock;
+pub mod clock;
 mod directories;
 mod disk_faults;
 pub mod disks;

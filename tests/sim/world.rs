@@ -2,6 +2,7 @@
 
 mod full;
 mod healing;
+mod idle;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -43,7 +43,7 @@ struct Machine {
     repair: RepairConfig,
 }
 
-fn disk(number: u64) -> PathBuf {
+pub(super) fn disk(number: u64) -> PathBuf {
     format!("/disk-{number}").into()
 }
 
@@ -53,6 +53,27 @@ fn simulate(drives: u64, scenario: impl FnOnce(&mut Machine) + Send) {
         (1..=drives).for_each(|number| disks.mount(&disk(number), number));
         scenario(&mut Machine { world: World::new(drives), disks, paths, repair: RepairConfig::default() });
     });
+}
+
+pub(super) async fn start_server(
+    env: Environment,
+    paths: &[PathBuf],
+    is_new: bool,
+    repair: RepairConfig,
+) -> (NodeRuntime, Client) {
+    let found = discover(&*env.files, paths, is_new).unwrap();
+    let locked = LockedDrives::open_server(&env, &found, &ClusterFile::generate(&*SeededEntropy::new(1))).unwrap();
+    let policy = StartPolicy {
+        bootstrapped: found.bootstrapped,
+        missing_drives: MissingDrivePolicy::Skip,
+        directives: cairn_oplog::RecoveryDirectives::default(),
+        state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
+        previous_run: Default::default(),
+    };
+    let (key, gateway) = (RootKeySources::default(), GatewayConfig::default());
+    let server = Box::pin(NodeRuntime::start_standalone(env, locked, policy, key, repair, gateway)).await.unwrap();
+    let client = Client { gateway: server.gateway().clone(), credentials: server.credentials().clone() };
+    (server, client)
 }
 
 impl Machine {
@@ -68,20 +89,7 @@ impl Machine {
                 power: Power::default(),
             };
             let env = Environment { files: Arc::new(files), ..self.world.environment(clock) };
-            let found = discover(&*env.files, &self.paths, !self.world.has_bucket).unwrap();
-            let locked =
-                LockedDrives::open_server(&env, &found, &ClusterFile::generate(&*SeededEntropy::new(1))).unwrap();
-            let policy = StartPolicy {
-                bootstrapped: found.bootstrapped,
-                missing_drives: MissingDrivePolicy::Skip,
-                directives: cairn_oplog::RecoveryDirectives::default(),
-                state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
-                previous_run: Default::default(),
-            };
-            let (key, repair, gateway) = (RootKeySources::default(), self.repair.clone(), GatewayConfig::default());
-            let server =
-                Box::pin(NodeRuntime::start_standalone(env, locked, policy, key, repair, gateway)).await.unwrap();
-            let client = Client { gateway: server.gateway().clone(), credentials: server.credentials().clone() };
+            let (server, client) = start_server(env, &self.paths, !self.world.has_bucket, self.repair.clone()).await;
             if !std::mem::replace(&mut self.world.has_bucket, true) {
                 assert_eq!(client.send("PUT", &format!("/{BUCKET}"), "", Bytes::new()).await.0, 200);
                 self.write(&client).await;
@@ -120,12 +128,12 @@ impl Machine {
     }
 }
 
-async fn post(client: &Client, endpoint: &str, request: Value) {
+pub(super) async fn post(client: &Client, endpoint: &str, request: Value) {
     let (code, body) = client.send("POST", &format!("/.cairn/v1/{endpoint}"), "", request.to_string().into()).await;
     assert_eq!(code, 200, "{body:?}");
 }
 
-async fn status(client: &Client) -> ClusterStatus {
+pub(super) async fn status(client: &Client) -> ClusterStatus {
     serde_json::from_slice(&client.send("GET", "/.cairn/v1/status", "", Bytes::new()).await.1).unwrap()
 }
 
