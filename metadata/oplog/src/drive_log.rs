@@ -23,6 +23,8 @@ use crate::scan::{DriveScan, ScannedGroup};
 pub(crate) struct DriveLog {
     pub drive: LogDrive,
     pub locations: RecordLocations,
+    /// Whether opening the journal discarded invalid data at its end.
+    pub was_torn: bool,
     journal: Option<Journal>,
     options: JournalOptions,
 }
@@ -109,7 +111,13 @@ impl DriveLog {
         // The log has its own entry cache, so the page cache would only hold r more copies.
         journal_options.cached_bytes_max = 0;
         let mut scan = DriveScan::empty(drive.id);
-        let mut log = Self { drive, locations: RecordLocations::default(), journal: None, options: journal_options };
+        let mut log = Self {
+            drive,
+            locations: RecordLocations::default(),
+            was_torn: false,
+            journal: None,
+            options: journal_options,
+        };
         match log.drive.files.list(&log.dir()) {
             Ok(_) => {}
             Err(source) if source.kind() == io::ErrorKind::NotFound => return Ok((log, scan)),
@@ -144,6 +152,7 @@ impl DriveLog {
             error => ScanError::Failed(Arc::new(error)),
         })?;
         tracing::debug!(drive = %self.drive.id, ?recovery, "opened operation log journal");
+        self.was_torn = recovery.truncated_bytes > 0 || recovery.torn > 0;
         if recovery.truncated_bytes > 0 {
             tracing::warn!(
                 dir = %self.dir().display(),

@@ -74,4 +74,4 @@ pub use recover::RecoveryDirectives;
 pub use recovered::{Recovered, StartReport};
 pub use rejection::RecoveryRejection;
 pub use stats::Stats;
-pub use witness::{Witness, WitnessRecord};
+pub use witness::{LogState, Witness, WitnessRecord};

@@ -35,6 +35,7 @@ use crate::rereplication::{monitor_drive, rereplicate};
 use crate::segments::{Reclaim, SegmentUsage};
 use crate::start::{Started, epoch_append, start};
 use crate::stats::Stats;
+use crate::witness::recorder::{Recorder, Update};
 
 /// A journal that is not closed in time is recovered at the next startup, as after a crash.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,6 +53,8 @@ pub(crate) struct Shared {
     options: Options,
     entropy: Arc<dyn Entropy>,
     writer_mode: WriterMode,
+    /// `None` without a witness, or if the log is read-only.
+    pub recorder: Option<Arc<Recorder>>,
     /// Wakes the re-replication task.
     under_replicated: Arc<Notify>,
     /// Wakes tasks that wait for queue capacity or for a change in the pipeline's state.
@@ -152,7 +155,7 @@ impl OpLog {
     ) -> Result<(Self, Recovered), OpLogError> {
         let present: Vec<DriveId> = started.drives.iter().map(|log| log.drive.id).collect();
         let report = StartReport::of(&started, &present);
-        let Started { drives: logs, kept, epoch, has_epoch, failed, read_only, .. } = started;
+        let Started { drives: logs, kept, epoch, has_epoch, failed, read_only, record, .. } = started;
         let first = epoch.kept.next();
         let mut stored: BTreeMap<GroupNumber, GroupLocations> = BTreeMap::new();
         let names = kept.groups.iter().map(|group| group.name);
@@ -187,7 +190,7 @@ impl OpLog {
         }
         let acknowledged = if read_only { kept.last } else { first };
         let epoch = Arc::new(epoch);
-        let pipeline = Pipeline::new(PipelineInit {
+        let mut pipeline = Pipeline::new(PipelineInit {
             epoch: epoch.clone(),
             drives: present,
             dirs,
@@ -203,7 +206,10 @@ impl OpLog {
             groups_in_flight: options.groups_in_flight,
             stopped: read_only.then_some(OpLogError::ReadOnly),
         });
+        let record = record.filter(|_| !read_only);
+        pipeline.group_limit = record.as_ref().and_then(|record| record.limit);
         let shared = Arc::new(Shared {
+            recorder: options.witness.clone().zip(record).map(|(witness, record)| Recorder::new(witness, record)),
             pipeline: Mutex::new(pipeline),
             drives: RwLock::new(drives),
             options,
@@ -227,6 +233,9 @@ impl OpLog {
             for drive in 0..shared.drives_len() {
                 tokio::spawn(essential("log drive monitor", monitor_drive(Arc::downgrade(&shared), drive)));
             }
+        }
+        if let Some(recorder) = shared.recorder.clone() {
+            tokio::spawn(essential("log witness", recorder.run(Arc::downgrade(&shared))));
         }
         let log = Self { shared };
         let recovered = Recovered::new(&log, kept, report, failed);
@@ -357,6 +366,13 @@ impl OpLog {
         crate::reconfigure::reconfigure(&self.shared, change).await
     }
 
+    /// Records a new epoch in the witness, or repeats the last record in case it was not stored. Waits a bounded time.
+    pub async fn refresh_witness(&self) {
+        if let Some(recorder) = &self.shared.recorder {
+            recorder.update(&self.shared, Update::Refresh).await;
+        }
+    }
+
     /// Closes the journals of retired drives so that they can be unmounted. Members of the drive set are skipped;
     /// remove them with [`Self::reconfigure`] first.
     pub async fn release_drives(&self, drives: &BTreeSet<DriveId>) {
@@ -372,6 +388,9 @@ impl OpLog {
         // Wait for a reconfiguration in progress to finish or abort.
         let _no_change = self.shared.reconfigure_lock.lock().await;
         self.shared.wait_until(Pipeline::is_idle).await;
+        if let Some(recorder) = &self.shared.recorder {
+            recorder.update(&self.shared, Update::Close).await;
+        }
         let drives = self.shared.drives();
         let closing = drives.iter().filter_map(|drive| Some(close_drive(drive.id, drive.handle()?)));
         for closed in closing.map(tokio::spawn).collect::<Vec<_>>() {
@@ -483,6 +502,9 @@ impl Drop for Shared {
     fn drop(&mut self) {
         self.group_formed.notify_one();
         self.under_replicated.notify_one();
+        if let Some(recorder) = &self.recorder {
+            recorder.wake.notify_one();
+        }
     }
 }
 
@@ -502,7 +524,7 @@ pub(crate) fn close_drive(id: DriveId, handle: &JournalHandle) -> impl Future<Ou
 pub(crate) fn apply_effects(shared: &Arc<Shared>, effects: Effects) {
     let mut todo = vec![effects];
     while let Some(effects) = todo.pop() {
-        let Effects { writes, callbacks, group_formed, under_replicated, progressed } = effects;
+        let Effects { writes, callbacks, group_formed, under_replicated, progressed, wake_recorder } = effects;
         for (write, append) in writes {
             let open_drive = shared.drive(write.drive);
             let handle = open_drive.handle().expect("the drive is open for writing");
@@ -523,6 +545,9 @@ pub(crate) fn apply_effects(shared: &Arc<Shared>, effects: Effects) {
         }
         if under_replicated {
             shared.under_replicated.notify_one();
+        }
+        if wake_recorder && let Some(recorder) = &shared.recorder {
+            recorder.wake.notify_one();
         }
         callbacks.into_iter().for_each(|(callback, result)| callback(result));
         if progressed {

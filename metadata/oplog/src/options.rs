@@ -47,8 +47,10 @@ pub struct Options {
     pub acknowledged_min: GroupNumber,
     /// Opens the log read-only even if it has a write quorum. No epoch is written, so a loss that `directives` accept is not final.
     pub read_only: bool,
-    /// Opening the log consults and updates it. The caller records the epochs of reconfigurations.
+    /// The log consults and updates it. Call [`crate::OpLog::refresh_witness`] after a reconfiguration.
     pub witness: Option<Arc<dyn Witness>>,
+    /// The log has a witness that the caller does not use. It is opened read-only if a drive might need that witness to rejoin.
+    pub bypasses_witness: bool,
     /// The size of a journal segment. Space is reclaimed in whole segments.
     pub segment_bytes: u64,
     /// The segment size while the log is small.
@@ -81,6 +83,7 @@ impl Options {
             acknowledged_min: GroupNumber::ZERO,
             read_only: false,
             witness: None,
+            bypasses_witness: false,
             segment_bytes: 64 * MIB,
             initial_segment_bytes: 16 * MIB,
             reserve_bytes: 0,

@@ -85,6 +85,7 @@ pub(crate) struct Effects {
     pub under_replicated: bool,
     /// A group was acknowledged, even an empty one, or the log stopped.
     pub progressed: bool,
+    pub wake_recorder: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -119,6 +120,10 @@ pub(crate) struct Pipeline {
     /// The floor of the last acknowledged group. Earlier groups may be removed.
     pub floor_acknowledged: GroupNumber,
     pub closing: bool,
+    /// The last group that the witness's record allows.
+    pub group_limit: Option<GroupNumber>,
+    /// The group for whose acknowledgement the witness's recorder waits.
+    pub wake_recorder_at: Option<GroupNumber>,
     /// The epoch that a reconfiguration is writing.
     attempt: Option<Attempt>,
     /// Epochs that were written to some drives but never began. The next epoch lists them as void.
@@ -139,7 +144,7 @@ pub(crate) struct Pipeline {
     /// This and `purged_index` include the effect of queued records.
     next_index: Option<u64>,
     purged_index: Option<u64>,
-    last_formed: GroupNumber,
+    pub last_formed: GroupNumber,
     /// The floor recorded in the last group formed.
     floor: GroupNumber,
     limits: Limits,
@@ -183,6 +188,8 @@ impl Pipeline {
             under_replicated: 0,
             floor_acknowledged: init.floor,
             closing: false,
+            group_limit: None,
+            wake_recorder_at: None,
             attempt: None,
             abandoned: Vec::new(),
             paused: false,
@@ -205,6 +212,22 @@ impl Pipeline {
 
     pub fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.in_flight.is_empty()
+    }
+
+    /// Whether no further append will be acknowledged.
+    pub fn has_ended(&self) -> bool {
+        self.stopped.is_some() || (self.closing && self.is_idle())
+    }
+
+    pub fn set_group_limit(&mut self, limit: Option<GroupNumber>, now: MonotonicTime, effects: &mut Effects) {
+        self.group_limit = limit;
+        self.form_groups(now, effects);
+    }
+
+    pub fn take_recorder_wakeup(&mut self) -> bool {
+        let acknowledged = self.tracker.acknowledged();
+        self.wake_recorder_at.take_if(|group| *group <= acknowledged).is_some()
+            || self.group_limit.is_some_and(|limit| limit <= acknowledged)
     }
 
     /// Whether an append can be attempted. True for a stopped log, so that waiters receive its error.
@@ -331,6 +354,7 @@ impl Pipeline {
     fn form_groups(&mut self, now: MonotonicTime, effects: &mut Effects) {
         while self.stopped.is_none()
             && !self.paused
+            && self.group_limit.is_none_or(|limit| self.last_formed < limit)
             && self.in_flight.len() < self.in_flight_max
             && !self.queue.is_empty()
         {
@@ -511,6 +535,7 @@ impl Pipeline {
             effects.callbacks.extend(group.callbacks.into_iter().map(|callback| (callback, Ok(()))));
         }
         self.timers.on_acknowledged(acknowledged);
+        effects.wake_recorder |= self.take_recorder_wakeup();
         let in_flight = self.in_flight.iter().map(|group| group.lowest_index);
         let queued = self.queue.iter().map(|request| request.lowest_index);
         let lowest = in_flight.chain(queued).flatten().min();

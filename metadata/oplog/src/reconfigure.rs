@@ -31,6 +31,7 @@ use crate::quorum::{DriveSelection, Quorum};
 use crate::rereplication::{BATCH_GROUPS, copy, monitor_drive};
 use crate::segments::SegmentUsage;
 use crate::start::epoch_append;
+use crate::witness::check_returning_drives;
 
 /// How long appends may be paused for the drives that must sync the epoch record, as a multiple of `hedge_after`.
 const PAUSE_TIMEOUT_FACTOR: u32 = 3;
@@ -232,6 +233,10 @@ async fn open_joining_drive(shared: &Arc<Shared>, drive: LogDrive) -> Result<usi
     let known = |found: &EpochRecord| found.id == epoch.id || epoch.descends_from(found.id);
     if scan.is_foreign(&epoch.identity) || !scan.epochs.iter().all(known) {
         return Err(ReconfigureError::Foreign { drive: id });
+    }
+    if let Some(recorder) = &shared.recorder {
+        check_returning_drives(&[scan], &epoch, Some(&recorder.recorded.lock()), &shared.options().directives)
+            .map_err(|rejection| OpLogError::Rejected { rejection, failed: Vec::new() })?;
     }
     let (dir, (_, journal, locations)) = (log.dir(), log.into_parts());
     let journal = journal.expect("the journal was just created");

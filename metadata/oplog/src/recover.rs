@@ -41,6 +41,8 @@ pub struct RecoveryDirectives {
     pub declared_lost: BTreeSet<DriveId>,
     /// The operator accepts the loss of groups that were only on the `declared_lost` drives.
     pub accept_loss: bool,
+    /// The operator gives up the groups of [`RecoveryRejection::InDoubt`].
+    pub discard_in_doubt: bool,
     /// The last epochs of divergent histories that the operator discards. Requires `accept_loss`.
     pub abandoned: BTreeSet<EpochId>,
     /// Adds no drives to a drive set that still has a write quorum, because the caller selects them after the start.

@@ -12,6 +12,7 @@ use crate::oplog::OpLog;
 use crate::record::LogRecord;
 use crate::recover::{KeptGroup, KeptGroups};
 use crate::start::Started;
+use crate::witness::LogState;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartReport {
@@ -21,6 +22,8 @@ pub struct StartReport {
     pub read_only: bool,
     /// Whether the witness has confirmed that no epoch was forced on the missing drives.
     pub is_witnessed: bool,
+    /// Whether the witness confirms nothing because of [`LogState::Torn`].
+    pub is_torn: bool,
     /// Members of the drive set that are unavailable or have failed. In a read-only log, also any other drives that prevent a
     /// write quorum, such as those of an interrupted change of the drive set.
     pub missing: Vec<DriveId>,
@@ -43,6 +46,7 @@ impl StartReport {
             epoch: started.epoch.clone(),
             read_only: started.read_only,
             is_witnessed: started.is_witnessed,
+            is_torn: started.record.as_ref().is_some_and(|record| record.state == LogState::Torn),
             missing,
             foreign: started.foreign.clone(),
             floor: started.kept.floor,

@@ -26,7 +26,7 @@ use crate::options::{LogDrive, Options};
 use crate::recover::{Decision, GroupCopy, KeptGroups, RecoveryParams, StartPlan, decide};
 use crate::rejection::RecoveryRejection;
 use crate::scan::{DriveScan, ScannedGroup};
-use crate::witness::{WitnessRecord, check_returning_drives};
+use crate::witness::{LogState, Witness, WitnessRecord, check_returning_drives};
 
 /// The most bytes of copied groups in one write.
 const COPY_BYTES_MAX: usize = 8 << 20;
@@ -47,6 +47,8 @@ pub(crate) struct Started {
     /// The unavailable drives of the quorum that keeps the log read-only.
     pub unmet: Vec<DriveId>,
     pub is_witnessed: bool,
+    /// What the witness should contain now.
+    pub record: Option<WitnessRecord>,
 }
 
 /// Scans the drives, makes the recovery decision and executes it.
@@ -81,6 +83,7 @@ fn decide_and_start(
     let rounds = 64 + recovery.logs.len();
     let mut epoch = EpochId(0);
     let witness = options.witness.as_ref().filter(|_| !options.directives.accept_loss);
+    recovery.record = witness.and_then(|witness| recovery.read_witness(&**witness, &identity));
     for _ in 0..rounds {
         epoch = EpochId(entropy.next_u64());
         let params = RecoveryParams {
@@ -93,21 +96,29 @@ fn decide_and_start(
         };
         let mut decision = decide(&recovery.scans, &params);
         let base = recovery.base_of(&decision);
-        let record = witness.and_then(|witness| witness.read(&identity));
+        let record = recovery.record.clone();
         if let Some((base, last)) = base.as_ref().zip(last_kept(&decision)).filter(|_| witness.is_some()) {
             let confirmed = record.as_ref().map_or(Ok(false), |record| record.confirms(&recovery.scans, base, last));
-            match check_returning_drives(&recovery.scans, base).and(confirmed) {
+            let is_short = confirmed.is_err() || last < options.acknowledged_min;
+            let checked = match check_returning_drives(&recovery.scans, base, record.as_ref(), &options.directives) {
+                // One option accepts both losses, so the operator must see the greater one.
+                Err(RecoveryRejection::InDoubt { .. }) if is_short => confirmed,
+                checked => checked.and(confirmed),
+            };
+            match checked {
                 Ok(is_witnessed) => recovery.is_witnessed = is_witnessed,
                 Err(rejection) => decision = Decision::Reject(rejection),
             }
         }
+        let may_discard = |base| check_returning_drives(&recovery.scans, base, None, &options.directives).is_err();
+        let read_only = options.read_only || (options.bypasses_witness && base.as_ref().is_some_and(may_discard));
         match require_end(decision, options) {
             Decision::Reject(rejection) => return Err(OpLogError::Rejected { rejection, failed: recovery.failed }),
             Decision::ReadOnly(read_only_log) => {
                 let started = recovery.finish(&identity, read_only_log.kept, read_only_log.base, DriveMask::EMPTY);
                 return Ok(Started { unmet: read_only_log.missing, ..started });
             }
-            Decision::Start(plan) if options.read_only => {
+            Decision::Start(plan) if read_only => {
                 let StartPlan { kept, epoch, .. } = *plan;
                 return Ok(recovery.finish(&identity, kept, base.unwrap_or(epoch), DriveMask::EMPTY));
             }
@@ -115,10 +126,13 @@ fn decide_and_start(
                 if let Some((witness, base)) = witness.zip(base).filter(|_| plan.epoch.forced) {
                     let vote = WitnessRecord::vote_for(&plan.epoch, &base, record.as_ref());
                     witness.vote(&vote).map_err(|error| OpLogError::Witness(Arc::new(error)))?;
+                    recovery.record = Some(vote);
                 }
                 if let Some(has_epoch) = recovery.execute(&plan)? {
                     if let Some(witness) = witness {
-                        witness.record(&WitnessRecord::of(&plan.epoch));
+                        let record = WitnessRecord::of(&plan.epoch, recovery.record.as_ref());
+                        witness.record(&record);
+                        recovery.record = Some(record);
                     }
                     let StartPlan { kept, epoch, .. } = *plan;
                     return Ok(recovery.finish(&identity, kept, epoch, has_epoch));
@@ -149,6 +163,7 @@ struct Recovery {
     copied: usize,
     parallel: bool,
     is_witnessed: bool,
+    record: Option<WitnessRecord>,
 }
 
 impl Recovery {
@@ -161,8 +176,15 @@ impl Recovery {
         let parallel = writer_mode == WriterMode::Thread;
         let ids: Vec<DriveId> = drives.iter().map(|drive| drive.id).collect();
         let scanned = map_drives(drives, parallel, |drive| DriveLog::scan(drive, options, entropy));
-        let mut recovery =
-            Self { logs: Vec::new(), scans: Vec::new(), failed: Vec::new(), copied: 0, parallel, is_witnessed: false };
+        let mut recovery = Self {
+            logs: Vec::new(),
+            scans: Vec::new(),
+            failed: Vec::new(),
+            copied: 0,
+            parallel,
+            is_witnessed: false,
+            record: None,
+        };
         for (drive, scanned) in ids.into_iter().zip(scanned) {
             match scanned {
                 Ok((log, scan)) => {
@@ -174,6 +196,22 @@ impl Recovery {
             }
         }
         Ok(recovery)
+    }
+
+    /// Also records a torn end. The scan has truncated it, so the next start would not see it.
+    fn read_witness(&self, witness: &dyn Witness, identity: &LogIdentity) -> Option<WitnessRecord> {
+        let mut record = witness.read(identity)?;
+        let is_torn = self.logs.iter().any(|log| log.was_torn && record.drives.contains(&log.drive.id));
+        // After a vote, the torn write is that of an interrupted start.
+        let had_quorum = record.drives.len() >= usize::from(record.copies);
+        if is_torn && had_quorum && record.state == LogState::Open && record.limit.is_some() {
+            record.state = LogState::Torn;
+            // A write quorum must start regardless, and no epoch is forced while votes fail.
+            if let Err(error) = witness.vote(&record) {
+                tracing::warn!(%error, "cannot record in the witness that the end of the operation log was damaged");
+            }
+        }
+        Some(record)
     }
 
     /// The newest proven epoch.
@@ -376,6 +414,7 @@ impl Recovery {
             copied: self.copied,
             unmet: Vec::new(),
             is_witnessed: self.is_witnessed,
+            record: self.record,
         }
     }
 }

@@ -10,6 +10,8 @@
 //! From the vote on, B is refused without A, wherever the process crashes. Any other epoch is synced on a write quorum of its
 //! predecessor, so B would find it by itself. Recording such an epoch only proves that the witness is up to date.
 
+pub(crate) mod recorder;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::io;
@@ -17,9 +19,16 @@ use std::io;
 use cairn_core::{DriveId, EpochId};
 
 use crate::epoch::{EpochRecord, LogIdentity};
-use crate::group::GroupNumber;
+use crate::group::{GroupName, GroupNumber};
+use crate::recover::RecoveryDirectives;
 use crate::rejection::RecoveryRejection;
 use crate::scan::{DriveScan, ScannedGroup};
+
+/// How many groups a quiet log may be ahead of its record. Half of them cover the time of a renewal.
+pub(crate) const LEASE_GROUPS_MIN: u64 = 16;
+
+/// A drive that returns after more failovers than this may need an operator's decision.
+const EXACT_ENDS_MAX: usize = 16;
 
 /// Stores one [`WitnessRecord`]. All methods block.
 pub trait Witness: Debug + Send + Sync {
@@ -37,25 +46,59 @@ pub struct WitnessRecord {
     pub epoch: EpochId,
     /// The members of the epoch's drive set that may continue it.
     pub drives: BTreeSet<DriveId>,
-    /// A group that was acknowledged. Later ones may have been, too.
+    /// The epoch's write quorum.
+    pub copies: u8,
+    /// A group that was acknowledged.
     pub acknowledged: GroupNumber,
+    /// No later group is written while this record is current. `None` unless the drive set can be complete without a write quorum.
+    pub limit: Option<GroupNumber>,
+    pub state: LogState,
+    /// Epochs that were closed before their successor was forced. Groups of theirs that it lacks were never acknowledged.
+    pub exact_ends: Vec<EpochId>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogState {
+    /// Running or crashed. Groups after the recorded one may have been acknowledged.
+    Open,
+    /// Shut down, or stopped by a drive failure. No later group was acknowledged.
+    Closed,
+    /// Crashed, and a drive had invalid data at its end, which may have been an acknowledged group.
+    Torn,
+}
+
+fn can_be_complete_without_quorum(epoch: &EpochRecord) -> bool {
+    epoch.quorum.drive_set.len() <= 2 * epoch.missing_max()
+}
+
+/// True for a mirror, also on its last drive. Other drive sets are spared the periodic write.
+fn is_end_recorded(epoch: &EpochRecord) -> bool {
+    let was_forced = || epoch.forced || epoch.ancestors.iter().any(|ancestor| ancestor.forced);
+    can_be_complete_without_quorum(epoch) || (epoch.quorum.drive_set.len() == 1 && was_forced())
 }
 
 impl WitnessRecord {
-    /// The record of a proven epoch.
-    pub fn of(epoch: &EpochRecord) -> Self {
+    /// The record of an epoch that has just been proven.
+    pub(crate) fn of(epoch: &EpochRecord, previous: Option<&Self>) -> Self {
         Self {
             log: epoch.identity,
             epoch: epoch.id,
             drives: epoch.quorum.drive_set.iter().copied().collect(),
+            copies: epoch.quorum.copies,
             acknowledged: epoch.kept,
+            limit: can_be_complete_without_quorum(epoch).then_some(GroupNumber(epoch.kept.0 + LEASE_GROUPS_MIN)),
+            state: LogState::Open,
+            exact_ends: previous.map(|previous| previous.exact_ends.clone()).unwrap_or_default(),
         }
     }
 
     pub(crate) fn vote_for(forced: &EpochRecord, base: &EpochRecord, previous: Option<&Self>) -> Self {
-        let acknowledged = previous.filter(|it| it.epoch == base.id).map_or(base.kept, |it| it.acknowledged);
-        let mut record = Self { acknowledged, ..Self::of(base) };
-        record.drives.retain(|drive| forced.quorum.contains(*drive));
+        let mut record = previous.filter(|it| it.epoch == base.id).cloned().unwrap_or_else(|| Self::of(base, previous));
+        record.drives = base.quorum.drive_set.iter().copied().filter(|drive| forced.quorum.contains(*drive)).collect();
+        if record.state == LogState::Closed && !record.exact_ends.contains(&base.id) {
+            record.exact_ends.insert(0, base.id);
+            record.exact_ends.truncate(EXACT_ENDS_MAX);
+        }
         record
     }
 
@@ -84,13 +127,53 @@ impl WitnessRecord {
             return Err(RecoveryRejection::Shortened { last });
         }
         let mut survivors = present.iter().filter(|drive| base.quorum.contains(**drive));
-        Ok(is_complete && survivors.all(|drive| self.drives.contains(drive)))
+        let is_current = self.state != LogState::Torn && self.limit.is_none_or(|limit| last <= limit);
+        Ok(is_complete && is_current && survivors.all(|drive| self.drives.contains(drive)))
     }
 }
 
+/// Fails if rejoining could destroy the only copy of an acknowledged group.
+pub(crate) fn check_returning_drives(
+    found: &[DriveScan],
+    base: &EpochRecord,
+    record: Option<&WitnessRecord>,
+    directives: &RecoveryDirectives,
+) -> Result<(), RecoveryRejection> {
+    check_proven_loss(found, base)?;
+    let exact_ends = record.map_or(&[][..], |record| &record.exact_ends);
+    let drives: Vec<DriveId> =
+        found.iter().filter(|scan| has_group_in_doubt(scan, base, exact_ends)).map(|scan| scan.drive).collect();
+    if drives.is_empty() || directives.discard_in_doubt {
+        return Ok(());
+    }
+    Err(RecoveryRejection::InDoubt { drives, current: base.quorum.drive_set.clone() })
+}
+
+/// Whether the drive has a group in whose place an epoch was forced after a crash. Either the group was in flight, or it was
+/// acknowledged and the other drives have lost it.
+fn has_group_in_doubt(scan: &DriveScan, base: &EpochRecord, exact_ends: &[EpochId]) -> bool {
+    let names = scan.groups.iter().map(|group| group.name).chain(scan.damaged.iter().copied());
+    let is_forced_at = |number: GroupNumber| {
+        let owner = base.ancestors.iter().find(|ancestor| (ancestor.first..=ancestor.last).contains(&number));
+        owner.map_or(base.forced, |ancestor| ancestor.forced)
+    };
+    let Some(last) = names.max_by_key(|name| name.number) else { return false };
+    let GroupName { epoch, number } = last;
+    let Some(ancestor) = base.ancestors.iter().find(|ancestor| ancestor.epoch == epoch) else { return false };
+    let kept = scan.epochs.iter().find(|record| record.id == epoch).map_or(GroupNumber::ZERO, |record| record.kept);
+    let first_void = ancestor.last.max(kept).next();
+    let has_rejoined = scan.epochs.iter().any(|record| record.descends_from(epoch) && !record.includes(last));
+    // The first group of an epoch is empty.
+    number >= first_void
+        && number > kept.next()
+        && is_forced_at(first_void)
+        && !has_rejoined
+        && !exact_ends.contains(&epoch)
+}
+
 /// Fails if a drive outside the drive set proves that groups were acknowledged which the history of `base` lacks. An epoch was then
-/// forced on drives that had lost their end since the witness was last written. Rejoining would destroy the only copy of those groups.
-pub(crate) fn check_returning_drives(found: &[DriveScan], base: &EpochRecord) -> Result<(), RecoveryRejection> {
+/// forced on drives that had lost their end since the witness was last written.
+fn check_proven_loss(found: &[DriveScan], base: &EpochRecord) -> Result<(), RecoveryRejection> {
     let valid = base.ancestors.iter().filter(|ancestor| ancestor.first <= ancestor.last);
     let ends: BTreeMap<EpochId, GroupNumber> = valid.map(|ancestor| (ancestor.epoch, ancestor.last)).collect();
     let proves_loss = |group: &&ScannedGroup| ends.get(&group.name.epoch).is_some_and(|end| group.acknowledged > *end);

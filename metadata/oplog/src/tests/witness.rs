@@ -4,11 +4,16 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use cairn_core::DriveId;
 use cairn_core::lock::Mutex;
+use cairn_journal::WriterMode;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
 
-use super::fixture::{Fixture, entries};
+use super::fixture::{Fixture, bytes_of, entries, identity};
+use crate::witness::LEASE_GROUPS_MIN;
 use crate::{LogIdentity, OpLog, OpLogError, Reconfiguration, Recovered, RecoveryRejection, Witness, WitnessRecord};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,6 +31,9 @@ const FAULTS: [Fault; 4] = [Fault::None, Fault::BeforeVote, Fault::AfterVote, Fa
 struct MemoryWitness {
     stored: Mutex<Option<WitnessRecord>>,
     fault: Mutex<Fault>,
+    writes: AtomicU64,
+    /// A record hangs while this is locked.
+    disk: tokio::sync::Mutex<()>,
 }
 
 impl Witness for MemoryWitness {
@@ -45,6 +53,10 @@ impl Witness for MemoryWitness {
     }
 
     fn record(&self, record: &WitnessRecord) {
+        self.writes.fetch_add(1, Ordering::Relaxed);
+        if self.disk.try_lock().is_err() {
+            drop(self.disk.blocking_lock());
+        }
         if *self.fault.lock() == Fault::None {
             *self.stored.lock() = Some(record.clone());
         }
@@ -56,6 +68,9 @@ enum Outcome {
     Wrote,
     Stale,
     Unconfirmed,
+    Torn,
+    InDoubt,
+    Divergent,
     Failed,
 }
 
@@ -66,6 +81,8 @@ struct Machine {
     appends: u64,
     /// Whether the absent drives return while the log runs.
     rejoins_online: bool,
+    /// Whether a run ends with a shutdown.
+    closes: bool,
 }
 
 impl Machine {
@@ -75,7 +92,8 @@ impl Machine {
         fixture.options.copies_wanted = drives / 2 + 1;
         fixture.options.segment_bytes = 64 << 10;
         fixture.options.witness = Some(witness.clone());
-        let mut machine = Self { fixture, witness, acknowledged: Vec::new(), appends: 0, rejoins_online: false };
+        let mut machine =
+            Self { fixture, witness, acknowledged: Vec::new(), appends: 0, rejoins_online: false, closes: false };
         assert_eq!(machine.run(ALL).await, Outcome::Wrote);
         machine.fixture.options.initialized = true;
         machine
@@ -89,6 +107,7 @@ impl Machine {
         }
         self.fixture.crash();
         self.fixture.options.directives.declared_lost.clear();
+        self.fixture.options.directives.discard_in_doubt = false;
         *self.witness.fault.lock() = Fault::None;
         outcome
     }
@@ -98,15 +117,22 @@ impl Machine {
             let (log, recovered) = match self.fixture.open_with(|drive| present.contains(&drive.0)).await {
                 Ok(opened) => opened,
                 Err(OpLogError::Rejected { rejection: RecoveryRejection::Stale { .. }, .. }) => return Outcome::Stale,
+                Err(OpLogError::Rejected { rejection: RecoveryRejection::InDoubt { .. }, .. }) => {
+                    return Outcome::InDoubt;
+                }
+                Err(OpLogError::Rejected { rejection: RecoveryRejection::DivergentHistories { .. }, .. }) => {
+                    return Outcome::Divergent;
+                }
                 Err(_) => return Outcome::Failed,
             };
             let report = &recovered.report;
             if report.read_only && !report.is_witnessed {
-                return Outcome::Unconfirmed;
+                return if report.is_torn { Outcome::Torn } else { Outcome::Unconfirmed };
             }
             self.check(&log, &recovered).await;
             if !report.read_only {
-                return self.write(&log, recovered.next_index.unwrap_or(0)).await;
+                let outcome = self.write(&log).await;
+                return if self.closes && log.close().await.is_err() { Outcome::Failed } else { outcome };
             }
             let dropped = &mut self.fixture.options.directives.declared_lost;
             assert!(report.missing.iter().any(|drive| !dropped.contains(drive)), "no progress: {report:?}");
@@ -125,13 +151,14 @@ impl Machine {
         }
     }
 
-    async fn write(&mut self, log: &OpLog, index: u64) -> Outcome {
+    async fn write(&mut self, log: &OpLog) -> Outcome {
+        let index = log.stats().next_index.unwrap_or(0);
         if self.rejoins_online {
             let available = self.fixture.log_drives();
             let copies_wanted = self.fixture.options.copies_wanted;
             let wanted = Reconfiguration { available, leaving: BTreeSet::new(), copies_wanted };
-            if let Ok(Some(epoch)) = log.reconfigure(wanted).await {
-                self.witness.record(&WitnessRecord::of(&epoch));
+            if log.reconfigure(wanted).await.is_ok() {
+                log.refresh_witness().await;
             }
         }
         self.appends += 1;
@@ -141,9 +168,17 @@ impl Machine {
             return Outcome::Failed;
         }
         self.acknowledged.push((index, text));
-        let stats = log.stats();
-        self.witness.record(&WitnessRecord { acknowledged: stats.acknowledged, ..WitnessRecord::of(&stats.epoch) });
         Outcome::Wrote
+    }
+
+    async fn write_many(&mut self, log: &OpLog, count: u64) {
+        for _ in 0..count {
+            assert_eq!(self.write(log).await, Outcome::Wrote);
+        }
+    }
+
+    fn record(&self) -> WitnessRecord {
+        self.witness.stored.lock().clone().unwrap()
     }
 }
 
@@ -207,9 +242,130 @@ async fn drive_with_its_own_quorum_is_refused_after_the_other_was_forced() {
 #[tokio::test]
 async fn log_that_has_lost_its_end_on_all_drives_is_refused() {
     let machine = Machine::new(1, 2).await;
-    machine.witness.stored.lock().as_mut().unwrap().acknowledged.0 += 1;
+    machine.witness.stored.lock().as_mut().unwrap().acknowledged.0 += 3;
     let opened = machine.fixture.open().await;
     assert!(matches!(opened, Err(OpLogError::Rejected { rejection: RecoveryRejection::Shortened { .. }, .. })));
+}
+
+#[tokio::test]
+async fn last_group_that_the_survivor_has_lost_is_discarded_only_on_request() {
+    let mut machine = Machine::new(1, 2).await;
+    let (log, _) = machine.fixture.open().await.unwrap();
+    let earlier = machine.fixture.disk(1).snapshot();
+    machine.write_many(&log, 1).await;
+    drop(log);
+    machine.fixture.crash();
+    machine.fixture.disks[0].1 = FaultyFs::from_snapshot(1, FaultPlan::default(), earlier);
+    machine.acknowledged.pop();
+    machine.rejoins_online = true;
+    for _ in 0..2 {
+        assert_eq!(machine.run(&[1]).await, Outcome::Wrote);
+        assert_eq!(machine.run(ALL).await, Outcome::InDoubt);
+    }
+    machine.rejoins_online = false;
+
+    machine.fixture.options.acknowledged_min.0 = 1000;
+    let opened = machine.fixture.open().await;
+    assert!(matches!(opened, Err(OpLogError::Rejected { rejection: RecoveryRejection::Shortened { .. }, .. })));
+    machine.fixture.options.acknowledged_min.0 = 0;
+
+    let options = machine.fixture.options.clone();
+    machine.fixture.options.witness = None;
+    machine.fixture.options.bypasses_witness = true;
+    assert!(machine.fixture.open().await.unwrap().1.report.read_only);
+    machine.fixture.options = options;
+
+    machine.fixture.options.directives.discard_in_doubt = true;
+    for present in [ALL, ALL, &[1], ALL] {
+        assert_eq!(machine.run(present).await, Outcome::Wrote, "the decision is needed once");
+    }
+}
+
+#[tokio::test]
+async fn group_in_flight_is_discarded_unasked_only_if_the_log_was_closed() {
+    for (closes, expected) in [(true, Outcome::Wrote), (false, Outcome::InDoubt)] {
+        let mut machine = Machine::new(1, 2).await;
+        let (log, _) = machine.fixture.open().await.unwrap();
+        let earlier = machine.fixture.disk(1).snapshot();
+        machine.fixture.disk(1).fail_next(FileOperation::Sync, "");
+        assert_eq!(machine.write(&log).await, Outcome::Failed);
+        tokio::task::yield_now().await;
+        if closes {
+            log.close().await.unwrap_err();
+        }
+        drop(log);
+        machine.fixture.crash();
+        machine.fixture.disks[0].1 = FaultyFs::from_snapshot(1, FaultPlan::default(), earlier);
+        for _ in 0..2 {
+            assert_eq!(machine.run(&[1]).await, Outcome::Wrote);
+        }
+        assert_eq!(machine.run(ALL).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn survivor_with_a_damaged_end_is_never_confirmed() {
+    let mut machine = Machine::new(1, 2).await;
+    machine.appends = 123_456_788;
+    machine.run(ALL).await;
+    let disk = machine.fixture.disk(1);
+    let find = |(name, bytes): (String, Vec<u8>)| Some((name, bytes.windows(9).position(|it| it == b"123456789")?));
+    let (name, offset) = bytes_of(disk).into_iter().find_map(find).unwrap();
+    disk.flip_bit(format!("/drive/log/{name}").as_ref(), offset as u64, 0).unwrap();
+    assert_eq!(machine.run(&[1]).await, Outcome::Torn);
+    assert_eq!(machine.run(&[1]).await, Outcome::Torn, "although the first start has truncated it");
+    assert_eq!(machine.run(ALL).await, Outcome::Wrote);
+    assert_eq!(machine.run(&[1]).await, Outcome::Wrote);
+}
+
+#[tokio::test]
+async fn rolled_back_witness_confirms_only_within_its_lease() {
+    for (writes, alone, together) in
+        [(LEASE_GROUPS_MIN, Outcome::Unconfirmed, Outcome::Wrote), (1, Outcome::Wrote, Outcome::Divergent)]
+    {
+        let mut machine = Machine::new(1, 2).await;
+        let (log, _) = machine.fixture.open().await.unwrap();
+        let snapshot = machine.record();
+        machine.write_many(&log, writes).await;
+        log.close().await.unwrap();
+        assert_eq!(machine.record().limit, Some(log.stats().acknowledged));
+        assert_eq!(machine.run(&[1]).await, Outcome::Wrote);
+        *machine.witness.stored.lock() = Some(snapshot);
+        machine.acknowledged.pop();
+        assert_eq!(machine.run(&[2]).await, alone);
+        assert_eq!(machine.run(ALL).await, together);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn end_is_recorded_rarely_under_load_and_never_while_idle() {
+    for present in [ALL, &[1]] {
+        let mut machine = Machine::new(1, 2).await;
+        machine.run(present).await;
+        let (log, _) = machine.fixture.open_with(|drive| present.contains(&drive.0)).await.unwrap();
+        machine.write_many(&log, 500).await;
+        tokio::time::sleep(Duration::from_secs(11)).await;
+        let record = machine.record();
+        assert_eq!(record.acknowledged, log.stats().acknowledged);
+        assert!(record.limit.is_none_or(|limit| limit.0 == record.acknowledged.0 + LEASE_GROUPS_MIN));
+        assert!(machine.witness.writes.swap(0, Ordering::Relaxed) < 15);
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert_eq!(machine.witness.writes.load(Ordering::Relaxed), 0);
+    }
+}
+
+#[tokio::test]
+async fn log_passes_its_lease_only_after_waiting_for_a_witness_that_hangs() {
+    let mut machine = Machine::new(1, 2).await;
+    let Fixture { options, entropy, .. } = &machine.fixture;
+    let opening =
+        OpLog::open(machine.fixture.log_drives(), identity(), options.clone(), entropy.clone(), WriterMode::Thread);
+    let (log, _) = opening.await.unwrap();
+    let witness = machine.witness.clone();
+    let _hung = witness.disk.lock().await;
+    let started = tokio::time::Instant::now();
+    machine.write_many(&log, 4 * LEASE_GROUPS_MIN).await;
+    assert!(started.elapsed() >= Duration::from_secs(2));
 }
 
 async fn random_life(seed: u64) -> Vec<Outcome> {
@@ -225,8 +381,11 @@ async fn random_life(seed: u64) -> Vec<Outcome> {
         }
         let present: Vec<u64> = ALL.iter().copied().filter(|_| fixture.below(5) < 3).collect();
         machine.rejoins_online = fixture.below(4) == 0;
+        machine.closes = fixture.below(4) == 0;
         outcomes.push(machine.run(&present).await);
     }
+    // No disk has lost a synced write, so a group in doubt was not acknowledged.
+    machine.fixture.options.directives.discard_in_doubt = true;
     assert_eq!(machine.run(ALL).await, Outcome::Wrote, "all drives always start");
     outcomes
 }
