@@ -86,6 +86,23 @@ pub fn drive_states(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>
     Ok(drives)
 }
 
+/// Counts the stripes that have chunks on the `failed` drives, and cannot be decoded from the other attached ones.
+pub fn stripes_needing(
+    rows: &impl RowSource,
+    failed: &BTreeSet<DriveId>,
+    is_attached: impl Fn(DriveId) -> bool,
+) -> Result<u64, RowError> {
+    let mut count = 0;
+    scan_table::<StripeRow>(rows, Table::Stripe, &[Table::Stripe as u8], &mut |_, row| {
+        let drives = || row.positions.iter().map(|placed| placed.drive);
+        let gone = (0u8..).zip(drives()).filter(|(_, drive)| failed.contains(drive) || !is_attached(*drive));
+        let is_decodable = row.shape.geometry.is_decodable(gone.map(|(position, _)| position));
+        count += u64::from(!is_decodable && drives().any(|drive| failed.contains(&drive)));
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(count)
+}
+
 #[derive(Debug, Default)]
 pub struct ScanResult {
     pub redundancy: Redundancy,

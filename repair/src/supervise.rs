@@ -41,9 +41,12 @@ use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::lease;
 pub use crate::scan::probe::is_out_of_space;
-use crate::scan::{drive_states, scan_table, standard_geometry};
+use crate::scan::{drive_states, scan_table, standard_geometry, stripes_needing};
 use crate::status::{HealingReport, Redundancy, StatusTracker};
 use crate::throttle::peers::RepairPeers;
+
+/// The grace period of a standalone server that cannot write until its failed drives are declared lost (ADR 0115).
+const BLOCKED_WRITES_GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeLiveness {
@@ -322,7 +325,7 @@ impl Supervisor {
         };
         let rows = drive_states(&view)?;
         let liveness = self.fill_liveness(&rows, observed, own, started);
-        let times = (self.config.drive_timeout, self.config.unseen_node_grace);
+        let times = (self.config.drive_timeout, self.grace(&view, &rows)?);
         let routes = (own, self.peers.as_deref());
         // A failure of a cable or a controller may have hit other drives that have seen no I/O since.
         let suspect_all = self.observed.is_none() && failing.any();
@@ -349,6 +352,14 @@ impl Supervisor {
         }
         let view = self.client.read().await?;
         let (is_leader, mut decision) = self.decide_from_rows(&view, observed, failing, started)?;
+        if let Some(working) = self.too_few_working(&view, &drive_states(&view)?)? {
+            // After so short a grace period, the last scan may be older than the failure.
+            let lost = decision.changes.iter().filter(|change| change.to == DriveState::Lost);
+            let lost: BTreeSet<DriveId> = lost.map(|change| change.drive).collect();
+            if !lost.is_empty() && stripes_needing(&view, &lost, |drive| working.contains(&drive))? > 0 {
+                decision.changes.retain(|change| !lost.contains(&change.drive));
+            }
+        }
         drop(view);
         let Some(to) = decision.changes.first().map(|change| change.to).filter(|_| is_leader) else { return Ok(()) };
         // A loss and a return in one log entry would look like a replacement. The next check proposes the other kind.
@@ -388,7 +399,7 @@ impl Supervisor {
         let liveness = self.fill_liveness(&drives, observed, own, started);
         let standard = standard_geometry(rows)?;
         let zones = zones(rows)?;
-        let failed = failing.longer_than(self.config.unseen_node_grace);
+        let failed = failing.longer_than(self.grace(rows, &drives)?);
         let mut rebuilding = 0;
         for (drive, _) in drives.iter().filter(|(_, row)| row.state == DriveState::Lost) {
             rebuilding += usize::from(DriveLedgerRow::get(rows, drive)?.is_some_and(|ledger| ledger.chunks > 0));
@@ -411,6 +422,30 @@ impl Supervisor {
         let mut decision = decide(&cluster);
         decision.changes.retain(|change| failing.is_fresh() || !failed.contains(&change.drive));
         Ok((true, decision))
+    }
+
+    fn grace(&self, rows: &impl RowSource, drives: &BTreeMap<DriveId, DriveRow>) -> Result<Duration, RepairError> {
+        let grace = self.config.unseen_node_grace;
+        Ok(if self.too_few_working(rows, drives)?.is_some() { grace.min(BLOCKED_WRITES_GRACE) } else { grace })
+    }
+
+    /// The working drives, if failures have left too few for a stripe, but plain copies on them are allowed. A full drive works.
+    fn too_few_working(
+        &self,
+        rows: &impl RowSource,
+        drives: &BTreeMap<DriveId, DriveRow>,
+    ) -> Result<Option<BTreeSet<DriveId>>, RepairError> {
+        let works = |drive: &DriveId| {
+            self.drives
+                .get(*drive)
+                .is_ok_and(|store| store.writable().err().is_none_or(|reason| is_out_of_space(&reason)))
+        };
+        let used = drives.iter().filter(|(_, row)| matches!(row.state, DriveState::Active | DriveState::Draining));
+        let (working, failed): (BTreeSet<DriveId>, BTreeSet<DriveId>) = used.map(|(drive, _)| *drive).partition(works);
+        let is_blocked = !failed.is_empty()
+            && self.client.allows_plain_copies()?
+            && (1..=standard_geometry(rows)?.tolerance()).contains(&working.len());
+        Ok(is_blocked.then_some(working))
     }
 
     /// The detached drives, if they hold no more chunks and too many drives have failed for a restart. They get no grace
