@@ -21,4 +21,5 @@ pub(crate) mod replacement;
 pub mod report;
 pub mod topology;
 pub mod user_state;
+pub mod watchdog;
 pub mod witness;

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use cairn_admin_api::api::drive::{
-    AddDriveRequest, AddedDrive, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest,
-    RESTARTING_FOR_REPLACEMENT, SetDriveClassRequest,
+    AddDriveRequest, AddedDrive, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest, SetDriveClassRequest,
 };
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::format::{bytes, counted_phrase};
-use cairn_admin_api::{Empty, endpoints};
+use cairn_admin_api::{Empty, ErrorCode, endpoints};
 use cairn_core::clock::SystemClock;
 use clap::Subcommand;
 use serde::Serialize;
@@ -190,7 +189,7 @@ async fn add(
     let client = Client::new(targets, SystemClock::start());
     for _ in 0..RESTART_RETRIES {
         match client.call(endpoints::ADD_DRIVE, &request).await {
-            Err(ClientError::Api(error)) if error.message.ends_with(RESTARTING_FOR_REPLACEMENT) => {
+            Err(ClientError::Api(error)) if error.code == ErrorCode::Restarting => {
                 tokio::time::sleep(RESTART_RETRY_DELAY).await;
             }
             result => return Ok(result?),

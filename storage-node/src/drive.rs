@@ -165,6 +165,11 @@ impl Drive {
         &self.inner.dir
     }
 
+    /// Whether a write has been pending for so long that the drive does not count as writable.
+    pub fn is_hung(&self) -> bool {
+        self.inner.hung_for().is_some()
+    }
+
     /// Chunks found damaged since the drive was opened, whether repaired or not. After a restart, those of the latest scrub pass.
     pub fn damaged_chunks(&self) -> u64 {
         let scrub = *self.inner.scrub.lock();

@@ -45,6 +45,8 @@ pub(crate) const CACHE: &str = "cache";
 pub const METADATA_ELSEWHERE: &str = "metadata.elsewhere";
 /// An empty file on each drive of the drill of a cluster.
 pub const DRILL_MARKER: &str = "cairn-drill";
+/// An empty file that is created and removed to test whether a disk responds.
+pub const WRITE_PROBE: &str = "write.probe";
 
 /// All names that may appear in a drive's directory, including `.new` files from interrupted writes and the file
 /// system's `lost+found`.
@@ -61,6 +63,7 @@ const KNOWN: &[&str] = &[
     CACHE,
     METADATA_ELSEWHERE,
     DRILL_MARKER,
+    WRITE_PROBE,
     SCRUB,
     "scrub.position.new",
     FsCapabilities::PROBE_FILE,

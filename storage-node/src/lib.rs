@@ -52,7 +52,7 @@ mod verify;
 
 pub use capacity::require_capacity;
 pub use drive::Drive;
-pub use drive_dir::{DRILL_MARKER, DirError, DirState, DriveDir, METADATA_ELSEWHERE};
+pub use drive_dir::{DRILL_MARKER, DirError, DirState, DriveDir, METADATA_ELSEWHERE, WRITE_PROBE};
 pub use failed_drive::FailedDrive;
 pub use generation_dirs::GenerationDirs;
 pub use identity::{DriveClass, DriveIdentity, Formation, Slot};
@@ -61,6 +61,3 @@ pub use options::{DriveOptions, IndexKind};
 pub use reconcile::{OpenError, OpenProgress, OpenReport};
 pub use scrub::{DamageSink, Scrub, ScrubConfig, ScrubProgress};
 pub use stats::{DriveStats, Load, SpaceUsage};
-
-/// Begins the reason why a drive is not writable while one of its writes does not return.
-pub const HUNG: &str = "a write has hung";

@@ -1,11 +1,13 @@
 //! A standalone server loses half of its drives: it keeps writing, and never serves a stale drive as current.
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use bytes::Bytes;
 use cairn_harness::Seed;
-use cairn_harness::disks::{in_mount_namespace, mount};
+use cairn_harness::disks::{in_mount_namespace, mount, with_loop_devices};
 use cairn_harness::server::{Launch, Server};
 use serde_json::Value;
 
@@ -226,22 +228,24 @@ async fn dev_server_with_two_drives_keeps_writing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mirror_whose_log_is_not_affected_continues_after_the_grace_period() {
-    if !long() {
-        return;
-    }
+async fn mirror_whose_log_is_not_affected_continues_without_the_grace_period() {
     let home = tempfile::tempdir().unwrap();
     let machine = Machine::new(home.path(), 2);
     let flash = format!("{}/flash-{{1..2}}", home.path().display());
-    let args = ["--metadata-drives", &flash, "--grace-seconds", "2"];
-    form(machine.all().args(&args)).await.stop();
-    let server = machine.only(0).args(&args).start();
+    let args = ["--metadata-drives", &flash];
+    let server = form(machine.all().args(&args)).await;
+    let aside = home.path().join("aside");
+    fs::rename(&machine.drives[1], &aside).unwrap();
     put(&server, "after").await;
     assert!(finding(&server, "reduced_writes").is_some());
     assert_has(&server, &["before", "after"]).await;
     server.stop();
 
+    if !long() {
+        return;
+    }
     // The first drive now has the only copy of an object.
+    fs::rename(&aside, &machine.drives[1]).unwrap();
     let server = machine.only(1).args(&args).start();
     until_node("the drive is not declared lost", async || {
         finding(&server, "repair_blocked").is_some_and(|it| it["message"].to_string().contains("only 1 would remain"))
@@ -298,13 +302,20 @@ fn witness_on_the_disk_of_one_drive_does_not_count() {
         mount(&home.join("other"), 512 << 20);
         let machine = Machine { state: home.join("state"), drives: vec![home.join("one"), home.join("other/two")] };
         tokio::runtime::Runtime::new().unwrap().block_on(async {
-            let server = form(machine.all()).await;
+            let server = form(machine.only(0)).await;
+            fs::create_dir(&machine.drives[1]).unwrap();
+            let (text, code) = server.cli(&["drive", "add", machine.drives[1].to_str().unwrap(), "--yes"]);
+            assert!(code == 0 && text.contains("holds the witness, shares a disk"), "{text}");
+            server.wait_until_redundant(TIMEOUT);
             for command in ["status", "doctor"] {
                 let text = server.cli(&[command]).0;
                 assert!(text.contains("writes would stop") && text.contains("--state"), "{text}");
             }
             server.kill();
-            assert_start_fails(&machine.only(0), &["may have continued"]);
+            let aside = home.join("other/aside");
+            fs::rename(&machine.drives[1], &aside).unwrap();
+            assert_start_fails(&machine.all(), &["may have continued"]);
+            fs::rename(&aside, &machine.drives[1]).unwrap();
 
             // A process that has seen the failure knows which drive is current.
             let server = machine.all().start();
@@ -313,6 +324,119 @@ fn witness_on_the_disk_of_one_drive_does_not_count() {
             assert_has(&server, &["before"]).await;
             replace(&server, "read_only", &machine.drives[1]);
             put(&server, "after").await;
+        });
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_last_write_is_given_up_only_on_request() {
+    const KEY: &str = "the-very-last-write";
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(home.path(), 2);
+    let server = form(machine.all()).await;
+    let earlier_witness = home.path().join("witness");
+    fs::hard_link(machine.witness(), &earlier_witness).unwrap();
+    server.s3().put(BUCKET, KEY, Bytes::new()).await.ok();
+    server.kill();
+    // As if the server had crashed right after that write, whatever its background tasks have added.
+    fs::rename(&earlier_witness, machine.witness()).unwrap();
+    for drive in &machine.drives {
+        for segment in fs::read_dir(drive.join("log")).unwrap().map(|entry| entry.unwrap().path()) {
+            let bytes = fs::read(&segment).unwrap();
+            let Some(offset) = bytes.windows(KEY.len()).position(|it| it == KEY.as_bytes()) else { continue };
+            let end = if *drive == machine.drives[0] { offset } else { offset.next_multiple_of(4096) };
+            let file = fs::OpenOptions::new().write(true).open(segment).unwrap();
+            file.write_all_at(&vec![0; 1 << 20], end as u64).unwrap();
+        }
+    }
+    assert_start_fails(&machine.only(0), &["was damaged"]);
+    let error = assert_start_fails(&machine.only(0), &["was damaged"]);
+    put(&machine.only(0).args(&["--without", word_after(&error, "--without ")]).start(), "after").await;
+
+    assert_start_fails(&machine.all(), &["has a last write", "start once with --accept-loss"]);
+    machine.all().args(&["--accept-loss"]).start().wait_until_redundant(TIMEOUT);
+    assert_has(&machine.all().start(), &["before", "after"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rollback_of_the_state_directory_never_overwrites_the_current_drive() {
+    let home = tempfile::tempdir().unwrap();
+    let machine = Machine::new(home.path(), 2);
+    let server = form(machine.all()).await;
+    // Like a filesystem snapshot, a hard link preserves the file's identity.
+    let [running, stopped] = ["running", "stopped"].map(|name| home.path().join(name));
+    fs::hard_link(machine.witness(), &running).unwrap();
+    let record: Value = serde_json::from_slice(&fs::read(&running).unwrap()).unwrap();
+    for _ in record["acknowledged"].as_u64().unwrap()..=record["limit"].as_u64().unwrap() {
+        server.s3().put(BUCKET, "small", Bytes::new()).await.ok();
+    }
+    server.stop();
+    fs::hard_link(machine.witness(), &stopped).unwrap();
+    put(&machine.only(0).start(), "first").await;
+    fs::rename(&running, machine.witness()).unwrap();
+    assert_start_fails(&machine.only(1), &["may have continued"]);
+
+    // The witness and the drive are now exactly as they were after the shutdown.
+    fs::rename(&stopped, machine.witness()).unwrap();
+    put(&machine.only(1).start(), "second").await;
+    let error = assert_start_fails(&machine.all(), &["divergent histories"]);
+    let other = word_after(&error, "disk-1, unmount the other drives and start with --without ");
+    assert_has(&machine.only(0).args(&["--without", other, "--accept-loss"]).start(), &["before", "first"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dev_server_that_has_seen_the_failure_needs_no_witness() {
+    let home = tempfile::tempdir().unwrap();
+    let server = form(Launch::dev(CAIRN, home.path()).args(&["--drives", "2"])).await;
+    until_node("the witness is unwritable", async || {
+        fs::create_dir_all(home.path().join("log-witness.json.new/obstacle")).is_ok()
+    })
+    .await;
+    fs::remove_file(home.path().join("log-witness.json")).unwrap();
+    destroy(home.path().join("drive-2"));
+    until_node("it is read-only", async || finding(&server, "read_only").is_some()).await;
+    replace(&server, "read_only", &home.path().join("drive-2"));
+    put(&server, "after").await;
+}
+
+/// Every write to the filesystem blocks until this is dropped.
+struct Frozen<'a>(&'a Path);
+
+impl<'a> Frozen<'a> {
+    fn new(disk: &'a Path) -> Self {
+        assert!(Command::new("fsfreeze").arg("--freeze").arg(disk).status().unwrap().success());
+        Self(disk)
+    }
+}
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        assert!(Command::new("fsfreeze").arg("--unfreeze").arg(self.0).status().unwrap().success());
+    }
+}
+
+#[test]
+fn mirror_continues_while_a_disk_hangs() {
+    if !long() {
+        return;
+    }
+    with_loop_devices("mirror::mirror_continues_while_a_disk_hangs", |home| {
+        let machine = Machine::new(home, 2);
+        machine.drives.iter().for_each(|disk| mount(disk, 1 << 30));
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let mut server = form(machine.all()).await;
+            let frozen = Frozen::new(&machine.drives[1]);
+            put(&server, "running").await;
+            drop(frozen);
+            server.stop();
+            server = machine.all().start();
+            server.wait_until_redundant(TIMEOUT);
+            server.stop();
+
+            let _frozen = Frozen::new(&machine.drives[0]);
+            server = machine.all().start();
+            put(&server, "starting").await;
+            assert_has(&server, &["before", "running", "starting"]).await;
         });
     });
 }

@@ -38,6 +38,8 @@ pub enum ErrorCode {
     Unavailable,
     /// 503: the node has no quorum. The body is a `NoQuorumReport`.
     NoQuorum,
+    /// 503: the server restarts in order to serve this request. Repeat it.
+    Restarting,
     /// 507: the metadata drives are full.
     InsufficientStorage,
     /// 500: an internal error.
@@ -54,7 +56,7 @@ impl ErrorCode {
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::Conflict => StatusCode::CONFLICT,
             Self::HistoryExpired => StatusCode::GONE,
-            Self::Unavailable | Self::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Unavailable | Self::NoQuorum | Self::Restarting => StatusCode::SERVICE_UNAVAILABLE,
             Self::InsufficientStorage => StatusCode::INSUFFICIENT_STORAGE,
             Self::Internal => StatusCode::INTERNAL_SERVER_ERROR,
         }

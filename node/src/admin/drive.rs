@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_admin_api::Empty;
 use cairn_admin_api::api::drive::{
     AddDriveRequest, AddedDrive, DriveLocation, DriveReport, DriveReports, IdentifyRequest, Mount, PhysicalDisk,
     StartScrubRequest,
 };
+use cairn_admin_api::{ApiError, Empty, ErrorCode};
 use cairn_cluster::Liveness;
 use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_metadata::Client;
@@ -19,7 +19,7 @@ use cairn_storage_node::device;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use super::error::{Result, conflict, invalid, unavailable};
+use super::error::{AdminError, Result, conflict, invalid, unavailable};
 use super::node::NodeDirectory;
 use super::rpc::{self, RpcError};
 use super::status::engine;
@@ -75,6 +75,7 @@ pub(super) async fn add_locally(adder: Option<&DriveAdder>, request: AddDriveReq
         return Err(invalid("path must be the absolute path of a directory"));
     }
     adder.add(request.replaces.as_deref(), &request.path).await.map_err(|error| match error {
+        AddDriveError::Restarting => AdminError(ApiError::new(ErrorCode::Restarting, error)),
         AddDriveError::Unavailable(_) => unavailable(error),
         error => conflict(error_chain(&error)),
     })

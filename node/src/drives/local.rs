@@ -196,6 +196,17 @@ impl LocalDrives {
         self.witness.as_ref()?.problem()
     }
 
+    pub fn witness_warning(&self) -> Option<String> {
+        let problem = self.witness_problem().filter(|problem| matches!(problem, WitnessProblem::SharesDisk(_)))?;
+        let (cause, remedy) = problem.describe();
+        Some(format!("Writes would stop after the loss of half of the drives, because {cause}. {remedy}"))
+    }
+
+    /// The drives with a write that has not returned for a long time.
+    pub fn hung(&self) -> Vec<DriveId> {
+        self.opened().iter().filter(|drive| drive.is_hung()).map(|drive| drive.drive()).collect()
+    }
+
     /// Why a standalone server is read-only.
     pub fn hold(&self) -> Option<&Hold> {
         self.hold.as_ref()

@@ -16,6 +16,7 @@ use crate::drives::dev_layout::{self, Plan};
 use crate::drives::discovery::Discovery;
 use crate::drives::hold::Hold;
 use crate::drives::metadata_drives::{MetadataDriveError, MetadataDrives};
+use crate::drives::watchdog::Watchdog;
 use crate::drives::witness::WitnessFile;
 use crate::environment::Environment;
 
@@ -27,6 +28,8 @@ pub struct LockedDrives {
     /// Only a standalone server that is going to serve has one: an offline command may work on copies of its drives.
     witness: Option<Arc<WitnessFile>>,
     hold: Option<Hold>,
+    /// The missing drives that no stripe needs, as far as a scan with the present `dirs` has shown.
+    pub(crate) unneeded: BTreeSet<DriveId>,
     unusable: Vec<UnusableDir>,
     /// Directories of a standalone server whose identity cannot be read. Their drives already count as missing.
     unidentified: Vec<UnusableDir>,
@@ -94,6 +97,7 @@ impl LockedDrives {
             metadata: Arc::default(),
             witness: None,
             hold: None,
+            unneeded: BTreeSet::new(),
             unusable,
             unidentified: Vec::new(),
             secret: file.secret.clone(),
@@ -152,6 +156,7 @@ impl LockedDrives {
             metadata: Arc::default(),
             witness: None,
             hold: None,
+            unneeded: BTreeSet::new(),
             unusable,
             unidentified: unidentified.collect(),
             secret: file.secret.clone(),
@@ -223,6 +228,7 @@ impl LockedDrives {
             metadata: Arc::default(),
             witness: None,
             hold: None,
+            unneeded: BTreeSet::new(),
             unusable,
             secret: secret.clone(),
             total: u16::try_from(paths.len()).unwrap_or(u16::MAX),
@@ -239,9 +245,10 @@ impl LockedDrives {
         }
     }
 
-    pub fn with_witness(self, env: &Environment) -> Self {
-        let Some(state_dir) = &env.state_dir else { return self };
-        let witness = WitnessFile::new(env.files.clone(), state_dir);
+    /// Keeps a witness that was added earlier.
+    pub fn with_witness(self, env: &Environment, watchdog: Option<Arc<Watchdog>>) -> Self {
+        let Some(state_dir) = env.state_dir.as_ref().filter(|_| self.witness.is_none()) else { return self };
+        let witness = WitnessFile::new(env.files.clone(), state_dir).with_watchdog(watchdog);
         self.log_dirs().iter().for_each(|dir| witness.add_drive(dir));
         Self { witness: Some(Arc::new(witness)), ..self }
     }
@@ -267,6 +274,9 @@ impl LockedDrives {
         for DriveFailure { drive, source } in failed {
             self.metadata.fail(*drive, source);
             if let Some(position) = self.dirs.iter().position(|dir| dir.identity().drive == *drive) {
+                if !self.unneeded.contains(drive) {
+                    self.unneeded.clear();
+                }
                 let path = self.dirs.remove(position).path().to_owned();
                 self.unusable.push(UnusableDir { path, drive: Some(*drive), reason: source.to_string() });
             }

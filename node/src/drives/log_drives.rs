@@ -18,7 +18,7 @@ use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_journal::files::reserve::Reserves;
 use cairn_journal::{FileSystem as _, WriterMode};
 use cairn_metadata::{Client, MetadataNode};
-use cairn_oplog::{OpLog, Reconfiguration, ReconfigureError, WitnessRecord, copies_wanted};
+use cairn_oplog::{OpLog, Reconfiguration, ReconfigureError, copies_wanted};
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::row::{Row, Table, table_end};
@@ -55,8 +55,6 @@ pub enum ReconcileError {
     Change(#[from] ReconfigureError),
     #[error("no data drive can record which drives hold the operation log: {0}")]
     Marker(std::io::Error),
-    #[error("cannot update the witness in the state directory: {0}")]
-    Witness(std::io::Error),
 }
 
 /// What one reconciliation leaves for the next, and for the status.
@@ -228,23 +226,15 @@ impl LogDrives {
         result.and(refreshed)
     }
 
-    /// Records a new epoch and the end of the log, and replaces a witness that has disappeared.
+    /// Records a new epoch, and replaces a witness that has disappeared.
     async fn refresh_witness(&self) -> Result<(), ReconcileError> {
-        let stats = self.log.stats();
-        let is_proven = stats.acknowledged > stats.epoch.kept;
-        let Some(witness) = self.witness.clone().filter(|_| is_proven && self.metadata.read_only().is_none()) else {
-            return Ok(());
-        };
+        let Some(witness) = &self.witness else { return Ok(()) };
         let cluster = ClusterRow::get(&self.client.read_stale(), &())?;
-        if cluster.is_none_or(|cluster| cluster.machine_version < RELEASE_0_2_VERSION) {
-            return Ok(());
+        if cluster.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION) {
+            witness.enable();
+            self.log.refresh_witness().await;
         }
-        let mut record = WitnessRecord::of(&stats.epoch);
-        // Other drive sets are never complete without a write quorum, so they are spared the periodic write.
-        if record.drives.len() <= 2 * stats.epoch.missing_max() {
-            record.acknowledged = stats.acknowledged;
-        }
-        self.blocking(move || witness.refresh(&record)).await.map_err(ReconcileError::Witness)
+        Ok(())
     }
 
     async fn reconcile_with(&self, progress: &mut ReconcileState) -> Result<(), ReconcileError> {
@@ -503,7 +493,7 @@ impl LogDrives {
             }
         }
         if let Err(error) = self.refresh_witness().await {
-            tracing::warn!(%error, "cannot record the end of the operation log");
+            tracing::warn!(%error, "cannot update the witness");
         }
     }
 }

@@ -69,6 +69,11 @@ fn read(state: &Path) -> io::Result<Vec<Record>> {
     }
 }
 
+/// The paths of all added drives, without access to them. [`resolve`] reports an unreadable file.
+pub fn added(state: &Path) -> impl Iterator<Item = PathBuf> {
+    read(state).unwrap_or_default().into_iter().flat_map(|record| record.added)
+}
+
 /// Follows symbolic links.
 pub fn contains<'a>(paths: impl IntoIterator<Item = &'a PathBuf>, path: &Path) -> bool {
     let path = key_files::resolve(path);

@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cairn_admin_api::api::drive::{AddedDrive, RESTARTING_FOR_REPLACEMENT};
+use cairn_admin_api::api::drive::AddedDrive;
 use cairn_admin_api::format::shell::quote;
 use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_repair::scan::damage::DamageSet;
@@ -77,6 +77,8 @@ pub enum AddDriveError {
     /// The outcome is unknown. `cairn drive ls` shows whether the drive was added.
     #[error("the metadata is unavailable: {0}")]
     Unavailable(String),
+    #[error("the server is restarting without the missing drives; repeat the request")]
+    Restarting,
 }
 
 impl From<RegistryError> for AddDriveError {
@@ -142,7 +144,7 @@ impl DriveAdder {
         }
         if let Some(read_only) = self.registry.read_only_reason() {
             self.release_hold(old, new, &read_only).await?;
-            return Err(AddDriveError::Unavailable(RESTARTING_FOR_REPLACEMENT.to_owned()));
+            return Err(AddDriveError::Restarting);
         }
         let unavailable = |error: &dyn std::fmt::Display| AddDriveError::Unavailable(error.to_string());
         let view = self.registry.select(Selection { with_lost: true, ..Selection::new(self.node, []) }).await?;
@@ -204,6 +206,7 @@ impl DriveAdder {
             log_drives.add(&dir);
             notes.extend(log_drives.reconcile().await.err().map(|error| format!("{error}; will retry")));
         }
+        notes.extend(self.local.witness_warning());
         notes.extend(remembered.err().map(|error| {
             format!(
                 "The state directory cannot record the drive ({error}). Before the next start, list {} with the other drives",
@@ -263,7 +266,10 @@ impl DriveAdder {
         };
         let note = self.local.metadata().location().map(|location| format!("Metadata: {}", location.summary()));
         let class = "It is a metadata drive, because it is listed in --metadata-drives".to_owned();
-        let notes = [Some(class), error.or(note), self.local.read_only_remedy()].into_iter().flatten().collect();
+        let notes = [Some(class), error.or(note), self.local.read_only_remedy(), self.local.witness_warning()]
+            .into_iter()
+            .flatten()
+            .collect();
         Ok(AddedDrive { drive: dir.identity().drive.to_string(), label: label(&dir), replaced: None, notes })
     }
 

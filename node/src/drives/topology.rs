@@ -345,6 +345,18 @@ pub struct StartPolicy {
     pub previous_run: PreviousRun,
 }
 
+impl StartPolicy {
+    pub fn for_dev(bootstrapped: bool, previous_run: PreviousRun) -> Self {
+        Self {
+            bootstrapped,
+            missing_drives: MissingDrivePolicy::DeclareLost,
+            directives: RecoveryDirectives::default(),
+            state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
+            previous_run,
+        }
+    }
+}
+
 /// What the process knows from before an in-process restart.
 #[derive(Debug, Clone, Default)]
 pub struct PreviousRun {

@@ -10,11 +10,12 @@ use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, DriveId, EpochId, NodeId};
 use cairn_journal::FileSystem;
 use cairn_journal::files::FileIdentity;
-use cairn_oplog::{GroupNumber, LogIdentity, VoterId, Witness, WitnessRecord};
+use cairn_oplog::{GroupNumber, LogIdentity, LogState, VoterId, Witness, WitnessRecord};
 use cairn_storage_node::{DriveDir, device};
 use serde::{Deserialize, Serialize};
 
 use crate::drives::report::{UNKNOWN_DISK, local_disk_names};
+use crate::drives::watchdog::Watchdog;
 
 const FILE: &str = "log-witness.json";
 const TEMPORARY_FILE: &str = "log-witness.json.new";
@@ -32,12 +33,25 @@ struct Contents {
     member: u64,
     epoch: EpochId,
     drives: BTreeSet<DriveId>,
+    copies: u8,
     acknowledged: u64,
+    limit: Option<u64>,
+    #[serde(with = "StoredState")]
+    state: LogState,
+    exact_ends: Vec<EpochId>,
     /// False if the file would fail together with only some of the drives. It could then return with a stale one.
     independent: bool,
     /// Of the file itself, so that a copy from a backup is invalid.
     inode: u64,
     created: Option<(i64, u32)>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "LogState", rename_all = "snake_case")]
+enum StoredState {
+    Open,
+    Closed,
+    Torn,
 }
 
 impl Contents {
@@ -48,6 +62,10 @@ impl Contents {
             epoch: self.epoch,
             drives: self.drives.clone(),
             acknowledged: GroupNumber(self.acknowledged),
+            copies: self.copies,
+            limit: self.limit.map(GroupNumber),
+            state: self.state,
+            exact_ends: self.exact_ends.clone(),
         }
     }
 }
@@ -60,6 +78,24 @@ pub enum WitnessProblem {
     Unwritable(String),
 }
 
+impl WitnessProblem {
+    /// The cause and the remedy.
+    pub fn describe(&self) -> (String, &'static str) {
+        match self {
+            Self::NotFinalized => ("the upgrade is not finalized".to_owned(), "Run `cairn upgrade finalize`."),
+            Self::SharesDisk(drive) => (
+                format!("the state directory, which holds the witness, shares a disk with {drive}"),
+                "Stop the server, move its state directory to a disk that holds no drive, and name the new place with --state. \
+             Or add a disk with `cairn drive add DIR` (DIR is an empty directory on a new disk).",
+            ),
+            Self::Unwritable(error) => (
+                format!("the witness cannot be written ({error})"),
+                "Make the state directory writable, and free some space there.",
+            ),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct WitnessFile {
     files: Arc<dyn FileSystem>,
@@ -68,7 +104,7 @@ pub struct WitnessFile {
     drive_disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
     /// Whether the upgrade is known to be finalized. Release 0.1.0 would force an epoch without updating the file.
     is_enabled: AtomicBool,
-    is_refreshing: AtomicBool,
+    watchdog: Option<Arc<Watchdog>>,
     problem: Mutex<Option<WitnessProblem>>,
 }
 
@@ -80,7 +116,7 @@ impl WitnessFile {
             own_disks: local_disk_names(device::locate_directory(dir), dir),
             drive_disks: Mutex::default(),
             is_enabled: AtomicBool::new(false),
-            is_refreshing: AtomicBool::new(false),
+            watchdog: None,
             problem: Mutex::new(Some(WitnessProblem::NotFinalized)),
         }
     }
@@ -111,14 +147,19 @@ impl WitnessFile {
         self.load().map(|contents| contents.drives).unwrap_or_default()
     }
 
-    /// Writes the file if it is missing or differs. The upgrade must be finalized.
-    pub fn refresh(&self, record: &WitnessRecord) {
+    /// The stored record, if it could let the server continue without some drives.
+    pub fn independent_record(&self) -> Option<WitnessRecord> {
+        self.load().ok().filter(|contents| contents.independent).map(|contents| contents.record())
+    }
+
+    /// Passes each new record to the watchdog.
+    pub fn with_watchdog(self, watchdog: Option<Arc<Watchdog>>) -> Self {
+        Self { watchdog, ..self }
+    }
+
+    /// Allows the file to be written. The upgrade must be finalized.
+    pub fn enable(&self) {
         self.is_enabled.store(true, Ordering::Relaxed);
-        // A disk that hangs must not take one more thread with each call.
-        if !self.is_refreshing.swap(true, Ordering::Acquire) {
-            self.record(record);
-            self.is_refreshing.store(false, Ordering::Release);
-        }
     }
 
     /// A drive that would fail together with the file while another one survives. If all share the disk, there is none.
@@ -159,6 +200,10 @@ impl WitnessFile {
             epoch: record.epoch,
             drives: record.drives.clone(),
             acknowledged: record.acknowledged.0,
+            copies: record.copies,
+            limit: record.limit.map(|limit| limit.0),
+            state: record.state,
+            exact_ends: record.exact_ends.clone(),
             independent: self.tied_drive(&record.drives).is_none(),
             inode,
             created,
@@ -209,9 +254,14 @@ impl Witness for WitnessFile {
         let is_current = !has_failed && self.load().is_ok_and(|contents| contents.record() == *record);
         let stored = if is_current { Ok(()) } else { self.store(record) };
         *self.problem.lock() = match stored {
-            Ok(()) => self.tied_drive(&record.drives).map(WitnessProblem::SharesDisk),
+            Ok(()) => {
+                self.tied_drive(&record.drives).filter(|_| record.limit.is_some()).map(WitnessProblem::SharesDisk)
+            }
             Err(error) => Some(WitnessProblem::Unwritable(format!("{}: {error}", self.path().display()))),
         };
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.set_witness(self.problem().is_none().then(|| record.clone()));
+        }
     }
 }
 
@@ -228,6 +278,10 @@ mod tests {
             log: LOG,
             epoch: EpochId(epoch),
             acknowledged: GroupNumber(7),
+            copies: 2,
+            limit: Some(GroupNumber(8)),
+            state: LogState::Closed,
+            exact_ends: vec![EpochId(9)],
             drives: [DriveId(1), DriveId(2)].into(),
         }
     }
@@ -236,11 +290,13 @@ mod tests {
     fn copy_and_record_of_another_generation_are_invalid() {
         let home = tempfile::tempdir().unwrap();
         let witness = WitnessFile::new(RealFs::shared(), home.path());
-        witness.refresh(&record(1));
+        witness.enable();
+        witness.record(&record(1));
         assert_eq!(witness.read(&LOG), Some(record(1)));
         assert_eq!(witness.read(&LogIdentity { voter: VoterId(4), ..LOG }), None);
         let backup = std::fs::read(witness.path()).unwrap();
-        witness.refresh(&record(2));
+        witness.enable();
+        witness.record(&record(2));
         std::fs::write(witness.path(), backup).unwrap();
         assert_eq!(witness.read(&LOG), None);
     }
@@ -249,7 +305,8 @@ mod tests {
     fn vote_that_cannot_be_written_removes_the_record() {
         let home = tempfile::tempdir().unwrap();
         let witness = WitnessFile::new(RealFs::shared(), home.path());
-        witness.refresh(&record(1));
+        witness.enable();
+        witness.record(&record(1));
         std::fs::create_dir_all(home.path().join(TEMPORARY_FILE).join("obstacle")).unwrap();
         witness.record(&record(2));
         assert!(matches!(witness.problem(), Some(WitnessProblem::Unwritable(_))));

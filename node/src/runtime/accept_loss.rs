@@ -25,7 +25,11 @@ pub(super) async fn start_store(
 ) -> anyhow::Result<MetadataStore> {
     let record = generation::enter(locked)?;
     abandoned::refuse(env, locked, record.generation)?;
-    let directives = RecoveryDirectives { accept_loss: false, ..policy.directives.clone() };
+    let directives = RecoveryDirectives {
+        accept_loss: false,
+        discard_in_doubt: policy.directives.accept_loss,
+        ..policy.directives.clone()
+    };
     let strict = StartPolicy { directives, ..policy.clone() };
     match MetadataStore::start_standalone(env, locked, strict.clone()).await {
         Err(error) if policy.directives.accept_loss && has_remainder(&error) => {}

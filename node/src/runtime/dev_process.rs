@@ -15,6 +15,7 @@ use crate::config::cluster_file::ClusterFile;
 use crate::config::node::{DRIVES_MAX, NodeConfig};
 use crate::config::{key_files, master_keys};
 use crate::drives::locked::LockedDrives;
+use crate::drives::topology::{PreviousRun, StartPolicy};
 use crate::drives::{dev_layout, remembered};
 use crate::fault_injection::lost_writes;
 use crate::runtime::failover::MayBeStale;
@@ -76,6 +77,7 @@ pub async fn run(mut config: NodeConfig, mut options: DevOptions) -> anyhow::Res
         node: identities.first().map(|drive| drive.node),
         plan,
         has_started: false,
+        previous_run: PreviousRun::default(),
         banner: Banner { drives: format!(", below {}", dir.display()), login_link: true, warnings, json: options.json },
         options,
     };
@@ -83,8 +85,13 @@ pub async fn run(mut config: NodeConfig, mut options: DevOptions) -> anyhow::Res
     // The drive of a temporary server does not remain for a recovery.
     let Some(node) = dev.node.filter(|_| !process.config.is_temporary) else { return Err(error) };
     let settings = server_settings(&dir, &dev.plan);
-    let is_stale =
-        matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Stale { .. }, .. }));
+    let is_stale = matches!(
+        error.downcast_ref(),
+        Some(OpLogError::Rejected {
+            rejection: RecoveryRejection::Stale { .. } | RecoveryRejection::InDoubt { .. },
+            ..
+        })
+    );
     if is_stale || error.is::<MayBeStale>() {
         anyhow::bail!(
             "{error:#}. To override this, start the drives once with `cairn server {settings}` and follow its advice"
@@ -117,6 +124,7 @@ struct Dev {
     node: Option<NodeId>,
     plan: dev_layout::Plan,
     has_started: bool,
+    previous_run: PreviousRun,
     options: DevOptions,
     banner: Banner,
 }
@@ -140,22 +148,25 @@ impl Mode for Dev {
             .await?;
         }
         let slow = (!self.options.json).then(standalone::print_if_slow);
-        let runtime = NodeRuntime::start_dev(
+        let runtime = Box::pin(NodeRuntime::start_standalone(
             process.env.clone(),
-            &process.config.state,
-            &self.plan,
-            &self.cluster,
+            LockedDrives::open_dev(&process.env, &process.config.state, &self.plan, &self.cluster)?,
+            StartPolicy::for_dev(self.plan.bootstrapped, self.previous_run.clone()),
             process.root_key_sources(),
             repair_config(self.options.lifecycle_day),
             process.gateway.config.clone(),
-        )
+        ))
         .await?;
         drop(slow);
         self.node = Some(runtime.node());
         if let Some(label) = &self.options.lose_writes_on {
             lost_writes::inject(runtime.client(), runtime.drives(), label)?;
         }
-        Box::pin(standalone::serve(process, runtime, &self.banner)).await
+        let stopped = Box::pin(standalone::serve(process, runtime, &self.banner)).await?;
+        if let Some((Components::Full(runtime), _)) = &stopped {
+            runtime.update_previous_run(&mut self.previous_run);
+        }
+        Ok(stopped)
     }
 }
 

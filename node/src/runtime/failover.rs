@@ -8,21 +8,19 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 use std::path::Path;
 
 use cairn_admin_api::format::timestamp;
 use cairn_core::{DriveId, WallTime};
 use cairn_metadata::Client;
 use cairn_oplog::OpLogError;
-use cairn_repair::scan::{drive_states, scan_table};
+use cairn_repair::scan::{drive_states, stripes_needing};
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveState;
-use cairn_state_machine::{Row, RowError, RowSource, Table};
+use cairn_state_machine::{Row, RowSource};
 use tokio_util::sync::CancellationToken;
 
 use crate::drives::hold::{Hold, HoldReason, id_list};
@@ -37,12 +35,12 @@ use crate::terminal;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the server may have continued on drives that are missing ({missing}), and the witness in the state directory cannot rule that \
-     out: it is missing, outdated or a copy, or shares a disk with a drive. The last change on the present drives is from {}. Reattach \
-     the others. If they are permanently lost, start with --without {missing} and lose any later changes",
+    "drives are missing ({missing}), and {doubt}. The last change on the present drives is from {}. Reattach the others. If they are \
+     permanently lost, start with --without {missing} and lose any later changes",
     timestamp(*last_change)
 )]
 pub(super) struct MayBeStale {
+    doubt: &'static str,
     missing: String,
     last_change: WallTime,
 }
@@ -129,6 +127,7 @@ pub(super) async fn start_store(
             return Ok(store);
         }
         terminal::notice(format_args!("the remaining drives are current; continuing without {}", id_list(&missing)));
+        locked.unneeded.clone_from(&missing);
         locked.exclude(&store.failed_at_start);
         store.stop().await?;
         dropped.extend(missing);
@@ -161,13 +160,20 @@ async fn obstacle(
         if ClusterRow::get(&view, &())?.is_some_and(|cluster| cluster.machine_version < RELEASE_0_2_VERSION) {
             return Ok(Some(HoldReason::Unconfirmed));
         }
-        return Err(MayBeStale { missing: id_list(missing), last_change: client.applied_time() }.into());
+        let doubt = if store.report.is_torn {
+            "the end of the operation log on the others was damaged. A power failure during a write causes that, but so does a disk \
+             that has lost acknowledged writes"
+        } else {
+            "the server may have continued on them. The witness in the state directory cannot rule that out: it is missing, outdated \
+             or a copy, or shares a disk with a drive"
+        };
+        return Err(MayBeStale { doubt, missing: id_list(missing), last_change: client.applied_time() }.into());
     }
     if missing.iter().any(is_full) {
         return Ok(Some(HoldReason::Full));
     }
     refuse_if_left_behind(env, &view, locked, missing)?;
-    let stripes = stripes_needing(&view, locked, &missing.iter().copied().collect())?;
+    let stripes = stripes_needing(&view, &missing.iter().copied().collect(), |drive| locked.has(drive))?;
     Ok((stripes > 0).then_some(HoldReason::Unreadable { stripes }))
 }
 
@@ -220,18 +226,7 @@ pub(super) async fn dispensable_drives(
     let mut drives = drive_states(&view)?;
     drives.retain(|drive, row| matches!(row.state, DriveState::Active | DriveState::Draining) && !locked.has(*drive));
     let failed: BTreeSet<DriveId> = drives.into_keys().collect();
-    Ok(if failed.is_empty() || stripes_needing(&view, locked, &failed)? == 0 { failed } else { BTreeSet::new() })
-}
-
-/// Counts the stripes that have chunks on the `failed` drives, and cannot be decoded from the other attached ones.
-fn stripes_needing(rows: &impl RowSource, locked: &LockedDrives, failed: &BTreeSet<DriveId>) -> Result<u64, RowError> {
-    let mut count = 0;
-    scan_table::<StripeRow>(rows, Table::Stripe, &[Table::Stripe as u8], &mut |_, row| {
-        let drives = || row.positions.iter().map(|placed| placed.drive);
-        let gone = (0u8..).zip(drives()).filter(|(_, drive)| failed.contains(drive) || !locked.has(*drive));
-        let is_decodable = row.shape.geometry.is_decodable(gone.map(|(position, _)| position));
-        count += u64::from(!is_decodable && drives().any(|drive| failed.contains(&drive)));
-        Ok(ControlFlow::Continue(()))
-    })?;
-    Ok(count)
+    let is_unneeded =
+        failed.is_subset(&locked.unneeded) || stripes_needing(&view, &failed, |drive| locked.has(drive))? == 0;
+    Ok(if is_unneeded { failed } else { BTreeSet::new() })
 }

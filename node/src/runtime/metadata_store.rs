@@ -152,6 +152,7 @@ impl MetadataStore {
             read_only: accepts_loss || halted.is_some(),
             initialized: member.bootstrapped,
             witness: locked.witness().map(|witness| witness.clone() as Arc<dyn Witness>),
+            bypasses_witness: member.standalone && matches!(member.start_mode, StartMode::Restart),
             copies_wanted: copies,
             directives,
             cache_bytes: env.memory.log_cache as usize,

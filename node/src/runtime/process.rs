@@ -20,6 +20,8 @@ use crate::config::state_dir::RunningNode;
 use crate::config::tls::{self, TlsConfig};
 use crate::config::{key_files, master_keys};
 use crate::drives::remembered;
+use crate::drives::watchdog::Watchdog;
+use crate::drives::witness::WitnessFile;
 use crate::environment::Environment;
 use crate::otlp::Exporter;
 use crate::request_log::access_log::AccessLog;
@@ -39,6 +41,7 @@ pub(super) struct Process {
     listed_drives: Vec<PathBuf>,
     added_drives: Vec<PathBuf>,
     pub env: Environment,
+    pub watchdog: Option<Arc<Watchdog>>,
     pub interrupt: Interrupt,
     pub startup: Arc<Startup>,
     not_ready: JoinSet<Infallible>,
@@ -92,8 +95,15 @@ impl Process {
         }
         let gateway =
             if config.is_storage_only() { GatewayResources::default() } else { GatewayResources::load(&config)? };
+        let mut env = Environment::real(&config)?;
+        let watchdog = Watchdog::for_server(&env.files, &config);
+        if let Some(watchdog) = &watchdog {
+            watchdog.set_witness(WitnessFile::new(env.files.clone(), &config.state).independent_record());
+            env.files = watchdog.filesystem();
+        }
         let mut process = Self {
-            env: Environment::real(&config)?,
+            env,
+            watchdog,
             listed_drives: config.drives.clone(),
             added_drives: Vec::new(),
             config,
@@ -109,6 +119,7 @@ impl Process {
 
     /// Determines the directories for the next start. Those that this process has `added` are used even if it could not record them.
     pub fn find_drives(&mut self, added: Vec<PathBuf>) -> anyhow::Result<()> {
+        self.watchdog.iter().for_each(|watchdog| watchdog.set_starting(true));
         let files = &*self.env.files;
         self.added_drives.extend(added);
         self.config.drives = remembered::resolve(files, &self.config, &self.listed_drives)?;
@@ -204,6 +215,7 @@ impl Process {
     ) -> StopReason {
         let metrics = runtime.metrics(servers.console.as_ref());
         let mut metrics_server = pin!(metrics::listener::serve_if_enabled(self.listeners.metrics.as_ref(), metrics));
+        self.watchdog.iter().for_each(|watchdog| watchdog.set_starting(false));
         let reason = tokio::select! {
             result = self.interrupt.received() => StopReason::Exit(result),
             failure = runtime.failed() => StopReason::Failed(failure),

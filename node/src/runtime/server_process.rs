@@ -107,6 +107,7 @@ impl Mode for Server {
         // A disk may have to spin up first.
         repair.drive_timeout *= 2;
         let slow = standalone::print_if_slow();
+        let locked = locked.with_witness(env, process.watchdog.clone());
         let starting =
             NodeRuntime::start_standalone(env.clone(), locked, policy, root_key, repair, gateway.config.clone());
         let started = Box::pin(starting).await;
@@ -220,6 +221,13 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) ->
         Some(OpLogError::Rejected { rejection: RecoveryRejection::DivergentHistories { epochs }, .. }) => {
             advice.extend(epochs.iter().map(|(_, drives)| keep_history(drives, discovery, process)));
             return anyhow::anyhow!("{error:#}; each has changes that the other lacks; {}", advice.join("; "));
+        }
+        Some(OpLogError::Rejected { rejection: RecoveryRejection::InDoubt { drives, .. }, .. }) => {
+            return anyhow::anyhow!(
+                "{error:#}; to discard that write and keep everything since, start once with --accept-loss; to decide later, \
+                 unmount the drives that have it; {}, which discards everything since",
+                keep_history(drives, discovery, process)
+            );
         }
         _ => {}
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use cairn_core::Geometry;
 use cairn_gateway::GatewayConfig;
-use cairn_oplog::RecoveryDirectives;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::session::SessionKind;
 use futures::future::BoxFuture;
@@ -15,7 +14,7 @@ use crate::config::credentials::Credentials;
 use crate::drives::dev_layout::Plan;
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
-use crate::drives::topology::{self, MissingDrivePolicy, PreviousRun, StartPolicy};
+use crate::drives::topology::{self, PreviousRun, StartPolicy};
 use crate::environment::Environment;
 use crate::runtime::metadata_store::MetadataStore;
 use crate::runtime::root_key::{self, RootKeySources};
@@ -45,13 +44,7 @@ impl NodeRuntime {
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
         let locked = LockedDrives::open_dev(&env, dir, plan, cluster)?;
-        let policy = StartPolicy {
-            bootstrapped: plan.bootstrapped,
-            missing_drives: MissingDrivePolicy::DeclareLost,
-            directives: RecoveryDirectives::default(),
-            state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
-            previous_run: PreviousRun::default(),
-        };
+        let policy = StartPolicy::for_dev(plan.bootstrapped, PreviousRun::default());
         Self::start_standalone(env, locked, policy, root_key, repair, gateway).await
     }
 
@@ -64,7 +57,7 @@ impl NodeRuntime {
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
-        let mut locked = locked.with_witness(&env);
+        let mut locked = locked.with_witness(&env, None);
         let store = Box::pin(failover::start_store(&env, &mut locked, &policy, repair.auto_heal)).await?;
         let starting = Self::start_on_store(env, &locked, store.clone(), policy, root_key, repair, gateway);
         halted::unless_halted(store, Box::pin(starting)).await

@@ -81,10 +81,12 @@ impl DriveInner {
     /// completes.
     pub(super) fn write_status(&self) -> Result<(), Arc<str>> {
         self.dir.detached().map_or_else(|| self.faults.writable(), Err)?;
-        match self.journal.busy_since().map(|since| self.clock.elapsed().since(since)) {
-            Some(busy) if busy >= WRITE_HANG_TIMEOUT => Err(format!("{} for {} s", crate::HUNG, busy.as_secs()).into()),
-            _ => Ok(()),
-        }
+        self.hung_for().map_or(Ok(()), |busy| Err(format!("a write has hung for {} s", busy.as_secs()).into()))
+    }
+
+    pub(super) fn hung_for(&self) -> Option<Duration> {
+        let busy = self.clock.elapsed().since(self.journal.busy_since()?);
+        (busy >= WRITE_HANG_TIMEOUT).then_some(busy)
     }
 
     pub(super) fn ensure_writable(&self) -> Result<(), ChunkError> {

@@ -23,16 +23,29 @@ const FILESYSTEM: &str = "CAIRN_TEST_FILESYSTEM";
 /// Runs `test` where it may mount, with an empty directory. `name` is the calling test's, as the test binary lists it. The mounts
 /// vanish with the namespace. Skips with a message where namespaces are not allowed.
 pub fn in_mount_namespace(name: &str, test: impl FnOnce(&Path)) {
+    with_filesystem(name, std::env::var(FILESYSTEM).ok(), test);
+}
+
+/// Like [`in_mount_namespace`], for a test that cannot use tmpfs. It needs root.
+pub fn with_loop_devices(name: &str, test: impl FnOnce(&Path)) {
+    if File::open("/dev/loop-control").is_err() {
+        return crate::skip("it needs root and loop devices");
+    }
+    with_filesystem(name, Some(std::env::var(FILESYSTEM).unwrap_or_else(|_| "ext4".to_owned())), test);
+}
+
+fn with_filesystem(name: &str, kind: Option<String>, test: impl FnOnce(&Path)) {
     if let Some(home) = std::env::var_os(HOME) {
         return test(Path::new(&home));
     }
-    let as_root = std::env::var_os(FILESYSTEM).is_some();
+    let as_root = kind.is_some();
     let flags: &[&str] = if as_root { &["--mount"] } else { &["--user", "--map-root-user", "--mount"] };
     if !Command::new("unshare").args(flags).arg("true").status().is_ok_and(|status| status.success()) {
         return crate::skip("it needs `unshare` (util-linux) and permission to create user namespaces");
     }
     let home = tempfile::tempdir().expect("a temporary directory can be created");
     let mut command = Command::new("unshare");
+    command.envs(kind.map(|kind| (FILESYSTEM, kind)));
     command.args(flags).arg(std::env::current_exe().expect("the test binary has a path"));
     let output =
         command.args(["--exact", name, "--nocapture"]).env(HOME, home.path()).output().expect("unshare starts");

@@ -7,9 +7,6 @@ use std::path::PathBuf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Ends the error with which a read-only server responds to the replacement of a missing drive.
-pub const RESTARTING_FOR_REPLACEMENT: &str = "the server is restarting without the missing drives; repeat the request";
-
 /// One drive.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Drive {

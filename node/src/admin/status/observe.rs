@@ -136,6 +136,7 @@ impl StatusService {
             plain_copies: self.plain_copies(&view)?,
             parity_obstacle,
             witness_problem: self.local_drives.witness_problem(),
+            hung_drives: self.local_drives.hung(),
             names,
         });
         status.set_verdict(verdict);

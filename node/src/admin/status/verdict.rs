@@ -51,6 +51,8 @@ pub(super) struct Observations<'a> {
     /// Why STANDARD, which has no parity, should not be changed to [`first_parity`] yet.
     pub parity_obstacle: Option<String>,
     pub witness_problem: Option<WitnessProblem>,
+    /// Only those of the answering node.
+    pub hung_drives: Vec<DriveId>,
     pub names: Names,
 }
 

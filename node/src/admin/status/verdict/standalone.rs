@@ -5,10 +5,8 @@ use cairn_admin_api::api::verdict::FindingKind;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Safe};
 use cairn_admin_api::format::advice::{ADD_DRIVE, replace_command};
 use cairn_admin_api::format::counted;
-use cairn_storage_node::HUNG;
 
 use super::{Findings, Observations, shortfall};
-use crate::drives::witness::WitnessProblem;
 
 pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
     if seen.read_only.is_none() {
@@ -42,13 +40,12 @@ fn check_hung_log(seen: &Observations<'_>, findings: &mut Findings) {
     else {
         return;
     };
-    let Some(drive) = log.drives.iter().find(|drive| report.problems.get(*drive).is_some_and(|it| it.contains(HUNG)))
-    else {
+    let Some(drive) = log.drives.iter().find(|drive| seen.hung_drives.contains(drive)) else {
         return;
     };
     let message = format!("writes have stopped, because the operation log waits for {drive}");
     let remedy = format!(
-        "Check the disk of {} (`dmesg`). If it does not recover, disconnect or unmount it, and restart the server.",
+        "Check the disk of {} (`dmesg`). If writes do not resume within a minute, disconnect or unmount it, and restart the server.",
         seen.names.drive(*drive)
     );
     findings.add_with_remedy(FindingKind::ReadOnly, AtRisk, message, remedy);
@@ -62,18 +59,7 @@ fn check_witness(seen: &Observations<'_>, findings: &mut Findings) {
     if failures >= usize::from(log.copies) {
         return;
     }
-    let (cause, remedy) = match problem {
-        WitnessProblem::NotFinalized => ("the upgrade is not finalized".to_owned(), "Run `cairn upgrade finalize`."),
-        WitnessProblem::SharesDisk(drive) => (
-            format!("the state directory, which holds the witness, shares a disk with {drive}"),
-            "Stop the server, move its state directory to a disk that holds no drive, and name the new place with --state. \
-             Or add a disk with `cairn drive add DIR` (DIR is an empty directory on a new disk).",
-        ),
-        WitnessProblem::Unwritable(error) => (
-            format!("the witness cannot be written ({error})"),
-            "Make the state directory writable, and free some space there.",
-        ),
-    };
+    let (cause, remedy) = problem.describe();
     let message = format!("writes would stop after the loss of {}, because {cause}", counted(failures, "drive"));
     findings.add_with_remedy(FindingKind::NoWitness, Safe, message, remedy);
 }

@@ -34,6 +34,7 @@ fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&
         plain_copies: None,
         parity_obstacle: None,
         witness_problem: None,
+        hung_drives: Vec::new(),
         names: Names::default(),
     };
     change(&mut seen);
