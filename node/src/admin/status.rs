@@ -30,7 +30,7 @@ use cairn_admin_api::api::repair::{RestartedTask, StalledJob};
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
 use cairn_core::lock::Mutex;
 use cairn_core::task::{TaskPanic, recent_panics};
-use cairn_core::{Clock, DriveId, Drives};
+use cairn_core::{Clock, DriveId, Drives, LogIndex};
 use cairn_iam::SecretCipher;
 use cairn_jobs::Jobs;
 use cairn_metadata::{Client, MetadataNode};
@@ -50,6 +50,9 @@ use crate::peers::certificates::Certificates;
 use crate::peers::view::ClusterView;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Longer than a disk takes to spin up, and shorter than the timeout of the client.
+const WAKE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Produces the status, for the admin API and for metrics.
 #[derive(Debug)]
@@ -71,13 +74,14 @@ pub struct StatusService {
     faults: Arc<FaultQueue>,
     damage: Arc<DamageSet>,
     known_damage: Mutex<Damage>,
+    /// The applied index at which the drives could not be woken, and why. The next entry makes it obsolete.
+    wake_failure: Mutex<Option<(LogIndex, String)>>,
     margins: MarginTracker,
 }
 
 /// The status for an operator, with advice. Unlike metrics and health checks, it wakes the disks of an idle server.
 pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<ClusterStatus> {
-    service.local_drives.check_if_delayed().await;
-    service.client.resume().await?;
+    service.wake_drives().await;
     let cluster = service.cluster_view.as_ref();
     let (mut status, probes) = service.assessed(rpc::remote_repair_leader(&service.repair_status, cluster)).await?;
     for (drive, count) in service.local_drives.damaged() {
@@ -148,8 +152,22 @@ impl StatusService {
             faults: deps.faults.clone(),
             damage: deps.damage.clone(),
             known_damage: Mutex::default(),
+            wake_failure: Mutex::default(),
             margins: MarginTracker::start(deps.client.clone()),
         }
+    }
+
+    /// A failure becomes a finding of the verdict.
+    async fn wake_drives(&self) {
+        self.local_drives.check_if_delayed().await;
+        let applied = self.client.applied_index();
+        let reason = match tokio::time::timeout(WAKE_TIMEOUT, self.client.resume()).await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => format!("a write to the log failed: {error}"),
+            Err(_) => format!("a write to the log did not complete within {} s", WAKE_TIMEOUT.as_secs()),
+        };
+        *self.wake_failure.lock() = Some((applied, reason));
+        self.client.idle().record_activity();
     }
 
     /// The status with its verdict, but without advice.

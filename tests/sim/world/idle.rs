@@ -192,6 +192,18 @@ fn spin_up_fails_no_request_and_no_drive() {
 }
 
 #[test]
+fn status_reports_disks_that_do_not_spin_up_until_they_do() {
+    simulate(async |machine| {
+        sleep(5 * MINUTE).await;
+        machine.latency.hang_until(Instant::now() + Duration::from_secs(25));
+        assert!(!status(&machine.client).await.fully_redundant);
+        assert!(!machine.is_redundant_in_metrics().await);
+        sleep(MINUTE).await;
+        assert!(status(&machine.client).await.fully_redundant);
+    });
+}
+
+#[test]
 fn first_scrape_reports_a_drive_that_was_removed_while_idle() {
     simulate(async |machine| {
         sleep(5 * MINUTE + Duration::from_secs(1)).await;
