@@ -203,7 +203,10 @@ impl MemoryPlan {
     pub fn banner_line(&self) -> String {
         let warning = self.limit_warning().map(|warning| format!("\n  WARNING      this node {warning}"));
         let (total, indexes) = (bytes(self.total), bytes(self.indexes));
-        format!("  memory       a budget of {total}, of which {indexes} for indexes{}", warning.unwrap_or_default())
+        format!(
+            "  memory       used as needed, within a budget of {total}, of which {indexes} for indexes{}",
+            warning.unwrap_or_default()
+        )
     }
 }
 

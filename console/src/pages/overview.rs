@@ -75,7 +75,7 @@ fn stats(status: &ClusterStatus, history: Option<&MetricsHistory>) -> Markup {
         1 => "on one server".to_owned(),
         nodes => format!("{alive} of {nodes} nodes are up"),
     };
-    let versions = format!("{} including old versions", ui::number(stored.versions));
+    let versions = format!("Versions: {}", ui::number(stored.versions));
     let transferred = traffic::throughput(now.rate(now.sent_bytes.saturating_add(now.received_bytes)));
     let transferred = if now.seconds == 0 { "no sample yet".to_owned() } else { format!("{transferred} transferred") };
     html! {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::metadata::MetadataDrive;
+use cairn_admin_api::format::counted;
 use cairn_core::idle::IdleTracker;
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::task::essential;
@@ -78,7 +79,7 @@ struct OpenDrive {
 
 /// More drives failed to open than the data survives, so most reads would fail. Nothing was changed on them.
 #[derive(Debug, thiserror::Error)]
-#[error("{} drives cannot be used, and at most {tolerated} may be missing: {}", failed.len(), failed.join("; "))]
+#[error("{} cannot be used, and at most {tolerated} may be missing: {}", counted(failed.len(), "drive"), failed.join("; "))]
 pub struct TooManyFailed {
     /// The path and the error of each drive.
     pub failed: Vec<String>,

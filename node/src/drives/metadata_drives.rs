@@ -211,7 +211,7 @@ impl Slot {
 
 fn with_remedy(problem: &str, path: &Path) -> String {
     format!(
-        "{problem}; format an empty directory there with `cairn drive add {}`. If the drive was only unavailable, mount its disk \
+        "{problem}; format an empty directory there with `cairn drive add {}` on its node. If the drive was only unavailable, mount its disk \
          and restart the node instead",
         quote(&path.to_string_lossy())
     )
