@@ -34,12 +34,13 @@ class Client:
     def __init__(self, host, key, tls=False, port=9000):
         self.host, self.key, self.connection = f"{host}:{port}", key, connect(host, port, tls)
 
-    def request(self, method, path, body=b"", headers=None):
-        """Returns the body of a response with status 200. `path` is percent-encoded and has no query."""
+    def request(self, method, path, body=b"", headers=None, status=200):
+        """Returns the body of the response, which must have this status. `path` is percent-encoded, and its query is canonical."""
+        resource, _, query = path.partition("?")
         now, digest = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), hashlib.sha256(body).hexdigest()
         headers = dict(sorted({"host": self.host, "x-amz-content-sha256": digest, "x-amz-date": now, **(headers or {})}.items()))
         signed, scope = ";".join(headers), f"{now[:8]}/us-east-1/s3/aws4_request"
-        canonical = "\n".join([method, path, "", *(f"{name}:{value}" for name, value in headers.items()), "", signed, digest])
+        canonical = "\n".join([method, resource, query, *(f"{name}:{value}" for name, value in headers.items()), "", signed, digest])
         signature = f"AWS4{self.key[1]}".encode()
         for part in [*scope.split("/"), f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}"]:
             signature = hmac.digest(signature, part.encode(), "sha256")
@@ -47,7 +48,7 @@ class Client:
         self.connection.request(method, path, body, {**headers, "authorization": f"AWS4-HMAC-SHA256 {credential}"})
         response = self.connection.getresponse()
         content = response.read()
-        assert response.status == 200, f"{method} {path}: {response.status} {content[:300]}"
+        assert response.status == status, f"{method} {path}: {response.status} {content[:300]}"
         return content
 
     def round_trip(self, path, size, headers=None):
