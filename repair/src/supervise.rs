@@ -442,7 +442,9 @@ impl Supervisor {
         };
         let used = drives.iter().filter(|(_, row)| matches!(row.state, DriveState::Active | DriveState::Draining));
         let (working, failed): (BTreeSet<DriveId>, BTreeSet<DriveId>) = used.map(|(drive, _)| *drive).partition(works);
-        let is_blocked = !failed.is_empty()
+        // A drive that was only slow must return as quickly as it was declared lost.
+        let may_return = drives.iter().any(|(drive, row)| row.state == DriveState::Lost && works(drive));
+        let is_blocked = (may_return || !failed.is_empty())
             && self.client.allows_plain_copies()?
             && (1..=standard_geometry(rows)?.tolerance()).contains(&working.len());
         Ok(is_blocked.then_some(working))

@@ -440,3 +440,21 @@ fn mirror_continues_while_a_disk_hangs() {
         });
     });
 }
+
+#[test]
+fn mirror_with_metadata_drives_continues_while_a_data_disk_hangs() {
+    if !long() {
+        return;
+    }
+    with_loop_devices("mirror::mirror_with_metadata_drives_continues_while_a_data_disk_hangs", |home| {
+        let machine = Machine::new(home, 2);
+        machine.drives.iter().for_each(|disk| mount(disk, 1 << 30));
+        let flash = format!("{}/flash-{{1..2}}", home.display());
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let server = form(machine.all().args(&["--metadata-drives", &flash])).await;
+            let _frozen = Frozen::new(&machine.drives[1]);
+            put(&server, "after").await;
+            assert_has(&server, &["before", "after"]).await;
+        });
+    });
+}

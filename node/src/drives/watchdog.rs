@@ -207,9 +207,12 @@ impl Watchdog {
         });
         let members = log.drives.iter().filter(|member| working.iter().any(|found| found.drive == **member)).count();
         let copies = usize::from(log.copies);
-        let is_waiting = members < copies || self.is_starting.load(Ordering::Relaxed);
+        let data = working.iter().filter(|found| found.class == DriveClass::Data).count();
+        // With the log on metadata drives: half of the data drives work, but a stripe needs as many as the log has copies.
+        let is_data_blocked = members == log.drives.len() && (drives.len()..copies).contains(&data);
+        let is_waiting = members < copies || is_data_blocked || self.is_starting.load(Ordering::Relaxed);
         let is_complete = members > log.drives.len().saturating_sub(copies);
-        (is_waiting && is_complete && working.iter().any(|found| found.class == DriveClass::Data)).then_some(drives)
+        (is_waiting && is_complete && data > 0).then_some(drives)
     }
 
     /// Returns the drive if it works, as of the last probe, and starts the next one. Does not block.
