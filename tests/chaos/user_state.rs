@@ -64,6 +64,34 @@ fn moved_drive_keeps_its_keys_when_its_path_is_reused() {
 }
 
 #[test]
+fn command_line_with_only_a_replaced_drive_keeps_its_server() {
+    let Some(home) = ordinary_home() else { return };
+    let mut running = start(&home, "first");
+    let first_key = key(&home, "");
+    home.shell("mkdir second third && ./cairn drive add second --yes");
+    running.stop();
+    home.shell("rm -r first && mkdir first");
+    for round in 0..3 {
+        let mut running = start(&home, "first");
+        assert_eq!(key(&home, ""), first_key);
+        if round == 0 {
+            home.shell("./cairn drive replace first third");
+            assert_eq!(key(&home, "--dir third"), first_key);
+        }
+        running.stop();
+    }
+}
+
+#[test]
+fn link_to_an_unmounted_drive_keeps_its_server() {
+    let Some(home) = ordinary_home() else { return };
+    home.shell("mkdir disk && ln -s disk link");
+    start(&home, "link").stop();
+    home.shell("mv disk unmounted");
+    home.assert_fails(&mut server(&home, "link"), "Are the disks mounted?");
+}
+
+#[test]
 fn copied_drive_needs_a_copy_of_the_state() {
     let Some(home) = ordinary_home() else { return };
     start(&home, "data").stop();

@@ -74,6 +74,11 @@ pub fn added(state: &Path) -> impl Iterator<Item = PathBuf> {
     read(state).unwrap_or_default().into_iter().flat_map(|record| record.added)
 }
 
+/// Like [`added`], but with the listed paths too. Retired paths are among them.
+pub fn paths(state: &Path) -> Vec<PathBuf> {
+    read(state).unwrap_or_default().iter().flat_map(Record::paths).cloned().collect()
+}
+
 /// Follows symbolic links.
 pub fn contains<'a>(paths: impl IntoIterator<Item = &'a PathBuf>, path: &Path) -> bool {
     let path = key_files::resolve(path);

@@ -60,7 +60,7 @@ pub enum AddDriveError {
     #[error("{0} does not exist: mount the new disk first")]
     MissingDirectory(PathBuf),
     #[error(
-        "{0} already holds a drive of this server. If that had failed and works again, restart the server to use it; list the \
+        "{0} already holds a drive of this server; `cairn drive ls` shows whether it is in use. If it had failed and works again, restart the server to use it; list the \
          directory in the settings if its path has changed. A drive that was drained or replaced must be emptied first"
     )]
     OwnDrive(PathBuf),

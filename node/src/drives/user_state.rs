@@ -36,9 +36,15 @@ pub enum UserStateError {
     CopiedDrive { copy: PathBuf, original: PathBuf, state: PathBuf },
     #[error(
         "the keys of {drive} are not in {root}, and this user cannot use {DEFAULT_STATE_DIR}: start the server as the user who created \
-         it, or name its state directory with --state. If that is lost, name a new one: objects are kept, but access keys are not"
+         it, or name its state directory with --state. If that is lost, name a new one and list every drive, including those that were \
+         added later: objects are kept, but access keys are not"
     )]
     NoKeys { drive: PathBuf, root: PathBuf },
+    #[error(
+        "{0} belongs to another user, and its keys are not in {DEFAULT_STATE_DIR}: start the server as that user, or name the state \
+         directory with --state"
+    )]
+    OtherUser(PathBuf),
 }
 
 /// The parent of this user's state directories.
@@ -88,8 +94,8 @@ pub fn find(drives: &[PathBuf]) -> Result<Option<PathBuf>, UserStateError> {
     }
     let formed: Vec<_> = drives.iter().filter_map(|path| Some((path, formed_drive(path)?))).collect();
     for state in states {
-        let (listed, others): (Vec<_>, Vec<_>) =
-            read_paths(&state)?.into_iter().partition(|path| remembered::contains(drives, path));
+        let known = read_paths(&state)?.into_iter().chain(remembered::paths(&state));
+        let (listed, others): (Vec<_>, Vec<_>) = known.partition(|path| remembered::contains(drives, path));
         let is_own = match (formed.first(), ClusterFile::read_if_present(&state.join(CLUSTER_FILE))) {
             (None, _) => !listed.is_empty(),
             (Some((_, drive)), Ok(file)) => file.is_some_and(|file| file.cluster == drive.cluster),
@@ -120,10 +126,18 @@ pub fn choose(drives: &[PathBuf], form: bool) -> Result<PathBuf, UserStateError>
         return Ok(state);
     }
     match (root().filter(|_| !is_system), formed) {
+        (None, Some(drive)) if may_have_keys_of_another_user(drive) => Err(UserStateError::OtherUser(drive.clone())),
         (None, _) => Ok(DEFAULT_STATE_DIR.into()),
         (Some(root), Some(drive)) => Err(UserStateError::NoKeys { drive: drive.clone(), root }),
         (Some(root), None) => Ok(unused_directory(&root, drives)),
     }
+}
+
+/// A start with `sudo` would replace such keys. The files tell the owner, because a mount point often has another one.
+fn may_have_keys_of_another_user(drive: &Path) -> bool {
+    let entries = drive.read_dir().into_iter().flatten().filter_map(|entry| entry.ok()?.metadata().ok());
+    let is_foreign = entries.filter(std::fs::Metadata::is_file).any(|file| file.uid() != geteuid().as_raw());
+    is_foreign && !Path::new(DEFAULT_STATE_DIR).join(CLUSTER_FILE).exists()
 }
 
 /// Also true if the directory is only read-only now, or links to an unmounted disk. With another state directory, a server would format
@@ -147,13 +161,16 @@ fn unused_directory(root: &Path, drives: &[PathBuf]) -> PathBuf {
     }
 }
 
-/// Records the paths of the locked drives, if `state` is one of this user's state directories.
+/// Records the paths of the listed and the locked drives, if `state` is one of this user's state directories.
 pub fn record_paths(state: &Path, drives: &[PathBuf]) -> Result<(), StateFileError> {
     if state.parent() != root().as_deref() {
         return Ok(());
     }
     let mut paths: Vec<PathBuf> = drives.iter().map(|path| key_files::resolve(path)).collect();
+    // A link cannot be resolved while its disk is unmounted.
+    paths.extend(drives.iter().filter_map(|path| std::path::absolute(path).ok()));
     paths.sort();
+    paths.dedup();
     if read_paths(state).is_ok_and(|recorded| recorded == paths) {
         return Ok(());
     }

@@ -42,6 +42,7 @@ pub struct ServerOptions {
 /// Runs until a shutdown signal or an unrecoverable failure.
 pub async fn run(config: NodeConfig, options: ServerOptions) -> anyhow::Result<()> {
     config.require_standalone()?;
+    let listed = config.drives.clone();
     let mut process = Process::new(config)?;
     // Validate the directories before anything is created.
     let discovery = discover(&process, options.form)?;
@@ -54,7 +55,7 @@ pub async fn run(config: NodeConfig, options: ServerOptions) -> anyhow::Result<(
     let secret = config.shared_secret()?;
     let cluster = key_files::load_or_create_cluster_file(&config.state, identities, secret.as_ref(), &*env.entropy)?;
     let locked = lock(&process, &discovery, &cluster)?;
-    user_state::record_paths(&config.state, &config.drives)?;
+    user_state::record_paths(&config.state, &[listed, config.drives.clone()].concat())?;
     let node = locked.node();
     let mut server = Server {
         cluster,
@@ -154,13 +155,17 @@ fn lock(process: &Process, discovery: &Discovery, cluster: &ClusterFile) -> anyh
 /// Warnings about missing drives, with their remedies.
 fn warnings(runtime: &NodeRuntime, discovery: &Discovery) -> Vec<String> {
     let mut warnings: Vec<String> = discovery.skipped.iter().map(describe).collect();
-    for skipped in discovery.skipped.iter().filter(|skipped| !skipped.io_error) {
+    let read_only_remedy = runtime.local_drives.read_only_remedy();
+    // A read-only server cannot add a drive.
+    let is_writable = read_only_remedy.is_none();
+    for skipped in discovery.skipped.iter().filter(|skipped| is_writable && !skipped.io_error && skipped.path.is_dir())
+    {
         let path = quote(&skipped.path.to_string_lossy());
         warnings.push(format!(
             "an empty directory is not used: mount its disk, or format it with `cairn drive add {path}`"
         ));
     }
-    warnings.extend(runtime.local_drives.read_only_remedy());
+    warnings.extend(read_only_remedy);
     warnings
 }
 
@@ -204,8 +209,8 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) ->
     let detached = missing.filter(|missing| !missing.iter().all(is_attached));
     if let Some(missing) = detached {
         advice.push(format!(
-            "reattach the drives. If they are permanently lost, start with --without {} --accept-loss, which \
-             discards the changes and objects that depend on them",
+            "reattach the drives. With a new state directory, also list those that were added later. If they are permanently lost, \
+             start with --without {} --accept-loss, which discards the changes and objects that depend on them",
             id_list(missing)
         ));
     }
