@@ -1,11 +1,12 @@
 //! Finds the endpoints and credentials for a command, from `--endpoint` or from the directory of a local server.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Context as _;
-use cairn_admin_api::client::{Client, Target, Trust};
+use cairn_admin_api::client::{Client, ClientError, Target, Trust};
 use cairn_admin_api::format::shell::quote;
-use cairn_admin_api::{Empty, endpoints};
+use cairn_admin_api::{Empty, ErrorCode, endpoints};
 use cairn_core::clock::SystemClock;
 use cairn_node::config::credentials::{Credentials, CredentialsError};
 use cairn_node::config::node::DEFAULT_STATE_DIR;
@@ -124,6 +125,22 @@ impl ConnectionArgs {
     pub fn directory(&self) -> PathBuf {
         state_directory(self.dir.clone())
     }
+}
+
+/// Repeats a request that has made the server restart. Once that has stopped accepting connections, the next request waits for it.
+pub async fn across_restart<T, F>(call: impl Fn() -> F) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    const RETRIES: u32 = 10;
+    const DELAY: Duration = Duration::from_millis(500);
+    for _ in 0..RETRIES {
+        match call().await {
+            Err(ClientError::Api(error)) if error.code == ErrorCode::Restarting => tokio::time::sleep(DELAY).await,
+            result => return result,
+        }
+    }
+    call().await
 }
 
 /// The state directory of the server on this machine, unless one is given.

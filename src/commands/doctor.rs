@@ -22,7 +22,7 @@ use serde::Serialize;
 
 use super::kms;
 use super::pasteable::with_connection;
-use crate::connection::ConnectionArgs;
+use crate::connection::{ConnectionArgs, across_restart};
 use crate::output::{self, Text};
 
 /// Finding the master keys that are in use reads every version, which takes too long above this number.
@@ -94,7 +94,7 @@ pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), ClientError> {
-    let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
+    let status = across_restart(|| client.call(endpoints::GET_STATUS, &Empty {})).await?;
     let mut report = check_status(&status);
     let rollback = cairn_admin_api::format::recovery::warning(&status).or_else(|| advice::quarantine_warning(&status));
     report.add((Vec::from_iter(rollback), Vec::new()));

@@ -2,29 +2,24 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use cairn_admin_api::api::drive::{
     AddDriveRequest, AddedDrive, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest, SetDriveClassRequest,
 };
 use cairn_admin_api::api::node::Node;
-use cairn_admin_api::client::{Client, ClientError};
+use cairn_admin_api::client::Client;
 use cairn_admin_api::format::{bytes, counted_phrase};
-use cairn_admin_api::{Empty, ErrorCode, endpoints};
+use cairn_admin_api::{Empty, endpoints};
 use cairn_core::clock::SystemClock;
 use clap::Subcommand;
 use serde::Serialize;
 
 use super::drain::{self, DrainArgs};
 use super::profile::standard::{self, Offer, OfferArgs};
-use crate::connection::ConnectionArgs;
+use crate::connection::{ConnectionArgs, across_restart};
 use crate::output::cluster::{drive_table, print_no_quorum};
 use crate::output::{self, Table, Text, or_dash};
-
-/// A read-only server restarts for a replacement. Once it has stopped accepting connections, the next request waits for it.
-const RESTART_RETRIES: u32 = 10;
-const RESTART_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub enum DriveCommand {
@@ -187,15 +182,7 @@ async fn add(
     }
     let request = AddDriveRequest { path, replaces, node };
     let client = Client::new(targets, SystemClock::start());
-    for _ in 0..RESTART_RETRIES {
-        match client.call(endpoints::ADD_DRIVE, &request).await {
-            Err(ClientError::Api(error)) if error.code == ErrorCode::Restarting => {
-                tokio::time::sleep(RESTART_RETRY_DELAY).await;
-            }
-            result => return Ok(result?),
-        }
-    }
-    anyhow::bail!("the server is still read-only: run `cairn status`")
+    Ok(across_restart(|| client.call(endpoints::ADD_DRIVE, &request)).await?)
 }
 
 fn render_added(added: &AddedDrive) -> String {

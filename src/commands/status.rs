@@ -14,7 +14,7 @@ use cairn_admin_api::format::{
 use cairn_admin_api::{Empty, endpoints};
 
 use super::pasteable::with_connection;
-use crate::connection::ConnectionArgs;
+use crate::connection::{ConnectionArgs, across_restart};
 use crate::output::cluster::{drive_table, node_table, print_no_quorum};
 use crate::output::{self, Text};
 
@@ -33,7 +33,8 @@ pub struct StatusArgs {
 
 pub async fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     let StatusArgs { verbose, connection: args } = args;
-    let status = match args.client()?.call(endpoints::GET_STATUS, &Empty {}).await {
+    let client = args.client()?;
+    let status = match across_restart(|| client.call(endpoints::GET_STATUS, &Empty {})).await {
         Ok(status) => status,
         Err(error) => {
             return print_no_quorum(args.json, error, |report| {

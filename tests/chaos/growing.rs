@@ -171,7 +171,7 @@ async fn live(home: &Path) {
     let third = new_disk(home, "third", 360);
     let offer = paste(&server, &add(&third)).await;
     assert_eq!(status(&server)["standard"], "1+1");
-    paste(&server, &format!("{} --yes", printed(&offer, "cairn profile set-default 2+1"))).await;
+    paste(&server, &printed(&offer, "cairn profile set-default 2+1")).await;
     let widened = status(&server);
     assert_eq!(widened["data"]["stripes_narrow"], 0);
     assert_margins(&widened, 1);

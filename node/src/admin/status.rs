@@ -22,12 +22,12 @@ mod verdict;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_admin_api::Empty;
 use cairn_admin_api::api::certificate::check_expiry;
 use cairn_admin_api::api::drive::EngineStats;
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::repair::{RestartedTask, StalledJob};
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
+use cairn_admin_api::{ApiError, Empty, ErrorCode};
 use cairn_core::lock::Mutex;
 use cairn_core::task::{TaskPanic, recent_panics};
 use cairn_core::{Clock, DriveId, Drives, LogIndex};
@@ -42,7 +42,7 @@ use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
 use self::report::Sources;
 pub(super) use self::report::drive_state;
 use super::AdminDeps;
-use super::error::Result;
+use super::error::{AdminError, Result};
 use super::rpc;
 use crate::drives::local::LocalDrives;
 use crate::memory_monitor::MemoryMonitor;
@@ -74,14 +74,14 @@ pub struct StatusService {
     faults: Arc<FaultQueue>,
     damage: Arc<DamageSet>,
     known_damage: Mutex<Damage>,
-    /// The applied index at which the drives could not be woken, and why. The next entry makes it obsolete.
-    wake_failure: Mutex<Option<(LogIndex, String)>>,
+    /// The applied index at which the drives could not be woken. The next entry makes it obsolete.
+    stalled_at: Mutex<Option<LogIndex>>,
     margins: MarginTracker,
 }
 
 /// The status for an operator, with advice. Unlike metrics and health checks, it wakes the disks of an idle server.
 pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<ClusterStatus> {
-    service.wake_drives().await;
+    service.wake_drives().await?;
     let cluster = service.cluster_view.as_ref();
     let (mut status, probes) = service.assessed(rpc::remote_repair_leader(&service.repair_status, cluster)).await?;
     for (drive, count) in service.local_drives.damaged() {
@@ -152,22 +152,34 @@ impl StatusService {
             faults: deps.faults.clone(),
             damage: deps.damage.clone(),
             known_damage: Mutex::default(),
-            wake_failure: Mutex::default(),
+            stalled_at: Mutex::default(),
             margins: MarginTracker::start(deps.client.clone()),
         }
     }
 
-    /// A failure becomes a finding of the verdict.
-    async fn wake_drives(&self) {
+    /// A write that does not complete becomes a finding of the verdict. One that stops the log restarts the server.
+    async fn wake_drives(&self) -> Result<()> {
         self.local_drives.check_if_delayed().await;
-        let applied = self.client.applied_index();
-        let reason = match tokio::time::timeout(WAKE_TIMEOUT, self.client.resume()).await {
-            Ok(Ok(())) => return,
-            Ok(Err(error)) => format!("a write to the log failed: {error}"),
-            Err(_) => format!("a write to the log did not complete within {} s", WAKE_TIMEOUT.as_secs()),
+        let before = self.client.applied_index();
+        let waking = async {
+            let Err(error) = self.client.resume().await else { return Ok(()) };
+            tracing::warn!(%error, "cannot wake the drives");
+            // The entry may still be written after its proposal has timed out.
+            let mut applied = self.client.watch_applied();
+            tokio::select! {
+                biased;
+                failure = self.node.failed() => {
+                    let message = format!("the server is restarting; repeat the request. The cause: {failure}");
+                    Err(AdminError(ApiError::new(ErrorCode::Restarting, message)))
+                }
+                Ok(_) = applied.wait_for(|index| *index > before) => Ok(()),
+            }
         };
-        *self.wake_failure.lock() = Some((applied, reason));
-        self.client.idle().record_activity();
+        tokio::time::timeout(WAKE_TIMEOUT, waking).await.unwrap_or_else(|_| {
+            *self.stalled_at.lock() = Some(before);
+            self.client.idle().record_activity();
+            Ok(())
+        })
     }
 
     /// The status with its verdict, but without advice.

@@ -83,12 +83,8 @@ impl StatusService {
         let cluster = self.cluster_view.as_ref();
         let (report, probes) = futures::join!(Box::pin(self.report_from(leader)), Probes::of_alive(cluster));
         let (RepairReport { mut status, damage, unresponsive, faults_waiting, healing }, leader_problem) = report?;
-        let (view, mut metadata) = (self.client.read_stale().into_rows_only(), self.node.status());
-        if let Some((_, reason)) =
-            self.wake_failure.lock().clone().filter(|(index, _)| *index == metadata.applied_index)
-        {
-            metadata.run_error.get_or_insert(reason);
-        }
+        let (view, metadata) = (self.client.read_stale().into_rows_only(), self.node.status());
+        let is_log_stalled = *self.stalled_at.lock() == Some(metadata.applied_index);
         let names = Names::read(&view)?;
         probes.apply(&mut status);
         probes.record_divergence(&metadata, &mut status.nodes);
@@ -142,6 +138,7 @@ impl StatusService {
             parity_obstacle,
             witness_problem: self.local_drives.witness_problem(),
             hung_drives: self.local_drives.hung(),
+            is_log_stalled,
             names,
         });
         status.set_verdict(verdict);

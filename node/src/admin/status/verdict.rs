@@ -53,6 +53,8 @@ pub(super) struct Observations<'a> {
     pub witness_problem: Option<WitnessProblem>,
     /// Only those of the answering node.
     pub hung_drives: Vec<DriveId>,
+    /// Whether the entry that wakes the drives of an idle server is overdue.
+    pub is_log_stalled: bool,
     pub names: Names,
 }
 

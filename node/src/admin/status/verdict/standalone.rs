@@ -13,6 +13,15 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
         check_new_data(seen, findings);
         check_witness(seen, findings);
         check_hung_log(seen, findings);
+        check_stalled_log(seen, findings);
+    }
+}
+
+fn check_stalled_log(seen: &Observations<'_>, findings: &mut Findings) {
+    if seen.is_log_stalled {
+        let message = "writes have stopped, because a disk of the operation log is slow or hangs".to_owned();
+        let remedy = "Check the disks (`dmesg`), and run `cairn status` again in a minute.";
+        findings.add_with_remedy(FindingKind::ReadOnly, AtRisk, message, remedy);
     }
 }
 

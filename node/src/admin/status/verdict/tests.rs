@@ -35,6 +35,7 @@ fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&
         parity_obstacle: None,
         witness_problem: None,
         hung_drives: Vec::new(),
+        is_log_stalled: false,
         names: Names::default(),
     };
     change(&mut seen);
