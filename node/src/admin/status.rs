@@ -76,12 +76,16 @@ pub struct StatusService {
     known_damage: Mutex<Damage>,
     /// The applied index at which the drives could not be woken. The next entry makes it obsolete.
     stalled_at: Mutex<Option<LogIndex>>,
+    /// The drives that could not be read after idleness. Each status tries them again.
+    unreadable: Mutex<Vec<DriveId>>,
     margins: MarginTracker,
 }
 
 /// The status for an operator, with advice. Unlike metrics and health checks, it wakes the disks of an idle server.
 pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<ClusterStatus> {
-    service.wake_drives().await?;
+    service.local_drives.check_if_delayed().await;
+    let ((), woken) = futures::join!(service.read_idle_drives(), service.wake_drives());
+    woken?;
     let cluster = service.cluster_view.as_ref();
     let (mut status, probes) = service.assessed(rpc::remote_repair_leader(&service.repair_status, cluster)).await?;
     for (drive, count) in service.local_drives.damaged() {
@@ -153,13 +157,21 @@ impl StatusService {
             damage: deps.damage.clone(),
             known_damage: Mutex::default(),
             stalled_at: Mutex::default(),
+            unreadable: Mutex::default(),
             margins: MarginTracker::start(deps.client.clone()),
+        }
+    }
+
+    async fn read_idle_drives(&self) {
+        let has_suspects = !self.unreadable.lock().is_empty();
+        if has_suspects || self.client.idle().is_dormant() {
+            let unreadable = self.local_drives.unreadable(WAKE_TIMEOUT).await;
+            *self.unreadable.lock() = unreadable;
         }
     }
 
     /// A write that does not complete becomes a finding of the verdict. One that stops the log restarts the server.
     async fn wake_drives(&self) -> Result<()> {
-        self.local_drives.check_if_delayed().await;
         let before = self.client.applied_index();
         let waking = async {
             let Err(error) = self.client.resume().await else { return Ok(()) };

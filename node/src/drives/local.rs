@@ -287,6 +287,15 @@ impl LocalDrives {
         self.idle.lock().clone()
     }
 
+    /// The drives that return none of their first chunks from the device in time. The log's writes do not reach every drive.
+    pub async fn unreadable(&self, timeout: Duration) -> Vec<DriveId> {
+        let checks = self.opened().into_iter().map(|drive| async move {
+            let responds = tokio::time::timeout(timeout, returns_a_chunk(&drive)).await.unwrap_or(false);
+            (!responds).then(|| drive.drive())
+        });
+        join_all(checks).await.into_iter().flatten().collect()
+    }
+
     /// Runs the checks that the monitors of an idle server have delayed.
     pub async fn check_if_delayed(&self) {
         let idle = self.idle();
@@ -402,6 +411,17 @@ pub fn drive_options(env: &Environment) -> DriveOptions {
 fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) -> Scrub {
     let sink = Arc::new(RepairSink(damage.clone()));
     Scrub::start(&env.jobs, drive.clone(), ScrubConfig::default(), sink, env.clock.clone())
+}
+
+/// Also true for an empty drive. A dead disk gets enough errors for its drive to fail, so that repair begins.
+async fn returns_a_chunk(drive: &Drive) -> bool {
+    let Ok(chunks) = drive.list(None, DriveOptions::default().faults_max as usize).await else { return false };
+    for chunk in &chunks {
+        if !matches!(drive.read_back(chunk.name).await, Err(ChunkError::Unavailable(..))) {
+            return true;
+        }
+    }
+    chunks.is_empty()
 }
 
 /// Monitors a drive's files and free space while it is open.

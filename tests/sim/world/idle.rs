@@ -229,6 +229,20 @@ fn first_status_reports_a_log_drive_that_began_to_refuse_writes_while_idle() {
 }
 
 #[test]
+fn first_status_reports_any_drive_that_became_unreadable_while_idle() {
+    for number in DISKS {
+        simulate(&DISKS, async |machine| {
+            sleep(5 * MINUTE).await;
+            let files = machine.disks.disk_for(&disk(number)).unwrap();
+            let mut plan = files.plan();
+            plan.read_error = 1.0;
+            files.set_plan(plan);
+            assert!(!status(&machine.client).await.fully_redundant, "disk {number}");
+        });
+    }
+}
+
+#[test]
 fn idle_server_takes_scheduled_snapshots_on_time() {
     simulate(async |machine| {
         let settings = json!({"window_seconds": 0, "schedule": {"every_seconds": 900, "keep": 9}});

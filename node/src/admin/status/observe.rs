@@ -82,7 +82,8 @@ impl StatusService {
         self.local_drives.check_if_delayed().await;
         let cluster = self.cluster_view.as_ref();
         let (report, probes) = futures::join!(Box::pin(self.report_from(leader)), Probes::of_alive(cluster));
-        let (RepairReport { mut status, damage, unresponsive, faults_waiting, healing }, leader_problem) = report?;
+        let (RepairReport { mut status, damage, mut unresponsive, faults_waiting, healing }, leader_problem) = report?;
+        unresponsive.extend(self.unreadable.lock().iter().copied());
         let (view, metadata) = (self.client.read_stale().into_rows_only(), self.node.status());
         let is_log_stalled = *self.stalled_at.lock() == Some(metadata.applied_index);
         let names = Names::read(&view)?;
