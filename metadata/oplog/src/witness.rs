@@ -123,7 +123,9 @@ impl WitnessRecord {
             let current = self.drives.difference(&present).copied().collect();
             return Err(RecoveryRejection::Stale { current, missing: base.missing(|drive| present.contains(&drive)) });
         }
-        if base.id == self.epoch && !is_complete {
+        // A drive that the log had dropped is no evidence that an operator has restored all of them.
+        let has_dropped = present.iter().any(|drive| base.quorum.contains(*drive) && !self.drives.contains(drive));
+        if !is_complete && (base.id == self.epoch || (has_dropped && !base.descends_from(self.epoch))) {
             return Err(RecoveryRejection::Shortened { last });
         }
         let mut survivors = present.iter().filter(|drive| base.quorum.contains(**drive));

@@ -56,6 +56,8 @@ pub struct Watchdog {
     witness: Mutex<Option<WitnessRecord>>,
     /// A start waits for every drive, and a running log only for its write quorum.
     is_starting: AtomicBool,
+    /// Whether an abandoned drive has responded again since the last start began.
+    has_recovered: AtomicBool,
     idle: Mutex<Vec<Worker>>,
 }
 
@@ -97,6 +99,7 @@ impl Watchdog {
             drives: Mutex::default(),
             witness: Mutex::default(),
             is_starting: AtomicBool::new(true),
+            has_recovered: AtomicBool::new(false),
             idle: Mutex::default(),
         })
     }
@@ -112,6 +115,24 @@ impl Watchdog {
 
     pub fn set_starting(&self, is_starting: bool) {
         self.is_starting.store(is_starting, Ordering::Relaxed);
+        if is_starting {
+            self.take_recovery();
+        }
+    }
+
+    /// Completes when a drive that was abandoned at the last start, or since, can be opened again.
+    pub async fn recovered(&self) {
+        while !self.take_recovery() {
+            tokio::time::sleep(self.check_interval).await;
+        }
+    }
+
+    fn take_recovery(&self) -> bool {
+        let dirs: Vec<PathBuf> = self.drives.lock().keys().cloned().collect();
+        for dir in &dirs {
+            self.drive_at(dir);
+        }
+        self.has_recovered.swap(false, Ordering::Relaxed)
     }
 
     fn drive_at(&self, path: &Path) -> Option<Arc<WatchedDrive>> {
@@ -124,6 +145,7 @@ impl Watchdog {
         // Files that were opened earlier keep failing.
         if has_recovered {
             *drive = Arc::default();
+            self.has_recovered.store(true, Ordering::Relaxed);
         }
         Some(drive.clone())
     }
@@ -208,8 +230,9 @@ impl Watchdog {
         let members = log.drives.iter().filter(|member| working.iter().any(|found| found.drive == **member)).count();
         let copies = usize::from(log.copies);
         let data = working.iter().filter(|found| found.class == DriveClass::Data).count();
+        let slow = drives.values().filter(|drive| drive.0.lock().slow > 0).count();
         // With the log on metadata drives: half of the data drives work, but a stripe needs as many as the log has copies.
-        let is_data_blocked = members == log.drives.len() && (drives.len()..copies).contains(&data);
+        let is_data_blocked = members == log.drives.len() && (slow..copies).contains(&data);
         let is_waiting = members < copies || is_data_blocked || self.is_starting.load(Ordering::Relaxed);
         let is_complete = members > log.drives.len().saturating_sub(copies);
         (is_waiting && is_complete && data > 0).then_some(drives)

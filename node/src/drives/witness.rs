@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, DriveId, EpochId, NodeId};
@@ -21,6 +22,9 @@ const FILE: &str = "log-witness.json";
 const TEMPORARY_FILE: &str = "log-witness.json.new";
 const VERSION: u8 = 1;
 const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// A write that takes longer is reported as a problem.
+const WRITE_HANG_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Held during a write. It outlives an in-process restart, so that a slow write from before cannot replace a vote.
 static WRITING: std::sync::Mutex<()> = std::sync::Mutex::new(());
@@ -104,6 +108,7 @@ pub struct WitnessFile {
     drive_disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
     /// Whether the upgrade is known to be finalized. Release 0.1.0 would force an epoch without updating the file.
     is_enabled: AtomicBool,
+    writing_since: Mutex<Option<Instant>>,
     watchdog: Option<Arc<Watchdog>>,
     problem: Mutex<Option<WitnessProblem>>,
 }
@@ -117,6 +122,7 @@ impl WitnessFile {
             drive_disks: Mutex::default(),
             is_enabled: AtomicBool::new(false),
             watchdog: None,
+            writing_since: Mutex::default(),
             problem: Mutex::new(Some(WitnessProblem::NotFinalized)),
         }
     }
@@ -134,6 +140,11 @@ impl WitnessFile {
 
     /// As of the last write. Needs no I/O.
     pub fn problem(&self) -> Option<WitnessProblem> {
+        let pending = self.writing_since.lock().map_or(Duration::ZERO, |since| since.elapsed());
+        if pending >= WRITE_HANG_TIMEOUT {
+            let reason = format!("{}: a write has hung for {} s", self.path().display(), pending.as_secs());
+            return Some(WitnessProblem::Unwritable(reason));
+        }
         self.problem.lock().clone()
     }
 
@@ -251,8 +262,10 @@ impl Witness for WitnessFile {
         }
         let _writing = WRITING.lock();
         let has_failed = matches!(self.problem(), Some(WitnessProblem::Unwritable(_)));
+        *self.writing_since.lock() = Some(Instant::now());
         let is_current = !has_failed && self.load().is_ok_and(|contents| contents.record() == *record);
         let stored = if is_current { Ok(()) } else { self.store(record) };
+        *self.writing_since.lock() = None;
         *self.problem.lock() = match stored {
             Ok(()) => {
                 self.tied_drive(&record.drives).filter(|_| record.limit.is_some()).map(WitnessProblem::SharesDisk)

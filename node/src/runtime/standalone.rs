@@ -80,12 +80,22 @@ pub(super) async fn serve(
         Ok(())
     };
     service_manager::ready(format_args!("Serving S3 on {}", process.s3_endpoint()));
+    let watchdog = process.watchdog.clone().filter(|_| runtime.local_drives.hold().is_some());
+    let recovered = async {
+        match &watchdog {
+            Some(watchdog) => watchdog.recovered().await,
+            None => std::future::pending().await,
+        }
+    };
     let other_reason = async {
         if announced.is_err() {
             return StopReason::Exit(announced);
         }
-        runtime.hold_released().await;
-        StopReason::Restart("a missing drive is being replaced".to_owned())
+        let reason = tokio::select! {
+            () = runtime.hold_released() => "a missing drive is being replaced",
+            () = recovered => "a disk responds again",
+        };
+        StopReason::Restart(reason.to_owned())
     };
     let reason = Box::pin(process.serve(&runtime, servers, other_reason)).await;
     Ok(Some((Components::Full(runtime), reason)))

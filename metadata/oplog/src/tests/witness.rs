@@ -368,6 +368,16 @@ async fn log_passes_its_lease_only_after_waiting_for_a_witness_that_hangs() {
     assert!(started.elapsed() >= Duration::from_secs(2));
 }
 
+#[tokio::test]
+async fn older_copy_of_the_survivor_is_refused_beside_the_stale_drive() {
+    let mut machine = Machine::new(1, 2).await;
+    let earlier = machine.fixture.disk(1).snapshot();
+    assert_eq!(machine.run(&[1]).await, Outcome::Wrote);
+    machine.fixture.disks[0].1 = FaultyFs::from_snapshot(1, FaultPlan::default(), earlier);
+    let opened = machine.fixture.open().await;
+    assert!(matches!(opened, Err(OpLogError::Rejected { rejection: RecoveryRejection::Shortened { .. }, .. })));
+}
+
 async fn random_life(seed: u64) -> Vec<Outcome> {
     let mut machine = Machine::new(seed, if seed.is_multiple_of(2) { 2 } else { 4 }).await;
     let mut outcomes = Vec::new();

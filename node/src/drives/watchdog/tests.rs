@@ -74,12 +74,14 @@ fn abandoned_drive_is_not_opened_again_until_its_call_has_returned() {
         assert!(!lock.try_lock().unwrap());
         assert!(matches!(DriveDir::open(watchdog.filesystem(), &path), Err(DirError::Io { .. })));
 
+        assert!(!watchdog.take_recovery());
         drop(hung);
         let started = Instant::now();
         while DriveDir::open(watchdog.filesystem(), &path).is_err() {
             assert!(started.elapsed() < Duration::from_secs(60), "the drive can be opened again");
             thread::yield_now();
         }
+        assert!(watchdog.take_recovery());
         assert!(file.truncate(1).is_err(), "a file from before stays unusable");
     }
 }
