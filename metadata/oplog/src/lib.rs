@@ -53,6 +53,7 @@ mod recovered;
 mod rejection;
 mod rereplication;
 mod scan;
+mod scrub;
 mod segments;
 mod start;
 mod stats;

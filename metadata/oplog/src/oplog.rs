@@ -234,6 +234,7 @@ impl OpLog {
                 tokio::spawn(essential("log drive monitor", monitor_drive(Arc::downgrade(&shared), drive)));
             }
         }
+        tokio::spawn(essential("log scrub", crate::scrub::run(Arc::downgrade(&shared))));
         if let Some(recorder) = shared.recorder.clone() {
             tokio::spawn(essential("log witness", recorder.run(Arc::downgrade(&shared))));
         }

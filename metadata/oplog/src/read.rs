@@ -95,7 +95,7 @@ pub(crate) async fn read_stored(
     Err(OpLogError::Unreadable { name, detail })
 }
 
-async fn read_from(
+pub(crate) async fn read_from(
     writer_mode: WriterMode,
     reader: &Reader,
     location: RecordLocation,

@@ -75,6 +75,32 @@ impl Pipeline {
         acknowledged.is_empty() || !self.stored.range(acknowledged).any(|(_, stored)| lacks(stored))
     }
 
+    /// Whether a running log has acknowledged this group and still needs it.
+    pub fn is_retained(&self, number: GroupNumber) -> bool {
+        !self.closing
+            && self.stopped.is_none()
+            && (self.floor_acknowledged..=self.tracker.acknowledged()).contains(&number)
+    }
+
+    /// The first retained group after `after`, with its copies on healthy drives.
+    pub fn next_to_scrub(&self, after: GroupNumber) -> Option<(GroupName, Vec<(usize, RecordLocation)>)> {
+        let (&number, stored) = self.stored.range(after.next().max(self.floor_acknowledged)..).next()?;
+        let healthy = stored.locations.iter().copied().filter(|(drive, _)| self.tracker.healthy().contains(drive));
+        self.is_retained(number).then(|| (GroupName { epoch: stored.epoch, number }, healthy.collect()))
+    }
+
+    /// Stops counting a damaged copy, so that the group is re-replicated. On one drive, a later copy supersedes an earlier one.
+    pub fn forget_copy(&mut self, drive: usize, number: GroupNumber, effects: &mut Effects) {
+        let was_under_replicated = self.is_under_replicated(number);
+        if let Some(stored) = self.stored.get_mut(&number) {
+            stored.locations.retain(|(holder, _)| *holder != drive);
+        }
+        if self.is_retained(number) && self.is_under_replicated(number) {
+            self.under_replicated += usize::from(!was_under_replicated);
+            effects.under_replicated = true;
+        }
+    }
+
     pub fn on_copied(
         &mut self,
         drive: usize,

@@ -238,3 +238,25 @@ async fn full_drives_are_not_reported_as_missing() {
     fill(false);
     assert_eq!(read_all(&mut fixture.open().await.unwrap().1).await.len(), 41);
 }
+
+#[tokio::test(start_paused = true)]
+async fn scrub_replaces_a_corrupt_copy_before_the_other_is_damaged_too() {
+    const MARKER: &str = "entry to corrupt";
+    let fixture = Fixture::new(12, 2);
+    let (log, _) = fixture.open().await.unwrap();
+    for (index, entry) in (0..).zip([MARKER, "second", "third", "fourth"]) {
+        log.append(vec![entries(index, &[entry])]).unwrap().await.unwrap();
+    }
+    log.close().await.unwrap();
+    for (_, disk) in &fixture.disks {
+        for (name, bytes) in bytes_of(disk) {
+            if let Some(offset) = bytes.windows(MARKER.len()).position(|window| window == MARKER.as_bytes()) {
+                disk.flip_bit(&Path::new("/drive/log").join(name), offset as u64, 3).unwrap();
+            }
+        }
+        let (log, _) = fixture.open().await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+        assert_eq!(log.read(0..1, usize::MAX).await.unwrap(), [MARKER]);
+        log.close().await.unwrap();
+    }
+}
