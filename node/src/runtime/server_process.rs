@@ -176,9 +176,11 @@ fn describe(skipped: &SkippedDir) -> String {
 /// How to continue with the history on these drives.
 fn keep_history(drives: &[DriveId], discovery: &Discovery, process: &Process) -> String {
     let latest = WitnessFile::new(process.env.files.clone(), &process.config.state).drives();
-    let has_continued = drives.iter().any(|drive| latest.contains(drive));
     let (own, others): (Vec<_>, Vec<_>) =
         discovery.present.iter().partition(|(_, identity)| drives.contains(&identity.drive));
+    // A witness that names both sides cannot tell them apart.
+    let has_continued = drives.iter().any(|drive| latest.contains(drive))
+        && !others.iter().any(|(_, identity)| latest.contains(&identity.drive));
     format!(
         "to keep {}{}, unmount the other drives and start with --without {} --accept-loss",
         own.iter().map(|(path, _)| path.display().to_string()).collect::<Vec<_>>().join(", "),
