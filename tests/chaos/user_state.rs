@@ -119,3 +119,14 @@ fn conversion_to_a_cluster_finds_the_keys() {
     home.shell("./cairn init --from-server data --dir node --peer-listen 127.0.0.1:7000");
     home.shell("cmp node/cluster.json .local/state/cairn/data-*/cluster.json");
 }
+
+#[test]
+fn conversion_waits_until_a_dropped_drive_has_rejoined() {
+    let Some(home) = ordinary_home() else { return };
+    start(&home, "first second").stop();
+    start(&home, "first").stop();
+    for drives in ["second", "first second"] {
+        let command = format!("init --from-server {drives} --dir node --peer-listen 127.0.0.1:7000");
+        home.assert_fails(&mut home.cairn(&command), "has continued without");
+    }
+}

@@ -20,6 +20,7 @@ use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
 use crate::drives::discovery::{self, DiscoveryError};
 use crate::drives::raft_identity::first_voter;
 use crate::drives::remembered::{self, RememberedError};
+use crate::drives::witness::WitnessFile;
 use crate::setup::{CreatedFile, NodeSetup, SetupOptions};
 use cairn_admin_api::format::counted;
 
@@ -36,6 +37,13 @@ pub enum ConversionError {
     Unusable { path: PathBuf, reason: String },
     #[error("{} already belongs to a cluster node: start it with `cairn server --config FILE` (FILE is that node's configuration)", path.display())]
     Node { path: PathBuf },
+    /// A cluster node has no witness, so it would not notice that the drive is stale, or has writes that the others lack.
+    #[error(
+        "the server has continued without {}: start the server once with all its drives, so that this one can rejoin. If it was \
+         drained or replaced, leave it out",
+        path.display()
+    )]
+    LeftBehind { path: PathBuf },
     #[error(transparent)]
     Cluster(#[from] ClusterFileError),
     #[error("{} belongs to another cluster: use a different --dir", path.display())]
@@ -76,6 +84,14 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
     let file = ClusterFile::read_if_present(&state.join(CLUSTER_FILE))?;
     let file = file.filter(|file| file.cluster == dirs[0].identity().cluster);
     let file = file.ok_or_else(|| ConversionError::NoClusterFile { state: state.to_owned() })?;
+    let current = WitnessFile::new(files.clone(), state).drives();
+    // A failover leaves one or two drives.
+    if matches!(current.len(), 1 | 2)
+        && config.metadata_drives.is_empty()
+        && let Some(dir) = dirs.iter().find(|dir| !current.contains(&dir.identity().drive))
+    {
+        return Err(ConversionError::LeftBehind { path: dir.path().to_owned() });
+    }
     key_files::create_directory(&options.dir, 0o750).map_err(failed(&options.dir))?;
     let dir = std::path::absolute(&options.dir).map_err(failed(&options.dir))?;
     let (cluster, node) = (dir.join(CLUSTER_FILE), dir.join(NODE_FILE));
