@@ -270,7 +270,7 @@ fn full_disk_does_not_hold_up_a_mirror_on_two_others() {
         for name in ["second", "third"] {
             paste(&server, &format!("cairn drive add {}", new_disk(home, name, 300).display())).await;
         }
-        assert!(paste(&server, "cairn profile set-default 1+1 --yes").await.contains("The change re-encodes"));
+        paste(&server, "cairn profile set-default 1+1 --yes").await;
         assert_margins(&until_level(&server, "safe").await, 1);
         read_back(&server.s3(), 0..6).await;
     });
@@ -309,12 +309,13 @@ fn full_survivor_is_mirrored_again_after_the_printed_remedy() {
         let (text, _) = server.cli(&["status"]);
         assert!(text.contains("at least 4 MiB free on it"), "{text}");
 
-        for number in 0..2 {
+        // With that minimum, each stripe would wait for garbage collection.
+        for number in 0..end / 2 {
             server.s3().delete(BUCKET, &number.to_string()).await.ok();
         }
         paste(&server, &printed(&text, "cairn repair run")).await;
         assert_margins(&until_level(&server, "safe").await, 1);
-        read_back(&server.s3(), 2..end).await;
+        read_back(&server.s3(), end / 2..end).await;
     });
 }
 

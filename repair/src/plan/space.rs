@@ -154,7 +154,9 @@ pub(crate) fn wait_reason(left: &[Reshape], drives: &[DriveHeadroom]) -> String 
     let drive = fullest.drive;
     let remedy = if left.iter().all(|reshape| frees_as_much(reshape, drive)) {
         let mebibytes = left.iter().map(chunk_bytes).max().unwrap_or(0).div_ceil(MIB);
-        format!("delete objects until `cairn drive ls` shows at least {mebibytes} MiB free on it")
+        format!(
+            "delete objects until `cairn drive ls` shows at least {mebibytes} MiB free on it (more makes it faster)"
+        )
     } else {
         "delete objects or add a drive".to_owned()
     };

@@ -2,7 +2,7 @@
 
 use cairn_core::{DriveId, Geometry};
 use cairn_repair::plan::Plan;
-use cairn_repair::plan::space::{DriveHeadroom, DriveOutlook, Reencoding, forecast, limit};
+use cairn_repair::plan::space::{DriveHeadroom, DriveOutlook, Reencoding, Shortage, forecast, limit};
 
 const STRIPES: u64 = 10;
 const STRIPE_BYTES: u64 = 12;
@@ -57,4 +57,22 @@ fn forecast_agrees_with_repair() {
             );
         }
     }
+}
+
+#[test]
+fn mirror_goes_around_a_small_or_full_drive_only_if_two_others_have_space() {
+    let work = Reencoding {
+        to: Geometry::standard_for(2),
+        data_bytes: 100,
+        stripe_bytes_max: STRIPE_BYTES,
+        has_parity: false,
+    };
+    let drive = |number, available_bytes, replaced_bytes| {
+        let headroom =
+            DriveHeadroom { drive: DriveId(number), available_bytes, margin_bytes: MARGIN_BYTES, garbage_bytes: 0 };
+        DriveOutlook { headroom, replaced_bytes, drives: 1 }
+    };
+    assert_eq!(forecast(&work, &[drive(0, 1000, 100), drive(1, 99, 0)]), Err(Shortage::Capacity));
+    assert_eq!(forecast(&work, &[drive(0, 0, 100), drive(1, 200, 0)]), Err(Shortage::FullDrive(DriveId(0))));
+    assert_eq!(forecast(&work, &[drive(0, 0, 100), drive(1, 200, 0), drive(2, 200, 0)]), Ok(()));
 }
