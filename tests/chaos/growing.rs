@@ -303,11 +303,13 @@ fn full_survivor_is_mirrored_again_after_the_printed_remedy() {
         while put(&server.s3(), end).await {
             end += 1;
         }
+        // Repair would keep trying to use a remainder of more than one chunk.
+        fs::write(home.join("first/ballast"), vec![1; 2 * OBJECT_BYTES as usize]).unwrap();
         paste(&server, &advised(&server, "cairn drive replace", &new_disk(home, "new", 400))).await;
         let cause = format!("{} has too little free space", disks[0].display());
         status_when(&server, |status| status["verdict"].to_string().contains(&cause)).await;
         let (text, _) = server.cli(&["status"]);
-        assert!(text.contains("at least 4 MiB free on it"), "{text}");
+        assert!(text.contains("at least 8 MiB free on it"), "{text}");
 
         // With that minimum, each stripe would wait for garbage collection.
         for number in 0..end / 2 {

@@ -153,7 +153,8 @@ pub(crate) fn wait_reason(left: &[Reshape], drives: &[DriveHeadroom]) -> String 
     };
     let drive = fullest.drive;
     let remedy = if left.iter().all(|reshape| frees_as_much(reshape, drive)) {
-        let mebibytes = left.iter().map(chunk_bytes).max().unwrap_or(0).div_ceil(MIB);
+        // The free space is divided between the open segment and the filesystem, and a chunk must fit into one of them.
+        let mebibytes = 2 * left.iter().map(chunk_bytes).max().unwrap_or(0).div_ceil(MIB);
         format!(
             "delete objects until `cairn drive ls` shows at least {mebibytes} MiB free on it (more makes it faster)"
         )
