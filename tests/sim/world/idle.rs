@@ -13,6 +13,7 @@ use cairn_node::runtime::NodeRuntime;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::{Operation, Outcome, Row as _};
+use http_body_util::Full;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -47,8 +48,9 @@ fn content() -> Bytes {
     vec![7; 300_000].into()
 }
 
-/// Runs a scenario on a server with one object, in a bucket with Object Lock.
-fn simulate(scenario: impl AsyncFnOnce(Machine) + Send) {
+/// Runs a scenario on a server with one object, in a bucket with Object Lock. The `mounted` disks can fail, and only
+/// the others can be slow.
+fn simulate(mounted: &[u64], scenario: impl AsyncFnOnce(Machine) + Send) {
     with_large_stack(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
@@ -56,7 +58,7 @@ fn simulate(scenario: impl AsyncFnOnce(Machine) + Send) {
             let clock = MachineClock::new(0, 0);
             let disks = Disks::default();
             let latency = Latency::new(0);
-            DISKS.into_iter().for_each(|number| disks.mount(&disk(number), number));
+            mounted.iter().for_each(|&number| disks.mount(&disk(number), number));
             let files = PoweredFiles {
                 files: world.files.clone(),
                 disks: disks.clone(),
@@ -106,7 +108,7 @@ impl Machine {
 
 #[test]
 fn idle_server_uses_its_disks_once_an_hour() {
-    simulate(async |machine| {
+    simulate(&DISKS, async |machine| {
         machine.lock().await;
         let rule = "<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/><Expiration><Days>9</Days></Expiration></Rule>\
                     </LifecycleConfiguration>";
@@ -129,7 +131,9 @@ fn idle_server_uses_its_disks_once_an_hour() {
         while started.elapsed() < 3 * HOUR {
             sleep(5 * MINUTE).await;
             assert!(machine.is_redundant_in_metrics().await);
-            assert_eq!(machine.client.send("GET", "/health/ready", "", Bytes::new()).await.0, 200);
+            let probe =
+                http::Request::get("/health/ready").header("host", "127.0.0.1:9000").body(Full::new(Bytes::new()));
+            assert_eq!(machine.client.gateway.handle(probe.unwrap()).await.status(), 200);
             let lag_ms = machine.clock.wall().0.checked_sub(machine.server.client().confirmed_time().0).unwrap();
             assert!(Duration::from_millis(lag_ms) < HOUR + MINUTE);
         }
@@ -147,7 +151,7 @@ fn idle_server_uses_its_disks_once_an_hour() {
 
 #[test]
 fn lock_ends_on_time_for_a_request_after_idleness() {
-    simulate(async |machine| {
+    simulate(&[], async |machine| {
         machine.lock().await;
         sleep(44 * MINUTE).await;
         assert_eq!(machine.delete_version().await, 403);
@@ -158,7 +162,7 @@ fn lock_ends_on_time_for_a_request_after_idleness() {
 
 #[test]
 fn clock_step_while_idle_is_reported_and_ends_no_lock() {
-    simulate(async |machine| {
+    simulate(&[], async |machine| {
         machine.lock().await;
         sleep(5 * MINUTE).await;
         machine.clock.jump(86_400_000);
@@ -170,10 +174,12 @@ fn clock_step_while_idle_is_reported_and_ends_no_lock() {
 
 #[test]
 fn shutdown_records_the_idle_time() {
-    simulate(async |machine| {
+    simulate(&[], async |machine| {
         machine.let_disks_spin_down().await;
         drop(machine.client);
         machine.server.stop().await.unwrap();
+        // A monitor that was waiting for its drive still holds the lock.
+        sleep(Duration::from_secs(1)).await;
         let (server, _) = start(&machine.env, false).await;
         assert_eq!(server.metadata().clock_offsets().late_ms, 0);
     });
@@ -181,10 +187,12 @@ fn shutdown_records_the_idle_time() {
 
 #[test]
 fn spin_up_fails_no_request_and_no_drive() {
-    simulate(async |machine| {
+    simulate(&[], async |machine| {
         for body in [Bytes::from("inline"), content()] {
             machine.let_disks_spin_down().await;
+            let started = Instant::now();
             machine.put(OBJECT, "", body).await;
+            assert!(started.elapsed() >= SPIN_UP);
         }
         machine.let_disks_spin_down().await;
         assert!(status(&machine.client).await.fully_redundant);
@@ -193,7 +201,7 @@ fn spin_up_fails_no_request_and_no_drive() {
 
 #[test]
 fn status_reports_disks_that_do_not_spin_up_until_they_do() {
-    simulate(async |machine| {
+    simulate(&[], async |machine| {
         sleep(5 * MINUTE).await;
         machine.latency.hang_until(Instant::now() + Duration::from_secs(25));
         assert!(!status(&machine.client).await.fully_redundant);
@@ -205,7 +213,7 @@ fn status_reports_disks_that_do_not_spin_up_until_they_do() {
 
 #[test]
 fn first_scrape_reports_a_drive_that_was_removed_while_idle() {
-    simulate(async |machine| {
+    simulate(&DISKS, async |machine| {
         sleep(5 * MINUTE + Duration::from_secs(1)).await;
         machine.disks.disk_for(&disk(3)).unwrap().delete_tree(&disk(3));
         assert!(!machine.is_redundant_in_metrics().await);
@@ -216,7 +224,7 @@ fn first_scrape_reports_a_drive_that_was_removed_while_idle() {
 fn first_status_reports_a_log_drive_that_began_to_refuse_writes_while_idle() {
     let mut reported = 0;
     for number in DISKS {
-        simulate(async |machine| {
+        simulate(&DISKS, async |machine| {
             sleep(5 * MINUTE).await;
             let files = machine.disks.disk_for(&disk(number)).unwrap();
             let mut plan = files.plan();
@@ -244,7 +252,7 @@ fn first_status_reports_any_drive_that_became_unreadable_while_idle() {
 
 #[test]
 fn idle_server_takes_scheduled_snapshots_on_time() {
-    simulate(async |machine| {
+    simulate(&[], async |machine| {
         let settings = json!({"window_seconds": 0, "schedule": {"every_seconds": 900, "keep": 9}});
         post(&machine.client, "history/settings", json!({"bucket": "idle", "settings": settings})).await;
         // From 22:13:20 to 22:45:20.
@@ -257,7 +265,7 @@ fn idle_server_takes_scheduled_snapshots_on_time() {
 
 #[test]
 fn idle_server_ends_a_session_without_a_client() {
-    simulate(async |machine| {
+    simulate(&[], async |machine| {
         let client = machine.server.client();
         let id = SessionId(7);
         let register = Operation::RegisterSession { id, kind: SessionKind::Gateway, node: machine.server.node() };
