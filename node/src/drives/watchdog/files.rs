@@ -196,16 +196,17 @@ impl File for WatchedFile {
         self.call(move |file| file.truncate(length))
     }
 
+    // The attributes of an open file are in memory.
     fn len(&self) -> io::Result<u64> {
-        self.call(File::len)
+        self.file()?.len()
     }
 
     fn allocated_bytes(&self) -> io::Result<u64> {
-        self.call(File::allocated_bytes)
+        self.file()?.allocated_bytes()
     }
 
     fn identity(&self) -> io::Result<FileIdentity> {
-        self.call(File::identity)
+        self.file()?.identity()
     }
 
     fn try_lock(&self) -> io::Result<bool> {
