@@ -182,7 +182,8 @@ async fn status_matches_drives_during_drain() {
     let server = start_with_objects(&launch, &mut generator).await;
     let s3 = server.s3();
     assert_eq!(server.cli(&["repair", "pause"]).1, 0);
-    assert_eq!(server.cli(&["repair", "throttle", "--bytes-per-second", "512KiB"]).1, 0);
+    // The drain must last long enough for a busy machine to count the chunks and pause it.
+    assert_eq!(server.cli(&["repair", "throttle", "--bytes-per-second", "192KiB"]).1, 0);
     assert_eq!(server.cli(&["drive", "drain", "drive-3", "--yes"]).1, 0);
     let left = async || {
         let stripes = stripes(&s3).await;
