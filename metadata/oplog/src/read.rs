@@ -95,7 +95,7 @@ pub(crate) async fn read_stored(
     Err(OpLogError::Unreadable { name, detail })
 }
 
-pub(crate) async fn read_from(
+async fn read_from(
     writer_mode: WriterMode,
     reader: &Reader,
     location: RecordLocation,

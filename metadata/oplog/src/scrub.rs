@@ -1,15 +1,17 @@
 //! Verifies every copy of the retained groups, and has damaged ones re-replicated. A start checks only the heads of older groups, and a
 //! read stops at the first intact copy, so nothing else finds such damage before the other copies are lost.
 
+use std::io;
 use std::sync::Weak;
 use std::time::Duration;
 
+use cairn_journal::{JournalError, Reader, RecordLocation, WriterMode};
 use tokio::time::sleep;
 
-use crate::group::GroupNumber;
+use crate::drive_log::{check_group, read_group};
+use crate::group::{GroupName, GroupNumber, StoredName};
 use crate::oplog::{Shared, apply_effects};
 use crate::pipeline::Effects;
-use crate::read::read_from;
 
 const INITIAL_DELAY: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -41,8 +43,15 @@ async fn verify_next(log: &Weak<Shared>, after: GroupNumber) -> Option<GroupNumb
         let id = drive.id;
         let Some(reader) = drive.reader.clone() else { continue };
         drop(drive);
-        match read_from(writer_mode, &reader, location, name).await {
-            Ok(_) => has_intact_copy = true,
+        let verify = move || verify_on_device(&reader, location, name);
+        let verified = match writer_mode {
+            WriterMode::Task => verify(),
+            WriterMode::Thread => {
+                tokio::task::spawn_blocking(verify).await.unwrap_or_else(|error| Err(error.to_string()))
+            }
+        };
+        match verified {
+            Ok(()) => has_intact_copy = true,
             Err(reason) => damaged.push((position, id, reason)),
         }
     }
@@ -51,15 +60,27 @@ async fn verify_next(log: &Weak<Shared>, after: GroupNumber) -> Option<GroupNumb
     if !shared.pipeline().is_retained(name.number) {
         return Some(name.number);
     }
+    // One copy is kept, because its error may be transient. Without the others, the status reports the group as under-replicated.
+    if !has_intact_copy && let Some((_, drive, reason)) = damaged.pop() {
+        tracing::error!(%drive, %name, reason, "an operation log group has no readable copy");
+    }
     for (position, drive, reason) in damaged {
-        if !has_intact_copy {
-            tracing::error!(%drive, %name, reason, "an operation log group has no readable copy");
-            continue;
-        }
         tracing::warn!(%drive, %name, reason, "replacing a damaged copy of an operation log group");
         let mut effects = Effects::default();
         shared.pipeline().forget_copy(position, name.number, &mut effects);
         apply_effects(&shared, effects);
     }
     Some(name.number)
+}
+
+/// Bypasses the page cache, if the filesystem allows that. Blocks.
+fn verify_on_device(reader: &Reader, location: RecordLocation, name: GroupName) -> Result<(), String> {
+    let group = match reader.read_record_direct(location, &StoredName::Group(name).encode()) {
+        Ok(record) => check_group(record, name),
+        Err(JournalError::Io { source, .. }) if source.kind() == io::ErrorKind::Unsupported => {
+            read_group(reader, location, name)
+        }
+        Err(error) => Err(error.to_string()),
+    };
+    group.map(drop)
 }
