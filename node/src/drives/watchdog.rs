@@ -187,6 +187,7 @@ impl Watchdog {
                     drive.abandon_if_slow(dir);
                 }
                 if drive.is_abandoned() {
+                    drive.0.lock().slow -= 1;
                     return Err(abandoned());
                 }
                 result = returned.recv_timeout(self.check_interval);

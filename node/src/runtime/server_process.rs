@@ -247,7 +247,8 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) ->
     }
     if missing.is_none_or(|missing| missing.iter().any(is_attached)) && metadata_store::is_unusable(&error) {
         advice.push(
-            "if the metadata is permanently lost, rebuild it with `cairn recover --scan`, or with `cairn restore --from URL --key-file FILE` \
+            "first reattach any drive that is absent; if the metadata is permanently lost, rebuild it with `cairn recover --scan`, \
+             or with `cairn restore --from URL --key-file FILE` \
              (URL is an external backup, and FILE is its key)"
                 .to_owned(),
         );
