@@ -89,6 +89,15 @@ impl WriteTimers {
         oldest.is_some_and(|(_, since)| now.since(*since) >= timeouts.hedge)
     }
 
+    /// For how long each drive has been writing a group that another drive has synced, and that is not acknowledged without it.
+    pub fn awaited(&self, now: MonotonicTime) -> impl Iterator<Item = (usize, Duration)> {
+        let lagging = self.groups.first_key_value().filter(|(_, times)| times.first_synced.is_some());
+        self.outstanding.iter().enumerate().filter_map(move |(drive, outstanding)| {
+            let (_, since) = outstanding.iter().find(|(number, _)| Some(number) == lagging.map(|(first, _)| first))?;
+            Some((drive, now.since(*since)))
+        })
+    }
+
     /// Returns the expired timers. Call again after [`Due::wait`], and whenever a group is formed.
     pub fn due(&mut self, now: MonotonicTime, timeouts: Timeouts, acknowledged_up_to: GroupNumber) -> Due {
         let mut due = Due::default();
@@ -165,6 +174,18 @@ mod tests {
             "the delay grows with the time of the first sync"
         );
         assert_eq!(timers.due(at(2700), TIMEOUTS, GroupNumber(0)).slow, [GroupNumber(1)]);
+    }
+
+    #[test]
+    fn drive_is_awaited_from_the_first_sync_until_the_acknowledgement() {
+        let mut timers = sent_to_three();
+        let awaited = |timers: &WriteTimers| timers.awaited(at(9000)).collect::<Vec<_>>();
+        assert_eq!(awaited(&timers), [], "all drives are stalled");
+        timers.on_completed(0, GroupNumber(1), true, at(2));
+        timers.on_completed(2, GroupNumber(1), true, at(2));
+        assert_eq!(awaited(&timers), [(1, Duration::from_secs(9))]);
+        timers.on_acknowledged(GroupNumber(1));
+        assert_eq!(awaited(&timers), []);
     }
 
     #[test]

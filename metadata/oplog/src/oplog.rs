@@ -163,7 +163,7 @@ impl OpLog {
         for name in names.chain(own) {
             let locations =
                 logs.iter().enumerate().filter_map(|(drive, log)| Some((drive, log.locations.group(name)?)));
-            stored.insert(name.number, GroupLocations { epoch: name.epoch, locations: locations.collect() });
+            stored.insert(name.number, GroupLocations::new(name.epoch, locations.collect()));
         }
         let mut drives = Vec::new();
         let dirs = logs.iter().map(DriveLog::dir).collect();
@@ -338,11 +338,13 @@ impl OpLog {
         let pipeline = self.shared.pipeline();
         let id = |drive: &usize| drives[*drive].id;
         let usage = drives.iter();
+        let awaited = pipeline.awaited(self.shared.clock().elapsed());
         Stats {
             epoch: pipeline.epoch.clone(),
             healthy: pipeline.tracker.healthy().iter().map(id).collect(),
             failed: pipeline.failed.iter().map(|failure| failure.drive).collect(),
             failures: pipeline.failed.clone(),
+            awaited: awaited.map(|(drive, waited)| (id(&drive), waited)).collect(),
             stopped: pipeline.stopped().is_some(),
             under_replicated: pipeline.under_replicated,
             copied: pipeline.counters.copied,

@@ -92,6 +92,14 @@ pub(crate) struct Effects {
 pub(crate) struct GroupLocations {
     pub epoch: EpochId,
     pub locations: Vec<(usize, RecordLocation)>,
+    /// Copies that could not be read, at most one for each drive. They do not count, but are tried last: the error may be transient.
+    pub damaged: Vec<(usize, RecordLocation)>,
+}
+
+impl GroupLocations {
+    pub fn new(epoch: EpochId, locations: Vec<(usize, RecordLocation)>) -> Self {
+        Self { epoch, locations, damaged: Vec::new() }
+    }
 }
 
 /// Counted since the log was opened.
@@ -403,7 +411,7 @@ impl Pipeline {
         effects.group_formed = true;
         match self.tracker.launch(number) {
             Ok(targets) => {
-                self.stored.insert(number, GroupLocations { epoch, locations: Vec::new() });
+                self.stored.insert(number, GroupLocations::new(epoch, Vec::new()));
                 targets.iter().for_each(|drive| self.timers.on_sent(drive, number, now));
                 let writes = targets.iter().map(|drive| (GroupWrite { number, drive }, append.clone()));
                 effects.writes.extend(writes);
@@ -562,7 +570,7 @@ impl Pipeline {
             ordinal: span.ordinal,
             first_index: span.first_index,
             count: span.count,
-            locations: self.in_read_order(&stored.locations),
+            locations: self.in_read_order(stored),
         })
     }
 

@@ -1,5 +1,5 @@
 //! Reads entries from the entry cache, the page cache or a drive, in that order. Every group is verified, and a corrupt
-//! or unreadable copy is skipped in favor of the next one.
+//! or unreadable copy is skipped in favor of the next one, and replaced.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use cairn_journal::{Reader, RecordLocation, WriterMode};
 use crate::drive_log::{StoredGroup, check_group, read_group};
 use crate::error::OpLogError;
 use crate::group::{GroupName, StoredName};
-use crate::oplog::Shared;
-use crate::pipeline::EntryLocation;
+use crate::oplog::{Shared, apply_effects};
+use crate::pipeline::{Effects, EntryLocation};
 
 /// See [`crate::OpLog::read`].
 pub(crate) async fn read(shared: &Arc<Shared>, range: Range<u64>, bytes_max: usize) -> Result<Vec<Bytes>, OpLogError> {
@@ -69,7 +69,7 @@ fn extract_entries(group: &StoredGroup, located: &EntryLocation, index: u64, end
 pub(crate) async fn read_kept(shared: &Arc<Shared>, name: GroupName) -> Result<StoredGroup, OpLogError> {
     let locations = {
         let pipeline = shared.pipeline();
-        pipeline.stored.get(&name.number).map(|stored| pipeline.in_read_order(&stored.locations))
+        pipeline.stored.get(&name.number).map(|stored| pipeline.in_read_order(stored))
     };
     read_stored(shared, name, &locations.unwrap_or_default()).await
 }
@@ -87,12 +87,22 @@ pub(crate) async fn read_stored(
         match read_from(shared.writer_mode(), reader, location, name).await {
             Ok(group) => return Ok(group),
             Err(reason) => {
-                tracing::warn!(drive = %open_drive.id, %name, reason, "cannot read an operation log group from this drive");
+                report_damage(shared, name, (drive, location), &reason);
                 detail.push_str(&format!("{}: {reason}; ", open_drive.id));
             }
         }
     }
     Err(OpLogError::Unreadable { name, detail })
+}
+
+/// Has a copy replaced that could not be read. Until then, the status reports the group as under-replicated.
+pub(crate) fn report_damage(shared: &Arc<Shared>, name: GroupName, copy: (usize, RecordLocation), reason: &str) {
+    let mut effects = Effects::default();
+    let was_counted = shared.pipeline().mark_damaged(name.number, copy, &mut effects);
+    if was_counted {
+        tracing::warn!(drive = %shared.drive(copy.0).id, %name, reason, "replacing a damaged copy of an operation log group");
+    }
+    apply_effects(shared, effects);
 }
 
 async fn read_from(

@@ -20,6 +20,9 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 
 const DRIVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How soon a group without a readable copy is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Copies under-replicated groups until each is on r healthy drives, then waits for a notification.
 pub(crate) async fn rereplicate(log: Weak<Shared>, under_replicated: Arc<Notify>) {
     let mut after = GroupNumber::ZERO;
@@ -29,14 +32,18 @@ pub(crate) async fn rereplicate(log: Weak<Shared>, under_replicated: Arc<Notify>
         let batch = shared.pipeline().next_under_replicated(after, BATCH_GROUPS, shared.clock().elapsed());
         if batch.is_empty() {
             let copied = shared.pipeline().counters.copied;
-            drop(shared);
             after = GroupNumber::ZERO;
+            let has_failed = !shared.pipeline().next_under_replicated(after, 1, shared.clock().elapsed()).is_empty();
+            drop(shared);
             // A pass adds one copy to each group, which is not enough if several drives failed at once.
             if copied == std::mem::replace(&mut copied_before, copied) {
-                under_replicated.notified().await;
+                tokio::select! {
+                    biased;
+                    () = under_replicated.notified() => {}
+                    () = tokio::time::sleep(RETRY_INTERVAL), if has_failed => {}
+                }
             }
         } else {
-            // A group that cannot be copied is skipped until a drive fails or returns.
             after = copy(&shared, batch).await;
         }
     }

@@ -10,8 +10,8 @@ use tokio::time::sleep;
 
 use crate::drive_log::{check_group, read_group};
 use crate::group::{GroupName, GroupNumber, StoredName};
-use crate::oplog::{Shared, apply_effects};
-use crate::pipeline::Effects;
+use crate::oplog::Shared;
+use crate::read::report_damage;
 
 const INITIAL_DELAY: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -36,13 +36,8 @@ pub(crate) async fn run(log: Weak<Shared>) {
 async fn verify_next(log: &Weak<Shared>, after: GroupNumber) -> Option<GroupNumber> {
     let writer_mode = log.upgrade()?.writer_mode();
     let (name, locations) = log.upgrade()?.pipeline().next_to_scrub(after)?;
-    let mut damaged = Vec::new();
-    let mut has_intact_copy = false;
     for (position, location) in locations {
-        let drive = log.upgrade()?.drive(position);
-        let id = drive.id;
-        let Some(reader) = drive.reader.clone() else { continue };
-        drop(drive);
+        let Some(reader) = log.upgrade()?.drive(position).reader.clone() else { continue };
         let verify = move || verify_on_device(&reader, location, name);
         let verified = match writer_mode {
             WriterMode::Task => verify(),
@@ -50,25 +45,9 @@ async fn verify_next(log: &Weak<Shared>, after: GroupNumber) -> Option<GroupNumb
                 tokio::task::spawn_blocking(verify).await.unwrap_or_else(|error| Err(error.to_string()))
             }
         };
-        match verified {
-            Ok(()) => has_intact_copy = true,
-            Err(reason) => damaged.push((position, id, reason)),
+        if let Err(reason) = verified {
+            report_damage(&log.upgrade()?, name, (position, location), &reason);
         }
-    }
-    let shared = log.upgrade()?;
-    // The group may have been purged meanwhile.
-    if !shared.pipeline().is_retained(name.number) {
-        return Some(name.number);
-    }
-    // One copy is kept, because its error may be transient. Without the others, the status reports the group as under-replicated.
-    if !has_intact_copy && let Some((_, drive, reason)) = damaged.pop() {
-        tracing::error!(%drive, %name, reason, "an operation log group has no readable copy");
-    }
-    for (position, drive, reason) in damaged {
-        tracing::warn!(%drive, %name, reason, "replacing a damaged copy of an operation log group");
-        let mut effects = Effects::default();
-        shared.pipeline().forget_copy(position, name.number, &mut effects);
-        apply_effects(&shared, effects);
     }
     Some(name.number)
 }

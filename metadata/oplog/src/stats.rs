@@ -1,6 +1,7 @@
 //! Statistics of a running log.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_core::DriveId;
 use cairn_journal::Usage;
@@ -18,6 +19,8 @@ pub struct Stats {
     /// The members that were excluded after an error.
     pub failed: Vec<DriveId>,
     pub failures: Vec<DriveFailure>,
+    /// The members that hold up a group which another has synced, and for how long they have been writing it.
+    pub awaited: Vec<(DriveId, Duration)>,
     /// Whether the log no longer accepts appends.
     pub stopped: bool,
     pub under_replicated: usize,

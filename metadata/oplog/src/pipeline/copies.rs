@@ -2,6 +2,7 @@
 //! counted, although recovery may still find them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_core::{EpochId, MonotonicTime};
 use cairn_journal::{JournalError, RecordLocation};
@@ -63,7 +64,7 @@ impl Pipeline {
         let tasks = groups.filter_map(|(&number, stored)| {
             let target = self.target_for(goal, number, stored, now)?;
             let name = GroupName { epoch: stored.epoch, number };
-            Some(CopyTask { name, locations: self.in_read_order(&stored.locations), target })
+            Some(CopyTask { name, locations: self.in_read_order(stored), target })
         });
         tasks.take(limit).collect()
     }
@@ -89,16 +90,22 @@ impl Pipeline {
         self.is_retained(number).then(|| (GroupName { epoch: stored.epoch, number }, healthy.collect()))
     }
 
-    /// Stops counting a damaged copy, so that the group is re-replicated. On one drive, a later copy supersedes an earlier one.
-    pub fn forget_copy(&mut self, drive: usize, number: GroupNumber, effects: &mut Effects) {
+    /// Stops counting a copy that could not be read, so that the group is re-replicated. On one drive, a later copy supersedes an
+    /// earlier one. Returns whether the copy was counted until now; the group may have been purged or copied again since the read.
+    pub fn mark_damaged(&mut self, number: GroupNumber, copy: (usize, RecordLocation), effects: &mut Effects) -> bool {
         let was_under_replicated = self.is_under_replicated(number);
-        if let Some(stored) = self.stored.get_mut(&number) {
-            stored.locations.retain(|(holder, _)| *holder != drive);
-        }
-        if self.is_retained(number) && self.is_under_replicated(number) {
+        let is_retained = self.is_retained(number);
+        let Some(stored) = self.stored.get_mut(&number).filter(|it| is_retained && it.locations.contains(&copy)) else {
+            return false;
+        };
+        stored.locations.retain(|counted| *counted != copy);
+        stored.damaged.retain(|(drive, _)| *drive != copy.0);
+        stored.damaged.push(copy);
+        if self.is_under_replicated(number) {
             self.under_replicated += usize::from(!was_under_replicated);
             effects.under_replicated = true;
         }
+        true
     }
 
     pub fn on_copied(
@@ -126,6 +133,11 @@ impl Pipeline {
             }
             Err(source) => self.exclude_drive(drive, source, now, effects),
         }
+    }
+
+    /// See [`crate::Stats::awaited`].
+    pub fn awaited(&self, now: MonotonicTime) -> impl Iterator<Item = (usize, Duration)> {
+        self.timers.awaited(now)
     }
 
     pub fn on_copy_submitted(&mut self, drive: usize, number: GroupNumber, now: MonotonicTime) {
@@ -169,11 +181,12 @@ impl Pipeline {
         self.stored.get(&number).is_some_and(|stored| goal.holders(stored) < goal.copies)
     }
 
-    /// Sorts copies for reading: healthy drives first, excluded drives last.
-    pub fn in_read_order(&self, locations: &[(usize, RecordLocation)]) -> Vec<(usize, RecordLocation)> {
+    /// The copies in the order for reading: those on healthy drives, those on excluded drives, and the damaged ones.
+    pub fn in_read_order(&self, stored: &GroupLocations) -> Vec<(usize, RecordLocation)> {
         let healthy = self.tracker.healthy();
-        let mut locations = locations.to_vec();
+        let mut locations = stored.locations.clone();
         locations.sort_by_key(|(drive, _)| healthy.iter().position(|other| other == drive).unwrap_or(usize::MAX));
+        locations.extend(&stored.damaged);
         locations
     }
 

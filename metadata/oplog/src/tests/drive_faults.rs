@@ -37,11 +37,15 @@ impl Gate {
     }
 }
 
-/// Opens a log on six drives with their own threads, so that one can hang independently.
+const HEDGE_AFTER: Duration = Duration::from_millis(100);
+const DRIVE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Opens a log on six drives with their own threads, so that one can hang independently. Its clock is advanced only by the test, so
+/// a busy machine makes no other drive slow.
 async fn threaded(seed: u64) -> (Fixture, OpLog, Vec<Gate>) {
     let mut fixture = Fixture::new(seed, 6);
-    fixture.options.clock = SystemClock::start();
-    fixture.options.hedge_after = Duration::from_millis(100);
+    fixture.options.hedge_after = HEDGE_AFTER;
+    fixture.options.drive_timeout = DRIVE_TIMEOUT;
     let gates = fixture.disks.iter().map(|(_, disk)| Gate::on(disk)).collect();
     let drives =
         fixture.disks.iter().map(|(id, disk)| LogDrive { id: *id, dir: "/drive".into(), files: disk.shared() });
@@ -60,21 +64,29 @@ async fn wait_until(what: &str, ready: impl Fn() -> bool) {
     }
 }
 
+/// Appends an entry while the first drives hang, and lets the hedge delay pass once the others have synced it.
+async fn append_past_hung_drives(fixture: &Fixture, log: &OpLog, index: u64, hung: usize) {
+    let appended = log.append(vec![entries(index, &["hedged"])]).unwrap();
+    wait_until("only the hung drives are awaited", || log.stats().awaited.len() == hung).await;
+    fixture.clock.advance(HEDGE_AFTER);
+    appended.await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hung_sync_is_hedged() {
-    let (_fleet, log, gates) = threaded(1).await;
+    let (fixture, log, gates) = threaded(1).await;
     for number in 0..20 {
         log.append(vec![entries(number, &["before"])]).unwrap().await.unwrap();
     }
     // Block two of the three drives in use.
     gates[0].set_closed(true);
     gates[1].set_closed(true);
-    let started_at = Instant::now();
-    for number in 20..60 {
-        log.append(vec![entries(number, &["during"])]).unwrap().await.unwrap();
+    append_past_hung_drives(&fixture, &log, 20, 2).await;
+    // These wait for no timer, since the clock stands still.
+    for number in 21..60 {
+        let appended = log.append(vec![entries(number, &["during"])]).unwrap();
+        tokio::time::timeout(Duration::from_secs(20), appended).await.unwrap().unwrap();
     }
-    let elapsed = started_at.elapsed();
-    assert!(elapsed < Duration::from_secs(1), "appends took too long: {elapsed:?}");
     let stats = log.stats();
     assert_eq!(stats.healthy[4..], [DriveId(1), DriveId(2)], "slow drives have the lowest priority");
     assert!(stats.hedged > 0 && stats.failed.is_empty(), "a slow drive is not treated as failed");
@@ -84,22 +96,13 @@ async fn hung_sync_is_hedged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unresponsive_drive_is_excluded_and_rereplicated() {
-    let mut fixture = Fixture::new(2, 6);
-    fixture.options.clock = SystemClock::start();
-    fixture.options.hedge_after = Duration::from_millis(20);
-    fixture.options.drive_timeout = Duration::from_millis(200);
-    let gates: Vec<Gate> = fixture.disks.iter().map(|(_, disk)| Gate::on(disk)).collect();
-    let drives =
-        fixture.disks.iter().map(|(id, disk)| LogDrive { id: *id, dir: "/drive".into(), files: disk.shared() });
-    let (log, _) =
-        OpLog::open(drives.collect(), identity(), fixture.options.clone(), fixture.entropy.clone(), WriterMode::Thread)
-            .await
-            .unwrap();
+    let (fixture, log, gates) = threaded(2).await;
     for number in 0..50 {
         log.append(vec![entries(number, &["x"])]).unwrap().await.unwrap();
     }
     gates[0].set_closed(true);
-    log.append(vec![entries(50, &["x"])]).unwrap().await.unwrap();
+    append_past_hung_drives(&fixture, &log, 50, 1).await;
+    fixture.clock.advance(DRIVE_TIMEOUT);
     wait_until("the drive is excluded", || log.stats().failed == [DriveId(1)]).await;
     wait_until("all groups are fully replicated", || log.stats().under_replicated == 0).await;
     assert!(log.stats().copied >= 50, "{:?}", log.stats());
@@ -109,11 +112,13 @@ async fn unresponsive_drive_is_excluded_and_rereplicated() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stall_of_all_drives_causes_no_hedging() {
-    let (_fleet, log, gates) = threaded(3).await;
+    let (fixture, log, gates) = threaded(3).await;
     log.append(vec![entries(0, &["before"])]).unwrap().await.unwrap();
     gates.iter().for_each(|gate| gate.set_closed(true));
     let waiting = log.append(vec![entries(1, &["during"])]).unwrap();
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    fixture.clock.advance(3 * HEDGE_AFTER);
+    // The log checks its timers at least this often.
+    tokio::time::sleep(5 * HEDGE_AFTER).await;
     gates.iter().for_each(|gate| gate.set_closed(false));
     waiting.await.unwrap();
     let stats = log.stats();

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use cairn_core::DriveId;
 use cairn_journal::files::FileSystem;
-use cairn_journal::files::faulty::FaultPlan;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use tokio::time::sleep;
 
 use super::fixture::{Fixture, bytes_of, entries, read_all, vote};
 use crate::{LogRecord, OpLogError, RecoveryDirectives, RecoveryRejection};
@@ -239,24 +241,65 @@ async fn full_drives_are_not_reported_as_missing() {
     assert_eq!(read_all(&mut fixture.open().await.unwrap().1).await.len(), 41);
 }
 
-#[tokio::test(start_paused = true)]
-async fn scrub_replaces_a_corrupt_copy_before_the_other_is_damaged_too() {
-    const MARKER: &str = "entry to corrupt";
+const MARKER: &str = "entry to corrupt";
+
+/// A closed log on two drives, whose first entry is [`MARKER`].
+async fn mirror_with_marker() -> Fixture {
     let fixture = Fixture::new(12, 2);
     let (log, _) = fixture.open().await.unwrap();
     for (index, entry) in (0..).zip([MARKER, "second", "third", "fourth"]) {
         log.append(vec![entries(index, &[entry])]).unwrap().await.unwrap();
     }
     log.close().await.unwrap();
-    for (_, disk) in &fixture.disks {
-        for (name, bytes) in bytes_of(disk) {
-            if let Some(offset) = bytes.windows(MARKER.len()).position(|window| window == MARKER.as_bytes()) {
-                disk.flip_bit(&Path::new("/drive/log").join(name), offset as u64, 3).unwrap();
-            }
+    fixture
+}
+
+fn corrupt_marker(disk: &FaultyFs) {
+    for (name, bytes) in bytes_of(disk) {
+        if let Some(offset) = bytes.windows(MARKER.len()).position(|window| window == MARKER.as_bytes()) {
+            disk.flip_bit(&Path::new("/drive/log").join(name), offset as u64, 3).unwrap();
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn scrub_replaces_a_corrupt_copy_before_the_other_is_damaged_too() {
+    let fixture = mirror_with_marker().await;
+    for (_, disk) in &fixture.disks {
+        corrupt_marker(disk);
         let (log, _) = fixture.open().await.unwrap();
-        tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+        sleep(Duration::from_secs(10)).await;
         assert_eq!(log.read(0..1, usize::MAX).await.unwrap(), [MARKER]);
         log.close().await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_has_a_corrupt_copy_replaced_without_waiting_for_the_scrub() {
+    let fixture = mirror_with_marker().await;
+    let (log, _) = fixture.open().await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    for (_, disk) in &fixture.disks {
+        corrupt_marker(disk);
+        assert_eq!(log.read(0..1, usize::MAX).await.unwrap(), [MARKER]);
+        sleep(Duration::from_secs(1)).await;
+    }
+    assert!(log.stats().copied > 0);
+    log.close().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn group_is_under_replicated_until_a_transient_read_error_ends() {
+    let fixture = mirror_with_marker().await;
+    let (log, _) = fixture.open().await.unwrap();
+    // The copy that is tried last is the corrupt one.
+    corrupt_marker(fixture.disk(2));
+    fixture.disk(1).set_plan(FaultPlan { read_error: 1.0, ..FaultPlan::default() });
+    sleep(Duration::from_secs(10)).await;
+    assert!(log.stats().under_replicated > 0);
+    fixture.disk(1).set_plan(FaultPlan::default());
+    sleep(Duration::from_secs(70)).await;
+    assert_eq!(log.stats().under_replicated, 0);
+    assert_eq!(log.read(0..1, usize::MAX).await.unwrap(), [MARKER]);
+    log.close().await.unwrap();
 }
