@@ -42,6 +42,10 @@ use crate::environment::Environment;
 /// How often each drive checks that its path still names its files.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A drive on which the log has waited this long, while another has finished, counts as hung. The status waits a little longer
+/// for the log of an idle server, so that it can name the drive.
+const LOG_HANG_TIMEOUT: Duration = Duration::from_secs(18);
+
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The drives that this process opened at startup or added later.
@@ -175,6 +179,11 @@ impl LocalDrives {
         let problem = |store: &dyn ChunkStore| Some((store.drive(), store.writable().err()?.to_string()));
         let mut problems: BTreeMap<_, _> = self.failed.iter().filter_map(|drive| problem(&**drive)).collect();
         problems.extend(self.entries().iter().filter_map(|entry| problem(&*entry.published)));
+        for (drive, waited) in metadata.into_iter().flat_map(hung_log_writes) {
+            if self.entries().iter().any(|entry| entry.drive.drive() == drive) {
+                problems.entry(drive).or_insert_with(|| format!("a write has hung for {} s", waited.as_secs()));
+            }
+        }
         let disks = self.disks.lock().clone();
         let mut log = metadata.map(|node| LogReport::new(node, &problems));
         // The log leaves a detached drive before the runs do, and a restart would lose those that have not moved.
@@ -204,8 +213,9 @@ impl LocalDrives {
     }
 
     /// The drives with a write that has not returned for a long time.
-    pub fn hung(&self) -> Vec<DriveId> {
-        self.opened().iter().filter(|drive| drive.is_hung()).map(|drive| drive.drive()).collect()
+    pub fn hung(&self, metadata: &MetadataNode) -> Vec<DriveId> {
+        let stores = self.opened().into_iter().filter(|drive| drive.is_hung()).map(|drive| drive.drive());
+        stores.chain(hung_log_writes(metadata).map(|(drive, _)| drive)).collect()
     }
 
     /// Why a standalone server is read-only.
@@ -383,6 +393,11 @@ impl LocalDrives {
         anyhow::ensure!(failed.is_empty(), "drives could not be closed: {}", failed.join("; "));
         Ok(())
     }
+}
+
+/// A drive's chunk store does not notice a hang while only the log writes to the disk.
+fn hung_log_writes(metadata: &MetadataNode) -> impl Iterator<Item = (DriveId, Duration)> + use<> {
+    metadata.status().log.awaited.into_iter().filter(|(_, waited)| *waited >= LOG_HANG_TIMEOUT)
 }
 
 /// Closes one drive. If that fails or times out, the next open recovers it.

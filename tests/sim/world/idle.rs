@@ -40,8 +40,9 @@ struct Machine {
     client: Client,
 }
 
-async fn start(env: &Environment, is_new: bool) -> (NodeRuntime, Client) {
-    start_server(env.clone(), &DISKS.map(disk), is_new, RepairConfig::default()).await
+async fn start(env: &Environment, disks: &[u64], is_new: bool) -> (NodeRuntime, Client) {
+    let paths: Vec<_> = disks.iter().copied().map(disk).collect();
+    start_server(env.clone(), &paths, is_new, RepairConfig::default()).await
 }
 
 fn content() -> Bytes {
@@ -51,6 +52,10 @@ fn content() -> Bytes {
 /// Runs a scenario on a server with one object, in a bucket with Object Lock. The `mounted` disks can fail, and only
 /// the others can be slow.
 fn simulate(mounted: &[u64], scenario: impl AsyncFnOnce(Machine) + Send) {
+    simulate_on(&DISKS, mounted, scenario);
+}
+
+fn simulate_on(all: &[u64], mounted: &[u64], scenario: impl AsyncFnOnce(Machine) + Send) {
     with_large_stack(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
@@ -67,7 +72,7 @@ fn simulate(mounted: &[u64], scenario: impl AsyncFnOnce(Machine) + Send) {
             };
             let env =
                 Environment { files: Arc::new(files), backup: Default::default(), ..world.environment(clock.clone()) };
-            let (server, client) = start(&env, true).await;
+            let (server, client) = start(&env, all, true).await;
             let lock = Some(("x-amz-bucket-object-lock-enabled", "true"));
             assert_eq!(client.exchange_conditional("PUT", "/idle", "", lock, Bytes::new()).await.0, 200);
             let machine = Machine { env, clock, disks, latency, server, client };
@@ -180,7 +185,7 @@ fn shutdown_records_the_idle_time() {
         machine.server.stop().await.unwrap();
         // A monitor that was waiting for its drive still holds the lock.
         sleep(Duration::from_secs(1)).await;
-        let (server, _) = start(&machine.env, false).await;
+        let (server, _) = start(&machine.env, &DISKS, false).await;
         assert_eq!(server.metadata().clock_offsets().late_ms, 0);
     });
 }
@@ -208,6 +213,16 @@ fn status_reports_disks_that_do_not_spin_up_until_they_do() {
         assert!(!machine.is_redundant_in_metrics().await);
         sleep(MINUTE).await;
         assert!(status(&machine.client).await.fully_redundant);
+    });
+}
+
+#[test]
+fn first_status_names_the_disk_of_a_mirror_that_hangs() {
+    simulate_on(&[1, 2], &[2], async |machine| {
+        sleep(5 * MINUTE).await;
+        machine.latency.hang_until(Instant::now() + Duration::from_secs(25));
+        let status = status(&machine.client).await;
+        assert!(status.drives[0].has_failed() && !status.drives[1].has_failed(), "{status:#?}");
     });
 }
 

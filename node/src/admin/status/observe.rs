@@ -17,6 +17,7 @@ use cairn_repair::margins::{Conditions, Damage};
 use cairn_repair::status::HealingReport;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::topology::DriveRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 use serde::{Deserialize, Serialize};
 
@@ -138,7 +139,8 @@ impl StatusService {
             plain_copies: self.plain_copies(&view)?,
             parity_obstacle,
             witness_problem: self.local_drives.witness_problem(),
-            hung_drives: self.local_drives.hung(),
+            hung_drives: self.local_drives.hung(&self.node),
+            returning_drives: self.returning_drives(&view, &status)?,
             is_log_stalled,
             names,
         });
@@ -150,6 +152,20 @@ impl StatusService {
             durability.plain_copies = self.client.allows_plain_copies()?;
         }
         Ok((status, probes))
+    }
+
+    /// The drives whose chunks the last scan counted as missing only because they were lost, and that work again.
+    fn returning_drives(&self, rows: &impl RowSource, status: &ClusterStatus) -> Result<Vec<DriveId>> {
+        let mut returning = Vec::new();
+        for drive in status.drives.iter().filter(|drive| drive.chunks > 0 && drive.available_bytes.is_some()) {
+            let Ok(id) = drive.id.parse::<DriveId>() else { continue };
+            let has_returned = |row: DriveRow| Some(row.since.0) > status.data.as_of_index;
+            let was_lost = drive.state == DriveState::Lost || DriveRow::get(rows, &id)?.is_some_and(has_returned);
+            let writable = self.drives.get(id).map(|store| store.writable());
+            let works = writable.is_ok_and(|it| it.err().is_none_or(|reason| cairn_repair::is_out_of_space(&reason)));
+            returning.extend((was_lost && works).then_some(id));
+        }
+        Ok(returning)
     }
 
     fn plain_copies(&self, rows: &impl RowSource) -> Result<Option<(String, Geometry)>> {

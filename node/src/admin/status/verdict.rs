@@ -53,6 +53,8 @@ pub(super) struct Observations<'a> {
     pub witness_problem: Option<WitnessProblem>,
     /// Only those of the answering node.
     pub hung_drives: Vec<DriveId>,
+    /// Drives that were lost during the last scan, and work again. Readers use them.
+    pub returning_drives: Vec<DriveId>,
     /// Whether the entry that wakes the drives of an idle server is overdue.
     pub is_log_stalled: bool,
     pub names: Names,
@@ -93,7 +95,7 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     standalone::check(seen, &mut findings);
     check_nodes(seen, &mut findings);
     check_scan(seen, &mut findings);
-    check_drives(status, &mut findings);
+    check_drives(seen, &mut findings);
     check_profiles(seen, &mut findings);
     check_disks(seen, &mut findings);
     metadata::check(seen, &mut findings);
@@ -236,12 +238,15 @@ fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
     // The scan counts the chunks of a detached drive as missing, but they may still be copied out, or be mounted again.
     let is_detached =
         |drive: &Drive| drive.chunks > 0 && drive.problem.as_ref().is_some_and(|it| it.contains(DETACHED));
-    let (loss, lack) = match seen.status.drives.iter().any(is_detached) {
-        true => (MayBeUnreadable, "too few chunks without the detached drives"),
-        false => (Lost, "too few chunks to be read"),
+    let (loss, lack) = if seen.status.drives.iter().any(is_detached) {
+        (MayBeUnreadable, "too few chunks without the detached drives".to_owned())
+    } else if let Some(drive) = seen.returning_drives.first() {
+        (MayBeUnreadable, format!("too few chunks without {drive}, which responds again and has not been checked yet"))
+    } else {
+        (Lost, "too few chunks to be read".to_owned())
     };
     let counts = [
-        (loss, scan.stripes_lost, "stripe has", "stripes have", lack),
+        (loss, scan.stripes_lost, "stripe has", "stripes have", lack.as_str()),
         (
             MayBeUnreadable,
             scan.stripes_unreachable,
@@ -267,9 +272,11 @@ fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
     }
 }
 
-fn check_drives(status: &ClusterStatus, findings: &mut Findings) {
+fn check_drives(seen: &Observations<'_>, findings: &mut Findings) {
+    let status = seen.status;
     let only_lost_remain = status.data.stripes_lost > 0 && status.data.stripes_degraded <= status.data.stripes_lost;
-    let outlook = if only_lost_remain { "cannot be rebuilt" } else { "must still be rebuilt" };
+    let is_hopeless = only_lost_remain && seen.returning_drives.is_empty();
+    let outlook = if is_hopeless { "cannot be rebuilt" } else { "must still be rebuilt" };
     for drive in &status.drives {
         let message = match (drive.state, &drive.problem) {
             (DriveState::Lost, _) if drive.chunks > 0 => {

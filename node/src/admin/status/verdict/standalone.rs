@@ -18,7 +18,7 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
 }
 
 fn check_stalled_log(seen: &Observations<'_>, findings: &mut Findings) {
-    if seen.is_log_stalled {
+    if seen.is_log_stalled && findings.0.iter().all(|finding| finding.kind != FindingKind::ReadOnly) {
         let message = "writes have stopped, because a disk of the operation log is slow or hangs".to_owned();
         let remedy = "Check the disks (`dmesg`), and run `cairn status` again in a minute.";
         findings.add_with_remedy(FindingKind::ReadOnly, AtRisk, message, remedy);

@@ -35,6 +35,7 @@ fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&
         parity_obstacle: None,
         witness_problem: None,
         hung_drives: Vec::new(),
+        returning_drives: Vec::new(),
         is_log_stalled: false,
         names: Names::default(),
     };
@@ -57,6 +58,12 @@ fn level_follows_the_margin_before_a_scan_has_noticed() {
     assert_eq!([2, 1, 0, -1].map(|drives| level("4+2", drives)), [Safe, Degraded, AtRisk, MayBeUnreadable]);
     assert_eq!([level("2+2", 2), level("2+1", 1), level("1+0", 0)], [Safe, Degraded, AtRisk]);
     assert_eq!(verdict(|status| status.data.stripes_lost = 1, |_| {}).level, Lost);
+}
+
+#[test]
+fn data_is_not_called_lost_while_a_lost_drive_is_returning() {
+    let found = verdict(|status| status.data.stripes_lost = 1, |seen| seen.returning_drives = vec![DriveId(1)]);
+    assert_eq!(found.level, MayBeUnreadable);
 }
 
 /// The causes, while the repair leader does not respond and stripes are degraded.
