@@ -49,6 +49,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cairn-metadata", &["cairn-core", "cairn-journal", "cairn-state-machine", "cairn-oplog", "cairn-lsm"]),
     ("cairn-placement", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata"]),
     ("cairn-md5", &[]),
+    ("base2histogram", &[]),
     ("cairn-http-client", &[]),
     ("cairn-s3-client", &["cairn-core", "cairn-http-client", "cairn-md5"]),
     ("cairn-iam", &["cairn-core", "cairn-state-machine"]),
