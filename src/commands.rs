@@ -433,14 +433,17 @@ fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resu
     Builder::new_current_thread().enable_all().build()?.block_on(command)
 }
 
+/// Each drive and each pool limits its own threads. With tokio's default of 512, a few dozen busy drives would take them all.
+const BLOCKING_THREADS_MAX: usize = 4096;
+
 /// Runs a server until it shuts down.
 fn serve(log: &LogConfig, server: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
     logging::init(log)?;
     if let Some(warning) = cairn_platform::startup_warning() {
         tracing::warn!("{warning}");
     }
-    cairn_node::runtime::file_limit::raise_limit();
-    let runtime = Builder::new_multi_thread().enable_all().build()?;
+    cairn_node::file_limit::raise_limit();
+    let runtime = Builder::new_multi_thread().max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;
     cairn_core::task::set_exit_on_panic(true);
     let result = runtime.block_on(Box::pin(server));
     // The node has stopped. A task that is left may panic because its timers and threads are gone.

@@ -45,6 +45,8 @@ pub struct Environment {
     pub webhooks: Option<Arc<dyn cairn_events::WebhookSink>>,
     /// `None` reaches S3 targets over the network.
     pub s3_transport: Option<Arc<dyn cairn_s3_client::S3Transport>>,
+    /// `None` gives the gateway and repair a pool each, with a thread for each core unless this is a simulation.
+    pub coding_pool: Option<CodingPool>,
     /// A temporary server keeps no metadata reserve, and preallocates little.
     pub is_temporary: bool,
 }
@@ -69,6 +71,7 @@ impl Environment {
             jobs: Jobs::default(),
             webhooks: None,
             s3_transport: None,
+            coding_pool: None,
             is_temporary: config.is_temporary,
         })
     }
@@ -84,9 +87,9 @@ impl Environment {
     }
 
     pub(crate) fn coding_pool(&self) -> CodingPool {
-        match self.writer_mode {
+        self.coding_pool.clone().unwrap_or_else(|| match self.writer_mode {
             WriterMode::Thread => CodingPool::per_core(),
             WriterMode::Task => CodingPool::inline(),
-        }
+        })
     }
 }

@@ -7,6 +7,7 @@ mod control;
 pub mod drives;
 pub mod environment;
 pub mod fault_injection;
+pub mod file_limit;
 mod jobs;
 pub mod memory;
 mod memory_monitor;

@@ -48,8 +48,8 @@ pub struct MemoryPlan {
     pub head_cache: u64,
     /// What the other parts leave for the index cache and the drives.
     indexes: u64,
-    /// The memory that the process may use, if the budget is larger.
-    exceeded_limit: Option<u64>,
+    /// The memory that the process may use, if known.
+    machine: Option<u64>,
 }
 
 /// What a node stores, as far as it takes memory.
@@ -94,7 +94,7 @@ impl MemoryPlan {
             head_cache: up_to(4 * MIB, 384).max(total / 4096),
             index_cache: 0,
             indexes: 0,
-            exceeded_limit: None,
+            machine: None,
         };
         plan.indexes = total - plan.parts().iter().map(|(_, bytes)| bytes).sum::<u64>();
         plan.index_cache = (plan.indexes / 2).max(plan.indexes.min(256 * MIB));
@@ -113,7 +113,7 @@ impl MemoryPlan {
 
     /// The same plan, which warns if its total is more than the process may use.
     pub fn on_machine(self, machine_bytes: Option<u64>) -> Self {
-        Self { exceeded_limit: machine_bytes.filter(|&limit| limit < self.total), ..self }
+        Self { machine: machine_bytes, ..self }
     }
 
     /// The parts by name. They add up to the total.
@@ -131,6 +131,11 @@ impl MemoryPlan {
             ("index_cache", self.index_cache),
             ("drives", self.indexes - self.index_cache),
         ]
+    }
+
+    /// How much data the page cache may hold. It also has the part of the budget that is not in use, which is normally most of it.
+    pub fn page_cache_bytes(&self) -> u64 {
+        self.machine.unwrap_or(self.total)
     }
 
     /// The most client connections. A stalled upload holds about a quarter of a MiB in buffers.
@@ -167,7 +172,7 @@ impl MemoryPlan {
             "has a memory budget of {}, but its machine or cgroup allows only {}, so it may run out of memory. \
              Restart it with a smaller --memory, or without that setting",
             bytes(self.total),
-            bytes(self.exceeded_limit?)
+            bytes(self.machine.filter(|&limit| limit < self.total)?)
         ))
     }
 

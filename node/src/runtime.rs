@@ -19,7 +19,6 @@ pub mod dev_process;
 mod diverged;
 mod failover;
 pub mod fencing;
-pub mod file_limit;
 mod find_cluster;
 pub mod halted;
 mod interrupt;

@@ -17,6 +17,7 @@ impl Scope for DevSettings {
         tables.iter().any(|table| key.starts_with(table))
             || [
                 "memory",
+                "connections_max",
                 "signature_v2",
                 "domains",
                 "region",

@@ -11,13 +11,13 @@
 
 mod delete;
 mod read;
-mod read_ahead;
+mod read_history;
 mod write;
 
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::latency::{Histogram, Latencies};
@@ -40,13 +40,9 @@ use crate::options::{DriveOptions, IndexKind};
 use crate::reconcile::{self, OpenError, OpenProgress, OpenReport, Reconciled};
 use crate::scrub::ScrubProgress;
 use crate::stats::{DriveStats, LatencyHistograms, Load};
-use read_ahead::SequentialDetector;
+use read_history::{EarlierReads, ReadHistory};
 
 pub const CHUNK_JOURNAL_OWNER: OwnerKind = OwnerKind(*b"chunks\0\0");
-
-/// The most open segment files per drive. Several drives, their logs and many clients share one process, which often
-/// has a limit of 1,024 descriptors.
-const OPEN_SEGMENTS_MAX: usize = 64;
 
 /// An open drive. Its directory stays locked until it is dropped.
 pub struct Drive {
@@ -64,7 +60,9 @@ struct DriveInner {
     /// The space that chunks must leave free in the filesystem.
     headroom_bytes: u64,
     heads: HeadCache,
-    streams: SequentialDetector,
+    history: ReadHistory,
+    /// Whether a read without waiting has ever succeeded. Some filesystems fail them all, even for cached data.
+    has_cache_hits: AtomicBool,
     names: NameLocks,
     faults: FaultTracker,
     totals: Mutex<Totals>,
@@ -120,7 +118,7 @@ impl Drive {
             segment_bytes: options.segment_bytes(space.total_bytes),
             initial_segment_bytes: options.segment_bytes_first(),
             reserve_bytes: options.reserve_bytes(space.total_bytes),
-            open_files_max: OPEN_SEGMENTS_MAX,
+            open_files_max: options.open_segments_max,
             index_file: Some(IndexFileOptions::default()),
             ..Options::new(CHUNK_JOURNAL_OWNER, clock, entropy)
         };
@@ -139,7 +137,8 @@ impl Drive {
             headroom_bytes,
             index,
             heads: HeadCache::new(options.head_cache_bytes),
-            streams: SequentialDetector::default(),
+            history: ReadHistory::new(options.page_cache_bytes),
+            has_cache_hits: AtomicBool::new(false),
             names: NameLocks::default(),
             faults: FaultTracker::new(id, options.faults_max),
             totals: Mutex::new(Totals { chunks, live_bytes }),
@@ -336,6 +335,10 @@ impl ChunkStore for Drive {
 
     fn get_uncached(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
         Box::pin(self.inner.timed(&self.inner.histograms.get, self.inner.get_once(name, range)))
+    }
+
+    fn is_cached(&self, name: ChunkName, range: Range<u32>) -> bool {
+        self.inner.history.earlier_reads(&name, &range) == EarlierReads::Several
     }
 
     fn header(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {

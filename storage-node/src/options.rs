@@ -32,6 +32,10 @@ pub struct DriveOptions {
     pub queue_bytes: u64,
     /// The memory limit of the chunk header cache.
     pub head_cache_bytes: usize,
+    /// How much of the page cache the drive can expect. Long reads use it only for data that is read again before so much else.
+    pub page_cache_bytes: u64,
+    /// The most segment files that stay open. Each takes up to two descriptors.
+    pub open_segments_max: usize,
     /// The most concurrent device reads. Each occupies a thread.
     pub reads_max: usize,
     /// The most puts, and separately the most reads, that may wait for admission. Further calls fail with `Busy`. This
@@ -51,6 +55,8 @@ impl Default for DriveOptions {
             reserve_bytes: None,
             queue_bytes: JournalHandle::QUEUE_BYTES,
             head_cache_bytes: 8 << 20,
+            page_cache_bytes: GIB,
+            open_segments_max: 64,
             reads_max: 16,
             waiting_max: 1024,
             faults_max: 16,

@@ -43,6 +43,7 @@ fn environment() -> Environment {
         backup: Default::default(),
         webhooks: None,
         s3_transport: None,
+        coding_pool: None,
         is_temporary: false,
     }
 }

@@ -3,6 +3,7 @@
 mod full;
 mod healing;
 mod idle;
+mod packing;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -117,6 +118,7 @@ impl World {
             backup: crate::rare_backups(),
             webhooks: None,
             s3_transport: None,
+            coding_pool: None,
             is_temporary: false,
         }
     }

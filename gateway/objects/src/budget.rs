@@ -152,6 +152,12 @@ impl MemoryBudget {
         lock(&self.state).usage.free
     }
 
+    /// Whether three quarters are free. Only a hint, like [`Self::free`].
+    pub fn is_mostly_free(&self) -> bool {
+        let usage = &lock(&self.state).usage;
+        usage.free >= usage.total / 4 * 3
+    }
+
     pub fn reserved(&self) -> u64 {
         let usage = &lock(&self.state).usage;
         usage.total - usage.free

@@ -13,17 +13,21 @@
 //! is too small for a stripe is stored inline in the metadata until a rewrite packs it, so a single small PUT costs
 //! only the log's syncs and leaves no tiny stripe.
 //!
+//! A stripe has one profile, so each profile has its own queue and flushes. On a machine with more than two cores, a large batch need
+//! not wait for the flushes before it.
+//!
 //! A single client is never delayed. While another flush is in flight, the packer yields to runnable tasks for as long
 //! as that grows the batch. After a large batch it [lingers](linger) briefly for the same clients' next writes.
 
 mod linger;
 
 use core::ops::ControlFlow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::ExtentId;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::{Mutex, MutexGuard, RwLock};
 use cairn_core::request::RequestScope;
 use cairn_core::spans::{self, Step, Traces};
 use cairn_core::task::essential;
@@ -51,8 +55,11 @@ use crate::write::Stored;
 /// Objects of at most this many bytes are packed. Larger ones fill a stripe well enough by themselves.
 pub const PACKED_BYTES_MAX: u64 = MIB;
 
-/// Concurrent flushes: one that syncs its chunks, and one that commits.
+/// Concurrent flushes of one profile: one that syncs its chunks, and one that commits.
 const FLUSHES_MAX: usize = 2;
+
+/// A batch of this size takes longer to hash and encode than to sync, so it may use a further core. Smaller ones would only add syncs.
+const PARALLEL_FLUSH_BYTES_MIN: usize = 2 * MIB as usize;
 
 /// The queue holds two stripes' worth of objects. Their memory is already reserved, so this only bounds its length;
 /// further callers wait to enter it.
@@ -113,9 +120,18 @@ impl QueuedWrite {
     }
 }
 
-/// A handle to the packer task, which exits when the last clone is dropped.
+/// A handle to the packer's tasks, which exit when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct Packer {
+    /// Started by the first write with each profile. There are at most as many as a cluster has profile ids.
+    lanes: Arc<RwLock<BTreeMap<ProfileId, Lane>>>,
+    parallel_permits: Arc<Semaphore>,
+    stripes: Arc<StripePlacer>,
+}
+
+/// The queue of one profile.
+#[derive(Debug, Clone)]
+struct Lane {
     queue: mpsc::Sender<QueuedWrite>,
     shared: Arc<Shared>,
 }
@@ -123,6 +139,8 @@ pub struct Packer {
 #[derive(Debug)]
 struct Shared {
     flush_permits: Arc<Semaphore>,
+    /// For large batches, beyond [`FLUSHES_MAX`]. All profiles share them.
+    parallel_permits: Arc<Semaphore>,
     linger: Mutex<AdaptiveLinger>,
     stripes: Arc<StripePlacer>,
 }
@@ -155,18 +173,39 @@ impl Drop for WaitingWriter<'_> {
 }
 
 impl Packer {
-    pub fn start(stripes: Arc<StripePlacer>) -> Self {
-        let (queue, receiver) = mpsc::channel(QUEUE_MAX);
-        let flush_permits = Arc::new(Semaphore::new(FLUSHES_MAX));
-        let shared = Arc::new(Shared { flush_permits, linger: Mutex::default(), stripes });
-        tokio::spawn(essential("packer", pack(receiver, Arc::clone(&shared))));
-        Self { queue, shared }
+    pub fn new(stripes: Arc<StripePlacer>) -> Self {
+        // A flush leaves its core idle while it syncs and commits.
+        let parallel_permits = Arc::new(Semaphore::new(2 * stripes.pool.width().saturating_sub(FLUSHES_MAX)));
+        Self { lanes: Arc::default(), parallel_permits, stripes }
     }
 
     /// Stores a small object, batched with concurrent ones, and returns the outcome of its own operation. Dropping the
     /// future does not cancel the write.
     pub async fn put(&self, object: SmallObject) -> Result<Stored, ObjectError> {
         assert!((1..=PACKED_BYTES_MAX).contains(&(object.data.len() as u64)), "only small objects are packed");
+        self.lane(object.to.profile).put(object).await
+    }
+
+    fn lane(&self, profile: ProfileId) -> Lane {
+        let started = self.lanes.read().get(&profile).cloned();
+        started.unwrap_or_else(|| self.lanes.write().entry(profile).or_insert_with(|| self.start_lane()).clone())
+    }
+
+    fn start_lane(&self) -> Lane {
+        let (queue, receiver) = mpsc::channel(QUEUE_MAX);
+        let shared = Arc::new(Shared {
+            flush_permits: Arc::new(Semaphore::new(FLUSHES_MAX)),
+            parallel_permits: Arc::clone(&self.parallel_permits),
+            linger: Mutex::default(),
+            stripes: Arc::clone(&self.stripes),
+        });
+        tokio::spawn(essential("packer", pack(receiver, Arc::clone(&shared))));
+        Lane { queue, shared }
+    }
+}
+
+impl Lane {
+    async fn put(&self, object: SmallObject) -> Result<Stored, ObjectError> {
         let author = principal::current();
         let _waiting = WaitingWriter::begin(&self.shared);
         if let Some(permit) = self.try_direct_flush_permit() {
@@ -204,10 +243,23 @@ async fn pack(mut receiver: mpsc::Receiver<QueuedWrite>, shared: Arc<Shared>) {
                 None => return,
             },
         };
-        let permit = Arc::clone(&shared.flush_permits).acquire_owned().await.expect("the semaphore is never closed");
         let mut batch = Batch::default();
         batch.add(first);
-        left_over = batch.fill(&mut receiver, &shared).await.break_value();
+        let permit = loop {
+            let is_large = batch.bytes >= PARALLEL_FLUSH_BYTES_MIN;
+            tokio::select! {
+                biased;
+                permit = Arc::clone(&shared.flush_permits).acquire_owned() => break permit,
+                permit = Arc::clone(&shared.parallel_permits).acquire_owned(), if is_large => break permit,
+                Some(write) = receiver.recv(), if !is_large && left_over.is_none() => {
+                    left_over = batch.offer(write).break_value();
+                }
+            }
+        };
+        let permit = permit.expect("the semaphores are never closed");
+        if left_over.is_none() {
+            left_over = batch.fill(&mut receiver, &shared).await.break_value();
+        }
         let shared = Arc::clone(&shared);
         tokio::spawn(async move {
             batch.flush(&shared).await;
@@ -225,9 +277,7 @@ struct Batch {
 
 impl Batch {
     fn fits(&self, write: &QueuedWrite) -> bool {
-        // A stripe has one profile, so a batch does too.
-        self.writes.first().is_none_or(|first| first.object.to.profile == write.object.to.profile)
-            && self.writes.len() < STRIPE_EXTENTS_MAX
+        self.writes.len() < STRIPE_EXTENTS_MAX
             && self.bytes + write.object.data.len() <= FLUSH_BYTES_MAX
             && self.weight + write.weight() <= FLUSH_WEIGHT_MAX
     }

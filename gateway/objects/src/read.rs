@@ -108,12 +108,12 @@ pub struct ObjectReader {
 }
 
 /// Bytes together with their reservation, which is released once they have been sent.
-struct ReservedBytes {
+struct ReservedBytes<R> {
     bytes: Bytes,
-    _memory: Reservation,
+    _memory: R,
 }
 
-impl AsRef<[u8]> for ReservedBytes {
+impl<R> AsRef<[u8]> for ReservedBytes<R> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -57,8 +57,7 @@ pub struct ObjectStore {
 }
 
 impl ObjectStore {
-    /// Creates a store and starts its packer, so it must be called on a Tokio runtime. Chunks that a read finds missing or damaged
-    /// are reported to `faults`.
+    /// Chunks that a read finds missing or damaged are reported to `faults`.
     pub fn start(
         config: StoreConfig,
         client: Client,
@@ -71,7 +70,7 @@ impl ObjectStore {
         let reader = StripeReader::new(Arc::clone(&drives), pool.clone(), faults);
         let stripes = Arc::new(StripePlacer::new(client.clone(), drives, pool.clone(), reader.clone(), clock));
         Self {
-            packer: Packer::start(Arc::clone(&stripes)),
+            packer: Packer::new(Arc::clone(&stripes)),
             stripes,
             write_budget: config.write_budget,
             stream_budget: config.stream_budget,

@@ -139,7 +139,7 @@ async fn one_stream_uses_all_drives_despite_network_latency() {
     assert!(local >= 3.0 * 80.0 && remote >= 0.7 * local);
 }
 
-/// A request takes up to 125 ms, so that a queue of them takes longer than the initial hedge delay.
+/// A step takes 62 ms, so that a queue of them takes longer than the initial hedge delay.
 #[tokio::test]
 async fn queueing_behind_read_ahead_starts_no_hedge() {
     let fixture = Fixture::new(16 * MIB, 8).await;
@@ -174,10 +174,31 @@ async fn slow_and_stalled_clients_lose_their_read_ahead() {
                 sleep(Duration::from_millis(100)).await;
             }
         }
-        assert!(fixture.budget.reserved() <= BASE_BYTES + 512 * KIB, "stalled: {is_stalled}");
+        // The steps that await a stalled client keep the buffer of their request.
+        let kept = if is_stalled { 4 * MIB } else { 512 * KIB };
+        assert!(fixture.budget.reserved() <= BASE_BYTES + kept, "stalled: {is_stalled}");
         download.finish().await;
         assert_eq!(fixture.budget.reserved(), 0);
     }
+}
+
+#[tokio::test]
+async fn many_stalled_clients_keep_at_most_a_quarter_of_the_budget_beyond_their_steps() {
+    let fixture = Fixture::new(16 * MIB, 80).await;
+    let (reader, mut stalled) = (fixture.local_reader(), Vec::new());
+    for _ in 0..40 {
+        stalled.push(fixture.open(&reader, 0..16 * MIB).await);
+        sleep(Duration::from_secs(3)).await;
+    }
+    assert!(fixture.budget.reserved() <= 40 * BASE_BYTES + BUDGET_BYTES / 4);
+}
+
+#[tokio::test]
+async fn remote_read_takes_one_call_for_each_chunk_and_one_for_the_first_step() {
+    let fixture = Fixture::new(16 * MIB, 1000).await;
+    let (reader, _listeners) = fixture.remote_reader(Duration::from_micros(100)).await;
+    fixture.speed(&reader).await;
+    assert_eq!(fixture.server.drives.each.iter().map(|drive| drive.take_reads().0).sum::<u64>(), 5);
 }
 
 #[tokio::test]

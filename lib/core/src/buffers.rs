@@ -76,6 +76,16 @@ impl Buffers {
         Buffer { memory, length: 0, length_max, pool: Some(self.clone()) }
     }
 
+    /// Concatenates the parts. A single one is not copied.
+    pub fn join(self: &Arc<Self>, mut parts: Vec<Bytes>) -> Bytes {
+        if parts.len() <= 1 {
+            return parts.pop().unwrap_or_default();
+        }
+        let mut joined = self.take(parts.iter().map(Bytes::len).sum());
+        parts.iter().for_each(|part| joined.push(part));
+        joined.into_bytes()
+    }
+
     fn free_list(&self) -> MutexGuard<'_, FreeList> {
         self.free_list.lock()
     }

@@ -10,9 +10,10 @@ use core::fmt;
 use core::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use twox_hash::XxHash3_64;
 
+use crate::buffers::Buffers;
 use crate::clock::WallTime;
 use crate::geometry::Geometry;
 use crate::ids::{SessionId, StripeId, WriteId};
@@ -309,15 +310,20 @@ pub struct ChunkSlice {
     header: Arc<ChunkHeader>,
     range: Range<u32>,
     offset: u32,
-    blocks: Bytes,
+    blocks: Vec<Bytes>,
     uses_cache: bool,
 }
 
 impl ChunkSlice {
     /// `blocks` must cover `range` as computed by [`ChunkHeader::aligned`].
     pub fn new(header: Arc<ChunkHeader>, range: Range<u32>, blocks: Bytes) -> Self {
+        Self::from_parts(header, range, vec![blocks])
+    }
+
+    /// Like [`Self::new`], for blocks in the buffers in which they arrived. A block may span several of those.
+    pub fn from_parts(header: Arc<ChunkHeader>, range: Range<u32>, blocks: Vec<Bytes>) -> Self {
         let aligned = header.aligned(range.clone());
-        assert_eq!(blocks.len(), aligned.len(), "a store returns whole blocks");
+        assert_eq!(blocks.iter().map(Bytes::len).sum::<usize>(), aligned.len(), "a store returns whole blocks");
         Self { header, range, offset: aligned.start, blocks, uses_cache: true }
     }
 
@@ -336,7 +342,7 @@ impl ChunkSlice {
         let accept = |number, block: &[u8], checksum: &[u8]| {
             (0..2).all(|_| CachedBlock::new(place, number, checksum).check(block, || true))
         };
-        self.header.verify_blocks(self.offset, &self.blocks, accept).expect("every block is accepted");
+        self.header.verify_blocks(self.offset, &self.blocks.concat(), accept).expect("every block is accepted");
     }
 
     pub fn header(&self) -> &Arc<ChunkHeader> {
@@ -345,23 +351,59 @@ impl ChunkSlice {
 
     /// Returns the unverified blocks, for forwarding to a peer that verifies them.
     pub fn into_blocks(self) -> Bytes {
-        self.blocks
+        Buffers::shared().join(self.blocks)
     }
 
     /// Checks that the header names the expected chunk, verifies every block, and returns the requested range.
     pub fn verify(self, expected: &ChunkName) -> Result<Bytes, CorruptBlock> {
+        Ok(Buffers::shared().join(self.verify_parts(expected)?))
+    }
+
+    /// Like [`Self::verify`], but leaves the bytes in their buffers. No part is empty.
+    pub fn verify_parts(mut self, expected: &ChunkName) -> Result<Vec<Bytes>, CorruptBlock> {
         if self.header.name() != expected {
             return Err(CorruptBlock { chunk: *expected, block: 0 });
         }
-        if self.range.is_empty() {
-            return Ok(Bytes::new());
+        self.verify_blocks()?;
+        let (mut skip, mut left) = ((self.range.start - self.offset) as usize, self.range.len());
+        self.blocks.retain_mut(|part| {
+            let skipped = skip.min(part.len());
+            part.advance(skipped);
+            part.truncate(left);
+            (skip, left) = (skip - skipped, left - part.len());
+            !part.is_empty()
+        });
+        Ok(self.blocks)
+    }
+
+    /// Copies only the blocks that span parts.
+    fn verify_blocks(&self) -> Result<(), CorruptBlock> {
+        let (mut at, block_bytes) = (self.offset, self.header.block_bytes as usize);
+        let mut verify_next = |bytes: &[u8]| {
+            let offset = at;
+            at += bytes.len() as u32;
+            match self.uses_cache {
+                _ if bytes.is_empty() => Ok(()),
+                true => self.header.verify_cached(offset, bytes),
+                false => self.header.verify(offset, bytes),
+            }
+        };
+        let mut spanning = Vec::new();
+        for (number, part) in (1..).zip(&self.blocks) {
+            let missing = (block_bytes - spanning.len()) % block_bytes;
+            let (end_of_spanning, rest) = part.split_at(missing.min(part.len()));
+            spanning.extend_from_slice(end_of_spanning);
+            // The last block of a chunk may be short.
+            let is_last = number == self.blocks.len();
+            if spanning.len() == block_bytes || is_last {
+                verify_next(&spanning)?;
+                spanning.clear();
+            }
+            let (whole, begun) = rest.split_at(rest.len() - if is_last { 0 } else { rest.len() % block_bytes });
+            verify_next(whole)?;
+            spanning.extend_from_slice(begun);
         }
-        match self.uses_cache {
-            true => self.header.verify_cached(self.offset, &self.blocks)?,
-            false => self.header.verify(self.offset, &self.blocks)?,
-        }
-        let start = (self.range.start - self.offset) as usize;
-        Ok(self.blocks.slice(start..start + self.range.len()))
+        Ok(())
     }
 }
 

@@ -160,6 +160,11 @@ pub trait ChunkStore: Send + Sync + Debug {
         self.get(name, range)
     }
 
+    /// Whether [`Self::get`] expects to serve this range at once, from memory. Otherwise few long reads are faster than many short ones.
+    fn is_cached(&self, _name: ChunkName, _range: Range<u32>) -> bool {
+        false
+    }
+
     fn header(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>>;
 
     /// Reads the whole chunk from the device, bypassing caches, and verifies every block. Repair relies on this.

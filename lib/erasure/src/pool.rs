@@ -5,7 +5,9 @@ use std::num::NonZeroUsize;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread::available_parallelism;
+use std::time::Duration;
 
+use cairn_core::units::MIB;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_util::task::AbortOnDropHandle;
@@ -19,13 +21,22 @@ pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// slot while holding one (invariant 14).
 #[derive(Debug, Clone)]
 pub struct CodingPool {
-    /// `None` runs all work inline.
-    slots: Option<Arc<Semaphore>>,
+    width: NonZeroUsize,
+    slots: Arc<Semaphore>,
+    mode: Mode,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Mode {
+    Threads,
+    Inline,
+    /// Inline, after holding a slot for this long for each MiB.
+    Timed(Duration),
 }
 
 impl CodingPool {
     pub fn new(jobs: NonZeroUsize) -> Self {
-        Self { slots: Some(Arc::new(Semaphore::new(jobs.get()))) }
+        Self { width: jobs, slots: Arc::new(Semaphore::new(jobs.get())), mode: Mode::Threads }
     }
 
     pub fn per_core() -> Self {
@@ -34,14 +45,29 @@ impl CodingPool {
 
     /// A pool without threads, for deterministic simulation.
     pub fn inline() -> Self {
-        Self { slots: None }
+        Self { mode: Mode::Inline, ..Self::new(NonZeroUsize::MIN) }
+    }
+
+    /// A pool without threads whose jobs take simulated time, to show how throughput depends on the number of cores.
+    pub fn simulated(cores: NonZeroUsize, time_per_mib: Duration) -> Self {
+        Self { mode: Mode::Timed(time_per_mib), ..Self::new(cores) }
+    }
+
+    /// The number of jobs that run at once.
+    pub fn width(&self) -> usize {
+        self.width.get()
     }
 
     /// Runs `work`, inline or on a blocking thread depending on `bytes`. Dropping the future does not cancel work that
     /// has started; its slot is released when it finishes.
     pub async fn run<T: Send + 'static>(&self, bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let slots = match &self.slots {
-            Some(slots) if bytes > INLINE_BYTES_MAX => slots.clone(),
+        let slots = match self.mode {
+            Mode::Threads if bytes > INLINE_BYTES_MAX => self.slots.clone(),
+            Mode::Timed(time_per_mib) if bytes < usize::MAX => {
+                let _slot = self.slots.acquire().await;
+                tokio::time::sleep(time_per_mib.mul_f64(bytes as f64 / MIB as f64)).await;
+                return work();
+            }
             _ => return work(),
         };
         let job = match slots.clone().try_acquire_owned() {
@@ -82,7 +108,6 @@ fn spawn_job<T: Send + 'static>(
 mod tests {
     use std::pin::pin;
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::time::Duration;
 
     use futures::future::join_all;
     use tokio::time::timeout;

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use cairn_core::chunk::{ChunkHeader, ChunkRecord};
 use cairn_core::spans::{self, ChunkAccess, Step};
 use cairn_core::stripe::ChunkRange;
-use cairn_core::{ChunkError, ChunkName, ChunkSlice, DriveId, Drives, Geometry, StripeId, WallTime, WriteId};
+use cairn_core::{Buffers, ChunkError, ChunkName, ChunkSlice, DriveId, Drives, Geometry, StripeId, WallTime, WriteId};
 
 use crate::pool::CodingPool;
 use crate::stripe_placement::{PositionFault, StripePlacement, format_faults};
@@ -38,6 +38,9 @@ const TOC_GUESS_BYTES: u64 = 4 * 1024;
 /// Up to this size, data is verified and decoded inline while it is in the CPU cache. That takes 0.1 to 0.2 ms, less
 /// than moving it to another core.
 const INLINE_VERIFY_BYTES_MAX: usize = 512 * 1024;
+
+/// Consecutive bytes of one chunk, in the buffers in which they were read or received.
+type Parts = Vec<Bytes>;
 
 /// Receives reports of chunks that could not be read.
 pub trait FaultReporter: Send + Sync + Debug {
@@ -112,6 +115,7 @@ impl StripeReader {
     /// Reads a range, which must be within the stripe. The result is held in memory, and decoding needs up to k times
     /// as much, so streaming callers should read in bounded steps.
     pub async fn read(&self, stripe: &StripePlacement, range: Range<u64>) -> Result<Vec<Bytes>, ReadStripeError> {
+        let concat = |runs: Vec<Parts>| runs.into_iter().flatten().collect();
         stripe.check();
         let mut runs = stripe.shape.chunk_ranges(range);
         let Some(first) = runs.next() else {
@@ -120,22 +124,24 @@ impl StripeReader {
         let Some(second) = runs.next() else {
             let wanted = 1 << first.position;
             if self.hedge_policy.avoided(stripe, wanted) & wanted != 0 {
-                return Box::pin(self.read_hedged(stripe, vec![first], None, None)).await;
+                return Box::pin(self.read_hedged(stripe, vec![first], None, None)).await.map(concat);
             }
-            let mut fetching = pin!(self.fetch(stripe, first.position, first.range.clone()));
+            let mut fetching = pin!(self.fetch_parts(stripe, first.position, first.range.clone()));
             // A page cache hit completes immediately and needs no timer.
             return match futures::poll!(fetching.as_mut()) {
-                Poll::Ready(Ok(bytes)) => Ok(vec![bytes]),
+                Poll::Ready(Ok(parts)) => Ok(parts),
                 // Boxed, so that the future of a healthy read stays small.
                 Poll::Ready(Err(error)) => {
                     let failed = vec![(first, Outcome::Failed(error))];
-                    Box::pin(self.read_degraded(stripe, failed, ReportedFaults::default())).await
+                    Box::pin(self.read_degraded(stripe, failed, ReportedFaults::default())).await.map(concat)
                 }
-                Poll::Pending => Box::pin(self.read_hedged(stripe, vec![first], Some(Box::pin(fetching)), None)).await,
+                Poll::Pending => {
+                    Box::pin(self.read_hedged(stripe, vec![first], Some(Box::pin(fetching)), None)).await.map(concat)
+                }
             };
         };
         let runs: Vec<ChunkRange> = [first, second].into_iter().chain(runs).collect();
-        Box::pin(self.read_hedged(stripe, runs, None, None)).await
+        Box::pin(self.read_hedged(stripe, runs, None, None)).await.map(concat)
     }
 
     pub async fn read_toc(&self, stripe: &StripePlacement) -> Result<Vec<TocEntry>, ReadTocError> {
@@ -190,6 +196,15 @@ impl StripeReader {
     }
 
     async fn fetch(&self, stripe: &StripePlacement, position: u8, range: Range<u32>) -> Result<Bytes, ChunkError> {
+        Ok(Buffers::shared().join(self.fetch_parts(stripe, position, range).await?))
+    }
+
+    async fn fetch_parts(
+        &self,
+        stripe: &StripePlacement,
+        position: u8,
+        range: Range<u32>,
+    ) -> Result<Parts, ChunkError> {
         let (chunk, drive) = (stripe.chunk(position), stripe.positions[position as usize].drive);
         let span = spans::start(Step::ChunkRead(ChunkAccess { drive, chunk, bytes: range.len() }));
         span.finish(self.get_verified(stripe, drive, chunk, range).await)
@@ -201,7 +216,7 @@ impl StripeReader {
         drive: DriveId,
         chunk: ChunkName,
         range: Range<u32>,
-    ) -> Result<Bytes, ChunkError> {
+    ) -> Result<Parts, ChunkError> {
         let wanted = range.len();
         let response = self.get_slice(drive, chunk, range).await;
         self.unavailable.record(drive, response.as_ref().err());
@@ -218,14 +233,15 @@ impl StripeReader {
             });
         }
         let checked = match wanted {
-            ..=INLINE_VERIFY_BYTES_MAX => slice.verify(&chunk),
-            _ => self.pool.run(wanted, move || slice.verify(&chunk)).await,
+            ..=INLINE_VERIFY_BYTES_MAX => slice.verify_parts(&chunk),
+            _ => self.pool.run(wanted, move || slice.verify_parts(&chunk)).await,
         };
-        let bytes = checked.map_err(|bad| ChunkError::damaged(drive, bad))?;
-        if bytes.len() != wanted {
-            return Err(ChunkError::Damaged { chunk, drive, reason: format!("{} of {wanted} bytes", bytes.len()) });
+        let parts = checked.map_err(|bad| ChunkError::damaged(drive, bad))?;
+        let length: usize = parts.iter().map(Bytes::len).sum();
+        if length != wanted {
+            return Err(ChunkError::Damaged { chunk, drive, reason: format!("{length} of {wanted} bytes") });
         }
-        Ok(bytes)
+        Ok(parts)
     }
 
     async fn get_slice(&self, drive: DriveId, chunk: ChunkName, range: Range<u32>) -> Result<ChunkSlice, ChunkError> {

@@ -11,6 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::Buffers;
 pub use cairn_platform::file_identity::FileIdentity;
 
 mod aligned;
@@ -19,6 +20,7 @@ pub mod capabilities;
 mod conformance;
 mod direct;
 pub mod faulty;
+mod read_buffer;
 pub mod real;
 pub mod reserve;
 pub mod timeout;
@@ -118,9 +120,11 @@ pub trait File: Send + Sync + Debug + 'static {
     fn read_exact_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool>;
     /// Reads from the device with direct I/O, at any offset and length. May fail with `Unsupported`.
     fn read_exact_at_direct(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
-    /// Hints that the range will be read soon. Does not block.
-    fn prefetch(&self, offset: u64, length: u64) {
-        let _ = (offset, length);
+    /// Like [`Self::read_exact_at_direct`], but a long read returns the memory that the device has filled, without a copy.
+    fn read_direct(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        let mut buffer = Buffers::shared().take(length);
+        self.read_exact_at_direct(buffer.as_full_slice(), offset)?;
+        Ok(buffer.into_bytes())
     }
     /// Makes all writes durable (fdatasync). After an error, unsynced writes are in an unknown state, and a successful
     /// retry does not change that.

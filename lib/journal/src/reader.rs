@@ -3,6 +3,7 @@
 //! A location may be stale, because a record can be punched or its segment removed at any time. Every header read
 //! therefore verifies the name, and the owner's checksums detect a body that has become zeros.
 
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -40,23 +41,10 @@ impl Reader {
         self.fetch(&*file, location, range)
     }
 
-    /// Like [`Self::read`], with direct I/O if supported, so that large one-time reads do not evict hot data.
+    /// Like [`Self::read`], with direct I/O if possible. That is faster for a long read, and evicts nothing from the page cache.
     pub fn read_uncached(&self, location: RecordLocation, range: Range<u64>) -> Result<Bytes, JournalError> {
         let (_, file) = self.segments.file(location)?;
-        let mut buffer = Buffers::shared().take(length_of(location, &range));
-        match file.read_exact_at_direct(buffer.as_full_slice(), location.offset + range.start) {
-            Ok(()) => Ok(buffer.into_bytes()),
-            Err(source) if source.kind() == std::io::ErrorKind::Unsupported => self.fetch(&*file, location, range),
-            Err(source) => Err(self.read_error(location, source)),
-        }
-    }
-
-    /// Hints that a range of the record will be read soon. Does not block.
-    pub fn prefetch(&self, location: RecordLocation, range: Range<u64>) {
-        let length = length_of(location, &range) as u64;
-        if let Some((_, file)) = self.segments.file_if_open(location.segment).filter(|_| length > 0) {
-            file.prefetch(location.offset + range.start, length);
-        }
+        self.fetch_uncached(&*file, location, range)
     }
 
     /// Like [`Self::read`], but never blocks. Returns `None` on a cache miss or any error; the caller then uses
@@ -71,15 +59,45 @@ impl Reader {
     /// Fails with [`JournalError::Gone`], [`JournalError::WrongName`], [`JournalError::Damaged`],
     /// [`JournalError::Newer`] or [`JournalError::Io`].
     pub fn read_header(&self, location: RecordLocation, expected: &RecordName) -> Result<RecordHeader, JournalError> {
+        Ok(self.read_front(location, expected, BLOCK_BYTES, Self::fetch)?.header)
+    }
+
+    /// Like [`Self::read_header`], in one read if the header ends within the first `bytes` of the record.
+    pub fn read_header_within(
+        &self,
+        location: RecordLocation,
+        expected: &RecordName,
+        bytes: u64,
+    ) -> Result<RecordHeader, JournalError> {
+        Ok(self.read_front(location, expected, bytes.max(BLOCK_BYTES), Self::fetch)?.header)
+    }
+
+    /// Like [`Self::read_header_within`], with direct I/O if possible. The result has the part of the body that is within `bytes`.
+    pub fn read_front_uncached(
+        &self,
+        location: RecordLocation,
+        expected: &RecordName,
+        bytes: u64,
+    ) -> Result<Record, JournalError> {
+        self.read_front(location, expected, bytes.max(BLOCK_BYTES), Self::fetch_uncached)
+    }
+
+    fn read_front(
+        &self,
+        location: RecordLocation,
+        expected: &RecordName,
+        bytes: u64,
+        fetch: fn(&Self, &dyn File, RecordLocation, Range<u64>) -> Result<Bytes, JournalError>,
+    ) -> Result<Record, JournalError> {
         let (segment, file) = self.segments.file(location)?;
-        let front = self.fetch(&*file, location, 0..location.length.min(BLOCK_BYTES))?;
+        let front = fetch(self, &*file, location, 0..location.length.min(bytes))?;
         let front = match Envelope::peek(&front) {
             Decoded::Valid(needed) if needed > front.len() && needed as u64 <= location.length => {
-                self.fetch(&*file, location, 0..needed as u64)?
+                fetch(self, &*file, location, 0..needed as u64)?
             }
             _ => front,
         };
-        self.verify_header(&segment.key, location, expected, &front)
+        self.split(&segment.key, location, expected, &front)
     }
 
     /// Like [`Self::read_header`], but returns `None` instead of blocking.
@@ -134,7 +152,7 @@ impl Reader {
         let read = |file: &dyn File| {
             let mut block = [0; BLOCK_BYTES as usize];
             match file.read_exact_at_direct(&mut block, 0) {
-                Err(error) if error.kind() == std::io::ErrorKind::Unsupported => file.read_exact_at(&mut block, 0),
+                Err(error) if error.kind() == ErrorKind::Unsupported => file.read_exact_at(&mut block, 0),
                 read => read,
             }
         };
@@ -175,6 +193,20 @@ impl Reader {
         file.read_exact_at(buffer.as_full_slice(), location.offset + range.start)
             .map_err(|source| self.read_error(location, source))?;
         Ok(buffer.into_bytes())
+    }
+
+    fn fetch_uncached(
+        &self,
+        file: &dyn File,
+        location: RecordLocation,
+        range: Range<u64>,
+    ) -> Result<Bytes, JournalError> {
+        match file.read_direct(location.offset + range.start, length_of(location, &range)) {
+            Err(source) if matches!(source.kind(), ErrorKind::Unsupported | ErrorKind::OutOfMemory) => {
+                self.fetch(file, location, range)
+            }
+            read => read.map_err(|source| self.read_error(location, source)),
+        }
     }
 
     fn fetch_cached(&self, file: &dyn File, location: RecordLocation, range: Range<u64>) -> Option<Bytes> {

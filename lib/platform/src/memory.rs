@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Asks the kernel to back a mapping with huge pages.
-pub fn prefer_huge_pages(memory: &memmap2::MmapMut) {
+/// Asks the kernel to back a range of a mapping with huge pages.
+pub fn prefer_huge_pages(memory: &memmap2::MmapMut, offset: usize, length: usize) {
     #[cfg(target_os = "linux")]
     if !crate::is_portable() {
         // Small pages are slower but work.
-        memory.advise(memmap2::Advice::HugePage).unwrap_or_default();
+        memory.advise_range(memmap2::Advice::HugePage, offset, length).unwrap_or_default();
     }
 }
 

@@ -1,11 +1,11 @@
-//! Control over the page cache: direct I/O, reads that never wait, and prefetching. The fallback is ordinary buffered I/O.
+//! Control over the page cache: direct I/O, and reads that never wait. The fallback is ordinary buffered I/O.
 
 use std::fs::File;
 use std::io;
 
 #[cfg(target_os = "linux")]
 use rustix::{
-    fs::{Advice, Mode, OFlags},
+    fs::{Mode, OFlags},
     io::{Errno, ReadWriteFlags},
 };
 
@@ -40,13 +40,4 @@ pub fn read_exact_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<
         return Ok(true);
     }
     Ok(false)
-}
-
-/// Hints that a range will be read soon.
-pub fn prefetch(file: &File, offset: u64, length: u64) {
-    #[cfg(target_os = "linux")]
-    if !crate::is_portable() {
-        // The advice is optional, so errors are ignored.
-        rustix::fs::fadvise(file, offset, std::num::NonZeroU64::new(length), Advice::WillNeed).unwrap_or_default();
-    }
 }

@@ -38,6 +38,8 @@ pub(crate) const DRIVES_MAX: usize = 64;
 
 const PEERS_MAX: usize = 256;
 
+const CONNECTIONS_PER_CORE: usize = 512;
+
 /// A grace period shorter than this indicates a development cluster.
 const DEV_GRACE_MAX: Duration = Duration::from_secs(60);
 
@@ -119,6 +121,7 @@ pub struct NodeConfig {
     pub metrics: Option<SocketAddr>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub trusted_proxies: Vec<TrustedProxy>,
+    pub connections_max: Option<usize>,
     pub signature_v2: bool,
     pub auto_heal: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -193,6 +196,7 @@ impl Default for NodeConfig {
             listen: None,
             metrics: None,
             trusted_proxies: Vec::new(),
+            connections_max: None,
             signature_v2: true,
             auto_heal: true,
             domains: Vec::new(),
@@ -305,6 +309,7 @@ impl NodeConfig {
                 "cors_origins",
                 "expected *, or origins in lower case without a path and with at most one *, such as https://*.example.org",
             ),
+            (self.connections_max.is_some_and(|count| count < 16), "connections_max", "must be at least 16"),
             (self.roles.is_empty(), "roles", "at least one role is required"),
             (self.zone.len() > 64, "zone", "at most 64 bytes"),
             (!(1..=YEAR).contains(&grace_seconds), "timeouts.grace_seconds", "must be at least 1, and at most a year"),
@@ -417,7 +422,10 @@ impl NodeConfig {
 
     /// The settings of the gateway that need no files or sockets.
     pub fn gateway(&self) -> GatewayConfig {
+        let default = GatewayConfig::default();
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         GatewayConfig {
+            connections_max: self.connections_max.unwrap_or(default.connections_max.max(CONNECTIONS_PER_CORE * cores)),
             signature_v2: self.signature_v2,
             domains: self.domains.clone(),
             region: self.region.clone(),
@@ -426,7 +434,7 @@ impl NodeConfig {
             cors_origins: self.cors_origins.clone(),
             trusted_proxies: trusted_proxy::networks(&self.trusted_proxies),
             drain_delay: Duration::from_secs(self.timeouts.shutdown_delay_seconds),
-            ..GatewayConfig::default()
+            ..default
         }
     }
 

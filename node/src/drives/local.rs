@@ -38,6 +38,7 @@ use crate::drives::report::{LogReport, StorageReport, disk_names};
 use crate::drives::topology::{MissingDrive, label};
 use crate::drives::witness::{WitnessFile, WitnessProblem};
 use crate::environment::Environment;
+use crate::file_limit;
 
 /// How often each drive checks that its path still names its files.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,6 +46,8 @@ const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 /// A drive on which the log has waited this long, while another has finished, counts as hung. The status waits a little longer
 /// for the log of an idle server, so that it can name the drive.
 const LOG_HANG_TIMEOUT: Duration = Duration::from_secs(18);
+
+const READS_PER_DRIVE_MAX: usize = 64;
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -99,7 +102,6 @@ impl LocalDrives {
         missing: &[MissingDrive],
         failing_max: usize,
     ) -> Result<Self, TooManyFailed> {
-        let options = drive_options(env);
         let (mut entries, mut placeholders, mut notices) = (Vec::new(), Vec::new(), Vec::new());
         let (mut failed, mut unneeded) = (Vec::new(), Vec::new());
         for UnusableDir { path, drive, reason } in locked.unusable() {
@@ -115,7 +117,7 @@ impl LocalDrives {
             placeholders.push(Arc::new(FailedDrive::new(*drive, Path::new(label), error)));
         }
         let dirs: Vec<_> = locked.dirs().iter().chain(locked.moved()).cloned().collect();
-        for (dir, opened) in dirs.iter().zip(open_all(env, &dirs, &options).await) {
+        for (dir, opened) in dirs.iter().zip(open_all(env, &dirs, &drive_options(env, dirs.len())).await) {
             match opened {
                 Ok(drive) => {
                     let warnings =
@@ -413,14 +415,29 @@ async fn close_drive(drive: Arc<Drive>, scrub: Option<Scrub>) -> Result<(), Chun
     tokio::time::timeout(CLOSE_TIMEOUT, closing).await.unwrap_or_else(timed_out)
 }
 
-pub fn drive_options(env: &Environment) -> DriveOptions {
+/// The options for one of this many drives.
+pub fn drive_options(env: &Environment, drives: usize) -> DriveOptions {
     let index = env
         .index_cache_mib
         .map_or(IndexKind::Memory, |mib| IndexKind::Sled { cache_bytes: u64::from(mib.get()) << 20 });
     let head_cache_bytes = env.memory.head_cache as usize;
     let default = DriveOptions::default();
     let initial_segment_bytes = env.initial_segment_bytes(default.initial_segment_bytes);
-    DriveOptions { writer_mode: env.writer_mode, index, head_cache_bytes, initial_segment_bytes, ..default }
+    let open_segments_max = match env.writer_mode {
+        WriterMode::Thread => file_limit::open_segments_max(drives),
+        WriterMode::Task => default.open_segments_max,
+    };
+    DriveOptions {
+        writer_mode: env.writer_mode,
+        index,
+        head_cache_bytes,
+        initial_segment_bytes,
+        open_segments_max,
+        page_cache_bytes: env.memory.page_cache_bytes() / drives.max(1) as u64,
+        // Flash is fastest with a deep queue, but only as many cores as there are can use what it returns.
+        reads_max: (2 * env.coding_pool().width()).clamp(default.reads_max, READS_PER_DRIVE_MAX),
+        ..default
+    }
 }
 
 fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) -> Scrub {

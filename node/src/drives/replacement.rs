@@ -173,8 +173,8 @@ impl DriveAdder {
         // A full state directory must not prevent the replacement of a drive.
         let remembered = self.local.remember(Change::Add(new.to_owned())).await;
         let dir = self.format(new)?;
-        let drive =
-            Drive::open(dir.clone(), &drive_options(&self.env), self.env.clock.clone(), self.env.entropy.clone())?;
+        let options = drive_options(&self.env, self.local.count() + 1);
+        let drive = Drive::open(dir.clone(), &options, self.env.clock.clone(), self.env.entropy.clone())?;
         let register = Operation::RegisterDrives { node: self.node, drives: vec![new_drive(&dir)] };
         let mut operations = vec![register];
         if let Some((drive, row)) = old {

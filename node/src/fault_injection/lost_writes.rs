@@ -37,6 +37,10 @@ impl ChunkStore for LosesWrites {
         self.0.get(name, range)
     }
 
+    fn is_cached(&self, name: ChunkName, range: Range<u32>) -> bool {
+        self.0.is_cached(name, range)
+    }
+
     fn get_uncached(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
         self.0.get_uncached(name, range)
     }

@@ -300,7 +300,7 @@ async fn from_scan(
     let mut report = ScanReport { failed_drives: node.unusable.clone(), ..ScanReport::default() };
     let dirs = [node.locked.dirs(), &node.others].concat();
     let mut opened: Vec<Arc<Drive>> = Vec::new();
-    for (dir, drive) in dirs.iter().zip(open_all(&node.env, &dirs, &drive_options(&node.env)).await) {
+    for (dir, drive) in dirs.iter().zip(open_all(&node.env, &dirs, &drive_options(&node.env, dirs.len())).await) {
         match drive {
             Ok(drive) => opened.push(drive),
             Err(error) => report.failed_drives.push(format!("{}: {error}", dir.path().display())),

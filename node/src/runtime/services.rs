@@ -24,13 +24,14 @@ use crate::drives::locked::LockedDrives;
 use crate::drives::replacement::DriveAdder;
 use crate::drives::topology;
 use crate::environment::Environment;
+use crate::file_limit;
 use crate::jobs;
 use crate::memory_monitor::MemoryMonitor;
 use crate::peers::certificates::Certificates;
 use crate::peers::move_chunks::MoveService;
 use crate::peers::rate_demand;
 use crate::peers::repair::{RepairClient, RepairService};
-use crate::runtime::{CoreComponents, DriveAddition, LogDriveTask, NodeRuntime, file_limit};
+use crate::runtime::{CoreComponents, DriveAddition, LogDriveTask, NodeRuntime};
 
 impl NodeRuntime {
     /// `repair` is `None` on a node without that role.

@@ -1,4 +1,5 @@
-//! Chunk reads. Data in the page cache is read inline, and other reads run on blocking threads.
+//! Chunk reads. Data in the page cache is read inline, and other reads run on blocking threads. A long read
+//! bypasses the page cache unless it repeats a recent one (`read_history`).
 //!
 //! Blocks are returned unverified, because the reader verifies them in any case. Only [`DriveInner::read_back`]
 //! verifies data here.
@@ -9,13 +10,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use cairn_core::chunk::BLOCK_HASH_BYTES;
 use cairn_core::chunk_store::ChunkStat;
+use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkSlice};
 use cairn_journal::{JournalError, Record, RecordHeader, RecordLocation, WriterMode};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::DriveInner;
-use super::read_ahead::{LONG_BYTES_MIN, STEP_BYTES_MIN};
+use super::read_history::{EarlierReads, LONG_READ_BYTES_MIN};
 use crate::admission::QueueFull;
 use crate::head_cache::CachedHead;
 use crate::verify::{self, VerifyError, record_name};
@@ -24,11 +27,11 @@ use crate::verify::{self, VerifyError, record_name};
 /// more than the handoff.
 const INLINE_BYTES_MAX: u32 = 1024 * 1024;
 
-/// Shorter reads do not bypass the page cache, since the data may be cached.
-const UNCACHED_BYTES_MIN: usize = 256 * 1024;
+/// The journal's envelope and the fixed part of a chunk's header are shorter than this.
+const FIXED_HEADER_BYTES_MAX: u64 = 256;
 
-/// The read-ahead for sequential reads, which saves seeks on rotating disks.
-const READ_AHEAD_BYTES: u64 = 4 * 1024 * 1024;
+/// Longer chunks rarely hold packed objects.
+const PACKED_CHUNK_BYTES: u64 = 2 * 1024 * 1024;
 
 /// How often an unreadable location is tried before it counts as damaged. A single error may be transient.
 const READ_ATTEMPTS_MAX: usize = 2;
@@ -47,6 +50,8 @@ enum ReadMode {
 /// Why a read returned no data.
 enum ReadMiss {
     NotCached,
+    /// This says nothing about the data: the header of a direct read never enters the page cache.
+    HeaderNotCached,
     Failed(ChunkError),
 }
 
@@ -58,13 +63,25 @@ impl From<ChunkError> for ReadMiss {
 
 impl DriveInner {
     pub(super) async fn get(self: &Arc<Self>, name: ChunkName, range: Range<u32>) -> Result<ChunkSlice, ChunkError> {
-        match self.read_slice(name, &range, ReadMode::CacheOnly) {
-            Ok(read_slice) => Ok(read_slice),
-            Err(ReadMiss::Failed(error)) => Err(error),
-            Err(ReadMiss::NotCached) => {
-                self.run_blocking(move |inner| expect_hit(inner.read_slice(name, &range, ReadMode::Blocking))).await
+        let is_long = range.len() >= LONG_READ_BYTES_MIN as usize;
+        let earlier = if is_long { self.history.record(name, &range) } else { EarlierReads::Several };
+        if earlier == EarlierReads::Several && range.len() <= INLINE_BYTES_MAX as usize {
+            match self.read_slice(name, &range, ReadMode::CacheOnly) {
+                Ok(slice) => {
+                    if is_long && !self.has_cache_hits.load(Ordering::Relaxed) {
+                        self.has_cache_hits.store(true, Ordering::Relaxed);
+                    }
+                    return Ok(slice);
+                }
+                Err(ReadMiss::Failed(error)) => return Err(error),
+                Err(ReadMiss::NotCached) if is_long && self.has_cache_hits.load(Ordering::Relaxed) => {
+                    self.history.record_eviction(name, &range);
+                }
+                Err(ReadMiss::NotCached | ReadMiss::HeaderNotCached) => {}
             }
         }
+        let mode = if earlier == EarlierReads::None { ReadMode::Uncached } else { ReadMode::Blocking };
+        self.run_blocking(move |inner| expect_hit(inner.read_slice(name, &range, mode))).await
     }
 
     pub(super) async fn get_once(
@@ -72,18 +89,19 @@ impl DriveInner {
         name: ChunkName,
         range: Range<u32>,
     ) -> Result<ChunkSlice, ChunkError> {
-        if range.len() < UNCACHED_BYTES_MIN {
+        if range.len() < LONG_READ_BYTES_MIN as usize {
             return self.get(name, range).await;
         }
         self.run_blocking(move |inner| expect_hit(inner.read_slice(name, &range, ReadMode::Uncached))).await
     }
 
     pub(super) async fn head(self: &Arc<Self>, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
-        match self.locate(name, ReadMode::CacheOnly) {
-            Ok(entry) => Ok(entry.head),
+        let locate = move |inner: &Self, mode| inner.locate(name, &(0..0), mode).map(|(entry, _)| entry.head);
+        match locate(self, ReadMode::CacheOnly) {
+            Ok(head) => Ok(head),
             Err(ReadMiss::Failed(error)) => Err(error),
-            Err(ReadMiss::NotCached) => {
-                self.run_blocking(move |inner| expect_hit(inner.locate(name, ReadMode::Blocking)).map(|k| k.head)).await
+            Err(ReadMiss::NotCached | ReadMiss::HeaderNotCached) => {
+                self.run_blocking(move |inner| expect_hit(locate(inner, ReadMode::Blocking))).await
             }
         }
     }
@@ -115,7 +133,7 @@ impl DriveInner {
 
     fn read_slice(&self, name: ChunkName, range: &Range<u32>, mode: ReadMode) -> Result<ChunkSlice, ReadMiss> {
         let deletes = self.deletes.load(Ordering::SeqCst);
-        let CachedHead { location, head } = self.locate(name, mode)?;
+        let (CachedHead { location, head }, front) = self.locate(name, range, mode)?;
         if range.start > range.end || range.end > head.length() {
             let reason =
                 format!("requested bytes {} to {}, but the chunk has {}", range.start, range.end, head.length());
@@ -124,33 +142,17 @@ impl DriveInner {
         let wanted = head.aligned(range.clone());
         let blocks = if wanted.is_empty() {
             Bytes::new()
+        } else if wanted.end as usize <= front.len() {
+            front.slice(wanted.start as usize..wanted.end as usize)
         } else {
             let body_start = location.length - u64::from(head.length());
             let within = body_start + u64::from(wanted.start)..body_start + u64::from(wanted.end);
-            let length = wanted.end - wanted.start;
-            let is_step = length >= STEP_BYTES_MIN;
-            match mode {
-                ReadMode::CacheOnly if length > INLINE_BYTES_MAX => return Err(ReadMiss::NotCached),
-                ReadMode::CacheOnly => {
-                    let blocks = self.reader().read_cached(location, within).ok_or(ReadMiss::NotCached)?;
-                    if is_step {
-                        self.streams.record_read(&name, range);
-                    }
-                    blocks
-                }
-                ReadMode::Blocking => {
-                    let ahead =
-                        if is_step && self.streams.record_and_detect(&name, range) { READ_AHEAD_BYTES } else { 0 };
-                    if ahead > 0 || length >= LONG_BYTES_MIN {
-                        self.reader().prefetch(location, within.start..(within.end + ahead).min(location.length));
-                    }
-                    self.reader().read(location, within).map_err(|error| self.read_error(name, location, &error))?
-                }
-                ReadMode::Uncached => self
-                    .reader()
-                    .read_uncached(location, within)
-                    .map_err(|error| self.read_error(name, location, &error))?,
-            }
+            let read = match mode {
+                ReadMode::CacheOnly => Ok(self.reader().read_cached(location, within).ok_or(ReadMiss::NotCached)?),
+                ReadMode::Blocking => self.reader().read(location, within),
+                ReadMode::Uncached => self.reader().read_uncached(location, within),
+            };
+            read.map_err(|error| self.read_error(name, location, &error))?
         };
         if self.deletes.load(Ordering::SeqCst) != deletes {
             self.ensure_not_deleted(name, location)?;
@@ -158,25 +160,36 @@ impl DriveInner {
         Ok(ChunkSlice::new(head, range.clone(), blocks))
     }
 
-    fn locate(&self, name: ChunkName, mode: ReadMode) -> Result<CachedHead, ReadMiss> {
+    /// Finds a chunk and its header. If that has to be read for a direct read from the start of the chunk, the same read also returns
+    /// the data of `range`. Otherwise the returned data is empty.
+    fn locate(&self, name: ChunkName, range: &Range<u32>, mode: ReadMode) -> Result<(CachedHead, Bytes), ReadMiss> {
         if let Some(entry) = self.heads.get(&name) {
-            return Ok(entry);
+            return Ok((entry, Bytes::new()));
         }
         let deletes = self.deletes.load(Ordering::SeqCst);
         let location = self.lookup(&name)?.ok_or(ChunkError::NotFound(name, self.id))?;
+        let (reader, expected, header_bytes) = (self.reader(), record_name(&name), likely_header_bytes(location));
+        let without_data = |header| Record { header, body: Bytes::new() };
         let read = match mode {
             ReadMode::CacheOnly => {
-                self.reader().read_header_cached(location, &record_name(&name)).ok_or(ReadMiss::NotCached)?
+                reader.read_header_cached(location, &expected).ok_or(ReadMiss::HeaderNotCached)?.map(without_data)
             }
-            ReadMode::Blocking | ReadMode::Uncached => self.reader().read_header(location, &record_name(&name)),
+            ReadMode::Uncached if range.start == 0 => {
+                let data_bytes = u64::from(range.end).next_multiple_of(LARGE_BLOCK_BYTES.into());
+                reader.read_front_uncached(location, &expected, header_bytes + data_bytes)
+            }
+            ReadMode::Uncached => reader.read_front_uncached(location, &expected, header_bytes),
+            ReadMode::Blocking => reader.read_header_within(location, &expected, header_bytes).map(without_data),
         };
-        let record = read.map_err(|error| self.read_error(name, location, &error))?;
-        let entry = CachedHead { location, head: self.verified_head(name, &record)? };
+        let Record { mut header, body } = read.map_err(|error| self.read_error(name, location, &error))?;
+        // The cached header must not keep the data's buffer alive.
+        header.header = Bytes::copy_from_slice(&header.header);
+        let entry = CachedHead { location, head: self.verified_head(name, &header)? };
         self.heads.insert(name, entry.clone());
         if self.deletes.load(Ordering::SeqCst) != deletes {
             self.ensure_not_deleted(name, location)?;
         }
-        Ok(entry)
+        Ok((entry, body))
     }
 
     /// Returns `NotFound` if the chunk was deleted during a read.
@@ -308,10 +321,17 @@ impl DriveInner {
     }
 }
 
+/// The length of a record's headers depends on its block size, which only they record. This is enough for nearly all chunks.
+fn likely_header_bytes(location: RecordLocation) -> u64 {
+    let packed_blocks = location.length.min(PACKED_CHUNK_BYTES).div_ceil(PACKED_BLOCK_BYTES.into());
+    let blocks = packed_blocks.max(location.length.div_ceil(LARGE_BLOCK_BYTES.into()));
+    FIXED_HEADER_BYTES_MAX + blocks * BLOCK_HASH_BYTES as u64
+}
+
 /// Converts the result of a blocking read, which cannot miss.
 fn expect_hit<T>(read: Result<T, ReadMiss>) -> Result<T, ChunkError> {
     read.map_err(|miss| match miss {
         ReadMiss::Failed(error) => error,
-        ReadMiss::NotCached => unreachable!("a blocking read cannot miss"),
+        ReadMiss::NotCached | ReadMiss::HeaderNotCached => unreachable!("a blocking read cannot miss"),
     })
 }

@@ -3,6 +3,7 @@
 mod crashes;
 mod faults;
 mod indexes;
+mod long_reads;
 mod model;
 mod races;
 mod stalls;

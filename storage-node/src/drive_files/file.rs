@@ -45,8 +45,8 @@ impl File for DriveFile {
         self.file.read_exact_at_direct(buffer, offset)
     }
 
-    fn prefetch(&self, offset: u64, length: u64) {
-        self.file.prefetch(offset, length);
+    fn read_direct(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        self.file.read_direct(offset, length)
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {

@@ -150,6 +150,7 @@ impl Server {
             backup: cairn_backup::BackupConfig { interval: Duration::from_secs(86_400), ..Default::default() },
             webhooks: Some(Arc::new(Webhook)),
             s3_transport: Some(Arc::new(super::remote::Remote)),
+            coding_pool: None,
             is_temporary: false,
         };
         let secret = ClusterSecret::from_bytes(SECRET);

@@ -474,6 +474,7 @@ impl Machine {
             backup: self.backup.get(),
             webhooks: Some(self.env.webhook.clone()),
             s3_transport: Some(self.env.remote_site.clone()),
+            coding_pool: None,
             is_temporary: false,
         }
     }

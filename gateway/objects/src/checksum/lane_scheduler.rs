@@ -3,10 +3,12 @@
 //! ```text
 //! update --+             +-- lane --> returns when its bytes are hashed; the next queued job takes the lane
 //! update --+--> queue ---+-- lane
-//! update --+             +-- lane     one worker on the coding pool; another starts only when all lanes are full
+//! update --+             +-- lane     a worker on the coding pool
 //! ```
 //!
-//! With fewer than [`BATCH_STREAMS_MIN`] active streams, a job starts at once and later jobs join it between rounds.
+//! A stream is fastest alone, so the streams are spread over up to half of the cores. More workers start only when all lanes are full.
+//!
+//! With fewer than [`BATCH_STREAMS_MIN`] active streams for each worker, a job starts at once and later jobs join it between rounds.
 //! With more, jobs are queued until the lanes can be filled or a caller [needs](ScheduledStream::update) its digest. No
 //! caller does while its extent is still being written, so the delay is hidden.
 //!
@@ -41,22 +43,28 @@ pub struct LaneScheduler {
 pub struct ScheduledStream(LaneScheduler);
 
 /// The queue is bounded by the number of writes in flight: each caller has reserved its bytes and waits for its result.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Queue {
     jobs: VecDeque<HashRequest>,
     /// Workers that are running or about to start.
     running: usize,
     /// Registered streams, with or without a queued job.
     streams: usize,
+    /// The workers among which the streams are divided.
+    workers: usize,
 }
 
 impl Queue {
+    fn streams_per_worker(&self) -> usize {
+        self.streams.div_ceil(self.workers).max(1)
+    }
+
     /// Whether the jobs in `lanes` and in the queue should be hashed now.
     fn is_ready(&self, lanes: &[HashRequest]) -> bool {
         let mut jobs = self.jobs.iter().chain(lanes);
         // Do not wait for the last stream, which is probably receiving data or sending its response.
-        let batch_size = self.streams.saturating_sub(1).clamp(BATCH_STREAMS_MIN, cairn_md5::lanes());
-        self.streams < BATCH_STREAMS_MIN
+        let batch_size = (self.streams_per_worker() - 1).clamp(BATCH_STREAMS_MIN, cairn_md5::lanes());
+        self.streams_per_worker() < BATCH_STREAMS_MIN
             || lanes.len() + self.jobs.len() >= batch_size
             || jobs.any(|job| job.needed.is_cancelled())
     }
@@ -86,7 +94,8 @@ impl HashRequest {
 
 impl LaneScheduler {
     pub fn new(pool: CodingPool) -> Self {
-        Self { pool, shared: Arc::default() }
+        let queue = Queue { jobs: VecDeque::new(), running: 0, streams: 0, workers: (pool.width() / 2).max(1) };
+        Self { pool, shared: Arc::new(Mutex::new(queue)) }
     }
 
     pub fn pool(&self) -> &CodingPool {
@@ -102,7 +111,7 @@ impl LaneScheduler {
         {
             let mut queue = lock(&self.shared);
             // A queue that fills all lanes gets another worker, because the lanes of the running ones are full too.
-            let should_start = (queue.running == 0 && queue.is_ready(&[])) || queue.jobs.len() >= lanes();
+            let should_start = (queue.running < queue.workers && queue.is_ready(&[])) || queue.jobs.len() >= lanes();
             if queue.jobs.is_empty() || !should_start {
                 return;
             }
@@ -156,8 +165,7 @@ fn run_worker(shared: &Mutex<Queue>) {
 
 /// Hashes while a batch is ready, then requeues unfinished jobs and deregisters the worker.
 fn hash_batches(shared: &Mutex<Queue>) {
-    let width = lanes();
-    let mut lanes: Vec<HashRequest> = Vec::with_capacity(width);
+    let mut lanes: Vec<HashRequest> = Vec::with_capacity(lanes());
     loop {
         {
             let mut queue = lock(shared);
@@ -165,7 +173,7 @@ fn hash_batches(shared: &Mutex<Queue>) {
                 lanes.drain(..).rev().for_each(|job| queue.jobs.push_front(job));
             }
             while queue.is_ready(&lanes)
-                && lanes.len() < width
+                && lanes.len() < queue.streams_per_worker().min(cairn_md5::lanes())
                 && let Some(job) = queue.jobs.pop_front()
             {
                 lanes.push(align_job(job));
@@ -223,7 +231,9 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn concurrent_streams_get_correct_digests() {
-        for pool in [CodingPool::per_core(), CodingPool::inline()] {
+        for pool in
+            [CodingPool::new(2.try_into().unwrap()), CodingPool::new(6.try_into().unwrap()), CodingPool::inline()]
+        {
             let scheduler = LaneScheduler::new(pool);
             let streams = (0..23u64).map(|number| {
                 let stream = scheduler.register();
@@ -257,7 +267,9 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn worker_panic_reaches_caller_and_scheduler_recovers() {
-        for pool in [CodingPool::per_core(), CodingPool::inline()] {
+        for pool in
+            [CodingPool::new(2.try_into().unwrap()), CodingPool::new(6.try_into().unwrap()), CodingPool::inline()]
+        {
             let scheduler = LaneScheduler::new(pool);
             let overflowing = Md5::overflowing();
             let caller = tokio::spawn({
@@ -302,10 +314,25 @@ mod tests {
         assert_eq!(md5.finish(), reference(&bytes));
     }
 
+    #[tokio::test]
+    async fn streams_get_a_worker_each_while_half_of_the_cores_are_free() {
+        let scheduler = LaneScheduler::new(CodingPool::new(8.try_into().unwrap()));
+        let streams: Vec<ScheduledStream> = (0..6).map(|_| scheduler.register()).collect();
+        let bytes = seeded_bytes(4, 300_000);
+        let updates =
+            streams.iter().map(|stream| stream.update(Md5::default(), bytes.clone(), CancellationToken::new()));
+        let mut updates = Box::pin(futures::future::join_all(updates));
+        assert!(futures::poll!(&mut updates).is_pending());
+        assert_eq!(lock(&scheduler.shared).running, 4);
+        for md5 in updates.await {
+            assert_eq!(md5.finish(), reference(&bytes));
+        }
+    }
+
     /// With four streams, three jobs stay queued until the fourth arrives or one digest is needed.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn jobs_wait_for_full_batch_or_needed_digest() {
-        let scheduler = LaneScheduler::new(CodingPool::per_core());
+        let scheduler = LaneScheduler::new(CodingPool::new(2.try_into().unwrap()));
         let streams: Vec<Arc<ScheduledStream>> =
             (0..BATCH_STREAMS_MIN).map(|_| Arc::new(scheduler.register())).collect();
         let bytes = seeded_bytes(3, 300_000);

@@ -9,6 +9,8 @@
 //! A chunk holds a contiguous range, so the window uses one drive for each chunk that it covers. It starts at one step,
 //! grows when the client has waited for a drive, and shrinks when the drives have waited for the client. The caller
 //! reserves the first step. Everything beyond it takes optional memory, which is never waited for (invariant 14).
+//!
+//! Data in the local page cache is read step by step. Other data is requested up to the end of its chunk (ADR 0124).
 
 use core::ops::Range;
 use core::task::{Context, Poll};
@@ -17,9 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::DriveId;
-use cairn_core::stripe::ChunkRange;
+use cairn_core::stripe::{ChunkRange, LARGE_BLOCK_BYTES};
 use cairn_core::units::MIB;
+use cairn_core::{Buffers, DriveId};
 use cairn_erasure::StripePlacement;
 use cairn_metadata::query::{LocatedPlace, LocatedRange};
 use cairn_placement::placement_of;
@@ -29,8 +31,8 @@ use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{ObjectReader, ReadSource, locate};
-use crate::budget::Reservation;
+use super::{ObjectReader, ReadSource, ReservedBytes, locate};
+use crate::budget::{MemoryBudget, Reservation};
 use crate::error::ObjectError;
 
 /// Four of the largest stripes. Consecutive stripes share drives, so one stripe would leave some of them idle.
@@ -47,12 +49,18 @@ const SHORT_WAIT_STEPS: u64 = 4;
 /// this multiple of what it received.
 const GROWTH_STEPS: u64 = 8;
 
-/// A large window requests this many steps at once, because calls to other nodes have a high fixed cost. Drives serve up
-/// to 1 MiB from the page cache without a thread switch.
-const LONG_REQUEST_STEPS: u64 = 2;
+/// A client that needs this long for a step is slow.
+const SLOW_STEP_MIN: Duration = Duration::from_millis(80);
+
+/// The longest request to a drive: a chunk of a full 4+2 stripe, which its table of contents makes slightly longer than 4 MiB.
+const LONG_REQUEST_BYTES_MAX: u64 = 4 * MIB + LARGE_BLOCK_BYTES as u64;
+
+/// The first request has at most this many steps, so that the response begins soon.
+const FIRST_REQUEST_STEPS_MAX: u64 = 3;
 
 /// Hides the round trip to a drive's node, without making the drive's other clients wait for long.
 const READS_PER_DRIVE_MAX: usize = 4;
+const LONG_READS_PER_DRIVE_MAX: usize = 2;
 
 const RUNNING_MAX: usize = 48;
 
@@ -79,10 +87,36 @@ struct Step {
     runs: Vec<ChunkRange>,
     drives: Vec<DriveId>,
     memory: Option<Arc<Reservation>>,
+    /// Whether it is longer than a step of the window.
+    is_long: bool,
 }
 
 /// Plaintext by object offset.
 type Parts = Vec<(u64, Bytes)>;
+
+/// At most one step of plaintext that awaits the client.
+struct Ready {
+    bytes: Bytes,
+    memory: Option<Arc<Reservation>>,
+    /// Whether it is part of a buffer that is longer than a step.
+    is_slice: bool,
+}
+
+impl Ready {
+    /// Bytes cannot be taken back from a connection, so a client that stalls keeps the whole buffer of a slice. That is allowed,
+    /// and accounted for, only while memory is plentiful.
+    fn into_bytes(self, budget: &MemoryBudget) -> Bytes {
+        match self.memory.filter(|_| self.is_slice) {
+            None => self.bytes,
+            Some(_memory) if budget.is_mostly_free() => Bytes::from_owner(ReservedBytes { bytes: self.bytes, _memory }),
+            Some(_) => {
+                let mut copy = Buffers::shared().take(self.bytes.len());
+                copy.push(&self.bytes);
+                copy.into_bytes()
+            }
+        }
+    }
+}
 
 pub(super) struct Window {
     reader: ObjectReader,
@@ -98,13 +132,17 @@ pub(super) struct Window {
     running: FuturesUnordered<BoxFuture<'static, (Step, Result<Parts, ObjectError>)>>,
     /// The running steps of each drive. A token is cancelled when its step ends.
     by_drive: BTreeMap<DriveId, Vec<CancellationToken>>,
-    ready: BTreeMap<u64, (Bytes, Option<Arc<Reservation>>)>,
+    ready: BTreeMap<u64, Ready>,
     /// Since when the client has been waiting for a drive.
     waiting_since: Option<Instant>,
     /// The whole window has been read since the last delivery.
     is_full: bool,
     /// The window was discarded, and the client has not waited for a drive since.
-    is_client_slow: bool,
+    was_discarded: bool,
+    is_started: bool,
+    delivered_at: Option<Instant>,
+    /// The client counts as slow until it has taken everything before this offset.
+    slow_until: u64,
 }
 
 impl Window {
@@ -124,7 +162,10 @@ impl Window {
             ready: BTreeMap::new(),
             waiting_since: None,
             is_full: false,
-            is_client_slow: false,
+            was_discarded: false,
+            is_started: false,
+            delivered_at: None,
+            slow_until: 0,
         }
     }
 
@@ -146,11 +187,13 @@ impl Window {
                     steps.retain(|ended| !ended.is_cancelled());
                     !steps.is_empty()
                 });
-                for (at, bytes) in parts? {
+                for (at, buffer) in parts? {
+                    let is_slice = buffer.len() as u64 > self.step_bytes;
                     for (part, at) in
-                        bytes.chunks(self.step_bytes as usize).zip((at..).step_by(self.step_bytes as usize))
+                        buffer.chunks(self.step_bytes as usize).zip((at..).step_by(self.step_bytes as usize))
                     {
-                        self.ready.insert(at, (bytes.slice_ref(part), step.memory.clone()));
+                        let memory = step.memory.clone();
+                        self.ready.insert(at, Ready { bytes: buffer.slice_ref(part), memory, is_slice });
                     }
                 }
                 return Poll::Ready(Ok(Vec::new()));
@@ -165,8 +208,9 @@ impl Window {
     /// Releases all optional memory, because the client has stopped reading.
     pub fn discard(&mut self) {
         self.window_bytes = self.step_bytes;
-        if self.planned - self.delivered > self.step_bytes || self.ready.values().any(|(_, memory)| memory.is_some()) {
-            (self.planned, self.is_client_slow) = (self.delivered, true);
+        if self.planned - self.delivered > self.step_bytes || self.ready.values().any(|ready| ready.memory.is_some()) {
+            (self.planned, self.was_discarded) = (self.delivered, true);
+            self.mark_client_slow();
             self.locations.clear();
             self.queued.clear();
             self.running.clear();
@@ -194,19 +238,23 @@ impl Window {
         let (start, mut parts) = (self.delivered, Vec::new());
         while let Some(next) = self.ready.first_entry()
             && *next.key() == self.delivered
-            && self.delivered + next.get().0.len() as u64 <= start + self.step_bytes
+            && self.delivered + next.get().bytes.len() as u64 <= start + self.step_bytes
         {
-            let (bytes, _memory) = next.remove();
+            let bytes = next.remove().into_bytes(&self.reader.budget);
             self.delivered += bytes.len() as u64;
             parts.push(bytes);
         }
         assert!(!parts.is_empty(), "no part is longer than a step");
+        let now = Instant::now();
+        let wanted_at = self.waiting_since.unwrap_or(now);
+        if self.delivered_at.replace(now).is_some_and(|previous| wanted_at - previous >= SLOW_STEP_MIN) {
+            self.mark_client_slow();
+        }
         let (window, step) = (self.window_bytes, self.step_bytes);
         self.window_bytes = match self.waiting_since.take() {
             Some(since) if since.elapsed() >= LONG_WAIT_MIN => {
-                self.is_client_slow = false;
-                let affordable = self.reader.budget.suggested_size(WINDOW_SHARES, step, WINDOW_BYTES_MAX);
-                (window + GROWTH_STEPS * step).min(affordable)
+                self.was_discarded = false;
+                self.grown_window()
             }
             Some(_) => window.max(SHORT_WAIT_STEPS * step),
             // By half, so that the drives keep working while the window drains.
@@ -215,6 +263,20 @@ impl Window {
         };
         self.is_full = false;
         parts
+    }
+
+    fn grown_window(&self) -> u64 {
+        let affordable = self.reader.budget.suggested_size(WINDOW_SHARES, self.step_bytes, WINDOW_BYTES_MAX);
+        (self.window_bytes + GROWTH_STEPS * self.step_bytes).min(affordable)
+    }
+
+    fn mark_client_slow(&mut self) {
+        self.slow_until = self.delivered + GROWTH_STEPS * self.step_bytes;
+    }
+
+    /// A slow client would hold the memory of a long request for seconds, or have it read and discarded again and again.
+    fn is_client_slow(&self) -> bool {
+        self.delivered < self.slow_until
     }
 
     /// Queues the next steps if the window and the budget have room for them. Returns whether it did.
@@ -229,11 +291,9 @@ impl Window {
         }
         let location = Arc::clone(self.locations.front().expect("a range has at least one location"));
         let rest = self.planned..location.range.object_offset + u64::from(location.range.length);
-        if !self.plan_columns(&location, rest.clone()) {
+        if !self.plan_columns(&location, rest.clone()) && !self.plan_long_request(&location, rest.clone()) {
             // Only the first step may span chunks. A later one would keep its second drive waiting for its first.
-            let is_long = ahead > 0 && self.window_bytes > GROWTH_STEPS * self.step_bytes;
-            let most = self.step_bytes * if is_long { LONG_REQUEST_STEPS } else { 1 };
-            let range = location.next_step(rest.clone(), most, ahead == 0);
+            let range = location.next_step(rest.clone(), self.step_bytes, ahead == 0);
             let mut memory = None;
             if range.end - self.delivered > self.step_bytes {
                 memory = (range.end - self.delivered <= self.window_bytes).then(|| self.reserve(&range)).flatten();
@@ -247,13 +307,38 @@ impl Window {
         if self.planned == rest.end {
             self.locations.pop_front();
         }
+        self.is_started = true;
         Ok(true)
+    }
+
+    /// Queues the part of `rest` that is in its first chunk, if that is not cached and memory allows. Returns whether it did. The
+    /// request may end beyond the window.
+    fn plan_long_request(&mut self, location: &Arc<Location>, rest: Range<u64>) -> bool {
+        let Some((stripe, _)) = location.stripe.as_ref().filter(|_| !self.is_client_slow()) else { return false };
+        let next = location.next_step(rest.clone(), self.step_bytes, false);
+        let mut runs = stripe.shape.chunk_ranges(location.to_stripe(next.start)..location.to_stripe(next.end));
+        if !runs.next().is_some_and(|run| self.reader.stripes.prefers_long_reads(stripe, run)) {
+            return false;
+        }
+        let range = location.next_step(rest, LONG_REQUEST_BYTES_MAX, false);
+        let length = range.end - range.start;
+        if !self.is_started {
+            // The client is certain to wait.
+            self.window_bytes = self.grown_window();
+        }
+        if length <= self.step_bytes || (!self.is_started && length > FIRST_REQUEST_STEPS_MAX * self.step_bytes) {
+            return false;
+        }
+        let Some(memory) = self.reserve(&range) else { return false };
+        self.planned = range.end;
+        self.queued.push_back(Step { is_long: true, ..location.step(vec![range], Some(memory)) });
+        true
     }
 
     /// Queues all of `rest` by columns if its stripe is degraded and memory allows. Returns whether it did.
     fn plan_columns(&mut self, location: &Arc<Location>, rest: Range<u64>) -> bool {
-        // A slow client would have the same columns read and discarded again and again.
-        let Some((stripe, _)) = location.stripe.as_ref().filter(|_| !self.is_client_slow) else { return false };
+        // A client that stalls would have the same columns read and discarded again and again.
+        let Some((stripe, _)) = location.stripe.as_ref().filter(|_| !self.was_discarded) else { return false };
         let range = location.to_stripe(rest.start)..location.to_stripe(rest.end);
         let Some(columns) = self.reader.stripes.degraded_columns(stripe, range.clone()) else { return false };
         let Some(memory) = self.reserve(&rest) else { return false };
@@ -277,8 +362,8 @@ impl Window {
         let (mut at, mut blocked) = (0, BTreeSet::new());
         while let Some(step) = self.queued.get(at).filter(|_| self.running.len() < RUNNING_MAX) {
             let running_on = |drive: &DriveId| self.by_drive.get(drive).map_or(&[][..], Vec::as_slice);
-            if step.drives.iter().any(|drive| blocked.contains(drive) || running_on(drive).len() >= READS_PER_DRIVE_MAX)
-            {
+            let reads_max = if step.is_long { LONG_READS_PER_DRIVE_MAX } else { READS_PER_DRIVE_MAX };
+            if step.drives.iter().any(|drive| blocked.contains(drive) || running_on(drive).len() >= reads_max) {
                 blocked.extend(step.drives.iter().copied());
                 at += 1;
                 continue;
@@ -328,7 +413,7 @@ impl Location {
             }
             drives.extend(runs.iter().map(|run| stripe.positions[usize::from(run.position)].drive));
         }
-        Step { location: Arc::clone(self), ranges, runs, drives, memory }
+        Step { location: Arc::clone(self), ranges, runs, drives, memory, is_long: false }
     }
 }
 
@@ -354,7 +439,7 @@ impl Step {
                 None => reader.read_part(source, location, range.clone()).await?,
                 Some(Ok(runs)) => {
                     // A step has either one range, or one for each run.
-                    let stored = runs.take(self.runs.len() / self.ranges.len()).collect();
+                    let stored = runs.take(self.runs.len() / self.ranges.len()).flatten().collect();
                     let within = range.start - location.object_offset;
                     reader.decrypt_if_encrypted(source.cipher.as_ref(), location, within, stored).await
                 }

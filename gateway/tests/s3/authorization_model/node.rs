@@ -48,6 +48,7 @@ impl Node {
             backup: Default::default(),
             webhooks: None,
             s3_transport: Some(s3_transport),
+            coding_pool: None,
             is_temporary: false,
         };
         let dir = Path::new("/model");

@@ -8,15 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest};
 use cairn_core::lock::{Mutex, MutexGuard};
-use cairn_core::{
-    Buffers, ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, NodeId, watch,
-};
+use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, NodeId, watch};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
 
 use super::health::HealthCache;
 use super::wire::{self, Malformed};
-use crate::call::{Call, CallError};
+use crate::call::{Call, CallError, CallResponse};
 use crate::class::Class;
 use crate::client::pool::Pool;
 use crate::message::Payload;
@@ -32,6 +32,8 @@ pub struct RemoteDrive {
     node: NodeId,
     drive: DriveId,
     health_cache: Mutex<HealthCache>,
+    /// By class. A drive gets half of the calls to its node, so that a slow one does not hold up the others.
+    calls: [Semaphore; 3],
     /// Why the node is considered down, or `None` while it is considered alive.
     down_reason: watch::Sender<Option<Arc<str>>>,
 }
@@ -73,7 +75,15 @@ impl RemoteDrive {
     /// The pool need not know the node's address yet. The drive is reported as not writable until [`refresh_health`] or
     /// another call returns a health report.
     pub fn new(pool: Arc<Pool>, node: NodeId, drive: DriveId) -> Arc<Self> {
-        Arc::new(Self { pool, node, drive, health_cache: Mutex::default(), down_reason: watch::Sender::new(None) })
+        let calls = Class::ALL.map(|class| Semaphore::new(class.calls_max() / 2));
+        Arc::new(Self {
+            pool,
+            node,
+            drive,
+            calls,
+            health_cache: Mutex::default(),
+            down_reason: watch::Sender::new(None),
+        })
     }
 
     pub fn node(&self) -> NodeId {
@@ -121,7 +131,7 @@ impl RemoteDrive {
                 let reason = reason.ok().and_then(|reason| reason.clone());
                 return Err(self.unavailable(reason.unwrap_or_else(|| Arc::from("its node is down"))));
             }
-            result = self.pool.call(self.node, class, call, CALL_TIMEOUT) => result,
+            result = self.call_in_turn(class, call) => result,
         };
         let response = match result {
             Ok(response) => response,
@@ -146,6 +156,15 @@ impl RemoteDrive {
         Ok((head.result?, response.body))
     }
 
+    async fn call_in_turn(&self, class: Class, call: Call) -> Result<CallResponse, CallError> {
+        // The call keeps at least half of its time, so that waiting here is not mistaken for a failure of the drive.
+        let started = Instant::now();
+        let Ok(_permit) = timeout(CALL_TIMEOUT / 2, self.calls[class.index()].acquire()).await else {
+            return Err(CallError::PoolExhausted(self.node.into()));
+        };
+        self.pool.call(self.node, class, call, CALL_TIMEOUT.saturating_sub(started.elapsed())).await
+    }
+
     async fn fetch_head(&self, class: Class, method: Method, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
         let (head, _) = self.call(class, method, &[&name.to_bytes()], Payload::empty()).await?;
         self.decode_chunk_head(&head)
@@ -160,23 +179,14 @@ impl RemoteDrive {
         let arguments = wire::encode_range(&name, &range);
         let (head, body) = self.call(Class::Bulk, wire::GET, &[&arguments], Payload::empty()).await?;
         let head = self.decode_chunk_head(&head)?;
-        let Payload::Unverified(mut parts) = body else { return Err(self.malformed(Malformed("chunk"))) };
+        let Payload::Unverified(parts) = body else { return Err(self.malformed(Malformed("chunk"))) };
         let length: usize = parts.iter().map(Bytes::len).sum();
-        // Check what `ChunkSlice::new` asserts, since these values come from another process.
+        // Check what `ChunkSlice::from_parts` asserts, since these values come from another process.
         if range.start > range.end || range.end > head.length() || head.aligned(range.clone()).len() != length {
             return Err(self.malformed(Malformed("chunk")));
         }
-        let blocks = match parts.len() {
-            0 => Bytes::new(),
-            1 => parts.remove(0),
-            _ => {
-                let mut joined = Buffers::shared().take(length);
-                parts.iter().for_each(|part| joined.push(part));
-                joined.into_bytes()
-            }
-        };
         // The message's MAC covers the header with its checksums, but not the blocks.
-        Ok(ChunkSlice::new(head, range, blocks).without_cache())
+        Ok(ChunkSlice::from_parts(head, range, parts).without_cache())
     }
 
     /// Fetches the listing in pages that fit in one message.

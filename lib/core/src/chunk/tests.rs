@@ -104,3 +104,26 @@ fn newer_header_version_is_rejected() {
     bytes[0] = CHUNK_HEADER_VERSION + 1;
     assert_eq!(ChunkHeader::decode(&Bytes::from(bytes)), Err(InvalidHeader::Newer { found: CHUNK_HEADER_VERSION + 1 }));
 }
+
+#[test]
+fn slice_in_any_parts_returns_its_range_and_detects_every_flipped_byte() {
+    let body: Vec<u8> = (0..1600_u32).map(|at| (at % 251) as u8).collect();
+    let geometry = Geometry::new(4, 2).unwrap();
+    let header = Arc::new(ChunkHeader::compute(name(0, 1), geometry, 512, WallTime(1), &[body.clone().into()]));
+    for part_bytes in [1, 100, 511, 512, 513, 1030, 1590, 1600] {
+        for range in [0..1600, 600..1100, 1540..1541] {
+            let aligned = header.aligned(range.clone());
+            let read = |body: &[u8]| {
+                let blocks = &body[aligned.start as usize..aligned.end as usize];
+                let parts = blocks.chunks(part_bytes).flat_map(|part| [Bytes::copy_from_slice(part), Bytes::new()]);
+                ChunkSlice::from_parts(header.clone(), range.clone(), parts.collect()).verify(&name(0, 1))
+            };
+            assert_eq!(read(&body).unwrap(), body[range.start as usize..range.end as usize]);
+            for at in aligned.clone().step_by(37).chain([aligned.end - 1]) {
+                let mut flipped = body.clone();
+                flipped[at as usize] ^= 1;
+                assert_eq!(read(&flipped).unwrap_err().block, at / 512, "{range:?} in parts of {part_bytes}");
+            }
+        }
+    }
+}

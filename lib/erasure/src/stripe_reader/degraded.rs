@@ -19,14 +19,14 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use cairn_core::stripe::{CHUNK_ALIGNMENT, ChunkRange};
-use cairn_core::{ChunkError, Geometry};
+use cairn_core::{Buffers, ChunkError, Geometry};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::hedge::Outcome;
 use super::hedge_policy::HEDGE_DELAY_MAX;
 use super::read_state::{Held, ReadState, ReportedFaults};
-use super::{INLINE_VERIFY_BYTES_MAX, ReadStripeError, StripeReader};
+use super::{INLINE_VERIFY_BYTES_MAX, Parts, ReadStripeError, StripeReader};
 use crate::codec::{Survivor, reconstruct};
 use crate::stripe_placement::{PositionFault, StripePlacement};
 
@@ -70,12 +70,12 @@ impl StripeReader {
         stripe: &StripePlacement,
         outcomes: Vec<(ChunkRange, Outcome)>,
         reported: ReportedFaults,
-    ) -> Result<Vec<Bytes>, ReadStripeError> {
+    ) -> Result<Vec<Parts>, ReadStripeError> {
         let mut state = ReadState::with_reported(reported);
         let (mut runs, mut lost) = (Vec::with_capacity(outcomes.len()), Vec::new());
         for (run, outcome) in outcomes {
             match outcome {
-                Outcome::Ready(bytes) => state.hold(run.position, run.range.clone(), bytes),
+                Outcome::Ready(parts) => state.hold(run.position, run.range.clone(), Buffers::shared().join(parts)),
                 Outcome::Failed(error) => {
                     self.record_fault(stripe, &mut state, run.position, error);
                     lost.push(run.clone());
@@ -94,7 +94,7 @@ impl StripeReader {
                 state.hold(position, group.columns.clone(), bytes);
             }
         }
-        let held = |run: ChunkRange| state.held(run.position).expect("read or decoded above").slice(run.range);
+        let held = |run: ChunkRange| vec![state.held(run.position).expect("read or decoded above").slice(run.range)];
         Ok(runs.into_iter().map(held).collect())
     }
 

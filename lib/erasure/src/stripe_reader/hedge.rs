@@ -12,7 +12,6 @@
 use std::pin::Pin;
 use std::task::Poll;
 
-use bytes::Bytes;
 use cairn_core::ChunkError;
 use cairn_core::spans::{self, Step};
 use cairn_core::stripe::ChunkRange;
@@ -22,29 +21,29 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until};
 
 use super::read_state::ReportedFaults;
-use super::{ReadStripeError, StripeReader};
+use super::{Parts, ReadStripeError, StripeReader};
 use crate::stripe_placement::StripePlacement;
 
 /// The state of the read of one chunk range.
 #[derive(Debug, Clone)]
 pub(super) enum Outcome {
-    Ready(Bytes),
+    Ready(Parts),
     Failed(ChunkError),
     /// The read has not finished or was not started.
     Pending,
 }
 
-impl From<Result<Bytes, ChunkError>> for Outcome {
-    fn from(fetched: Result<Bytes, ChunkError>) -> Self {
+impl From<Result<Parts, ChunkError>> for Outcome {
+    fn from(fetched: Result<Parts, ChunkError>) -> Self {
         fetched.map_or_else(Self::Failed, Self::Ready)
     }
 }
 
 /// A read in progress, which yields its index and result.
-type Fetch<'a> = BoxFuture<'a, (usize, Result<Bytes, ChunkError>)>;
+type Fetch<'a> = BoxFuture<'a, (usize, Result<Parts, ChunkError>)>;
 
 /// A degraded read that races the slow reads.
-type Hedge<'a> = Pin<Box<dyn Future<Output = Result<Vec<Bytes>, ReadStripeError>> + Send + 'a>>;
+type Hedge<'a> = Pin<Box<dyn Future<Output = Result<Vec<Parts>, ReadStripeError>> + Send + 'a>>;
 
 impl StripeReader {
     /// Reads all ranges, hedging if necessary. `first` is a read of the first range that has already started. No read
@@ -53,9 +52,9 @@ impl StripeReader {
         &'a self,
         stripe: &'a StripePlacement,
         runs: Vec<ChunkRange>,
-        first: Option<BoxFuture<'a, Result<Bytes, ChunkError>>>,
+        first: Option<BoxFuture<'a, Result<Parts, ChunkError>>>,
         mut turn: Option<BoxFuture<'a, ()>>,
-    ) -> Result<Vec<Bytes>, ReadStripeError> {
+    ) -> Result<Vec<Parts>, ReadStripeError> {
         let (reported, started) = (ReportedFaults::default(), Instant::now());
         let bytes = runs.iter().map(|run| run.range.len()).max().unwrap_or(0);
         let mut outcomes = vec![Outcome::Pending; runs.len()];
@@ -135,7 +134,7 @@ impl StripeReader {
         drop(hedge);
         if outcomes.iter().all(|outcome| matches!(outcome, Outcome::Ready(_))) {
             let ready = outcomes.into_iter().filter_map(|outcome| match outcome {
-                Outcome::Ready(bytes) => Some(bytes),
+                Outcome::Ready(parts) => Some(parts),
                 _ => None,
             });
             return Ok(ready.collect());
@@ -144,7 +143,7 @@ impl StripeReader {
     }
 
     fn run<'a>(&'a self, stripe: &'a StripePlacement, at: usize, run: ChunkRange) -> Fetch<'a> {
-        Box::pin(async move { (at, self.fetch(stripe, run.position, run.range).await) })
+        Box::pin(async move { (at, self.fetch_parts(stripe, run.position, run.range).await) })
     }
 }
 

@@ -31,11 +31,14 @@ pub(super) const HEDGE_DELAY_MAX: Duration = Duration::from_secs(2);
 /// The delay before any latency has been measured.
 const HEDGE_DELAY_INITIAL: Duration = Duration::from_millis(200);
 
-/// Longer reads are tracked separately, because they are slower on any drive.
-const SHORT_BYTES_MAX: usize = 256 * 1024;
+/// Reads above each of these sizes are tracked separately, because they are slower on any drive.
+const SIZE_CLASS_LIMITS: [usize; 2] = [256 * 1024, 1024 * 1024];
+const SIZE_CLASSES: usize = SIZE_CLASS_LIMITS.len() + 1;
 
-/// The delay is recomputed after this many responses. That takes a few microseconds per drive.
+/// The delay is recomputed after this many responses, or after as many for every [`DRIVES_PER_UPDATE`] drives. That takes a few
+/// microseconds per drive, so the cost of a read does not grow with the cluster.
 const RESPONSES_PER_UPDATE: u64 = 64;
+const DRIVES_PER_UPDATE: usize = 16;
 
 /// This many responses earn one hedge token, so that general slowness is not amplified by reading everything k times.
 const RESPONSES_PER_TOKEN: u64 = 16;
@@ -53,8 +56,8 @@ const AVOID_PERIOD_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct HedgePolicy {
     drives: RwLock<BTreeMap<DriveId, Arc<DriveLatency>>>,
-    /// In microseconds, for short and for long reads.
-    hedge_delay: [AtomicU64; 2],
+    /// In microseconds, by size class.
+    hedge_delay: [AtomicU64; SIZE_CLASSES],
     responses: AtomicU64,
     tokens: AtomicU64,
     /// The number of avoided drives. Zero lets readers skip the per-drive checks.
@@ -63,7 +66,7 @@ pub(super) struct HedgePolicy {
 
 #[derive(Debug, Default)]
 struct DriveLatency {
-    latency: [Histogram; 2],
+    latency: [Histogram; SIZE_CLASSES],
     state: Mutex<SlowState>,
 }
 
@@ -84,7 +87,7 @@ impl Default for HedgePolicy {
         let first = HEDGE_DELAY_INITIAL.as_micros() as u64;
         Self {
             drives: RwLock::default(),
-            hedge_delay: [AtomicU64::new(first), AtomicU64::new(first)],
+            hedge_delay: std::array::from_fn(|_| AtomicU64::new(first)),
             responses: AtomicU64::new(0),
             tokens: AtomicU64::new(TOKENS_MAX),
             avoided: AtomicUsize::new(0),
@@ -93,7 +96,7 @@ impl Default for HedgePolicy {
 }
 
 fn size_class(bytes: usize) -> usize {
-    usize::from(bytes > SHORT_BYTES_MAX)
+    SIZE_CLASS_LIMITS.iter().filter(|limit| bytes > **limit).count()
 }
 
 impl DriveLatency {
@@ -151,7 +154,9 @@ impl HedgePolicy {
             // An error means that the bucket is full.
             let _full = self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
         }
-        if responses.is_multiple_of(RESPONSES_PER_UPDATE) {
+        let rounds = || self.drives.read().len().div_ceil(DRIVES_PER_UPDATE) as u64;
+        if responses.is_multiple_of(RESPONSES_PER_UPDATE) && (responses / RESPONSES_PER_UPDATE).is_multiple_of(rounds())
+        {
             self.update_delay();
         }
     }

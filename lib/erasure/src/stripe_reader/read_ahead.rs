@@ -29,8 +29,7 @@ impl StripeReader {
         stripe: &StripePlacement,
         range: Range<u64>,
     ) -> Option<impl Iterator<Item = Vec<Range<u64>>> + use<>> {
-        // Positions that will probably be decoded: their drives are unavailable or repeatedly slow.
-        let bypassed = self.unavailable.positions(stripe) | self.hedge_policy.avoided(stripe, 0);
+        let bypassed = self.bypassed(stripe);
         if bypassed == 0 {
             return None;
         }
@@ -54,14 +53,27 @@ impl StripeReader {
         Some((first..shape.chunk_bytes.div_ceil(width)).chain(0..first).filter_map(column))
     }
 
-    /// Reads ranges of different chunks, and returns one buffer for each. `turn` completes when the caller's earlier
+    /// Whether a sequential reader should request much of this chunk at once, because each request waits for a device or a node.
+    /// Short steps are better for cached data, which then stays in the CPU cache, and for decoding, which needs k times the memory.
+    pub fn prefers_long_reads(&self, stripe: &StripePlacement, next: ChunkRange) -> bool {
+        let store = self.drives.get(stripe.positions[usize::from(next.position)].drive);
+        store.is_ok_and(|store| !store.is_cached(stripe.chunk(next.position), next.range))
+            && self.bypassed(stripe) >> next.position & 1 == 0
+    }
+
+    /// The positions that will probably be decoded: their drives are unavailable or repeatedly slow.
+    fn bypassed(&self, stripe: &StripePlacement) -> u32 {
+        self.unavailable.positions(stripe) | self.hedge_policy.avoided(stripe, 0)
+    }
+
+    /// Reads ranges of different chunks, and returns the buffers of each. `turn` completes when the caller's earlier
     /// reads from the same drives have. Until then the drives are busy with those, so none of them counts as slow.
     pub async fn read_queued<'a>(
         &'a self,
         stripe: &'a StripePlacement,
         runs: Vec<ChunkRange>,
         turn: Option<BoxFuture<'a, ()>>,
-    ) -> Result<Vec<Bytes>, ReadStripeError> {
+    ) -> Result<Vec<Vec<Bytes>>, ReadStripeError> {
         stripe.check();
         self.read_hedged(stripe, runs, None, turn).await
     }

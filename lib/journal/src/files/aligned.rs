@@ -55,21 +55,25 @@ pub fn with_pooled<T>(length: usize, use_buffer: impl FnOnce(&mut [u8]) -> io::R
         .with_pooled(length, use_buffer)
 }
 
-/// Like [`with_pooled`], with a temporary buffer. Used for reads, whose concurrency is bursty.
+/// Like [`with_pooled`], with a temporary buffer of small pages.
 pub fn with_temporary<T>(length: usize, use_buffer: impl FnOnce(&mut [u8]) -> T) -> T {
-    use_buffer(aligned(&mut vec![0; length + ALIGNMENT as usize], ALIGNMENT as usize, length))
+    let mut memory = vec![0; length + ALIGNMENT as usize];
+    let begin = memory.as_ptr().align_offset(ALIGNMENT as usize);
+    use_buffer(&mut memory[begin..begin + length])
 }
 
 fn huge_page() -> io::Result<&'static mut [u8]> {
-    // Map twice the size, so that the mapping contains an aligned page. Untouched memory costs nothing.
-    let memory = MmapMut::map_anon(2 * HUGE_PAGE_BYTES)?;
-    cairn_platform::memory::prefer_huge_pages(&memory);
-    Ok(aligned(&mut Box::leak(Box::new(memory))[..], HUGE_PAGE_BYTES, HUGE_PAGE_BYTES))
+    let (memory, begin) = map_huge_pages(1, 0)?;
+    Ok(&mut Box::leak(Box::new(memory))[begin..begin + HUGE_PAGE_BYTES])
 }
 
-fn aligned(memory: &mut [u8], alignment: usize, length: usize) -> &mut [u8] {
-    let begin = memory.as_ptr().align_offset(alignment);
-    &mut memory[begin..begin + length]
+/// Maps huge pages that are followed by `tail_bytes` in small pages. Returns the mapping and the offset of the first page in it.
+pub fn map_huge_pages(pages: usize, tail_bytes: usize) -> io::Result<(MmapMut, usize)> {
+    // With one more page, the mapping contains aligned ones. Untouched memory costs nothing.
+    let memory = MmapMut::map_anon((pages + 1) * HUGE_PAGE_BYTES + tail_bytes)?;
+    let begin = memory.as_ptr().align_offset(HUGE_PAGE_BYTES);
+    cairn_platform::memory::prefer_huge_pages(&memory, begin, pages * HUGE_PAGE_BYTES);
+    Ok((memory, begin))
 }
 
 #[cfg(test)]

@@ -207,6 +207,14 @@ fn lengths(files: &dyn FileSystem, dir: &Path) {
         Ok(()) => assert_eq!(buffer, long[77..]),
         Err(error) => assert_eq!(error.kind(), ErrorKind::Unsupported),
     }
+    // These ranges begin and end within blocks, and the file does too.
+    for range in [77..long.len(), 4096..(1 << 20) + 4096, 5000..300_000, 9..9, 9..long.len() + 1] {
+        match (file.read_direct(range.start as u64, range.len()), long.get(range)) {
+            (Err(error), _) if error.kind() == ErrorKind::Unsupported => {}
+            (Err(error), None) => assert_eq!(error.kind(), ErrorKind::UnexpectedEof),
+            (read, expected) => assert!(read.ok().as_deref() == expected),
+        }
+    }
     file.truncate(10).unwrap();
     assert_eq!(contents(&*file), long[..10]);
     file.truncate(20).unwrap();

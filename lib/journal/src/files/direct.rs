@@ -8,12 +8,17 @@ use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
+use cairn_core::Buffers;
 use rustix::io::Errno;
 
 use super::aligned::{self, ALIGNMENT, HUGE_PAGE_BYTES};
+use super::read_buffer::ReadBuffer;
 
-/// Bounds the bounce buffer of a read.
-const READ_BYTES_MAX: usize = 1024 * 1024;
+/// Shorter reads do not need a huge page.
+const SMALL_READ_BYTES_MAX: usize = 64 * 1024;
+
+/// A shorter read is copied out of its huge page, which it would leave mostly empty for as long as its reader holds it.
+const UNCOPIED_BYTES_MIN: usize = HUGE_PAGE_BYTES / 2;
 
 /// The bulk of a write starts at a file offset that is a multiple of this. Virtual disks process each memory segment
 /// separately, and take a third longer for an unaligned one. See ADR 0051.
@@ -26,29 +31,52 @@ pub fn is_aligned(parts: &[Bytes], offset: u64) -> bool {
 }
 
 /// Reads at any offset and length from a file opened with `O_DIRECT`.
+pub fn read(file: &fs::File, offset: u64, length: usize) -> io::Result<Bytes> {
+    let skip = (offset % ALIGNMENT) as usize;
+    let aligned_bytes = (skip + length).next_multiple_of(ALIGNMENT as usize);
+    if aligned_bytes < UNCOPIED_BYTES_MIN {
+        let mut buffer = Buffers::shared().take(length);
+        read_exact(file, buffer.as_full_slice(), offset)?;
+        return Ok(buffer.into_bytes());
+    }
+    let mut buffer = ReadBuffer::take(aligned_bytes)?;
+    read_aligned(file, buffer.as_mut(), offset - skip as u64, skip + length)?;
+    Ok(Bytes::from_owner(buffer).slice(skip..skip + length))
+}
+
+/// Like [`read`], through a bounce buffer of at most one huge page.
 pub fn read_exact(file: &fs::File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-    let end = (offset + buffer.len() as u64).next_multiple_of(ALIGNMENT);
-    let block_of = |at: u64| at - at % ALIGNMENT;
-    aligned::with_temporary(READ_BYTES_MAX.min((end - block_of(offset)) as usize), |bounce| {
-        let mut filled = 0;
-        while filled < buffer.len() {
-            let next = offset + filled as u64;
-            let wanted = bounce.len().min((end - block_of(next)) as usize);
-            let read = match file.read_at(&mut bounce[..wanted], block_of(next)) {
-                Ok(read) => read,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(map_unsupported(error)),
-            };
-            let skip = (next % ALIGNMENT) as usize;
-            let useful = read.saturating_sub(skip).min(buffer.len() - filled);
-            if useful == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            buffer[filled..filled + useful].copy_from_slice(&bounce[skip..skip + useful]);
-            filled += useful;
+    let skip = (offset % ALIGNMENT) as usize;
+    let bounce_bytes = (skip + buffer.len().min(HUGE_PAGE_BYTES)).next_multiple_of(ALIGNMENT as usize);
+    let mut copy_through = |bounce: &mut [u8]| {
+        let offsets = (offset - skip as u64..).step_by(HUGE_PAGE_BYTES);
+        buffer.chunks_mut(HUGE_PAGE_BYTES).zip(offsets).try_for_each(|(part, at)| {
+            let end = skip + part.len();
+            read_aligned(file, &mut bounce[..end.next_multiple_of(ALIGNMENT as usize)], at, end)?;
+            part.copy_from_slice(&bounce[skip..end]);
+            Ok(())
+        })
+    };
+    match bounce_bytes {
+        ..=SMALL_READ_BYTES_MAX => aligned::with_temporary(bounce_bytes, copy_through),
+        _ => copy_through(ReadBuffer::take(bounce_bytes)?.as_mut()),
+    }
+}
+
+/// Fills at least the first `needed` bytes of an aligned buffer. The file may end within its last block.
+fn read_aligned(file: &fs::File, buffer: &mut [u8], offset: u64, needed: usize) -> io::Result<()> {
+    let mut filled = 0;
+    while filled < needed {
+        // A read can be short anywhere, but the next one must be aligned.
+        let from = filled - filled % ALIGNMENT as usize;
+        match file.read_at(&mut buffer[from..], offset + from as u64) {
+            Ok(read) if from + read <= filled => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(read) => filled = from + read,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(map_unsupported(error)),
         }
-        Ok(())
-    })
+    }
+    Ok(())
 }
 
 /// Writes parts with an aligned total length to a file opened with `O_DIRECT`. After `Unsupported`, part of the data

@@ -173,8 +173,10 @@ impl File for RealFile {
         page_cache::read_exact_at(&self.file, buffer, offset)
     }
 
-    fn prefetch(&self, offset: u64, length: u64) {
-        page_cache::prefetch(&self.file, offset, length);
+    fn read_direct(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        // The second descriptor cannot be opened at the limit of open files, or on a filesystem that has become read-only.
+        let file = self.direct().map_err(|_| io::ErrorKind::Unsupported)?;
+        direct::read(file, offset, length)
     }
 
     fn read_exact_at_direct(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {

@@ -166,10 +166,8 @@ impl File for WatchedFile {
         self.read(buffer, offset, File::read_exact_at_direct)
     }
 
-    fn prefetch(&self, offset: u64, length: u64) {
-        if let Ok(file) = self.file() {
-            file.prefetch(offset, length);
-        }
+    fn read_direct(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        self.call(move |file| file.read_direct(offset, length))
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -11,7 +11,9 @@ fn read_by_columns(stripe: &Fixture, range: Range<u64>) -> bool {
     for column in columns {
         let runs = column.iter().flat_map(|range| stripe.places.shape.chunk_ranges(range.clone())).collect();
         let read = block_on(stripe.reader.read_queued(&stripe.places, runs, None)).unwrap();
-        parts.extend(column.into_iter().map(|range| range.start).zip(read));
+        parts.extend(
+            column.into_iter().map(|range| range.start).zip(read.into_iter().map(|parts| Bytes::from(parts.concat()))),
+        );
     }
     assert_eq!(parts[0].0, range.start, "the first byte is read first");
     parts.sort();

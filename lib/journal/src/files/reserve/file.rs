@@ -126,12 +126,6 @@ impl File for ReserveFile {
         self.read(buffer, offset, |file, part, at| file.read_exact_at_direct(part, at).map(|()| true)).map(drop)
     }
 
-    fn prefetch(&self, offset: u64, length: u64) {
-        if let Location::Ordinary(file) = self.location() {
-            file.prefetch(offset, length);
-        }
-    }
-
     fn sync_data(&self) -> io::Result<()> {
         match self.location() {
             Location::Ordinary(file) => file.sync_data(),

@@ -1,7 +1,23 @@
-//! The limit on open files, and the part of it that clients may use.
+//! The limit on open files, and the parts of it that clients and drives may use.
 
 use cairn_gateway::frontend;
 use rustix::process::{Resource, getrlimit};
+
+/// Drives that are added later get the same share, so each start leaves room for this many.
+const SPARE_DRIVES: usize = 2;
+
+/// The fewest and the most segments that a drive keeps open. The latter cover 2 TiB.
+const OPEN_SEGMENTS_MIN: usize = 16;
+const OPEN_SEGMENTS_MAX: usize = 8192;
+
+fn limit() -> Option<usize> {
+    getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok())
+}
+
+/// How many segments each of these drives keeps open. They get a quarter of the descriptors, and a segment takes two.
+pub fn open_segments_max(drives: usize) -> usize {
+    (limit().unwrap_or(usize::MAX) / 4 / 2 / (drives + SPARE_DRIVES)).clamp(OPEN_SEGMENTS_MIN, OPEN_SEGMENTS_MAX)
+}
 
 pub fn raise_limit() {
     if let Err(error) = cairn_platform::process::raise_file_limit() {
@@ -13,9 +29,8 @@ pub fn raise_limit() {
 /// if clients could use them all, opening a file would fail, and no new connection could be accepted to displace an old
 /// one. The console's connections count towards the clients' half, but S3 keeps at least half of that.
 pub fn connections_max(wanted: usize, has_console: bool) -> usize {
-    let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
     let console = if has_console { frontend::CONNECTIONS_MAX } else { 0 };
-    let allowed = limit.map_or(wanted, |limit| wanted.min(limit / 2 - console.min(limit / 4)));
+    let allowed = limit().map_or(wanted, |limit| wanted.min(limit / 2 - console.min(limit / 4)));
     if allowed < wanted {
         tracing::warn!(
             allowed,

@@ -1,0 +1,124 @@
+//! A pool of buffers in huge pages, into which the device reads.
+//!
+//! The device gets one memory segment for each page. A virtual disk reads five times as fast into huge pages as into small ones.
+//! Unlike write buffers, these are handed to readers, so the pool shrinks again when they return.
+
+use std::collections::VecDeque;
+use std::io;
+
+use cairn_core::lock::Mutex;
+use memmap2::MmapMut;
+
+use super::aligned::{HUGE_PAGE_BYTES, map_huge_pages};
+
+/// Small pages after the huge ones, so that a record's header and the alignment do not need another huge page.
+const TAIL_BYTES: usize = 64 * 1024;
+
+/// The pool keeps this many huge pages, and as many more as are in use.
+const IDLE_PAGES_MAX: usize = 12;
+
+static POOL: Mutex<Pool> = Mutex::new(Pool { free: VecDeque::new(), free_pages: 0, pages_in_use: 0 });
+
+struct Pool {
+    /// The most recently returned mapping is last.
+    free: VecDeque<Mapping>,
+    free_pages: usize,
+    pages_in_use: usize,
+}
+
+struct Mapping {
+    memory: MmapMut,
+    begin: usize,
+    pages: usize,
+}
+
+impl Pool {
+    fn take(&mut self, pages: usize) -> Option<Mapping> {
+        let at = self.free.iter().rposition(|mapping| mapping.pages == pages)?;
+        self.free_pages -= pages;
+        self.free.remove(at)
+    }
+
+    /// Returns the evicted mappings, so that they are unmapped after the lock is released.
+    fn put(&mut self, mapping: Mapping) -> Vec<Mapping> {
+        self.pages_in_use -= mapping.pages;
+        self.free_pages += mapping.pages;
+        self.free.push_back(mapping);
+        let mut evicted = Vec::new();
+        while self.free_pages > IDLE_PAGES_MAX + self.pages_in_use
+            && let Some(oldest) = self.free.pop_front()
+        {
+            self.free_pages -= oldest.pages;
+            evicted.push(oldest);
+        }
+        evicted
+    }
+}
+
+/// Aligned memory with unspecified contents, which returns to the pool when it is dropped.
+pub struct ReadBuffer {
+    mapping: Option<Mapping>,
+    length: usize,
+}
+
+impl ReadBuffer {
+    pub fn take(length: usize) -> io::Result<Self> {
+        let pages = length.saturating_sub(TAIL_BYTES).div_ceil(HUGE_PAGE_BYTES).max(1);
+        let pooled = POOL.lock().take(pages);
+        let mapping = match pooled {
+            Some(mapping) => mapping,
+            None => map_huge_pages(pages, TAIL_BYTES).map(|(memory, begin)| Mapping { memory, begin, pages })?,
+        };
+        POOL.lock().pages_in_use += pages;
+        Ok(Self { mapping: Some(mapping), length })
+    }
+}
+
+impl AsRef<[u8]> for ReadBuffer {
+    fn as_ref(&self) -> &[u8] {
+        let Mapping { memory, begin, .. } = self.mapping.as_ref().expect("only `drop` takes the mapping");
+        &memory[*begin..][..self.length]
+    }
+}
+
+impl AsMut<[u8]> for ReadBuffer {
+    fn as_mut(&mut self) -> &mut [u8] {
+        let Mapping { memory, begin, .. } = self.mapping.as_mut().expect("only `drop` takes the mapping");
+        &mut memory[*begin..][..self.length]
+    }
+}
+
+impl Drop for ReadBuffer {
+    fn drop(&mut self) {
+        if let Some(mapping) = self.mapping.take() {
+            let _evicted = POOL.lock().put(mapping);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buffer_begins_at_a_huge_page_and_wastes_less_than_one() {
+        for (length, pages) in [(1, 1), (HUGE_PAGE_BYTES + TAIL_BYTES, 1), (HUGE_PAGE_BYTES + TAIL_BYTES + 1, 2)] {
+            let mut buffer = ReadBuffer::take(length).unwrap();
+            buffer.as_mut().fill(1);
+            assert_eq!((buffer.as_ref().as_ptr().addr() % HUGE_PAGE_BYTES, buffer.as_ref().len()), (0, length));
+            assert_eq!(buffer.mapping.as_ref().unwrap().pages, pages);
+        }
+    }
+
+    #[test]
+    fn pool_shrinks_as_its_buffers_return() {
+        let mut pool = Pool { free: VecDeque::new(), free_pages: 0, pages_in_use: 100 };
+        for _ in 0..50 {
+            let (memory, begin) = map_huge_pages(2, 0).unwrap();
+            pool.put(Mapping { memory, begin, pages: 2 });
+            assert!(pool.free_pages <= IDLE_PAGES_MAX + pool.pages_in_use);
+        }
+        assert_eq!(pool.free_pages, IDLE_PAGES_MAX);
+        assert!(pool.take(1).is_none() && pool.take(2).is_some());
+    }
+}
