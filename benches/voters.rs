@@ -125,7 +125,7 @@ async fn put(client: &Client, bucket: BucketId, key: &str) {
     // Hold the ticket until the response arrives. A write whose ticket was dropped cannot be committed.
     let ticket = client.begin_write();
     let id = ExtentId { write: ticket.id(), ordinal: 0 };
-    let extent = NewExtent { id, length: 64, place: NewPlace::Inline(vec![7; 64].into()) };
+    let extent = NewExtent { id, length: 64, place: NewPlace::Inline(vec![7; 64].into()), frames: None };
     let outcomes = client.propose(vec![node::put(bucket, key, extent, client.session())]).await.expect("a response");
     assert!(matches!(outcomes[..], [Outcome::Put { .. }]), "{outcomes:?}");
 }

@@ -106,7 +106,7 @@ async fn load(files: &FaultyFs) -> BucketId {
             let write = ticket.next_id();
             let (id, place) = (StripeId(write), NewPlace::Stripe { stripe: StripeId(write), offset: 0 });
             let positions = (0..6).map(|drive| PlacedChunk { drive: DriveId(drive), write }).collect();
-            let extent = NewExtent { id: ExtentId { write, ordinal: 0 }, length: OBJECT_BYTES, place };
+            let extent = NewExtent { id: ExtentId { write, ordinal: 0 }, length: OBJECT_BYTES, place, frames: None };
             let put = node::put(bucket, &name(number), extent, client.session());
             operations.extend([
                 Operation::CreateStripe { id, shape, positions },

@@ -94,6 +94,7 @@ async fn put(client: &Client, bucket: BucketId, key: &str, bytes: usize) {
         id: ExtentId { write: ticket.id(), ordinal: 0 },
         length: bytes as u32,
         place: NewPlace::Inline(vec![7; bytes].into()),
+        frames: None,
     };
     let put = node::put(bucket, key, extent, client.session());
     let outcomes = client.propose(vec![put]).await.expect("a response");

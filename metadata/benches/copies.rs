@@ -79,6 +79,7 @@ async fn commits(client: &Client, bucket: BucketId, bytes: usize, round: usize) 
                         id: ExtentId { write: ticket.id(), ordinal: 0 },
                         length: bytes as u32,
                         place: NewPlace::Inline(vec![7; bytes].into()),
+                        frames: None,
                     };
                     let put = node::put(bucket, &format!("{bytes}/{round}/{n}/{count}"), extent, client.session());
                     let outcomes = client.propose(vec![put]).await.expect("a response");

@@ -84,7 +84,8 @@ async fn measure_during(client: &Client, bucket: BucketId, what: &str, work: imp
                     let started = Instant::now();
                     let ticket = client.begin_write();
                     let id = ExtentId { write: ticket.id(), ordinal: 0 };
-                    let extent = NewExtent { id, length: 64, place: NewPlace::Inline(vec![7; 64].into()) };
+                    let extent =
+                        NewExtent { id, length: 64, place: NewPlace::Inline(vec![7; 64].into()), frames: None };
                     let key = format!("small/{n}/{}", times.len());
                     one(&client, node::put(bucket, &key, extent, client.session())).await;
                     times.push(started.elapsed());
@@ -162,6 +163,7 @@ impl LargeObject<'_> {
             id: ExtentId { write: stripe.0, ordinal: 0 },
             length: EXTENT_BYTES,
             place: NewPlace::Stripe { stripe, offset: 0 },
+            frames: None,
         };
         let (extents, profile) = (stripes.iter().map(extent).collect(), ProfileId::STANDARD);
         operations.push(Operation::AddManifestPage { manifest, page: 0, extents, profile });

@@ -118,7 +118,7 @@ async fn put_stripe(client: &Client, bucket: BucketId, numbers: std::ops::Range<
         let spread = number.wrapping_mul(0x9E37_79B1) & (total.next_power_of_two() - 1);
         let key = format!("{:03}/{spread:012}.jpg", spread % PREFIXES);
         let place = NewPlace::Stripe { stripe, offset: u64::from(ordinal) * 4096 };
-        let extent = NewExtent { id: ExtentId { write: stripe.0, ordinal }, length: 4096, place };
+        let extent = NewExtent { id: ExtentId { write: stripe.0, ordinal }, length: 4096, place, frames: None };
         operations.push(node::put(bucket, &key, extent, session));
     }
     operations.push(Operation::FinalizeStripe { id: stripe });

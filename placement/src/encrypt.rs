@@ -50,6 +50,7 @@ mod tests {
             data: Bytes::from(vec![7; length]),
             cipher: cipher.cloned(),
             origin: None,
+            frames: None,
         };
         // Small extents are encrypted inline, and large ones on the coding pool.
         let all =

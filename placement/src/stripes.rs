@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::frames::Frames;
 use cairn_core::lock::Mutex;
 use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
 use cairn_core::{
@@ -56,13 +57,15 @@ pub struct PendingExtent {
     /// The encryption key. Without one the data is written as is: either plaintext, or ciphertext that is being moved.
     pub cipher: Option<DataKey>,
     pub origin: Option<Origin>,
+    /// If `data` is compressed. An extent that is moved with its entry in a table of contents needs none.
+    pub frames: Option<Frames>,
 }
 
 impl PendingExtent {
     /// An extent that is being moved out of the stripe that has this entry.
     pub fn moved(entry: TocEntry, data: Bytes) -> Self {
         let TocEntry { extent, bucket, key, part, object_offset, origin, .. } = entry;
-        Self { id: Some(extent), bucket, key, part, offset: object_offset, data, cipher: None, origin }
+        Self { id: Some(extent), bucket, key, part, offset: object_offset, data, cipher: None, origin, frames: None }
     }
 }
 
@@ -78,7 +81,7 @@ pub enum Packing {
 pub struct UncommittedStripe {
     ticket: WriteTicket,
     places: StripePlacement,
-    extents: Vec<ExtentSpan>,
+    extents: Vec<(ExtentSpan, Option<Frames>)>,
     profile: ProfileId,
 }
 
@@ -248,6 +251,7 @@ impl StripePlacer {
         let written = encrypt::encrypt_extents(&self.pool, pending, &ids).await;
         let mut builder = StripeBuilder::new(StripeId(ticket.id()), geometry, block_bytes, self.chunk_time());
         for ((extent, id), data) in pending.iter().zip(ids).zip(written) {
+            let logical_length = extent.frames.as_ref().map(|frames| frames.logical_length);
             builder.push(StripeExtent {
                 id,
                 bucket: extent.bucket,
@@ -255,7 +259,7 @@ impl StripePlacer {
                 version: None,
                 part: extent.part,
                 object_offset: extent.offset,
-                origin: extent.origin,
+                origin: extent.origin.map(|it| Origin { logical_length: logical_length.or(it.logical_length), ..it }),
                 data: vec![data],
             });
         }
@@ -263,7 +267,8 @@ impl StripePlacer {
         let is_usable = |drive: DriveId| usable.contains(drive);
         let targets = Targets { ring, usable: &is_usable };
         let written = writer.write(&encoded, targets, &mut || ticket.next_id()).await?;
-        Ok(UncommittedStripe { ticket, places: written.places, extents: encoded.extents, profile })
+        let extents = encoded.extents.into_iter().zip(pending.iter().map(|extent| extent.frames.clone())).collect();
+        Ok(UncommittedStripe { ticket, places: written.places, extents, profile })
     }
 
     /// Commits stripes and the operations that use them in one proposal. Returns the outcomes of those operations.
@@ -386,16 +391,17 @@ impl UncommittedStripe {
     }
 
     pub fn offsets(&self) -> impl Iterator<Item = (ExtentId, u64)> + '_ {
-        self.extents.iter().map(|extent| (extent.id, extent.offset))
+        self.extents.iter().map(|(extent, _)| (extent.id, extent.offset))
     }
 
     /// The extents in the form that operations use.
     pub fn extents(&self) -> impl Iterator<Item = NewExtent> + '_ {
         let stripe = self.places.id;
-        self.extents.iter().map(move |extent| NewExtent {
+        self.extents.iter().map(move |(extent, frames)| NewExtent {
             id: extent.id,
             length: u32::try_from(extent.length).expect("an extent has at most 16 MiB"),
             place: NewPlace::Stripe { stripe, offset: extent.offset },
+            frames: frames.clone(),
         })
     }
 

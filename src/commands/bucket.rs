@@ -5,7 +5,7 @@ mod changes;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use cairn_admin_api::api::bucket::{Bucket, ListBucketsRequest, SetQuotaRequest};
+use cairn_admin_api::api::bucket::{Bucket, Compression, ListBucketsRequest, SetCompressionRequest, SetQuotaRequest};
 use cairn_admin_api::client::{Client, ClientError, HttpRequest};
 use cairn_admin_api::endpoints;
 use cairn_admin_api::format::{bytes, counted, timestamp};
@@ -54,6 +54,22 @@ pub enum BucketCommand {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// Show or set whether a bucket's new objects are compressed
+    ///
+    /// Clients see the same bytes, sizes and ETags. Existing objects stay as they are. `cairn status` shows the space that is saved.
+    #[command(after_help = "Examples:\n  cairn bucket compression logs on\n  cairn bucket compression logs --json")]
+    Compression {
+        /// Bucket name
+        bucket: String,
+        /// The new setting [default: show the current one]
+        #[arg(value_parser = ["on", "off"])]
+        setting: Option<String>,
+        /// With `on`: also compress encrypted objects. Their stored lengths then reveal something about their content
+        #[arg(long, requires = "setting")]
+        encrypted: bool,
         #[command(flatten)]
         connection: ConnectionArgs,
     },
@@ -126,6 +142,13 @@ pub async fn run(command: BucketCommand) -> anyhow::Result<ExitCode> {
             output::print(args.json, &buckets, render(&buckets))?;
         }
         BucketCommand::Show { bucket, connection } => print_one(&connection, &find(&connection, &bucket).await?)?,
+        BucketCommand::Compression { bucket, setting, encrypted, connection } => {
+            let bucket = compression(&connection, bucket, setting.as_deref(), encrypted).await?;
+            let (name, compression) = (&bucket.name, bucket.compression);
+            let state = if compression == Compression::Off { "off" } else { "on" };
+            let text = format!("Compression is {state} for bucket {name}. {}\n", compression.describe());
+            output::print(connection.json, &bucket, text)?;
+        }
         BucketCommand::Quota(args) => print_one(&args.connection, &quota(&args).await?)?,
         BucketCommand::Limit(LimitArgs { account, max, reset, connection }) => {
             limit::bucket_limit(&connection, account, (reset || max.is_some()).then_some(max)).await?;
@@ -205,6 +228,25 @@ async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Bucket>> {
 async fn find(connection: &ConnectionArgs, name: &str) -> anyhow::Result<Bucket> {
     let bucket = list(connection).await?.into_iter().find(|bucket| bucket.name == name);
     bucket.with_context(|| format!("there is no bucket {name}"))
+}
+
+/// Applies the setting, if there is one, and returns the bucket.
+async fn compression(
+    connection: &ConnectionArgs,
+    bucket: String,
+    setting: Option<&str>,
+    encrypted: bool,
+) -> anyhow::Result<Bucket> {
+    let compression = match (setting, encrypted) {
+        (None, _) => return find(connection, &bucket).await,
+        (Some("on"), false) => Compression::On,
+        (Some("on"), true) => Compression::Encrypted,
+        (Some(_), false) => Compression::Off,
+        (Some(_), true) => {
+            anyhow::bail!("--encrypted goes with `on`. To stop compressing only encrypted objects, use `on` without it")
+        }
+    };
+    Ok(connection.client()?.call(endpoints::SET_COMPRESSION, &SetCompressionRequest { bucket, compression }).await?)
 }
 
 /// Applies the quota flags, if there are any, and returns the bucket.

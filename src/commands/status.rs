@@ -152,6 +152,9 @@ fn add_stored(text: &mut Text, status: &ClusterStatus) {
     let stored = &status.stored;
     let objects = counted(stored.objects, "object");
     let mut parts = vec![format!("{} in {objects}, {}", bytes(stored.bytes), counted(stored.buckets, "bucket"))];
+    if stored.compression_saved_bytes > 0 {
+        parts.push(format!("compression saves {}", bytes(stored.compression_saved_bytes)));
+    }
     parts.extend(capacity::usable_bytes(status).map(|usable| format!("room for {} more", bytes(usable))));
     parts.extend(
         capacity::stranded_bytes(status)

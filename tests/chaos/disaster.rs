@@ -78,6 +78,9 @@ async fn backup_from_before_deletes_and_a_drain_is_restored() {
 
     mix.delete_half(&s3(&testbed, "one")).await;
     s3(&testbed, "one").put("mix", "later", body(7)).await.ok();
+    testbed.run_ok("one", "cairn bucket compression mix on");
+    let compressed = body(8).repeat(60);
+    s3(&testbed, "one").put("mix", "later-compressed", compressed.clone().into()).await.ok();
     let drives: serde_json::Value = serde_json::from_str(&testbed.run_ok("one", "cairn drive ls --json")).unwrap();
     let is_drained = |drive: &&serde_json::Value| drive["path"] == "/srv/disk-3" && drive["chunks"].as_u64() > Some(0);
     let drained = drives.as_array().unwrap().iter().find(is_drained).unwrap()["id"].as_str().unwrap().to_owned();
@@ -96,7 +99,9 @@ async fn backup_from_before_deletes_and_a_drain_is_restored() {
     let s3 = finish(&mut testbed, &mix).await;
     assert_eq!(s3.get("mix", "later").await.status(), Some(404));
     let salvaged = fs::read_dir(testbed.path("one", "/srv/salvage/objects/mix")).unwrap().map(Result::unwrap);
-    assert_eq!(salvaged.map(|entry| fs::read(entry.path()).unwrap()).collect::<Vec<_>>(), [body(7)]);
+    let mut salvaged: Vec<_> = salvaged.map(|entry| fs::read(entry.path()).unwrap()).collect();
+    salvaged.sort();
+    assert!(salvaged == [body(7).to_vec(), compressed]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -207,6 +207,8 @@ endpoints! {
     LIST_BUCKETS: GET "buckets", bucket::ListBucketsRequest => OK bucket::BucketPage, SHORT, "cairn:ListBuckets";
     /// Changes the quotas of a bucket.
     SET_QUOTA: POST "buckets/quota", bucket::SetQuotaRequest => OK bucket::Bucket, LONG, "cairn:SetBucketQuota";
+    /// Changes which new objects of a bucket are compressed.
+    SET_COMPRESSION: POST "buckets/compression", bucket::SetCompressionRequest => OK bucket::Bucket, LONG, "cairn:SetBucketCompression";
     /// Returns how many buckets an account may own.
     GET_BUCKET_LIMIT: GET "buckets/limit", bucket::BucketLimitRequest => OK bucket::BucketLimit, SHORT, "cairn:GetBucketLimit";
     /// Changes how many buckets an account may own.

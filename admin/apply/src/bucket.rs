@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_admin_api::api::bucket::{Bucket, ListBucketsRequest, SetQuotaRequest};
+use cairn_admin_api::api::bucket::{Bucket, Compression, ListBucketsRequest, SetCompressionRequest, SetQuotaRequest};
 use cairn_admin_api::api::history::{BucketRequest, HistorySettings, SetHistoryRequest, SettingsChange};
 use cairn_admin_api::format::duration;
 use cairn_admin_api::{endpoints, grant};
@@ -125,6 +125,23 @@ fn history_value(settings: HistorySettings) -> Value {
     [("window", window.into()), ("guaranteed", guaranteed.into())].into_iter().chain(limit).collect()
 }
 
+fn parse_compression(node: &Node<'_>) -> Parsed<Compression> {
+    match node.value {
+        DeValue::Boolean(true) => Ok(Compression::On),
+        DeValue::Boolean(false) => Ok(Compression::Off),
+        DeValue::String(text) if text == "encrypted" => Ok(Compression::Encrypted),
+        _ => Err(node.problem(r#"expected true, false or "encrypted""#)),
+    }
+}
+
+fn compression_value(compression: Compression) -> Option<Value> {
+    match compression {
+        Compression::Off => None,
+        Compression::On => Some(true.into()),
+        Compression::Encrypted => Some("encrypted".into()),
+    }
+}
+
 async fn read_history(server: &dyn Transport, bucket: &str) -> Result<Option<Value>> {
     let history =
         transport::admin(server, endpoints::GET_HISTORY, &BucketRequest { bucket: bucket.to_owned() }).await?;
@@ -136,6 +153,7 @@ pub struct WantedBucket {
     pub name: String,
     versioning: Option<Versioning>,
     quota: Option<Quota>,
+    compression: Option<Compression>,
     history: Option<Option<HistorySettings>>,
     settings: Vec<(&'static Setting, Option<Configuration>)>,
     policy: Option<Option<Value>>,
@@ -153,9 +171,10 @@ impl WantedBucket {
     pub fn parse(node: &Node<'_>, buckets: &BTreeSet<String>) -> Parsed<Self> {
         let mut bucket = Self::named(&node.check(BucketName::new(node.key))?);
         let keys = SETTINGS.iter().map(|setting| setting.key).collect::<Vec<_>>().join(" ");
-        let fields = node.fields(&format!("versioning quota history policy public_read {keys}"))?;
+        let fields = node.fields(&format!("versioning quota compression history policy public_read {keys}"))?;
         bucket.versioning = fields.parse("versioning", Versioning::parse)?;
         bucket.quota = fields.parse("quota", Quota::parse)?;
+        bucket.compression = fields.parse("compression", parse_compression)?;
         bucket.history = fields.parse("history", parse_history)?;
         for setting in SETTINGS.iter() {
             let Some(field) = fields.get(setting.key) else { continue };
@@ -224,6 +243,13 @@ impl WantedBucket {
                 let (bytes, objects) = (Some(wanted.bytes), Some(wanted.objects));
                 let request = SetQuotaRequest { bucket: name.to_owned(), bytes, objects };
                 plan.push(admin_request(endpoints::SET_QUOTA, &request)?);
+            }
+        }
+        if let Some(compression) = self.compression {
+            let current = describe(server, name).await?.and_then(|bucket| compression_value(bucket.compression));
+            if plan.differs("compression", current, compression_value(compression)) {
+                let request = SetCompressionRequest { bucket: name.to_owned(), compression };
+                plan.push(admin_request(endpoints::SET_COMPRESSION, &request)?);
             }
         }
         if let Some(wanted) = self.history {
@@ -330,6 +356,7 @@ pub async fn export(
     let line = |field: &str, value: Option<Value>| value.map(|value| crate::text::assignment(field, &value));
     let mut lines = Vec::from_iter(line("versioning", Versioning::read(server, name).await?.value()));
     lines.extend(line("quota", described.and_then(|bucket| Quota::of(bucket).value())));
+    lines.extend(line("compression", described.and_then(|bucket| compression_value(bucket.compression))));
     if described.is_none_or(|bucket| bucket.history_bytes.is_some()) {
         match read_history(server, name).await {
             Err(error) if error.status() == Some(403) => {

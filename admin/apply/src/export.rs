@@ -18,7 +18,7 @@ const HEADER: &str = "\
 # Access keys are comments: to use one, remove its # and name the source of its secret.
 ";
 
-const NO_QUOTAS: &str = "# Quotas are left out, because reading them requires cairn:ListBuckets.\n";
+const NO_QUOTAS: &str = "# Quotas and compression are left out, because reading them requires cairn:ListBuckets.\n";
 
 /// Returns the text of the file. It is not a snapshot: a concurrent change may be included or not.
 pub async fn export(server: &dyn Transport) -> Result<String, ServerError> {

@@ -103,6 +103,7 @@ impl BackupStore for DriveStore {
                 data,
                 cipher: None,
                 origin: None,
+                frames: None,
             };
             let stripe = self.0.place(ProfileId::STANDARD, packing, &[pending]).await.map_err(unavailable)?;
             let put = stripe.extents().map(|extent| Operation::Backup(BackupChange::PutFile(name.to_owned(), extent)));

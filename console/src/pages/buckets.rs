@@ -1,5 +1,6 @@
 //! The list of buckets, and the history and the settings of a bucket. Each setting has a module with its row on the page and its dialogs.
 
+mod compression;
 mod cors;
 mod creation;
 mod deletion;
@@ -52,6 +53,8 @@ pub static ROUTES: &[Route] = routes![
     POST "bucket-encryption" => encryption::save,
     GET "bucket-quota" => quota::dialog,
     POST "bucket-quota" => quota::save,
+    GET "bucket-compression" => compression::dialog,
+    POST "bucket-compression" => compression::save,
     GET "bucket-profile" => profile::dialog,
     POST "bucket-profile-plan" => profile::plan,
     POST "bucket-profile" => profile::apply,

@@ -76,11 +76,15 @@ fn stats(status: &ClusterStatus, history: Option<&MetricsHistory>) -> Markup {
         nodes => format!("{alive} of {nodes} nodes are up"),
     };
     let versions = format!("Versions: {}", ui::number(stored.versions));
+    let buckets = match (counted(stored.buckets, "bucket"), stored.compression_saved_bytes) {
+        (buckets, 0) => format!("in {buckets}"),
+        (buckets, saved) => format!("in {buckets}; compression saves {}", bytes(saved)),
+    };
     let transferred = traffic::throughput(now.rate(now.sent_bytes.saturating_add(now.received_bytes)));
     let transferred = if now.seconds == 0 { "no sample yet".to_owned() } else { format!("{transferred} transferred") };
     html! {
         div.stats {
-            (ui::stat("Stored", bytes(stored.bytes), format!("in {}", counted(stored.buckets, "bucket"))))
+            (ui::stat("Stored", bytes(stored.bytes), buckets))
             @if let Some(usable) = usable_bytes(status) { (ui::stat("Usable", bytes(usable), "left for new objects")) }
             (ui::stat("Objects", ui::number(stored.objects), versions))
             (ui::stat("Active drives", format!("{working} of {}", status.drives.len()), nodes))

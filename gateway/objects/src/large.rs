@@ -35,6 +35,7 @@ use crate::budget::Reservation;
 use crate::checksum::Digests;
 use crate::checksum::lane_scheduler::ScheduledStream;
 use crate::checksum::stream_hasher::StreamHasher;
+use crate::compression::ExtentData;
 use crate::destination::{Destination, NewEntry};
 use crate::error::ObjectError;
 use crate::manifest::PendingManifest;
@@ -94,6 +95,7 @@ pub async fn stream(
     let (mut offset, mut length_max) = (0, store.extent_bytes_max);
     // No chunk has this id, so its ticket is not kept.
     let write = Some(stripes.client.begin_write().id());
+    let compresses = store.compresses(to, upload.left())?;
     while upload.left() > 0 {
         if flushes.len() == EXTENTS_IN_FLIGHT_MAX
             && let Some(flush) = flushes.pop_front()
@@ -101,7 +103,7 @@ pub async fn stream(
             durable.add(join_task(flush).await?).await?;
         }
         upload.wait_for_data().await?;
-        let (length, bytes) = next_extent(store, to, length_max, upload.left())?;
+        let (length, bytes) = next_extent(store, to, compresses, length_max, upload.left())?;
         let timeout = budget.timeout() * if offset == 0 { 1 } else { STARTED_TIMEOUT_FACTOR };
         let (queued, grace) = (Instant::now(), budget.timeout() / GRACE_DIVISOR);
         let memory = Arc::new(budget.reserve_within(bytes, timeout).await?);
@@ -116,7 +118,7 @@ pub async fn stream(
         memory.set_evictable(!is_cut);
         let is_last = !is_cut && upload.is_at_end().await?;
         memory.set_evictable(false);
-        let origin = Some(Origin { is_last, is_encrypted: to.cipher.is_some(), write });
+        let origin = Some(Origin { is_last, is_encrypted: to.cipher.is_some(), write, logical_length: None });
         let taken = data.len() as u64;
         length_max = (if is_cut { taken } else { 2 * length_max }).clamp(EXTENT_BYTES_MIN, store.extent_bytes_max);
         // The digest is not needed until the extent has been written.
@@ -124,11 +126,12 @@ pub async fn stream(
         let writing = written.clone().drop_guard();
         hasher = hasher.add(data.clone(), Arc::clone(&memory), written).await;
         let (bucket, key, part, profile) = (to.bucket, to.key.clone(), to.part, to.profile);
-        let pending = PendingExtent { id: None, bucket, key, part, offset, data, cipher: to.cipher.clone(), origin };
-        let stripes = Arc::clone(stripes);
+        let (stripes, cipher) = (Arc::clone(stripes), to.cipher.clone());
         // A separate task keeps the reservation for as long as the drives use the memory, even if the client
         // disconnects.
         flushes.push_back(spawn_for_request(async move {
+            let ExtentData { bytes: data, frames } = ExtentData::new(&stripes.pool, data, compresses).await;
+            let pending = PendingExtent { id: None, bucket, key, part, offset, data, cipher, origin, frames };
             let placed = stripes.place(profile, Packing::Large, &[pending]).await;
             drop((memory, writing));
             placed.map_err(ObjectError::from)
@@ -143,12 +146,16 @@ pub async fn stream(
 }
 
 /// The length of the next extent, and the memory that it needs.
-fn next_extent(store: &ObjectStore, to: &Destination, length_max: u64, left: u64) -> Result<(u64, u64), ObjectError> {
-    // Data chunks are slices of the extent, so it needs memory for its bytes and the parity. Encryption needs a second copy.
-    let memory = |length| {
-        let encrypted = if to.cipher.is_some() { length } else { 0 };
-        store.stripes.memory_footprint(to.profile, length).map(|coded| coded + encrypted)
-    };
+fn next_extent(
+    store: &ObjectStore,
+    to: &Destination,
+    compresses: bool,
+    length_max: u64,
+    left: u64,
+) -> Result<(u64, u64), ObjectError> {
+    // Data chunks are slices of the extent, so it needs memory for its bytes and the parity. Compression and encryption need a copy each.
+    let copies = u64::from(compresses) + u64::from(to.cipher.is_some());
+    let memory = |length| store.stripes.memory_footprint(to.profile, length).map(|coded| coded + copies * length);
     let budget = &store.stream_budget;
     let fitting = (budget.share() / memory(EXTENT_BYTES_MIN)?).max(1) * EXTENT_BYTES_MIN;
     let preferred = budget.suggested_size(BUDGET_SHARES, EXTENT_BYTES_MIN, store.extent_bytes_max);

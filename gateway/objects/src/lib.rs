@@ -11,6 +11,7 @@
 
 pub mod budget;
 pub mod checksum;
+pub mod compression;
 mod destination;
 pub mod encryption;
 mod error;

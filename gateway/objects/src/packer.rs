@@ -46,6 +46,7 @@ use tokio::time::{Instant, timeout_at};
 use self::linger::AdaptiveLinger;
 use crate::budget::Reservation;
 use crate::checksum::Digests;
+use crate::compression::ExtentData;
 use crate::destination::{Destination, EntryBuilder, NewEntry};
 use crate::error::ObjectError;
 use crate::run_to_completion::RunToCompletion;
@@ -90,6 +91,8 @@ pub struct SmallObject {
     pub entry: EntryBuilder,
     /// Between 1 and [`PACKED_BYTES_MAX`] bytes.
     pub data: Bytes,
+    /// The same, compressed if the bucket asks for that.
+    pub stored: ExtentData,
     pub checksum: (ChecksumKind, Vec<u8>),
     pub expected: FinishedUpload,
     pub memory: Arc<Reservation>,
@@ -101,7 +104,7 @@ cairn_core::opaque_debug!(SmallObject, to);
 pub struct VerifiedObject {
     pub to: Destination,
     pub entry: NewEntry,
-    pub data: Bytes,
+    pub data: ExtentData,
     /// `None` if the caller holds the reservation.
     pub memory: Option<Arc<Reservation>>,
 }
@@ -380,10 +383,10 @@ async fn flush(
     let mut verifications = Vec::with_capacity(objects.len());
     let (mut verified, mut authors) = (Vec::with_capacity(objects.len()), Vec::with_capacity(objects.len()));
     for ((object, author), md5) in objects.into_iter().zip(md5s) {
-        let SmallObject { to, entry, data, checksum, expected, memory } = object;
+        let SmallObject { to, entry, data, stored, checksum, expected, memory } = object;
         let verification = expected.verify(&Digests { md5, checksum }).map(|(etag, checksum)| {
             let entry = entry(data.len() as u64, etag, checksum.clone());
-            verified.push(VerifiedObject { to, entry, data, memory: Some(memory) });
+            verified.push(VerifiedObject { to, entry, data: stored, memory: Some(memory) });
             authors.push(author);
             (etag, checksum)
         });
@@ -419,7 +422,7 @@ pub async fn store(
     operations: Vec<Operation>,
     objects: Vec<VerifiedObject>,
 ) -> Result<Vec<Outcome>, ObjectError> {
-    let bytes: usize = objects.iter().map(|object| object.data.len()).sum();
+    let bytes: usize = objects.iter().map(|object| object.data.bytes.len()).sum();
     if bytes <= INLINE_FLUSH_BYTES_MAX && inline_bytes(stripes)? + bytes as u64 <= INLINE_BYTES_MAX {
         store_inline(stripes, operations, objects).await
     } else {
@@ -445,7 +448,7 @@ async fn store_inline(
     operations.reserve(objects.len());
     let mut held = Vec::with_capacity(objects.len());
     for (object, ordinal) in objects.into_iter().zip(0u16..) {
-        let VerifiedObject { mut to, entry, data, memory } = object;
+        let VerifiedObject { mut to, entry, data: ExtentData { bytes: data, frames }, memory } = object;
         let length = u32::try_from(data.len()).expect("an inline batch is small");
         let id = ExtentId { write: ticket.id(), ordinal };
         let written = match to.cipher.take() {
@@ -456,7 +459,7 @@ async fn store_inline(
                 written
             }
         };
-        let extent = NewExtent { id, length, place: NewPlace::Inline(written.into()) };
+        let extent = NewExtent { id, length, place: NewPlace::Inline(written.into()), frames };
         operations.push(entry.operation(to, NewContent::Extents(vec![extent]), session));
         held.push(memory);
     }
@@ -476,10 +479,10 @@ async fn store_in_stripe(
     let mut entries = Vec::with_capacity(objects.len());
     let profile = objects.first().map_or(ProfileId::STANDARD, |object| object.to.profile);
     for object in objects {
-        let VerifiedObject { mut to, entry, data, memory } = object;
+        let VerifiedObject { mut to, entry, data: ExtentData { bytes: data, frames }, memory } = object;
         let (bucket, key, part, cipher) = (to.bucket, to.key.clone(), to.part, to.cipher.take());
         let origin = Some(Origin::whole(cipher.is_some()));
-        pending.push(PendingExtent { id: None, bucket, key, part, offset: 0, data, cipher, origin });
+        pending.push(PendingExtent { id: None, bucket, key, part, offset: 0, data, cipher, origin, frames });
         entries.push((to, entry));
         held.push(memory);
     }

@@ -1,4 +1,4 @@
-//! The read path: locates the extents of a version, reads them and decrypts them.
+//! The read path: locates the extents of a version, reads them, and decrypts and decompresses them.
 //!
 //! Short reads are buffered. A long read runs in a task that reads ahead of the client (`window`). The memory that it
 //! cannot do without is reserved before the first step.
@@ -7,7 +7,7 @@
 //! view also delays the collection of all later garbage, so a long read regularly moves to a fresh one. It then needs no
 //! time limit. If its content has been deleted, it keeps the old view for a bounded time, and is then aborted.
 //!
-//! Decryption comes last, after all integrity checks. Drives, repair and hedged reads see only ciphertext.
+//! Decryption and decompression come last, after all integrity checks. Drives, repair and hedged reads see only stored bytes.
 //!
 //! A failure after the first byte aborts the connection. A read never returns wrong bytes or a truncated success
 //! (invariant 2).
@@ -39,6 +39,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use self::window::Window;
 use crate::budget::{MemoryBudget, Reservation};
+use crate::compression::{self, InvalidFrame};
 use crate::error::ObjectError;
 use crate::transfer::spawn_for_request;
 
@@ -152,16 +153,21 @@ impl ObjectReader {
         if length == 0 {
             return Ok(ObjectBody::Whole(Bytes::new()));
         }
+        let locations = locate(&source.view, &source.content, range.clone())?;
         // Decryption briefly needs a second copy.
         let extra_copies = u64::from(source.cipher.is_some());
+        // The stored bytes of a step, which may overlap two frames even if it is very short.
+        let is_compressed = locations.iter().any(|location| location.frames.is_some());
+        let frame_bytes = if is_compressed { (1 + extra_copies) * STEP_BYTES_MAX } else { 0 };
         if length <= BUFFERED_BYTES_MAX {
-            let _memory = self.budget.reserve(length * (1 + extra_copies)).await?;
-            let bytes = self.read_buffered(&source, range).await?;
+            let _memory = self.budget.reserve(length * (1 + extra_copies) + frame_bytes).await?;
+            let bytes = self.read_buffered(&source, range, locations).await?;
             return Ok(ObjectBody::Whole(Bytes::from_owner(ReservedBytes { bytes, _memory })));
         }
         let step = self.budget.suggested_size(BUDGET_SHARES, STEP_BYTES_MIN, STEP_BYTES_MAX).min(length);
-        let memory = self.budget.reserve(step * (STEPS_HELD.min(length.div_ceil(step)) + extra_copies)).await?;
-        let (mut window, mut first) = (Window::new(self.clone(), source, range, step), Vec::new());
+        let steps = STEPS_HELD.min(length.div_ceil(step)) + extra_copies;
+        let memory = self.budget.reserve(step * steps + frame_bytes).await?;
+        let (mut window, mut first) = (Window::new(self.clone(), source, range, step, locations), Vec::new());
         while first.is_empty() {
             first = poll_fn(|cx| window.poll(cx, true)).await?;
         }
@@ -174,12 +180,19 @@ impl ObjectReader {
         Ok(ObjectBody::Streaming(stream))
     }
 
-    async fn read_buffered(&self, source: &ReadSource, range: Range<u64>) -> Result<Bytes, ObjectError> {
+    /// `first` are the locations from the start of the range.
+    async fn read_buffered(
+        &self,
+        source: &ReadSource,
+        range: Range<u64>,
+        first: Vec<LocatedRange>,
+    ) -> Result<Bytes, ObjectError> {
+        let mut first = Some(first);
         let length = (range.end - range.start) as usize;
         let mut at = range.start;
         let mut buffer = BytesMut::new();
         while at < range.end {
-            for location in locate(&source.view, &source.content, at..range.end)? {
+            for location in first.take().map_or_else(|| locate(&source.view, &source.content, at..range.end), Ok)? {
                 let end = at + u64::from(location.length);
                 let parts = self.read_part(source, &location, at..end).await?;
                 if let [only] = &parts[..]
@@ -204,46 +217,42 @@ impl ObjectReader {
         location: &LocatedRange,
         range: Range<u64>,
     ) -> Result<Vec<Bytes>, ObjectError> {
-        match self.try_read_part(source.cipher.as_ref(), location, &range).await {
+        match self.read_stored(location, &range).await {
             Err(error) if error.may_have_moved() => Box::pin(self.reread_moved(source, range, error)).await,
-            read => Ok(read?),
+            stored => self.decode(source, location, &range, stored?).await,
         }
     }
 
-    async fn try_read_part(
+    /// Reads the stored bytes that are needed for a range within one location.
+    async fn read_stored(&self, location: &LocatedRange, range: &Range<u64>) -> Result<Vec<Bytes>, ReadStripeError> {
+        let Range { start, end } = location.in_place(range);
+        match &location.place {
+            LocatedPlace::Inline(bytes) => Ok(vec![bytes.slice(start as usize..end as usize)]),
+            LocatedPlace::Stripe { id, row, offset } => {
+                self.stripes.read(&placement_of(*id, row), offset + start..offset + end).await
+            }
+        }
+    }
+
+    /// Turns those into the bytes of the range.
+    async fn decode(
         &self,
-        cipher: Option<&DataKey>,
+        source: &ReadSource,
         location: &LocatedRange,
         range: &Range<u64>,
-    ) -> Result<Vec<Bytes>, ReadStripeError> {
-        assert!(range.start >= location.object_offset, "the range lies within the location");
-        let within = range.start - location.object_offset;
-        let length = range.end - range.start;
-        assert!(within + length <= u64::from(location.length), "the range lies within the location");
-        let parts = match &location.place {
-            LocatedPlace::Inline(bytes) => vec![bytes.slice(within as usize..(within + length) as usize)],
-            LocatedPlace::Stripe { id, row, offset } => {
-                self.stripes.read(&placement_of(*id, row), offset + within..offset + within + length).await?
-            }
-        };
-        Ok(self.decrypt_if_encrypted(cipher, location, within, parts).await)
-    }
-
-    /// Decrypts bytes that start at offset `within` of a location, if the object is encrypted.
-    async fn decrypt_if_encrypted(
-        &self,
-        cipher: Option<&DataKey>,
-        location: &LocatedRange,
-        within: u64,
-        parts: Vec<Bytes>,
-    ) -> Vec<Bytes> {
-        match cipher {
-            None => parts,
-            Some(cipher) => {
-                let begin = u64::from(location.extent_offset) + within;
-                vec![self.decrypt(cipher.clone(), location.extent, begin, parts).await]
-            }
+        mut parts: Vec<Bytes>,
+    ) -> Result<Vec<Bytes>, ObjectError> {
+        if let Some(cipher) = source.cipher.clone() {
+            parts = vec![self.decrypt(cipher, location.extent, location.stored(range).start.into(), parts).await];
         }
+        let Some(frames) = location.frames.clone() else { return Ok(parts) };
+        let logical = location.in_extent(range);
+        let work_bytes = frames.overlapping(logical.clone()).map(|(frame, _)| frame.len()).sum();
+        let decompress = move || compression::decode_range(&frames, logical, &Buffers::shared().join(parts));
+        let decoded = self.pool.run(work_bytes, decompress).await;
+        let corrupt =
+            |error: InvalidFrame| RowError::Corrupt { key: location.extent.to_string(), reason: error.to_string() };
+        Ok(vec![decoded.map_err(corrupt)?])
     }
 
     /// Decrypts bytes that start at offset `begin` of an extent.
@@ -286,7 +295,8 @@ impl ObjectReader {
             let Ok(locations) = locate(&fresh, &source.content, at..range.end) else { return Err(error.into()) };
             for location in locations {
                 let end = at + u64::from(location.length);
-                parts.extend(self.try_read_part(source.cipher.as_ref(), &location, &(at..end)).await?);
+                let stored = self.read_stored(&location, &(at..end)).await?;
+                parts.extend(self.decode(source, &location, &(at..end), stored).await?);
                 at = end;
             }
         }

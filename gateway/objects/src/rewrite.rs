@@ -61,7 +61,7 @@ pub fn fills_its_extents<S: RowSource + ?Sized>(
         for place in read::locate(rows, content, at..range.end)? {
             let extent = ExtentRow::get(rows, &place.extent)?;
             let extent = extent.ok_or_else(|| RowError::missing::<ExtentRow>(&ExtentRow::key(&place.extent)))?;
-            unused += u64::from(extent.length.saturating_sub(place.length));
+            unused += u64::from(extent.logical_length().saturating_sub(place.length));
             at += u64::from(place.length);
         }
     }
@@ -128,7 +128,7 @@ mod tests {
             }
         };
         let extent = ExtentId { write, ordinal: 0 };
-        put(rows, &extent, &ExtentRow { place, length: 10, references: 1, profile });
+        put(rows, &extent, &ExtentRow { place, length: 10, references: 1, profile, frames: None });
         ExtentRange { extent, offset: 0, length: 10 }
     }
 

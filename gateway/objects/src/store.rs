@@ -9,7 +9,9 @@ use cairn_core::{Clock, Drives, Entropy};
 use cairn_erasure::{CodingPool, FaultReporter, StripeReader};
 use cairn_metadata::Client;
 use cairn_placement::StripePlacer;
+use cairn_state_machine::RowError;
 use cairn_state_machine::operation::NewContent;
+use cairn_state_machine::rows::config::BucketCompression;
 use cairn_state_machine::rows::object::{Checksum, ChecksumKind, Etag};
 use cairn_state_machine::{Operation, Outcome};
 use futures::TryStreamExt;
@@ -18,6 +20,7 @@ use futures::future::BoxFuture;
 use crate::budget::MemoryBudget;
 use crate::checksum::ChecksumHasher;
 use crate::checksum::lane_scheduler::LaneScheduler;
+use crate::compression::{COMPRESSED_BYTES_MIN, ExtentData};
 use crate::destination::{Destination, EntryBuilder, NewEntry, Reauthorize};
 use crate::encryption::KeyManager;
 use crate::encryption::keys::MasterKeys;
@@ -133,8 +136,26 @@ impl ObjectStore {
         if self.stripes.client.is_full() {
             return Err(ObjectError::Full);
         }
-        let objects = objects.into_iter().map(|(to, entry, data)| VerifiedObject { to, entry, data, memory: None });
-        packer::store(&self.stripes, operations, objects.collect()).await
+        let mut verified = Vec::with_capacity(objects.len());
+        for (to, entry, data) in objects {
+            let compresses = self.compresses(&to, data.len() as u64)?;
+            let mut data = ExtentData::new(self.pool(), data, compresses).await;
+            if data.frames.is_some() {
+                // The caller has reserved no second copy, so only the bytes in use are kept.
+                data.bytes = Bytes::copy_from_slice(&data.bytes);
+            }
+            verified.push(VerifiedObject { to, entry, data, memory: None });
+        }
+        packer::store(&self.stripes, operations, verified).await
+    }
+
+    /// Whether a body of up to this length should be compressed. The write was authorized in a view that is no newer than the local rows.
+    pub(crate) fn compresses(&self, to: &Destination, length: u64) -> Result<bool, RowError> {
+        if length < COMPRESSED_BYTES_MIN {
+            return Ok(false);
+        }
+        let compression = BucketCompression::read(&self.stripes.client.read_stale(), to.bucket)?;
+        Ok(compression.is_some_and(|compression| to.cipher.is_none() || compression.includes_encrypted))
     }
 
     /// Reads a range that lies within the object. The first bytes are read before this returns.

@@ -16,6 +16,7 @@ use cairn_state_machine::rows::object::{Checksum, Etag};
 use cairn_state_machine::{Outcome, Rejection};
 
 use crate::checksum::BodyHasher;
+use crate::compression::ExtentData;
 use crate::destination::{Destination, EntryBuilder, NewEntry, Reauthorize};
 use crate::encryption::digests::DigestKey;
 use crate::error::ObjectError;
@@ -121,8 +122,9 @@ async fn store_small(
 ) -> Result<Stored, ObjectError> {
     upload.wait_for_data().await?;
     let size = upload.left();
-    // Packing copies the data into the chunks of a shared stripe, and encryption needs another copy.
-    let copies = if to.cipher.is_some() { 2 } else { 1 };
+    // Packing copies the data into the chunks of a shared stripe, and compression and encryption each need another copy.
+    let compresses = store.compresses(&to, size)?;
+    let copies = 1 + u64::from(compresses) + u64::from(to.cipher.is_some());
     let bytes = copies * size + store.stripes.memory_footprint(to.profile, size)?;
     // Small objects never wait behind large ones, but may use memory that those leave.
     let at_once = store.write_budget.try_reserve(bytes).or_else(|| store.stream_budget.try_reserve_optional(bytes));
@@ -137,11 +139,20 @@ async fn store_small(
     let (expected_digests, body) = (upload.expected_digests().clone(), data.clone());
     let checksum = store.hashing.pool().run(data.len(), move || expected_digests.checksum(&body)).await;
     let expected = upload.end().await?;
+    let stored = ExtentData::new(store.pool(), data.clone(), compresses).await;
     // The bytes and their reservation are kept until the commit, in case it has to be repeated.
     loop {
         let (data, checksum, expected, memory) =
             (data.clone(), checksum.clone(), expected.clone(), Arc::clone(&memory));
-        let object = SmallObject { to: to.clone(), entry: Arc::clone(&entry), data, checksum, expected, memory };
+        let object = SmallObject {
+            to: to.clone(),
+            entry: Arc::clone(&entry),
+            data,
+            stored: stored.clone(),
+            checksum,
+            expected,
+            memory,
+        };
         match store.packer.put(object).await? {
             Stored { outcome: STALE, .. } => authorization.reauthorize(&mut to).await?,
             stored => return Ok(stored),

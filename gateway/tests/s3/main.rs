@@ -12,6 +12,7 @@ mod batching;
 mod buckets;
 mod change_feed;
 mod commit;
+mod compression;
 mod console_logins;
 mod copy_object;
 mod cors;

@@ -9,7 +9,7 @@
 //! - [`ring`]: placement of chunks on drives
 //! - [`chunk`]: chunk headers and block checksums
 //! - [`chunk_store`], [`capacity`]: the interface to a local or remote drive, and its fullness
-//! - `cipher`: encryption at rest
+//! - `cipher`, [`frames`]: encryption at rest; the layout of a compressed extent
 //! - [`clock`], [`entropy`]: the interfaces to time and randomness
 //! - [`watch`]: a deterministic watch channel
 //! - [`backoff`]: delays between retries
@@ -32,6 +32,7 @@ mod cipher;
 pub mod clock;
 mod debug;
 pub mod entropy;
+pub mod frames;
 pub mod geometry;
 pub mod idle;
 mod ids;

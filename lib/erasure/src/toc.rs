@@ -17,7 +17,8 @@ use cairn_core::units::{EXTENT_BYTES_MAX, OBJECT_KEY_BYTES_MAX, STRIPE_EXTENTS_M
 use cairn_core::{BucketId, ExtentId, ObjectKey, StripeId, VersionId, WriteId};
 use minicbor::{Decode, Encode};
 
-pub const TOC_VERSION: u8 = 1;
+/// The newest version. It is written only for a stripe with a compressed extent, which version 1 would take for the object's bytes.
+pub const TOC_VERSION: u8 = 2;
 
 pub const TRAILER_BYTES: usize = 64;
 
@@ -28,7 +29,7 @@ const CHECKSUM_AT: usize = TRAILER_BYTES - CHECKSUM_BYTES;
 const CHECKSUM_BYTES: usize = 16;
 
 /// An upper bound on an entry's encoded size, excluding the key.
-const ENTRY_FIXED_BYTES_MAX: usize = 112;
+const ENTRY_FIXED_BYTES_MAX: usize = 120;
 
 /// An upper bound on the size of all entries.
 const ENTRIES_BYTES_MAX: usize = STRIPE_EXTENTS_MAX * (ENTRY_FIXED_BYTES_MAX + OBJECT_KEY_BYTES_MAX);
@@ -55,6 +56,7 @@ pub struct TocEntry {
     /// The extent's offset in the stripe's data.
     #[n(6)]
     pub offset: u64,
+    /// The stored length.
     #[n(7)]
     pub length: u64,
     /// `None` if the extent is not object data.
@@ -73,12 +75,15 @@ pub struct Origin {
     /// The same for all extents of a streamed object or part. `None` if the extent is the only one.
     #[n(2)]
     pub write: Option<WriteId>,
+    /// The length before compression. `None` if the extent is not compressed.
+    #[n(3)]
+    pub logical_length: Option<u32>,
 }
 
 impl Origin {
     /// For an extent that is a whole object or part.
     pub fn whole(is_encrypted: bool) -> Self {
-        Self { is_last: true, is_encrypted, write: None }
+        Self { is_last: true, is_encrypted, write: None, logical_length: None }
     }
 }
 
@@ -94,6 +99,11 @@ impl TocEntry {
 
     pub fn is_encrypted(&self) -> bool {
         self.origin.is_some_and(|origin| origin.is_encrypted)
+    }
+
+    /// `None` if the extent is not compressed.
+    pub fn logical_length(&self) -> Option<u32> {
+        self.origin?.logical_length
     }
 
     /// An upper bound on the encoded size of an entry with this key.
@@ -122,6 +132,7 @@ pub enum InvalidToc {
 pub(crate) struct TocWriter {
     entries: Vec<u8>,
     count: u32,
+    has_compressed: bool,
 }
 
 impl TocWriter {
@@ -131,6 +142,7 @@ impl TocWriter {
         let taken = self.entries.len() - before;
         assert!(taken <= TocEntry::bytes_max(&entry.key), "an entry of {taken} bytes is longer than was reserved");
         self.count += 1;
+        self.has_compressed |= entry.logical_length().is_some();
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -141,7 +153,7 @@ impl TocWriter {
     pub(crate) fn finish(&self, stripe: StripeId, out: &mut Vec<u8>) {
         let mut trailer = [0; TRAILER_BYTES];
         trailer[..8].copy_from_slice(&MAGIC);
-        trailer[8] = TOC_VERSION;
+        trailer[8] = if self.has_compressed { TOC_VERSION } else { 1 };
         trailer[12..16].copy_from_slice(&self.count.to_be_bytes());
         trailer[16..20].copy_from_slice(&(self.entries.len() as u32).to_be_bytes());
         trailer[24..40].copy_from_slice(&stripe.0.to_bytes());
@@ -163,7 +175,7 @@ pub fn read_toc(stripe: StripeId, tail: &[u8]) -> Result<Vec<TocEntry>, InvalidT
     }
     match trailer[8] {
         0 => return Err(InvalidToc::Malformed("invalid version")),
-        TOC_VERSION => {}
+        1..=TOC_VERSION => {}
         found => return Err(InvalidToc::Newer { found }),
     }
     let u32_at = |at: usize| u32::from_be_bytes([trailer[at], trailer[at + 1], trailer[at + 2], trailer[at + 3]]);
@@ -187,7 +199,7 @@ pub fn read_toc(stripe: StripeId, tail: &[u8]) -> Result<Vec<TocEntry>, InvalidT
     let mut used: Range<u64> = 0..0;
     for _ in 0..count {
         let entry: TocEntry = decoder.decode().map_err(|_| InvalidToc::Malformed("entry"))?;
-        if entry.offset < used.end || entry.length > EXTENT_BYTES_MAX {
+        if entry.offset < used.end || entry.length.max(entry.logical_length().map_or(0, u64::from)) > EXTENT_BYTES_MAX {
             return Err(InvalidToc::Malformed("extents that overlap or are too long"));
         }
         let end = entry.offset.checked_add(entry.length).ok_or(InvalidToc::Malformed("extent end overflows"))?;

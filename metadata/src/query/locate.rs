@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::chunk::has_hash;
+use cairn_core::frames::Frames;
 use cairn_core::{ExtentId, StripeId};
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
@@ -21,15 +22,39 @@ pub struct LocatedRange {
     /// Never zero.
     pub length: u32,
     pub extent: ExtentId,
-    /// The offset within the extent.
+    /// The logical offset within the extent.
     pub extent_offset: u32,
     pub profile: ProfileId,
+    /// Of this range or, if the extent is compressed, of the whole extent.
     pub place: LocatedPlace,
+    /// `None` if the extent is not compressed.
+    pub frames: Option<Arc<Frames>>,
+}
+
+impl LocatedRange {
+    /// The logical range of the extent for a range of the object, which must lie within this one.
+    pub fn in_extent(&self, range: &Range<u64>) -> Range<u32> {
+        let end = self.object_offset + u64::from(self.length);
+        assert!(self.object_offset <= range.start && range.end <= end, "the range lies within the location");
+        let offset = |at: u64| self.extent_offset + (at - self.object_offset) as u32;
+        offset(range.start)..offset(range.end)
+    }
+
+    /// The stored bytes of the extent that are needed for that range.
+    pub fn stored(&self, range: &Range<u64>) -> Range<u32> {
+        let logical = self.in_extent(range);
+        self.frames.as_ref().map_or(logical.clone(), |frames| frames.stored_range(logical))
+    }
+
+    /// The same bytes, counted from the start of `place`.
+    pub fn in_place(&self, range: &Range<u64>) -> Range<u64> {
+        let (stored, start) = (self.stored(range), if self.frames.is_some() { 0 } else { self.extent_offset });
+        u64::from(stored.start - start)..u64::from(stored.end - start)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LocatedPlace {
-    /// The data of exactly this range.
     Inline(Bytes),
     Stripe {
         id: StripeId,
@@ -145,28 +170,32 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
             if from < to {
                 let skipped = u32::try_from(from - at).expect("bounded by the range length");
                 let length = u32::try_from(to - from).expect("bounded by the range length");
-                let (profile, place) = self.place(range, skipped, length)?;
-                self.found.push(LocatedRange {
-                    object_offset: from,
-                    length,
-                    extent: range.extent,
-                    extent_offset: range.offset + skipped,
-                    profile,
-                    place,
-                });
+                let located = self.locate(from, range, skipped, length)?;
+                self.found.push(located);
             }
             at = end;
         }
         Ok(at < self.range.end && self.found.len() < self.limit)
     }
 
-    fn place(&mut self, range: &ExtentRange, skipped: u32, length: u32) -> Result<(ProfileId, LocatedPlace), RowError> {
+    fn locate(
+        &mut self,
+        object_offset: u64,
+        range: &ExtentRange,
+        skipped: u32,
+        length: u32,
+    ) -> Result<LocatedRange, RowError> {
         let extent = require::<ExtentRow, S>(self.rows, &range.extent)?;
         let corrupt = |reason: &str| RowError::Corrupt { key: format!("{:?}", range.extent), reason: reason.into() };
         let start = range.offset.checked_add(skipped).ok_or_else(|| corrupt("the range offset overflows"))?;
-        if start.checked_add(length).is_none_or(|end| end > extent.length) {
+        if start.checked_add(length).is_none_or(|end| end > extent.logical_length()) {
             return Err(corrupt("the range is outside its extent"));
         }
+        let stored = match &extent.frames {
+            None => start..start + length,
+            Some(frames) if frames.is_valid_for(extent.length) => 0..extent.length,
+            Some(_) => return Err(corrupt("the frames do not match the extent")),
+        };
         let place = match extent.place {
             ExtentPlace::Inline { bytes, hash } => {
                 let bytes = Bytes::from(Vec::from(bytes));
@@ -174,7 +203,7 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
                 if bytes.len() != extent.length as usize || !has_hash(&bytes, &hash) {
                     return Err(corrupt("the inline data does not match its hash"));
                 }
-                LocatedPlace::Inline(bytes.slice(start as usize..(start + length) as usize))
+                LocatedPlace::Inline(bytes.slice(stored.start as usize..stored.end as usize))
             }
             ExtentPlace::Stripe { stripe, offset } => {
                 let row = match &self.stripe {
@@ -182,10 +211,11 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
                     _ => Arc::new(require::<StripeRow, S>(self.rows, &stripe)?),
                 };
                 self.stripe = Some((stripe, Arc::clone(&row)));
-                LocatedPlace::Stripe { id: stripe, row, offset: offset + u64::from(start) }
+                LocatedPlace::Stripe { id: stripe, row, offset: offset + u64::from(stored.start) }
             }
         };
-        Ok((extent.profile, place))
+        let (profile, frames) = (extent.profile, extent.frames.map(Arc::new));
+        Ok(LocatedRange { object_offset, length, extent: range.extent, extent_offset: start, profile, place, frames })
     }
 }
 

@@ -84,7 +84,7 @@ fn create_stripe(stripe: StripeId) -> Operation {
 
 fn put(bucket: BucketId, key: u64, stripe: StripeId, ordinal: u16) -> Operation {
     let place = NewPlace::Stripe { stripe, offset: u64::from(ordinal) * 4096 };
-    let extent = NewExtent { id: ExtentId { write: stripe.0, ordinal }, length: 4096, place };
+    let extent = NewExtent { id: ExtentId { write: stripe.0, ordinal }, length: 4096, place, frames: None };
     let attributes = Attributes {
         headers: ContentHeaders { content_type: Some("application/octet-stream".into()), ..Default::default() },
         ..Attributes::new(4096, Etag { md5: [7; 16], parts: None })
@@ -151,6 +151,7 @@ fn part(log: &mut Log, bucket: BucketId, key: &ObjectKey, upload: UploadId, at: 
         id: ExtentId { write: stripe.0, ordinal },
         length: 4096,
         place: NewPlace::Stripe { stripe, offset: u64::from(ordinal) * 4096 },
+        frames: None,
     };
     let put = Operation::PutPart {
         bucket,

@@ -30,7 +30,7 @@ use crate::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
 use crate::rows::change::ChangeRow;
 use crate::rows::commit_token::CommitTokenRow;
 use crate::rows::consumer::{ConsumerRow, FailureRow};
-use crate::rows::extent::{ExtentPlace, ExtentRow};
+use crate::rows::extent::{CompressionLedgerRow, ExtentPlace, ExtentRow};
 use crate::rows::garbage::GarbageRow;
 use crate::rows::history::{DeletedBucketRow, HistoryRow, PastRow, SnapshotRow, is_pin};
 use crate::rows::identity::{EntityId, EntityRow};
@@ -168,6 +168,7 @@ struct Ledger {
     /// The entities of each account, by kind.
     entities: BTreeMap<EntityId, [u64; 6]>,
     inline: InlineLedgerRow,
+    compression: CompressionLedgerRow,
     histories: BTreeMap<BucketId, HistoryLedger>,
     users_of_targets: BTreeMap<String, u32>,
     failures: BTreeMap<(BucketId, String), u32>,
@@ -387,6 +388,8 @@ impl Audit {
             self.recorded.uploads.insert(UploadLedgerRow::parse_key(key)?, row);
         } else if is(Table::InlineLedger) {
             self.recorded.inline = InlineLedgerRow::decode(key, value)?;
+        } else if is(Table::CompressionLedger) {
+            self.recorded.compression = CompressionLedgerRow::decode(key, value)?;
         } else if is(Table::History) {
             let id = HistoryRow::parse_key(key)?;
             let HistoryRow { past_bytes, change_bytes, snapshots, pins, .. } = HistoryRow::decode(key, value)?;
@@ -485,6 +488,9 @@ impl Audit {
                 self.tally(Item::Extents(stripe), 0, 1);
                 self.tally(Item::Bytes(stripe), 0, u64::from(row.length));
             }
+        }
+        if let Some(compressed) = CompressionLedgerRow::of(row).filter(|_| self.is_summing()) {
+            self.counted.compression.accumulate(compressed);
         }
         self.extents.accumulate(u64::from(self.is_summing()));
     }
@@ -589,6 +595,10 @@ impl Audit {
         if self.counted.inline != self.recorded.inline {
             let (recorded, counted) = (format!("{:?}", self.recorded.inline), format!("{:?}", self.counted.inline));
             found.push(("inline extents".into(), recorded, counted));
+        }
+        if self.counted.compression != self.recorded.compression {
+            let [recorded, counted] = [&self.recorded, &self.counted].map(|ledger| format!("{:?}", ledger.compression));
+            found.push(("compressed extents".into(), recorded, counted));
         }
         for (subject, recorded, counted) in found {
             self.report(subject, recorded, counted);

@@ -65,6 +65,7 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "usage_ledgers_balance", invariant: 11, run: ledgers::usage_ledgers_balance },
     Checker { name: "history_usage_balances", invariant: 11, run: history::history_usage_balances },
     Checker { name: "inline_ledger_balances", invariant: 11, run: ledgers::inline_ledger_balances },
+    Checker { name: "compression_ledger_balances", invariant: 11, run: ledgers::compression_ledger_balances },
     Checker { name: "drive_ledgers_balance", invariant: 11, run: ledgers::drive_ledgers_balance },
     Checker { name: "profile_ledgers_balance", invariant: 11, run: ledgers::profile_ledgers_balance },
     Checker { name: "upload_ledgers_balance", invariant: 11, run: uploads::upload_ledgers_balance },

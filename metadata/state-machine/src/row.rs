@@ -62,6 +62,8 @@ pub enum Table {
     InlineExtent = 0x3B,
     /// The total size of inline extents.
     InlineLedger = 0x3C,
+    /// The total size of compressed extents.
+    CompressionLedger = 0x3D,
     /// Unreferenced chunks that await garbage collection.
     Garbage = 0x40,
     /// Manifests that are being released.

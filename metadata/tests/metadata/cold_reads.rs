@@ -271,7 +271,12 @@ fn put(bucket: BucketId, number: u64, counter: u64) -> [Operation; 3] {
         bucket,
         key: key(number),
         attributes: Attributes::new(100, Etag { md5: [7; 16], parts: None }),
-        content: NewContent::Extents(vec![NewExtent { id: ExtentId { write, ordinal: 0 }, length: 100, place }]),
+        content: NewContent::Extents(vec![NewExtent {
+            id: ExtentId { write, ordinal: 0 },
+            length: 100,
+            place,
+            frames: None,
+        }]),
         conditions: Conditions::default(),
         session: SESSION,
     };

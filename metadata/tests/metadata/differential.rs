@@ -76,7 +76,7 @@ impl Workload {
             3..9 => {
                 let place = NewPlace::Inline(vec![7; length as usize].into());
                 let id = ExtentId { write: ticket.id(), ordinal: 0 };
-                vec![self.put(client, NewExtent { id, length, place })]
+                vec![self.put(client, NewExtent { id, length, place, frames: None })]
             }
             9..13 => {
                 let stripe = StripeId(ticket.id());
@@ -88,7 +88,7 @@ impl Workload {
                 for ordinal in 0..count {
                     let place = NewPlace::Stripe { stripe, offset: u64::from(ordinal) * 3000 };
                     let id = ExtentId { write: stripe.0, ordinal };
-                    operations.push(self.put(client, NewExtent { id, length, place }));
+                    operations.push(self.put(client, NewExtent { id, length, place, frames: None }));
                 }
                 operations.push(Operation::FinalizeStripe { id: stripe });
                 operations

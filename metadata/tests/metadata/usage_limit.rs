@@ -52,7 +52,7 @@ fn concurrent_copies_pass_the_limit_by_at_most_one_entry() {
         let shape = StripeShape::for_data(size, Geometry::new(2, 2).unwrap(), 4096).unwrap();
         let positions = (0..4).map(|drive| PlacedChunk { drive: DriveId(drive), write }).collect();
         let place = NewPlace::Stripe { stripe, offset: 0 };
-        let extent = NewExtent { id: ExtentId { write, ordinal: 0 }, length: size as u32, place };
+        let extent = NewExtent { id: ExtentId { write, ordinal: 0 }, length: size as u32, place, frames: None };
         let first = vec![
             Operation::CreateStripe { id: stripe, shape, positions },
             put("source", size, NewContent::Extents(vec![extent])),

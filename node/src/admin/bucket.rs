@@ -1,12 +1,14 @@
-//! Bucket usage, quotas and bucket limits. The state machine enforces the quotas and limits; these handlers only read and set them.
+//! Bucket usage, compression, quotas and bucket limits. The state machine enforces the quotas and limits; these handlers only read and set them.
 
 use cairn_admin_api::api::bucket::{
-    Bucket, BucketLimit, BucketLimitRequest, BucketPage, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest,
+    Bucket, BucketLimit, BucketLimitRequest, BucketPage, Compression, ListBucketsRequest, SetBucketLimitRequest,
+    SetCompressionRequest, SetQuotaRequest,
 };
 use cairn_core::{BucketId, BucketName};
 use cairn_iam::entity;
 use cairn_metadata::{Client, View, query};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};
+use cairn_state_machine::rows::config::{BucketCompression, BucketConfig, ConfigKind};
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::identity::{EntityId, EntityKind};
 use cairn_state_machine::rows::owner::{EVERY_OWNER, OwnerRow};
@@ -46,6 +48,31 @@ pub(super) async fn set_quota(client: Client, request: SetQuotaRequest) -> Resul
     let view = client.read().await?;
     let (id, row) = find(&view, &request.bucket)?;
     describe(&view, id, row)
+}
+
+pub(super) async fn set_compression(client: Client, request: SetCompressionRequest) -> Result<Bucket> {
+    let view = client.read().await?;
+    let (id, _) = find(&view, &request.bucket)?;
+    if compression(&view, id)? != request.compression {
+        let includes_encrypted = request.compression == Compression::Encrypted;
+        let config = BucketConfig::Compression(BucketCompression { includes_encrypted });
+        let operation = match request.compression {
+            Compression::Off => Operation::RemoveBucketConfig { id, kind: ConfigKind::Compression },
+            Compression::On | Compression::Encrypted => Operation::PutBucketConfig { id, config },
+        };
+        commit(&client, vec![operation]).await?;
+    }
+    let view = client.read().await?;
+    let (id, row) = find(&view, &request.bucket)?;
+    describe(&view, id, row)
+}
+
+fn compression(view: &View, bucket: BucketId) -> Result<Compression> {
+    Ok(match BucketCompression::read(view, bucket)? {
+        None => Compression::Off,
+        Some(BucketCompression { includes_encrypted: false }) => Compression::On,
+        Some(BucketCompression { includes_encrypted: true }) => Compression::Encrypted,
+    })
 }
 
 pub(super) async fn get_limit(
@@ -116,5 +143,6 @@ fn describe(view: &View, id: BucketId, row: BucketRow) -> Result<Bucket> {
         quota_objects: quota.objects,
         history_bytes: HistoryRow::get(view, &id)?.filter(|it| it.settings.is_some()).map(|it| it.bytes()),
         filling: row.filling.is_some(),
+        compression: compression(view, id)?,
     })
 }

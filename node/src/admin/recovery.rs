@@ -93,6 +93,7 @@ fn describe(view: &View, stripe: &ListedStripe) -> Result<SalvageStripe, RowErro
             object_offset: entry.object_offset,
             offset: entry.offset,
             length: entry.length,
+            logical_length: entry.logical_length().map(u64::from),
             last: entry.is_last(),
             encrypted: entry.is_encrypted(),
         })

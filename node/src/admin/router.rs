@@ -105,6 +105,7 @@ pub(super) fn build(
     routes.add(api::READ_SALVAGE, &salvager, recovery::read_salvage);
     routes.add(api::LIST_BUCKETS, client, bucket::list);
     routes.add(api::SET_QUOTA, client, bucket::set_quota);
+    routes.add(api::SET_COMPRESSION, client, bucket::set_compression);
     routes.add(api::GET_BUCKET_LIMIT, client, bucket::get_limit);
     routes.add(api::SET_BUCKET_LIMIT, client, bucket::set_limit);
     routes.add(api::GET_DEFAULT_HISTORY, &buckets, history::get_default);

@@ -110,6 +110,8 @@ fn usage(registry: &mut Registry, status: &ClusterStatus) {
     gauge(registry, "objects", "Objects, without delete markers", usage.objects);
     gauge(registry, "versions", "Object versions, including delete markers", usage.versions);
     gauge(registry, "stored_bytes", "Total size of all object versions", usage.bytes);
+    gauge(registry, "compressed_bytes", "Size of all compressed data before compression", usage.compressed_bytes);
+    gauge(registry, "compression_saved_bytes", "How much of that compression saves", usage.compression_saved_bytes);
     gauge(registry, "quarantine_chunks", "Chunks kept after a suspected rollback", status.quarantine.chunks);
     gauge(registry, "quarantine_bytes", "The size of the quarantined chunks", status.quarantine.bytes);
     let help = "1 from a disaster recovery until it is finished; no space is freed meanwhile";

@@ -23,7 +23,7 @@ use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 
 use crate::error::RepairError;
 use crate::execute::failpoints::Failpoint;
-use crate::execute::pack::{moved_inline, read_inline};
+use crate::execute::pack::read_inline;
 use crate::execute::reshape::read_back;
 use crate::execute::rewrite::RewriteContext;
 use crate::recovery::{RECOVERING, is_recovering};
@@ -136,9 +136,11 @@ impl Batch {
                     let extent = place.extent;
                     let length = row.length;
                     let offset = place.object_offset;
-                    let is_whole = place.length == length && u64::from(length) == attributes.size;
+                    let is_whole = place.length == row.logical_length() && u64::from(place.length) == attributes.size;
+                    let logical_length = row.frames.as_ref().map(|frames| frames.logical_length);
                     let key = key.clone();
-                    let origin = is_whole.then(|| Origin::whole(attributes.encryption.is_some()));
+                    let origin =
+                        is_whole.then(|| Origin { logical_length, ..Origin::whole(attributes.encryption.is_some()) });
                     self.due.push(OutdatedExtent { extent, length, place: place_now, key, offset, origin });
                     self.seen.insert(extent);
                     self.bytes += u64::from(length);
@@ -201,7 +203,7 @@ impl RewriteContext {
         for OutdatedExtent { extent, length, place, key, offset, origin } in due {
             let Some((stripe, at)) = *place else {
                 let row: InlineExtentRow = require(rows, extent)?;
-                pending.push(moved_inline(*extent, row, read_inline(rows, *extent)?.0));
+                pending.push(read_inline(rows, *extent, row)?.0);
                 continue;
             };
             let row: StripeRow = require(rows, &stripe)?;
@@ -215,7 +217,17 @@ impl RewriteContext {
                 let key = key.clone();
                 let offset = *offset;
                 let origin = *origin;
-                pending.push(PendingExtent { id, bucket, key, part: None, offset, data, cipher: None, origin });
+                pending.push(PendingExtent {
+                    id,
+                    bucket,
+                    key,
+                    part: None,
+                    offset,
+                    data,
+                    cipher: None,
+                    origin,
+                    frames: None,
+                });
                 continue;
             }
             let toc = reader.read_toc(&places).await.map_err(|error| undecodable(error.to_string()))?;

@@ -92,28 +92,25 @@ fn collect_extents(rows: &impl RowSource) -> Result<(ProfileId, Vec<PendingExten
     let mut profile: Option<ProfileId> = None;
     scan_table::<InlineExtentRow>(rows, Table::InlineExtent, &[Table::InlineExtent as u8], &mut |name, row| {
         let id = InlineExtentRow::parse_key(name)?;
-        let (data, extent_profile) = read_inline(rows, id)?;
+        let (extent, extent_profile) = read_inline(rows, id, row)?;
         if *profile.get_or_insert(extent_profile) != extent_profile {
             return Ok(ControlFlow::Continue(()));
         }
-        bytes += data.len() as u64;
-        pending.push(moved_inline(id, row, data));
+        bytes += extent.data.len() as u64;
+        pending.push(extent);
         let full = pending.len() == STRIPE_EXTENTS_MAX || bytes >= STRIPE_BYTES;
         Ok(if full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     Ok((profile.unwrap_or(ProfileId::STANDARD), pending))
 }
 
-/// An inline extent is always a whole object or part.
-pub(crate) fn moved_inline(id: ExtentId, row: InlineExtentRow, data: Bytes) -> PendingExtent {
-    let InlineExtentRow { bucket, key, part, encrypted, .. } = row;
-    let origin = Some(Origin::whole(encrypted == Some(true)));
-    PendingExtent { id: Some(id), bucket, key, part, offset: 0, data, cipher: None, origin }
-}
-
-/// Returns an inline extent's data and profile. No block checksum covers it, so its hash is verified here (invariant
+/// Returns an inline extent and its profile. No block checksum covers it, so its hash is verified here (invariant
 /// 2); otherwise corrupt data would get valid checksums in the new stripe.
-pub(crate) fn read_inline(rows: &impl RowSource, id: ExtentId) -> Result<(Bytes, ProfileId), RowError> {
+pub(crate) fn read_inline(
+    rows: &impl RowSource,
+    id: ExtentId,
+    owner: InlineExtentRow,
+) -> Result<(PendingExtent, ProfileId), RowError> {
     let key = ExtentRow::key(&id);
     let row = ExtentRow::get(rows, &id)?.ok_or_else(|| RowError::missing::<ExtentRow>(&key))?;
     let ExtentPlace::Inline { bytes, hash } = row.place else {
@@ -122,5 +119,9 @@ pub(crate) fn read_inline(rows: &impl RowSource, id: ExtentId) -> Result<(Bytes,
     if bytes.len() != row.length as usize || *blake3::hash(&bytes).as_bytes() != hash {
         return Err(damaged(&key, "inline extent: its bytes do not match their hash"));
     }
-    Ok((Bytes::from(Vec::from(bytes)), row.profile))
+    let InlineExtentRow { bucket, key, part, encrypted, .. } = owner;
+    // An inline extent is always a whole object or part.
+    let (data, origin) = (Bytes::from(Vec::from(bytes)), Some(Origin::whole(encrypted == Some(true))));
+    let frames = row.frames;
+    Ok((PendingExtent { id: Some(id), bucket, key, part, offset: 0, data, cipher: None, origin, frames }, row.profile))
 }

@@ -174,6 +174,7 @@ impl TestCluster {
                 data: data.clone(),
                 cipher: None,
                 origin: Some(cairn_erasure::Origin::whole(false)),
+                frames: None,
             })
             .collect();
         let placed = self.stripes.place(ProfileId::STANDARD, packing, &pending).await.unwrap();

@@ -47,7 +47,7 @@ async fn put(cluster: &TestCluster, first: u64) {
         let write = ticket.next_id();
         let (id, positions) = (StripeId(write), (1..=6).map(|n| PlacedChunk { drive: DriveId(n), write }).collect());
         let place = NewPlace::Stripe { stripe: id, offset: 0 };
-        let extent = NewExtent { id: ExtentId { write, ordinal: 0 }, length: OBJECT_BYTES, place };
+        let extent = NewExtent { id: ExtentId { write, ordinal: 0 }, length: OBJECT_BYTES, place, frames: None };
         operations[0].push(Operation::CreateStripe { id, shape, positions });
         operations[1].push(Operation::PutObject {
             bucket: cluster.bucket,

@@ -253,7 +253,7 @@ pub async fn put_inline(cluster: &TestCluster, count: u16) {
             bucket: cluster.bucket,
             key: ObjectKey::new(format!("here-{number}")).unwrap(),
             attributes: crate::cluster::attributes(&data.clone().into()),
-            content: NewContent::Extents(vec![NewExtent { id, length: data.len() as u32, place }]),
+            content: NewContent::Extents(vec![NewExtent { id, length: data.len() as u32, place, frames: None }]),
             conditions: Conditions::default(),
             session: ticket.id().session,
         }

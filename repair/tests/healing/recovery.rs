@@ -107,6 +107,7 @@ fn pending(bucket: BucketId, key: &str, offset: u64, data: Bytes, origin: Option
         data,
         cipher: None,
         origin,
+        frames: None,
     }
 }
 
@@ -226,8 +227,10 @@ async fn stream(cluster: &TestCluster, key: &str, extents: &[usize], is_encrypte
     let length = if extents.len() == 3 && !is_encrypted { 4 * MIB as usize + 7 } else { 1000 };
     let (body, write) = (seeded_bytes(77, 3 * length), Some(cluster.client.begin_write().id()));
     for &nth in extents {
-        let (data, origin) =
-            (body.slice(nth * length..(nth + 1) * length), Origin { is_last: nth == 2, is_encrypted, write });
+        let (data, origin) = (
+            body.slice(nth * length..(nth + 1) * length),
+            Origin { is_last: nth == 2, is_encrypted, write, logical_length: None },
+        );
         let extent = pending(cluster.bucket, key, (nth * length) as u64, data, Some(origin));
         cluster.stripes.place(ProfileId::STANDARD, Packing::Large, &[extent]).await.unwrap();
     }

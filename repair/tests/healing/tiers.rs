@@ -252,7 +252,7 @@ fn transitions_move_due_versions_and_a_profile_change_leaves_them() {
 
 fn extent(cluster: &TestCluster, name: &str) -> PendingExtent {
     let (bucket, key, data) = (cluster.bucket, ObjectKey::new(name).unwrap(), seeded_bytes(99, 5000));
-    PendingExtent { id: None, bucket, key, part: None, offset: 0, data, cipher: None, origin: None }
+    PendingExtent { id: None, bucket, key, part: None, offset: 0, data, cipher: None, origin: None, frames: None }
 }
 
 #[test]

@@ -60,7 +60,7 @@ pub fn stripe_samples() -> Vec<Vec<u8>> {
         object_offset: 0,
         offset: ordinal.into(),
         length: 1,
-        origin: Some(Origin { is_last: true, is_encrypted: false, write: Some(WRITE) }),
+        origin: Some(Origin { is_last: true, is_encrypted: false, write: Some(WRITE), logical_length: None }),
     };
     let entries = [0, 1].map(|ordinal| minicbor::to_vec(entry(ordinal)).unwrap()).concat();
     vec![[&entries[..], b"cairntoc\x01\0\0\0\0\0\0\x02", &[0; 8], &WRITE.to_bytes(), &[0; 8]].concat()]

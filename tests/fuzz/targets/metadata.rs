@@ -196,7 +196,7 @@ pub fn rows(input: &[u8]) -> bool {
     any_row!(key, value;
         access_key: AccessKeyRow, backup: BackupRow BackupFileRow, bucket: BucketRow BucketNameRow BucketLedgerRow Usage,
         change: ChangeRow, cluster: ClusterRow, commit_token: CommitTokenRow, config: BucketConfigRow,
-        consumer: ConsumerRow FailureRow, extent: ExtentRow, garbage: GarbageRow,
+        consumer: ConsumerRow FailureRow, extent: ExtentRow CompressionLedgerRow, garbage: GarbageRow,
         history: HistoryRow PastRow SnapshotRow SnapshotNameRow DeletedBucketRow,
         identity: EntityRow EntityNameRow LinkRow, inline: InlineExtentRow InlineLedgerRow, job: JobRow,
         limit: LimitRow HistoryUsageRow, login: RevokedLoginRow,

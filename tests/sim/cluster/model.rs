@@ -111,7 +111,14 @@ pub struct ModelClient<'w> {
 impl<'w> ModelClient<'w> {
     pub fn new(world: &'w World) -> Self {
         coverage::declare(&generator::OPERATIONS);
-        coverage::declare(&["PutHistory", "PutProfile", "ApplyProfile", "StartMigration", "ReplicateOrMigrate"]);
+        coverage::declare(&[
+            "PutHistory",
+            "PutProfile",
+            "ApplyProfile",
+            "SetCompression",
+            "StartMigration",
+            "ReplicateOrMigrate",
+        ]);
         let generator = Generator::new(StdRng::seed_from_u64(world.env.seed.rotate_left(16)));
         world.note(&format!("model: {:?}", generator.kinds));
         Self {
@@ -222,6 +229,11 @@ impl<'w> ModelClient<'w> {
             2 | 3 => (Kind::Profile, "PutProfile", "profiles", json!({"class": "NARROW", "geometry": geometry})),
             4 | 5 => (Kind::Profile, "ApplyProfile", "profiles/bucket", json!({"bucket": bucket, "class": "NARROW"})),
             6 => (Kind::Profile, "ApplyProfile", "profiles/bucket", json!({"bucket": bucket, "class": "STANDARD"})),
+            7..11 => {
+                let compression = ["off", "on", "encrypted", "encrypted"].choose(rng).unwrap();
+                let request = json!({"bucket": bucket, "compression": compression});
+                (Kind::Compression, "SetCompression", "buckets/compression", request)
+            }
             _ => {
                 let first = self.setup.front().cloned();
                 if let Some(Some((200 | 201, ..))) = OptionFuture::from(first.as_ref().map(|it| self.call(it))).await {

@@ -58,6 +58,53 @@ pub struct Bucket {
     pub history_bytes: Option<u64>,
     /// Whether it is a fork that is not complete yet.
     pub filling: bool,
+    /// Which new objects are compressed.
+    #[serde(default)]
+    pub compression: Compression,
+}
+
+/// Which new objects of a bucket are compressed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Compression {
+    /// None.
+    #[default]
+    Off,
+    /// Those that are not encrypted.
+    On,
+    /// All. The stored length of an encrypted object then depends on its content.
+    Encrypted,
+}
+
+impl Compression {
+    pub const ALL: [Self; 3] = [Self::Off, Self::On, Self::Encrypted];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::On => "on",
+            Self::Encrypted => "encrypted",
+        }
+    }
+
+    /// What happens to new objects, as a sentence.
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::Off => "New objects are not compressed.",
+            Self::On => "New objects are compressed, unless they are encrypted.",
+            Self::Encrypted => "New objects are compressed, also if they are encrypted.",
+        }
+    }
+}
+
+/// Changes which new objects of a bucket are compressed. Existing objects stay as they are.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetCompressionRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// The new setting.
+    pub compression: Compression,
 }
 
 /// Changes the quotas of a bucket. An omitted quota is unchanged, and null removes a quota.

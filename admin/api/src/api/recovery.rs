@@ -165,8 +165,11 @@ pub struct SalvageExtent {
     pub object_offset: u64,
     /// The offset in the stripe.
     pub offset: u64,
-    /// The length.
+    /// The length in the stripe.
     pub length: u64,
+    /// The length in the object, if the bytes are zstd frames; otherwise null.
+    #[serde(default)]
+    pub logical_length: Option<u64>,
     /// Whether the object or part ends with this extent.
     pub last: bool,
     /// Whether the bytes are ciphertext.

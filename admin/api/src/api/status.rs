@@ -177,6 +177,12 @@ pub struct Usage {
     /// The number of running rewinds and forks.
     #[serde(default)]
     pub history_jobs: u64,
+    /// The size of all compressed data before compression. Data that objects share counts once.
+    #[serde(default)]
+    pub compressed_bytes: u64,
+    /// How much of that compression saves, not counting parity.
+    #[serde(default)]
+    pub compression_saved_bytes: u64,
 }
 
 /// How full the cluster is.

@@ -7,7 +7,7 @@ use http::Method;
 use maud::{Markup, html};
 
 use super::items::ItemList;
-use super::{deletion, editor, header, history, policy, profile, public_access, quota};
+use super::{compression, deletion, editor, header, history, policy, profile, public_access, quota};
 use crate::context::Context;
 use crate::error::Result;
 use crate::reply::{Page, Reply, Section};
@@ -57,11 +57,24 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     {
         return Err(error);
     }
-    let (history, protection, quota, profile, storage, (warning, public), policy, access, transfers, management) = futures::join!(
+    let (
+        history,
+        protection,
+        quota,
+        profile,
+        compression,
+        storage,
+        (warning, public),
+        policy,
+        access,
+        transfers,
+        management,
+    ) = futures::join!(
         history::settings::row(cx, bucket).boxed(),
         rows(cx, bucket, Card::Protection),
         quota::row(cx, bucket).boxed(),
         profile::row(cx, bucket).boxed(),
+        compression::row(cx, bucket).boxed(),
         rows(cx, bucket, Card::Storage),
         public_access::warning_and_rows(cx, bucket).boxed(),
         policy::row(cx, bucket).boxed(),
@@ -73,7 +86,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         (header(cx, bucket, "Settings", html! {}))
         (warning)
         (card("Data protection", [history].into_iter().chain(protection)))
-        (card("Storage", [quota, profile].into_iter().chain(storage)))
+        (card("Storage", [quota, profile, compression].into_iter().chain(storage)))
         (card("Access", [public, policy].into_iter().chain(access)))
         (card("Transfers", transfers))
         (card("Management", management.into_iter().chain([deletion::row(bucket)])))

@@ -34,7 +34,8 @@ const CAIRN_ACTIONS: &str = "AddDrive ApplyProfile ChangeRaft CheckNodeStop Chec
     PurgeQuarantine PutProfile ReadLog ReloadMasterKeys RemoveNode RevokeAccountSessions RotateSecret SalvageObjects \
     SetBucketLimit SetBucketQuota SetLimits SetZone StartAudit StartRewrap StartScrub StopRewrap VerifyBackup \
     ControlMigration FinalizeUpgrade ListMigrations ReadMigrationSource SetDriveClass StartMigration ControlJobs ListJobs \
-    ClearFailures ListConsumers ListFailures ListTargets PutTarget RemoveTarget RetryFailures TestTarget VerifyReplica";
+    ClearFailures ListConsumers ListFailures ListTargets PutTarget RemoveTarget RetryFailures TestTarget VerifyReplica \
+    SetBucketCompression";
 
 const STS_ACTIONS: &str = "AssumeRole AssumeRoleWithLDAPIdentity AssumeRoleWithSAML AssumeRoleWithWebIdentity AssumeRoot \
     DecodeAuthorizationMessage GetAccessKeyInfo GetCallerIdentity GetFederationToken GetServiceBearerToken GetSessionToken \

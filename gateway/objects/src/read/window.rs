@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::frames::FRAME_BYTES;
 use cairn_core::stripe::{ChunkRange, LARGE_BLOCK_BYTES};
 use cairn_core::units::MIB;
 use cairn_core::{Buffers, DriveId};
@@ -146,16 +147,24 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub fn new(reader: ObjectReader, source: ReadSource, range: Range<u64>, step_bytes: u64) -> Self {
+    /// `locations` are those from the start of the range.
+    pub fn new(
+        reader: ObjectReader,
+        source: ReadSource,
+        range: Range<u64>,
+        step_bytes: u64,
+        locations: Vec<LocatedRange>,
+    ) -> Self {
+        let source = Arc::new(source);
         Self {
             reader,
-            source: Arc::new(source),
+            locations: locations.into_iter().map(|range| Location::new(&source, range)).collect(),
+            source,
             delivered: range.start,
             planned: range.start,
             end: range.end,
             step_bytes,
             window_bytes: step_bytes,
-            locations: VecDeque::new(),
             queued: VecDeque::new(),
             running: FuturesUnordered::new(),
             by_drive: BTreeMap::new(),
@@ -296,7 +305,9 @@ impl Window {
             let range = location.next_step(rest.clone(), self.step_bytes, ahead == 0);
             let mut memory = None;
             if range.end - self.delivered > self.step_bytes {
-                memory = (range.end - self.delivered <= self.window_bytes).then(|| self.reserve(&range)).flatten();
+                memory = (range.end - self.delivered <= self.window_bytes)
+                    .then(|| self.reserve(&location, &range))
+                    .flatten();
                 if memory.is_none() {
                     return Ok(false);
                 }
@@ -316,7 +327,7 @@ impl Window {
     fn plan_long_request(&mut self, location: &Arc<Location>, rest: Range<u64>) -> bool {
         let Some((stripe, _)) = location.stripe.as_ref().filter(|_| !self.is_client_slow()) else { return false };
         let next = location.next_step(rest.clone(), self.step_bytes, false);
-        let mut runs = stripe.shape.chunk_ranges(location.to_stripe(next.start)..location.to_stripe(next.end));
+        let mut runs = stripe.shape.chunk_ranges(location.in_stripe(&next));
         if !runs.next().is_some_and(|run| self.reader.stripes.prefers_long_reads(stripe, run)) {
             return false;
         }
@@ -329,7 +340,7 @@ impl Window {
         if length <= self.step_bytes || (!self.is_started && length > FIRST_REQUEST_STEPS_MAX * self.step_bytes) {
             return false;
         }
-        let Some(memory) = self.reserve(&range) else { return false };
+        let Some(memory) = self.reserve(location, &range) else { return false };
         self.planned = range.end;
         self.queued.push_back(Step { is_long: true, ..location.step(vec![range], Some(memory)) });
         true
@@ -339,9 +350,13 @@ impl Window {
     fn plan_columns(&mut self, location: &Arc<Location>, rest: Range<u64>) -> bool {
         // A client that stalls would have the same columns read and discarded again and again.
         let Some((stripe, _)) = location.stripe.as_ref().filter(|_| !self.was_discarded) else { return false };
-        let range = location.to_stripe(rest.start)..location.to_stripe(rest.end);
+        // A column has no whole frames.
+        if location.range.frames.is_some() {
+            return false;
+        }
+        let range = location.in_stripe(&rest);
         let Some(columns) = self.reader.stripes.degraded_columns(stripe, range.clone()) else { return false };
-        let Some(memory) = self.reserve(&rest) else { return false };
+        let Some(memory) = self.reserve(location, &rest) else { return false };
         let to_object = |at: u64| at - range.start + rest.start;
         for column in columns {
             let ranges = column.into_iter().map(|range| to_object(range.start)..to_object(range.end));
@@ -351,9 +366,9 @@ impl Window {
         true
     }
 
-    fn reserve(&self, range: &Range<u64>) -> Option<Arc<Reservation>> {
-        // Decryption briefly needs a second copy.
-        let copies = 1 + u64::from(self.source.cipher.is_some());
+    fn reserve(&self, location: &Location, range: &Range<u64>) -> Option<Arc<Reservation>> {
+        // Decryption and decompression each briefly need another copy.
+        let copies = 1 + u64::from(self.source.cipher.is_some()) + u64::from(location.range.frames.is_some());
         self.reader.budget.try_reserve_optional((range.end - range.start) * copies).map(Arc::new)
     }
 
@@ -391,13 +406,21 @@ impl Location {
         Arc::new(Self { source: Arc::clone(source), range, stripe })
     }
 
-    fn to_stripe(&self, object_offset: u64) -> u64 {
-        object_offset - self.range.object_offset + self.stripe.as_ref().map_or(0, |(_, offset)| *offset)
+    /// The stripe's bytes that are needed for a range of the object.
+    fn in_stripe(&self, range: &Range<u64>) -> Range<u64> {
+        let (within, offset) = (self.range.in_place(range), self.stripe.as_ref().map_or(0, |(_, offset)| *offset));
+        offset + within.start..offset + within.end
     }
 
     /// The first 1 to `most` bytes of `rest`.
     fn next_step(&self, rest: Range<u64>, most: u64, spans_chunks: bool) -> Range<u64> {
-        let at = self.to_stripe(rest.start);
+        if self.range.frames.is_some() {
+            // A step that ends within a frame would leave the next one to decode it again.
+            let beyond_frame = (u64::from(self.range.in_extent(&rest).start) + most) % u64::from(FRAME_BYTES);
+            let is_aligned = rest.end - rest.start > most && beyond_frame < most;
+            return rest.start..rest.end.min(rest.start + most - if is_aligned { beyond_frame } else { 0 });
+        }
+        let at = self.in_stripe(&rest).start;
         let length = self.stripe.as_ref().map_or(most, |(StripePlacement { shape, .. }, _)| {
             let in_chunk = u64::from(shape.chunk_bytes) - at % u64::from(shape.chunk_bytes);
             (shape.step_end(at, most) - at).min(if spans_chunks { most } else { in_chunk })
@@ -409,7 +432,7 @@ impl Location {
         let (mut runs, mut drives) = (Vec::new(), Vec::new());
         if let Some((stripe, _)) = &self.stripe {
             for range in &ranges {
-                runs.extend(stripe.shape.chunk_ranges(self.to_stripe(range.start)..self.to_stripe(range.end)));
+                runs.extend(stripe.shape.chunk_ranges(self.in_stripe(range)));
             }
             drives.extend(runs.iter().map(|run| stripe.positions[usize::from(run.position)].drive));
         }
@@ -440,8 +463,7 @@ impl Step {
                 Some(Ok(runs)) => {
                     // A step has either one range, or one for each run.
                     let stored = runs.take(self.runs.len() / self.ranges.len()).flatten().collect();
-                    let within = range.start - location.object_offset;
-                    reader.decrypt_if_encrypted(source.cipher.as_ref(), location, within, stored).await
+                    reader.decode(source, location, range, stored).await?
                 }
                 Some(Err(error)) if error.may_have_moved() => {
                     Box::pin(reader.reread_moved(source, range.clone(), error.clone())).await?

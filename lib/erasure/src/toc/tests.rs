@@ -20,7 +20,12 @@ fn entry(number: u64, key: &str, offset: u64, length: u64) -> TocEntry {
         object_offset: u64::MAX,
         offset,
         length,
-        origin: (number % 4 == 2).then_some(Origin { is_last: true, is_encrypted: false, write: Some(write) }),
+        origin: (number % 4 == 2).then_some(Origin {
+            is_last: true,
+            is_encrypted: false,
+            write: Some(write),
+            logical_length: None,
+        }),
     }
 }
 
@@ -99,10 +104,10 @@ fn patch_trailer(mut toc: Vec<u8>, change: impl FnOnce(&mut [u8])) -> Vec<u8> {
 #[test]
 fn newer_foreign_and_inconsistent_tocs_are_rejected() {
     let toc = written(stripe(1), &[entry(0, "a", 0, 5), entry(1, "b", 5, 5)]);
-    let newer = patch_trailer(toc.clone(), |trailer| trailer[8] = 2);
+    let newer = patch_trailer(toc.clone(), |trailer| trailer[8] = 3);
     let error = read_toc(stripe(1), &newer).unwrap_err();
-    assert_eq!(error, InvalidToc::Newer { found: 2 });
-    assert!(error.to_string().contains('2') && error.to_string().contains('1'));
+    assert_eq!(error, InvalidToc::Newer { found: 3 });
+    assert!(error.to_string().contains('3') && error.to_string().contains('2'));
     assert_eq!(read_toc(stripe(2), &toc), Err(InvalidToc::Malformed("wrong stripe id")));
     let many = patch_trailer(toc.clone(), |trailer| trailer[12..16].fill(0xff));
     assert_eq!(read_toc(stripe(1), &many), Err(InvalidToc::Malformed("too many entries")));
@@ -116,4 +121,15 @@ fn newer_foreign_and_inconsistent_tocs_are_rejected() {
     assert_eq!(read_toc(stripe(1), &overlap), Err(InvalidToc::Malformed("extents that overlap or are too long")));
     let endless = written(stripe(1), &[entry(0, "a", u64::MAX, 5)]);
     assert_eq!(read_toc(stripe(1), &endless), Err(InvalidToc::Malformed("extent end overflows")));
+}
+
+#[test]
+fn only_a_stripe_with_a_compressed_extent_has_version_2() {
+    let origin = Some(Origin { logical_length: Some(9), ..Origin::whole(false) });
+    let entries = [entry(0, "a", 0, 5), TocEntry { origin, ..entry(1, "b", 5, 5) }];
+    for count in [1, 2] {
+        let toc = written(stripe(1), &entries[..count]);
+        assert_eq!(usize::from(toc[toc.len() - TRAILER_BYTES + 8]), count);
+        assert_eq!(read_toc(stripe(1), &toc).unwrap(), entries[..count]);
+    }
 }

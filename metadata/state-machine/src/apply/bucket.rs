@@ -107,7 +107,13 @@ fn insert(rows: &mut Transaction<'_>, id: BucketId, row: BucketRow, configs: Vec
 /// The configurations that a fork or an undeleted bucket gets. None of them grants access or deletes data.
 fn inherited_configs(rows: &mut Transaction<'_>, id: BucketId) -> Result<Vec<BucketConfig>, Stop> {
     let mut configs = Vec::new();
-    for kind in [ConfigKind::PublicAccess, ConfigKind::Ownership, ConfigKind::Profile, ConfigKind::Encryption] {
+    for kind in [
+        ConfigKind::PublicAccess,
+        ConfigKind::Ownership,
+        ConfigKind::Profile,
+        ConfigKind::Encryption,
+        ConfigKind::Compression,
+    ] {
         configs.extend(rows.get::<BucketConfigRow>(&(id, kind))?.map(|row| row.config.clone()));
     }
     Ok(configs)

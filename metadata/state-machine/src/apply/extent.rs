@@ -11,16 +11,17 @@ use crate::apply::inline::Owner;
 use crate::apply::session::check_write;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{inline, stripe};
-use crate::arithmetic::Arithmetic;
+use crate::arithmetic::{Arithmetic, OutOfRange};
+use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{NewExtent, NewPlace};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
-use crate::rows::extent::{ExtentPlace, ExtentRow, INLINE_BYTES_MAX};
+use crate::rows::extent::{CompressionLedgerRow, ExtentPlace, ExtentRow, INLINE_BYTES_MAX};
 use crate::rows::object::ExtentRange;
 use crate::rows::profile::ProfileId;
 
 /// The most rows that releasing one range can touch: the extent, the stripe and its live counters, and for each
-/// position a garbage row, a ledger, a spent write and its session.
+/// position a garbage row, a ledger, a spent write and its session. The last two cover the rows of inline and compressed extents.
 const RELEASE_ROWS_MAX: usize = 3 + 4 * POSITIONS_MAX + 2;
 
 /// The most bytes that releasing one range can touch. An inline extent is read, and rewritten if it is still
@@ -46,6 +47,11 @@ pub(crate) fn add(
         if new.length == 0 || u64::from(new.length) > EXTENT_BYTES_MAX {
             return Err(malformed("the extent is empty or too long"));
         }
+        if let Some(frames) = &new.frames
+            && (context.machine_version < RELEASE_0_2_VERSION || !frames.is_valid_for(new.length))
+        {
+            return Err(malformed("the frames of a compressed extent are invalid, or need a later version"));
+        }
         let place = match &new.place {
             NewPlace::Inline(inline) => {
                 if inline.len() != new.length as usize || new.length > INLINE_BYTES_MAX {
@@ -69,11 +75,29 @@ pub(crate) fn add(
             (ExtentPlace::Inline { .. }, Some(owner)) => inline::add(rows, new.id, new.length, owner)?,
             (ExtentPlace::Inline { .. }, None) => return Err(malformed("a manifest page cannot add inline extents")),
         }
-        rows.put_at(&key, ExtentRow { place, length: new.length, references: 1, profile })?;
-        ranges.push(ExtentRange { extent: new.id, offset: 0, length: new.length });
-        bytes.increase(u64::from(new.length))?;
+        let row = ExtentRow { place, length: new.length, references: 1, profile, frames: new.frames.clone() };
+        let length = row.logical_length();
+        account_compression(rows, &row, Arithmetic::plus)?;
+        rows.put_at(&key, row)?;
+        ranges.push(ExtentRange { extent: new.id, offset: 0, length });
+        bytes.increase(u64::from(length))?;
     }
     Ok((ranges, bytes))
+}
+
+/// Adds an extent to the ledger of compressed ones, or subtracts it. For other extents no row is touched, so the entries of earlier
+/// versions have the budget that they had.
+fn account_compression(
+    rows: &mut Transaction<'_>,
+    extent: &ExtentRow,
+    apply: fn(CompressionLedgerRow, CompressionLedgerRow) -> Result<CompressionLedgerRow, OutOfRange>,
+) -> Result<(), Stop> {
+    let Some(change) = CompressionLedgerRow::of(extent) else { return Ok(()) };
+    let ledger = rows.get::<CompressionLedgerRow>(&())?.map_or_else(CompressionLedgerRow::default, |ledger| *ledger);
+    match apply(ledger, change)? {
+        empty if empty == CompressionLedgerRow::default() => rows.remove::<CompressionLedgerRow>(&()),
+        ledger => rows.put(&(), ledger),
+    }
 }
 
 fn check_bounds(shape: StripeShape, offset: u64, length: u32) -> Result<(), Stop> {
@@ -140,6 +164,7 @@ pub(crate) fn release(rows: &mut Transaction<'_>, context: &Context<'_>, range: 
         return rows.put(&range.extent, ExtentRow { references, ..(*row).clone() });
     }
     rows.remove::<ExtentRow>(&range.extent)?;
+    account_compression(rows, &row, Arithmetic::minus)?;
     match row.place {
         ExtentPlace::Stripe { stripe, .. } => stripe::release_extent(rows, context, stripe, row.length),
         ExtentPlace::Inline { .. } => inline::remove(rows, range.extent, row.length),
@@ -170,7 +195,13 @@ pub(crate) fn move_to(
     check_bounds(shape, offset, row.length)?;
     stripe::add_extent(rows, to, row.length)?;
     let place = ExtentPlace::Stripe { stripe: to, offset };
-    let moved = ExtentRow { place, length: row.length, references: row.references, profile: row.profile };
+    let moved = ExtentRow {
+        place,
+        length: row.length,
+        references: row.references,
+        profile: row.profile,
+        frames: row.frames.clone(),
+    };
     rows.put(&extent, moved)?;
     match current {
         Some(old) => stripe::release_extent(rows, context, old, row.length)?,

@@ -30,7 +30,7 @@ use crate::rows::cluster::ClusterRow;
 use crate::rows::commit_token::CommitTokenRow;
 use crate::rows::config::BucketConfigRow;
 use crate::rows::consumer::{ConsumerRow, FailureRow};
-use crate::rows::extent::ExtentRow;
+use crate::rows::extent::{CompressionLedgerRow, ExtentRow};
 use crate::rows::garbage::GarbageRow;
 use crate::rows::history::{DeletedBucketRow, HistoryRow, PastRow, SnapshotNameRow, SnapshotRow};
 use crate::rows::identity::{EntityNameRow, EntityRow, LinkRow};
@@ -167,6 +167,7 @@ tables! {
     stripe_live: StripeLiveRow,
     inline_extents: InlineExtentRow,
     inline_ledger: InlineLedgerRow,
+    compression_ledger: CompressionLedgerRow,
     garbage: GarbageRow,
     retirements: RetirementRow,
     upload_retirements: UploadRetirementRow,

@@ -23,7 +23,7 @@ pub(super) fn ranges_are_within_extents(rows: &Loaded, violations: &mut Vec<Stri
     for range in ranges(rows) {
         match rows.extents.get(&range.extent) {
             None => violations.push(format!("{:?} is referenced but does not exist", range.extent)),
-            Some(row) if range.offset.checked_add(range.length).is_none_or(|end| end > row.length) => {
+            Some(row) if range.offset.checked_add(range.length).is_none_or(|end| end > row.logical_length()) => {
                 violations.push(format!("a range exceeds the bounds of {:?}", range.extent));
             }
             Some(_) => {}

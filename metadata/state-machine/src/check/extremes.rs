@@ -11,7 +11,7 @@ use crate::row::{Row, Table};
 use crate::rows::bucket::{BucketLedgerRow, USAGE_BYTES_MAX, Usage};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::consumer::ConsumerRow;
-use crate::rows::extent::ExtentRow;
+use crate::rows::extent::{CompressionLedgerRow, ExtentRow};
 use crate::rows::history::HistoryRow;
 use crate::rows::inline::InlineLedgerRow;
 use crate::rows::job::JobRow;
@@ -104,6 +104,7 @@ fn raise_uploads_and_history(rows: &mut MapRows, bytes: u64) -> Result<(), RowEr
 fn raise_drive_ledgers(rows: &mut MapRows, to: u64) -> Result<(), RowError> {
     edit(rows, |row: &mut DriveLedgerRow| [row.chunks, row.bytes, row.garbage_chunks, row.garbage_bytes] = [to; 4])?;
     edit(rows, |row: &mut ProfileLedgerRow| [row.stripes, row.bytes] = [to; 2])?;
+    edit(rows, |row: &mut CompressionLedgerRow| [row.logical_bytes, row.stored_bytes] = [to; 2])?;
     edit(rows, |row: &mut InlineLedgerRow| [row.extents, row.bytes] = [to; 2])
 }
 

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use cairn_core::{BucketId, DriveId};
 
 use super::Loaded;
+use crate::arithmetic::Arithmetic;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
-use crate::rows::extent::ExtentPlace;
+use crate::rows::extent::{CompressionLedgerRow, ExtentPlace};
 use crate::rows::identity::EntityId;
 use crate::rows::inline::InlineLedgerRow;
 use crate::rows::profile::ProfileLedgerRow;
@@ -107,6 +108,23 @@ pub(super) fn inline_ledger_balances(rows: &Loaded, violations: &mut Vec<String>
     let recorded = rows.inline_ledger;
     if recorded.unwrap_or_default() != counted || recorded.is_some_and(|ledger| ledger.extents == 0) {
         violations.push(format!("the inline ledger records {recorded:?}, but the count is {counted:?}"));
+    }
+}
+
+/// The frames of each compressed extent match its lengths, and the ledger has their totals.
+pub(super) fn compression_ledger_balances(rows: &Loaded, violations: &mut Vec<String>) {
+    let mut counted = None::<CompressionLedgerRow>;
+    for (id, extent) in &rows.extents {
+        if extent.frames.as_ref().is_some_and(|frames| !frames.is_valid_for(extent.length)) {
+            violations.push(format!("the frames of {id:?} do not match its lengths"));
+        }
+        if let Some(compressed) = CompressionLedgerRow::of(extent) {
+            counted.get_or_insert_default().accumulate(compressed);
+        }
+    }
+    let recorded = rows.compression_ledger;
+    if recorded != counted {
+        violations.push(format!("the compression ledger records {recorded:?}, but the count is {counted:?}"));
     }
 }
 

@@ -17,7 +17,7 @@ use crate::rows::clock::ClockRow;
 use crate::rows::commit_token::{CommitTokenKey, CommitTokenRow};
 use crate::rows::config::{BucketConfigRow, ConfigKind};
 use crate::rows::consumer::{ConsumerRow, FailureRow};
-use crate::rows::extent::ExtentRow;
+use crate::rows::extent::{CompressionLedgerRow, ExtentRow};
 use crate::rows::garbage::{GarbageKey, GarbageRow};
 use crate::rows::history::{DeletedBucketRow, HistoryRow, PastId, PastRow, SnapshotNameRow, SnapshotRow};
 use crate::rows::identity::{EntityId, EntityName, EntityNameRow, EntityRow, Link, LinkRow};
@@ -89,6 +89,7 @@ pub struct Loaded {
     pub(super) profile_ledgers: BTreeMap<ProfileId, ProfileLedgerRow>,
     pub(super) inline: BTreeMap<ExtentId, InlineExtentRow>,
     pub(super) inline_ledger: Option<InlineLedgerRow>,
+    pub(super) compression_ledger: Option<CompressionLedgerRow>,
     pub(super) garbage: BTreeMap<GarbageKey, GarbageRow>,
     pub(super) sessions: BTreeMap<SessionId, SessionRow>,
     pub(super) ended_sessions: BTreeMap<SessionId, EndedSessionRow>,
@@ -163,6 +164,7 @@ impl Loaded {
             profile_ledgers: table(rows)?,
             inline: table(rows)?,
             inline_ledger: InlineLedgerRow::get(rows, &())?,
+            compression_ledger: CompressionLedgerRow::get(rows, &())?,
             garbage: table(rows)?,
             sessions: table(rows)?,
             ended_sessions: table(rows)?,

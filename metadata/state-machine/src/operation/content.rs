@@ -1,5 +1,6 @@
 //! The content that a write commits: new extents, a pending manifest, or a reference to an existing version.
 
+use cairn_core::frames::Frames;
 use cairn_core::{BucketId, ExtentId, LogIndex, ObjectKey, StripeId, VersionId};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
@@ -12,10 +13,14 @@ use crate::rows::manifest::ManifestId;
 pub struct NewExtent {
     #[n(0)]
     pub id: ExtentId,
+    /// The stored length.
     #[n(1)]
     pub length: u32,
     #[n(2)]
     pub place: NewPlace,
+    /// `None` if the extent is not compressed. Requires version 11.
+    #[n(3)]
+    pub frames: Option<Frames>,
 }
 
 /// Where the data of a new extent is stored.

@@ -27,6 +27,13 @@ impl Operation {
             Self::CorrectTime(_) | Self::PauseJob(..) | Self::SaveJobCursor(..) | Self::PutReplicaMarker(..) => {
                 RELEASE_0_2_VERSION
             }
+            Self::PutObject { content: NewContent::Extents(extents), .. }
+            | Self::PutPart { content: NewContent::Extents(extents), .. }
+            | Self::AddManifestPage { extents, .. }
+                if extents.iter().any(|extent| extent.frames.is_some()) =>
+            {
+                RELEASE_0_2_VERSION
+            }
             Self::Identity(changes) if changes.iter().any(records_who_named_an_issuer) => RELEASE_0_2_VERSION,
             // Every stripe takes its geometry from a profile.
             Self::Profile(ProfileChange::Put { geometry, .. }) if geometry.local_groups() > 0 => LOCAL_GROUPS_VERSION,

@@ -16,6 +16,7 @@ use crate::rows::profile::ProfileId;
 use crate::rows::replica_marker::StoredMarker;
 use crate::rows::replication::{REPLICATION_RULES_MAX, Replication, ReplicationRule};
 use crate::rows::website::{ROUTING_RULES_MAX, Website};
+use crate::source::{RowError, RowSource};
 
 pub const CONFIG_BYTES_MAX: usize = 64 * 1024;
 
@@ -52,6 +53,8 @@ pub enum ConfigKind {
     Replication = 14,
     #[n(15)]
     ReplicaMarkers = 15,
+    #[n(16)]
+    Compression = 16,
 }
 
 impl Key for ConfigKind {
@@ -80,6 +83,7 @@ impl ConfigKind {
         Self::Notification,
         Self::Replication,
         Self::ReplicaMarkers,
+        Self::Compression,
     ];
 
     /// The kinds that the gateway reads when it admits a request. It caches them until [`BucketRow::access_changed`]
@@ -104,7 +108,7 @@ impl ConfigKind {
             | Self::Encryption
             | Self::Logging => 1,
             Self::Notification | Self::Replication => HISTORY_VERSION,
-            Self::ReplicaMarkers => RELEASE_0_2_VERSION,
+            Self::ReplicaMarkers | Self::Compression => RELEASE_0_2_VERSION,
         }
     }
 
@@ -156,6 +160,14 @@ pub struct BucketProfile {
     pub allow_lower_redundancy: bool,
 }
 
+/// New data of the bucket is compressed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct BucketCompression {
+    /// Whether that includes encrypted objects, whose stored lengths then depend on their plaintext.
+    #[n(0)]
+    pub includes_encrypted: bool,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum BucketConfig {
     /// Names and values, sorted by name; at most 50.
@@ -192,6 +204,9 @@ pub enum BucketConfig {
     /// Those of the sources that replicate to this bucket, newest first. Requires version 11.
     #[n(15)]
     ReplicaMarkers(#[n(0)] Vec<StoredMarker>),
+    /// Requires version 11.
+    #[n(16)]
+    Compression(#[n(0)] BucketCompression),
 }
 
 impl BucketConfig {
@@ -217,7 +232,8 @@ impl BucketConfig {
             | Self::Ownership(_)
             | Self::Profile(_)
             | Self::Logging(_)
-            | Self::ReplicaMarkers(_) => None,
+            | Self::ReplicaMarkers(_)
+            | Self::Compression(_) => None,
         }
     }
 
@@ -237,6 +253,7 @@ impl BucketConfig {
             Self::Notification(_) => ConfigKind::Notification,
             Self::Replication(_) => ConfigKind::Replication,
             Self::ReplicaMarkers(_) => ConfigKind::ReplicaMarkers,
+            Self::Compression(_) => ConfigKind::Compression,
         }
     }
 }
@@ -245,6 +262,16 @@ impl BucketConfig {
 pub struct BucketConfigRow {
     #[n(0)]
     pub config: BucketConfig,
+}
+
+impl BucketCompression {
+    /// `None` if compression is off.
+    pub fn read(rows: &impl RowSource, bucket: BucketId) -> Result<Option<Self>, RowError> {
+        Ok(match BucketConfigRow::get(rows, &(bucket, ConfigKind::Compression))? {
+            Some(BucketConfigRow { config: BucketConfig::Compression(compression) }) => Some(compression),
+            _ => None,
+        })
+    }
 }
 
 impl Row for BucketConfigRow {
@@ -268,7 +295,10 @@ impl Row for BucketConfigRow {
                 16 + role.len() + rules.iter().map(ReplicationRule::weight).sum::<usize>()
             }
             BucketConfig::ReplicaMarkers(markers) => 16 + 40 * markers.len(),
-            BucketConfig::PublicAccess(_) | BucketConfig::Ownership(_) | BucketConfig::Profile(_) => 32,
+            BucketConfig::PublicAccess(_)
+            | BucketConfig::Ownership(_)
+            | BucketConfig::Profile(_)
+            | BucketConfig::Compression(_) => 32,
         }
     }
 

@@ -1,9 +1,11 @@
 //! Extents: the current location and reference count of each immutable piece of object data.
 
+use cairn_core::frames::Frames;
 use cairn_core::{ExtentId, StripeId};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
+use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::profile::ProfileId;
 
@@ -36,6 +38,7 @@ pub enum ExtentPlace {
 pub struct ExtentRow {
     #[n(0)]
     pub place: ExtentPlace,
+    /// The stored length.
     #[n(1)]
     pub length: u32,
     /// The number of ranges in versions, parts and manifest pages that reference it. The row is deleted at zero.
@@ -44,6 +47,16 @@ pub struct ExtentRow {
     /// The profile requested by the writer. Rewrites preserve it.
     #[n(3)]
     pub profile: ProfileId,
+    /// `None` if the extent is not compressed. Requires version 11.
+    #[n(4)]
+    pub frames: Option<Frames>,
+}
+
+impl ExtentRow {
+    /// The length that the ranges of objects address.
+    pub fn logical_length(&self) -> u32 {
+        self.frames.as_ref().map_or(self.length, |frames| frames.logical_length)
+    }
 }
 
 impl Row for ExtentRow {
@@ -51,11 +64,53 @@ impl Row for ExtentRow {
     type Key = ExtentId;
 
     fn weight(&self) -> usize {
-        match &self.place {
+        let plain = match &self.place {
             ExtentPlace::Inline { bytes, .. } => 128 + bytes.len(),
             ExtentPlace::Stripe { .. } => 96,
-        }
+        };
+        plain + self.frames.as_ref().map_or(0, Frames::weight)
     }
+
+    cbor_row!();
+}
+
+/// The totals of all compressed extents. Buckets can share extents, so there is one row for the cluster. It is absent if there are none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct CompressionLedgerRow {
+    #[n(0)]
+    pub logical_bytes: u64,
+    #[n(1)]
+    pub stored_bytes: u64,
+}
+
+impl CompressionLedgerRow {
+    /// What one extent adds to the ledger.
+    pub(crate) fn of(extent: &ExtentRow) -> Option<Self> {
+        let frames = extent.frames.as_ref()?;
+        Some(Self { logical_bytes: frames.logical_length.into(), stored_bytes: extent.length.into() })
+    }
+}
+
+impl Arithmetic for CompressionLedgerRow {
+    fn plus(self, other: Self) -> Result<Self, OutOfRange> {
+        let logical_bytes = self.logical_bytes.plus(other.logical_bytes)?;
+        Ok(Self { logical_bytes, stored_bytes: self.stored_bytes.plus(other.stored_bytes)? })
+    }
+
+    fn minus(self, other: Self) -> Result<Self, OutOfRange> {
+        let logical_bytes = self.logical_bytes.minus(other.logical_bytes)?;
+        Ok(Self { logical_bytes, stored_bytes: self.stored_bytes.minus(other.stored_bytes)? })
+    }
+
+    fn accumulate(&mut self, other: Self) {
+        self.logical_bytes.accumulate(other.logical_bytes);
+        self.stored_bytes.accumulate(other.stored_bytes);
+    }
+}
+
+impl Row for CompressionLedgerRow {
+    const TABLE: Table = Table::CompressionLedger;
+    type Key = ();
 
     cbor_row!();
 }

@@ -160,7 +160,7 @@ impl Harness {
     ) -> CompletedPart {
         let id = ExtentId { write: self.write(GATEWAY), ordinal: 0 };
         let place = NewPlace::Inline(vec![number as u8; length as usize].into());
-        let content = NewContent::Extents(vec![NewExtent { id, length, place }]);
+        let content = NewContent::Extents(vec![NewExtent { id, length, place, frames: None }]);
         let put = put_part(bucket, name, upload, number, u64::from(length), content);
         assert!(matches!(self.one(GATEWAY, put), Outcome::PartPut { .. }));
         CompletedPart { number, version: VersionId { index: self.index, ordinal: 0 } }
@@ -291,7 +291,7 @@ pub(super) fn packed(stripe: StripeId, between: Vec<Operation>) -> Vec<Operation
 pub(super) fn in_stripe(stripe: StripeId, ordinal: u16) -> NewExtent {
     let id = ExtentId { write: stripe.0, ordinal };
     let place = NewPlace::Stripe { stripe, offset: u64::from(ordinal) * u64::from(LENGTH) };
-    NewExtent { id, length: LENGTH, place }
+    NewExtent { id, length: LENGTH, place, frames: None }
 }
 
 pub(super) fn attributes(size: u64, tag: u8) -> Attributes {

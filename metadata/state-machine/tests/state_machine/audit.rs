@@ -5,7 +5,7 @@ use cairn_state_machine::MapRows;
 use cairn_state_machine::audit::{Audit, AuditReport};
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, Usage};
-use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::extent::{CompressionLedgerRow, ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::inline::InlineLedgerRow;
@@ -46,7 +46,13 @@ fn each_wrong_count_is_reported() {
     let stripe = StripeId(write(1));
     let row = move |references| {
         let place = ExtentPlace::Stripe { stripe, offset: 0 };
-        ExtentRow { place, length: 10, references, profile: cairn_state_machine::rows::profile::ProfileId::STANDARD }
+        ExtentRow {
+            place,
+            length: 10,
+            references,
+            profile: cairn_state_machine::rows::profile::ProfileId::STANDARD,
+            frames: None,
+        }
     };
     type Break = Box<dyn Fn(&mut MapRows)>;
     let breaks: Vec<(&str, Break)> = vec![
@@ -66,6 +72,10 @@ fn each_wrong_count_is_reported() {
         ),
         ("usage of account or user", Box::new(|rows| put(rows, &EntityId(1 << 63), Usage { bytes: 1, objects: 1 }))),
         ("inline extents", Box::new(|rows| put(rows, &(), InlineLedgerRow { extents: 1, bytes: 1 }))),
+        (
+            "compressed extents",
+            Box::new(|rows| put(rows, &(), CompressionLedgerRow { logical_bytes: 2, stored_bytes: 1 })),
+        ),
         ("references to extent", Box::new(move |rows| put(rows, &extent, row(2)))),
         ("references to extent", Box::new(move |rows| rows.apply([(ExtentRow::key(&extent), None)]))),
         (
@@ -125,6 +135,7 @@ fn only_the_wrong_count_among_thousands_is_reported() {
             length: 1,
             references,
             profile: cairn_state_machine::rows::profile::ProfileId::STANDARD,
+            frames: None,
         };
         put(&mut rows, &extent(n), row);
         let ranges = vec![ExtentRange { extent: extent(n), offset: 0, length: 1 }];

@@ -11,7 +11,7 @@ use cairn_state_machine::check::{CHECKERS, check};
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Versioning};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
-use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::extent::{CompressionLedgerRow, ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::garbage::{GarbageKey, GarbageRow};
 use cairn_state_machine::rows::history::{HistoryRow, PastId, PastRow, SnapshotNameRow, SnapshotRow};
 use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityNameRow, EntityRow};
@@ -97,7 +97,7 @@ pub(crate) fn consistent_rows() -> MapRows {
     put(&mut rows, &key("a"), object(7, 10, Content::Ranges(vec![range])));
     let stripe = StripeId(write(1));
     let place = ExtentPlace::Stripe { stripe, offset: 0 };
-    put(&mut rows, &extent, ExtentRow { place, length: 10, references: 1, profile: ProfileId::STANDARD });
+    put(&mut rows, &extent, ExtentRow { place, length: 10, references: 1, profile: ProfileId::STANDARD, frames: None });
     let shape = StripeShape { geometry: Geometry::new(2, 1).unwrap(), chunk_bytes: 64, block_bytes: 4096 };
     let positions = (0..3).map(|drive| PlacedChunk { drive: DriveId(drive), write: write(1) }).collect();
     put(&mut rows, &stripe, StripeRow { shape, positions, profile: None });
@@ -245,6 +245,7 @@ fn every_checker_can_fail() {
             }),
         ),
         ("inline_ledger_balances", Box::new(|rows| put(rows, &(), InlineLedgerRow { extents: 1, bytes: 5 }))),
+        ("compression_ledger_balances", Box::new(|rows| put(rows, &(), CompressionLedgerRow::default()))),
         ("drive_ledgers_balance", Box::new(|rows| put(rows, &DriveId(2), DriveLedgerRow::default()))),
         (
             "manifests_are_complete",

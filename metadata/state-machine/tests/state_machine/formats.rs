@@ -24,6 +24,7 @@ mod website;
 
 use core::fmt::{Debug, Write};
 
+use cairn_core::frames::Frames;
 use cairn_core::{
     BucketId, BucketName, ChunkName, ClusterId, DriveId, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, SessionId,
     StripeId, StripeShape, VersionId, WallTime, WriteId,
@@ -40,7 +41,7 @@ use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRo
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind, Ownership, PublicAccessBlock};
 use cairn_state_machine::rows::cors::CorsRule;
-use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::extent::{CompressionLedgerRow, ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::garbage::{GarbageKey, GarbageRow};
 use cairn_state_machine::rows::inline::{InlineExtentRow, InlineLedgerRow};
 use cairn_state_machine::rows::lock::{
@@ -278,7 +279,7 @@ fn every_row(on: &mut impl Examples) {
     let ranges = vec![ExtentRange { extent: extent(), offset: 0, length: 16 << 20 }; 2];
     on.row("manifest_page", &(ManifestId(write(3)), 2), ManifestPageRow { offset: 1 << 32, ranges });
     let here = ExtentPlace::Inline { bytes: vec![1, 2].into(), hash: [7; 32] };
-    let extent_row = |place| ExtentRow { place, length: 2, references: 1, profile: ProfileId(0) };
+    let extent_row = |place| ExtentRow { place, length: 2, references: 1, profile: ProfileId(0), frames: None };
     on.row("extent_inline", &extent(), extent_row(here));
     on.row("extent_stripe", &extent(), extent_row(ExtentPlace::Stripe { stripe: StripeId(write(9)), offset: 4096 }));
     on.row("stripe", &StripeId(write(9)), StripeRow { shape: shape(), positions: placed(), profile: None });
@@ -293,6 +294,10 @@ fn every_row(on: &mut impl Examples) {
     on.row("inline", &extent(), inline_row.clone());
     on.row("inline_part", &extent(), InlineExtentRow { version: None, part: Some(10_000), ..inline_row });
     on.row("inline_ledger", &(), InlineLedgerRow { extents: 1 << 20, bytes: 64 << 20 });
+    let frames = Some(Frames { logical_length: 300_000, stored_lengths: vec![1, 1] });
+    let in_stripe = ExtentPlace::Stripe { stripe: StripeId(write(9)), offset: 4096 };
+    on.row("extent_compressed", &extent(), ExtentRow { frames, ..extent_row(in_stripe) });
+    on.row("compression_ledger", &(), CompressionLedgerRow { logical_bytes: 1 << 40, stored_bytes: 1 << 30 });
     on.row("garbage", &garbage(), GarbageRow { drive: DriveId(2), bytes: 6400 });
     on.row("retirement", &ManifestId(write(3)), RetirementRow { next_page: 1 });
     on.row("object_uploaded", &(BucketId(9 << 16), key()), uploaded());
@@ -384,8 +389,9 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
     let drives = || vec![NewDrive { id: DriveId(1), weight: 465, label: "/mnt/a".into() }];
     let (bucket, session) = (BucketId(9 << 16), SessionId(5));
     let (stripe, manifest) = (StripeId(write(9)), ManifestId(write(3)));
-    let in_stripe = NewExtent { id: extent(), length: 70_000, place: NewPlace::Stripe { stripe, offset: 4096 } };
-    let inline = NewExtent { id: extent(), length: 2, place: NewPlace::Inline(vec![1, 2].into()) };
+    let in_stripe =
+        NewExtent { id: extent(), length: 70_000, place: NewPlace::Stripe { stripe, offset: 4096 }, frames: None };
+    let inline = NewExtent { id: extent(), length: 2, place: NewPlace::Inline(vec![1, 2].into()), frames: None };
     let put = |content, conditions| Operation::PutObject {
         bucket,
         key: key(),

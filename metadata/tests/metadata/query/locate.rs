@@ -30,7 +30,7 @@ pub(super) fn rows_of(lengths: &[u32]) -> (MapRows, Vec<ExtentRange>) {
         } else {
             ExtentPlace::Stripe { stripe: StripeId(write(number / 4)), offset: number * 1000 }
         };
-        let row = ExtentRow { place, length: whole, references: 1, profile: ProfileId::STANDARD };
+        let row = ExtentRow { place, length: whole, references: 1, profile: ProfileId::STANDARD, frames: None };
         put(&mut rows, &extent(number), &row);
         let positions = (0..3).map(|drive| PlacedChunk { drive: DriveId(drive), write: write(number / 4) }).collect();
         put(&mut rows, &StripeId(write(number / 4)), &StripeRow { shape, positions, profile: None });

@@ -17,6 +17,7 @@ use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::bucket::{self, BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::extent::CompressionLedgerRow;
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::inline::InlineLedgerRow;
 use cairn_state_machine::rows::job::{JobRow, JobState};
@@ -188,7 +189,13 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
         ControlFlow::Continue(())
     })?;
     let bytes_in_metadata = InlineLedgerRow::get(rows, &())?.map_or(0, |ledger| ledger.bytes);
-    let mut total = Usage { bytes_in_metadata, ..Usage::default() };
+    let compressed = CompressionLedgerRow::get(rows, &())?.unwrap_or_default();
+    let mut total = Usage {
+        bytes_in_metadata,
+        compressed_bytes: compressed.logical_bytes,
+        compression_saved_bytes: compressed.logical_bytes.saturating_sub(compressed.stored_bytes),
+        ..Usage::default()
+    };
     for (id, ledger) in ledgers {
         total.buckets += 1;
         total.objects += ledger.objects;

@@ -16,6 +16,7 @@ use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::format::recovery::objects_and_parts;
 use cairn_admin_api::format::{bytes, counted};
 use cairn_admin_api::{ErrorCode, endpoints};
+use cairn_objects::compression::decode_extent;
 use cairn_repair::recovery::assembler::{Assembled, Assembler, Fragment};
 use serde::Serialize;
 
@@ -82,6 +83,10 @@ pub async fn run(path: &Path, connection: &ConnectionArgs) -> anyhow::Result<Exi
     Ok(output::exit_code(summary.skipped == 0 && summary.unlisted_drives.is_empty()))
 }
 
+fn object_bytes(extent: &SalvageExtent) -> u64 {
+    extent.logical_length.unwrap_or(extent.length)
+}
+
 impl Salvage {
     async fn add_stripe(
         &mut self,
@@ -92,7 +97,7 @@ impl Salvage {
         let stripe = Arc::new(stripe);
         for extent in extents {
             let (write, offset, length, is_last) =
-                (extent.write.clone(), extent.object_offset, extent.length, extent.last);
+                (extent.write.clone(), extent.object_offset, object_bytes(&extent), extent.last);
             let payload = Located { stripe: stripe.clone(), extent };
             match assembler.add(write, Fragment { offset, length, is_last, payload }) {
                 Assembled::Complete(extents) => self.save(&extents).await?,
@@ -108,7 +113,7 @@ impl Salvage {
         if extents.iter().any(|located| located.extent.encrypted) {
             return self.skip(Some(first), "encrypted: its data key was in the metadata that is lost");
         }
-        let (name, size) = (file_name(first), extents.iter().map(|located| located.extent.length).sum());
+        let (name, size) = (file_name(first), extents.iter().map(|located| object_bytes(&located.extent)).sum());
         let cannot_write = || format!("cannot write {}", name.display());
         if self.dir.contains(&name, size).with_context(cannot_write)? {
             self.summary.already_present += 1;
@@ -116,14 +121,9 @@ impl Salvage {
         }
         let mut file = self.dir.begin_file().with_context(cannot_write)?;
         for Located { stripe, extent } in extents {
-            let mut offset = extent.offset;
-            while offset < extent.offset + extent.length {
-                let data = match self.read(&stripe.location, offset).await? {
-                    Ok(data) => data,
-                    Err(reason) => return self.skip(Some(first), &format!("unreadable: {reason}")),
-                };
-                file.write_all(&data).with_context(cannot_write)?;
-                offset += data.len() as u64;
+            match self.read_extent(&stripe.location, extent).await? {
+                Ok(data) => file.write_all(&data).with_context(cannot_write)?,
+                Err(reason) => return self.skip(Some(first), &format!("unreadable: {reason}")),
             }
             self.show_progress();
         }
@@ -140,6 +140,21 @@ impl Salvage {
         self.summary.objects += 1;
         self.summary.bytes += size;
         Ok(())
+    }
+
+    /// Like [`Self::read`], for all of an extent's bytes in the object.
+    async fn read_extent(&mut self, location: &str, extent: &SalvageExtent) -> anyhow::Result<Result<Vec<u8>, String>> {
+        let mut stored = Vec::new();
+        while (stored.len() as u64) < extent.length {
+            match self.read(location, extent.offset + stored.len() as u64).await? {
+                Ok(data) => stored.extend(data),
+                unreadable => return Ok(unreadable),
+            }
+        }
+        Ok(match extent.logical_length {
+            Some(length) => decode_extent(&stored, length).map_err(|error| error.to_string()),
+            None => Ok(stored),
+        })
     }
 
     /// Returns some bytes of the extent at this offset of a stripe, or why they cannot be read. The outer error ends the salvage.
@@ -193,7 +208,7 @@ fn render(summary: &Summary, dir: &Path) -> String {
         let drives: Vec<&str> = summary.unlisted_drives.iter().map(String::as_str).collect();
         text.field("Unlisted", format!("{}; repeat the salvage when they are back", drives.join(", ")));
     }
-    text.line("Empty objects, and those of up to 64 KiB that were not yet packed into a stripe, leave no trace and are not listed.");
+    text.line("Empty objects, and those of up to 64 KiB, after any compression, that were not yet packed into a stripe, leave no trace and are not listed.");
     text.line("A file may be from a write that was refused, overwritten or deleted: review it before you upload it.");
     text.into()
 }

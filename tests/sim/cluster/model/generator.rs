@@ -33,10 +33,11 @@ pub enum Kind {
     Profile,
     Replication,
     Migration,
+    Compression,
 }
 
 /// Each kind, with the percentage of seeds that select it and its weight among their requests.
-const KINDS: [(Kind, u32, u32); 19] = [
+const KINDS: [(Kind, u32, u32); 20] = [
     (Kind::Put, 100, 4),
     (Kind::Read, 100, 5),
     (Kind::Delete, 80, 3),
@@ -56,6 +57,7 @@ const KINDS: [(Kind, u32, u32); 19] = [
     (Kind::Profile, 30, 0),
     (Kind::Replication, 25, 0),
     (Kind::Migration, 20, 0),
+    (Kind::Compression, 50, 0),
 ];
 
 /// The names in the coverage report.

@@ -36,8 +36,11 @@ impl Data {
     }
 
     pub fn bytes(&self) -> Bytes {
-        static POOL: LazyLock<Bytes> =
-            LazyLock::new(|| cairn_harness::seed::bytes(&mut StdRng::seed_from_u64(0), POOL_BYTES));
+        static POOL: LazyLock<Bytes> = LazyLock::new(|| {
+            let random = cairn_harness::seed::bytes(&mut StdRng::seed_from_u64(0), POOL_BYTES);
+            // Compression saves a quarter.
+            random.iter().map(|byte| byte % 64).collect()
+        });
         self.0.iter().map(|&(offset, length)| &POOL[offset..][..length]).collect::<Vec<_>>().concat().into()
     }
 

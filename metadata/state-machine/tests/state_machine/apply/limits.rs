@@ -48,7 +48,12 @@ pub(super) fn run(harness: &mut Harness, by: EntityId, operation: Operation) -> 
 
 fn inline(harness: &mut Harness, length: u32) -> NewContent {
     let id = ExtentId { write: harness.write(GATEWAY), ordinal: 0 };
-    NewContent::Extents(vec![NewExtent { id, length, place: NewPlace::Inline(vec![7; length as usize].into()) }])
+    NewContent::Extents(vec![NewExtent {
+        id,
+        length,
+        place: NewPlace::Inline(vec![7; length as usize].into()),
+        frames: None,
+    }])
 }
 
 pub(super) fn put(harness: &mut Harness, by: EntityId, bucket: BucketId, name: &str, length: u32) -> Outcome {

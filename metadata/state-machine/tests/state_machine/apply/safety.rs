@@ -275,7 +275,7 @@ fn rewrite_moves_live_extents_and_drops_old_stripe() {
 fn inline_extent_moves_into_stripe() {
     let (mut harness, bucket) = Harness::bootstrapped();
     let extent = ExtentId { write: harness.write(GATEWAY), ordinal: 0 };
-    let inline = NewExtent { id: extent, length: 3, place: NewPlace::Inline(vec![1, 2, 3].into()) };
+    let inline = NewExtent { id: extent, length: 3, place: NewPlace::Inline(vec![1, 2, 3].into()), frames: None };
     let put = put_with(bucket, "a", 3, NewContent::Extents(vec![inline]), Conditions::default());
     assert!(matches!(harness.one(GATEWAY, put), Outcome::Put { .. }));
     assert!(matches!(harness.get::<ExtentRow>(&extent).unwrap().place, ExtentPlace::Inline { .. }));

@@ -235,6 +235,7 @@ fn shared_inline_extents_are_retired_in_steps() {
         id: ExtentId { write, ordinal },
         length: 65_536,
         place: NewPlace::Inline(vec![ordinal as u8; 65_536].into()),
+        frames: None,
     };
     let write = harness.write(GATEWAY);
     let too_much = NewContent::Extents((0..2).map(|ordinal| inline(write, ordinal)).collect());

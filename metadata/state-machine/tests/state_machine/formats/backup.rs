@@ -55,7 +55,7 @@ pub(super) fn rows(on: &mut impl Examples) {
 
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     let place = NewPlace::Stripe { stripe: StripeId(write(3)), offset: 0 };
-    let extent = NewExtent { id: ExtentId { write: write(3), ordinal: 0 }, length: 100, place };
+    let extent = NewExtent { id: ExtentId { write: write(3), ordinal: 0 }, length: 100, place, frames: None };
     let report = BackupChange::Report { target: BackupTarget::External, configured: LogIndex(9), progress: progress() };
     let start = RecoveryStart { node: NodeId(4), recovered: POINT, source: "the drives".into(), began: POINT.time };
     vec![

@@ -6,7 +6,7 @@ use cairn_state_machine::operation::{
     ComparisonStep, ConsumerChange, ConsumerProgress, HistoryChange, Operation, TargetChange, VersionChoice,
 };
 use cairn_state_machine::rows::change::{ChangeRow, Event};
-use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
+use cairn_state_machine::rows::config::{BucketCompression, BucketConfig, BucketConfigRow};
 use cairn_state_machine::rows::consumer::{
     Comparison, ComparisonCause, ConsumerError, ConsumerRow, Difference, DifferenceKind, FailureRow, Rules,
 };
@@ -129,6 +129,7 @@ pub(super) fn rows(on: &mut impl Examples) {
     for (name, config) in [
         ("bucket_config_notification", BucketConfig::Notification(rules)),
         ("bucket_config_replica_markers", BucketConfig::ReplicaMarkers(vec![MARKER])),
+        ("bucket_config_compression", BucketConfig::Compression(BucketCompression { includes_encrypted: true })),
         ("bucket_config_replication", BucketConfig::Replication(replication())),
     ] {
         on.row(name, &(BUCKET, config.kind()), BucketConfigRow { config });

@@ -308,7 +308,8 @@ impl Model {
             Bytes::Empty => (vec![], NewContent::Extents(vec![]), vec![]),
             Bytes::Inline => {
                 let extent = ExtentId { write: stripe.0, ordinal: 3 };
-                let inline = NewExtent { id: extent, length: 4, place: NewPlace::Inline(vec![9; 4].into()) };
+                let inline =
+                    NewExtent { id: extent, length: 4, place: NewPlace::Inline(vec![9; 4].into()), frames: None };
                 (vec![], NewContent::Extents(vec![inline]), vec![ExtentRange { extent, offset: 0, length: 4 }])
             }
             Bytes::Extents(count) => {
