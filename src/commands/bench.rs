@@ -1,5 +1,7 @@
 //! `cairn bench`: runs the load generator and prints its report.
 
+mod compare;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use cairn_loadgen::progress::ProgressOutput;
 use cairn_loadgen::quantity::{parse_duration, parse_size};
 use cairn_loadgen::{Mix, Plan, Server, Workload};
 use cairn_s3_client::signature::cached::Key;
-use clap::{Args, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use tokio_util::sync::CancellationToken;
 
 use crate::connection::{ConnectionArgs, DiscoveryError};
@@ -51,28 +53,19 @@ impl From<WorkloadArg> for Workload {
 }
 
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct BenchArgs {
+    #[command(subcommand)]
+    command: Option<BenchCommand>,
     /// Workload to run
-    #[arg(value_enum)]
-    workload: WorkloadArg,
+    #[arg(value_enum, required = true)]
+    workload: Option<WorkloadArg>,
     /// URL of any S3 server
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
-    /// Access key
-    #[arg(long, value_name = "ID", env = "AWS_ACCESS_KEY_ID", hide_env_values = true)]
-    access_key: Option<String>,
-    /// Secret key. Prefer the environment variable, because other users can see command lines
-    #[arg(long, value_name = "SECRET", env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true)]
-    secret_key: Option<String>,
     /// Directory of a local Cairn server, instead of an endpoint and keys [default: ./cairn-data]
     #[arg(long, value_name = "DIR", conflicts_with = "endpoint")]
     dir: Option<PathBuf>,
-    /// CA certificates (PEM) for verifying the server [default: the system's roots]
-    #[arg(long, value_name = "FILE", env = "CAIRN_CA")]
-    ca: Option<PathBuf>,
-    /// Skip certificate verification, which allows man-in-the-middle attacks
-    #[arg(long, conflicts_with = "ca")]
-    insecure: bool,
     /// Object size
     #[arg(long, default_value = "10MiB", value_name = "SIZE", value_parser = parse_size)]
     size: u64,
@@ -95,15 +88,45 @@ pub struct BenchArgs {
     /// Verify the content of every download, for get and mixed
     #[arg(long)]
     verify: bool,
-    /// Sign payloads with SHA-256, as most clients do over plain HTTP. The server must then hash them
-    #[arg(long)]
-    sign_body: bool,
     /// Bucket to use, created if missing. Only this run's objects are deleted from it [default: a new bucket]
     #[arg(long, value_name = "NAME")]
     bucket: Option<String>,
     /// Keep the bucket and objects afterwards
     #[arg(long)]
     keep: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum BenchCommand {
+    /// Compare two S3 servers, and write a table and a page with plots
+    ///
+    /// Runs each load on both servers in alternating turns. A ratio above 1 means that the first server is faster. Downloads read up to 1 GiB
+    /// repeatedly, so they are usually served from memory. Each server needs space for what it can write in all turns of one load.
+    #[command(
+        after_help = "Examples:\n  cairn bench compare http://127.0.0.1:9000 http://127.0.0.1:9100\n  cairn bench compare http://a:9000 http://b:9000 --workloads get --sizes 1MiB,64MiB --turns 5 --json"
+    )]
+    Compare(compare::CompareArgs),
+}
+
+#[derive(Debug, Args)]
+struct ClientArgs {
+    /// Access key
+    #[arg(long, value_name = "ID", env = "AWS_ACCESS_KEY_ID", hide_env_values = true)]
+    access_key: Option<String>,
+    /// Secret key. Prefer the environment variable, because other users can see command lines
+    #[arg(long, value_name = "SECRET", env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true)]
+    secret_key: Option<String>,
+    /// CA certificates (PEM) for verifying the server [default: the system's roots]
+    #[arg(long, value_name = "FILE", env = "CAIRN_CA")]
+    ca: Option<PathBuf>,
+    /// Skip certificate verification, which allows man-in-the-middle attacks
+    #[arg(long, conflicts_with = "ca")]
+    insecure: bool,
+    /// Sign payloads with SHA-256, as most clients do over plain HTTP. The server must then hash them
+    #[arg(long)]
+    sign_body: bool,
     /// Timeout for each operation
     #[arg(long, default_value = "30s", value_name = "TIME", value_parser = parse_duration)]
     timeout: Duration,
@@ -121,49 +144,89 @@ pub struct BenchArgs {
     quiet: bool,
 }
 
+impl ClientArgs {
+    fn plan(&self, workload: Workload, size: u64, concurrency: usize, duration: Duration) -> Plan {
+        Plan {
+            workload,
+            size,
+            concurrency,
+            duration,
+            objects: None,
+            part_size: None,
+            mix: None,
+            verify: false,
+            sign_body: self.sign_body,
+            bucket: None,
+            keep: false,
+            timeout: self.timeout,
+            region: self.region.clone(),
+        }
+    }
+
+    fn key(&self) -> Option<Key> {
+        Some(Key { access_key: self.access_key.clone()?, secret_key: self.secret_key.clone()? })
+    }
+
+    fn trust(&self) -> Trust {
+        self.ca.clone().map_or(Trust::System, Trust::Authorities)
+    }
+
+    fn server(&self, endpoint: String, key: Key, trust: Trust) -> anyhow::Result<Server> {
+        let trust = if self.insecure { Trust::Insecure } else { trust };
+        let tls = if endpoint.starts_with("https:") { trust.config()? } else { Trust::plaintext() };
+        Ok(Server { endpoint, key, tls })
+    }
+
+    fn progress(&self) -> ProgressOutput {
+        if self.quiet { ProgressOutput::Silent } else { ProgressOutput::Shown }
+    }
+
+    /// Runs a load, which gets a token that Ctrl-C cancels. Uses few threads by default, because the server often runs on the same machine.
+    fn block_on<T>(&self, load: impl AsyncFnOnce(CancellationToken) -> T) -> std::io::Result<T> {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let runtime = match self.threads.map_or((cores / 4).max(1), usize::from) {
+            1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
+            threads => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
+        }?;
+        let stop = CancellationToken::new();
+        let interrupted = stop.clone();
+        runtime.spawn(async move {
+            if tokio::signal::ctrl_c().await.is_ok() {
+                interrupted.cancel();
+            }
+        });
+        Ok(runtime.block_on(load(stop)))
+    }
+}
+
 impl BenchArgs {
     fn plan(&self) -> Plan {
+        let workload = self.workload.expect("clap requires a workload or a subcommand");
         Plan {
-            workload: self.workload.into(),
-            size: self.size,
-            concurrency: self.concurrency,
-            duration: self.duration,
             objects: self.objects,
             part_size: self.part_size,
             mix: self.mix,
             verify: self.verify,
-            sign_body: self.sign_body,
             bucket: self.bucket.clone(),
             keep: self.keep,
-            timeout: self.timeout,
-            region: self.region.clone(),
+            ..self.client.plan(workload.into(), self.size, self.concurrency, self.duration)
         }
     }
 }
 
 /// Fails if any operation failed, because the measurements are then unreliable.
 pub fn run(args: &BenchArgs) -> anyhow::Result<ExitCode> {
+    if let Some(BenchCommand::Compare(args)) = &args.command {
+        return compare::run(args);
+    }
     let plan = args.plan();
     plan.check()?;
-    let server = target(args)?;
-    let progress = if args.quiet { ProgressOutput::Silent } else { ProgressOutput::Shown };
-    let outcome = runtime(args)?.block_on(async {
-        let stop = CancellationToken::new();
-        let interrupted = {
-            let stop = stop.clone();
-            tokio::spawn(async move {
-                if tokio::signal::ctrl_c().await.is_ok() {
-                    stop.cancel();
-                }
-            })
-        };
-        let clock = SystemClock::start();
-        let outcome = cairn_loadgen::run(plan, &server, clock, &SystemEntropy, progress, stop).await;
-        interrupted.abort();
-        outcome
-    })?;
+    let (server, progress) = (target(args)?, args.client.progress());
+    let outcome = args.client.block_on(async |stop| {
+        cairn_loadgen::run(plan, &server, SystemClock::start(), &SystemEntropy, progress, stop).await
+    })??;
     let report = &outcome.report;
-    output::print(args.json, report, report.text())?;
+    output::print(args.client.json, report, report.text())?;
     if let Some((bucket, failure)) = &outcome.cleanup_error {
         output::notice(format_args!("cannot clean up bucket {bucket}: {failure}"));
     }
@@ -173,17 +236,12 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<ExitCode> {
 
 /// Takes the endpoint and keys from flags or the environment, or else from a local server's directory.
 fn target(args: &BenchArgs) -> anyhow::Result<Server> {
-    let key = args.access_key.clone().zip(args.secret_key.clone());
-    let server = |endpoint: String, (access_key, secret_key), trust: Trust| {
-        let trust = if args.insecure { Trust::Insecure } else { trust };
-        let tls = if endpoint.starts_with("https:") { trust.config()? } else { Trust::plaintext() };
-        Ok(Server { endpoint, key: Key { access_key, secret_key }, tls })
-    };
-    if let (Some(endpoint), Some(key)) = (&args.endpoint, key) {
-        return server(endpoint.clone(), key, args.ca.clone().map_or(Trust::System, Trust::Authorities));
+    let client = &args.client;
+    if let (Some(endpoint), Some(key)) = (&args.endpoint, client.key()) {
+        return client.server(endpoint.clone(), key, client.trust());
     }
     let connection =
-        ConnectionArgs { dir: args.dir.clone(), endpoint: args.endpoint.clone(), ca: args.ca.clone(), json: false };
+        ConnectionArgs { dir: args.dir.clone(), endpoint: args.endpoint.clone(), ca: client.ca.clone(), json: false };
     let targets = connection.targets().map_err(|error| match error {
         DiscoveryError::NoCredentials => anyhow::anyhow!("{error}, or pass --access-key and --secret-key"),
         other => other.into(),
@@ -191,16 +249,7 @@ fn target(args: &BenchArgs) -> anyhow::Result<Server> {
     // With several processes, use the first; `--endpoint` selects another.
     let target = targets.into_iter().next().context("no local node serves S3")?;
     anyhow::ensure!(target.session_token.is_none(), "temporary credentials are not supported: use an access key");
-    server(target.endpoint, (target.access_key, target.secret_key), target.trust)
-}
-
-/// Uses few threads by default, because the server often runs on the same machine.
-fn runtime(args: &BenchArgs) -> std::io::Result<tokio::runtime::Runtime> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    match args.threads.map_or((cores / 4).max(1), usize::from) {
-        1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
-        threads => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
-    }
+    client.server(target.endpoint, Key { access_key: target.access_key, secret_key: target.secret_key }, target.trust)
 }
 
 #[cfg(test)]

@@ -114,3 +114,37 @@ async fn errors_are_reported_in_one_line() {
     let plain = run(&server.endpoint().replace("http:", "https:"), "x");
     assert!(plain.contains("the server does not use TLS"), "{plain}");
 }
+
+#[tokio::test]
+async fn comparison_of_two_servers_writes_a_table_and_a_page() {
+    let homes = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [first, second] = homes.each_ref().map(|home| fresh(home).start());
+    let page = homes[0].path().join("page.html");
+    let compare = |second_secret: &str| {
+        Command::new(CAIRN)
+            .args(["bench", "compare", first.endpoint(), second.endpoint(), "--html", page.to_str().unwrap()])
+            .args("--sizes 4KiB --turns 1 --duration 100ms --objects 8 --concurrency 2".split(' '))
+            .env("AWS_ACCESS_KEY_ID", first.credentials().access_key)
+            .env("AWS_SECRET_ACCESS_KEY", first.credentials().secret_key)
+            .env("CAIRN_SECOND_ACCESS_KEY", second.credentials().access_key)
+            .env("CAIRN_SECOND_SECRET_KEY", second_secret)
+            .output()
+            .unwrap()
+    };
+    let output = compare(&second.credentials().secret_key);
+    assert!(output.status.success(), "{output:?}");
+    let (table, html) = (String::from_utf8(output.stdout).unwrap(), std::fs::read_to_string(&page).unwrap());
+    for load in ["put 4 KiB", "get 4 KiB", "stat", "list"] {
+        assert!(table.lines().any(|line| line.starts_with(load)), "{table}");
+        assert_eq!(html.matches(&format!(">{load}<")).count(), 3, "two plots and the table: {html}");
+    }
+    assert!(!html.contains("NaN") && !html.contains("inf"), "{html}");
+
+    // A failure keeps the earlier page, and leaves nothing on the server that worked.
+    let refused = compare("a wrong secret");
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains(second.endpoint()));
+    assert_eq!(std::fs::read_to_string(&page).unwrap(), html);
+    for server in [&first, &second] {
+        assert!(!buckets(server).await.contains("cairn-bench"));
+    }
+}

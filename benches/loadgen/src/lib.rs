@@ -8,6 +8,7 @@
 
 mod bucket;
 pub mod client;
+pub mod compare;
 pub mod endpoint;
 mod histogram;
 mod payload;

@@ -58,50 +58,84 @@ pub async fn run(
     progress: ProgressOutput,
     stop: CancellationToken,
 ) -> Result<Outcome, RunError> {
-    plan.check()?;
-    let Server { endpoint, key, tls } = server;
-    let address = Endpoint::parse(endpoint)?;
-    let client = || S3Client::new(&address, key.clone(), tls.clone(), &plan.region, Arc::clone(&clock));
-    let mut setup_client = client();
-    let opened = Bucket::open(&mut setup_client, plan.bucket.as_deref(), &plan.region, entropy.next_u64());
-    let opened = tokio::time::timeout(BUCKET_TIMEOUT.min(plan.timeout), opened).await.unwrap_or(Err(Failure::TimedOut));
-    let bucket = opened.map_err(|failure| RunError::Bucket { endpoint: endpoint.to_owned(), failure })?;
-    let clients: Vec<S3Client> = (0..plan.concurrency).map(|_| client()).collect();
-    let payload = Payload::new(entropy.next_u64());
-    let stats = Mutex::new(Stats::default());
-    let shared = Arc::new(Shared { plan, payload, bucket, clock: Arc::clone(&clock), stats, stop });
-    let mut workers: Vec<Worker> = (0u64..)
-        .zip(clients)
-        .map(|(number, client)| Worker::new(Arc::clone(&shared), client, number, entropy.next_u64()))
-        .collect();
+    let mut session = Session::open(plan, server, clock, entropy, progress, stop).await?;
+    let report = session.measure().await;
+    Ok(Outcome { report, cleanup_error: session.close().await })
+}
 
-    workers = match prepare(workers, &shared, progress).await {
-        Ok(workers) => workers,
-        Err(failure) => {
-            // Cleanup may fail for the same reason. Only the original error is reported.
-            drop(clear(&shared, &mut setup_client, progress).await);
-            return Err(RunError::Prepare(failure));
+/// A bucket with its initial objects, and the workers that use it.
+pub(crate) struct Session {
+    shared: Arc<Shared>,
+    endpoint: String,
+    setup_client: S3Client,
+    workers: Vec<Worker>,
+    progress: ProgressOutput,
+}
+
+impl Session {
+    pub(crate) async fn open(
+        plan: Plan,
+        server: &Server,
+        clock: Arc<dyn Clock>,
+        entropy: &dyn Entropy,
+        progress: ProgressOutput,
+        stop: CancellationToken,
+    ) -> Result<Self, RunError> {
+        plan.check()?;
+        let Server { endpoint, key, tls } = server;
+        let address = Endpoint::parse(endpoint)?;
+        let client = || S3Client::new(&address, key.clone(), tls.clone(), &plan.region, Arc::clone(&clock));
+        let mut setup_client = client();
+        let opened = Bucket::open(&mut setup_client, plan.bucket.as_deref(), &plan.region, entropy.next_u64());
+        let opened =
+            tokio::time::timeout(BUCKET_TIMEOUT.min(plan.timeout), opened).await.unwrap_or(Err(Failure::TimedOut));
+        let bucket = opened.map_err(|failure| RunError::Bucket { endpoint: endpoint.to_owned(), failure })?;
+        let clients: Vec<S3Client> = (0..plan.concurrency).map(|_| client()).collect();
+        let payload = Payload::new(entropy.next_u64());
+        let stats = Mutex::new(Stats::default());
+        let shared = Arc::new(Shared { plan, payload, bucket, clock, stats, stop });
+        let workers: Vec<Worker> = (0u64..)
+            .zip(clients)
+            .map(|(number, client)| Worker::new(Arc::clone(&shared), client, number, entropy.next_u64()))
+            .collect();
+        match prepare(workers, &shared, progress).await {
+            Ok(workers) => Ok(Self { shared, endpoint: endpoint.clone(), setup_client, workers, progress }),
+            Err(failure) => {
+                // Cleanup may fail for the same reason. Only the original error is reported.
+                drop(clear(&shared, &mut setup_client, progress).await);
+                Err(RunError::Prepare(failure))
+            }
         }
-    };
-    let start = clock.elapsed();
-    let until = MonotonicTime(start.0 + shared.plan.duration);
-    let mut running: JoinSet<()> = workers.into_iter().map(|worker| worker.run(until)).collect();
-    let finished = async {
-        while let Some(ended) = running.join_next().await {
-            ended.expect("workers neither panic nor are aborted");
-        }
-    };
-    tokio::select! {
-        () = finished => {}
-        () = progress.report_rates(&shared, start) => {}
     }
-    let elapsed = clock.elapsed().since(start);
-    let report = {
-        let stats = shared.stats.lock();
-        Report::of(&shared.plan, endpoint, &stats, elapsed, shared.stop.is_cancelled())
-    };
-    let cleanup_error = clear(&shared, &mut setup_client, progress).await.err();
-    Ok(Outcome { report, cleanup_error: cleanup_error.map(|failure| (shared.bucket.name().to_owned(), failure)) })
+
+    /// Runs the workers for the plan's duration. They continue where the previous call left off.
+    pub(crate) async fn measure(&mut self) -> Report {
+        let Self { shared, workers, .. } = self;
+        let start = shared.clock.elapsed();
+        let until = MonotonicTime(start.0 + shared.plan.duration);
+        let run = |mut worker: Worker| async move {
+            worker.run(until).await;
+            worker
+        };
+        let mut running: JoinSet<Worker> = workers.drain(..).map(run).collect();
+        let finished = async {
+            while let Some(ended) = running.join_next().await {
+                workers.push(ended.expect("workers neither panic nor are aborted"));
+            }
+        };
+        tokio::select! {
+            () = finished => {}
+            () = self.progress.report_rates(shared, start) => {}
+        }
+        let (stats, elapsed) = (std::mem::take(&mut *shared.stats.lock()), shared.clock.elapsed().since(start));
+        Report::of(&shared.plan, &self.endpoint, &stats, elapsed, shared.stop.is_cancelled())
+    }
+
+    /// Cleans up. Returns the bucket and the reason if that fails.
+    pub(crate) async fn close(mut self) -> Option<(String, Failure)> {
+        let failure = clear(&self.shared, &mut self.setup_client, self.progress).await.err()?;
+        Some((self.shared.bucket.name().to_owned(), failure))
+    }
 }
 
 async fn prepare(workers: Vec<Worker>, shared: &Arc<Shared>, progress: ProgressOutput) -> Result<Vec<Worker>, Failure> {

@@ -117,7 +117,7 @@ impl Worker {
     }
 
     /// Runs until the deadline, or until no work is left.
-    pub async fn run(mut self, until: MonotonicTime) {
+    pub async fn run(&mut self, until: MonotonicTime) {
         let shared = Arc::clone(&self.shared);
         let mut failures = 0;
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);

@@ -8,6 +8,7 @@ mod uploads;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use cairn_core::frames::Frames;
 use cairn_state_machine::operation::{EtagCondition, Guard, ObjectGuard, ProfileChange};
 use cairn_state_machine::outcome::QuotaUnit;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, Quota, Versioning};

@@ -1,0 +1,176 @@
+//! Runs the same loads on two servers in alternating turns.
+//!
+//! The speed of a machine drifts, so each ratio compares two adjacent turns, and the servers take turns at going first. Nothing is deleted until all
+//! turns of a load have ended, because a server may collect garbage during the other's turn.
+
+mod page;
+
+use std::sync::Arc;
+
+use cairn_core::{Clock, Entropy};
+use serde::Serialize;
+use tokio_util::sync::CancellationToken;
+
+pub use self::page::page;
+use crate::client::Failure;
+use crate::plan::{Plan, Workload};
+use crate::progress::ProgressOutput;
+use crate::quantity::format_size;
+use crate::report::Report;
+use crate::run::{RunError, Server, Session};
+
+#[derive(Debug, thiserror::Error)]
+pub enum CompareError {
+    #[error(transparent)]
+    Run(#[from] RunError),
+    #[error("a request to {endpoint} failed, so its figures would be misleading: {error}")]
+    Request { endpoint: String, error: String },
+    #[error("cannot clean up bucket {0}: {1}")]
+    Cleanup(String, Failure),
+}
+
+#[derive(Debug, Serialize)]
+pub struct Comparison {
+    pub endpoints: [String; 2],
+    pub rows: Vec<Row>,
+    /// Whether some loads were not measured.
+    pub interrupted: bool,
+}
+
+/// The result of one load. Pairs are in the order of the endpoints.
+#[derive(Debug, Serialize)]
+pub struct Row {
+    pub workload: Workload,
+    pub size_bytes: u64,
+    pub concurrency: usize,
+    /// The median of the turns. For a listing, these are keys.
+    pub objects_per_second: [f64; 2],
+    /// The median of the turns.
+    pub p99_ms: [f64; 2],
+    /// The speed of the first server divided by that of the second: the median of the turns.
+    pub ratio: f64,
+    pub ratio_min: f64,
+    pub ratio_max: f64,
+}
+
+impl Row {
+    fn of(plan: &Plan, turns: &[[Report; 2]]) -> Self {
+        let each = |figure: fn(&Report) -> f64| [0, 1].map(|at| spread(turns.iter().map(|turn| figure(&turn[at])))[1]);
+        let speed = |report: &Report| report.total.objects_per_second;
+        let [ratio_min, ratio, ratio_max] = spread(turns.iter().map(|[first, second]| speed(first) / speed(second)));
+        let (objects_per_second, p99_ms) = (each(speed), each(|report| report.total.p99_ms));
+        let Plan { workload, size: size_bytes, concurrency, .. } = *plan;
+        Self { workload, size_bytes, concurrency, objects_per_second, p99_ms, ratio, ratio_min, ratio_max }
+    }
+
+    /// The columns of [`Self::cells`].
+    pub const HEADER: [&str; 8] = ["Load", "Clients", "First", "Second", "Ratio", "Range", "First p99", "Second p99"];
+
+    pub fn cells(&self) -> [String; 8] {
+        let transfers_much = matches!(self.workload, Workload::Put | Workload::Get) && self.size_bytes >= 1 << 20;
+        let [first, second] = self.objects_per_second.map(|rate| match transfers_much {
+            true => format!("{:.0} MiB/s", rate * self.size_bytes as f64 / f64::from(1 << 20)),
+            false => format!("{rate:.0}/s"),
+        });
+        let [first_p99, second_p99] = self.p99_ms.map(|p99| format!("{p99:.1} ms"));
+        let (ratio, range) = (format!("{:.2}", self.ratio), format!("{:.2} to {:.2}", self.ratio_min, self.ratio_max));
+        [
+            load_name(self.workload, self.size_bytes),
+            self.concurrency.to_string(),
+            first,
+            second,
+            ratio,
+            range,
+            first_p99,
+            second_p99,
+        ]
+    }
+}
+
+fn load_name(workload: Workload, size: u64) -> String {
+    match workload {
+        Workload::Put | Workload::Get => format!("{workload} {}", format_size(size)),
+        _ => workload.to_string(),
+    }
+}
+
+/// The least value, the median and the greatest. There must be at least one.
+fn spread(values: impl Iterator<Item = f64>) -> [f64; 3] {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    let last = values.len() - 1;
+    [values[0], values[last / 2].midpoint(values[last.div_ceil(2)]), values[last]]
+}
+
+/// What all loads of a comparison share.
+#[derive(Debug)]
+pub struct Comparer {
+    pub servers: [Server; 2],
+    /// The measured turns of each server, at least one. One more comes first, to open the connections and fill the caches.
+    pub turns: usize,
+    pub clock: Arc<dyn Clock>,
+    pub progress: ProgressOutput,
+    /// Ends the comparison with the loads that are complete.
+    pub stop: CancellationToken,
+}
+
+impl Comparer {
+    pub async fn run(&self, plans: &[Plan], entropy: &dyn Entropy) -> Result<Comparison, CompareError> {
+        plans.iter().try_for_each(Plan::check).map_err(RunError::from)?;
+        let mut rows = Vec::new();
+        for (plan, number) in plans.iter().zip(1..).take_while(|_| !self.stop.is_cancelled()) {
+            self.progress.print(&format!("load {number} of {}: {}", plans.len(), load_name(plan.workload, plan.size)));
+            let mut sessions = Vec::new();
+            let mut row = self.measure(plan, entropy, &mut sessions).await;
+            for session in sessions {
+                if let Some((bucket, failure)) = session.close().await {
+                    row = row.and(Err(CompareError::Cleanup(bucket, failure)));
+                }
+            }
+            rows.extend(row?);
+        }
+        let endpoints = self.servers.each_ref().map(|server| server.endpoint.clone());
+        Ok(Comparison { endpoints, interrupted: rows.len() < plans.len(), rows })
+    }
+
+    /// Returns `None` if it is stopped. The caller closes the sessions in any case.
+    async fn measure(
+        &self,
+        plan: &Plan,
+        entropy: &dyn Entropy,
+        sessions: &mut Vec<Session>,
+    ) -> Result<Option<Row>, CompareError> {
+        for server in &self.servers {
+            let (clock, stop) = (Arc::clone(&self.clock), self.stop.child_token());
+            sessions.push(Session::open(plan.clone(), server, clock, entropy, ProgressOutput::Silent, stop).await?);
+        }
+        let mut turns = Vec::new();
+        for turn in 0..=self.turns {
+            let leader = turn % 2;
+            let mut reports = [sessions[leader].measure().await, sessions[1 - leader].measure().await];
+            reports.swap(0, leader);
+            if self.stop.is_cancelled() {
+                return Ok(None);
+            }
+            for Report { endpoint, first_error, .. } in &reports {
+                if let Some(error) = first_error.clone() {
+                    return Err(CompareError::Request { endpoint: endpoint.clone(), error });
+                }
+            }
+            turns.push(reports);
+        }
+        Ok(Some(Row::of(plan, &turns[1..])))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn median_of_an_even_count_is_the_mean_of_the_middle_values() {
+        assert_eq!(spread([2.0].into_iter()), [2.0; 3]);
+        assert_eq!(spread([9.0, 1.0, 2.0].into_iter()), [1.0, 2.0, 9.0]);
+        assert_eq!(spread([9.0, 1.0, 2.0, 4.0].into_iter()), [1.0, 3.0, 9.0]);
+    }
+}
