@@ -64,7 +64,6 @@ jobs:
       - if: runner.arch == 'X64'
         uses: azure/setup-helm@v4
       - run: deploy/release --image "$IMAGE" --glibc 2.34 tarball sbom deb wheel ${{ runner.arch == 'X64' && 'chart' || '' }}
-      - run: tests/deploy/wheel target/dist/*.whl
       # An artifact does not preserve permissions and empty directories, but an archive in it does.
       - run: deploy/assemble-image target/installed/cairn target/image && tar -C target -cf tree.tar image
       - uses: actions/upload-artifact@v4
@@ -76,6 +75,8 @@ jobs:
         with:
           name: tree-${{ runner.arch }}
           path: tree.tar
+      # This runs code from PyPI, so it follows the uploads.
+      - run: tests/deploy/wheel target/dist/*.whl
 
   macos:
     needs: prepare
@@ -95,12 +96,12 @@ jobs:
           brew install bash coreutils gnu-tar
           printf '%s\n' "$(brew --prefix)"/opt/{coreutils,gnu-tar}/libexec/gnubin >>"$GITHUB_PATH"
       - run: deploy/release tarball sbom wheel
-      - run: tests/deploy/wheel target/dist/*.whl
       - uses: actions/upload-artifact@v4
         with:
           name: dist-macos-${{ runner.arch }}
           path: target/dist
           if-no-files-found: error
+      - run: tests/deploy/wheel target/dist/*.whl
 
   image:
     needs: linux
@@ -159,7 +160,7 @@ jobs:
       - uses: actions/download-artifact@v5
         with:
           path: artifacts
-      - run: deploy/merge-artifacts dist artifacts/dist-*
+      - run: deploy/merge-artifacts dist artifacts/dist-{linux-X64,linux-ARM64,macos-ARM64}
       - uses: actions/attest-build-provenance@v3
         with:
           subject-path: dist/*
@@ -171,7 +172,7 @@ jobs:
           version=${GITHUB_REF_NAME#v}
           docker login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           helm registry login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          for file in artifacts/image-*/image.tar; do docker load --input "$file"; done
+          for file in artifacts/image-{X64,ARM64}/image.tar; do docker load --input "$file"; done
           for architecture in amd64 arm64; do
             docker tag "cairn:$architecture" "$IMAGE:$version-$architecture"
             docker push "$IMAGE:$version-$architecture"
@@ -206,7 +207,7 @@ jobs:
         with:
           pattern: dist-*
           path: artifacts
-      - run: mkdir dist && cp artifacts/*/*.whl dist
+      - run: mkdir dist && cp artifacts/dist-{linux-X64,linux-ARM64,macos-ARM64}/*.whl dist
       - uses: pypa/gh-action-pypi-publish@release/v1
         with:
           # A repeated job completes a partial upload.

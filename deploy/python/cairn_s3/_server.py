@@ -5,6 +5,7 @@ pytest imports this module in every run, so boto3 is imported only where it is u
 
 import contextlib
 import importlib.metadata
+import itertools
 import json
 import os
 import selectors
@@ -15,6 +16,7 @@ from urllib.parse import quote
 
 DISTRIBUTION = "cairn-s3"
 HOST = "127.0.0.1"
+DEFAULT_REGION = "us-east-1"
 # Other variables could give the server the settings of a real installation.
 INHERITED_VARIABLES = ["CAIRN_LOG", "CAIRN_PORTABLE", "HOME", "LD_LIBRARY_PATH", "PATH", "TMPDIR"]
 LOG_BYTES_MAX = 16 * 1024
@@ -38,10 +40,14 @@ class Server:
     endpoint: str
     access_key: str
     secret_key: str
-    region = "us-east-1"
+    region: str
 
     def __init__(self, seed=None, *, args=(), timeout: float = 60):
         self._args = [*args] if seed is None else ["--seed", os.path.abspath(seed), *args]
+        for flag in ["--listen", "--tls-cert"]:
+            if flag_value(self._args, flag):
+                raise Error(f"{flag} is not supported: the server uses HTTP on a free port of {HOST}")
+        self.region = flag_value(self._args, "--region") or DEFAULT_REGION
         self._timeout = timeout
         self._process = None
 
@@ -49,7 +55,9 @@ class Server:
         if self._process is not None:
             raise Error("a Server can be started only once")
         options = ["--json", f"--exit-with-parent={os.getpid()}", f"--listen={HOST}:0"]
-        with contextlib.ExitStack() as stack:
+        with contextlib.ExitStack() as stack, tempfile.TemporaryDirectory() as key_directory:
+            if not any(str(arg).startswith("--root-") for arg in self._args):
+                options += random_key_arguments(key_directory)
             # A pipe would block the server when it is full.
             self._log = stack.enter_context(tempfile.TemporaryFile())
             self._process = subprocess.Popen(
@@ -100,24 +108,7 @@ class Server:
 
     def environment(self) -> dict[str, str]:
         """A copy of `os.environ` in which this server replaces the user's settings for AWS and Cairn."""
-        variables = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "CAIRN_"))}
-        no_proxy = os.environ.get("no_proxy") or os.environ.get("NO_PROXY") or HOST
-        if no_proxy != "*" and HOST not in no_proxy.split(","):
-            no_proxy += f",{HOST}"
-        return variables | {
-            "AWS_ENDPOINT_URL": self.endpoint,
-            "AWS_ACCESS_KEY_ID": self.access_key,
-            "AWS_SECRET_ACCESS_KEY": self.secret_key,
-            "AWS_REGION": self.region,
-            "AWS_DEFAULT_REGION": self.region,
-            "AWS_CONFIG_FILE": os.devnull,
-            "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
-            "AWS_EC2_METADATA_DISABLED": "true",
-            # Otherwise a `cairn` command without --endpoint would use a server that is installed on this machine.
-            "CAIRN_DIR": "/nonexistent",
-            "NO_PROXY": no_proxy,
-            "no_proxy": no_proxy,
-        }
+        return environment_for(self.endpoint, self.access_key, self.secret_key, self.region)
 
     def log(self) -> str:
         """The end of the server's log."""
@@ -226,6 +217,46 @@ class Server:
 
     def _error(self, message):
         return Error(f"{message}\n{self.log()}".rstrip())
+
+
+def environment_for(endpoint, access_key, secret_key, region):
+    variables = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "CAIRN_"))}
+    no_proxy = os.environ.get("no_proxy") or os.environ.get("NO_PROXY") or HOST
+    if no_proxy != "*" and HOST not in no_proxy.split(","):
+        no_proxy += f",{HOST}"
+    return variables | {
+        "AWS_ENDPOINT_URL": endpoint,
+        "AWS_ACCESS_KEY_ID": access_key,
+        "AWS_SECRET_ACCESS_KEY": secret_key,
+        "AWS_REGION": region,
+        "AWS_DEFAULT_REGION": region,
+        "AWS_CONFIG_FILE": os.devnull,
+        "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
+        # Clients that use the Rust library object_store need this.
+        "AWS_ALLOW_HTTP": "true",
+        "AWS_EC2_METADATA_DISABLED": "true",
+        # Otherwise a `cairn` command without --endpoint would use a server that is installed on this machine.
+        "CAIRN_DIR": "/nonexistent",
+        "NO_PROXY": no_proxy,
+        "no_proxy": no_proxy,
+    }
+
+
+def flag_value(args, flag):
+    """The value of `--flag VALUE` or `--flag=VALUE`, or None."""
+    words = [word for arg in map(str, args) for word in (arg.split("=", 1) if arg.startswith("--") else [arg])]
+    return dict(itertools.pairwise(words)).get(flag)
+
+
+def random_key_arguments(directory):
+    """The default key is public, and other users can read command lines."""
+    arguments = []
+    for name in ["root-access-key", "root-secret-key"]:
+        path = os.path.join(directory, name)
+        with open(path, "x", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
+            file.write(os.urandom(16).hex())
+        arguments.append(f"--{name}-file={path}")
+    return arguments
 
 
 def find_program():

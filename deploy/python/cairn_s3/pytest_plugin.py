@@ -2,11 +2,17 @@
 
 import contextlib
 import os
+import re
 from urllib.parse import urlsplit
 
 import pytest
 
-from cairn_s3._server import Error, Server, running_endpoints
+from cairn_s3._server import DEFAULT_REGION, HOST, Error, Server, environment_for, running_endpoints
+
+AWS_HOST = re.compile(r"\.(amazonaws|amazonwebservices)\.|\.aws$")
+# This variable disappears if a test restores an environment that it saved before the isolation began.
+MARKER = "PYTEST_CAIRN_ISOLATED"
+ISOLATION = pytest.StashKey()
 
 
 def pytest_addoption(parser):
@@ -22,14 +28,19 @@ def cairn_server(pytestconfig):
     option = pytestconfig.getini
     base = pytestconfig.inipath.parent if pytestconfig.inipath else pytestconfig.rootpath
     seed = base / option("cairn_seed") if option("cairn_seed") else None
+    if option("cairn_isolate"):
+        # Later tests run even if the server does not start. Nothing listens on this port.
+        isolate(pytestconfig, lambda: environment_for(f"http://{HOST}:1", "none", "none", DEFAULT_REGION))
     with Server(seed, args=option("cairn_args"), timeout=float(option("cairn_timeout"))) as server:
         if option("cairn_isolate"):
-            # Other fixtures can be finalized after this one, and their clean-up code must not reach AWS either.
-            patch = pytest.MonkeyPatch()
-            pytestconfig.add_cleanup(patch.undo)
-            replace_environment(patch, server.environment())
-            restrict_boto3(patch)
+            isolate(pytestconfig, server.environment)
         yield server
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    if ISOLATION in item.config.stash and MARKER not in os.environ:
+        isolate(item.config, item.config.stash[ISOLATION])
 
 
 @pytest.fixture(scope="session")
@@ -60,16 +71,25 @@ def cairn_fork(cairn_server):
         yield fork
 
 
-def replace_environment(patch, variables):
+def isolate(config, environment):
+    """Lasts until pytest ends: other fixtures can be finalized after the server, and their clean-up must not reach AWS."""
+    import boto3
+
+    patch = pytest.MonkeyPatch()
+    config.add_cleanup(patch.undo)
+    if ISOLATION not in config.stash:
+        restrict_boto3(patch)
+    config.stash[ISOLATION] = environment
+    variables = environment() | {MARKER: "1"}
     for name in os.environ.keys() - variables.keys():
         patch.delenv(name)
     for name, value in variables.items() - os.environ.items():
         patch.setenv(name, value)
+    patch.setattr(boto3, "DEFAULT_SESSION", None)
 
 
 def restrict_boto3(patch):
     """A session or client that already exists still has the user's endpoint and credentials."""
-    import boto3
     from botocore.endpoint import Endpoint
 
     make_request = Endpoint.make_request
@@ -78,13 +98,11 @@ def restrict_boto3(patch):
         url = urlsplit(request_dict["url"])
         endpoint = f"{url.scheme}://{url.netloc}"
         is_s3 = operation_model.service_model.service_name == "s3"
-        is_aws = url.hostname.endswith((".amazonaws.com", ".amazonaws.com.cn", ".aws"))
-        if is_aws or (is_s3 and endpoint not in running_endpoints):
+        if AWS_HOST.search(url.hostname) or (is_s3 and endpoint not in running_endpoints):
             raise Error(
                 f"blocked {operation_model.name} at {endpoint}, which is not a running test server. Create the client "
                 "after the fixture cairn_server has started, or set `cairn_isolate = false` to allow other servers."
             )
         return make_request(self, operation_model, request_dict)
 
-    patch.setattr(boto3, "DEFAULT_SESSION", None)
     patch.setattr(Endpoint, "make_request", make_checked_request)

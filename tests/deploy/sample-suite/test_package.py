@@ -44,6 +44,27 @@ def test_unused_plugin_neither_imports_boto3_nor_changes_the_environment(tmp_pat
     assert result.returncode == 0, result
 
 
+def test_failed_start_does_not_end_the_isolation(tmp_path):
+    (tmp_path / "test_two.py").write_text(
+        "import os\n"
+        "def test_first(cairn_server): pass\n"
+        "def test_second(): assert os.environ['AWS_ACCESS_KEY_ID'] != 'real'\n"
+    )
+    result = run("pytest", "-o", "cairn_seed=absent", cwd=tmp_path, env={"AWS_ACCESS_KEY_ID": "real"})
+    assert "1 passed, 1 error" in result.stdout, result
+
+
+def test_restored_environment_is_isolated_again(tmp_path):
+    (tmp_path / "test_two.py").write_text(
+        "import os, unittest.mock\n"
+        "def test_first(request):\n"
+        "    with unittest.mock.patch.dict(os.environ): request.getfixturevalue('cairn_server')\n"
+        "def test_second(cairn_server): assert os.environ['AWS_ACCESS_KEY_ID'] == cairn_server.access_key != 'cairn'\n"
+    )
+    result = run("pytest", cwd=tmp_path, env={"AWS_ACCESS_KEY_ID": "real"})
+    assert "2 passed" in result.stdout, result
+
+
 def test_deletion_includes_versions_uploads_and_odd_keys(cairn_server, cairn_client, cairn_bucket):
     cairn_client.put_bucket_versioning(Bucket=cairn_bucket, VersioningConfiguration={"Status": "Enabled"})
     for key in ["plain", " a+b %41 <ü> ", "control\x01\r\n"]:

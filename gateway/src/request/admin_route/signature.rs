@@ -38,6 +38,10 @@ pub fn check(hosts: &Hosts, head: &request::Parts, bodiless: bool) -> S3Result<(
     if !bodiless && !signs_body(&head.headers) {
         return Err(s3_error!(AccessDenied, "An admin request needs the SHA-256 of its body in x-amz-content-sha256."));
     }
+    // The key of a temporary server is public, and a page can reach loopback by changing the address of its own host name.
+    if head.headers.contains_key(header::ORIGIN) {
+        return Err(s3_error!(AccessDenied, "An admin API cannot be used from a web page."));
+    }
     if head.headers.keys().any(|name| S3_HEADERS.iter().any(|start| name.as_str().starts_with(start)))
         || S3_AGENTS.iter().any(|name| user_agent(&head.headers).contains(name))
         || head.uri.query().is_some_and(|query| query.split('&').any(|pair| pair.starts_with("x-id=")))

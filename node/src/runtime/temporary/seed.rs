@@ -68,7 +68,8 @@ impl Seed {
         match name.split_once('/') {
             None => {
                 ensure!(metadata.is_dir(), "it is in no bucket: move it into a subdirectory");
-                BucketName::new(name).context("its name is not a bucket name")?;
+                let bucket = BucketName::new(name).context("its name is not a bucket name")?;
+                cairn_gateway::check_not_reserved(&bucket).map_err(anyhow::Error::msg)?;
                 self.buckets.push(name.to_owned());
                 pending.push(path.to_owned());
             }
