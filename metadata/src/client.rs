@@ -12,7 +12,7 @@ pub mod view;
 use std::sync::{Arc, Weak};
 
 use cairn_core::idle::IdleTracker;
-use cairn_core::lock::Mutex;
+use cairn_core::lock::{Mutex, ShardedRwLock};
 use cairn_core::spans::{self, Step};
 use cairn_core::{BucketId, LogIndex, SessionId, WallTime, watch};
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
@@ -40,7 +40,7 @@ pub struct Client {
 #[derive(Debug)]
 struct Inner {
     node: Arc<Node>,
-    current: Mutex<Arc<Session>>,
+    current: ShardedRwLock<Arc<Session>>,
     /// Serializes session registration.
     registering: tokio::sync::Mutex<()>,
     reads: ReadQueue,
@@ -67,7 +67,7 @@ impl Client {
         let client = Self {
             inner: Arc::new(Inner {
                 node: node.clone(),
-                current: Mutex::new(session),
+                current: ShardedRwLock::new(session),
                 registering: tokio::sync::Mutex::default(),
                 reads: ReadQueue::default(),
                 shutdown: CancellationToken::new(),
@@ -251,7 +251,7 @@ impl Client {
 
 impl Inner {
     fn current(&self) -> Arc<Session> {
-        self.current.lock().clone()
+        self.current.read().clone()
     }
 
     async fn propose(&self, operations: &[Operation]) -> Result<Vec<Outcome>, ProposeError> {
@@ -303,7 +303,7 @@ impl Inner {
         }
         tracing::warn!(session = %ended.id(), "metadata session expired; starting a new one");
         let session = register(&self.node, ended.kind()).await?;
-        *self.current.lock() = session;
+        *self.current.write() = session;
         Ok(())
     }
 }

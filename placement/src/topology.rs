@@ -8,6 +8,7 @@
 use core::ops::ControlFlow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::lock::Mutex;
@@ -19,10 +20,16 @@ use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Row, RowError, RowSource, Table};
+use tokio::time::Instant;
 
 use crate::capacity::{self, DriveSpace, UsableCapacity};
 
 const TABLES: [Table; 3] = [Table::Profile, Table::Node, Table::Drive];
+
+/// With more drives, writes share a recent check of them, so that their cost does not grow. The writer replaces a drive that has
+/// failed since.
+const ALWAYS_CHECKED_DRIVES_MAX: usize = 64;
+const CHECK_AGE_MAX: Duration = Duration::from_millis(50);
 
 /// An immutable snapshot of the placement configuration in the log.
 #[derive(Debug)]
@@ -33,6 +40,8 @@ pub struct Layout {
     classes: BTreeMap<String, ActiveDrives>,
     /// The profiles whose drive class is sufficient while all active drives are usable.
     confined: BTreeSet<ProfileId>,
+    /// The result of [`Topology::usable`], and its time.
+    last_check: Mutex<Option<(UsableDrives, Instant)>>,
 }
 
 /// All active drives, or those of one class.
@@ -40,6 +49,7 @@ pub struct Layout {
 struct ActiveDrives {
     drives: BTreeMap<DriveId, RingDrive>,
     ring: OnceLock<Ring>,
+    all: OnceLock<UsableDrives>,
 }
 
 impl ActiveDrives {
@@ -48,13 +58,19 @@ impl ActiveDrives {
     }
 
     fn all(&self) -> UsableDrives {
-        UsableDrives(self.drives.keys().copied().collect())
+        self.all.get_or_init(|| self.drives.keys().copied().collect()).clone()
     }
 }
 
-/// The active drives that appear reachable and writable from this process.
+/// The active drives that appear reachable and writable from this process. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct UsableDrives(BTreeSet<DriveId>);
+pub struct UsableDrives(Arc<BTreeSet<DriveId>>);
+
+impl FromIterator<DriveId> for UsableDrives {
+    fn from_iter<I: IntoIterator<Item = DriveId>>(drives: I) -> Self {
+        Self(Arc::new(drives.into_iter().collect()))
+    }
+}
 
 #[derive(Debug)]
 pub struct Topology {
@@ -100,7 +116,13 @@ impl Topology {
 
     pub fn usable(&self, layout: &Layout) -> UsableDrives {
         let is_writable = |drive: &DriveId| self.drives.get(*drive).is_ok_and(|store| store.writable().is_ok());
-        UsableDrives(layout.active.drives.keys().copied().filter(is_writable).collect())
+        let check = || layout.active.drives.keys().copied().filter(is_writable).collect::<UsableDrives>();
+        if layout.active.drives.len() <= ALWAYS_CHECKED_DRIVES_MAX {
+            return check();
+        }
+        let mut last = layout.last_check.lock();
+        last.take_if(|(_, time)| time.elapsed() > CHECK_AGE_MAX);
+        last.get_or_insert_with(|| (check(), Instant::now())).0.clone()
     }
 }
 
@@ -134,7 +156,8 @@ impl Layout {
         }
         let standard = profiles.get(&ProfileId::STANDARD).map(|row| row.geometry);
         let standard = standard.ok_or_else(|| invalid_row(&ProfileRow::key(&ProfileId::STANDARD)))?;
-        let layout = Self { standard, profiles, active, classes, confined: BTreeSet::new() };
+        let layout =
+            Self { standard, profiles, active, classes, confined: BTreeSet::new(), last_check: Mutex::default() };
         let is_confined = |id: &ProfileId| {
             let is_sufficient =
                 |class: &ActiveDrives| layout.is_sufficient(&class.all(), &layout.active.all(), layout.geometry(*id));
@@ -191,7 +214,10 @@ impl Layout {
     /// least `drives_min`, and otherwise all.
     pub fn select(&self, profile: ProfileId, usable: UsableDrives, drives_min: usize) -> (&Ring, UsableDrives) {
         if let Some(class) = self.class(profile).filter(|_| self.confined.contains(&profile)) {
-            let own = UsableDrives(class.drives.keys().copied().filter(|drive| usable.contains(*drive)).collect());
+            let own = match usable.count() == self.active.drives.len() {
+                true => class.all(),
+                false => class.drives.keys().copied().filter(|drive| usable.contains(*drive)).collect(),
+            };
             let is_complete = own.count() == class.drives.len();
             if own.count() >= drives_min && (is_complete || self.is_sufficient(&own, &usable, self.geometry(profile))) {
                 return (class.ring(), own);
@@ -207,7 +233,7 @@ impl Layout {
         geometry: Geometry,
         space: &BTreeMap<DriveId, DriveSpace>,
     ) -> UsableCapacity {
-        let writable = UsableDrives(space.keys().copied().filter(|drive| self.is_active(*drive)).collect());
+        let writable = space.keys().copied().filter(|drive| self.is_active(*drive)).collect();
         let (ring, selected) = self.select(profile, writable, 0);
         capacity::estimate(ring, geometry, selected.iter().map(|drive| (drive, space[&drive])).collect())
     }
@@ -228,7 +254,7 @@ impl Layout {
     /// Whether stripes of `to` on these drives survive as many node and zone failures as those of `from`.
     pub fn keeps_failure_domains(&self, mut drives: BTreeSet<DriveId>, from: Geometry, to: Geometry) -> bool {
         drives.retain(|drive| self.is_active(*drive));
-        let drives = UsableDrives(drives);
+        let drives = UsableDrives(Arc::new(drives));
         let (nodes_before, zones_before) = self.survived(&drives, from).unwrap_or_default();
         self.survived(&drives, to).is_some_and(|(nodes, zones)| nodes >= nodes_before && zones >= zones_before)
     }
@@ -277,7 +303,9 @@ impl UsableDrives {
     }
 
     pub fn without(mut self, drives: &BTreeSet<DriveId>) -> Self {
-        self.0.retain(|drive| !drives.contains(drive));
+        if drives.iter().any(|drive| self.contains(*drive)) {
+            Arc::make_mut(&mut self.0).retain(|drive| !drives.contains(drive));
+        }
         self
     }
 

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::ShardedRwLock;
 use cairn_core::{Clock, LogIndex, MonotonicTime};
 use cairn_iam::session::SessionCipher;
 use cairn_iam::{CredentialError, Principal, SecretCipher};
@@ -41,9 +41,9 @@ pub struct AccessKeyCache {
     cipher: SecretCipher,
     sessions: SessionCipher,
     clock: Arc<dyn Clock>,
-    cached: Mutex<Entries>,
+    cached: ShardedRwLock<Entries>,
     /// Start of the last successful linearizable read. The local rows are at least this recent.
-    last_sync: Mutex<Option<MonotonicTime>>,
+    last_sync: ShardedRwLock<Option<MonotonicTime>>,
 }
 
 #[derive(Default)]
@@ -89,16 +89,12 @@ impl Entries {
 impl AccessKeyCache {
     pub fn new(client: Client, cluster_secret: &[u8; 32], clock: Arc<dyn Clock>) -> Self {
         let (cipher, sessions) = (SecretCipher::new(cluster_secret), SessionCipher::new(cluster_secret));
-        Self { client, cipher, sessions, clock, cached: Mutex::default(), last_sync: Mutex::default() }
-    }
-
-    fn cached(&self) -> MutexGuard<'_, Entries> {
-        self.cached.lock()
+        Self { client, cipher, sessions, clock, cached: ShardedRwLock::default(), last_sync: ShardedRwLock::default() }
     }
 
     /// Whether the local rows are recent enough for authentication.
     fn is_fresh(&self) -> bool {
-        let last_sync = *self.last_sync.lock();
+        let last_sync = *self.last_sync.read();
         last_sync.is_some_and(|last_sync| self.clock.elapsed().since(last_sync) < KEY_CACHE_TTL)
     }
 
@@ -106,7 +102,7 @@ impl AccessKeyCache {
     async fn read_linearizable(&self) -> S3Result<View> {
         let now = self.clock.elapsed();
         let view = self.client.read().await.map_err(|error| s3_error!(ServiceUnavailable, "{error}"))?;
-        let mut last_sync = self.last_sync.lock();
+        let mut last_sync = self.last_sync.write();
         *last_sync = (*last_sync).max(Some(now));
         Ok(view)
     }
@@ -114,7 +110,7 @@ impl AccessKeyCache {
     /// Returns the principal of a key. Uses the local rows while they are fresh, but confirms with a linearizable read before
     /// it rejects the key.
     pub async fn principal(&self, id: &str, token: Option<&SessionToken>) -> Result<Principal, GatewayError> {
-        let cached = self.cached().by_id.get(id).and_then(|entry| entry.principal.clone());
+        let cached = self.cached.read().by_id.get(id).and_then(|entry| entry.principal.clone());
         let cached = cached.filter(|(_, cached)| cached.as_ref() == token).map(|(principal, _)| principal);
         if self.is_fresh() {
             if let Some(principal) = cached.as_ref().filter(|cached| cached.is_current_at(self.client.applied_index()))
@@ -143,7 +139,7 @@ impl AccessKeyCache {
             Some((_, Err(_))) | None => self.load(view, id, token)?,
         };
         let bytes = principal.weight() + token.map_or(0, |token| 2 * token.as_str().len());
-        self.cached().entry(id, Some(bytes)).principal = Some((principal.clone(), token.cloned()));
+        self.cached.write().entry(id, Some(bytes)).principal = Some((principal.clone(), token.cloned()));
         Ok(principal)
     }
 
@@ -169,7 +165,7 @@ impl AccessKeyCache {
             other => other?,
         };
         let generation = generation(owner.as_ref());
-        let cached_key = self.cached().secret(id, generation).and_then(|secret| {
+        let cached_key = self.cached.read().secret(id, generation).and_then(|secret| {
             secret
                 .signing
                 .as_ref()
@@ -184,7 +180,7 @@ impl AccessKeyCache {
         let valid = signature.verify(&key);
         if valid {
             let signing = Some((day.to_owned(), region.to_owned(), key));
-            self.cached().entry(id, None).secret = Some(CachedSecret { generation, secret, signing });
+            self.cached.write().entry(id, None).secret = Some(CachedSecret { generation, secret, signing });
         }
         Ok(valid)
     }
@@ -198,7 +194,7 @@ impl AccessKeyCache {
     fn secret_of(&self, id: &str, owner: Option<&Principal>) -> S3Result<SecretKey> {
         let Some(key) = owner.and_then(Principal::key) else { return Ok(self.sessions.secret(id).as_str().into()) };
         let generation = generation(owner);
-        if let Some(cached) = self.cached().secret(id, generation) {
+        if let Some(cached) = self.cached.read().secret(id, generation) {
             return Ok(cached.secret.clone());
         }
         let secret = self.cipher.decrypt(id, &key.encrypted_secret).map_err(|error| {
@@ -207,7 +203,8 @@ impl AccessKeyCache {
             s3_error!(InvalidAccessKeyId, "The server cannot decrypt this access key. Ask its operator for a new one.")
         })?;
         let secret = SecretKey::from(secret.as_str());
-        self.cached().entry(id, None).secret = Some(CachedSecret { generation, secret: secret.clone(), signing: None });
+        self.cached.write().entry(id, None).secret =
+            Some(CachedSecret { generation, secret: secret.clone(), signing: None });
         Ok(secret)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::WallTime;
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::ShardedRwLock;
 use cairn_iam::Principal;
 use cairn_metadata::Client;
 use cairn_state_machine::operation::IdentityChange;
@@ -26,7 +26,7 @@ const SEEN_MAX: usize = 100_000;
 #[derive(Debug)]
 pub struct KeyUse {
     client: Client,
-    state: Mutex<State>,
+    state: ShardedRwLock<State>,
 }
 
 #[derive(Debug, Default)]
@@ -42,18 +42,18 @@ fn is_recent(time: Option<WallTime>, now: WallTime) -> bool {
 
 impl KeyUse {
     pub fn new(client: Client) -> Arc<Self> {
-        Arc::new(Self { client, state: Mutex::default() })
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        Arc::new(Self { client, state: ShardedRwLock::default() })
     }
 
     /// Notes an authenticated request. The use of a session counts for the key that created it, because removing that key ends it.
     pub fn record(self: &Arc<Self>, principal: &Principal, now: WallTime) {
         let Some(id) = principal.permanent_key() else { return };
-        let mut state = self.state();
-        if is_recent(state.seen.get(id).copied(), now) || state.batch.len() == BATCH_MAX {
+        let is_skipped = |state: &State| is_recent(state.seen.get(id).copied(), now) || state.batch.len() == BATCH_MAX;
+        if is_skipped(&self.state.read()) {
+            return;
+        }
+        let mut state = self.state.write();
+        if is_skipped(&state) {
             return;
         }
         if state.seen.len() == SEEN_MAX {
@@ -74,7 +74,7 @@ impl KeyUse {
     }
 
     async fn flush(&self, now: WallTime) {
-        let (mut batch, view) = (std::mem::take(&mut self.state().batch), self.client.read_stale());
+        let (mut batch, view) = (std::mem::take(&mut self.state.write().batch), self.client.read_stale());
         // Another gateway may have recorded the key.
         batch.retain(|id| !matches!(AccessKeyRow::get(&view, id), Ok(Some(key)) if is_recent(key.last_used, now)));
         drop(view);
@@ -84,7 +84,7 @@ impl KeyUse {
         let changes = batch.iter().cloned().map(IdentityChange::RecordKeyUse).collect();
         if let Err(error) = self.client.propose(vec![Operation::Identity(changes)]).await {
             tracing::debug!(%error, "cannot record the use of access keys; their next use will be recorded");
-            let mut state = self.state();
+            let mut state = self.state.write();
             batch.iter().for_each(|id| _ = state.seen.remove(id));
         }
     }

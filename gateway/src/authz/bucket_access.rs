@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_core::lock::Mutex;
+use cairn_core::lock::ShardedRwLock;
 use cairn_core::{BucketId, LogIndex};
 use cairn_iam::policy::{Caller, Policy, PolicyKind, S3_ARN_PREFIX};
 use cairn_iam::{ANONYMOUS, Denial, Principal, PrincipalKind, Reason, Request, ResourceGrant, Verdict, acl};
@@ -46,7 +46,7 @@ pub struct AccessConfig {
 
 /// Access configurations by bucket and by the index of their last change, which together determine them.
 #[derive(Debug, Default)]
-pub struct AccessConfigCache(Mutex<CachedConfigs>);
+pub struct AccessConfigCache(ShardedRwLock<CachedConfigs>);
 
 #[derive(Debug, Default)]
 struct CachedConfigs {
@@ -63,12 +63,12 @@ impl AccessConfigCache {
     }
 
     pub fn get(&self, view: &View, id: BucketId, row: &BucketRow) -> Result<BucketAccess, GatewayError> {
-        let (key, lock) = ((id, row.access_changed), || self.0.lock());
-        let cached = lock().configs.get(&key).cloned();
+        let key = (id, row.access_changed);
+        let cached = self.0.read().configs.get(&key).cloned();
         let config = match cached {
             Some(config) => config,
             None => {
-                let (config, mut cached) = (Arc::new(AccessConfig::read(view, id, row)?), lock());
+                let (config, mut cached) = (Arc::new(AccessConfig::read(view, id, row)?), self.0.write());
                 if cached.bytes > CACHE_BYTES_MAX {
                     *cached = CachedConfigs::default();
                 }

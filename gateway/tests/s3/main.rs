@@ -33,6 +33,7 @@ mod reads;
 mod rename;
 mod replication;
 mod requests;
+mod shared_locks;
 mod signature_scope;
 mod signatures;
 mod size_boundaries;

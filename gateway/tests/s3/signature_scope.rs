@@ -52,7 +52,11 @@ async fn upload_of_an_s3_client_is_no_admin_request() {
     for path in [MINIO, CAIRN] {
         server.http.put(path, "{}").await.ok();
         server.http.put(&format!("{path}?x-id=PutObject"), "{}").await.assert_error(403, "AccessDenied");
-        for (name, value) in [("amz-sdk-invocation-id", "1"), ("user-agent", "MinIO (linux; amd64) minio-go/v7.0.90"), ("origin", "http://page.example")] {
+        for (name, value) in [
+            ("amz-sdk-invocation-id", "1"),
+            ("user-agent", "MinIO (linux; amd64) minio-go/v7.0.90"),
+            ("origin", "http://page.example"),
+        ] {
             server.http.request("PUT", path).header(name, value).send().await.assert_error(403, "AccessDenied");
         }
     }

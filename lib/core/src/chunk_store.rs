@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use crate::chunk::{ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, CorruptBlock};
 use crate::ids::DriveId;
 use crate::latency::Latencies;
-use crate::lock::RwLock;
+use crate::lock::ShardedRwLock;
 
 /// A failed drive operation. Each variant says how the caller should react.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -216,13 +216,13 @@ pub trait ChunkStore: Send + Sync + Debug {
 /// The drives that this process can reach, by id. Components share the whole set because placement changes at runtime.
 #[derive(Debug, Default)]
 pub struct Drives {
-    stores: RwLock<BTreeMap<DriveId, Arc<dyn ChunkStore>>>,
+    stores: ShardedRwLock<BTreeMap<DriveId, Arc<dyn ChunkStore>>>,
 }
 
 impl Drives {
     pub fn new(stores: impl IntoIterator<Item = Arc<dyn ChunkStore>>) -> Arc<Self> {
         let stores = stores.into_iter().map(|store| (store.drive(), store)).collect();
-        Arc::new(Self { stores: RwLock::new(stores) })
+        Arc::new(Self { stores: ShardedRwLock::new(stores) })
     }
 
     /// Returns the drive's store, or `Unavailable` if it is not connected.

@@ -69,7 +69,7 @@ fn freeze(shared: &Shared) -> Option<FrozenMemtable> {
     if sources.frozen.is_some() {
         return sources.frozen.clone();
     }
-    if shared.published.lock().index == sources.tree.index() {
+    if shared.published.read().index == sources.tree.index() {
         return None;
     }
     // Create it before blocking the writer.

@@ -13,7 +13,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_core::lock::RwLock;
+use cairn_core::lock::ShardedRwLock;
 
 /// A key and its value. `None` is a tombstone.
 pub type Row = (Bytes, Option<Bytes>);
@@ -69,7 +69,7 @@ impl Versions {
 /// writes, because versions up to that index no longer change.
 #[derive(Debug, Default)]
 pub struct Memtable {
-    rows: RwLock<BTreeMap<Bytes, Versions>>,
+    rows: ShardedRwLock<BTreeMap<Bytes, Versions>>,
 }
 
 impl Memtable {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_core::lock::Mutex;
+use cairn_core::lock::{Mutex, ShardedRwLock};
 use cairn_core::{Entropy, LogIndex};
 use cairn_journal::files::FileSystem;
 
@@ -69,7 +69,7 @@ pub(crate) struct Writer {
 
 pub(crate) struct Shared {
     pub options: LsmOptions,
-    pub published: Mutex<Published>,
+    pub published: ShardedRwLock<Published>,
     /// Held while applying an index and while swapping the memtable.
     pub writer: Mutex<Writer>,
     /// Serializes flushes and repairs.
@@ -96,11 +96,11 @@ impl Shared {
     }
 
     pub fn sources(&self) -> Arc<Sources> {
-        self.published.lock().sources.clone()
+        self.published.read().sources.clone()
     }
 
     pub fn tree(&self) -> Arc<Tree> {
-        self.published.lock().sources.tree.clone()
+        self.published.read().sources.tree.clone()
     }
 
     /// Marks the memtable as corrupt.
@@ -115,7 +115,7 @@ impl Shared {
 
     /// Replaces the published sources. The old ones are dropped outside the lock, because that may close files.
     pub fn publish(&self, change: impl FnOnce(&Published) -> Sources) {
-        let mut published = self.published.lock();
+        let mut published = self.published.write();
         let sources = Arc::new(change(&published));
         let replaced = std::mem::replace(&mut published.sources, sources);
         drop(published);
@@ -156,7 +156,7 @@ impl LsmStore {
         let sources = Arc::new(Sources { active: Arc::new(active), frozen: None, tree, purges: purges.clone() });
         let shared = Shared {
             options,
-            published: Mutex::new(Published { index: set.index(), sources }),
+            published: ShardedRwLock::new(Published { index: set.index(), sources }),
             writer: Mutex::default(),
             maintenance: Mutex::default(),
             compacting: Mutex::default(),
@@ -185,7 +185,7 @@ impl LsmStore {
             return Err(LsmError::Stopped);
         }
         let active = {
-            let published = self.shared.published.lock();
+            let published = self.shared.published.read();
             assert!(index > published.index, "index {index} is applied after {}", published.index);
             published.sources.active.clone()
         };
@@ -195,17 +195,17 @@ impl LsmStore {
         writer.partly_applied = true;
         active.apply(index, effects);
         writer.partly_applied = false;
-        self.shared.published.lock().index = index;
+        self.shared.published.write().index = index;
         Ok(())
     }
 
     pub fn applied(&self) -> LogIndex {
-        self.shared.published.lock().index
+        self.shared.published.read().index
     }
 
     /// Returns a snapshot at the last applied index.
     pub fn view(&self) -> View {
-        let published = self.shared.published.lock();
+        let published = self.shared.published.read();
         View::new(published.index, published.sources.clone())
     }
 
@@ -232,7 +232,7 @@ impl LsmStore {
 
     pub fn stats(&self) -> LsmStats {
         let (applied, sources) = {
-            let published = self.shared.published.lock();
+            let published = self.shared.published.read();
             (published.index, published.sources.clone())
         };
         let (stats, levels) = (sources.active.stats(), &sources.tree.levels);

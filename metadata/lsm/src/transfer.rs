@@ -109,7 +109,7 @@ impl LsmStore {
         let OpenSet { tree, active } = set;
         let index = tree.index();
         let _writer = shared.writer.lock();
-        let mut published = shared.published.lock();
+        let mut published = shared.published.write();
         assert!(index > published.index, "cannot install index {index} over the newer index {}", published.index);
         published.index = index;
         let sources = Sources { active, frozen: None, tree, purges: shared.purges.clone() };

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_core::lock::RwLock;
+use cairn_core::lock::ShardedRwLock;
 use cairn_state_machine::Table;
 
 use crate::apply::state::Effect;
@@ -34,7 +34,7 @@ pub struct RowCache {
     changed: AtomicU64,
     /// The index of the last change to a layout table.
     layout_changed: AtomicU64,
-    cached: RwLock<CachedRows>,
+    cached: ShardedRwLock<CachedRows>,
 }
 
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 //! The rows and this state change under one lock, so a flush sees both at the same index.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,6 +42,8 @@ const TERM_STARTS_MAX: usize = 64;
 pub struct Applied {
     inner: Mutex<Inner>,
     index: Sender<LogIndex>,
+    /// The same value, for requests to read without a lock.
+    index_number: AtomicU64,
     row_cache: Arc<RowCache>,
     policy: FlushPolicy,
     version: AtomicU8,
@@ -144,10 +146,11 @@ impl Applied {
             snapshot_index: LogIndex(0),
             low_space: false,
         };
-        let version = AtomicU8::new(version);
+        let (version, index_number) = (AtomicU8::new(version), AtomicU64::new(index.0));
         let (index, reclaim_urgent, flush_wanted) = (Sender::new(index), AtomicBool::new(false), Notify::new());
         let row_cache = Arc::default();
         Self {
+            index_number,
             inner: Mutex::new(inner),
             index,
             row_cache,
@@ -195,7 +198,13 @@ impl Applied {
     }
 
     pub fn index(&self) -> LogIndex {
-        *self.index.borrow()
+        LogIndex(self.index_number.load(Ordering::Acquire))
+    }
+
+    fn publish_index(&self, index: LogIndex) {
+        // The number comes first, so that a receiver that has seen the index finds it there too.
+        self.index_number.store(index.0, Ordering::Release);
+        self.index.replace(index);
     }
 
     pub(crate) fn row_cache(&self) -> &Arc<RowCache> {
@@ -276,7 +285,7 @@ impl Applied {
         }
         drop(inner);
         self.stripe_observers.notify(step.effects);
-        self.index.replace(index);
+        self.publish_index(index);
         self.change_watchers.notify(step.effects);
         Ok(())
     }
@@ -297,7 +306,7 @@ impl Applied {
         inner.snapshot_index = index;
         drop(inner);
         self.stripe_observers.notify_replaced();
-        self.index.replace(index);
+        self.publish_index(index);
         self.change_watchers.notify_all();
         Ok(())
     }

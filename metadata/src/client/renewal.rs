@@ -136,12 +136,7 @@ enum RenewError {
 /// Publishes the current watermarks. They bind the session from before the proposal, which may commit even if no
 /// response arrives.
 async fn publish(node: &Node, session: &Arc<Session>) -> Result<Watermarks, RenewError> {
-    let published = {
-        let mut watermarks = session.watermarks();
-        let published = watermarks.publishable(node.rows.applied());
-        watermarks.commit_to(published);
-        published
-    };
+    let published = session.commit_to_publishable(|| node.rows.applied());
     let renewal = Operation::RenewSession {
         id: session.id(),
         write_watermark: published.write_watermark,
@@ -152,7 +147,7 @@ async fn publish(node: &Node, session: &Arc<Session>) -> Result<Watermarks, Rene
     let response = node.proposer.in_session(session, &[renewal]).await.map_err(RenewError::Propose)?;
     match response.outcomes.as_slice() {
         [Outcome::Done] => {
-            session.watermarks().renewed(earliest);
+            session.writes().renewed(earliest);
             Ok(published)
         }
         [Outcome::Rejected(Rejection::SessionEnded)] => Err(RenewError::Ended),
@@ -162,7 +157,7 @@ async fn publish(node: &Node, session: &Arc<Session>) -> Result<Watermarks, Rene
 
 /// Ends the session. If that fails, the session expires.
 async fn end(node: &Node, session: &Arc<Session>) {
-    let (tickets, views) = session.watermarks().outstanding();
+    let (tickets, views) = session.outstanding();
     if tickets > 0 || views > 0 {
         tracing::warn!(session = %session.id(), tickets, views, "closing a metadata session that still has open tickets or views");
     }

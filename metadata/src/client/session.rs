@@ -5,11 +5,11 @@ pub mod window;
 
 use std::sync::Arc;
 
-use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_core::lock::{Mutex, MutexGuard, ShardId, Shards};
 use cairn_core::{LogIndex, SessionId, WriteId};
 use cairn_state_machine::rows::session::SessionKind;
 
-use watermarks::{WatermarkTracker, Watermarks};
+use watermarks::{ViewTracker, Watermarks, WriteTracker};
 use window::Window;
 
 /// A session, shared by its requests, tickets and views.
@@ -18,7 +18,8 @@ pub struct Session {
     id: SessionId,
     kind: SessionKind,
     window: Window,
-    watermarks: Mutex<WatermarkTracker>,
+    writes: Mutex<WriteTracker>,
+    views: Shards<ViewTracker>,
 }
 
 impl Session {
@@ -28,7 +29,8 @@ impl Session {
             id,
             kind,
             window: Window::default(),
-            watermarks: Mutex::new(WatermarkTracker::new(registered)),
+            writes: Mutex::new(WriteTracker::new(registered)),
+            views: Shards::new(|| ViewTracker::new(registered)),
         })
     }
 
@@ -44,16 +46,38 @@ impl Session {
         &self.window
     }
 
-    /// Locks the watermarks. Hold the guard only briefly.
-    pub(crate) fn watermarks(&self) -> MutexGuard<'_, WatermarkTracker> {
-        self.watermarks.lock()
+    pub(crate) fn writes(&self) -> MutexGuard<'_, WriteTracker> {
+        self.writes.lock()
     }
 
-    /// The watermarks that could be published now. `applied` is called under the lock, so any view opened afterwards is
+    pub(crate) fn views(&self, shard: ShardId) -> MutexGuard<'_, ViewTracker> {
+        self.views.lock(shard)
+    }
+
+    /// The watermarks that could be published now. `applied` is called while all views are locked, so any view opened afterwards is
     /// at that index or later.
     pub(crate) fn publishable(&self, applied: impl FnOnce() -> LogIndex) -> Watermarks {
-        let watermarks = self.watermarks();
-        watermarks.publishable(applied())
+        let views = self.views.lock_all();
+        self.watermarks(&views, applied())
+    }
+
+    /// Like [`Self::publishable`], but the result is binding from now on.
+    pub(crate) fn commit_to_publishable(&self, applied: impl FnOnce() -> LogIndex) -> Watermarks {
+        let mut views = self.views.lock_all();
+        let published = self.watermarks(&views, applied());
+        views.iter_mut().for_each(|shard| shard.commit_to(published.read_watermark));
+        published
+    }
+
+    fn watermarks(&self, views: &[MutexGuard<'_, ViewTracker>], applied: LogIndex) -> Watermarks {
+        let read_watermark = views.iter().map(|shard| shard.watermark(applied)).min().expect("there are shards");
+        Watermarks { write_watermark: self.writes().watermark(), read_watermark }
+    }
+
+    /// The numbers of outstanding tickets and views.
+    pub(crate) fn outstanding(&self) -> (usize, usize) {
+        let tickets = self.writes().outstanding();
+        (tickets, self.views.lock_all().iter().map(|shard| shard.outstanding()).sum())
     }
 }
 
@@ -69,7 +93,7 @@ pub struct WriteTicket {
 
 impl WriteTicket {
     pub(crate) fn begin(session: Arc<Session>) -> Self {
-        let first = session.watermarks().begin_write();
+        let first = session.writes().begin_write();
         Self { session, first }
     }
 
@@ -80,12 +104,12 @@ impl WriteTicket {
     /// Allocates another unique id protected by this ticket: for a chunk placed on another drive, a further extent, or
     /// a manifest.
     pub fn next_id(&self) -> WriteId {
-        WriteId { session: self.session.id, counter: self.session.watermarks().next_counter() }
+        WriteId { session: self.session.id, counter: self.session.writes().next_counter() }
     }
 }
 
 impl Drop for WriteTicket {
     fn drop(&mut self) {
-        self.session.watermarks().end_write(self.first);
+        self.session.writes().end_write(self.first);
     }
 }

@@ -5,6 +5,7 @@ use core::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::lock::ShardId;
 use cairn_core::{BucketId, LogIndex};
 use cairn_lsm::{LsmError, ReadClass};
 use cairn_state_machine::past::{AsOf, PastRows};
@@ -34,7 +35,7 @@ struct Inner {
 }
 
 impl View {
-    /// Opens a view at the applied index and registers it with a session. Both happen under the watermark lock, so the
+    /// Opens a view at the applied index and registers it with a session. Both happen under a lock of its views, so the
     /// session cannot publish a watermark above a view that is being opened.
     pub(crate) fn open(node: &Node, session: &Arc<Session>) -> Self {
         let class = match session.kind() {
@@ -42,12 +43,13 @@ impl View {
             // Repair bounds its own concurrency, and client load must not abort its scans.
             SessionKind::Repair => ReadClass::Essential,
         };
-        let mut watermarks = session.watermarks();
+        let shard = ShardId::of_this_thread();
+        let mut views = session.views(shard);
         let rows = RowsAt(node.rows.view().with_class(class));
         let index = rows.0.index();
-        watermarks.open_view(index);
-        drop(watermarks);
-        let registration = Some(Registration { session: session.clone(), index });
+        views.open_view(index);
+        drop(views);
+        let registration = Some(Registration { session: session.clone(), shard, index });
         let row_cache = node.applied.row_cache().clone();
         Self { inner: Arc::new(Inner { rows, row_cache, registration }), as_of: None }
     }
@@ -67,9 +69,9 @@ impl View {
     /// The same rows, for a long job that client load must not abort. Its reads are not limited, so the caller must bound the
     /// number of such jobs.
     pub fn for_background_job(&self) -> Self {
-        self.background_view(self.inner.registration.as_ref().map(|Registration { session, index }| {
-            session.watermarks().open_view(*index);
-            Registration { session: session.clone(), index: *index }
+        self.background_view(self.inner.registration.as_ref().map(|Registration { session, shard, index }| {
+            session.views(*shard).open_view(*index);
+            Registration { session: session.clone(), shard: *shard, index: *index }
         }))
     }
 
@@ -146,12 +148,13 @@ impl RowSource for Inner {
 #[derive(Debug)]
 struct Registration {
     session: Arc<Session>,
+    shard: ShardId,
     index: LogIndex,
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.session.watermarks().close_view(self.index);
+        self.session.views(self.shard).close_view(self.index);
     }
 }
 

@@ -28,7 +28,9 @@ pub enum CredentialsError {
         "set both CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY (or MINIO_ROOT_USER and MINIO_ROOT_PASSWORD), or neither"
     )]
     Incomplete,
-    #[error("--root-access-key (or CAIRN_ROOT_ACCESS_KEY, or MINIO_ROOT_USER) must have 3 to 128 letters, digits or any of -_.+=@")]
+    #[error(
+        "--root-access-key (or CAIRN_ROOT_ACCESS_KEY, or MINIO_ROOT_USER) must have 3 to 128 letters, digits or any of -_.+=@"
+    )]
     InvalidAccessKey,
     #[error(
         "--root-secret-key (or CAIRN_ROOT_SECRET_KEY, or MINIO_ROOT_PASSWORD) must have 8 to 128 printable ASCII characters and no spaces"

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use cairn_core::DriveId;
 use cairn_core::latency::Histogram;
-use cairn_core::lock::{Mutex, MutexGuard, RwLock};
+use cairn_core::lock::{Mutex, MutexGuard, ShardedRwLock};
 use tokio::time::Instant;
 
 use crate::stripe_placement::StripePlacement;
@@ -55,7 +55,7 @@ const AVOID_PERIOD_MAX: Duration = Duration::from_secs(60);
 /// Shared by a reader and its clones.
 #[derive(Debug)]
 pub(super) struct HedgePolicy {
-    drives: RwLock<BTreeMap<DriveId, Arc<DriveLatency>>>,
+    drives: ShardedRwLock<BTreeMap<DriveId, Arc<DriveLatency>>>,
     /// In microseconds, by size class.
     hedge_delay: [AtomicU64; SIZE_CLASSES],
     responses: AtomicU64,
@@ -86,7 +86,7 @@ impl Default for HedgePolicy {
     fn default() -> Self {
         let first = HEDGE_DELAY_INITIAL.as_micros() as u64;
         Self {
-            drives: RwLock::default(),
+            drives: ShardedRwLock::default(),
             hedge_delay: std::array::from_fn(|_| AtomicU64::new(first)),
             responses: AtomicU64::new(0),
             tokens: AtomicU64::new(TOKENS_MAX),

@@ -21,30 +21,20 @@ pub struct Watermarks {
     pub read_watermark: LogIndex,
 }
 
-/// A session's outstanding tickets and views.
+/// A session's outstanding tickets.
 #[derive(Debug)]
-pub struct WatermarkTracker {
+pub struct WriteTracker {
     registered: LogIndex,
     next_counter: u64,
     /// The next write jumps to this counter. Jumping earlier would give an idle session a new watermark to publish
     /// after every renewal.
     counter_min: u64,
     tickets: BTreeSet<u64>,
-    views: BTreeMap<LogIndex, u32>,
-    /// The published read watermark, or the registration index. No view may be opened below it.
-    floor: LogIndex,
 }
 
-impl WatermarkTracker {
+impl WriteTracker {
     pub fn new(registered: LogIndex) -> Self {
-        Self {
-            registered,
-            next_counter: 1,
-            counter_min: 0,
-            tickets: BTreeSet::new(),
-            views: BTreeMap::new(),
-            floor: registered,
-        }
+        Self { registered, next_counter: 1, counter_min: 0, tickets: BTreeSet::new() }
     }
 
     /// Records that a renewal was committed at `index` or later. Subsequent counters encode this, so metadata that is
@@ -74,6 +64,29 @@ impl WatermarkTracker {
         assert!(self.tickets.remove(&counter), "a ticket must end exactly once");
     }
 
+    /// It never decreases.
+    pub fn watermark(&self) -> u64 {
+        self.tickets.first().copied().unwrap_or(self.next_counter)
+    }
+
+    pub fn outstanding(&self) -> usize {
+        self.tickets.len()
+    }
+}
+
+/// Some of a session's open views. The session's watermark is the lowest of those of its trackers.
+#[derive(Debug)]
+pub struct ViewTracker {
+    views: BTreeMap<LogIndex, u32>,
+    /// The published read watermark, or the registration index. No view may be opened below it.
+    floor: LogIndex,
+}
+
+impl ViewTracker {
+    pub fn new(registered: LogIndex) -> Self {
+        Self { views: BTreeMap::new(), floor: registered }
+    }
+
     pub fn open_view(&mut self, index: LogIndex) {
         assert!(index >= self.floor, "view at {index} is below the published watermark {}", self.floor);
         *self.views.entry(index).or_default() += 1;
@@ -87,23 +100,18 @@ impl WatermarkTracker {
         }
     }
 
-    /// The watermarks that could be published when the rows are at `applied`.
-    pub fn publishable(&self, applied: LogIndex) -> Watermarks {
-        Watermarks {
-            write_watermark: self.tickets.first().copied().unwrap_or(self.next_counter),
-            read_watermark: self.views.first_key_value().map_or(applied.max(self.floor), |(&oldest, _)| oldest),
-        }
+    /// The watermark that could be published when the rows are at `applied`.
+    pub fn watermark(&self, applied: LogIndex) -> LogIndex {
+        self.views.first_key_value().map_or(applied.max(self.floor), |(&oldest, _)| oldest)
     }
 
-    /// Call before proposing the watermarks. They are binding from now on.
-    pub fn commit_to(&mut self, published: Watermarks) {
-        assert!(self.tickets.first().is_none_or(|&oldest| oldest >= published.write_watermark));
-        assert!(self.views.first_key_value().is_none_or(|(&oldest, _)| oldest >= published.read_watermark));
-        self.floor = self.floor.max(published.read_watermark);
+    /// Call before proposing the watermark. It is binding from now on.
+    pub fn commit_to(&mut self, published: LogIndex) {
+        assert!(self.views.first_key_value().is_none_or(|(&oldest, _)| oldest >= published));
+        self.floor = self.floor.max(published);
     }
 
-    /// The numbers of outstanding tickets and views.
-    pub fn outstanding(&self) -> (usize, usize) {
-        (self.tickets.len(), self.views.values().map(|&count| count as usize).sum())
+    pub fn outstanding(&self) -> usize {
+        self.views.values().map(|&count| count as usize).sum()
     }
 }

@@ -1,0 +1,33 @@
+//! The locks that all requests take, which would limit a machine with many cores.
+
+use std::collections::BTreeMap;
+
+use cairn_core::lock;
+use cairn_erasure::testing::seeded_bytes;
+
+use crate::support::Server;
+
+/// The runtime has one thread, so the trace covers the whole server.
+#[tokio::test]
+async fn small_get_takes_at_most_two_locks_that_all_requests_share() {
+    let server = Server::start().await.with_bucket().await;
+    // The objects begin on different drives.
+    let paths: Vec<String> = (0..16).map(|number| format!("/bucket/{number}")).collect();
+    for path in &paths {
+        server.http.put(path, seeded_bytes(1, 100_000)).await.ok();
+    }
+    // For each lock, the fewest acquisitions by any request. Those of a drive, a request or a background task reach zero.
+    let mut shared: Option<BTreeMap<usize, Vec<_>>> = None;
+    for path in paths.iter().chain(&paths) {
+        let get = server.http.request("GET", path).header("range", "bytes=0-4095");
+        let mut taken = BTreeMap::<usize, Vec<_>>::new();
+        for acquisition in lock::trace(async { drop(get.send().await.ok()) }).await {
+            taken.entry(acquisition.address).or_default().push(acquisition.caller.to_string());
+        }
+        for (address, callers) in shared.get_or_insert_with(|| taken.clone()) {
+            callers.truncate(taken.get(address).map_or(0, Vec::len));
+        }
+    }
+    let callers: Vec<String> = shared.unwrap().into_values().flatten().collect();
+    assert!((1..=2).contains(&callers.len()), "only the budget is shared: {callers:#?}");
+}
