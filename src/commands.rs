@@ -328,7 +328,7 @@ enum Command {
     #[command(
         after_help = "Examples:\n  cairn bench put                      # the server in ./cairn-data, 10 MiB objects, concurrency 20\n  cairn bench put --size 4KiB --concurrency 64 --duration 10s --json\n  cairn bench get --endpoint http://127.0.0.1:9000 --size 16MiB --concurrency 8 --verify\n  cairn bench get --endpoint https://s3.example.org --ca ./ca.pem\n  cairn bench mixed --mix 45/30/15/10\n  cairn bench compare http://127.0.0.1:9000 http://127.0.0.1:9100"
     )]
-    Bench(bench::BenchArgs),
+    Bench(Box<bench::BenchArgs>),
     /// Print a shell completion script
     #[command(
         after_help = "Examples:\n  source <(cairn completions bash)\n  cairn completions zsh > ~/.zfunc/_cairn\n  cairn completions fish > ~/.config/fish/completions/cairn.fish"

@@ -391,7 +391,11 @@ mod tests {
             let mut layout = Layout::read(&rows(&[DriveState::Active; 3])).unwrap();
             layout.active.drives.values_mut().for_each(|it| it.node = NodeId(it.drive.0 % nodes));
             let [mirror, wider] = [2, 3].map(Geometry::standard_for);
-            assert_eq!(layout.keeps_failure_domains(layout.active.all().0, mirror, wider), keeps, "{nodes} nodes");
+            assert_eq!(
+                layout.keeps_failure_domains(layout.active.all().iter().collect::<BTreeSet<_>>(), mirror, wider),
+                keeps,
+                "{nodes} nodes"
+            );
         }
     }
 

@@ -140,7 +140,7 @@ mod tests {
             let pool = pool.clone();
             async move { pool.run(INLINE_BYTES_MAX + 1, move || ended.recv().is_err()).await }
         });
-        while pool.slots.as_ref().unwrap().available_permits() > 0 {
+        while pool.slots.available_permits() > 0 {
             tokio::task::yield_now().await;
         }
         let mut unpolled = pin!(pool.run(INLINE_BYTES_MAX + 1, || "first"));

@@ -159,6 +159,11 @@ impl JournalHandle {
         self.control(move |journal| journal.remove_segment(ordinal)).await
     }
 
+    /// As [`Journal::start_segment`](crate::Journal::start_segment).
+    pub async fn start_segment(&self) -> SharedResult<()> {
+        self.control(Journal::start_segment).await
+    }
+
     /// As [`Journal::remove_segments_below`](crate::Journal::remove_segments_below).
     pub async fn remove_segments_below(&self, ordinal: u32) -> SharedResult<usize> {
         self.control(move |journal| journal.remove_segments_below(ordinal)).await

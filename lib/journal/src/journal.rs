@@ -90,9 +90,15 @@ impl Journal {
         self.writer.remove_segments(&[ordinal]).map(|removed| removed > 0)
     }
 
-    /// Durably removes all segments below `ordinal` except the active one, and returns their number.
+    /// Durably removes all segments below `ordinal` except the active one, and returns their number. That includes those that
+    /// the start could not read.
     pub fn remove_segments_below(&mut self, ordinal: u32) -> Result<usize, JournalError> {
         self.writer.remove_segments_below(ordinal)
+    }
+
+    /// Seals the active segment and starts another. If that fails with [`JournalError::Full`], the active one usually remains.
+    pub fn start_segment(&mut self) -> Result<(), JournalError> {
+        self.writer.start_segment()
     }
 
     /// Makes the next start inspect a segment instead of loading it from the index file. For use after a failed read.

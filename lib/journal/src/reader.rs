@@ -87,7 +87,7 @@ impl Reader {
         location: RecordLocation,
         expected: &RecordName,
         bytes: u64,
-        fetch: fn(&Self, &dyn File, RecordLocation, Range<u64>) -> Result<Bytes, JournalError>,
+        fetch: impl Fn(&Self, &dyn File, RecordLocation, Range<u64>) -> Result<Bytes, JournalError>,
     ) -> Result<Record, JournalError> {
         let (segment, file) = self.segments.file(location)?;
         let front = fetch(self, &*file, location, 0..location.length.min(bytes))?;
@@ -143,6 +143,14 @@ impl Reader {
         file.read_exact_at_direct(buffer.as_full_slice(), location.offset)
             .map_err(|source| self.read_error(location, source))?;
         self.split(&segment.key, location, expected, &buffer.into_bytes())
+    }
+
+    /// The records that a start would find in a segment, according to the device. It verifies the footer or, if there is none yet, all
+    /// headers. Blocks.
+    ///
+    /// Fails with [`JournalError::Damaged`] if the start would report damage, and with [`JournalError::Gone`] or [`JournalError::Io`].
+    pub fn list_on_device(&self, segment: u32) -> Result<Vec<RecordInfo>, JournalError> {
+        crate::recovery::verify::list_on_device(&self.segments, segment)
     }
 
     /// Whether the first block of the location's segment, or of the oldest or newest segment, is readable. Blocks.

@@ -14,6 +14,7 @@ mod plan;
 mod redo_deletes;
 mod scan;
 mod source;
+pub(crate) mod verify;
 
 /// Callbacks from [`Journal::open`](crate::Journal::open). All `verify` calls come first, then the reports, each in
 /// segment and offset order. Reported records are synced, and may be served, only after `open` returns.

@@ -139,6 +139,8 @@ pub(crate) struct Writer {
     punched: BTreeSet<u32>,
     /// Segments that were removed since the directory was last synced for that.
     removed: Vec<u32>,
+    /// Files that the start could not identify because of read errors.
+    pub unreadable: BTreeSet<u32>,
     batch_finder: BatchFinder,
     index: Option<IndexFile>,
     poisoned: Option<Arc<str>>,
@@ -165,6 +167,7 @@ impl Writer {
             durable,
             punched: BTreeSet::new(),
             removed: Vec::new(),
+            unreadable: BTreeSet::new(),
             batch_finder: BatchFinder::default(),
             index,
             poisoned: None,
@@ -392,13 +395,14 @@ impl Writer {
         let active = self.active.as_ref().map(|active| active.segment.key.ordinal);
         let mut removed = 0;
         for &ordinal in ordinals.iter().filter(|&&ordinal| Some(ordinal) != active) {
-            if self.segments.get(ordinal).is_none() {
+            if self.segments.get(ordinal).is_none() && !self.unreadable.contains(&ordinal) {
                 continue;
             }
             let path = self.segments.path(ordinal);
             // If removal fails, the segment remains readable.
             self.segments.files.remove(&path).map_err(|source| JournalError::io("remove", &path, source))?;
             self.segments.remove(ordinal);
+            self.unreadable.remove(&ordinal);
             self.batch_finder.forget(ordinal);
             self.removed.push(ordinal);
             removed += 1;
@@ -420,8 +424,13 @@ impl Writer {
     }
 
     pub fn remove_segments_below(&mut self, ordinal: u32) -> Result<usize, JournalError> {
-        let below: Vec<u32> = self.segments.ordinals().into_iter().filter(|&o| o < ordinal).collect();
-        self.remove_segments(&below)
+        let all = self.segments.ordinals().into_iter().chain(self.unreadable.iter().copied());
+        self.remove_segments(&all.filter(|&other| other < ordinal).collect::<Vec<_>>())
+    }
+
+    pub fn start_segment(&mut self) -> Result<(), JournalError> {
+        self.check_not_poisoned()?;
+        self.roll(BLOCK_BYTES)
     }
 
     fn write_group(&mut self, appends: &[Append], clean: bool) -> Result<Vec<RecordLocation>, JournalError> {

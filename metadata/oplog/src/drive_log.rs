@@ -18,6 +18,7 @@ use crate::error::OpLogError;
 use crate::group::{GroupDecodeError, GroupDigest, GroupHead, GroupName, GroupNumber, StoredName};
 use crate::options::{LOG_DIR, LogDrive, OWNER, Options};
 use crate::scan::{DriveScan, ScannedGroup};
+use crate::segments::Rewrite;
 
 #[derive(Debug)]
 pub(crate) struct DriveLog {
@@ -25,6 +26,8 @@ pub(crate) struct DriveLog {
     pub locations: RecordLocations,
     /// Whether opening the journal discarded invalid data at its end.
     pub was_torn: bool,
+    /// Set if the scan was [incomplete](DriveScan::incomplete).
+    pub rewrite: Option<Rewrite>,
     journal: Option<Journal>,
     options: JournalOptions,
 }
@@ -115,6 +118,7 @@ impl DriveLog {
             drive,
             locations: RecordLocations::default(),
             was_torn: false,
+            rewrite: None,
             journal: None,
             options: journal_options,
         };
@@ -136,6 +140,10 @@ impl DriveLog {
             log.add_record(record, &mut scan)?;
         }
         record_damage(&collector.damages, &mut scan);
+        if scan.incomplete {
+            tracing::warn!(dir = %log.dir().display(), "records of the operation log are damaged; check the disk");
+            log.rewrite = Some(Rewrite::Wanted);
+        }
         Ok((log, scan))
     }
 

@@ -9,6 +9,7 @@
 //! append       queue -> group -> r journals -> acknowledge in order           (oplog, pipeline, in_flight)
 //! read         entry cache, or any drive that has the group                   (cache, read)
 //! drive fault  hedge or fail over, then re-replicate in the background        (hedging, in_flight, rereplication)
+//! damage       find it, then replace the copy or the drive's segments        (scrub, rereplication, rewrite)
 //! reconfigure  copy -> pause appends -> new epoch -> its first group          (reconfigure, pipeline/change)
 //! open         scan -> decide -> copy -> new epoch -> its first group         (recover, start, recovered)
 //! ```
@@ -52,6 +53,7 @@ mod recover;
 mod recovered;
 mod rejection;
 mod rereplication;
+mod rewrite;
 mod scan;
 mod scrub;
 mod segments;

@@ -170,12 +170,12 @@ impl OpLog {
         let mut segments = Vec::new();
         let mut healthy = Vec::new();
         for (position, log) in logs.into_iter().enumerate() {
-            let (id, journal, locations) = log.into_parts();
+            let (rewrite, (id, journal, locations)) = (log.rewrite, log.into_parts());
             let highest = locations.highest(|name| epoch.includes(name));
             let epoch_segment = locations.epoch(epoch.id).map(|location| location.segment);
             // No writes are in flight, so the contents of all segments up to the last one are known.
             let newest = highest.keys().copied().chain(epoch_segment).max().unwrap_or(0);
-            segments.push(SegmentUsage { highest, newest, epoch: epoch_segment });
+            segments.push(SegmentUsage { highest, newest, epoch: epoch_segment, rewrite });
             let reader = journal.as_ref().map(|journal| journal.reader().clone());
             let handle = match journal {
                 Some(journal) if has_epoch.contains(position) && epoch.quorum.contains(id) => {
@@ -339,6 +339,7 @@ impl OpLog {
         let id = |drive: &usize| drives[*drive].id;
         let usage = drives.iter();
         let awaited = pipeline.awaited(self.shared.clock().elapsed());
+        let rewrites = pipeline.tracker.healthy().iter().filter_map(|&drive| pipeline.rewrite_of(drive)).count();
         Stats {
             epoch: pipeline.epoch.clone(),
             healthy: pipeline.tracker.healthy().iter().map(id).collect(),
@@ -346,7 +347,7 @@ impl OpLog {
             failures: pipeline.failed.clone(),
             awaited: awaited.map(|(drive, waited)| (id(&drive), waited)).collect(),
             stopped: pipeline.stopped().is_some(),
-            under_replicated: pipeline.under_replicated,
+            under_replicated: pipeline.under_replicated + rewrites,
             copied: pipeline.counters.copied,
             acknowledged: pipeline.tracker.acknowledged(),
             floor: pipeline.floor_acknowledged,

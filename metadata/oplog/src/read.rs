@@ -17,14 +17,24 @@ use crate::pipeline::{Effects, EntryLocation};
 pub(crate) async fn read(shared: &Arc<Shared>, range: Range<u64>, bytes_max: usize) -> Result<Vec<Bytes>, OpLogError> {
     let mut entries: Vec<Bytes> = Vec::new();
     let mut bytes = 0;
-    let mut index = range.start;
+    let (mut index, mut has_retried) = (range.start, false);
     while index < range.end && (entries.is_empty() || bytes < bytes_max) {
         let found = lookup(shared, index, range.end)?;
         let batch = match found {
             Found::Cached(batch) => batch,
             Found::Stored(located) => {
-                let group = read_stored(shared, located.name, &located.locations).await?;
-                extract_entries(&group, &located, index, range.end)
+                let has_moved = || {
+                    shared
+                        .pipeline()
+                        .locate(index)
+                        .is_some_and(|now| now.locations.iter().any(|copy| !located.locations.contains(copy)))
+                };
+                match read_stored(shared, located.name, &located.locations).await {
+                    Ok(group) => extract_entries(&group, &located, index, range.end),
+                    // A rewrite may have removed the segment after the lookup.
+                    Err(_) if !std::mem::replace(&mut has_retried, true) && has_moved() => continue,
+                    Err(error) => return Err(error),
+                }
             }
         };
         for entry in batch {

@@ -238,7 +238,7 @@ async fn open_joining_drive(shared: &Arc<Shared>, drive: LogDrive) -> Result<usi
         check_returning_drives(&[scan], &epoch, Some(&recorder.recorded.lock()), &shared.options().directives)
             .map_err(|rejection| OpLogError::Rejected { rejection, failed: Vec::new() })?;
     }
-    let (dir, (_, journal, locations)) = (log.dir(), log.into_parts());
+    let (dir, rewrite, (_, journal, locations)) = (log.dir(), log.rewrite, log.into_parts());
     let journal = journal.expect("the journal was just created");
     // The drive's old groups are void or have enough copies elsewhere, so its segments may be reclaimed.
     let highest = locations.highest(|name| epoch.includes(name));
@@ -247,8 +247,11 @@ async fn open_joining_drive(shared: &Arc<Shared>, drive: LogDrive) -> Result<usi
     let handle = JournalHandle::start(journal, shared.writer_mode(), &format!("log-{id}"), JournalHandle::QUEUE_BYTES);
     let handle =
         handle.map_err(|source| ReconfigureError::Drive(DriveFailure { drive: id, source: Arc::new(source) }))?;
-    let position =
-        shared.admit(OpenDrive::new(id, reader, Some(handle)), dir, SegmentUsage { highest, newest, epoch: None });
+    let position = shared.admit(
+        OpenDrive::new(id, reader, Some(handle)),
+        dir,
+        SegmentUsage { highest, newest, epoch: None, rewrite },
+    );
     tokio::spawn(essential("log drive monitor", monitor_drive(Arc::downgrade(shared), position)));
     Ok(position)
 }

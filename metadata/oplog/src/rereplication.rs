@@ -12,6 +12,7 @@ use crate::group::GroupNumber;
 use crate::oplog::{Shared, apply_effects};
 use crate::pipeline::{CopyTask, Effects};
 use crate::read::read_stored;
+use crate::rewrite;
 use crate::start::epoch_append;
 
 /// The most groups and bytes that are copied before waiting for their syncs.
@@ -20,8 +21,9 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 
 const DRIVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How soon a group without a readable copy is tried again.
+/// How soon a group is tried again if it has no readable copy, and if its only possible targets are slow.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+const SLOW_TARGET_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Copies under-replicated groups until each is on r healthy drives, then waits for a notification.
 pub(crate) async fn rereplicate(log: Weak<Shared>, under_replicated: Arc<Notify>) {
@@ -34,13 +36,15 @@ pub(crate) async fn rereplicate(log: Weak<Shared>, under_replicated: Arc<Notify>
             let copied = shared.pipeline().counters.copied;
             after = GroupNumber::ZERO;
             let has_failed = !shared.pipeline().next_under_replicated(after, 1, shared.clock().elapsed()).is_empty();
+            let is_pending = shared.pipeline().under_replicated > 0;
+            let interval = if has_failed { RETRY_INTERVAL } else { SLOW_TARGET_INTERVAL };
             drop(shared);
             // A pass adds one copy to each group, which is not enough if several drives failed at once.
             if copied == std::mem::replace(&mut copied_before, copied) {
                 tokio::select! {
                     biased;
                     () = under_replicated.notified() => {}
-                    () = tokio::time::sleep(RETRY_INTERVAL), if has_failed => {}
+                    () = tokio::time::sleep(interval), if is_pending => {}
                 }
             }
         } else {
@@ -103,7 +107,8 @@ pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<CopyTask>) -> GroupNum
     last
 }
 
-/// Periodically checks that a drive's files still exist, and whether a drive that was full has space again.
+/// Periodically checks that a drive's files still exist, and whether a drive that was full has space again. It also
+/// advances the drive's rewrite.
 pub(crate) async fn monitor_drive(log: Weak<Shared>, drive: usize) {
     let Some(idle) = log.upgrade().map(|shared| shared.idle()) else { return };
     loop {
@@ -112,7 +117,10 @@ pub(crate) async fn monitor_drive(log: Weak<Shared>, drive: usize) {
         let checked = handle.check().await;
         let Some(shared) = log.upgrade() else { return };
         match checked {
-            Ok(()) => restore_if_writable(&shared, drive, &handle).await,
+            Ok(()) => {
+                restore_if_writable(&shared, drive, &handle).await;
+                rewrite::advance(&shared, drive, &handle).await;
+            }
             Err(error) => match &*error {
                 JournalError::Closed => return,
                 JournalError::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {

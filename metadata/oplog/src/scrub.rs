@@ -1,17 +1,21 @@
 //! Verifies every copy of the retained groups, and has damaged ones re-replicated. A start checks only the heads of older groups, and a
 //! read stops at the first intact copy, so nothing else finds such damage before the other copies are lost.
+//!
+//! It also verifies what a start needs besides the groups, and has a drive rewritten if that is damaged.
 
 use std::io;
 use std::sync::Weak;
 use std::time::Duration;
 
-use cairn_journal::{JournalError, Reader, RecordLocation, WriterMode};
+use cairn_core::EpochId;
+use cairn_journal::{JournalError, Reader, Record, RecordLocation, RecordName, WriterMode};
 use tokio::time::sleep;
 
-use crate::drive_log::{check_group, read_group};
-use crate::group::{GroupName, GroupNumber, StoredName};
+use crate::drive_log::check_group;
+use crate::group::{GroupNumber, StoredName};
 use crate::oplog::Shared;
 use crate::read::report_damage;
+use crate::segments::Rewrite;
 
 const INITIAL_DELAY: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -23,6 +27,10 @@ const GROUP_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) async fn run(log: Weak<Shared>) {
     sleep(INITIAL_DELAY).await;
     while let Some(last) = log.upgrade().map(|shared| shared.pipeline().tracker.acknowledged()) {
+        let drives = log.upgrade().map(|shared| shared.pipeline().tracker.healthy().to_vec());
+        for drive in drives.unwrap_or_default() {
+            verify_structure(&log, drive).await;
+        }
         let mut after = GroupNumber::ZERO;
         while let Some(verified) = verify_next(&log, after).await.filter(|verified| *verified < last) {
             after = verified;
@@ -38,28 +46,78 @@ async fn verify_next(log: &Weak<Shared>, after: GroupNumber) -> Option<GroupNumb
     let (name, locations) = log.upgrade()?.pipeline().next_to_scrub(after)?;
     for (position, location) in locations {
         let Some(reader) = log.upgrade()?.drive(position).reader.clone() else { continue };
-        let verify = move || verify_on_device(&reader, location, name);
-        let verified = match writer_mode {
-            WriterMode::Task => verify(),
-            WriterMode::Thread => {
-                tokio::task::spawn_blocking(verify).await.unwrap_or_else(|error| Err(error.to_string()))
-            }
+        let verify = move || {
+            let record = read_on_device(&reader, location, &StoredName::Group(name).encode());
+            check_group(record.map_err(|error| error.to_string())?, name)
         };
-        if let Err(reason) = verified {
+        if let Err(reason) = blocking(writer_mode, verify).await {
             report_damage(&log.upgrade()?, name, (position, location), &reason);
         }
     }
     Some(name.number)
 }
 
-/// Bypasses the page cache, if the filesystem allows that. Blocks.
-fn verify_on_device(reader: &Reader, location: RecordLocation, name: GroupName) -> Result<(), String> {
-    let group = match reader.read_record_direct(location, &StoredName::Group(name).encode()) {
-        Ok(record) => check_group(record, name),
-        Err(JournalError::Io { source, .. }) if source.kind() == io::ErrorKind::Unsupported => {
-            read_group(reader, location, name)
+/// Verifies the lists of records in a drive's segments, and its epoch records.
+async fn verify_structure(log: &Weak<Shared>, drive: usize) -> Option<()> {
+    let writer_mode = log.upgrade()?.writer_mode();
+    let reader = log.upgrade()?.drive(drive).reader.clone()?;
+    let (epoch, epoch_segment) = log.upgrade().map(|shared| {
+        let pipeline = shared.pipeline();
+        (pipeline.epoch.id, pipeline.segments[drive].epoch)
+    })?;
+    for segment in reader.segments() {
+        let reader = reader.clone();
+        let verify = move || match epochs_on_device(&reader, segment) {
+            Ok(found) if Some(segment) == epoch_segment && !found.contains(&epoch) => {
+                Err("the epoch record is missing".into())
+            }
+            Ok(_) => Ok(()),
+            Err(_) if !reader.segments().contains(&segment) => Ok(()),
+            Err(error) => Err(error.to_string()),
+        };
+        if let Err(reason) = blocking(writer_mode, verify).await {
+            let shared = log.upgrade()?;
+            let mut pipeline = shared.pipeline();
+            let rewrite = &mut pipeline.segments[drive].rewrite;
+            // A rewrite in progress already replaces the older segments.
+            if rewrite.is_none_or(|rewrite| matches!(rewrite, Rewrite::Below(first_new) if segment >= first_new)) {
+                *rewrite = Some(Rewrite::Wanted);
+                drop(pipeline);
+                tracing::warn!(drive = %shared.drive(drive).id, segment, reason, "rewriting the operation log on a damaged drive");
+            }
         }
-        Err(error) => Err(error.to_string()),
-    };
-    group.map(drop)
+    }
+    Some(())
+}
+
+/// Blocks.
+fn epochs_on_device(reader: &Reader, segment: u32) -> Result<Vec<EpochId>, JournalError> {
+    let mut epochs = Vec::new();
+    for record in reader.list_on_device(segment)? {
+        if let Some(StoredName::Epoch(epoch)) = StoredName::decode(&record.name) {
+            read_on_device(reader, record.location, &record.name)?;
+            epochs.push(epoch);
+        }
+    }
+    Ok(epochs)
+}
+
+/// Bypasses the page cache, if the filesystem allows that. Blocks.
+fn read_on_device(reader: &Reader, location: RecordLocation, name: &RecordName) -> Result<Record, JournalError> {
+    match reader.read_record_direct(location, name) {
+        Err(JournalError::Io { source, .. }) if source.kind() == io::ErrorKind::Unsupported => {
+            reader.read_record(location, name)
+        }
+        read => read,
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    writer_mode: WriterMode,
+    verify: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    match writer_mode {
+        WriterMode::Task => verify(),
+        WriterMode::Thread => tokio::task::spawn_blocking(verify).await.unwrap_or_else(|error| Err(error.to_string())),
+    }
 }

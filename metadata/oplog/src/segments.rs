@@ -14,6 +14,15 @@ pub(crate) struct SegmentUsage {
     pub newest: u32,
     /// The segment that contains the current epoch record, if the drive has it.
     pub epoch: Option<u32>,
+    pub rewrite: Option<Rewrite>,
+}
+
+/// The progress of replacing all segments of a drive. See `rewrite`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rewrite {
+    Wanted,
+    /// The segments before this one remain to be replaced.
+    Below(u32),
 }
 
 impl SegmentUsage {

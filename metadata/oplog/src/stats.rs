@@ -23,6 +23,7 @@ pub struct Stats {
     pub awaited: Vec<(DriveId, Duration)>,
     /// Whether the log no longer accepts appends.
     pub stopped: bool,
+    /// The groups that lack a copy, and the drives that a start would count as missing because of damage.
     pub under_replicated: usize,
     /// Group copies made because of a drive failure or reconfiguration.
     pub copied: u64,

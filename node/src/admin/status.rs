@@ -44,7 +44,7 @@ pub(super) use self::report::drive_state;
 use super::AdminDeps;
 use super::error::{AdminError, Result};
 use super::rpc;
-use crate::drives::local::LocalDrives;
+use crate::drives::local::{LOG_HANG_TIMEOUT, LocalDrives};
 use crate::memory_monitor::MemoryMonitor;
 use crate::peers::certificates::Certificates;
 use crate::peers::view::ClusterView;
@@ -53,6 +53,8 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Longer than a disk takes to spin up, and shorter than the timeout of the client.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(20);
+
+const SLOW_LOG_WRITE: Duration = Duration::from_secs(3);
 
 /// Produces the status, for the admin API and for metrics.
 #[derive(Debug)]
@@ -86,6 +88,7 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
     service.local_drives.check_if_delayed().await;
     let ((), woken) = futures::join!(service.read_idle_drives(), service.wake_drives());
     woken?;
+    service.wait_for_slow_log().await;
     let cluster = service.cluster_view.as_ref();
     let (mut status, probes) = service.assessed(rpc::remote_repair_leader(&service.repair_status, cluster)).await?;
     for (drive, count) in service.local_drives.damaged() {
@@ -167,6 +170,16 @@ impl StatusService {
         if has_suspects || self.client.idle().is_dormant() {
             let unreadable = self.local_drives.unreadable(WAKE_TIMEOUT).await;
             *self.unreadable.lock() = unreadable;
+        }
+    }
+
+    /// While a disk holds up the log, the verdict depends on whether it recovers or counts as hung.
+    async fn wait_for_slow_log(&self) {
+        let (before, mut applied) = (self.client.applied_index(), self.client.watch_applied());
+        let waited = self.node.status().log.awaited.into_iter().map(|(_, waited)| waited).max();
+        if let Some(waited) = waited.filter(|waited| *waited >= SLOW_LOG_WRITE) {
+            let recovers = applied.wait_for(|index| *index > before);
+            drop(tokio::time::timeout(LOG_HANG_TIMEOUT.saturating_sub(waited), recovers).await);
         }
     }
 

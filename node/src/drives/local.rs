@@ -45,7 +45,7 @@ const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A drive on which the log has waited this long, while another has finished, counts as hung. The status waits a little longer
 /// for the log of an idle server, so that it can name the drive.
-const LOG_HANG_TIMEOUT: Duration = Duration::from_secs(18);
+pub const LOG_HANG_TIMEOUT: Duration = Duration::from_secs(18);
 
 const READS_PER_DRIVE_MAX: usize = 64;
 

@@ -213,7 +213,7 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) ->
         advice.push(format!(
             "reattach the drives. With a new state directory, also list those that were added later. If they are permanently lost, \
              start with --without {} --accept-loss, which discards the changes and objects that depend on them",
-            id_list(missing)
+            id_list(missing.iter().filter(|drive| !is_attached(drive)))
         ));
     }
     match error.downcast_ref() {

@@ -17,8 +17,8 @@ use cairn_s3_client::signature::cached::Key;
 use clap::{Args, ValueEnum};
 
 use super::ClientArgs;
-use crate::output::table::Table;
-use crate::output::{self, Text};
+
+use crate::output::{self, Table, Text};
 
 /// The size of the objects for workloads that transfer none.
 const UNREAD_OBJECT_BYTES: u64 = 1024;

@@ -79,7 +79,7 @@ fn run(load: Load) -> (Duration, u64) {
 
 #[test]
 fn puts_of_256_kib_are_five_times_as_fast_on_16_cores_as_on_2() {
-    if !cairn_harness::long::long_or_selected() {
+    if !cairn_harness::long_or_selected() {
         return;
     }
     let time = |cores| run(Load { cores, clients: 512, object_bytes: 256 << 10, classes: &["STANDARD"] }).0;

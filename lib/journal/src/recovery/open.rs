@@ -121,6 +121,7 @@ pub(crate) fn open(
     // Apply and report.
     let mut scanned = scanned.into_iter();
     let mut removed = Vec::new();
+    let unreadable = kinds.iter().filter(|(_, kind)| matches!(kind, SegmentKind::Unreadable)).map(|it| it.0).collect();
     opener.start_index();
     for (done, (ordinal, kind)) in (count + 1..).zip(kinds) {
         let is_removed = match kind {
@@ -158,7 +159,8 @@ pub(crate) fn open(
         })?,
     };
     let Opener { segments, options, recovery, next_sequence, active, index, .. } = opener;
-    let writer = Writer::new(segments.clone(), options, active, next_ordinal, next_sequence, index);
+    let mut writer = Writer::new(segments.clone(), options, active, next_ordinal, next_sequence, index);
+    writer.unreadable = unreadable;
     Ok((Journal::new(segments, writer), recovery))
 }
 

@@ -10,6 +10,7 @@ use cairn_journal::{JournalError, RecordLocation};
 use super::{Effects, GroupLocations, Pipeline};
 use crate::drive_mask::DriveMask;
 use crate::group::{GroupName, GroupNumber};
+use crate::segments::Rewrite;
 
 /// An under-replicated group and the drive that should receive a copy.
 #[derive(Debug)]
@@ -106,6 +107,27 @@ impl Pipeline {
             effects.under_replicated = true;
         }
         true
+    }
+
+    /// `None` also if the drive or the log cannot be written.
+    pub fn rewrite_of(&self, drive: usize) -> Option<Rewrite> {
+        let is_writable = !self.has_ended() && self.tracker.healthy().contains(&drive);
+        self.segments[drive].rewrite.filter(|_| is_writable)
+    }
+
+    /// Stops counting a drive's copies in the segments before `end`. Returns whether these may be removed now.
+    pub fn vacate(&mut self, drive: usize, end: u32, effects: &mut Effects) -> bool {
+        let mut remaining = Vec::new();
+        for (&number, stored) in self.stored.range(self.floor_acknowledged..) {
+            let copies =
+                stored.locations.iter().filter(|(holder, location)| *holder == drive && location.segment < end);
+            remaining.extend(copies.map(|copy| (number, *copy)));
+        }
+        for &(number, copy) in &remaining {
+            // This skips a group that is not acknowledged yet.
+            self.mark_damaged(number, copy, effects);
+        }
+        remaining.is_empty() && self.is_replicated_on(self.goal())
     }
 
     pub fn on_copied(

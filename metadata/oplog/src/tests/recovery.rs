@@ -10,7 +10,8 @@ use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use tokio::time::sleep;
 
 use super::fixture::{Fixture, bytes_of, entries, read_all, vote};
-use crate::{LogRecord, OpLogError, RecoveryDirectives, RecoveryRejection};
+use crate::group::StoredName;
+use crate::{LogRecord, OpLog, OpLogError, RecoveryDirectives, RecoveryRejection};
 
 async fn filled(seed: u64) -> Fixture {
     let mut fixture = Fixture::new(seed, 6);
@@ -302,4 +303,68 @@ async fn group_is_under_replicated_until_a_transient_read_error_ends() {
     assert_eq!(log.stats().under_replicated, 0);
     assert_eq!(log.read(0..1, usize::MAX).await.unwrap(), [MARKER]);
     log.close().await.unwrap();
+}
+
+/// Damages the oldest and the newest segment, wherever a pattern is found first.
+fn corrupt_structure(disk: &FaultyFs, pattern: &[u8]) {
+    let segments = bytes_of(disk);
+    for (name, bytes) in BTreeSet::from([segments.iter().min().unwrap(), segments.iter().max().unwrap()]) {
+        if let Some(offset) = bytes.windows(pattern.len()).position(|window| window == pattern) {
+            disk.flip_bit(&Path::new("/drive/log").join(name), (offset + pattern.len() - 1) as u64, 3).unwrap();
+        }
+    }
+}
+
+/// A mirror with several segments, and the name of its epoch record.
+async fn long_mirror(seed: u64) -> (Fixture, OpLog, Vec<u8>) {
+    let mut fixture = Fixture::new(seed, 2);
+    let (log, _) = fixture.open().await.unwrap();
+    for index in 0..40 {
+        log.append(vec![entries(index, &["entry"])]).unwrap().await.unwrap();
+    }
+    fixture.options.initialized = true;
+    let epoch = StoredName::Epoch(log.stats().epoch.id).encode().as_bytes().to_vec();
+    (fixture, log, epoch)
+}
+
+async fn assert_first_drive_suffices(fixture: &Fixture) {
+    let (log, _) = fixture.open_with(|drive| drive == DriveId(1)).await.unwrap();
+    assert_eq!(log.read(0..40, usize::MAX).await.unwrap().len(), 40);
+}
+
+#[tokio::test(start_paused = true)]
+async fn scrub_has_a_drive_rewritten_whose_structure_is_damaged() {
+    for pattern in [None, Some(b"CAIRNGRP"), Some(b"CAIRNEND")] {
+        let (fixture, log, epoch) = long_mirror(13).await;
+        corrupt_structure(fixture.disk(1), pattern.map_or(&epoch, |magic| magic));
+        sleep(Duration::from_millis(5500)).await;
+        assert!(log.stats().under_replicated > 0, "{pattern:?}");
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(log.stats().under_replicated, 0);
+        log.close().await.unwrap();
+        assert_first_drive_suffices(&fixture).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rewrite_after_a_start_survives_a_crash_at_any_point() {
+    for changes in 0.. {
+        let (fixture, log, epoch) = long_mirror(changes).await;
+        log.close().await.unwrap();
+        corrupt_structure(fixture.disk(1), &epoch);
+        let (log, _) = fixture.open().await.unwrap();
+        assert!(log.stats().under_replicated > 0);
+        fixture.disk(1).power_off_after(changes);
+        sleep(Duration::from_secs(30)).await;
+        let stats = log.stats();
+        fixture.crash();
+        drop(log);
+        let (log, _) = fixture.open().await.unwrap();
+        sleep(Duration::from_secs(30)).await;
+        log.close().await.unwrap();
+        assert_first_drive_suffices(&fixture).await;
+        if stats.is_writable() && stats.under_replicated == 0 {
+            break;
+        }
+    }
 }

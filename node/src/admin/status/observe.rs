@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::node::Liveness;
-use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::api::status::{ClusterStatus, DegradedObjects, ObjectCount};
 use cairn_admin_api::format::safety::standard_tolerance;
 use cairn_cluster::CallError;
 use cairn_cluster::service::Declined;
@@ -125,6 +125,10 @@ impl StatusService {
             }
             _ => None,
         };
+        let returning_drives = self.returning_drives(&view, &status)?;
+        if !returning_drives.is_empty() {
+            count_lost_as_unreachable(&mut status.degraded);
+        }
         let verdict = verdict::assess(&Observations {
             status: &status,
             margins,
@@ -140,7 +144,7 @@ impl StatusService {
             parity_obstacle,
             witness_problem: self.local_drives.witness_problem(),
             hung_drives: self.local_drives.hung(&self.node),
-            returning_drives: self.returning_drives(&view, &status)?,
+            returning_drives,
             is_log_stalled,
             names,
         });
@@ -257,4 +261,13 @@ fn profile_changes(rows: &impl RowSource) -> Result<Vec<(String, ProfileId)>, Ro
         }
     }
     Ok(changes)
+}
+
+fn count_lost_as_unreachable(DegradedObjects { total, buckets, .. }: &mut DegradedObjects) {
+    for counts in buckets.iter_mut().map(|bucket| &mut bucket.counts).chain([total]) {
+        let ObjectCount { objects, versions, bytes } = std::mem::take(&mut counts.lost);
+        counts.unreachable.objects = counts.unreachable.objects.saturating_add(objects);
+        counts.unreachable.versions = counts.unreachable.versions.saturating_add(versions);
+        counts.unreachable.bytes = counts.unreachable.bytes.saturating_add(bytes);
+    }
 }
