@@ -15,6 +15,7 @@ use cairn_loadgen::quantity::{parse_duration, parse_size};
 use cairn_loadgen::{Mix, Plan, Server, Workload};
 use cairn_s3_client::signature::cached::Key;
 use clap::{Args, Subcommand, ValueEnum};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::connection::{ConnectionArgs, DiscoveryError};
@@ -104,6 +105,8 @@ enum BenchCommand {
     ///
     /// Runs each load on both servers in alternating turns. A ratio above 1 means that the first server is faster. Downloads read up to 1 GiB
     /// repeatedly, so they are usually served from memory. Each server needs space for what it can write in all turns of one load.
+    ///
+    /// Options follow `compare`. The servers share AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, unless the second has its own key.
     #[command(
         after_help = "Examples:\n  cairn bench compare http://127.0.0.1:9000 http://127.0.0.1:9100\n  cairn bench compare http://a:9000 http://b:9000 --workloads get --sizes 1MiB,64MiB --turns 5 --json"
     )]
@@ -181,7 +184,7 @@ impl ClientArgs {
         if self.quiet { ProgressOutput::Silent } else { ProgressOutput::Shown }
     }
 
-    /// Runs a load, which gets a token that Ctrl-C cancels. Uses few threads by default, because the server often runs on the same machine.
+    /// Runs a load, which gets a token that a signal cancels, so that it can clean up. Uses few threads by default, because the server often runs on the same machine.
     fn block_on<T>(&self, load: impl AsyncFnOnce(CancellationToken) -> T) -> std::io::Result<T> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let runtime = match self.threads.map_or((cores / 4).max(1), usize::from) {
@@ -189,12 +192,11 @@ impl ClientArgs {
             threads => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
         }?;
         let stop = CancellationToken::new();
-        let interrupted = stop.clone();
-        runtime.spawn(async move {
-            if tokio::signal::ctrl_c().await.is_ok() {
-                interrupted.cancel();
-            }
-        });
+        let _context = runtime.enter();
+        for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
+            let (mut signal, stop) = (signal(kind)?, stop.clone());
+            runtime.spawn(async move { signal.recv().await.map(|()| stop.cancel()) });
+        }
         Ok(runtime.block_on(load(stop)))
     }
 }

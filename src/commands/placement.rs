@@ -68,9 +68,10 @@ fn render(placement: &Placement) -> String {
     text.into()
 }
 
-fn add_extent(text: &mut Text, Extent { id, offset, length, references, stripe }: &Extent) {
+fn add_extent(text: &mut Text, Extent { id, offset, length, compressed_length, references, stripe }: &Extent) {
+    let compressed = compressed_length.map_or_else(String::new, |length| format!(", compressed to {}", bytes(length)));
     let shared = if *references > 1 { format!(", {references} references") } else { String::new() };
-    text.line(format!("bytes {offset} to {}: extent {id}{shared}", offset + length.saturating_sub(1)));
+    text.line(format!("bytes {offset} to {}: extent {id}{compressed}{shared}", offset + length.saturating_sub(1)));
     let Some(stripe) = stripe else {
         return text.line("  inline: stored and replicated with the metadata until it is packed into a stripe");
     };

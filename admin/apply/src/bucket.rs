@@ -126,11 +126,12 @@ fn history_value(settings: HistorySettings) -> Value {
 }
 
 fn parse_compression(node: &Node<'_>) -> Parsed<Compression> {
+    let invalid = || node.problem(r#"expected true, false or "encrypted""#);
     match node.value {
         DeValue::Boolean(true) => Ok(Compression::On),
         DeValue::Boolean(false) => Ok(Compression::Off),
-        DeValue::String(text) if text == "encrypted" => Ok(Compression::Encrypted),
-        _ => Err(node.problem(r#"expected true, false or "encrypted""#)),
+        DeValue::String(text) => Compression::ALL.into_iter().find(|it| text == it.name()).ok_or_else(invalid),
+        _ => Err(invalid()),
     }
 }
 

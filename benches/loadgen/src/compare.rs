@@ -25,14 +25,15 @@ pub enum CompareError {
     Run(#[from] RunError),
     #[error("a request to {endpoint} failed, so its figures would be misleading: {error}")]
     Request { endpoint: String, error: String },
-    #[error("cannot clean up bucket {0}: {1}")]
-    Cleanup(String, Failure),
+    #[error("cannot clean up bucket {bucket} at {endpoint}: {failure}")]
+    Cleanup { endpoint: String, bucket: String, failure: Failure },
 }
 
 #[derive(Debug, Serialize)]
 pub struct Comparison {
     pub endpoints: [String; 2],
     pub rows: Vec<Row>,
+    pub turns: usize,
     /// Whether some loads were not measured.
     pub interrupted: bool,
 }
@@ -70,6 +71,7 @@ impl Row {
         let transfers_much = matches!(self.workload, Workload::Put | Workload::Get) && self.size_bytes >= 1 << 20;
         let [first, second] = self.objects_per_second.map(|rate| match transfers_much {
             true => format!("{:.0} MiB/s", rate * self.size_bytes as f64 / f64::from(1 << 20)),
+            false if self.workload == Workload::List => format!("{rate:.0} keys/s"),
             false => format!("{rate:.0}/s"),
         });
         let [first_p99, second_p99] = self.p99_ms.map(|p99| format!("{p99:.1} ms"));
@@ -115,22 +117,27 @@ pub struct Comparer {
 }
 
 impl Comparer {
-    pub async fn run(&self, plans: &[Plan], entropy: &dyn Entropy) -> Result<Comparison, CompareError> {
-        plans.iter().try_for_each(Plan::check).map_err(RunError::from)?;
-        let mut rows = Vec::new();
-        for (plan, number) in plans.iter().zip(1..).take_while(|_| !self.stop.is_cancelled()) {
+    /// Ends at the first load that fails. Returns the loads before it, and all errors, with the cause first.
+    pub async fn run(&self, plans: &[Plan], entropy: &dyn Entropy) -> (Comparison, Vec<CompareError>) {
+        let (mut rows, mut errors) = (Vec::new(), Vec::new());
+        for (plan, number) in plans.iter().zip(1..) {
             self.progress.print(&format!("load {number} of {}: {}", plans.len(), load_name(plan.workload, plan.size)));
             let mut sessions = Vec::new();
-            let mut row = self.measure(plan, entropy, &mut sessions).await;
-            for session in sessions {
+            match self.measure(plan, entropy, &mut sessions).await {
+                Ok(row) => rows.extend(row),
+                Err(error) => errors.push(error),
+            }
+            for (session, Server { endpoint, .. }) in sessions.into_iter().zip(&self.servers) {
                 if let Some((bucket, failure)) = session.close().await {
-                    row = row.and(Err(CompareError::Cleanup(bucket, failure)));
+                    errors.push(CompareError::Cleanup { endpoint: endpoint.clone(), bucket, failure });
                 }
             }
-            rows.extend(row?);
+            if self.stop.is_cancelled() || !errors.is_empty() {
+                break;
+            }
         }
         let endpoints = self.servers.each_ref().map(|server| server.endpoint.clone());
-        Ok(Comparison { endpoints, interrupted: rows.len() < plans.len(), rows })
+        (Comparison { endpoints, turns: self.turns, interrupted: rows.len() < plans.len(), rows }, errors)
     }
 
     /// Returns `None` if it is stopped. The caller closes the sessions in any case.

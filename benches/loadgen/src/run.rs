@@ -31,8 +31,8 @@ pub enum RunError {
     Endpoint(#[from] InvalidEndpoint),
     #[error("cannot create or access the bucket at {endpoint}: {failure}")]
     Bucket { endpoint: String, failure: Failure },
-    #[error("cannot upload the initial objects: {0}")]
-    Prepare(Failure),
+    #[error("cannot upload the initial objects to {endpoint}: {failure}")]
+    Prepare { endpoint: String, failure: Failure },
 }
 
 #[derive(Debug)]
@@ -103,7 +103,7 @@ impl Session {
             Err(failure) => {
                 // Cleanup may fail for the same reason. Only the original error is reported.
                 drop(clear(&shared, &mut setup_client, progress).await);
-                Err(RunError::Prepare(failure))
+                Err(RunError::Prepare { endpoint: endpoint.clone(), failure })
             }
         }
     }

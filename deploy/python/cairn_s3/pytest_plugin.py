@@ -10,8 +10,9 @@ import pytest
 from cairn_s3._server import DEFAULT_REGION, HOST, Error, Server, environment_for, running_endpoints
 
 AWS_HOST = re.compile(r"\.(amazonaws|amazonwebservices)\.|\.aws$")
-# This variable disappears if a test restores an environment that it saved before the isolation began.
-MARKER = "PYTEST_CAIRN_ISOLATED"
+# A fixture that began before the isolation can restore the user's settings when it ends.
+ESSENTIAL_VARIABLES = {"AWS_ACCESS_KEY_ID", "AWS_ENDPOINT_URL"}
+USER_SETTINGS = {item for item in os.environ.items() if item[0].startswith(("AWS_ACCESS", "AWS_ENDPOINT", "AWS_PROFILE"))}
 ISOLATION = pytest.StashKey()
 
 
@@ -39,8 +40,11 @@ def cairn_server(pytestconfig):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item):
-    if ISOLATION in item.config.stash and MARKER not in os.environ:
-        isolate(item.config, item.config.stash[ISOLATION])
+    keep_isolated(item.config)
+
+
+def pytest_fixture_post_finalizer(request):
+    keep_isolated(request.config)
 
 
 @pytest.fixture(scope="session")
@@ -80,12 +84,17 @@ def isolate(config, environment):
     if ISOLATION not in config.stash:
         restrict_boto3(patch)
     config.stash[ISOLATION] = environment
-    variables = environment() | {MARKER: "1"}
+    variables = environment()
     for name in os.environ.keys() - variables.keys():
         patch.delenv(name)
     for name, value in variables.items() - os.environ.items():
         patch.setenv(name, value)
     patch.setattr(boto3, "DEFAULT_SESSION", None)
+
+
+def keep_isolated(config):
+    if ISOLATION in config.stash and (ESSENTIAL_VARIABLES - os.environ.keys() or USER_SETTINGS & os.environ.items()):
+        isolate(config, config.stash[ISOLATION])
 
 
 def restrict_boto3(patch):

@@ -154,6 +154,7 @@ impl<R: RowSource> Locator<'_, R> {
         stripe: Option<(StripeId, u64)>,
     ) -> Result<(Extent, Vec<(DriveId, ChunkName)>), RowError> {
         let row = ExtentRow::get(self.rows, &id)?;
+        let compressed_length = row.as_ref().filter(|row| row.frames.is_some()).map(|row| u64::from(row.length));
         let references = row.map_or(0, |row| row.references);
         let (stripe, locations) = match stripe {
             None => (None, Vec::new()),
@@ -166,7 +167,10 @@ impl<R: RowSource> Locator<'_, R> {
                 (Some(self.stripe(stripe, &row, within)?), locations.collect())
             }
         };
-        Ok((Extent { id: id.to_string(), offset, length: u64::from(length), references, stripe }, locations))
+        Ok((
+            Extent { id: id.to_string(), offset, length: u64::from(length), compressed_length, references, stripe },
+            locations,
+        ))
     }
 
     fn stripe(&self, id: StripeId, row: &StripeRow, offset: u64) -> Result<Stripe, RowError> {

@@ -89,7 +89,7 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
         row("trusted_proxies", "trusted-proxies", List, "CIDR,...",
             "Take the client's address and protocol from X-Forwarded-For and X-Forwarded-Proto if the peer is in one of these networks"),
         row("connections_max", "connections-max", Number, "COUNT",
-            "The most client connections; at most one for each MiB of --memory, and half the limit on open files [default: 512 for each core, and at least 4096]"),
+            "The most client connections: at least 16, and at most one for each MiB of --memory, and half the limit on open files [default: 512 for each core, and at least 4096]"),
         row("signature_v2", "signature-v2", Boolean, "BOOL",
             "Accept SigV2, which older clients use for presigned URLs and which does not cover the whole request [default: true]"),
         row("console.listen", "console", Text, "HOST:PORT|off",

@@ -1,8 +1,6 @@
 //! `cairn bench compare`: a matrix of loads on two servers.
 
-use std::fs::File;
-use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -34,10 +32,10 @@ enum WorkloadArg {
 #[derive(Debug, Args)]
 pub struct CompareArgs {
     /// URL of the first server
-    #[arg(value_name = "URL")]
+    #[arg(value_name = "FIRST_URL")]
     first: String,
     /// URL of the second server
-    #[arg(value_name = "URL")]
+    #[arg(value_name = "SECOND_URL")]
     second: String,
     /// Access key for the second server [default: the first server's]
     #[arg(
@@ -112,18 +110,21 @@ pub fn run(args: &CompareArgs) -> anyhow::Result<ExitCode> {
         client.server(args.first.clone(), key, client.trust())?,
         client.server(args.second.clone(), second_key, client.trust())?,
     ];
-    // A wrong path is reported now, and an earlier page is kept until there is a new one.
+    let plans = args.plans();
+    plans.iter().try_for_each(Plan::check)?;
     let cannot_write = || format!("cannot write {}", args.html.display());
-    let mut file = File::options().create(true).append(true).open(&args.html).with_context(cannot_write)?;
-    let comparison = client.block_on(async |stop| {
+    let directory = std::path::absolute(&args.html).with_context(cannot_write)?;
+    anyhow::ensure!(directory.parent().is_some_and(Path::is_dir), "{}: no such directory", cannot_write());
+    let (comparison, errors) = client.block_on(async |stop| {
         let (turns, progress) = (args.turns.into(), client.progress());
-        Comparer { servers, turns, clock: SystemClock::start(), progress, stop }
-            .run(&args.plans(), &SystemEntropy)
-            .await
-    })??;
-    output::print(client.json, &comparison, render(&comparison, args))?;
-    file.set_len(0).and_then(|()| file.write_all(page(&comparison).as_bytes())).with_context(cannot_write)?;
-    Ok(output::exit_code(!comparison.interrupted))
+        Comparer { servers, turns, clock: SystemClock::start(), progress, stop }.run(&plans, &SystemEntropy).await
+    })?;
+    errors.iter().for_each(output::notice);
+    if !comparison.rows.is_empty() {
+        output::print(client.json, &comparison, render(&comparison, args))?;
+        std::fs::write(&args.html, page(&comparison)).with_context(cannot_write)?;
+    }
+    Ok(if errors.is_empty() && !comparison.interrupted { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn render(comparison: &Comparison, args: &CompareArgs) -> String {

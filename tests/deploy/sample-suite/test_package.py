@@ -60,9 +60,11 @@ def test_restored_environment_is_isolated_again(tmp_path):
         "def test_first(request):\n"
         "    with unittest.mock.patch.dict(os.environ): request.getfixturevalue('cairn_server')\n"
         "def test_second(cairn_server): assert os.environ['AWS_ACCESS_KEY_ID'] == cairn_server.access_key != 'cairn'\n"
+        "def test_third(): os.environ['AWS_ACCESS_KEY_ID'] = 'real'\n"
+        "def test_fourth(cairn_server): test_second(cairn_server)\n"
     )
     result = run("pytest", cwd=tmp_path, env={"AWS_ACCESS_KEY_ID": "real"})
-    assert "2 passed" in result.stdout, result
+    assert "4 passed" in result.stdout, result
 
 
 def test_deletion_includes_versions_uploads_and_odd_keys(cairn_server, cairn_client, cairn_bucket):

@@ -15,7 +15,7 @@ const VALUE_WIDTH: f64 = 70.0;
 const ROW_HEIGHT: usize = 26;
 
 pub fn page(comparison: &Comparison) -> String {
-    let Comparison { endpoints: [first, second], rows, interrupted } = comparison;
+    let Comparison { endpoints: [first, second], rows, turns, interrupted } = comparison;
     let speeds = rows.iter().map(|row| Bar { row, value: row.ratio, range: Some([row.ratio_min, row.ratio_max]) });
     let latencies = rows.iter().map(|row| Bar { row, value: row.p99_ms[1] / row.p99_ms[0], range: None });
     html! {
@@ -24,7 +24,7 @@ pub fn page(comparison: &Comparison) -> String {
             head { meta charset="utf-8"; title { "Two S3 servers compared" } style { (PreEscaped(STYLE)) } }
             body {
                 h1 { "Two S3 servers compared" }
-                p { "The first is " code { (first) } ", and the second " code { (second) } ". Figures are medians of alternating turns." }
+                p { "The first is " code { (first) } ", and the second " code { (second) } ". Figures are medians of alternating turns (" (turns) " for each server)." }
                 @if *interrupted { p { "The comparison was interrupted, so some loads are missing." } }
                 h2 { "Throughput" }
                 p { "To the right of 1, the first server is faster by that factor. The thin lines span all turns." }
