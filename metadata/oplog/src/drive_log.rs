@@ -136,10 +136,28 @@ impl DriveLog {
             tracing::warn!(dir = %log.dir().display(), "the newest segment of the operation log is corrupt");
             scan.incomplete = true;
         }
+        let mut lost = Vec::new();
         for record in &collector.records {
-            log.add_record(record, &mut scan)?;
+            match log.reader().read_header(record.location, &record.name) {
+                Ok(head) => log.add_record(record, &head.header, &mut scan)?,
+                Err(error) => {
+                    tracing::warn!(drive = %log.drive.id, %error, "cannot read an operation log record");
+                    lost.push(Some(record.name));
+                }
+            }
         }
-        record_damage(&collector.damages, &mut scan);
+        // A torn record follows the last completed sync, so it was never acknowledged.
+        lost.extend(
+            collector.damages.iter().filter(|damage| damage.kind != DamageKind::Torn).map(|damage| damage.name),
+        );
+        for name in lost {
+            match name.as_ref().and_then(StoredName::decode) {
+                Some(StoredName::Group(name)) => scan.damaged.push(name),
+                // A rewrite begins by storing the epoch record again.
+                Some(StoredName::Epoch(id)) if log.locations.epochs.contains_key(&id) => {}
+                Some(StoredName::Epoch(_)) | None => scan.incomplete = true,
+            }
+        }
         if scan.incomplete {
             tracing::warn!(dir = %log.dir().display(), "records of the operation log are damaged; check the disk");
             log.rewrite = Some(Rewrite::Wanted);
@@ -172,20 +190,15 @@ impl DriveLog {
         Ok(recovery)
     }
 
-    fn add_record(&mut self, record: &RecordInfo, scan: &mut DriveScan) -> Result<(), ScanError> {
+    fn reader(&self) -> &Reader {
+        self.journal.as_ref().expect("the journal is open").reader()
+    }
+
+    fn add_record(&mut self, record: &RecordInfo, head: &[u8], scan: &mut DriveScan) -> Result<(), ScanError> {
         let fatal = |error| Err(ScanError::Fatal(error));
-        let reader = self.journal.as_ref().expect("the journal is open").reader();
         let drive = self.drive.id;
-        let head = match reader.read_header(record.location, &record.name) {
-            Ok(head) => head.header,
-            Err(error) => {
-                tracing::warn!(%drive, %error, "cannot read an operation log record");
-                record_loss(StoredName::decode(&record.name), scan);
-                return Ok(());
-            }
-        };
         match StoredName::decode(&record.name) {
-            Some(StoredName::Epoch(id)) => match EpochRecord::decode(&head) {
+            Some(StoredName::Epoch(id)) => match EpochRecord::decode(head) {
                 Ok(epoch) if epoch.id == id => {
                     self.locations.epochs.insert(id, record.location);
                     scan.epochs.push(epoch);
@@ -193,10 +206,10 @@ impl DriveLog {
                 Err(source @ EpochDecodeError::Newer { .. }) => return fatal(OpLogError::NewerEpoch { drive, source }),
                 Ok(_) | Err(EpochDecodeError::Malformed(_)) => scan.incomplete = true,
             },
-            Some(StoredName::Group(name)) => match GroupHead::decode(&head) {
+            Some(StoredName::Group(name)) => match GroupHead::decode(head) {
                 Ok(group) if group.name() == name && group.body_bytes() == record.body_bytes() => {
                     self.locations.groups.insert(name, record.location);
-                    scan.groups.push(found(&group, &head));
+                    scan.groups.push(found(&group, head));
                 }
                 Err(source @ GroupDecodeError::Newer { .. }) => return fatal(OpLogError::NewerGroup { drive, source }),
                 Ok(_) | Err(GroupDecodeError::Malformed(_)) => scan.damaged.push(name),
@@ -261,25 +274,6 @@ fn found(group: &GroupHead, head: &[u8]) -> ScannedGroup {
         acknowledged: group.acknowledged,
         floor: group.floor,
         digest: GroupDigest::of(head),
-    }
-}
-
-fn record_damage(damages: &[Damage], scan: &mut DriveScan) {
-    for damage in damages {
-        match damage.kind {
-            // The record follows the last completed sync, so it was never acknowledged.
-            DamageKind::Torn => {}
-            DamageKind::Damaged | DamageKind::Unreadable => {
-                record_loss(damage.name.as_ref().and_then(StoredName::decode), scan);
-            }
-        }
-    }
-}
-
-fn record_loss(name: Option<StoredName>, scan: &mut DriveScan) {
-    match name {
-        Some(StoredName::Group(name)) => scan.damaged.push(name),
-        Some(StoredName::Epoch(_)) | None => scan.incomplete = true,
     }
 }
 

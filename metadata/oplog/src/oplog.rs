@@ -333,6 +333,12 @@ impl OpLog {
         }
     }
 
+    /// Whether a group has no readable copy, which would prevent the next start. Purging it repairs the log.
+    pub fn has_unreadable_group(&self) -> bool {
+        let pipeline = self.shared.pipeline();
+        pipeline.unreadable.is_some_and(|number| pipeline.is_retained(number) && pipeline.is_under_replicated(number))
+    }
+
     pub fn stats(&self) -> Stats {
         let drives = self.shared.drives();
         let pipeline = self.shared.pipeline();

@@ -125,6 +125,8 @@ pub(crate) struct Pipeline {
     pub full: BTreeSet<usize>,
     /// The number of under-replicated groups; see [`Self::next_under_replicated`].
     pub under_replicated: usize,
+    /// The group of which re-replication last found no readable copy.
+    pub unreadable: Option<GroupNumber>,
     /// The floor of the last acknowledged group. Earlier groups may be removed.
     pub floor_acknowledged: GroupNumber,
     pub closing: bool,
@@ -194,6 +196,7 @@ impl Pipeline {
             failed: Vec::new(),
             full: BTreeSet::new(),
             under_replicated: 0,
+            unreadable: None,
             floor_acknowledged: init.floor,
             closing: false,
             group_limit: None,

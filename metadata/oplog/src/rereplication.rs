@@ -69,6 +69,8 @@ pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<CopyTask>) -> GroupNum
             Ok(group) => group,
             Err(error) => {
                 tracing::error!(%error, "cannot re-replicate an operation log group: no readable copy");
+                shared.pipeline().unreadable = Some(name.number);
+                shared.idle().wake();
                 continue;
             }
         };

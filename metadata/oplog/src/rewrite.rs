@@ -17,14 +17,19 @@ use crate::pipeline::Effects;
 use crate::segments::Rewrite;
 use crate::start::epoch_append;
 
-/// Takes the next step, if a rewrite is in progress and can continue.
+/// Continues a rewrite, if there is one, until it must wait for re-replication.
 pub(crate) async fn advance(shared: &Arc<Shared>, drive: usize, handle: &JournalHandle) {
     if shared.pipeline().rewrite_of(drive).is_none() {
         return;
     }
+    shared.idle().wake();
     // The epoch does not change while this is held. A drive that hangs must not delay the change that removes it for long.
     let _reclaims = shared.reclaim_lock().lock().await;
-    let Ok(Err(error)) = tokio::time::timeout(shared.timeouts().drive, step(shared, drive, handle)).await else {
+    let steps = async {
+        while step(shared, drive, handle).await? {}
+        Ok(())
+    };
+    let Ok(Err(error)): Result<SharedResult<()>, _> = tokio::time::timeout(shared.timeouts().drive, steps).await else {
         return;
     };
     if handle.poisoned().is_some() {
@@ -36,10 +41,11 @@ pub(crate) async fn advance(shared: &Arc<Shared>, drive: usize, handle: &Journal
     }
 }
 
-async fn step(shared: &Arc<Shared>, drive: usize, handle: &JournalHandle) -> SharedResult<()> {
+/// Returns whether the next step can follow at once.
+async fn step(shared: &Arc<Shared>, drive: usize, handle: &JournalHandle) -> SharedResult<bool> {
     let rewrite = shared.pipeline().rewrite_of(drive);
     match rewrite {
-        None => {}
+        None => return Ok(false),
         Some(Rewrite::Wanted) => {
             let epoch = shared.pipeline().epoch.clone();
             handle.start_segment().await?;
@@ -55,14 +61,15 @@ async fn step(shared: &Arc<Shared>, drive: usize, handle: &JournalHandle) -> Sha
             let mut effects = Effects::default();
             let is_vacant = shared.pipeline().vacate(drive, end, &mut effects);
             apply_effects(shared, effects);
-            if is_vacant {
-                handle.remove_segments_below(end).await?;
-                let segments = &mut shared.pipeline().segments[drive];
-                segments.highest = segments.highest.split_off(&end);
-                // The scrub may have asked for another rewrite in the meantime.
-                segments.rewrite.take_if(|now| *now == Rewrite::Below(end));
+            if !is_vacant {
+                return Ok(false);
             }
+            handle.remove_segments_below(end).await?;
+            let segments = &mut shared.pipeline().segments[drive];
+            segments.highest = segments.highest.split_off(&end);
+            // The scrub may have asked for another rewrite in the meantime.
+            segments.rewrite.take_if(|now| *now == Rewrite::Below(end));
         }
     }
-    Ok(())
+    Ok(true)
 }

@@ -227,6 +227,25 @@ fn first_status_names_the_disk_of_a_mirror_that_hangs() {
 }
 
 #[test]
+fn only_drive_starts_again_after_its_log_has_rotted_while_running() {
+    simulate_on(&[1], &[1], async |machine| {
+        let files = machine.disks.disk_for(&disk(1)).unwrap();
+        machine.server.stop().await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        let (server, _) = start(&machine.env, &[1], false).await;
+        // The scrub that follows a start finds these, and no other copy exists.
+        for block in 2..8 {
+            files.flip_bit(&disk(1).join("log/0000000001.segment"), block * 4096 + 100, 0).unwrap();
+        }
+        sleep(MINUTE).await;
+        server.stop().await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        let (_server, client) = start(&machine.env, &[1], false).await;
+        assert_eq!(client.send("GET", OBJECT, "", Bytes::new()).await.0, 200);
+    });
+}
+
+#[test]
 fn first_scrape_reports_a_drive_that_was_removed_while_idle() {
     simulate(&DISKS, async |machine| {
         sleep(5 * MINUTE + Duration::from_secs(1)).await;

@@ -297,9 +297,10 @@ async fn group_is_under_replicated_until_a_transient_read_error_ends() {
     corrupt_marker(fixture.disk(2));
     fixture.disk(1).set_plan(FaultPlan { read_error: 1.0, ..FaultPlan::default() });
     sleep(Duration::from_secs(10)).await;
-    assert!(log.stats().under_replicated > 0);
+    assert!(log.stats().under_replicated > 0 && log.has_unreadable_group());
     fixture.disk(1).set_plan(FaultPlan::default());
     sleep(Duration::from_secs(70)).await;
+    assert!(!log.has_unreadable_group());
     assert_eq!(log.stats().under_replicated, 0);
     assert_eq!(log.read(0..1, usize::MAX).await.unwrap(), [MARKER]);
     log.close().await.unwrap();

@@ -82,7 +82,9 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
                 findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, remedy);
             }
         }
-        if log.under_replicated_parts > 0 {
+        if log.under_replicated_parts > 0 && log.copies == 1 {
+            problems.push(format!("the operation log{owner} is damaged; do not stop the server until it is repaired"));
+        } else if log.under_replicated_parts > 0 {
             problems
                 .push(format!("the operation log{owner} has entries on fewer than {}", counted(log.copies, "drive")));
         }
