@@ -147,9 +147,8 @@ impl Pass {
         let tasks = Arc::new(Semaphore::new(KEYS_IN_FLIGHT));
         let start = async {
             let turn = importer.target.migrations.acquire(importer.share, 1).await;
-            if importer.migration.state == MigrationState::Copying {
-                importer.retry(|| copy::abort_uploads(&importer.client, importer.bucket)).await?;
-            }
+            // The verification does this too, because the proposal of a stopped pass can commit after the next one has begun.
+            importer.retry(|| copy::abort_uploads(&importer.client, importer.bucket)).await?;
             Ok::<_, ImportError>(turn)
         };
         let stopped = |error: JoinError| ImportError::Unavailable(error.to_string());

@@ -108,6 +108,7 @@ async fn stated_fields_are_set_exactly_and_omitted_ones_are_kept() {
         [buckets.photos]
         versioning = false
         quota = false
+        compression = false
         history = false
         public_read = false
         encryption = false

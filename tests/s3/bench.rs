@@ -135,7 +135,7 @@ async fn comparison_of_two_servers_writes_a_table_and_a_page() {
     assert!(output.status.success(), "{output:?}");
     let (table, html) = (String::from_utf8(output.stdout).unwrap(), std::fs::read_to_string(&page).unwrap());
     for load in ["put 4 KiB", "get 4 KiB", "stat", "list"] {
-        assert!(table.lines().any(|line| line.starts_with(load)), "{table}");
+        assert!(table.lines().any(|line| line.trim_start().starts_with(load)), "{table}");
         assert_eq!(html.matches(&format!(">{load}<")).count(), 3, "two plots and the table: {html}");
     }
     assert!(!html.contains("NaN") && !html.contains("inf"), "{html}");
