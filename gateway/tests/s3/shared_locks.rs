@@ -16,7 +16,7 @@ async fn small_get_takes_at_most_two_locks_that_all_requests_share() {
     for path in &paths {
         server.http.put(path, seeded_bytes(1, 100_000)).await.ok();
     }
-    // For each lock, the fewest acquisitions by any request. Those of a drive, a request or a background task reach zero.
+    // For each lock, the fewest acquisitions by any request. Those of a drive or a background task reach zero.
     let mut shared: Option<BTreeMap<usize, Vec<_>>> = None;
     for path in paths.iter().chain(&paths) {
         let get = server.http.request("GET", path).header("range", "bytes=0-4095");
@@ -28,6 +28,9 @@ async fn small_get_takes_at_most_two_locks_that_all_requests_share() {
             callers.truncate(taken.get(address).map_or(0, Vec::len));
         }
     }
-    let callers: Vec<String> = shared.unwrap().into_values().flatten().collect();
+    // These belong to a request or a connection. Their addresses recur, because the allocator and the client reuse them.
+    let is_private =
+        |caller: &String| ["request_notes.rs", "recorder.rs", "connection.rs"].iter().any(|file| caller.contains(file));
+    let callers: Vec<String> = shared.unwrap().into_values().flatten().filter(|caller| !is_private(caller)).collect();
     assert!((1..=2).contains(&callers.len()), "only the budget is shared: {callers:#?}");
 }

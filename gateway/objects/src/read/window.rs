@@ -141,6 +141,8 @@ pub(super) struct Window {
     /// The window was discarded, and the client has not waited for a drive since.
     was_discarded: bool,
     is_started: bool,
+    /// Whether any chunk so far was cold or remote.
+    prefers_long_requests: bool,
     delivered_at: Option<Instant>,
     /// The client counts as slow until it has taken everything before this offset.
     slow_until: u64,
@@ -173,6 +175,7 @@ impl Window {
             is_full: false,
             was_discarded: false,
             is_started: false,
+            prefers_long_requests: false,
             delivered_at: None,
             slow_until: 0,
         }
@@ -276,7 +279,9 @@ impl Window {
 
     fn grown_window(&self) -> u64 {
         let affordable = self.reader.budget.suggested_size(WINDOW_SHARES, self.step_bytes, WINDOW_BYTES_MAX);
-        (self.window_bytes + GROWTH_STEPS * self.step_bytes).min(affordable)
+        // With long requests the client waits less often, so each wait must add more.
+        let steps = if self.prefers_long_requests { 2 * GROWTH_STEPS } else { GROWTH_STEPS };
+        (self.window_bytes + steps * self.step_bytes).min(affordable)
     }
 
     fn mark_client_slow(&mut self) {
@@ -337,6 +342,7 @@ impl Window {
             // The client is certain to wait.
             self.window_bytes = self.grown_window();
         }
+        self.prefers_long_requests = true;
         if length <= self.step_bytes || (!self.is_started && length > FIRST_REQUEST_STEPS_MAX * self.step_bytes) {
             return false;
         }

@@ -306,17 +306,17 @@ async fn group_is_under_replicated_until_a_transient_read_error_ends() {
     log.close().await.unwrap();
 }
 
-/// Damages the oldest and the newest segment, wherever a pattern is found first.
-fn corrupt_structure(disk: &FaultyFs, pattern: &[u8]) {
+/// Damages the oldest and the newest segment, where a pattern is found after `skipped` other occurrences.
+fn corrupt_structure(disk: &FaultyFs, (pattern, skipped): (&[u8], usize)) {
     let segments = bytes_of(disk);
     for (name, bytes) in BTreeSet::from([segments.iter().min().unwrap(), segments.iter().max().unwrap()]) {
-        if let Some(offset) = bytes.windows(pattern.len()).position(|window| window == pattern) {
+        if let Some(offset) = (0..bytes.len()).filter(|&at| bytes[at..].starts_with(pattern)).nth(skipped) {
             disk.flip_bit(&Path::new("/drive/log").join(name), (offset + pattern.len() - 1) as u64, 3).unwrap();
         }
     }
 }
 
-/// A mirror with several segments, and the name of its epoch record.
+/// A mirror with several segments, and the name of its epoch record. That occurs in a group header, and then in the record.
 async fn long_mirror(seed: u64) -> (Fixture, OpLog, Vec<u8>) {
     let mut fixture = Fixture::new(seed, 2);
     let (log, _) = fixture.open().await.unwrap();
@@ -337,7 +337,7 @@ async fn assert_first_drive_suffices(fixture: &Fixture) {
 async fn scrub_has_a_drive_rewritten_whose_structure_is_damaged() {
     for pattern in [None, Some(b"CAIRNGRP"), Some(b"CAIRNEND")] {
         let (fixture, log, epoch) = long_mirror(13).await;
-        corrupt_structure(fixture.disk(1), pattern.map_or(&epoch, |magic| magic));
+        corrupt_structure(fixture.disk(1), pattern.map_or((&epoch, 1), |magic| (magic, 0)));
         sleep(Duration::from_millis(5500)).await;
         assert!(log.stats().under_replicated > 0, "{pattern:?}");
         sleep(Duration::from_secs(60)).await;
@@ -352,7 +352,7 @@ async fn rewrite_after_a_start_survives_a_crash_at_any_point() {
     for changes in 0.. {
         let (fixture, log, epoch) = long_mirror(changes).await;
         log.close().await.unwrap();
-        corrupt_structure(fixture.disk(1), &epoch);
+        corrupt_structure(fixture.disk(1), (&epoch, 1));
         let (log, _) = fixture.open().await.unwrap();
         assert!(log.stats().under_replicated > 0);
         fixture.disk(1).power_off_after(changes);

@@ -302,13 +302,13 @@ pub(super) fn attributes(size: u64, tag: u8) -> Attributes {
     }
 }
 
-pub(super) fn put_with(
-    bucket: BucketId,
-    name: &str,
-    size: u64,
-    content: NewContent,
-    conditions: Conditions,
-) -> Operation {
+pub(super) fn four_inline_bytes(id: ExtentId, is_compressed: bool) -> NewExtent {
+    let frames = is_compressed.then(|| cairn_core::frames::Frames { logical_length: 4, stored_lengths: vec![3] });
+    let length = if is_compressed { 3 } else { 4 };
+    NewExtent { id, length, place: NewPlace::Inline(vec![9; length as usize].into()), frames }
+}
+
+pub(super) fn put_with(bucket: BucketId, name: &str, size: u64, content: NewContent, conditions: Conditions) -> Operation {
     let tag = name.as_bytes()[0];
     Operation::PutObject {
         bucket,

@@ -8,7 +8,6 @@ mod uploads;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use cairn_core::frames::Frames;
 use cairn_state_machine::operation::{EtagCondition, Guard, ObjectGuard, ProfileChange};
 use cairn_state_machine::outcome::QuotaUnit;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, Quota, Versioning};
@@ -296,15 +295,7 @@ impl Model {
             }
             Client::Inline(key) => {
                 let extent = ExtentId { write: self.harness.write(GATEWAY), ordinal: 7 };
-                // Every other one is compressed.
-                let frames = (key % 2 == 1).then(|| Frames { logical_length: 4, stored_lengths: vec![3] });
-                let stored = vec![9; if frames.is_some() { 3 } else { 4 }];
-                let new = NewExtent {
-                    id: extent,
-                    length: stored.len() as u32,
-                    place: NewPlace::Inline(stored.into()),
-                    frames,
-                };
+                let new = four_inline_bytes(extent, key % 2 == 1);
                 let put = put_with(bucket, KEYS[*key], 4, NewContent::Extents(vec![new]), Conditions::default());
                 let range = ExtentRange { extent, offset: 0, length: 4 };
                 (vec![put], vec![self.put(*key, id(0), Object::of(vec![range]))])
