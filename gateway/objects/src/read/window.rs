@@ -269,6 +269,7 @@ impl Window {
                 self.grown_window()
             }
             Some(_) => window.max(SHORT_WAIT_STEPS * step),
+            None if self.is_full && self.is_client_slow() => window.saturating_sub(self.delivered - start).max(step),
             // By half, so that the drives keep working while the window drains.
             None if self.is_full => window.saturating_sub((self.delivered - start) / 2).max(step),
             None => window,

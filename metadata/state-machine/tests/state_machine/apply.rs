@@ -308,7 +308,13 @@ pub(super) fn four_inline_bytes(id: ExtentId, is_compressed: bool) -> NewExtent 
     NewExtent { id, length, place: NewPlace::Inline(vec![9; length as usize].into()), frames }
 }
 
-pub(super) fn put_with(bucket: BucketId, name: &str, size: u64, content: NewContent, conditions: Conditions) -> Operation {
+pub(super) fn put_with(
+    bucket: BucketId,
+    name: &str,
+    size: u64,
+    content: NewContent,
+    conditions: Conditions,
+) -> Operation {
     let tag = name.as_bytes()[0];
     Operation::PutObject {
         bucket,
