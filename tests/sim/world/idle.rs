@@ -230,6 +230,7 @@ fn first_status_names_the_disk_of_a_mirror_that_hangs() {
 fn only_drive_starts_again_after_its_log_has_rotted_while_running() {
     simulate_on(&[1], &[1], async |machine| {
         let files = machine.disks.disk_for(&disk(1)).unwrap();
+        drop(machine.client);
         machine.server.stop().await.unwrap();
         sleep(Duration::from_secs(1)).await;
         let (server, _) = start(&machine.env, &[1], false).await;
