@@ -118,7 +118,9 @@ impl Launch {
     /// Runs a server that is expected to fail at startup. Returns its exit status and stderr.
     pub fn start_expecting_failure(&self) -> (ExitStatus, String) {
         let output = self.command().stdin(Stdio::null()).output().expect("the program starts");
-        (output.status, String::from_utf8_lossy(&output.stderr).into_owned())
+        // Tests count the lines of an error, also when the suite runs with `CAIRN_PORTABLE`.
+        let printed = String::from_utf8_lossy(&output.stderr);
+        (output.status, printed.split_inclusive('\n').filter(|line| !line.contains("portable mode")).collect())
     }
 }
 

@@ -135,6 +135,11 @@ async fn stalled_listings_are_bounded_and_do_not_block_other_clients() {
 #[tokio::test(flavor = "multi_thread")]
 async fn iam_listing_waits_for_the_memory_of_unread_ones() {
     const ROLES: usize = 40;
+    if std::env::var_os("CAIRN_PORTABLE").is_some_and(|value| value == "1") {
+        return eprintln!(
+            "not applicable: without TCP_NOTSENT_LOWAT, the kernel takes a whole listing from the budget"
+        );
+    }
     let server = start(small_budget()).await;
     let user = user(&server);
     let iam = |body: String| {
