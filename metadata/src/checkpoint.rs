@@ -123,6 +123,7 @@ impl Checkpointer {
                 biased;
                 () = store.stopping.cancelled() => return,
                 () = store.applied.wait_flush_due() => {}
+                () = store.log.wait_for_unreadable_group() => {}
             }
             loop {
                 let result = self.flush().await;
@@ -191,7 +192,11 @@ impl Checkpointer {
             policy.age = std::time::Duration::MAX;
             ClockRow::default()
         });
-        let plan = retention::plan(purge_points, &state, policy, &clock);
+        let mut plan = retention::plan(purge_points, &state, policy, &clock);
+        if let Some(index) = store.log.unreadable_up_to() {
+            tracing::warn!(index, "purging a part of the operation log that has no readable copy; check the disks");
+            plan.extend_purge_to(index);
+        }
         let purge_up_to = plan.purge_up_to();
         store.write_checkpoint(&guard, &state, plan.purge_points).await?;
         drop(guard);

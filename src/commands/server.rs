@@ -24,7 +24,7 @@ pub struct ServerArgs {
     /// operation log
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     without: Vec<DriveId>,
-    /// Standalone: start even if the operation log has lost its end, or entries that only the drives of --without had. This begins a
+    /// Standalone: start even if the operation log is damaged, or has lost its end or entries that only the drives of --without had. This begins a
     /// recovery, which `cairn recover finish` ends. Also discards a returning drive's last write if that is in doubt, which needs no recovery
     #[arg(long)]
     accept_loss: bool,

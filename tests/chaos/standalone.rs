@@ -357,6 +357,25 @@ async fn overwritten_log_is_recovered_as_the_error_advises() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_drive_loses_no_write_with_its_epoch_record() {
+    let home = tempfile::tempdir().unwrap();
+    let (state, drives) = (home.path().join("state"), disks(home.path(), 1..=1));
+    let launch = || Launch::server(CAIRN, &state, &drives);
+    let server = launch().start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    server.s3().put(BUCKET, "kept", Bytes::from_static(b"in no backup")).await.ok();
+    server.kill();
+    let segment = drives[0].join("log/0000000001.segment");
+    let mut bytes = fs::read(&segment).unwrap();
+    // The first group of the journal: its header, and the epoch record.
+    bytes[4096..3 * 4096].fill(0x55);
+    fs::write(segment, bytes).unwrap();
+    assert_start_fails(&launch(), &["No entry appears to be missing", "disk-1", "--accept-loss"]);
+    launch().args(&["--accept-loss"]).start().stop();
+    assert_eq!(launch().start().s3().get(BUCKET, "kept").await.ok(), "in no backup");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_drive_server_without_auto_heal_is_read_only_until_missing_drive_is_excluded() {
     let home = tempfile::tempdir().unwrap();
     let state = home.path().join("state");

@@ -138,6 +138,12 @@ impl Contents {
         self.spans.first_key_value().map(|(_, span)| span.group)
     }
 
+    /// The lowest index whose purge releases a group. Only a purge raises the floor, so this is never an index that was purged already.
+    pub fn index_to_purge(&self, group: GroupNumber) -> Option<u64> {
+        let last = self.spans.values().rfind(|span| span.group <= group);
+        last.map(|span| span.first_index + span.count - 1).or(self.first_index()).or(self.next_index)
+    }
+
     pub fn vote(&self) -> Option<&Bytes> {
         self.vote.as_ref()
     }

@@ -26,6 +26,8 @@ pub(crate) struct DriveLog {
     pub locations: RecordLocations,
     /// Whether opening the journal discarded invalid data at its end.
     pub was_torn: bool,
+    /// Whether the newest group follows all damage that names no record.
+    pub has_intact_end: bool,
     /// Set if the scan was [incomplete](DriveScan::incomplete).
     pub rewrite: Option<Rewrite>,
     journal: Option<Journal>,
@@ -118,6 +120,7 @@ impl DriveLog {
             drive,
             locations: RecordLocations::default(),
             was_torn: false,
+            has_intact_end: false,
             rewrite: None,
             journal: None,
             options: journal_options,
@@ -132,7 +135,8 @@ impl DriveLog {
         }
         let mut collector = RecordCollector::default();
         // Later groups reveal the loss of an older segment. The loss of the newest would look like the end of the log.
-        if log.open(&mut collector)?.newest_overwritten {
+        let newest_overwritten = log.open(&mut collector)?.newest_overwritten;
+        if newest_overwritten {
             tracing::warn!(dir = %log.dir().display(), "the newest segment of the operation log is corrupt");
             scan.incomplete = true;
         }
@@ -147,9 +151,12 @@ impl DriveLog {
             }
         }
         // A torn record follows the last completed sync, so it was never acknowledged.
-        lost.extend(
-            collector.damages.iter().filter(|damage| damage.kind != DamageKind::Torn).map(|damage| damage.name),
-        );
+        collector.damages.retain(|damage| damage.kind != DamageKind::Torn);
+        lost.extend(collector.damages.iter().map(|damage| damage.name));
+        let newest = log.locations.groups.iter().map(|(name, at)| (name.number, (at.segment, at.offset))).max();
+        let unnamed = collector.damages.iter().filter(|damage| damage.name.is_none());
+        let last_damage = unnamed.map(|damage| (damage.segment, damage.offset)).max();
+        log.has_intact_end = !newest_overwritten && last_damage < newest.map(|(_, position)| position);
         for name in lost {
             match name.as_ref().and_then(StoredName::decode) {
                 Some(StoredName::Group(name)) => scan.damaged.push(name),

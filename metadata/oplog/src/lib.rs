@@ -16,7 +16,7 @@
 //!
 //! Where to start:
 //! - [`OpLog`]: the public interface
-//! - `recover`: the recovery decision, a pure function, with `quorum`, `scan`, `rejection` and `lineage`
+//! - `recover`: the recovery decision, a pure function, with `quorum`, `scan`, `rejection`, `lineage` and `salvage`
 //! - `epoch`, `group`, `record`: the on-disk format, specified in `docs/formats/oplog.md`
 //! - `start`, `pipeline` and `in_flight`: the order of writes at startup and during operation
 //! - `contents`: the logical state that results from the records
@@ -54,6 +54,7 @@ mod recovered;
 mod rejection;
 mod rereplication;
 mod rewrite;
+mod salvage;
 mod scan;
 mod scrub;
 mod segments;

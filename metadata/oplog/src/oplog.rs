@@ -57,6 +57,8 @@ pub(crate) struct Shared {
     pub recorder: Option<Arc<Recorder>>,
     /// Wakes the re-replication task.
     under_replicated: Arc<Notify>,
+    /// See [`OpLog::wait_for_unreadable_group`].
+    pub found_unreadable: Notify,
     /// Wakes tasks that wait for queue capacity or for a change in the pipeline's state.
     progress: Notify,
     /// Wakes the hedging task when a group is formed.
@@ -216,6 +218,7 @@ impl OpLog {
             entropy,
             writer_mode,
             under_replicated: Arc::new(Notify::new()),
+            found_unreadable: Notify::new(),
             progress: Notify::new(),
             group_formed: Arc::new(Notify::new()),
             reclaim_lock: tokio::sync::Mutex::new(()),
@@ -333,10 +336,21 @@ impl OpLog {
         }
     }
 
-    /// Whether a group has no readable copy, which would prevent the next start. Purging it repairs the log.
-    pub fn has_unreadable_group(&self) -> bool {
+    /// If a group has no readable copy, which would prevent the next start: the index up to which the log must be purged to remove it.
+    pub fn unreadable_up_to(&self) -> Option<u64> {
         let pipeline = self.shared.pipeline();
-        pipeline.unreadable.is_some_and(|number| pipeline.is_retained(number) && pipeline.is_under_replicated(number))
+        let number = pipeline.unreadable.filter(|&it| pipeline.is_retained(it) && pipeline.is_under_replicated(it))?;
+        pipeline.contents.index_to_purge(number)
+    }
+
+    /// Waits until a group is found unreadable. That is repeated every minute, until it is read or purged. Only one task may wait.
+    pub async fn wait_for_unreadable_group(&self) {
+        loop {
+            self.shared.found_unreadable.notified().await;
+            if self.unreadable_up_to().is_some() {
+                return;
+            }
+        }
     }
 
     pub fn stats(&self) -> Stats {

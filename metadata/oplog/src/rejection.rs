@@ -55,6 +55,12 @@ pub enum RecoveryRejection {
         missing: Vec<DriveId>,
         missing_max: usize,
     },
+    /// The log can be opened read-only if a loss is accepted. See `salvage`.
+    #[error(
+        "the operation log is damaged on {}. No entry appears to be missing, but that cannot be proven",
+        DriveList(drives)
+    )]
+    Salvageable { drives: Vec<DriveId> },
     /// Initialization needs the drives that it was given, because logs initialized on disjoint drives could not detect
     /// each other.
     #[error(

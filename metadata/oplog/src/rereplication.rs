@@ -70,6 +70,7 @@ pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<CopyTask>) -> GroupNum
             Err(error) => {
                 tracing::error!(%error, "cannot re-replicate an operation log group: no readable copy");
                 shared.pipeline().unreadable = Some(name.number);
+                shared.found_unreadable.notify_one();
                 shared.idle().wake();
                 continue;
             }

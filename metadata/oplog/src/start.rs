@@ -25,6 +25,7 @@ use crate::group::{GroupDigest, GroupHead, GroupName, GroupNumber, StoredName};
 use crate::options::{LogDrive, Options};
 use crate::recover::{Decision, GroupCopy, KeptGroups, RecoveryParams, StartPlan, decide};
 use crate::rejection::RecoveryRejection;
+use crate::salvage::salvage;
 use crate::scan::{DriveScan, ScannedGroup};
 use crate::witness::{LogState, Witness, WitnessRecord, check_returning_drives};
 
@@ -95,6 +96,10 @@ fn decide_and_start(
             directives: options.directives.clone(),
         };
         let mut decision = decide(&recovery.scans, &params);
+        let salvaged = recovery.salvage(&decision, &params);
+        if salvaged.is_some() {
+            decision = decide(&recovery.scans, &params);
+        }
         let base = recovery.base_of(&decision);
         let record = recovery.record.clone();
         if let Some((base, last)) = base.as_ref().zip(last_kept(&decision)).filter(|_| witness.is_some()) {
@@ -112,7 +117,15 @@ fn decide_and_start(
         }
         let may_discard = |base| check_returning_drives(&recovery.scans, base, None, &options.directives).is_err();
         let read_only = options.read_only || (options.bypasses_witness && base.as_ref().is_some_and(may_discard));
-        match require_end(decision, options) {
+        decision = require_end(decision, options);
+        // A known loss takes precedence over the possible one.
+        if let Some(drives) = salvaged
+            && !matches!(decision, Decision::Reject(_))
+            && !(options.directives.accept_loss && read_only)
+        {
+            decision = Decision::Reject(RecoveryRejection::Salvageable { drives });
+        }
+        match decision {
             Decision::Reject(rejection) => return Err(OpLogError::Rejected { rejection, failed: recovery.failed }),
             Decision::ReadOnly(read_only_log) => {
                 let started = recovery.finish(&identity, read_only_log.kept, read_only_log.base, DriveMask::EMPTY);
@@ -212,6 +225,15 @@ impl Recovery {
             }
         }
         Some(record)
+    }
+
+    /// Replaces the scans if a rejected log can be salvaged, and returns the damaged drives.
+    fn salvage(&mut self, decision: &Decision, params: &RecoveryParams) -> Option<Vec<DriveId>> {
+        let Decision::Reject(rejection) = decision else { return None };
+        let scans = salvage(&self.scans, |position| self.logs[position].has_intact_end, rejection, params)?;
+        let damaged = scans.iter().zip(&self.scans).filter(|(new, old)| new != old).map(|(new, _)| new.drive).collect();
+        self.scans = scans;
+        Some(damaged)
     }
 
     /// The newest proven epoch.

@@ -27,6 +27,15 @@ impl RetentionPlan {
     pub fn purge_up_to(&self) -> Option<Position> {
         self.purge_points.first().map(|base| base.last).filter(|last| last.index > 0)
     }
+
+    /// Also purges the entries up to `index`, if they are in the runs. Later ones are kept where possible, because the backup or another
+    /// member may still need them.
+    pub fn extend_purge_to(&mut self, index: u64) {
+        // A purge point at index 0 purges nothing.
+        if let Some(first) = self.purge_points.iter().position(|point| point.last.index >= index.max(1)) {
+            self.purge_points.drain(..first);
+        }
+    }
 }
 
 /// The start of every log: the initial membership entry.

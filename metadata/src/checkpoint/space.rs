@@ -184,8 +184,7 @@ async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations) {
         node.config.idle.wake();
     }
     *state.full_directories.lock() = full_directories;
-    // An unreadable part of the log has the same remedy: the rows are flushed, and the log is purged up to them.
-    node.applied.set_low_space(drives.iter().any(|(_, measured)| measured.low) || node.log.has_unreadable_group());
+    node.applied.set_low_space(drives.iter().any(|(_, measured)| measured.low));
 }
 
 /// Proposes this node's state if the rows say otherwise. A report that is lost or arrives late is corrected by a later round.

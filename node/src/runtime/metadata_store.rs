@@ -404,6 +404,7 @@ fn is_log_lost(rejection: &RecoveryRejection) -> bool {
     match rejection {
         RecoveryRejection::LogLost { .. }
         | RecoveryRejection::TooManyMissing { .. }
+        | RecoveryRejection::Salvageable { .. }
         | RecoveryRejection::Shortened { .. } => true,
         RecoveryRejection::Hole { missing, .. } | RecoveryRejection::Damaged { missing, .. } => missing.is_empty(),
         _ => false,

@@ -236,6 +236,15 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) ->
                 keep_history(drives, discovery, process)
             );
         }
+        Some(OpLogError::Rejected { rejection: RecoveryRejection::Salvageable { drives }, .. }) => {
+            let damaged = discovery.present.iter().filter(|(_, identity)| drives.contains(&identity.drive));
+            advice.push(format!(
+                "check the disk of {}, and reattach any drive that is absent. If that does not help, start once with --accept-loss, \
+                 which copies all intact entries to a new log",
+                damaged.map(|(path, _)| path.display().to_string()).collect::<Vec<_>>().join(", ")
+            ));
+            return anyhow::anyhow!("{error:#}; {}", advice.join("; "));
+        }
         _ => {}
     }
     if metadata_store::is_log_shortened(&error) {

@@ -297,10 +297,12 @@ async fn group_is_under_replicated_until_a_transient_read_error_ends() {
     corrupt_marker(fixture.disk(2));
     fixture.disk(1).set_plan(FaultPlan { read_error: 1.0, ..FaultPlan::default() });
     sleep(Duration::from_secs(10)).await;
-    assert!(log.stats().under_replicated > 0 && log.has_unreadable_group());
+    log.wait_for_unreadable_group().await;
+    assert!(log.stats().under_replicated > 0);
+    assert_eq!(log.unreadable_up_to(), Some(0), "the later entries have an intact copy");
     fixture.disk(1).set_plan(FaultPlan::default());
     sleep(Duration::from_secs(70)).await;
-    assert!(!log.has_unreadable_group());
+    assert_eq!(log.unreadable_up_to(), None);
     assert_eq!(log.stats().under_replicated, 0);
     assert_eq!(log.read(0..1, usize::MAX).await.unwrap(), [MARKER]);
     log.close().await.unwrap();
@@ -368,4 +370,42 @@ async fn rewrite_after_a_start_survives_a_crash_at_any_point() {
             break;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_drive_with_any_damaged_block_is_salvaged_completely_or_not_at_all() {
+    let mut salvaged = 0;
+    for damaged_block in 0.. {
+        let mut fixture = Fixture::new(14, 1);
+        for indexes in [0..12, 12..16, 16..20] {
+            let (log, _) = fixture.open().await.unwrap();
+            for index in indexes {
+                log.append(vec![entries(index, &["entry"])]).unwrap().await.unwrap();
+            }
+            log.close().await.unwrap();
+            fixture.options.initialized = true;
+        }
+        let segments = bytes_of(fixture.disk(1));
+        let blocks = segments.iter().flat_map(|(name, bytes)| bytes.chunks(4096).zip(0..).map(move |it| (name, it)));
+        let mut used = blocks.filter(|(_, (block, _))| block.iter().any(|byte| *byte != 0));
+        let Some((name, (block, number))) = used.nth(damaged_block) else { break };
+        let file = fixture.disk(1).open(&Path::new("/drive/log").join(name)).unwrap();
+        file.write_all_vectored_at(&[vec![0x55; 4096].into()], number * 4096).unwrap();
+        file.sync_data().unwrap();
+
+        let held_group = block.starts_with(b"CAIRNREC") && block[80] == b'g';
+        let (log, _) = match fixture.open().await {
+            Err(OpLogError::Rejected { rejection: RecoveryRejection::Salvageable { .. }, .. }) => {
+                salvaged += 1;
+                fixture.options.directives.accept_loss = true;
+                assert!(fixture.open().await.is_err(), "a salvaged log is never written");
+                fixture.options.read_only = true;
+                fixture.open().await.unwrap()
+            }
+            Err(_) if held_group => continue,
+            opened => opened.unwrap_or_else(|error| panic!("block {number} of {name}: {error}")),
+        };
+        assert_eq!(log.read(0..20, usize::MAX).await.unwrap().len(), 20, "block {number} of {name}");
+    }
+    assert!(salvaged > 3);
 }

@@ -58,3 +58,13 @@ fn purge_points_are_bounded() {
     assert_eq!(planned.purge_points.len(), PURGE_POINTS_MAX);
     assert_eq!(planned.purge_up_to(), Some(before[1].last));
 }
+
+#[test]
+fn unreadable_entry_is_purged_with_as_little_as_possible_and_only_once_it_is_in_the_runs() {
+    let before = [GENESIS, purge_point(20, 50, 200), purge_point(30, 90, 900)];
+    for (unreadable, purged) in [(0, Some(20)), (20, Some(20)), (21, Some(30)), (40, Some(40)), (41, None)] {
+        let mut planned = plan(&before, &applied(40, 100, 1000), POLICY, &ClockRow::default());
+        planned.extend_purge_to(unreadable);
+        assert_eq!(planned.purge_up_to().map(|position| position.index), purged);
+    }
+}

@@ -1,0 +1,65 @@
+//! Reads a log whose groups are intact although the structure around them is damaged on too many drives: an epoch record, or a header or
+//! footer of the journal.
+//!
+//! Nothing proves that the damaged blocks held no later group. A salvaged log is therefore opened only for an operator who accepts a
+//! loss, and only to be copied into a new generation. It is never written.
+
+use std::collections::BTreeMap;
+
+use cairn_core::EpochId;
+
+use crate::epoch::{Ancestor, EpochRecord, LogIdentity};
+use crate::quorum::Quorum;
+use crate::recover::{Decision, RecoveryDirectives, RecoveryParams, decide};
+use crate::rejection::RecoveryRejection;
+use crate::scan::DriveScan;
+
+/// The scans as they would be without the damage that caused `rejection`. Returns `None` unless they then have every group from the floor
+/// to the newest. `has_intact_end` tells whether all damage on the drive at a position precedes its newest group.
+pub(crate) fn salvage(
+    found: &[DriveScan],
+    has_intact_end: impl Fn(usize) -> bool,
+    rejection: &RecoveryRejection,
+    params: &RecoveryParams,
+) -> Option<Vec<DriveScan>> {
+    let mut scans = found.to_vec();
+    for (position, scan) in scans.iter_mut().enumerate() {
+        scan.incomplete &= !has_intact_end(position);
+    }
+    match (rejection, &mut scans[..]) {
+        (RecoveryRejection::TooManyMissing { .. }, _) => {}
+        (RecoveryRejection::UnknownEpoch { .. }, [only]) => only.epochs = vec![infer_epoch(only, params.identity)?],
+        _ => return None,
+    }
+    let directives = RecoveryDirectives { accept_loss: false, abandoned: [].into(), ..params.directives.clone() };
+    let decision = decide(&scans, &RecoveryParams { directives, ..params.clone() });
+    (!matches!(decision, Decision::Reject(_))).then_some(scans)
+}
+
+/// Derives the newest epoch's record from the groups. Returns `None` if two epochs have used the same number, because only the lost record
+/// could tell which group is void.
+fn infer_epoch(scan: &DriveScan, identity: LogIdentity) -> Option<EpochRecord> {
+    let mut epochs = BTreeMap::<EpochId, Ancestor>::new();
+    for name in scan.groups.iter().map(|group| group.name).chain(scan.damaged.iter().copied()) {
+        let only_this = Ancestor { epoch: name.epoch, first: name.number, last: name.number, forced: false };
+        let epoch = epochs.entry(name.epoch).or_insert(only_this);
+        epoch.first = epoch.first.min(name.number);
+        epoch.last = epoch.last.max(name.number);
+    }
+    let mut ancestors: Vec<Ancestor> = epochs.into_values().collect();
+    ancestors.sort_by_key(|ancestor| ancestor.first);
+    if !ancestors.is_sorted_by(|earlier, later| earlier.last < later.first) {
+        return None;
+    }
+    let newest = ancestors.pop()?;
+    Some(EpochRecord {
+        id: newest.epoch,
+        identity,
+        ancestors,
+        kept: newest.first.previous(),
+        floor: scan.groups.iter().map(|group| group.floor).min()?,
+        quorum: Quorum { epoch: newest.epoch, copies: 1, drive_set: vec![scan.drive] },
+        prior_quorums: Vec::new(),
+        forced: false,
+    })
+}
