@@ -36,7 +36,7 @@ use cairn_state_machine::{Outcome, Rejection, RowError};
 use crate::PlaceError;
 use crate::encrypt;
 use crate::full_drives::FullDrives;
-use crate::topology::{Layout, Topology, UsableDrives};
+use crate::topology::{ImpairedDrives, Layout, Topology, UsableDrives};
 
 /// Limits the retries after drive failures. Each retry excludes at least one more drive and uses the geometry that fits
 /// the rest, so a few suffice.
@@ -168,21 +168,19 @@ impl StripePlacer {
         let refusing = self.full_drives.refusing(stripe_bytes, &self.drives);
         for _ in 0..ATTEMPTS_MAX {
             let layout = self.topology.layout()?;
-            // Full drives are excluded after the selection, so that a full class does not fill the others.
-            let (ring, usable) = layout.select(profile, self.usable(&layout).without(&failed), 0);
             let requested = layout.geometry(profile);
             let requested = layout.plain_copies(&self.client, requested)?.unwrap_or(requested);
-            let mut usable = usable.without(&full);
-            // An earlier refusal never fails a write: if the drive is needed, it is tried again.
-            let skipped = refusing.iter().filter(|drive| usable.contains(**drive)).count();
-            if skipped > 0 && requested.fit(usable.count() - skipped).is_some() {
-                usable = usable.without(&refusing);
-            }
-            let usable = layout.without_if_safe(usable, &self.writer.stragglers().pending_or_cooling_down(), requested);
+            let impaired = ImpairedDrives {
+                failed: &failed | &self.writer.stragglers().pending(),
+                full: full.clone(),
+                probably_full: refusing.clone(),
+                slow: self.writer.stragglers().pending_or_cooling_down(),
+            };
+            let (ring, usable) = layout.targets(profile, requested, self.topology.usable(&layout), impaired);
             let geometry = fit_geometry(requested, usable.count())
                 .map_err(|few| if full.is_empty() { few } else { PlaceError::Full })?;
             self.last_geometry.lock().insert(profile, geometry);
-            match self.write_stripe(&self.writer, (profile, geometry), packing, pending, ring, &usable).await {
+            match self.write_stripe(&self.writer, (profile, geometry), packing, pending, &ring, &usable).await {
                 Ok(placed) => return Ok(placed),
                 Err(error) => {
                     let WriteStripeError::TooFewDrives { faults, .. } = &error;

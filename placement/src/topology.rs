@@ -42,19 +42,41 @@ pub struct Layout {
     confined: BTreeSet<ProfileId>,
     /// The result of [`Topology::usable`], and its time.
     last_check: Mutex<Option<(UsableDrives, Instant)>>,
+    /// Writes that share a check also share the result of [`Self::targets`], which visits every drive while some are impaired.
+    last_targets: Mutex<BTreeMap<ProfileId, CachedTargets>>,
+}
+
+/// What a writer knows about drives, beyond their health.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ImpairedDrives {
+    pub failed: BTreeSet<DriveId>,
+    /// They have refused this write for lack of space.
+    pub full: BTreeSet<DriveId>,
+    /// They have refused an earlier write.
+    pub probably_full: BTreeSet<DriveId>,
+    pub slow: BTreeSet<DriveId>,
+}
+
+#[derive(Debug)]
+struct CachedTargets {
+    usable: UsableDrives,
+    impaired: ImpairedDrives,
+    requested: Geometry,
+    ring: Arc<Ring>,
+    targets: UsableDrives,
 }
 
 /// All active drives, or those of one class.
 #[derive(Debug, Default)]
 struct ActiveDrives {
     drives: BTreeMap<DriveId, RingDrive>,
-    ring: OnceLock<Ring>,
+    ring: OnceLock<Arc<Ring>>,
     all: OnceLock<UsableDrives>,
 }
 
 impl ActiveDrives {
-    fn ring(&self) -> &Ring {
-        self.ring.get_or_init(|| Ring::new(self.drives.values().cloned()))
+    fn ring(&self) -> &Arc<Ring> {
+        self.ring.get_or_init(|| Arc::new(Ring::new(self.drives.values().cloned())))
     }
 
     fn all(&self) -> UsableDrives {
@@ -115,14 +137,7 @@ impl Topology {
     }
 
     pub fn usable(&self, layout: &Layout) -> UsableDrives {
-        let is_writable = |drive: &DriveId| self.drives.get(*drive).is_ok_and(|store| store.writable().is_ok());
-        let check = || layout.active.drives.keys().copied().filter(is_writable).collect::<UsableDrives>();
-        if layout.active.drives.len() <= ALWAYS_CHECKED_DRIVES_MAX {
-            return check();
-        }
-        let mut last = layout.last_check.lock();
-        last.take_if(|(_, time)| time.elapsed() > CHECK_AGE_MAX);
-        last.get_or_insert_with(|| (check(), Instant::now())).0.clone()
+        layout.usable(|drive| self.drives.get(*drive).is_ok_and(|store| store.writable().is_ok()))
     }
 }
 
@@ -156,8 +171,15 @@ impl Layout {
         }
         let standard = profiles.get(&ProfileId::STANDARD).map(|row| row.geometry);
         let standard = standard.ok_or_else(|| invalid_row(&ProfileRow::key(&ProfileId::STANDARD)))?;
-        let layout =
-            Self { standard, profiles, active, classes, confined: BTreeSet::new(), last_check: Mutex::default() };
+        let layout = Self {
+            standard,
+            profiles,
+            active,
+            classes,
+            confined: BTreeSet::new(),
+            last_check: Mutex::default(),
+            last_targets: Mutex::default(),
+        };
         let is_confined = |id: &ProfileId| {
             let is_sufficient =
                 |class: &ActiveDrives| layout.is_sufficient(&class.all(), &layout.active.all(), layout.geometry(*id));
@@ -188,7 +210,7 @@ impl Layout {
 
     /// The ring on which a profile's stripes belong, or `None` if its drive class is insufficient.
     pub fn ring_of(&self, profile: ProfileId) -> Option<&Ring> {
-        (!self.lacks_drives(profile)).then(|| self.class(profile).unwrap_or(&self.active).ring())
+        (!self.lacks_drives(profile)).then(|| self.class(profile).unwrap_or(&self.active).ring().as_ref())
     }
 
     /// Whether the profile has a drive class, and that is insufficient.
@@ -212,7 +234,7 @@ impl Layout {
 
     /// The ring and the drives for a new stripe: those of the profile's drive class if the usable ones are sufficient and at
     /// least `drives_min`, and otherwise all.
-    pub fn select(&self, profile: ProfileId, usable: UsableDrives, drives_min: usize) -> (&Ring, UsableDrives) {
+    pub fn select(&self, profile: ProfileId, usable: UsableDrives, drives_min: usize) -> (&Arc<Ring>, UsableDrives) {
         if let Some(class) = self.class(profile).filter(|_| self.confined.contains(&profile)) {
             let own = match usable.count() == self.active.drives.len() {
                 true => class.all(),
@@ -223,7 +245,44 @@ impl Layout {
                 return (class.ring(), own);
             }
         }
-        (self.ring(), usable)
+        (self.active.ring(), usable)
+    }
+
+    /// Like [`Self::select`], without the impaired drives that the stripe does not need.
+    pub(crate) fn targets(
+        &self,
+        profile: ProfileId,
+        requested: Geometry,
+        usable: UsableDrives,
+        impaired: ImpairedDrives,
+    ) -> (Arc<Ring>, UsableDrives) {
+        if let Some(last) = self.last_targets.lock().get(&profile)
+            && Arc::ptr_eq(&last.usable.0, &usable.0)
+            && last.impaired == impaired
+            && last.requested == requested
+        {
+            return (last.ring.clone(), last.targets.clone());
+        }
+        // Full drives are excluded after the selection, so that a full class does not fill the others.
+        let (ring, selected) = self.select(profile, usable.clone().without(&impaired.failed), 0);
+        let selected = selected.without(&impaired.full);
+        // An earlier refusal never fails a write: if the drive is needed, it is tried again.
+        let with_space = selected.clone().without(&impaired.probably_full);
+        let selected = if requested.fit(with_space.count()).is_some() { with_space } else { selected };
+        let targets = self.without_if_safe(selected, &impaired.slow, requested);
+        let cached = CachedTargets { usable, impaired, requested, ring: ring.clone(), targets: targets.clone() };
+        self.last_targets.lock().insert(profile, cached);
+        (ring.clone(), targets)
+    }
+
+    fn usable(&self, is_writable: impl Fn(&DriveId) -> bool) -> UsableDrives {
+        let check = || self.active.drives.keys().copied().filter(&is_writable).collect::<UsableDrives>();
+        if self.active.drives.len() <= ALWAYS_CHECKED_DRIVES_MAX {
+            return check();
+        }
+        let mut last = self.last_check.lock();
+        last.take_if(|(_, time)| time.elapsed() > CHECK_AGE_MAX);
+        last.get_or_insert_with(|| (check(), Instant::now())).0.clone()
     }
 
     /// What still fits on the drives of a profile, if it had this geometry. `space` lists the drives that accept writes.
@@ -271,12 +330,7 @@ impl Layout {
 
     /// Excludes the `avoided` drives, unless stripes would then tolerate fewer node or zone failures, or not fit at
     /// all.
-    pub fn without_if_safe(
-        &self,
-        usable: UsableDrives,
-        avoided: &BTreeSet<DriveId>,
-        requested: Geometry,
-    ) -> UsableDrives {
+    fn without_if_safe(&self, usable: UsableDrives, avoided: &BTreeSet<DriveId>, requested: Geometry) -> UsableDrives {
         if avoided.is_empty() {
             return usable;
         }
@@ -383,6 +437,22 @@ mod tests {
                 "{nodes} nodes of {each}"
             );
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_to_many_drives_share_their_targets_until_something_changes() {
+        let layout = Layout::read(&rows(&[DriveState::Active; 100])).unwrap();
+        let targets = |unwritable, slow| {
+            let impaired = ImpairedDrives { slow: [DriveId(slow)].into(), ..ImpairedDrives::default() };
+            let usable = layout.usable(|drive| *drive != DriveId(unwritable));
+            layout.targets(ProfileId::STANDARD, layout.standard, usable, impaired).1
+        };
+        let excluded =
+            |targets: UsableDrives| (0..100).filter(|id| !targets.contains(DriveId(*id))).collect::<Vec<_>>();
+        assert!(Arc::ptr_eq(&targets(1, 7).0, &targets(1, 7).0));
+        assert_eq!(excluded(targets(2, 8)), [1, 8]);
+        tokio::time::advance(2 * CHECK_AGE_MAX).await;
+        assert_eq!(excluded(targets(2, 8)), [2, 8]);
     }
 
     #[test]
