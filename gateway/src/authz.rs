@@ -22,6 +22,7 @@ use std::sync::Arc;
 use cairn_core::Clock;
 use cairn_iam::Principal;
 use cairn_metadata::Client;
+use cairn_objects::PACKED_BYTES_MAX;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use http::{HeaderMap, Method, Uri};
 use s3s::path::S3Path;
@@ -33,7 +34,9 @@ use self::bucket_access::AccessConfigCache;
 use self::decision::Decision;
 use self::read_through::Sources;
 use self::request_context::RequestContext;
+use crate::http::headers::text;
 use crate::http::peer::Peer;
+use crate::http::request_notes;
 use crate::operations::requirements::RequiredGrant;
 use crate::operations::{self, BodyKind, ExistingObject};
 use crate::protocol::alias;
@@ -96,15 +99,11 @@ impl Authorizer {
         let path = (path.get_bucket_name().ok_or_else(|| s3_error!(AccessDenied))?, path.get_object_key());
         let mut request_context = RequestContext::new(operation, uri, headers, &principal, peer, received);
         request_context.provisional = has_document && operation == "PutObjectTagging";
-        let view = self.client.read().await?;
-        let decision = match Decision::make(&self.configs, view.clone(), path, &request_context) {
-            Ok(decision) if !decision.involves_migration() => decision,
-            // A denial may be due to an object that is not here yet.
-            first @ (Ok(_) | Err(GatewayError::Denied(_))) => {
-                let authorizer = (&self.client, &self.configs);
-                Box::pin(self.sources.decide(authorizer, (first, view), path, &request_context, throttle)).await?
-            }
-            Err(error) => return Err(error),
+        let provisional = self.decide_provisionally(path, &request_context);
+        let is_provisional = provisional.is_some();
+        let decision = match provisional {
+            Some(decision) => decision,
+            None => self.decide(path, &request_context, throttle).await?,
         };
         if matches!(*method, Method::GET | Method::HEAD) {
             return Ok(Authorization::Read(decision));
@@ -125,6 +124,55 @@ impl Authorizer {
         if has_document {
             authorized.await_body();
         }
+        if is_provisional {
+            authorized.mark_provisional(self.clone(), path.0);
+        }
         Ok(Authorization::Write(authorized))
+    }
+
+    /// Decides in a linearizable view.
+    async fn decide(
+        &self,
+        path: (&str, Option<&str>),
+        request_context: &RequestContext<'_>,
+        throttle: impl FnOnce(Vec<(LimitScope, RateLimit)>) -> Result<(), GatewayError>,
+    ) -> Result<Decision, GatewayError> {
+        let view = self.client.read().await?;
+        match Decision::make(&self.configs, view.clone(), path, request_context) {
+            Ok(decision) if !decision.involves_migration() => Ok(decision),
+            // A denial may be due to an object that is not here yet.
+            first @ (Ok(_) | Err(GatewayError::Denied(_))) => {
+                let authorizer = (&self.client, &self.configs);
+                Box::pin(self.sources.decide(authorizer, (first, view), path, request_context, throttle)).await
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Allows a small PutObject from the local rows, which saves a ReadIndex (ADR 0126). Never refuses a request.
+    fn decide_provisionally(
+        &self,
+        path: (&str, Option<&str>),
+        request_context: &RequestContext<'_>,
+    ) -> Option<Decision> {
+        let RequestContext { operation, principal, headers, .. } = request_context;
+        // Authentication has bounded the age of the local rows only if the request is signed.
+        if *operation != "PutObject" || principal.account().is_none() {
+            return None;
+        }
+        let length: u64 = text(headers, "content-length")?.parse().ok()?;
+        // The guard covers neither the list of profiles nor the accounts of grantees.
+        let is_guarded = text(headers, "x-amz-storage-class").is_none_or(|class| class == "STANDARD")
+            && !headers.keys().any(|name| name.as_str().starts_with("x-amz-grant-"));
+        if length > PACKED_BYTES_MAX || !is_guarded {
+            return None;
+        }
+        match Decision::make(&self.configs, self.client.read_provisional()?, path, request_context) {
+            Ok(decision) if !decision.involves_migration() => Some(decision),
+            Ok(_) | Err(_) => {
+                request_notes::forget_decision();
+                None
+            }
+        }
     }
 }

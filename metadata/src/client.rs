@@ -140,6 +140,20 @@ impl Client {
         View::open(&self.inner.node, &self.inner.current())
     }
 
+    /// Like [`Self::read_stale`], for a write whose guard covers everything that it reads. Returns `None` if the guard cannot be relied
+    /// on, or if [`Self::read`] is as fast.
+    pub fn read_provisional(&self) -> Option<View> {
+        let node = &self.inner.node;
+        let is_useful = !node.raft.is_sole_member() && node.raft.leadership().borrow().leader.is_some();
+        // A guard names a log index, which means nothing in another history.
+        let is_guarded = || {
+            node.applied.version() >= RELEASE_0_2_VERSION
+                && !node.failure.has_failed()
+                && crate::divergence::difference_from_leader(node).is_none()
+        };
+        (is_useful && is_guarded()).then(|| self.read_stale())
+    }
+
     /// The confirmed time of the last entry, which can fall. Use it for time-based deletion, so that a wrong clock cannot destroy data.
     pub fn confirmed_time(&self) -> WallTime {
         self.inner.node.applied.confirmed_time()

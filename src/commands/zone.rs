@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use cairn_admin_api::api::node::{Node, SetZoneRequest};
+use cairn_admin_api::api::node::{LeaderZone, Node, SetZoneRequest};
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::format::{bytes, counted};
 use cairn_admin_api::{Empty, endpoints};
@@ -30,9 +30,19 @@ pub enum ZoneCommand {
         #[command(flatten)]
         connection: ConnectionArgs,
     },
+    /// Keep the Raft leader in a zone, whose clients then have the lowest latency
+    ///
+    /// If the zone fails, another takes over. The leadership returns once a voter in the zone has caught up.
+    #[command(after_help = "Examples:\n  cairn zone prefer east\n  cairn zone prefer \"\"    # no preference")]
+    Prefer {
+        /// A zone that has a voter
+        zone: String,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct Zones {
     /// Ordered by name. Nodes without a zone are listed under the empty name.
     zones: Vec<Zone>,
@@ -40,6 +50,10 @@ struct Zones {
     data_survives: Option<u8>,
     /// How many zones can fail before the quorum is lost.
     metadata_survives: Option<u8>,
+    /// The zone in which the Raft leader should be.
+    preferred: Option<String>,
+    /// The zone in which it is.
+    leader: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -68,6 +82,14 @@ pub async fn run(command: ZoneCommand) -> anyhow::Result<ExitCode> {
             );
             output::print(connection.json, &node, text)?;
         }
+        ZoneCommand::Prefer { zone, connection } => {
+            let preferred = connection.client()?.call(endpoints::SET_LEADER_ZONE, &LeaderZone { zone }).await?;
+            let text = match preferred.zone.as_str() {
+                "" => "the leader may be in any zone\n".to_owned(),
+                zone => format!("zone {zone} is preferred for the leader; `cairn zone ls` shows when it has moved\n"),
+            };
+            output::print(connection.json, &preferred, text)?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -92,6 +114,12 @@ fn group_by_zone(status: &ClusterStatus) -> Zones {
         zones: zones.into_iter().map(summarize).collect(),
         data_survives: status.verdict().data.zones,
         metadata_survives: status.verdict().metadata.zones,
+        preferred: status.metadata.leader_zone.clone(),
+        leader: status
+            .nodes
+            .iter()
+            .find(|node| status.metadata.leader.as_ref() == Some(&node.id))
+            .map(|node| node.zone.clone()),
     }
 }
 
@@ -122,7 +150,14 @@ fn render(zones: &Zones) -> String {
         ),
         (_, None) => String::new(),
     };
-    table.align_right(2..=5).render() + &summary
+    let leader = match &zones.preferred {
+        None => String::new(),
+        Some(zone) if zones.leader == zones.preferred => format!("the leader is in its preferred zone, {zone}\n"),
+        Some(zone) => {
+            format!("the leader moves to its preferred zone, {zone}, once a voter there is up and has caught up\n")
+        }
+    };
+    table.align_right(2..=5).render() + &summary + &leader
 }
 
 #[cfg(test)]
@@ -140,11 +175,16 @@ mod tests {
             bytes: 3 << 20,
         };
         let zones = vec![zone("", &["10.0.0.3:7000"]), zone("rack-1", &["10.0.0.1:7000", "10.0.0.2:7000"])];
-        let text = render(&Zones { zones: zones.clone(), data_survives: Some(1), metadata_survives: Some(0) });
+        let text = render(&Zones {
+            zones: zones.clone(),
+            data_survives: Some(1),
+            metadata_survives: Some(0),
+            ..Zones::default()
+        });
         assert!(text.lines().nth(1).unwrap().trim_start().starts_with('-'), "{text}");
         assert!(text.contains("10.0.0.1:7000 10.0.0.2:7000"), "{text}");
         assert!(text.contains("loss of 1 more zone, and writes survive the loss of 0"), "{text}");
-        let one = Zones { zones: zones[..1].to_vec(), data_survives: None, metadata_survives: None };
+        let one = Zones { zones: zones[..1].to_vec(), ..Zones::default() };
         assert!(render(&one).contains("cairn zone set"));
     }
 }

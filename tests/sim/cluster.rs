@@ -8,6 +8,7 @@
 //! - [`machine`]: runs and restarts one node, using [`power`], [`clock`], [`disks`] and [`latency`]
 //! - [`scenarios`]: scripted failures; [`drive_replacement`]: failure and replacement of log drives
 //! - [`storage_only`]: a cluster with storage-only nodes, and changes of roles
+//! - [`sites`]: three distant zones
 //! - [`recovery`]: backups, the loss of the metadata, and its recovery
 //! - [`faults`] and [`disk_faults`]: random faults
 //! - [`rollback`]: disks that return to an earlier state
@@ -32,6 +33,7 @@ pub mod power;
 pub mod recovery;
 pub mod rollback;
 pub mod scenarios;
+pub mod sites;
 pub mod storage_only;
 mod tiers;
 mod trace;

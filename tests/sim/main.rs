@@ -97,8 +97,18 @@ fn idempotency_token_is_found_despite_a_wrong_clock() {
 }
 
 #[test]
-fn lagging_node_applies_the_default_encryption() {
-    with_large_stack(cluster::scenarios::put_through_lagging_node);
+fn put_through_a_lagging_node_sees_every_earlier_change() {
+    with_large_stack(cluster::sites::stale_rows_decide_no_put);
+}
+
+#[test]
+fn three_sites_need_the_documented_round_trips() {
+    with_large_stack(cluster::sites::latencies);
+}
+
+#[test]
+fn three_sites_are_consistent_under_partitions() {
+    Seeds { test: "three_sites_are", default_count: 1, long_count: 300 }.run(cluster::sites::simulate);
 }
 
 #[test]

@@ -125,6 +125,8 @@ endpoints! {
     REMOVE_NODE: POST "nodes/remove", node::RemoveNodeRequest => OK node::NodeRemoval, LONG, "cairn:RemoveNode";
     /// Assigns a node to a zone.
     SET_ZONE: POST "nodes/zone", node::SetZoneRequest => OK node::Node, LONG, "cairn:SetZone";
+    /// Sets the zone in which the Raft leader should be.
+    SET_LEADER_ZONE: POST "nodes/leader-zone", node::LeaderZone => OK node::LeaderZone, LONG, "cairn:SetZone";
 
     /// Returns the fingerprints of the peer secrets that each node accepts.
     GET_SECRET: GET "secret", Empty => OK secret::SecretStatus, SHORT, "cairn:GetSecretFingerprints";

@@ -37,7 +37,20 @@ pub trait Reauthorize: Send {
     fn reauthorize<'a>(&'a mut self, to: &'a mut Destination) -> BoxFuture<'a, Result<(), ObjectError>>;
     /// Returns a copy for a commit that may outlive its caller.
     fn to_boxed(&self) -> Box<dyn Reauthorize>;
+    /// If the write was planned from rows that may have been stale, plans it again from current ones (ADR 0126). Such a write must have at
+    /// most [`PACKED_BYTES_MAX`](crate::PACKED_BYTES_MAX), because its body is stored again.
+    fn replan(&mut self) -> BoxFuture<'_, Result<Option<WritePlan>, ObjectError>> {
+        Box::pin(async { Ok(None) })
+    }
 }
+
+/// Everything about a write but its body.
+pub struct WritePlan {
+    pub to: Destination,
+    pub entry: EntryBuilder,
+}
+
+cairn_core::opaque_debug!(WritePlan);
 
 /// Builds the entry from the length, ETag and checksum of the received body.
 pub type EntryBuilder = Arc<dyn Fn(u64, Etag, Option<Checksum>) -> NewEntry + Send + Sync>;

@@ -32,12 +32,13 @@ pub mod transfer;
 mod upload;
 mod write;
 
-pub use destination::{Destination, NewEntry, Reauthorize};
+pub use destination::{Destination, NewEntry, Reauthorize, WritePlan};
 pub use encryption::keys::{MasterKeys, MasterKeysError};
 pub use error::{BoxError, ObjectError, UploadError};
 pub use lookup::{ObjectVersion, format_version_id};
 pub use manifest::{PendingManifest, UploadRef};
 pub use outcome::last_or_first_rejection;
+pub use packer::PACKED_BYTES_MAX;
 pub use read::{ObjectBody, ObjectReader, ObjectStream, ReadAborted, ReadSource};
 pub use store::{ObjectStore, StoreConfig};
 pub use upload::{ByteStream, FinishedUpload, TrailerSource, UploadBody};

@@ -109,7 +109,7 @@ impl ObjectStore {
         to: Destination,
         entry: EntryBuilder,
     ) -> BoxFuture<'a, Result<Stored, ObjectError>> {
-        Box::pin(write::store(self, authorization, body, to, entry))
+        Box::pin(write::store(self, authorization, body, crate::WritePlan { to, entry }))
     }
 
     /// Commits an object or part whose data is already stored, such as a copy. A rejection is returned as an outcome.

@@ -17,7 +17,7 @@ use cairn_state_machine::{Outcome, Rejection};
 
 use crate::checksum::BodyHasher;
 use crate::compression::ExtentData;
-use crate::destination::{Destination, EntryBuilder, NewEntry, Reauthorize};
+use crate::destination::{Destination, EntryBuilder, NewEntry, Reauthorize, WritePlan};
 use crate::encryption::digests::DigestKey;
 use crate::error::ObjectError;
 use crate::large;
@@ -51,33 +51,57 @@ const FORM_SLACK_BYTES: u64 = 64 * 1024;
 /// The outcome after which a request is authorized again and its commit is repeated.
 const STALE: Outcome = Outcome::Rejected(Rejection::AuthorizationChanged);
 
-/// Stores a body. `entry` builds the object or part from its length, ETag and checksum.
+impl WritePlan {
+    /// Converts an ETag and a checksum to their stored form.
+    fn digest_encryption(&self) -> impl Fn(Etag, Option<Checksum>) -> (Etag, Option<Checksum>) + use<> {
+        let key = self.to.cipher.as_ref().map(DigestKey::derive);
+        move |etag, checksum| match &key {
+            None => (etag, checksum),
+            Some(key) => (key.encrypt_etag(etag), checksum.map(|checksum| key.encrypt_checksum(checksum))),
+        }
+    }
+
+    /// Builds the entry from the digests of the plaintext.
+    fn stored_entry(&self) -> EntryBuilder {
+        let (encrypt, entry) = (self.digest_encryption(), Arc::clone(&self.entry));
+        Arc::new(move |size, etag, checksum| {
+            let (etag, checksum) = encrypt(etag, checksum);
+            entry(size, etag, checksum)
+        })
+    }
+
+    /// Brings the plan up to date if the commit was refused because it was stale. Returns whether to repeat the commit.
+    async fn revise(&mut self, outcome: &Outcome, authorization: &mut dyn Reauthorize) -> Result<bool, ObjectError> {
+        // The name may belong to a newer bucket.
+        if matches!(outcome, &STALE | Outcome::Rejected(Rejection::NoSuchBucket))
+            && let Some(plan) = authorization.replan().await?
+        {
+            *self = plan;
+            return Ok(true);
+        }
+        if *outcome == STALE {
+            authorization.reauthorize(&mut self.to).await?;
+        }
+        Ok(*outcome == STALE)
+    }
+}
+
+/// Stores a body.
 pub async fn store(
     store: &ObjectStore,
     authorization: &mut dyn Reauthorize,
     upload: UploadBody,
-    to: Destination,
-    entry: EntryBuilder,
+    mut plan: WritePlan,
 ) -> Result<Stored, ObjectError> {
     if store.stripes.client.is_full() {
         return Err(ObjectError::Full);
     }
-    let key = to.cipher.as_ref().map(DigestKey::derive);
-    let encrypt = move |etag, checksum: Option<Checksum>| match &key {
-        None => (etag, checksum),
-        Some(key) => (key.encrypt_etag(etag), checksum.map(|checksum| key.encrypt_checksum(checksum))),
-    };
-    let encrypt_result = encrypt.clone();
-    let entry: EntryBuilder = Arc::new(move |size, etag, checksum| {
-        let (etag, checksum) = encrypt(etag, checksum);
-        entry(size, etag, checksum)
-    });
     let Stored { outcome, etag, checksum } = match upload.left() {
-        0 => store_empty(store, authorization, upload, to, entry).await?,
-        1..=PACKED_BYTES_MAX => store_small(store, authorization, upload, to, entry).await?,
-        _ => Box::pin(store_streamed(store, authorization, upload, to, entry)).await?,
+        0 => store_empty(store, authorization, upload, &mut plan).await?,
+        1..=PACKED_BYTES_MAX => store_small(store, authorization, upload, &mut plan).await?,
+        _ => Box::pin(store_streamed(store, authorization, upload, plan.to.clone(), plan.stored_entry())).await?,
     };
-    let (etag, checksum) = encrypt_result(etag, checksum);
+    let (etag, checksum) = plan.digest_encryption()(etag, checksum);
     Stored { outcome, etag, checksum }.accepted()
 }
 
@@ -103,29 +127,33 @@ async fn store_empty(
     store: &ObjectStore,
     authorization: &mut dyn Reauthorize,
     upload: UploadBody,
-    to: Destination,
-    entry: EntryBuilder,
+    plan: &mut WritePlan,
 ) -> Result<Stored, ObjectError> {
     let digests = BodyHasher::new(upload.expected_digests()).finish();
     let (etag, checksum) = upload.finish(&digests).await?;
-    let (entry, content) = (entry(0, etag, checksum.clone()), NewContent::Extents(Vec::new()));
-    let outcome = commit(store, authorization, to, entry, content).await?;
-    Ok(Stored { outcome, etag, checksum })
+    let client = &store.stripes.client;
+    loop {
+        let entry = plan.stored_entry()(0, etag, checksum.clone());
+        let operation = entry.operation(plan.to.clone(), NewContent::Extents(Vec::new()), client.session());
+        let outcome = client.propose(vec![operation]).await?.pop().expect("each operation has one outcome");
+        if !plan.revise(&outcome, authorization).await? {
+            return Ok(Stored { outcome, etag, checksum });
+        }
+    }
 }
 
 async fn store_small(
     store: &ObjectStore,
     authorization: &mut dyn Reauthorize,
     mut upload: UploadBody,
-    mut to: Destination,
-    entry: EntryBuilder,
+    plan: &mut WritePlan,
 ) -> Result<Stored, ObjectError> {
     upload.wait_for_data().await?;
     let size = upload.left();
     // Packing copies the data into the chunks of a shared stripe, and compression and encryption each need another copy.
-    let compresses = store.compresses(&to, size)?;
-    let copies = 1 + u64::from(compresses) + u64::from(to.cipher.is_some());
-    let bytes = copies * size + store.stripes.memory_footprint(to.profile, size)?;
+    let mut compresses = store.compresses(&plan.to, size)?;
+    let copies = 1 + u64::from(compresses) + u64::from(plan.to.cipher.is_some());
+    let bytes = copies * size + store.stripes.memory_footprint(plan.to.profile, size)?;
     // Small objects never wait behind large ones, but may use memory that those leave.
     let at_once = store.write_budget.try_reserve(bytes).or_else(|| store.stream_budget.try_reserve_optional(bytes));
     let memory = Arc::new(match at_once {
@@ -134,29 +162,23 @@ async fn store_small(
     });
     let data = upload.take(size).await?;
     if data.is_empty() {
-        return store_empty(store, authorization, upload, to, entry).await;
+        return store_empty(store, authorization, upload, plan).await;
     }
     let (expected_digests, body) = (upload.expected_digests().clone(), data.clone());
     let checksum = store.hashing.pool().run(data.len(), move || expected_digests.checksum(&body)).await;
     let expected = upload.end().await?;
-    let stored = ExtentData::new(store.pool(), data.clone(), compresses).await;
     // The bytes and their reservation are kept until the commit, in case it has to be repeated.
     loop {
+        let stored = ExtentData::new(store.pool(), data.clone(), compresses).await;
         let (data, checksum, expected, memory) =
             (data.clone(), checksum.clone(), expected.clone(), Arc::clone(&memory));
-        let object = SmallObject {
-            to: to.clone(),
-            entry: Arc::clone(&entry),
-            data,
-            stored: stored.clone(),
-            checksum,
-            expected,
-            memory,
-        };
-        match store.packer.put(object).await? {
-            Stored { outcome: STALE, .. } => authorization.reauthorize(&mut to).await?,
-            stored => return Ok(stored),
+        let object =
+            SmallObject { to: plan.to.clone(), entry: plan.stored_entry(), data, stored, checksum, expected, memory };
+        let stored = store.packer.put(object).await?;
+        if !plan.revise(&stored.outcome, authorization).await? {
+            return Ok(stored);
         }
+        compresses = store.compresses(&plan.to, size)?;
     }
 }
 

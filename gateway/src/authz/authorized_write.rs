@@ -12,11 +12,13 @@ use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use http::{HeaderMap, Uri};
 
+use crate::authz::Authorizer;
 use crate::authz::bucket_access::AccessConfigCache;
 use crate::authz::decision::Decision;
 use crate::authz::read_through::{Dependency, Import, Sources};
 use crate::authz::request_context::RequestContext;
 use crate::http::peer::Peer;
+use crate::http::request_notes;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::tags::Tags;
 
@@ -36,7 +38,7 @@ pub(crate) struct RequestHead {
     pub received: WallTime,
 }
 
-/// An authorized write request. It stays bound to the bucket id of its first decision.
+/// An authorized write request. It stays bound to the bucket id of its first linearizable decision.
 #[derive(Debug, Clone)]
 pub struct AuthorizedWrite {
     client: Client,
@@ -45,6 +47,8 @@ pub struct AuthorizedWrite {
     bucket: BucketId,
     /// The first decision, unless a body had to be received after it.
     first: Option<Decision>,
+    /// While the decision rests on local rows: what is needed to confirm it, including the name of the bucket.
+    provisional: Option<Box<(Authorizer, String)>>,
     decisions: usize,
     rate_limits: Vec<(LimitScope, RateLimit)>,
     /// The tags in the body of PutObjectTagging. Until they are set, conditions on them allow nothing.
@@ -55,7 +59,35 @@ impl AuthorizedWrite {
     pub(crate) fn new(client: Client, head: RequestHead, first: Decision) -> Self {
         let (configs, bucket, rate_limits) = (Arc::clone(&first.configs), first.bucket(), first.rate_limits());
         let head = Arc::new(head);
-        Self { client, configs, head, bucket, first: Some(first), decisions: 0, rate_limits, body_tags: None }
+        Self {
+            client,
+            configs,
+            head,
+            bucket,
+            first: Some(first),
+            provisional: None,
+            decisions: 0,
+            rate_limits,
+            body_tags: None,
+        }
+    }
+
+    pub(super) fn mark_provisional(&mut self, authorizer: Authorizer, bucket: &str) {
+        self.provisional = Some(Box::new((authorizer, bucket.to_owned())));
+    }
+
+    /// Replaces a provisional decision with a linearizable one, which the next [`Self::decide`] returns. Returns whether there was one.
+    pub async fn confirm(&mut self) -> Result<bool, GatewayError> {
+        let Some(provisional) = self.provisional.take() else { return Ok(false) };
+        let (authorizer, bucket) = *provisional;
+        self.first = None;
+        request_notes::forget_decision();
+        let path = (bucket.as_str(), self.head.key.as_deref());
+        // The request has been counted against its rate limits.
+        let decision = Box::pin(authorizer.decide(path, &self.request_context(), |_| Ok(()))).await?;
+        self.bucket = decision.bucket();
+        self.first = Some(decision);
+        Ok(true)
     }
 
     /// Discards the first decision, because the handler runs only after the client has sent a body.

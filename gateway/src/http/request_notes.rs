@@ -112,6 +112,14 @@ pub fn target(bucket: &str, key: Option<&str>, logged: Option<Arc<LoggedBucket>>
     });
 }
 
+/// Forgets what a provisional decision has noted.
+pub fn forget_decision() {
+    note(|notes| {
+        (notes.is_resolved, notes.target, notes.logged) = (false, None, None);
+        (notes.acl_required, notes.denial, notes.denials) = (false, None, 0);
+    });
+}
+
 pub fn set_alias_index(index: LogIndex) {
     note(|notes| notes.alias_index = Some(index));
 }

@@ -165,6 +165,11 @@ pub trait ChunkStore: Send + Sync + Debug {
         false
     }
 
+    /// Whether the drive is in another zone than this process. Reads prefer other drives if those serve equally well.
+    fn is_in_other_zone(&self) -> bool {
+        false
+    }
+
     fn header(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>>;
 
     /// Reads the whole chunk from the device, bypassing caches, and verifies every block. Repair relies on this.

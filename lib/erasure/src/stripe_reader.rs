@@ -117,7 +117,7 @@ impl StripeReader {
     pub async fn read(&self, stripe: &StripePlacement, range: Range<u64>) -> Result<Vec<Bytes>, ReadStripeError> {
         let concat = |runs: Vec<Parts>| runs.into_iter().flatten().collect();
         stripe.check();
-        let mut runs = stripe.shape.chunk_ranges(range);
+        let mut runs = stripe.shape.chunk_ranges(range).map(|run| self.nearest_copy(stripe, run));
         let Some(first) = runs.next() else {
             return Ok(Vec::new());
         };
@@ -142,6 +142,22 @@ impl StripeReader {
         };
         let runs: Vec<ChunkRange> = [first, second].into_iter().chain(runs).collect();
         Box::pin(self.read_hedged(stripe, runs, None, None)).await.map(concat)
+    }
+
+    /// If all chunks are copies, redirects a read from another zone to a healthy drive in this one.
+    fn nearest_copy(&self, stripe: &StripePlacement, run: ChunkRange) -> ChunkRange {
+        if stripe.shape.geometry.k() > 1 || !self.is_in_other_zone(stripe, run.position) {
+            return run;
+        }
+        let mut copies = (0..stripe.positions.len() as u8).filter(|&position| !self.is_in_other_zone(stripe, position));
+        let is_healthy = |position: &u8| {
+            self.drives.get(stripe.positions[usize::from(*position)].drive).is_ok_and(|store| store.writable().is_ok())
+        };
+        ChunkRange { position: copies.find(is_healthy).unwrap_or(run.position), ..run }
+    }
+
+    fn is_in_other_zone(&self, stripe: &StripePlacement, position: u8) -> bool {
+        self.drives.get(stripe.positions[usize::from(position)].drive).is_ok_and(|store| store.is_in_other_zone())
     }
 
     pub async fn read_toc(&self, stripe: &StripePlacement) -> Result<Vec<TocEntry>, ReadTocError> {

@@ -197,6 +197,7 @@ fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &O
         Operation::PromoteToVoter { voter } => member::promote(rows, *voter),
         Operation::RemoveMember { member } => member::remove_member(rows, *member),
         Operation::RemoveNode(node) => member::remove_node(rows, context, *node),
+        Operation::SetLeaderZone(zone) => member::set_leader_zone(rows, zone.clone()),
         Operation::SetZone(node, zone) => member::set_zone(rows, *node, zone),
         Operation::SetLocation(location) => topology::set_location(rows, location),
         Operation::ReportFull(node, full) => capacity::report(rows, *node, *full),

@@ -660,4 +660,7 @@ pub enum Operation {
     /// An empty cursor removes the row. The proposer must hold the repair lease.
     #[n(241)]
     SaveJobCursor(#[n(0)] String, #[n(1)] ByteVec),
+    /// Sets or clears the zone in which the Raft leader should be.
+    #[n(280)]
+    SetLeaderZone(#[n(0)] Option<String>),
 }

@@ -6,7 +6,7 @@ pub(super) mod removal;
 
 use std::sync::Arc;
 
-use cairn_admin_api::api::node::{Node, SetZoneRequest, find_node};
+use cairn_admin_api::api::node::{LeaderZone, Node, SetZoneRequest, find_node};
 use cairn_core::NodeId;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_state_machine::Operation;
@@ -54,4 +54,13 @@ pub(super) async fn set_zone(nodes: Arc<NodeDirectory>, SetZoneRequest { node, z
     let (id, node) = nodes.find(&node).await?;
     commit(&nodes.client, vec![Operation::SetZone(id, zone.clone())]).await?;
     Ok(Node { zone, ..node })
+}
+
+pub(super) async fn set_leader_zone(nodes: Arc<NodeDirectory>, request: LeaderZone) -> Result<LeaderZone> {
+    let zone = Some(request.zone.clone()).filter(|zone| !zone.is_empty());
+    if zone.is_some() && !nodes.list().await?.iter().any(|node| node.is_voter && node.zone == request.zone) {
+        return Err(invalid("zone: no voter is in this zone; see `cairn zone ls`"));
+    }
+    commit(&nodes.client, vec![Operation::SetLeaderZone(zone)]).await?;
+    Ok(request)
 }

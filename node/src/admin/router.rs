@@ -65,6 +65,7 @@ pub(super) fn build(
     routes.add(api::CAN_STOP_NODE, status, node::can_stop::check);
     routes.add(api::REMOVE_NODE, &nodes, node::removal::remove);
     routes.add(api::SET_ZONE, &nodes, node::set_zone);
+    routes.add(api::SET_LEADER_ZONE, &nodes, node::set_leader_zone);
     routes.add(api::GET_SECRET, &nodes, secret::get);
     routes.add(api::ROTATE_SECRET, &nodes, secret::rotate);
     routes.add(api::GET_KMS, master_keys, kms::get);

@@ -1,5 +1,6 @@
 //! The voter reconciler: a task on the Raft leader that changes the membership one step at a time. `plan` chooses the step.
 
+mod leader_zone;
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,18 +8,21 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_cluster::{Liveness, Members};
+use cairn_cluster::{Liveness, Members, Pool};
 use cairn_core::NodeId;
 use cairn_core::watch;
-use cairn_metadata::{Client, MemberStatus, MetadataNode};
+use cairn_metadata::{Client, MemberStatus, MetadataNode, MetadataStatus};
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{NodeRow, VoterRow};
 use cairn_state_machine::{Row, RowError, RowSource, Table};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
+use crate::control::voters::leader_zone::Handover;
 use crate::control::voters::plan::{Snapshot, Step, next_step, unfinished_removal};
 use crate::drives::names::registered_nodes;
+use crate::peers::node_info;
 use crate::peers::view::LocalNode;
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
@@ -80,12 +84,14 @@ fn read_topology(client: &Client) -> Result<Option<(usize, RegisteredNodes)>, Ro
 pub async fn reconcile(
     node: MetadataNode,
     client: Client,
+    pool: Arc<Pool>,
     local: LocalNode,
     members: watch::Receiver<Arc<Members>>,
     grace: Duration,
     stop: CancellationToken,
 ) {
     let mut unseen = UnseenVoters::default();
+    let mut handover = Handover::default();
     let mut ticks = tokio::time::interval(RECONCILE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while stop.run_until_cancelled(ticks.tick()).await.is_some() {
@@ -119,9 +125,12 @@ pub async fn reconcile(
             .with_zones(nodes.iter().map(|(node, row)| (*node, row.zone.clone())).collect())
             .with_dead(unseen.longer_than(grace));
         let recorded = nodes.iter().filter_map(|(_, row)| row.voter);
-        let Some(step) = unfinished_removal(recorded, &status.members).or_else(|| next_step(&snapshot)) else {
-            continue;
-        };
+        let mut step = unfinished_removal(recorded, &status.members).or_else(|| next_step(&snapshot));
+        if step.is_none() {
+            let successor = successor_in_preferred_zone(&mut handover, &client, &pool, &status, &snapshot);
+            step = stop.run_until_cancelled(successor).await.flatten().map(Step::TransferLeadership);
+        }
+        let Some(step) = step else { continue };
         let change = async {
             match step {
                 Step::Promote(member) => client.promote(member).await,
@@ -144,6 +153,22 @@ pub async fn reconcile(
             Err(error) => tracing::debug!(%error, ?step, "cannot change the Raft membership yet"),
         }
     }
+}
+
+async fn successor_in_preferred_zone(
+    handover: &mut Handover,
+    client: &Client,
+    pool: &Pool,
+    status: &MetadataStatus,
+    snapshot: &Snapshot<'_>,
+) -> Option<u64> {
+    let unreadable = |error: &RowError| tracing::warn!(%error, "cannot read the preferred zone of the leader");
+    let zone = ClusterRow::get(&client.read_stale(), &()).inspect_err(unreadable).ok()??.leader_zone?;
+    let voters = snapshot.successors_in(&zone);
+    let member = handover.successor(&zone, status.term, status.last_index, &voters, Instant::now())?;
+    // A node that is shutting down has just given up the leadership.
+    let info = node_info::request(pool, voters.iter().find(|voter| voter.member == member)?.node).await;
+    info.is_ok_and(|info| info.ready).then_some(member)
 }
 
 /// The voters that gossip does not list, and since when. Gossip forgets a failed node when all other nodes restart.

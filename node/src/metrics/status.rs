@@ -86,6 +86,14 @@ fn metadata(registry: &mut Registry, status: &ClusterStatus) {
     gauge(registry, "voters", "Raft voters", metadata.voters as u64);
     gauge(registry, "voters_target", "Target number of Raft voters", metadata.voters_target as u64);
     gauge(registry, "leader_known", "Whether a Raft leader is known", u64::from(metadata.leader.is_some()));
+    let leader = status.nodes.iter().find(|node| metadata.leader.as_ref() == Some(&node.id));
+    let is_outside = leader.zip(metadata.leader_zone.as_ref()).is_some_and(|(leader, zone)| leader.zone != *zone);
+    gauge(
+        registry,
+        "leader_outside_zone",
+        "Whether the Raft leader is outside its preferred zone",
+        u64::from(is_outside),
+    );
     gauge(registry, "log_copies", "Drives that each log entry is synced to", u64::from(metadata.copies));
     gauge(registry, "log_drives", "Drives that the log may use", metadata.log_drives.len() as u64);
     gauge(

@@ -11,9 +11,12 @@ use cairn_cluster::{Liveness, Members, Pool, RemoteDrive, refresh_health};
 use cairn_core::{DriveId, Drives, NodeId, watch};
 use cairn_metadata::Client;
 use cairn_repair::scan::drive_states;
+use cairn_state_machine::RowError;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
+
+use crate::drives::names::registered_nodes;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -43,17 +46,18 @@ impl RemoteDrives {
                 _ = ticks.tick() => {}
             }
             let members = self.members.borrow_and_update().clone();
-            match drive_states(&self.client.read_stale()) {
-                Ok(rows) => self.sync_with_metadata(&rows, &mut known),
-                Err(error) => tracing::error!(%error, "cannot read the cluster's drives from the metadata"),
+            if let Err(error) = self.sync_with_metadata(&mut known) {
+                tracing::error!(%error, "cannot read the cluster's drives from the metadata");
             }
             self.poll_health(&known, &members).await;
             ready.replace(true);
         }
     }
 
-    /// Adds newly registered drives and drops removed ones.
-    fn sync_with_metadata(&self, rows: &BTreeMap<DriveId, DriveRow>, known: &mut BTreeMap<DriveId, Arc<RemoteDrive>>) {
+    /// Adds newly registered drives, drops removed ones, and records which are in other zones.
+    fn sync_with_metadata(&self, known: &mut BTreeMap<DriveId, Arc<RemoteDrive>>) -> Result<(), RowError> {
+        let view = self.client.read_stale();
+        let rows = drive_states(&view)?;
         known.retain(|drive, _| {
             let stays = rows.get(drive).is_some_and(|row| row.state != DriveState::Removed);
             if !stays {
@@ -69,6 +73,12 @@ impl RemoteDrives {
                 known.insert(drive, remote);
             }
         }
+        let zones: BTreeMap<NodeId, String> =
+            registered_nodes(&view)?.into_iter().map(|(node, row)| (node, row.zone)).collect();
+        for remote in known.values() {
+            remote.set_in_other_zone(zones.get(&remote.node()) != zones.get(&self.pool.node()));
+        }
+        Ok(())
     }
 
     /// Polls each live node for the health of its drives, and marks the other drives unreachable.

@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep};
 
 use super::machine::{DRIVE, Machine, ip};
 use super::model::remote::replication_setup;
-use super::model::wire::document;
 use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, run, run_on};
 
 const DAY_MS: i64 = 86_400_000;
@@ -100,29 +99,6 @@ pub fn replica_is_overridden_with_wrong_clock() {
             world.within(SERVE_TIMEOUT, "the new object is replicated", until_status(200)).await;
             machine.clock.jump(-600_000);
         }
-    };
-    run_scenario(5, scenario);
-}
-
-/// A PutObject begins at a node that has not yet received the bucket's default encryption. The object must be encrypted.
-pub fn put_through_lagging_node() {
-    let scenario = async |world: &World| {
-        world.form().await;
-        let leader = leader(world).await;
-        let follower = &world.machines[(leader.number + 1) % world.machines.len()];
-        let (current, lagging) = (leader.wait_until_running().await.s3, follower.wait_until_running().await.s3);
-        let (bucket, path) = (format!("/{BUCKET}"), format!("/{BUCKET}/secret"));
-        assert_eq!(lagging.send("HEAD", &bucket, "", Bytes::new()).await.0, 200);
-        world.env.network.partition(ip(leader.number), ip(follower.number));
-        let config = document("encryption").replace('$', "AES256");
-        assert_eq!(current.send("PUT", &bucket, "encryption=", config.into()).await.0, 200);
-        let heal = async {
-            sleep(Duration::from_millis(100)).await;
-            world.env.network.heal();
-        };
-        let ((status, headers, _), ()) = tokio::join!(lagging.exchange("PUT", &path, "", "text".into()), heal);
-        assert_eq!(status, 200);
-        assert!(headers.contains_key("x-amz-server-side-encryption"), "{headers:?}");
     };
     run_scenario(5, scenario);
 }

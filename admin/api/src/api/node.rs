@@ -173,6 +173,14 @@ pub struct SetZoneRequest {
     pub zone: String,
 }
 
+/// The zone in which the Raft leader should be.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LeaderZone {
+    /// The zone name; empty for no preference.
+    pub zone: String,
+}
+
 impl Node {
     /// Its liveness, `diverged` or `halted`.
     pub fn state(&self) -> String {

@@ -128,6 +128,8 @@ pub struct MetadataRedundancy {
     pub voters_target: usize,
     /// The node id of the Raft leader, if known.
     pub leader: Option<String>,
+    /// The zone in which the leader should be, if one is set.
+    pub leader_zone: Option<String>,
     /// On how many drives a log entry is synced before it is acknowledged.
     pub copies: u8,
     /// The ids of the drives that the operation log may use.

@@ -27,6 +27,7 @@ pub struct Map<'a> {
     /// By drive id.
     capacity: BTreeMap<&'a str, &'a DriveCapacity>,
     repair_leader: Option<&'a str>,
+    leader_zone: Option<&'a str>,
     is_compact: bool,
     is_read_only: bool,
 }
@@ -36,6 +37,7 @@ impl<'a> Map<'a> {
         Self {
             capacity: status.capacity.drives.iter().map(|drive| (drive.id.as_str(), drive)).collect(),
             repair_leader: status.repair.node.as_deref(),
+            leader_zone: status.metadata.leader_zone.as_deref(),
             is_read_only: false,
             ..Self::read_only(&status.nodes, &status.drives)
         }
@@ -50,7 +52,15 @@ impl<'a> Map<'a> {
             drives.entry(drive.node.as_str()).or_default().push(drive);
         }
         let is_compact = all_drives.len() > LARGE_TILES_MAX;
-        Self { nodes, drives, capacity: BTreeMap::new(), repair_leader: None, is_compact, is_read_only: true }
+        Self {
+            nodes,
+            drives,
+            capacity: BTreeMap::new(),
+            repair_leader: None,
+            leader_zone: None,
+            is_compact,
+            is_read_only: true,
+        }
     }
 
     pub fn drives_of(&self, node: &Node) -> &[&'a Drive] {
@@ -97,7 +107,7 @@ impl<'a> Map<'a> {
             div.map.compact[self.is_compact].stale[self.is_read_only] {
                 @for (zone, nodes) in &zones {
                     section.zone.named[has_zones] {
-                        (zone_heading(zone, nodes, has_zones))
+                        (zone_heading(zone, nodes, has_zones, self.leader_zone))
                         div.nodes.single[self.nodes.len() == 1] { @for node in nodes { (self.card(node)) } }
                     }
                 }
@@ -182,14 +192,14 @@ pub fn drive_name<'a>(drive: &'a Drive, of_node: &[&Drive]) -> &'a str {
     unique.unwrap_or(if drive.path.is_empty() { &drive.id } else { &drive.path })
 }
 
-fn zone_heading(zone: &str, nodes: &[&Node], has_zones: bool) -> Markup {
+fn zone_heading(zone: &str, nodes: &[&Node], has_zones: bool, leader_zone: Option<&str>) -> Markup {
     let alive = nodes.iter().filter(|node| node.is_alive()).count();
     html! {
         @if has_zones {
             h2 {
                 (icon("map-pin"))
                 span { @if zone.is_empty() { "No zone" } @else { "Zone " (text(zone)) } }
-                small { (alive) " of " (counted(nodes.len(), "node")) " alive" }
+                small { (alive) " of " (counted(nodes.len(), "node")) " alive" @if leader_zone == Some(zone) { "; preferred for the leader" } }
             }
         } @else {
             h2.visually-hidden { "Nodes" }

@@ -1,13 +1,16 @@
 //! PutObject.
 
-use cairn_core::VersionId;
-use cairn_objects::encryption::WrappedDataKey;
+use std::sync::Arc;
+
+use cairn_core::{BucketId, VersionId};
 use cairn_objects::encryption::digests::DigestView;
-use cairn_objects::{Destination, NewEntry, Stored, UploadBody};
+use cairn_objects::encryption::{EncryptionStatus, WrappedDataKey};
+use cairn_objects::{Destination, NewEntry, ObjectError, PACKED_BYTES_MAX, Reauthorize, Stored, UploadBody, WritePlan};
 use cairn_state_machine::Outcome;
-use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::operation::{Conditions, VersionChoice};
 use cairn_state_machine::rows::encryption::Encryption;
 use cairn_state_machine::rows::object::Attributes;
+use futures::future::BoxFuture;
 use http::{Extensions, HeaderMap};
 use s3s::dto::PutObjectInput;
 use s3s::{TrailingHeaders, header, s3_error};
@@ -20,7 +23,6 @@ use crate::s3::object::attributes::ObjectHeaders;
 use crate::s3::object::request_body::{self, UnknownLength};
 use crate::s3::object::response_headers::ResponseHeaders;
 use crate::s3::object::{lock, preconditions, replica, storage_class};
-use cairn_objects::ObjectError;
 
 /// Stores an object and returns the response headers. Moves the body and attributes out of `input`.
 pub async fn put(
@@ -32,7 +34,7 @@ pub async fn put(
     trailing: Option<TrailingHeaders>,
 ) -> Result<HeaderMap, GatewayError> {
     let body = input.body.take().ok_or_else(|| s3_error!(MissingRequestBodyError))?;
-    let mut object_headers = ObjectHeaders::take(input)?;
+    let object_headers = ObjectHeaders::take(input)?;
     lock::require_future_date(object_headers.lock.as_ref(), context.clock.wall())?;
     let mut conditions = preconditions::for_put(input.if_match.as_ref(), input.if_none_match.as_ref())?;
     conditions.replica = replica::stamp(headers, context)?;
@@ -51,26 +53,22 @@ pub async fn put(
             (upload, size)
         }
     };
-    let decision = authorized.decide().await?;
-    let (bucket, key) = (decision.bucket(), decision.target().key()?);
-    let profile = storage_class::choose(decision.view(), bucket, &mut object_headers)?;
-    let data_key = context.new_data_key(bucket, headers).await?;
-    let (guard, acl) = (decision.guard()?, decision.new_object_acl(headers)?);
-    drop(decision);
-    let object_key = key.clone();
-    let (cipher, encryption, encrypted) = WrappedDataKey::split(data_key);
-    let digests = DigestView::new(encryption.as_ref(), cipher.as_ref());
-    let (requested, target) = (conditions, (bucket, &object_key, VersionChoice::Newest));
-    let conditions = context.objects.stored_conditions(requested.clone(), target, cipher.is_some()).await?;
-    let weight = object_headers.weight() + encryption.as_ref().map_or(0, Encryption::weight);
-    let to = Destination { bucket, key, profile, part: None, cipher, weight, guard, acl };
-    let purpose = move |size, etag, checksum| NewEntry::Object {
-        attributes: Attributes { encryption, ..object_headers.attributes(profile, size, etag, checksum) },
-        conditions,
+    if upload.left() > PACKED_BYTES_MAX {
+        authorized.confirm().await?;
+    }
+    let mut request = PutRequest { context, authorized, headers, object_headers, conditions, chosen: None };
+    let WritePlan { to, entry } = match request.plan().await {
+        Ok(plan) => plan,
+        // Local rows are no reason to refuse a request.
+        Err(error) => request.replan().await?.ok_or(error)?,
     };
-    let Stored { outcome, etag, checksum } = match context.objects.put(&mut authorized, upload, to, purpose).await {
+    let object_key = to.key.clone();
+    let stored = context.objects.put(&mut request, upload, to, move |size, etag, sum| entry(size, etag, sum)).await;
+    let Chosen { bucket, digests, encrypted } = request.chosen.expect("the write was planned");
+    let Stored { outcome, etag, checksum } = match stored {
         Err(ObjectError::PreconditionFailed) => {
-            Err(Box::pin(context.objects.precondition_error(&requested, target)).await)
+            let target = (bucket, &object_key, VersionChoice::Newest);
+            Err(Box::pin(context.objects.precondition_error(&request.conditions, target)).await)
         }
         stored => stored,
     }?;
@@ -88,6 +86,63 @@ pub async fn put(
         response_headers.checksum(checksum, false)?;
     }
     Ok(response_headers.0)
+}
+
+/// What is needed to plan the write, which is done again if its decision was provisional and stale.
+struct PutRequest<'r> {
+    context: &'r Context,
+    authorized: AuthorizedWrite,
+    headers: &'r HeaderMap,
+    object_headers: ObjectHeaders,
+    conditions: Conditions,
+    chosen: Option<Chosen>,
+}
+
+/// What the response needs from the last plan.
+struct Chosen {
+    bucket: BucketId,
+    digests: DigestView,
+    encrypted: EncryptionStatus,
+}
+
+impl PutRequest<'_> {
+    async fn plan(&mut self) -> Result<WritePlan, GatewayError> {
+        let decision = self.authorized.decide().await?;
+        let (bucket, key) = (decision.bucket(), decision.target().key()?);
+        let mut object_headers = self.object_headers.clone();
+        let profile = storage_class::choose(decision.view(), bucket, &mut object_headers)?;
+        let data_key = self.context.new_data_key(bucket, self.headers).await?;
+        let (guard, acl) = (decision.guard()?, decision.new_object_acl(self.headers)?);
+        drop(decision);
+        let (cipher, encryption, encrypted) = WrappedDataKey::split(data_key);
+        self.chosen =
+            Some(Chosen { bucket, digests: DigestView::new(encryption.as_ref(), cipher.as_ref()), encrypted });
+        let target = (bucket, &key, VersionChoice::Newest);
+        let conditions =
+            self.context.objects.stored_conditions(self.conditions.clone(), target, cipher.is_some()).await?;
+        let weight = object_headers.weight() + encryption.as_ref().map_or(0, Encryption::weight);
+        let entry = Arc::new(move |size, etag, checksum| {
+            let attributes = object_headers.clone().attributes(profile, size, etag, checksum);
+            let attributes = Attributes { encryption: encryption.clone(), ..attributes };
+            NewEntry::Object { attributes, conditions: conditions.clone() }
+        });
+        Ok(WritePlan { to: Destination { bucket, key, profile, part: None, cipher, weight, guard, acl }, entry })
+    }
+}
+
+impl Reauthorize for PutRequest<'_> {
+    fn reauthorize<'a>(&'a mut self, to: &'a mut Destination) -> BoxFuture<'a, Result<(), ObjectError>> {
+        self.authorized.reauthorize(to)
+    }
+
+    fn to_boxed(&self) -> Box<dyn Reauthorize> {
+        self.authorized.to_boxed()
+    }
+
+    fn replan(&mut self) -> BoxFuture<'_, Result<Option<WritePlan>, ObjectError>> {
+        let plan = async { if self.authorized.confirm().await? { self.plan().await.map(Some) } else { Ok(None) } };
+        Box::pin(async { plan.await.map_err(|error: GatewayError| ObjectError::Unauthorized(Box::new(error))) })
+    }
 }
 
 /// Returns the new version, and whether it is the `null` version.

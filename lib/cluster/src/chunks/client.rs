@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +33,7 @@ pub struct RemoteDrive {
     node: NodeId,
     drive: DriveId,
     health_cache: Mutex<HealthCache>,
+    is_in_other_zone: AtomicBool,
     /// By class. A drive gets half of the calls to its node, so that a slow one does not hold up the others.
     calls: [Semaphore; 3],
     /// Why the node is considered down, or `None` while it is considered alive.
@@ -82,8 +84,13 @@ impl RemoteDrive {
             drive,
             calls,
             health_cache: Mutex::default(),
+            is_in_other_zone: AtomicBool::new(false),
             down_reason: watch::Sender::new(None),
         })
+    }
+
+    pub fn set_in_other_zone(&self, is_in_other_zone: bool) {
+        self.is_in_other_zone.store(is_in_other_zone, Ordering::Relaxed);
     }
 
     pub fn node(&self) -> NodeId {
@@ -214,6 +221,10 @@ impl RemoteDrive {
 impl ChunkStore for RemoteDrive {
     fn drive(&self) -> DriveId {
         self.drive
+    }
+
+    fn is_in_other_zone(&self) -> bool {
+        self.is_in_other_zone.load(Ordering::Relaxed)
     }
 
     fn put(&self, chunk: ChunkRecord) -> BoxFuture<'_, Result<(), ChunkError>> {

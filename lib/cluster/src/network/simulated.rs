@@ -63,6 +63,8 @@ struct State {
     listeners: BTreeMap<SocketAddr, mpsc::Sender<Arrival>>,
     /// Blocked (source, destination) pairs.
     blocked: BTreeSet<(IpAddr, IpAddr)>,
+    /// By source and destination. Added to the delay of the faults.
+    latencies: BTreeMap<(IpAddr, IpAddr), Duration>,
     links: Vec<Weak<Link>>,
     next_port: u16,
 }
@@ -80,13 +82,14 @@ impl World {
         self.state().blocked.contains(&(from, to))
     }
 
-    fn delay(&self) -> Duration {
+    fn delay(&self, from: IpAddr, to: IpAddr) -> Duration {
+        let latency = self.state().latencies.get(&(from, to)).copied().unwrap_or_default();
         let delay = self.state().faults.delay.clone();
         let spread = delay.end().saturating_sub(*delay.start()).as_nanos() as u64;
         if spread == 0 {
-            return *delay.start();
+            return latency + *delay.start();
         }
-        *delay.start() + Duration::from_nanos(self.entropy.next_u64() % (spread + 1))
+        latency + *delay.start() + Duration::from_nanos(self.entropy.next_u64() % (spread + 1))
     }
 }
 
@@ -96,6 +99,7 @@ impl SimulatedNetwork {
             faults: Faults::default(),
             listeners: BTreeMap::new(),
             blocked: BTreeSet::new(),
+            latencies: BTreeMap::new(),
             links: Vec::new(),
             next_port: 10_000,
         };
@@ -109,6 +113,11 @@ impl SimulatedNetwork {
     /// Changes the faults. Resets already scheduled for open streams remain.
     pub fn set_faults(&self, faults: Faults) {
         self.0.state().faults = faults;
+    }
+
+    /// Sets the time that data takes in one direction.
+    pub fn set_latency(&self, from: IpAddr, to: IpAddr, latency: Duration) {
+        self.0.state().latencies.insert((from, to), latency);
     }
 
     /// Blocks traffic from `from` to `to`. Data in flight is delayed rather than lost, as with TCP retransmission.
@@ -169,7 +178,7 @@ impl Endpoint {
             }
             healed.await;
         }
-        sleep(self.world.delay()).await;
+        sleep(self.world.delay(self.machine, to.ip())).await;
         let faults = self.world.state().faults.clone();
         let should_reset = self.world.one_in(faults.reset_one_in);
         let allowance = || should_reset.then(|| self.world.entropy.next_u64() % faults.reset_bytes_max.max(1));

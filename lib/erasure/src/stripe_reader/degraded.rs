@@ -195,8 +195,10 @@ impl StripeReader {
                 Candidate { position, speed, is_started: false }
             })
             .collect();
-        // Prefer chunks that are already in memory, then data over parity (an arbitrary choice).
-        candidates.sort_by_key(|it| (state.held(it.position).is_none(), it.position));
+        // Prefer chunks that are already in memory, then those in this zone, then data over parity (an arbitrary choice).
+        candidates.sort_by_cached_key(|it| {
+            (state.held(it.position).is_none(), self.is_in_other_zone(stripe, it.position), it.position)
+        });
         let mut survivors: Vec<Survivor> = Vec::with_capacity(geometry.k());
         let mut reads = FuturesUnordered::new();
         loop {

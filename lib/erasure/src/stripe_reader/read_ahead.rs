@@ -56,6 +56,7 @@ impl StripeReader {
     /// Whether a sequential reader should request much of this chunk at once, because each request waits for a device or a node.
     /// Short steps are better for cached data, which then stays in the CPU cache, and for decoding, which needs k times the memory.
     pub fn prefers_long_reads(&self, stripe: &StripePlacement, next: ChunkRange) -> bool {
+        let next = self.nearest_copy(stripe, next);
         let store = self.drives.get(stripe.positions[usize::from(next.position)].drive);
         store.is_ok_and(|store| !store.is_cached(stripe.chunk(next.position), next.range))
             && self.bypassed(stripe) >> next.position & 1 == 0
@@ -75,6 +76,7 @@ impl StripeReader {
         turn: Option<BoxFuture<'a, ()>>,
     ) -> Result<Vec<Vec<Bytes>>, ReadStripeError> {
         stripe.check();
+        let runs = runs.into_iter().map(|run| self.nearest_copy(stripe, run)).collect();
         self.read_hedged(stripe, runs, None, turn).await
     }
 }

@@ -34,6 +34,7 @@ pub(crate) fn bootstrap(
         buckets_created: 0,
         full: None,
         default_history: None,
+        leader_zone: None,
     };
     rows.put(&(), row)?;
     rows.put(

@@ -26,6 +26,7 @@ use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::operation::NewDrive;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
+use crate::rows::cluster::ClusterRow;
 use crate::rows::topology::{DriveRow, DriveState, NodeDriveRow, NodeRow, VoterRow};
 
 pub(crate) fn register_node(
@@ -58,6 +59,15 @@ pub(crate) fn set_zone(rows: &mut Transaction<'_>, node: NodeId, zone: &str) -> 
     }
     let row = rows.get::<NodeRow>(&node)?.ok_or_else(|| unknown("node"))?;
     rows.put(&node, NodeRow { zone: zone.to_owned(), ..(*row).clone() })?;
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn set_leader_zone(rows: &mut Transaction<'_>, leader_zone: Option<String>) -> Result<Outcome, Stop> {
+    if leader_zone.as_ref().is_some_and(|zone| zone.is_empty() || zone.len() > NAME_BYTES_MAX) {
+        return Err(malformed("the zone name is empty or too long"));
+    }
+    let cluster = rows.require::<ClusterRow>(&())?;
+    rows.put(&(), ClusterRow { leader_zone, ..(*cluster).clone() })?;
     Ok(Outcome::Done)
 }
 

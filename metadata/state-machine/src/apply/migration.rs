@@ -82,7 +82,10 @@ pub(crate) fn change(
     }
     let migration = row.state.is_open().then_some(row.id);
     if bucket.migration != migration {
-        rows.put(&id, BucketRow { migration, ..(*bucket).clone() })?;
+        // A write that has not seen the migration has not looked for its key at the source.
+        let invalidates_guards = migration.is_some() && context.machine_version >= RELEASE_0_2_VERSION;
+        let access_changed = if invalidates_guards { Some(context.index) } else { bucket.access_changed };
+        rows.put(&id, BucketRow { migration, access_changed, ..(*bucket).clone() })?;
     }
     let is_unfinished = *change == MigrationChange::Clean && !row.state.has_ended();
     rows.put(&id, MigrationRow { step: context.version(), updated: context.time, ..row })?;

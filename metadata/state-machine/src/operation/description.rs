@@ -82,6 +82,9 @@ impl Operation {
             }
             Self::AddMember { node } => plain("AddMember", format!("node={node}")),
             Self::PromoteToVoter { voter } => plain("PromoteToVoter", format!("member={voter}")),
+            Self::SetLeaderZone(zone) => {
+                plain("SetLeaderZone", format!("zone={:?}", zone.as_deref().unwrap_or_default()))
+            }
             Self::SetZone(node, zone) => plain("SetZone", format!("node={node} zone={zone:?}")),
             Self::ReportFull(node, full) => plain("ReportFull", format!("node={node} full={full}")),
             Self::SetVoterEligibility(node, eligible) => {

@@ -24,9 +24,11 @@ impl Operation {
             Self::SetZone(..) => ZONES_VERSION,
             Self::Consumer(_, _, change) => change.min_version(),
             Self::Backup(change) => change.min_version(),
-            Self::CorrectTime(_) | Self::PauseJob(..) | Self::SaveJobCursor(..) | Self::PutReplicaMarker(..) => {
-                RELEASE_0_2_VERSION
-            }
+            Self::CorrectTime(_)
+            | Self::PauseJob(..)
+            | Self::SaveJobCursor(..)
+            | Self::PutReplicaMarker(..)
+            | Self::SetLeaderZone(_) => RELEASE_0_2_VERSION,
             Self::PutObject { content: NewContent::Extents(extents), .. }
             | Self::PutPart { content: NewContent::Extents(extents), .. }
             | Self::AddManifestPage { extents, .. }

@@ -136,7 +136,8 @@ pub struct BucketRow {
     /// Stored here because every write needs it.
     #[n(5)]
     pub quota: Option<Quota>,
-    /// The index at which its ACL, policy, public access block, ownership controls or logging last changed.
+    /// The index at which its ACL, policy, public access block, ownership controls or logging last changed. From version 11, also
+    /// its migration or a setting for [new objects](crate::rows::config::ConfigKind::NEW_OBJECTS).
     #[n(6)]
     pub access_changed: Option<LogIndex>,
     /// Stored here because every request needs it.

@@ -25,6 +25,9 @@ pub struct ClusterRow {
     /// The history that new buckets get.
     #[n(5)]
     pub default_history: Option<HistorySettings>,
+    /// The zone in which the Raft leader should be.
+    #[n(6)]
+    pub leader_zone: Option<String>,
 }
 
 impl ClusterRow {
@@ -39,7 +42,7 @@ impl Row for ClusterRow {
     type Key = ();
 
     fn weight(&self) -> usize {
-        128 + 9 * self.full_nodes().len()
+        128 + 9 * self.full_nodes().len() + self.leader_zone.as_ref().map_or(0, String::len)
     }
 
     cbor_row!();

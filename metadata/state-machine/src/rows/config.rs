@@ -92,6 +92,9 @@ impl ConfigKind {
     /// [`BucketRow::access_changed`]: crate::rows::bucket::BucketRow::access_changed
     pub const ACCESS: [Self; 5] = [Self::Acl, Self::Policy, Self::PublicAccess, Self::Ownership, Self::Logging];
 
+    /// The other kinds that PutObject reads. From version 11 its guard covers them, so it may read them from stale rows (ADR 0126).
+    pub const NEW_OBJECTS: [Self; 4] = [Self::Encryption, Self::Profile, Self::Compression, Self::Lifecycle];
+
     /// The lowest state machine version that can store or remove this kind.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub fn min_version(self) -> u8 {

@@ -212,8 +212,10 @@ fn every_row(on: &mut impl Examples) {
         buckets_created: 300,
         full: None,
         default_history: None,
+        leader_zone: None,
     };
     on.row("cluster", &(), cluster.clone());
+    on.row("cluster_with_leader_zone", &(), ClusterRow { leader_zone: Some("east".into()), ..cluster.clone() });
     on.row("cluster_with_default_history", &(), ClusterRow { default_history: history::SETTINGS, ..cluster });
     let geometry = Geometry::new(4, 2).unwrap();
     on.row("profile", &ProfileId::STANDARD, ProfileRow { class: "STANDARD".into(), geometry, drive_class: None });

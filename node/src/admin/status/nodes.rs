@@ -9,6 +9,7 @@ use cairn_cluster::{Liveness, NodeInfo};
 use cairn_core::NodeId;
 use cairn_metadata::{MemberStatus, MetadataStatus};
 use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::NodeRow;
 use cairn_state_machine::{RowError, RowSource};
@@ -55,7 +56,8 @@ pub(in crate::admin) fn read(
         };
         (place(a), &a.id).cmp(&(place(b), &b.id))
     });
-    Ok((metadata(log, target, leader), nodes))
+    let leader_zone = ClusterRow::get(rows, &())?.and_then(|cluster| cluster.leader_zone);
+    Ok((MetadataRedundancy { leader_zone, ..metadata(log, target, leader) }, nodes))
 }
 
 /// Leaves the margins to the verdict.

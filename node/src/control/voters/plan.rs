@@ -118,6 +118,14 @@ impl<'a> Snapshot<'a> {
         best.map(|best| best.member)
     }
 
+    /// The live voters of a zone, unless the local node is in it.
+    pub(super) fn successors_in(&self, zone: &str) -> Vec<&MemberStatus> {
+        let is_in_zone = |node: &NodeId| self.zones.get(node).is_some_and(|its| its == zone);
+        let mut voters = self.voters();
+        voters.retain(|voter| !is_in_zone(&self.local) && is_in_zone(&voter.node) && self.is_promotable(&voter.node));
+        voters
+    }
+
     /// The number of nodes that are not excluded, and that vote or can be promoted now.
     fn candidates(&self) -> usize {
         let mut voters = self.voters();

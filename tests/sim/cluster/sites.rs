@@ -1,0 +1,220 @@
+//! A cluster of six machines in three zones that are 40 ms apart (ADR 0126).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_harness::object_mix::MixRequest;
+use cairn_node::config::credentials::Credentials;
+use cairn_state_machine::Operation;
+use cairn_state_machine::operation::ProfileChange;
+use cairn_state_machine::rows::profile::ProfileId;
+use rand::RngExt;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::machine::ip;
+use super::model::wire::document;
+use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, World, bootstrapped, run};
+use crate::client::Client;
+
+const ROUND_TRIP: Duration = Duration::from_millis(40);
+
+/// Machine `n` is in zone `n % 3`.
+const ZONES: [&str; 3] = ["east", "west", "north"];
+const MACHINES: usize = 6;
+
+fn links_between_zones() -> impl Iterator<Item = (usize, usize)> {
+    (0..MACHINES).flat_map(|from| (0..MACHINES).map(move |to| (from, to))).filter(|(from, to)| from % 3 != to % 3)
+}
+
+async fn client(world: &World, machine: usize) -> Client {
+    world.machines[machine].wait_until_running().await.s3
+}
+
+async fn admin(s3: &Client, path: &str, request: Value) -> Value {
+    let (status, body) = s3.send("POST", &format!("/.cairn/v1/{path}"), "", request.to_string().into()).await;
+    assert!(status < 300, "{path}: {body:?}");
+    serde_json::from_slice(&body).unwrap()
+}
+
+/// Returns the machine that leads.
+async fn wait_for_leader_in(world: &World, zone: usize) -> usize {
+    let leads = |machine: &usize| {
+        let status = world.machines[*machine].running().map(|running| running.metadata.status());
+        status.is_some_and(|status| status.leader == Some(status.voter))
+    };
+    let waiting = async {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            match (0..MACHINES).filter(leads).collect::<Vec<_>>()[..] {
+                [leader] if leader % 3 == zone => return leader,
+                _ => {}
+            }
+        }
+    };
+    world.within(REPAIR_TIMEOUT, "the leader is in its preferred zone", waiting).await
+}
+
+/// Spreads the cluster over the zones, and returns the leader once it is in the preferred one.
+async fn spread(world: &World, preferred: usize) -> usize {
+    world.form().await;
+    let s3 = client(world, 0).await;
+    for machine in 0..MACHINES {
+        admin(&s3, "nodes/zone", json!({"node": format!("{}:7000", ip(machine)), "zone": ZONES[machine % 3]})).await;
+    }
+    admin(&s3, "nodes/leader-zone", json!({"zone": ZONES[preferred]})).await;
+    links_between_zones().for_each(|(from, to)| world.env.network.set_latency(ip(from), ip(to), ROUND_TRIP / 2));
+    wait_for_leader_in(world, preferred).await
+}
+
+/// The median time of a request, in round trips between zones.
+async fn round_trips(s3: &Client, method: &str, class: &str, bytes: usize) -> f64 {
+    let mut times = Vec::new();
+    for key in 0..15 {
+        let path = &format!("/{BUCKET}/{class}-{bytes}-{key}");
+        let class = [("x-amz-storage-class", class)];
+        let (headers, body) =
+            if method == "PUT" { (&class[..], vec![7; bytes].into()) } else { (&[][..], Bytes::new()) };
+        let started = Instant::now();
+        let (status, _, body) = s3.request(MixRequest { method, path, query: "", headers, body, key: None }).await;
+        assert!(status == 200 && (method == "PUT" || body == vec![7; bytes]), "{method} {path}: {status}");
+        times.push(started.elapsed());
+        sleep(Duration::from_millis(37)).await;
+    }
+    times.sort_unstable();
+    times[times.len() / 2].div_duration_f64(ROUND_TRIP)
+}
+
+/// Checks the table in docs/how-to/three-sites.md.
+pub fn latencies() {
+    let scenario = async |world: &World| {
+        let leader = spread(world, 1).await;
+        let copies = ProfileChange::Put {
+            id: ProfileId(9),
+            class: "COPIES".into(),
+            geometry: "1+2".parse().unwrap(),
+            from: None,
+            allow_lower_redundancy: false,
+        };
+        world.machines[leader].wait_until_running().await.log.propose(vec![Operation::Profile(copies)]).await.unwrap();
+        let (near, far) = (client(world, (leader + 3) % MACHINES).await, client(world, 2).await);
+        let table = [
+            ("PUT", "STANDARD", 4096, [1.0, 2.0]),
+            // This one needs a ReadIndex, as every PUT did in release 0.1.0.
+            ("PUT", "STANDARD_IA", 4096, [2.0, 4.0]),
+            ("PUT", "STANDARD", 70_000, [2.0, 3.0]),
+            ("GET", "STANDARD", 70_000, [2.0, 3.0]),
+            ("PUT", "COPIES", 70_000, [3.0, 5.0]),
+            ("GET", "COPIES", 70_000, [1.0, 2.0]),
+        ];
+        let mut measured = Vec::new();
+        for (method, class, bytes, _) in table {
+            let times = [round_trips(&near, method, class, bytes).await, round_trips(&far, method, class, bytes).await];
+            println!("{method} of {bytes} bytes, {class}: {times:.2?} round trips");
+            measured.push((method, class, bytes, times.map(f64::round)));
+        }
+        assert_eq!(measured, table);
+    };
+    run(1, MACHINES, Some(bootstrapped(MACHINES)), scenario);
+}
+
+/// A PUT through a node that has not received a change must behave as if it had.
+pub fn stale_rows_decide_no_put() {
+    let scenario = async |world: &World| {
+        let leader = spread(world, 0).await;
+        let (current, lagging) = (client(world, leader).await, client(world, 1).await);
+        let configure = async |method, path: &str, query, body: String| {
+            assert!(current.send(method, path, query, body.into()).await.0 < 300, "{method} {path}?{query}");
+        };
+        let fall_behind = async || {
+            assert_eq!(lagging.send("HEAD", &format!("/{BUCKET}"), "", Bytes::new()).await.0, 200);
+            world.env.network.block(ip(leader), ip(1));
+        };
+        for bytes in [0, 10, 100_000] {
+            let name = format!("sites-{bytes}");
+            let (bucket, path, body) = (&format!("/{name}"), &format!("/{name}/key"), Bytes::from(vec![7; bytes]));
+            let put = async |s3: &Client| {
+                let heal = async {
+                    sleep(ROUND_TRIP).await;
+                    world.env.network.heal();
+                };
+                let ((status, headers, _), ()) = futures::join!(s3.exchange("PUT", path, "", body.clone()), heal);
+                let (found, stored_headers, stored) = current.exchange("GET", path, "", Bytes::new()).await;
+                if status == 200 {
+                    assert!(stored == body && stored_headers["etag"] == headers["etag"]);
+                    configure("DELETE", path, "", String::new()).await;
+                } else {
+                    assert_eq!(found, 404);
+                }
+                (status, headers, stored_headers)
+            };
+
+            fall_behind().await;
+            configure("PUT", bucket, "", String::new()).await;
+            assert_eq!(put(&lagging).await.0, 200, "a new bucket");
+
+            fall_behind().await;
+            configure("PUT", bucket, "encryption=", document("encryption").replace('$', "AES256")).await;
+            assert!(put(&lagging).await.2.contains_key("x-amz-server-side-encryption"));
+
+            fall_behind().await;
+            configure("PUT", bucket, "lifecycle=", document("lifecycle").to_owned()).await;
+            assert!(put(&lagging).await.1.contains_key("x-amz-expiration"));
+
+            fall_behind().await;
+            configure("DELETE", bucket, "", String::new()).await;
+            configure("PUT", bucket, "", String::new()).await;
+            let (status, _, stored) = put(&lagging).await;
+            assert!(status == 200 && !stored.contains_key("x-amz-server-side-encryption"), "a recreated bucket");
+
+            let changes = json!([{"grant": {"bucket": name, "access": "read-write"}}, {"add_key": {}}]);
+            let created =
+                admin(&current, "identities", json!({"kind": "user", "name": name, "changes": changes})).await;
+            let field = |name: &str| created["key"][name].as_str().unwrap().to_owned();
+            let credentials = Credentials { access_key: field("access_key"), secret_key: field("secret_key") };
+            let user = Client { credentials, ..lagging.clone() };
+            let statement = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": format!("arn:aws:s3:::{name}/*")});
+            fall_behind().await;
+            configure("PUT", bucket, "policy=", json!({"Version": "2012-10-17", "Statement": [statement]}).to_string())
+                .await;
+            assert_eq!(put(&user).await.0, 403, "a new policy");
+
+            fall_behind().await;
+            configure("DELETE", bucket, "policy=", String::new()).await;
+            assert_eq!(put(&user).await.0, 200, "a deleted policy");
+
+            fall_behind().await;
+            admin(&current, "identities/remove", json!({"kind": "user", "name": name})).await;
+            assert_eq!(put(&user).await.0, 403, "a removed user");
+
+            fall_behind().await;
+            configure("DELETE", bucket, "", String::new()).await;
+            assert_eq!(put(&lagging).await.0, 404, "a deleted bucket");
+        }
+    };
+    run(2, MACHINES, Some(bootstrapped(MACHINES)), scenario);
+}
+
+/// Cuts off zones, or the link between two, under the whole workload. The leader returns to its zone afterwards.
+pub fn simulate(seed: u64) -> Vec<String> {
+    let scenario = async |world: &World| {
+        let preferred = world.draw(|rng| rng.random_range(0..3));
+        spread(world, preferred).await;
+        let partitions = async {
+            for zone in [preferred, world.draw(|rng| rng.random_range(0..3))] {
+                // If this is the zone itself, it reaches no other.
+                let reachable = world.draw(|rng| rng.random_range(0..3));
+                world.note(&format!("zone {} reaches only {}", ZONES[zone], ZONES[reachable]));
+                for (from, to) in links_between_zones().filter(|(from, to)| from % 3 == zone && to % 3 != reachable) {
+                    world.env.network.partition(ip(from), ip(to));
+                }
+                sleep(Duration::from_millis(world.draw(|rng| rng.random_range(500..12_000)))).await;
+                world.env.network.heal();
+                sleep(Duration::from_secs(3)).await;
+            }
+            wait_for_leader_in(world, preferred).await;
+        };
+        world.run_with_workload(partitions).await;
+    };
+    run(seed, MACHINES, Some(bootstrapped(MACHINES)), scenario).0
+}
