@@ -7,10 +7,12 @@ use cairn_metadata::{Client, View};
 use cairn_state_machine::operation::{ConsumerChange, ConsumerProgress};
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::consumer::ConsumerRow;
-use cairn_state_machine::{Operation, Row, RowError, Table};
+use cairn_state_machine::rows::target::TargetRow;
+use cairn_state_machine::{Operation, Outcome, Row, RowError, Table};
 
 use crate::Deps;
 use crate::error::{TargetError, WorkerError};
+use crate::owners::Owners;
 use crate::supervisor::{Assignment, Transfer, Work};
 
 const DISPLACED: &str = "another copy of this cluster uses the external backup; see `cairn backup status`";
@@ -22,6 +24,10 @@ pub(crate) enum Consumers {
 }
 
 impl Transfer for Consumers {
+    fn is_spread(self) -> bool {
+        self == Self::Replication
+    }
+
     fn find_work(self, rows: &View) -> Result<Work, RowError> {
         // This may be a clone, which would overwrite the replicas of production.
         let is_displaced = BackupRow::of(rows, BackupTarget::External)?.progress.is_displaced();
@@ -39,12 +45,32 @@ impl Transfer for Consumers {
 
     async fn run(self, deps: &Deps, assignment: &Assignment) -> Result<(), WorkerError> {
         let bucket = assignment.bucket;
+        if self.is_spread() && !claim(&deps.client, bucket, &assignment.target_name).await? {
+            return Ok(());
+        }
         match (self, &assignment.target) {
             (Self::Notification, Ok(target)) => Box::pin(crate::notify::run(deps, target, bucket)).await,
             (Self::Replication, Ok(target)) => Box::pin(crate::replicate::run(deps, target, bucket)).await,
             (_, Err(error)) => report_unusable(&deps.client, (bucket, assignment.target_name.clone()), error).await,
         }
     }
+}
+
+/// Fences the previous worker of a consumer. Returns false if the consumer is gone or belongs to another node by now.
+async fn claim(client: &Client, bucket: BucketId, name: &str) -> Result<bool, WorkerError> {
+    let id = (bucket, name.to_owned());
+    let view = client.read().await?;
+    let Some(owners) = Owners::read(&view, client)? else { return Ok(true) };
+    let is_local = TargetRow::get(&view, &id.1)?.is_some_and(|target| owners.is_local(name, &target, bucket));
+    let Some(row) = ConsumerRow::get(&view, &id)?.filter(|_| is_local) else { return Ok(false) };
+    drop(view);
+    if row.worker != Some(client.session())
+        && let Some(Outcome::Rejected(rejection)) =
+            client.propose(vec![Operation::Consumer(id.0, id.1, ConsumerChange::Claim)]).await?.pop()
+    {
+        return Err(rejection.into());
+    }
+    Ok(true)
 }
 
 /// Shows in a consumer's row why its target cannot be opened, and returns that error.

@@ -10,15 +10,18 @@ pub mod backoff;
 mod consumers;
 mod error;
 mod notify;
+mod owners;
 mod properties;
 mod publish;
 mod replicate;
 mod settings;
 mod supervisor;
 mod target;
+pub mod window;
 
 use std::sync::Arc;
 
+use cairn_core::share::FairSemaphore;
 use cairn_core::{Clock, ClusterId, Entropy};
 use cairn_jobs::{Runner, catalog};
 use cairn_metadata::Client;
@@ -39,10 +42,12 @@ pub fn start(runner: &Runner, deps: &Deps) {
 /// What the supervisors and their workers use.
 #[derive(Debug, Clone)]
 pub struct Deps {
-    /// Has the gateway's session, which holds the lease.
+    /// Has the gateway's session, which holds the lease and claims consumers.
     pub client: Client,
     pub objects: Arc<ObjectStore>,
     pub targets: Arc<Targets>,
+    /// The extra places of all windows, in units of [`window::PERMIT_BYTES`].
+    pub window_pool: FairSemaphore,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     pub cluster: ClusterId,

@@ -11,10 +11,12 @@ mod error;
 mod key;
 mod marker;
 mod report;
+mod resume;
 mod state;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::lock::{Mutex, MutexGuard};
@@ -23,11 +25,11 @@ use cairn_core::{BucketId, ObjectKey, VersionId};
 use cairn_metadata::query::{self, Pending};
 use cairn_s3_client::RemoteBucket;
 use cairn_state_machine::rows::change::{ChangeRow, Event};
-use cairn_state_machine::rows::consumer::ConsumerRow;
+use cairn_state_machine::rows::consumer::{ConsumerRow, ReplicaUpload};
 use cairn_state_machine::rows::replication::Stamp;
 use cairn_state_machine::{Rejection, Row, RowSource};
 use futures::{StreamExt, TryStreamExt, stream};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 use self::key::{Cause, Repair};
 use self::marker::Marker;
@@ -35,15 +37,16 @@ use self::report::Reporter;
 use crate::Deps;
 use crate::error::{TargetError, WorkerError};
 use crate::target::Target;
+use crate::window::Window;
 
-/// How many keys of one bucket are worked on at a time.
-const CONCURRENCY: usize = 16;
+/// How many keys of one bucket are worked on at a time, whatever their size and the latency.
+const FIXED_PLACES: usize = 16;
 
 /// How many changes are read at a time. Of those with the same key, only the last is processed.
 const PAGE_CHANGES: usize = 512;
 
 /// How many keys may be completed ahead of one that is slow.
-const WINDOW_KEYS: usize = 1024;
+const AHEAD_KEYS_MAX: usize = 1024;
 
 /// How often the worker looks for a comparison or a retry to start.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -58,8 +61,9 @@ struct Worker<'a> {
     configured: VersionId,
     reporter: Reporter,
     marker: Marker,
-    /// Keeps a bucket with a backlog from filling the queue for the target's slots.
-    turns: Semaphore,
+    window: Arc<Window>,
+    /// As in the consumer's row.
+    uploads: tokio::sync::Mutex<Vec<ReplicaUpload>>,
     busy_keys: Mutex<BTreeSet<ObjectKey>>,
     key_released: Notify,
 }
@@ -81,16 +85,18 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
         (_, Pending::Revoked) => Some("the target no longer admits this bucket".to_owned()),
         _ => None,
     };
+    let share = Share::of_account(row.account.0);
     let worker = Worker {
         deps,
         target,
-        share: Share::of_account(row.account.0),
+        share,
         remote: client.bucket(name.unwrap_or_default()),
         id,
         configured: row.configured,
         reporter: Reporter::new(row.cursor, row.error.map(|error| error.reason)),
         marker: Marker::new(row.marker.unwrap_or_default().witnesses),
-        turns: Semaphore::new(CONCURRENCY),
+        window: Window::new(FIXED_PLACES, client.clone(), deps.window_pool.clone(), share),
+        uploads: row.uploads.unwrap_or_default().into(),
         busy_keys: Mutex::default(),
         key_released: Notify::new(),
     };
@@ -106,7 +112,7 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
         result = worker.serve_requests() => result,
     };
     match result {
-        Err(WorkerError::Rejected(Rejection::Conflict)) => Ok(()),
+        Err(WorkerError::Rejected(Rejection::Conflict | Rejection::LeaseHeld)) => Ok(()),
         result => result,
     }
 }
@@ -140,7 +146,7 @@ impl Worker<'_> {
                 Step::Gap(next) => Ok((next, true)),
             }
         });
-        let mut completed = completed.try_buffered(WINDOW_KEYS).boxed();
+        let mut completed = completed.try_buffered(AHEAD_KEYS_MAX).boxed();
         while let Some((cursor, is_gap)) = completed.try_next().await? {
             self.reporter.advance(cursor, is_gap);
         }
@@ -205,8 +211,9 @@ impl Worker<'_> {
                 futures::future::try_join_all(retries).await?;
                 self.report(|progress| progress.retried = Some(retry)).await?;
             } else if let Some(pass) = row.running_comparison() {
-                let step = self.compare_page(&row, pass).await?;
-                self.report(|progress| progress.comparison = Some(step)).await?;
+                for step in Box::pin(self.compare_page(&row, pass)).await? {
+                    self.report(|progress| progress.comparison = Some(step)).await?;
+                }
             }
         }
     }

@@ -1,9 +1,10 @@
-//! The job that runs a worker for each bucket and target. It runs beside every gateway, and acts while that holds the events lease.
+//! The job that runs a worker for each bucket and target. It runs beside every gateway, and takes either its share of the
+//! buckets, or all of them while it holds the events lease.
 //!
 //! A worker reads its own row, and can be dropped at any await. When it returns, it is started again after a delay. A deposed
 //! worker may still send a request, but the state machine rejects its progress.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::Deps;
 use crate::backoff::Backoff;
 use crate::error::{TargetError, WorkerError};
+use crate::owners::Owners;
 use crate::target::Target;
 
 /// How often the job looks for a free lease and for new work.
@@ -30,6 +32,9 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// A kind of transfer between buckets and targets.
 pub trait Transfer: Copy + Send + Sync + 'static {
+    /// Whether the buckets are spread over the gateways.
+    fn is_spread(self) -> bool;
+
     fn find_work(self, rows: &View) -> Result<Work, RowError>;
 
     fn run(self, deps: &Deps, assignment: &Assignment) -> impl Future<Output = Result<(), WorkerError>> + Send;
@@ -37,17 +42,31 @@ pub trait Transfer: Copy + Send + Sync + 'static {
 
 #[derive(Debug, Default)]
 pub struct Work {
-    /// The buckets of each target.
-    buckets: BTreeMap<String, BTreeSet<BucketId>>,
-    /// Why some of it does not advance.
+    /// The buckets of each target, with their errors.
+    buckets: BTreeMap<String, BTreeMap<BucketId, Option<String>>>,
+    /// Why none of it may run.
     pub(crate) problem: Option<String>,
 }
 
 impl Work {
     /// `error` is what the worker has recorded in its row.
     pub fn add(&mut self, target: String, bucket: BucketId, error: Option<String>) {
-        self.problem = self.problem.take().or_else(|| error.map(|error| format!("target {target}: {error}")));
-        self.buckets.entry(target).or_default().insert(bucket);
+        self.buckets.entry(target).or_default().insert(bucket, error);
+    }
+
+    fn retain_local(&mut self, rows: &View, owners: &Owners) -> Result<(), RowError> {
+        for (name, buckets) in &mut self.buckets {
+            let target = TargetRow::get(rows, name)?;
+            buckets.retain(|bucket, _| target.as_ref().is_some_and(|target| owners.is_local(name, target, *bucket)));
+        }
+        self.buckets.retain(|_, buckets| !buckets.is_empty());
+        Ok(())
+    }
+
+    fn first_error(&self) -> Option<String> {
+        self.buckets.iter().find_map(|(target, buckets)| {
+            buckets.values().flatten().next().map(|error| format!("target {target}: {error}"))
+        })
     }
 }
 
@@ -80,17 +99,24 @@ impl<T: Transfer> Job for Supervisor<T> {
     async fn step(&mut self, cx: &Context, _: &mut ()) -> Result<Step, JobError> {
         let view = self.deps.client.read_stale();
         let session = self.deps.client.session();
-        let Work { buckets, problem } = self.transfer.find_work(&view)?;
+        let mut work = self.transfer.find_work(&view)?;
         let holder = LeaseRow::get(&view, &Lease::Events)?.map(|lease| lease.holder);
-        if holder == Some(session) {
-            self.reconcile(cx, &view, buckets)?;
-        } else {
-            self.targets.clear();
-            if holder.is_none() && !buckets.is_empty() {
-                drop(view);
-                // The next step finds the winner in the rows.
-                self.deps.client.propose(vec![Operation::TakeLease { lease: Lease::Events, session }]).await?;
-            }
+        let mut needs_lease = false;
+        if self.transfer.is_spread()
+            && !work.buckets.is_empty()
+            && let Some(owners) = Owners::read(&view, &self.deps.client)?
+        {
+            work.retain_local(&view, &owners)?;
+        } else if holder != Some(session) {
+            needs_lease = holder.is_none() && !work.buckets.is_empty();
+            work.buckets.clear();
+        }
+        let problem = work.problem.take().or_else(|| work.first_error());
+        self.reconcile(cx, &view, work)?;
+        drop(view);
+        if needs_lease {
+            // The next step finds the winner in the rows.
+            self.deps.client.propose(vec![Operation::TakeLease { lease: Lease::Events, session }]).await?;
         }
         Ok(problem.map_or(if self.targets.is_empty() { Step::Idle } else { Step::Delegated }, Step::Blocked))
     }
@@ -105,22 +131,17 @@ impl<T: Transfer> Supervisor<T> {
         Self { transfer, deps, targets: BTreeMap::new() }
     }
 
-    fn reconcile(
-        &mut self,
-        cx: &Context,
-        rows: &View,
-        work: BTreeMap<String, BTreeSet<BucketId>>,
-    ) -> Result<(), RowError> {
-        self.targets.retain(|name, _| work.contains_key(name));
-        for (name, buckets) in work {
+    fn reconcile(&mut self, cx: &Context, rows: &View, work: Work) -> Result<(), RowError> {
+        self.targets.retain(|name, _| work.buckets.contains_key(name));
+        for (name, buckets) in work.buckets {
             let known = self.targets.remove(&name);
             let Some(row) = TargetRow::get(rows, &name)? else { continue };
             let mut running = known.filter(|running| running.changed == row.changed).unwrap_or_else(|| {
                 let target = self.deps.targets.open_shared(&name, &row);
                 Running { changed: row.changed, target, workers: BTreeMap::new() }
             });
-            running.workers.retain(|bucket, _| buckets.contains(bucket));
-            for bucket in buckets {
+            running.workers.retain(|bucket, _| buckets.contains_key(bucket));
+            for bucket in buckets.into_keys() {
                 running.workers.entry(bucket).or_insert_with(|| {
                     let assignment = Assignment { bucket, target_name: name.clone(), target: running.target.clone() };
                     let worker =

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use cairn_core::lock::Mutex;
 use cairn_core::share::FairSemaphore;
+use cairn_core::units::MIB;
 use cairn_core::{Clock, Entropy};
 use cairn_http_client::{Reach, Trust, tls_config};
 use cairn_iam::secrets;
@@ -17,15 +18,19 @@ use crate::backoff::Breaker;
 pub use crate::error::TargetError;
 use crate::publish::{Publisher, WebhookSink, in_time};
 pub use crate::settings::TargetSettings;
+use crate::window::permits;
 
-/// The number of concurrent requests to one target.
-pub(crate) const SLOTS: usize = 16;
+/// The number of concurrent requests to a target of notifications.
+const SLOTS: usize = 16;
+
+/// What replication to one target buffers.
+pub(crate) const UPLOAD_BYTES: u64 = 128 * MIB;
 
 /// One account gets four of them.
 const MIGRATIONS: usize = 5;
 
-/// A permit stands for 1.5 MiB, so the migrations from one target buffer up to 96 MiB.
-const DOWNLOAD_PERMITS: usize = 64;
+/// What the migrations from one target buffer.
+const DOWNLOAD_BYTES: u64 = 96 * MIB;
 
 /// Encrypts the settings of targets with a key that is derived from the cluster secret, and opens targets.
 pub struct Targets {
@@ -41,14 +46,16 @@ pub struct Targets {
 
 cairn_core::opaque_debug!(Targets);
 
-/// What all workers of a target share.
+/// What the workers of a target on one node share.
 pub struct Target {
     pub name: String,
     pub row: TargetRow,
     pub settings: TargetSettings,
     pub breaker: Breaker,
-    /// A worker holds a permit while it holds a page or a body in memory. A hung target exhausts only its own.
+    /// A notification worker holds a permit while it holds a page in memory. A hung target exhausts only its own.
     pub slots: FairSemaphore,
+    /// The memory of the bodies that replication sends.
+    pub(crate) uploads: FairSemaphore,
     /// The migrations from this target that run at a time, and the memory of their downloads.
     pub migrations: FairSemaphore,
     pub downloads: FairSemaphore,
@@ -164,8 +171,19 @@ impl Targets {
         let breaker = Breaker::new(self.entropy.clone());
         let slots = FairSemaphore::new(SLOTS);
         let migrations = FairSemaphore::new(MIGRATIONS).with_reserve();
-        let downloads = FairSemaphore::new(DOWNLOAD_PERMITS);
-        Ok(Target { name: name.to_owned(), row: row.clone(), settings, breaker, slots, migrations, downloads, client })
+        let downloads = FairSemaphore::new(permits(DOWNLOAD_BYTES) as usize);
+        let uploads = FairSemaphore::new(permits(UPLOAD_BYTES) as usize);
+        Ok(Target {
+            name: name.to_owned(),
+            row: row.clone(),
+            settings,
+            breaker,
+            slots,
+            uploads,
+            migrations,
+            downloads,
+            client,
+        })
     }
 
     /// Checks a target's address and credentials: sends a test event to a webhook or to NATS, reads the metadata of Kafka's topic,

@@ -1,7 +1,7 @@
 //! Copies the data of one version through the object store's ordinary write paths, and verifies it against its ETag.
 //!
 //! A multipart object is copied with the source's part boundaries, as an upload of its own. Its parts are copied in parallel
-//! and retried one by one.
+//! and retried one by one. A later worker resumes the upload if the ETag can verify the parts that it finds.
 
 use core::ops::Range;
 
@@ -9,6 +9,7 @@ use cairn_core::lock::Mutex;
 use cairn_core::share::FairPermit;
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, PARTS_MAX, PUT_BYTES_MAX};
 use cairn_core::{BucketId, LogIndex, ObjectKey};
+use cairn_events::window;
 use cairn_md5::Md5;
 use cairn_metadata::Client;
 use cairn_metadata::query::{self, MIGRATION_INITIATOR, UploadsEntry, UploadsRequest};
@@ -23,6 +24,7 @@ use cairn_state_machine::operation::{CompletedPart, Conditions, Guard, Import, O
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::object::{Attributes, Checksum, Etag};
 use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::upload::UploadRow;
 use cairn_state_machine::{Outcome, Rejection, Row};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -36,9 +38,6 @@ const PARTS_IN_FLIGHT: usize = 4;
 
 /// The part size of an object whose own parts are not known.
 const PART_BYTES: u64 = 64 * MIB;
-
-/// A download takes one of the target's permits for each of these that it may buffer.
-const BYTES_PER_PERMIT: u64 = 3 * MIB / 2;
 
 /// The limit of the state machine. Larger attributes would endanger the other writes of their batch.
 const ATTRIBUTES_BYTES_MAX: usize = 32 << 10;
@@ -93,7 +92,7 @@ impl Importer {
     }
 
     async fn download(&self, object: ObjectRef<'_>, range: Range<u64>) -> Result<(Download, FairPermit), ImportError> {
-        let permits = (range.end - range.start).clamp(1, 3 * RANGE_BYTES).div_ceil(BYTES_PER_PERMIT);
+        let permits = window::permits((range.end - range.start).min(3 * RANGE_BYTES));
         let permits = self.target.downloads.acquire(self.share, permits).await;
         Ok((self.source.get(object, Some(range)).await?, permits))
     }
@@ -157,13 +156,71 @@ impl Importer {
             let sizes = self.part_sizes(object, head.size, etag.and_then(|etag| etag.parts).unwrap_or(0)).await?;
             Ok((to, attributes, etag, sizes.is_some() && !is_encrypted(&head), sizes))
         };
-        let (to, attributes, etag, is_verifiable, sizes) = self.retry(describe).await?;
+        let (mut to, mut attributes, etag, is_verifiable, sizes) = self.retry(describe).await?;
+        let interrupted = if is_verifiable { self.take_interrupted(key, &attributes) } else { None };
+        let is_resumed = interrupted.is_some();
+        let upload = match interrupted {
+            Some((upload, row)) => {
+                let unwrap = || async { Ok(self.objects.keys().unwrap_key(row.encryption.as_ref(), None).await?) };
+                to.cipher = self.retry(unwrap).await?;
+                attributes.encryption = row.encryption;
+                upload
+            }
+            None => self.create_upload(key, attributes.clone()).await?,
+        };
         let digests = DigestView::new(attributes.encryption.as_ref(), to.cipher.as_ref());
-        let Attributes { size, profile, headers, metadata, tags, lock, encryption, .. } = attributes;
+        let size = attributes.size;
         let sizes = sizes.unwrap_or_else(|| {
             let part = PART_BYTES.max(size.div_ceil(u64::from(PARTS_MAX)));
             (0..size.div_ceil(part).max(1)).map(|number| part.min(size - number * part)).collect()
         });
+        let result = async {
+            let ranges = sizes.iter().scan(0, |end, size| Some(core::mem::replace(end, *end + size)..*end));
+            let ranges: Vec<_> = (1..=PARTS_MAX).zip(ranges).collect();
+            let parts = stream::iter(ranges)
+                .map(|(number, range)| self.copy_part(object, (&upload, &to), number, range, is_resumed));
+            let parts: Vec<_> = parts.buffered(PARTS_IN_FLIGHT).try_collect().await?;
+            let (mut md5, mut crcs) = (Md5::default(), Vec::new());
+            for (_, etag, checksum) in &parts {
+                md5.update(&digests.etag(*etag).md5);
+                crcs.extend(digests.checksum(checksum.clone()).map(|checksum| checksum.digest));
+            }
+            let computed = Etag { md5: md5.finish(), parts: u16::try_from(parts.len()).ok() };
+            if is_verifiable && etag != Some(computed) {
+                // The parts that were found may be those of another version.
+                return Err(if is_resumed { ImportError::Changed } else { ImportError::corrupt() });
+            }
+            let crcs: Vec<_> = crcs.iter().map(Vec::as_slice).zip(sizes.iter().copied()).collect();
+            let checksum = combine::full_object(DEFAULT_KIND, &crcs);
+            let checksum = checksum.map(|digest| Checksum { kind: DEFAULT_KIND, digest, parts: None });
+            let parts: Vec<_> = parts.iter().map(|(part, ..)| *part).collect();
+            self.complete(&upload, &parts, digests.stored(etag.unwrap_or(computed), checksum), import).await
+        };
+        let result = result.await;
+        if result.is_err() {
+            self.retry(|| abort(&self.client, upload.clone())).await?;
+        }
+        result
+    }
+
+    /// An interrupted upload that would give the object these attributes.
+    fn take_interrupted(&self, key: &ObjectKey, wanted: &Attributes) -> Option<(UploadRef, UploadRow)> {
+        let mut interrupted = self.interrupted.lock();
+        let position = interrupted.iter().position(|(upload, row)| {
+            upload.key == *key
+                && row.profile == wanted.profile
+                && row.headers == wanted.headers
+                && row.metadata == wanted.metadata
+                && row.tags == wanted.tags
+                && row.lock == wanted.lock
+                && row.encryption.as_ref().map(|it| (it.holder, &it.master))
+                    == wanted.encryption.as_ref().map(|it| (it.holder, &it.master))
+        })?;
+        Some(interrupted.swap_remove(position))
+    }
+
+    async fn create_upload(&self, key: &ObjectKey, attributes: Attributes) -> Result<UploadRef, ImportError> {
+        let Attributes { profile, headers, metadata, tags, lock, encryption, .. } = attributes;
         let (bucket, initiator, checksum, acl) = (self.bucket, MIGRATION_INITIATOR.into(), None, None);
         let create = Operation::CreateUpload {
             bucket,
@@ -181,33 +238,7 @@ impl Importer {
         let Outcome::UploadCreated(upload) = self.propose(create).await? else {
             return Err(ImportError::Unavailable("no upload was created".into()));
         };
-        let upload = UploadRef { bucket, key: key.clone(), upload };
-        let result = async {
-            let ranges = sizes.iter().scan(0, |end, size| Some(core::mem::replace(end, *end + size)..*end));
-            let ranges: Vec<_> = (1..=PARTS_MAX).zip(ranges).collect();
-            let parts =
-                stream::iter(ranges).map(|(number, range)| self.copy_part(object, (&upload, &to), number, range));
-            let parts: Vec<_> = parts.buffered(PARTS_IN_FLIGHT).try_collect().await?;
-            let (mut md5, mut crcs) = (Md5::default(), Vec::new());
-            for (_, etag, checksum) in &parts {
-                md5.update(&digests.etag(*etag).md5);
-                crcs.extend(digests.checksum(checksum.clone()).map(|checksum| checksum.digest));
-            }
-            let computed = Etag { md5: md5.finish(), parts: u16::try_from(parts.len()).ok() };
-            if is_verifiable && etag != Some(computed) {
-                return Err(ImportError::corrupt());
-            }
-            let crcs: Vec<_> = crcs.iter().map(Vec::as_slice).zip(sizes.iter().copied()).collect();
-            let checksum = combine::full_object(DEFAULT_KIND, &crcs);
-            let checksum = checksum.map(|digest| Checksum { kind: DEFAULT_KIND, digest, parts: None });
-            let parts: Vec<_> = parts.iter().map(|(part, ..)| *part).collect();
-            self.complete(&upload, &parts, digests.stored(etag.unwrap_or(computed), checksum), import).await
-        };
-        let result = result.await;
-        if result.is_err() {
-            self.retry(|| abort(&self.client, upload.clone())).await?;
-        }
-        result
+        Ok(UploadRef { bucket, key: key.clone(), upload })
     }
 
     /// Returns the part with its stored ETag and checksum.
@@ -217,9 +248,18 @@ impl Importer {
         (upload, to): (&UploadRef, &Destination),
         number: u16,
         range: Range<u64>,
+        is_resumed: bool,
     ) -> Result<(CompletedPart, Etag, Option<Checksum>), ImportError> {
         let upload = upload.upload;
         self.retry(|| async {
+            if is_resumed
+                && let Some(row) = query::upload_part(&self.client.read_stale(), upload, number)?
+                && row.size == range.end - range.start
+                && row.checksum.as_ref().is_some_and(|checksum| checksum.kind == DEFAULT_KIND)
+            {
+                let etag = Etag { md5: row.md5, parts: None };
+                return Ok((CompletedPart { number, version: row.version }, etag, row.checksum));
+            }
             let (download, _permits) = self.download(object, range.clone()).await?;
             let (body, to) =
                 (body(download, range.end - range.start, None)?, Destination { part: Some(number), ..to.clone() });
@@ -273,8 +313,13 @@ async fn abort(client: &Client, UploadRef { bucket, key, upload }: UploadRef) ->
     }
 }
 
-/// Aborts the uploads that interrupted imports have left.
-pub(crate) async fn abort_uploads(client: &Client, bucket: BucketId) -> Result<(), ImportError> {
+/// Aborts the uploads that interrupted imports have left, except for the first `keep`, which it returns.
+pub(crate) async fn abort_uploads(
+    client: &Client,
+    bucket: BucketId,
+    keep: usize,
+) -> Result<Vec<(UploadRef, UploadRow)>, ImportError> {
+    let mut kept = Vec::new();
     let mut start_after = None;
     loop {
         let request = UploadsRequest { bucket, prefix: "", delimiter: None, start_after, limit: 1000 };
@@ -283,12 +328,17 @@ pub(crate) async fn abort_uploads(client: &Client, bucket: BucketId) -> Result<(
             if let UploadsEntry::Upload { key, upload, row } = entry
                 && row.initiator == MIGRATION_INITIATOR
             {
-                abort(client, UploadRef { bucket, key, upload }).await?;
+                let upload = UploadRef { bucket, key, upload };
+                if kept.len() < keep {
+                    kept.push((upload, row));
+                } else {
+                    abort(client, upload).await?;
+                }
             }
         }
         start_after = page.next;
         if start_after.is_none() {
-            return Ok(());
+            return Ok(kept);
         }
     }
 }

@@ -9,12 +9,13 @@ use cairn_core::{BucketId, Entropy, ObjectKey, VersionId};
 use cairn_events::backoff::Backoff;
 use cairn_events::{Deps, Target, TargetError};
 use cairn_metadata::{Client, View};
-use cairn_objects::{ObjectStore, last_or_first_rejection};
+use cairn_objects::{ObjectStore, UploadRef, last_or_first_rejection};
 use cairn_s3_client::{ErrorKind, Listed, ObjectRef, RemoteBucket};
 use cairn_state_machine::operation::{Conditions, Import, ImportPlace, Operation, VersionChoice};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::migration::{MigrationKeyRow, MigrationRow, RANKS_MAX};
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
+use cairn_state_machine::rows::upload::UploadRow;
 use cairn_state_machine::{Outcome, Rejection, Row};
 
 use crate::compare::{LocalKey, compare, is_null};
@@ -33,6 +34,8 @@ pub struct Importer {
     pub(crate) source: RemoteBucket,
     pub(crate) bucket: BucketId,
     pub(crate) migration: MigrationRow,
+    /// The uploads that an earlier worker has left, until they are resumed.
+    pub(crate) interrupted: Mutex<Vec<(UploadRef, UploadRow)>>,
     entropy: Arc<dyn Entropy>,
     /// `None` if errors are returned at once, as for a read-through. The migration job instead retries during an outage, and the
     /// mutex then holds the error to report in its status.
@@ -52,7 +55,18 @@ impl Importer {
     ) -> Result<Self, TargetError> {
         let source = target.s3()?.bucket(&migration.settings.source_bucket);
         let (client, objects, entropy) = (deps.client.clone(), deps.objects.clone(), deps.entropy.clone());
-        Ok(Self { client, objects, target, share, source, bucket, migration, entropy, outage: None })
+        Ok(Self {
+            client,
+            objects,
+            target,
+            share,
+            source,
+            bucket,
+            migration,
+            interrupted: Mutex::default(),
+            entropy,
+            outage: None,
+        })
     }
 
     pub(crate) fn retrying(self) -> Self {

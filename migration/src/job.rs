@@ -15,6 +15,7 @@ use std::time::Duration;
 use cairn_core::share::Share;
 use cairn_core::units::OBJECT_KEY_BYTES_MAX;
 use cairn_core::{BucketId, ObjectKey};
+use cairn_events::window::Window;
 use cairn_events::{Assignment, Deps, Target, TargetError, Transfer, Work, WorkerError};
 use cairn_metadata::View;
 use cairn_s3_client::Listed;
@@ -29,7 +30,6 @@ use cairn_state_machine::rows::migration::{
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::{Outcome, Rejection, Row, RowError, RowSource};
 use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinError;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::task::AbortOnDropHandle;
@@ -39,11 +39,11 @@ use crate::import::Importer;
 use crate::source::SourceKeys;
 use crate::{compare, copy};
 
-/// The keys of one bucket that are copied or compared at a time.
-const KEYS_IN_FLIGHT: usize = 64;
+/// The keys of one bucket that are copied or compared at a time, whatever their size and the latency.
+const FIXED_PLACES: usize = 64;
 
 /// How far the job runs ahead of a key that takes long.
-const WINDOW_KEYS: usize = 10_000;
+const AHEAD_KEYS_MAX: usize = 10_000;
 
 const LOCAL_PAGE_KEYS: usize = 1000;
 
@@ -56,6 +56,10 @@ const OUTAGE_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Migrations;
 
 impl Transfer for Migrations {
+    fn is_spread(self) -> bool {
+        true
+    }
+
     fn find_work(self, rows: &View) -> Result<Work, RowError> {
         let mut work = Work::default();
         MigrationRow::scan(rows, &[Table::Migration as u8], |bucket, row| {
@@ -90,7 +94,10 @@ async fn run(deps: &Deps, target: &Arc<Target>, bucket: BucketId) -> Result<(), 
                 let report = report.unwrap_or_default();
                 let saved_at = Instant::now();
                 let last_key = row.progress.cursor.as_ref().map_or("", ObjectKey::as_str).to_owned();
-                Pass { importer, saved: (row.clone(), report.clone()), saved_at, last_key, row, report }.run().await?;
+                let window = Window::new(FIXED_PLACES, target.s3()?.clone(), deps.window_pool.clone(), share);
+                Pass { importer, saved: (row.clone(), report.clone()), saved_at, last_key, row, report }
+                    .run(window)
+                    .await?;
             }
             MigrationState::Finishing | MigrationState::Cancelling => clean(deps, bucket).await?,
             MigrationState::Verified | MigrationState::Finished | MigrationState::Cancelled => return Ok(()),
@@ -100,7 +107,7 @@ async fn run(deps: &Deps, target: &Arc<Target>, bucket: BucketId) -> Result<(), 
 
 /// Ends a migration that was finished or cancelled. That does not need its source.
 async fn clean(deps: &Deps, bucket: BucketId) -> Result<(), WorkerError> {
-    copy::abort_uploads(&deps.client, bucket).await.map_err(TargetError::unavailable)?;
+    copy::abort_uploads(&deps.client, bucket, 0).await.map_err(TargetError::unavailable)?;
     let clean = [Operation::Migration(bucket, MigrationChange::Clean)];
     while deps.client.propose_slice(&clean).await? == [Outcome::Unfinished] {}
     Ok(())
@@ -142,23 +149,25 @@ struct Pass {
 
 impl Pass {
     /// Also returns if another operation has changed the row.
-    async fn run(mut self) -> Result<(), WorkerError> {
+    async fn run(mut self, window: Arc<Window>) -> Result<(), WorkerError> {
         let importer = self.importer.clone();
-        let tasks = Arc::new(Semaphore::new(KEYS_IN_FLIGHT));
         let start = async {
             let turn = importer.target.migrations.acquire(importer.share, 1).await;
-            // The verification does this too, because the proposal of a stopped pass can commit after the next one has begun.
-            importer.retry(|| copy::abort_uploads(&importer.client, importer.bucket)).await?;
+            // The verification aborts those that were not resumed, or whose proposal committed after the next pass had begun.
+            let keep = if importer.migration.state == MigrationState::Copying { FIXED_PLACES } else { 0 };
+            let kept = importer.retry(|| copy::abort_uploads(&importer.client, importer.bucket, keep)).await?;
+            *importer.interrupted.lock() = kept;
             Ok::<_, ImportError>(turn)
         };
         let stopped = |error: JoinError| ImportError::Unavailable(error.to_string());
         let results = keys(&importer).and_then(|(key, versions)| {
             let importer = importer.clone();
-            let tasks = tasks.clone();
+            let window = window.clone();
+            let bytes = versions.iter().map(|version| version.size).max().unwrap_or(0);
             async move {
-                let permit = tasks.acquire_owned().await;
+                let place = window.enter(bytes).await;
                 let task = tokio::spawn(async move {
-                    let _permit = permit;
+                    let _place = place;
                     process(&importer, key, &versions).await
                 });
                 Ok(AbortOnDropHandle::new(task).map_err(stopped))
@@ -166,7 +175,7 @@ impl Pass {
         });
         let mut start = pin!(start);
         let mut turn = None;
-        let mut results = pin!(results.try_buffered(WINDOW_KEYS));
+        let mut results = pin!(results.try_buffered(AHEAD_KEYS_MAX));
         let mut checkpoints = tokio::time::interval(CHECKPOINT_INTERVAL);
         checkpoints.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -19,6 +19,11 @@ pub fn open_segments_max(drives: usize) -> usize {
     (limit().unwrap_or(usize::MAX) / 4 / 2 / (drives + SPARE_DRIVES)).clamp(OPEN_SEGMENTS_MIN, OPEN_SEGMENTS_MAX)
 }
 
+/// How many connections replication and migration may add for distant targets, at most `wanted`.
+pub fn target_connections_max(wanted: usize) -> usize {
+    limit().map_or(wanted, |limit| wanted.min(limit / 8))
+}
+
 pub fn raise_limit() {
     if let Err(error) = cairn_platform::process::raise_file_limit() {
         tracing::warn!(%error, "could not raise the limit on open files");

@@ -12,7 +12,7 @@ pub(crate) fn start_repair(deps: RepairDeps, config: RepairConfig) -> RepairDaem
     daemon
 }
 
-/// Starts the jobs that run under the events lease.
+/// Starts the jobs that run with the gateway's session.
 pub(crate) fn start_transfers(jobs: &Jobs, deps: &cairn_events::Deps) -> Runner {
     let runner = cairn_metadata_jobs::runner(jobs, &deps.client);
     cairn_events::start(&runner, deps);

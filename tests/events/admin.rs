@@ -241,6 +241,7 @@ async fn replica_is_verified_and_repaired_only_by_an_administrator() {
     operator.expect("replication add second site-b", 1, "holds the replica of another bucket");
     operator.expect("replication status --wait", 0, "up to date");
     operator.expect("replication verify photos site-b --wait", 0, "2 keys compared, 0 differences");
+    operator.expect("replication verify photos site-b --deep --wait", 0, "0 differences (deep)");
     far.delete("replica", "copies/b").await.ok();
     operator.expect("replication verify photos site-b --wait", 3, "missing   b");
     operator.expect("replication status", 3, "the last verification left 1 difference");

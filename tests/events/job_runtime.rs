@@ -27,9 +27,9 @@ use http_body_util::{BodyExt, Full};
 
 use crate::eventually;
 
-struct Node(NodeRuntime);
+pub struct Node(pub NodeRuntime);
 
-fn environment() -> Environment {
+pub fn environment() -> Environment {
     Environment {
         state_dir: None,
         files: FaultyFs::new(0, FaultPlan::default()).shared(),
@@ -49,7 +49,7 @@ fn environment() -> Environment {
 }
 
 impl Node {
-    async fn start(env: &Environment) -> Self {
+    pub async fn start(env: &Environment) -> Self {
         let dir = Path::new("/data");
         let plan = dev_layout::plan(&*env.files, dir, Some(1)).unwrap();
         let cluster = ClusterFile::generate(&*SeededEntropy::new(1));
@@ -60,7 +60,7 @@ impl Node {
     }
 
     /// `None` if the request is refused.
-    async fn call(&self, method: &str, path: &str, body: String) -> Option<Bytes> {
+    pub async fn call(&self, method: &str, path: &str, body: String) -> Option<Bytes> {
         let path = &format!("/.cairn/v1/{path}");
         let request = Request { method, host: "127.0.0.1:9000", path, query: "", body: Some(body.as_bytes()) };
         let key = self.0.credentials();
@@ -71,7 +71,7 @@ impl Node {
         head.status.is_success().then_some(body.collect().await.unwrap().to_bytes())
     }
 
-    async fn control(&self, action: &str, job: &JobSpec) -> bool {
+    pub async fn control(&self, action: &str, job: &JobSpec) -> bool {
         self.call("POST", &format!("jobs/{action}"), serde_json::json!({"name": job.name}).to_string()).await.is_some()
     }
 

@@ -4,6 +4,7 @@
 
 mod admin;
 mod conditions;
+mod distant;
 mod job_runtime;
 mod migration;
 mod notify;

@@ -7,11 +7,13 @@ mod rollbacks;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use cairn_admin_api::api::jobs::JobList;
 use cairn_core::clock::SystemClock;
 use cairn_events::Properties;
 use cairn_harness::server::{Launch, Server};
 use cairn_harness::{Cluster, Minio, Seed, seed};
 use cairn_http_client::Reach;
+use cairn_jobs::JobState;
 use cairn_node::config::credentials::Credentials;
 use cairn_s3_client::{ListQuery, ObjectHead, ObjectRef, RemoteBucket, S3Access, S3Client};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -150,7 +152,14 @@ impl Site {
     }
 }
 
-/// A key of each kind, and more of them than one step of a comparison takes.
+pub fn everything_to(target: &str) -> String {
+    format!(
+        "<ReplicationConfiguration><Role/><Rule><Status>Enabled</Status><Prefix/>\
+         <Destination><Bucket>arn:aws:s3:::{target}</Bucket></Destination></Rule></ReplicationConfiguration>"
+    )
+}
+
+/// A key of each kind, and many plain ones.
 async fn fill(source: &Bucket) {
     for key in ["a b+c", "percent %41?&=#", "ünï/çode", "control\u{1}\t", "empty"] {
         source.put(key, if key == "empty" { "" } else { key }, &[]).await;
@@ -384,6 +393,41 @@ async fn replicas_of_a_cluster_converge_while_nodes_and_targets_are_killed_at_ra
     let (output, code) = cluster.cli_async(&["replication", "status", "--wait"]).await;
     assert_eq!(code, 0, "{output}");
     replicas.assert_equal_to(&open(&cluster)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn buckets_are_spread_over_the_nodes_and_move_when_one_stops() {
+    let home = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(CAIRN, home.path(), 3);
+    let replica = Site::start(false).await;
+    let s3 = cluster.s3(&cluster.nodes()[0]);
+    // All of them fall to one node once in 14 million runs.
+    let buckets = Vec::from_iter((0..16).map(|number| format!("bucket-{number}")));
+    for name in &buckets {
+        let url = format!("{}/data/{name}", replica.server.endpoint().trim_end_matches('/'));
+        let Credentials { access_key, secret_key, .. } = &replica.bucket.credentials;
+        let target = json!({ "name": name, "kind": "s3", "url": url, "user": access_key, "secret": secret_key });
+        s3.post_admin("targets", &target).await;
+        s3.make_bucket(name).await.ok();
+        s3.request("PUT", &format!("/{name}"), "replication=", &[], everything_to(name).into()).await.ok();
+    }
+    eventually("several nodes replicate", async || {
+        let list: JobList = serde_json::from_str(&cluster.cli_async(&["jobs", "--json"]).await.0).unwrap();
+        let job = list.jobs.into_iter().find(|job| job.status.name == "replication").unwrap();
+        (job.nodes.iter().filter(|node| node.status.state == JobState::Running).count() > 1).then_some(())
+    })
+    .await;
+
+    cluster.terminate(&cluster.nodes()[2]);
+    for name in &buckets {
+        eventually("a write succeeds", async || s3.put(name, "key", Bytes::new()).await.is_success().then_some(()))
+            .await;
+    }
+    let (output, code) = cluster.cli_async(&["replication", "status", "--wait", "--json"]).await;
+    assert_eq!(code, 0, "{output}");
+    let consumers: Vec<Value> = serde_json::from_str(&output).unwrap();
+    assert!(consumers.iter().all(|it| it["gaps"] == 0), "a move was taken for a rollback: {output}");
+    assert_eq!(replica.bucket.contents().await.len(), buckets.len());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,17 +1,16 @@
-//! The comparison of a bucket with its replica. The listings only supply the keys; each key is then compared by itself, in
-//! its current state, so writes during a pass do no harm.
+//! The comparison of a bucket with its replica. A key is equal if it is known to be delivered and both listings agree (ADR 0129).
+//! Every other key is compared by itself, in its current state, so writes during a pass do no harm.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_core::ObjectKey;
+use cairn_core::{ObjectKey, VersionId};
 use cairn_metadata::query::{self, ListEntry, ListRequest, ListStart};
-use cairn_s3_client::{ErrorKind, ListQuery, S3Error};
+use cairn_s3_client::{ErrorKind, ListQuery, Listed, S3Error};
 use cairn_state_machine::Row;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::{ComparisonStep, ConsumerChange, PROGRESS_KEYS_MAX};
 use cairn_state_machine::rows::bucket::BucketRow;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::{Comparison, ComparisonCause, ConsumerRow, Difference, Rules};
+use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::rows::replication::Stamp;
 
 use super::Worker;
@@ -19,32 +18,27 @@ use super::key::{Cause, Repair};
 use super::marker::{CHECK_INTERVAL, FOREIGN_WRITES_DELAY, MarkerError};
 use crate::backoff::Backoff;
 use crate::error::WorkerError;
+use crate::owners::is_upgraded;
 
-/// The most keys from each side, so that a step's differences fit in one report.
-const PAGE_KEYS: usize = PROGRESS_KEYS_MAX / 2;
+/// The most keys from each side. S3 lists no more at a time.
+const PAGE_KEYS: usize = 1000;
 
 /// The most consecutive pages of a remote listing that may have no key.
 const EMPTY_PAGES_MAX: usize = 10_000;
 
 /// Keys, and the last key that they cover unless the listing has ended.
-type Page = (BTreeSet<String>, Option<String>);
+type Page<T> = (BTreeMap<String, T>, Option<String>);
 
 impl Worker<'_> {
     /// Replaces the last comparison, which a rollback or a correction of the time has made obsolete even if it is still running.
     pub(super) async fn replace_comparison(&self) -> Result<(), WorkerError> {
         // Once the comparison has started, the token of the lost history would be taken for that of a clone.
-        while let Err(error) = self.check_marker().await {
-            match error {
-                MarkerError::Worker(error) => return Err(error),
-                MarkerError::Target(_) => self.reporter.failed(error.to_string()),
-            }
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        }
+        self.wait_for_marker_check().await?;
         let view = self.deps.client.read().await?;
         let row = self.row(&view)?;
         let is_needed = query::needs_comparison(&view, self.id.0, &row)?;
         let was_rolled_back = query::predates_rollback(&view, &row)?;
-        let is_upgraded = ClusterRow::get(&view, &())?.is_some_and(|it| it.machine_version >= RELEASE_0_2_VERSION);
+        let is_upgraded = is_upgraded(&view)?;
         drop(view);
         let Some(obsolete) = row.comparison.clone().filter(|_| is_needed) else { return Ok(()) };
         if !was_rolled_back {
@@ -61,28 +55,41 @@ impl Worker<'_> {
         }
         // Release 0.1.0 could take over a recorded pass, and would delete. So the pass runs in memory, and a verification follows.
         let mut pass = Comparison { cause: ComparisonCause::Gap, repair: true, after: None, ..obsolete };
-        while let Some(after) = self.compare_page(&row, &pass).await?.after {
+        while let Some(after) = self.compare_page(&row, &pass).await?.pop().and_then(|step| step.after) {
             pass.after = Some(after);
         }
         self.report(|progress| progress.comparison = end).await?;
         self.propose(ConsumerChange::Compare { repair: false }).await
     }
 
+    async fn wait_for_marker_check(&self) -> Result<(), WorkerError> {
+        while let Err(error) = self.check_marker().await {
+            match error {
+                MarkerError::Worker(error) => return Err(error),
+                MarkerError::Target(_) => self.reporter.failed(error.to_string()),
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the steps to report, in order.
     pub(super) async fn compare_page(
         &self,
         row: &ConsumerRow,
         pass: &Comparison,
-    ) -> Result<ComparisonStep, WorkerError> {
+    ) -> Result<Vec<ComparisonStep>, WorkerError> {
         let (prefix, after) = (common_prefix(row), pass.after.as_deref());
         let mismatch = row.mismatch();
         if after.is_none() && mismatch.is_some_and(|it| it.is_foreign) {
             tokio::time::sleep(FOREIGN_WRITES_DELAY).await;
         }
-        let (mut keys, remote_end) = self.list_remote(prefix, after).await;
+        let (remote, remote_end) = self.list_remote(prefix, after).await;
         let (local, local_end) = self.list_local(prefix, after)?;
         let end = local_end.into_iter().chain(remote_end).min();
-        keys.extend(local);
+        let mut keys: BTreeSet<_> = local.keys().chain(remote.keys()).cloned().collect();
         keys.retain(|key| end.as_ref().is_none_or(|end| key <= end));
+        let equal = self.equal_in_listings(local, remote, pass.delivered_through).await;
         let bucket = BucketRow::get(&self.deps.client.read_stale(), &self.id.0)?;
         let repair = match pass.cause {
             _ if !pass.repair => Repair::Nothing,
@@ -100,7 +107,7 @@ impl Worker<'_> {
         };
         let cause = Cause::Comparison(Stamp::new(pass.started, pass.id), repair);
         // A key that Cairn cannot hold was not replicated from here.
-        let tasks = keys.into_iter().filter_map(|key| ObjectKey::new(key).ok()).map(|key| async move {
+        let tasks = keys.difference(&equal).filter_map(|key| ObjectKey::new(key).ok()).map(|key| async move {
             let finding = self.replicate(&key, cause).await?;
             Ok::<_, WorkerError>(finding.map(|(kind, repaired)| Difference {
                 key: key.as_str().into(),
@@ -109,23 +116,45 @@ impl Worker<'_> {
             }))
         });
         let findings = futures::future::try_join_all(tasks).await?;
-        let compared = findings.len() as u64;
-        Ok(ComparisonStep { id: pass.id, after: end, compared, differences: findings.into_iter().flatten().collect() })
+        // A rollback of the replica that has undone only attributes must be found before the pass reports its result.
+        if end.is_none() && pass.delivered_through.is_some() {
+            self.wait_for_marker_check().await?;
+        }
+        Ok(steps(pass.id, &keys, findings.into_iter().flatten().collect(), end))
     }
 
-    fn list_local(&self, prefix: &str, after: Option<&str>) -> Result<Page, WorkerError> {
+    /// The keys that need no request. In a deep pass there are none.
+    async fn equal_in_listings(
+        &self,
+        mut local: BTreeMap<String, ObjectRow>,
+        remote: BTreeMap<String, Listed>,
+        delivered_through: Option<VersionId>,
+    ) -> BTreeSet<String> {
+        local.retain(|_, row| delivered_through.is_some_and(|delivered| row.revision() <= delivered));
+        if let Err(error) = self.deps.objects.keys().reveal_etags(local.values_mut().collect()).await {
+            tracing::debug!(%error, "cannot decrypt an ETag; comparing each key of the page by itself");
+            return BTreeSet::new();
+        }
+        local.retain(|key, row| {
+            let both = row.object().zip(remote.get(key));
+            both.is_some_and(|((ours, _), theirs)| ours.size == theirs.size && ours.etag.to_string() == theirs.etag)
+        });
+        local.into_keys().collect()
+    }
+
+    fn list_local(&self, prefix: &str, after: Option<&str>) -> Result<Page<ObjectRow>, WorkerError> {
         let start_after = after.map(|key| ListStart::Key(key.to_owned()));
         let request = ListRequest { bucket: self.id.0, prefix, delimiter: None, start_after, limit: PAGE_KEYS };
         let page = query::list(&self.deps.client.read_stale(), &request)?;
-        let keys = page.entries.into_iter().map(|entry| match entry {
-            ListEntry::Object { key, .. } => key.as_str().to_owned(),
-            ListEntry::CommonPrefix(prefix) => prefix,
+        let keys = page.entries.into_iter().filter_map(|entry| match entry {
+            ListEntry::Object { key, row } => Some((key.as_str().to_owned(), row)),
+            ListEntry::CommonPrefix(_) => None,
         });
         Ok((keys.collect(), page.next.map(|(ListStart::Key(key) | ListStart::CommonPrefix(key))| key)))
     }
 
     /// Waits until the target responds.
-    async fn list_remote(&self, prefix: &str, after: Option<&str>) -> Page {
+    async fn list_remote(&self, prefix: &str, after: Option<&str>) -> Page<Listed> {
         let mut backoff = Backoff::new(self.deps.entropy.clone());
         loop {
             let permit = self.target.breaker.admit().await;
@@ -145,25 +174,44 @@ impl Worker<'_> {
     }
 
     /// Only keys after `after` count, so that the pass advances whatever the server returns.
-    async fn try_list_remote(&self, prefix: &str, after: Option<&str>) -> Result<Page, S3Error> {
-        let (_slot, mut token) = (self.slots(1).await, None);
+    async fn try_list_remote(&self, prefix: &str, after: Option<&str>) -> Result<Page<Listed>, S3Error> {
+        let mut token = None;
         for _ in 0..EMPTY_PAGES_MAX {
             let (start_after, max_keys) = (after, Some(PAGE_KEYS));
             let query = ListQuery { prefix, delimiter: None, start_after, token: token.as_deref(), max_keys };
             let page = self.remote.list(query).await?;
-            let keys = page.objects.into_iter().map(|object| object.key);
-            let keys: BTreeSet<_> =
-                keys.filter(|key| Some(key.as_str()) > after && ObjectKey::new(key).is_ok()).collect();
+            let keys = page.objects.into_iter().map(|object| (object.key.clone(), object));
+            let keys: BTreeMap<_, _> =
+                keys.filter(|(key, _)| Some(key.as_str()) > after && ObjectKey::new(key).is_ok()).collect();
             if page.next.is_none() && keys.len() <= PAGE_KEYS {
                 return Ok((keys, None));
             }
-            if let Some(end) = keys.iter().take(PAGE_KEYS).next_back().cloned() {
+            if let Some(end) = keys.keys().take(PAGE_KEYS).next_back().cloned() {
                 return Ok((keys, Some(end)));
             }
             token = page.next;
         }
         Err(S3Error::new(ErrorKind::Configuration, "the listing does not advance"))
     }
+}
+
+/// Divides the result of a page into steps whose differences fit in one report. `differences` are in key order.
+fn steps(
+    id: VersionId,
+    keys: &BTreeSet<String>,
+    mut differences: Vec<Difference>,
+    end: Option<String>,
+) -> Vec<ComparisonStep> {
+    let mut steps = Vec::new();
+    let mut keys = keys.iter().peekable();
+    while differences.len() > PROGRESS_KEYS_MAX {
+        let last = differences[PROGRESS_KEYS_MAX - 1].key.clone();
+        let compared = std::iter::from_fn(|| keys.next_if(|key| **key <= last)).count() as u64;
+        let differences = differences.drain(..PROGRESS_KEYS_MAX).collect();
+        steps.push(ComparisonStep { id, after: Some(last), compared, differences });
+    }
+    steps.push(ComparisonStep { id, after: end, compared: keys.count() as u64, differences });
+    steps
 }
 
 /// The longest prefix of all keys that the rules can select.

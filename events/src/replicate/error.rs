@@ -25,6 +25,8 @@ impl From<S3Error> for AttemptError {
     fn from(error: S3Error) -> Self {
         match (error.kind, error.status) {
             _ if error.code == "ReplicaSuperseded" => Self::Superseded,
+            // A deposed worker may have replaced a part.
+            _ if error.code == "InvalidPart" => Self::Suspect(error.to_string()),
             (ErrorKind::Configuration, _) => Self::Unavailable(error.to_string()),
             (ErrorKind::Changed | ErrorKind::NotFound, _) | (_, 403 | 500) => Self::Suspect(error.to_string()),
             (ErrorKind::Transient, _) => Self::Unavailable(error.to_string()),

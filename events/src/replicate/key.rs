@@ -4,7 +4,6 @@
 //! deposed worker therefore cannot replace a newer replica with an older state. Cairn also compares the stamps.
 
 use cairn_core::ObjectKey;
-use cairn_core::share::FairPermit;
 use cairn_metadata::query::{self, Pending, Rollback};
 use cairn_s3_client::{ErrorKind, ObjectHead, ObjectRef, is_ambiguous};
 use cairn_state_machine::Row;
@@ -20,7 +19,7 @@ use cairn_state_machine::rows::replication::{ReplicationRule, Stamp};
 use super::error::AttemptError;
 use super::state::{self, Source};
 use super::upload::{Commit, PART_BYTES, is_lock_missing};
-use super::{WINDOW_KEYS, Worker};
+use super::{AHEAD_KEYS_MAX, Worker};
 use crate::backoff::{Attempt, Backoff};
 use crate::error::WorkerError;
 use crate::properties::{Properties, to_remote};
@@ -100,10 +99,12 @@ impl Worker<'_> {
         let mut backoff = Backoff::new(self.deps.entropy.clone());
         let (mut suspicions, mut delivered_before, mut has_object) = (0, None, false);
         let mut waits = 0;
+        let is_read_only = matches!(cause, Cause::Comparison(_, Repair::Nothing));
         let (failure, is_repaired) = loop {
-            let turn = self.turns.acquire().await.expect("the semaphore is never closed");
-            let Some(local) = self.local(&self.deps.client.read_stale(), key)? else { break (None, true) };
-            has_object = local.newest.is_some_and(|row| row.object().is_some());
+            let size_of = |local: Local| Some(local.newest?.object()?.0.size);
+            let Some(size) = self.local(&self.deps.client.read_stale(), key)?.map(size_of) else { break (None, true) };
+            has_object = size.is_some();
+            let place = self.window.enter(size.filter(|_| !is_read_only).unwrap_or(0)).await;
             task.permit = Some(self.target.breaker.admit().await);
             let mut result = Box::pin(self.attempt(&mut task)).await;
             if let Err(AttemptError::Suspect(reason)) = &result {
@@ -127,7 +128,7 @@ impl Worker<'_> {
                 (Some(permit), _) => permit.succeeded(),
                 (None, _) => {}
             }
-            drop(turn);
+            place.leave(matches!(result, Err(AttemptError::Unavailable(_))));
             match result {
                 Ok(is_repaired) => {
                     self.reporter.clear_error();
@@ -144,6 +145,9 @@ impl Worker<'_> {
             }
             backoff.wait().await;
         };
+        if !is_read_only {
+            Box::pin(self.discard_upload(key)).await?;
+        }
         if task.needs_renewal {
             self.reporter.require_renewal();
         }
@@ -181,14 +185,9 @@ impl Worker<'_> {
         Ok(AttemptError::Permanent(format!("{advice} `cairn replication verify {bucket} {target} --repair`")))
     }
 
-    pub(super) async fn slots(&self, count: u32) -> FairPermit {
-        self.target.slots.acquire(self.share, count.into()).await
-    }
-
     /// Returns whether the replica is now up to date.
     async fn attempt(&self, task: &mut Task<'_>) -> Result<bool, AttemptError> {
         let (key, cause, now) = (task.key, task.cause, self.deps.clock.wall());
-        let slot = self.slots(1).await;
         // Any request, even the HEAD, could reach an object that the writer of this key may not change.
         if is_ambiguous(key.as_str()) && !self.remote.has_opaque_keys().await? {
             let newest = self.local(&self.deps.client.read_stale(), key)?.and_then(|local| local.newest);
@@ -201,7 +200,6 @@ impl Worker<'_> {
             Err(error) if error.kind == ErrorKind::NotFound => None,
             result => Some(result?),
         };
-        drop(slot);
         let mismatches = self.marker.mismatches();
         let local = self.local(&self.deps.client.read().await.map_err(WorkerError::from)?, key)?;
         let Some(Local { newest, rule, may_await_import, rollback, has_rival, clock }) = local else { return Ok(true) };
@@ -328,7 +326,6 @@ impl Worker<'_> {
             Some((row, attributes, properties)) => self.upload((key, row, attributes), properties, &commit).await,
             None => {
                 self.retire_witness(key).await?;
-                let _slot = self.slots(1).await;
                 commit.send(|headers| self.remote.delete(key.as_str(), headers)).await.map(|()| 0).map_err(Into::into)
             }
         };
@@ -363,7 +360,6 @@ impl Worker<'_> {
             return Ok(reported.is_none());
         }
         // This is not announced: a longer lock needs no repair, and two copies of a cluster could make each other repeat it.
-        let _slot = self.slots(1).await;
         match self.remote.put_retention(task.key.as_str(), version, to_remote(wanted)).await {
             Err(error) if is_lock_missing(&error.to_string()) => Ok(true),
             result => {
@@ -404,7 +400,6 @@ impl Worker<'_> {
         if tags.is_empty() {
             return Ok(remote.tag_count.unwrap_or(0) == 0);
         }
-        let _slot = self.slots(1).await;
         Ok(self.remote.tags(ObjectRef::current(key.as_str())).await? == tags)
     }
 
@@ -414,7 +409,7 @@ impl Worker<'_> {
         let cursor = self.row(&view)?.cursor;
         Ok(match newest {
             Some(row) => row.stamp().last_position() > cursor,
-            None => matches!(self.pending(&view, cursor, WINDOW_KEYS)?,
+            None => matches!(self.pending(&view, cursor, AHEAD_KEYS_MAX)?,
                 Pending::Changes { changes, .. } if changes.iter().any(|(_, change)| change.key == *key)),
         })
     }

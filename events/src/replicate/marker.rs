@@ -15,10 +15,7 @@ use std::time::Duration;
 use cairn_core::{ObjectKey, VersionId};
 use cairn_metadata::query;
 use cairn_s3_client::{ErrorKind, ObjectRef, S3Error};
-use cairn_state_machine::Row;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::ConsumerChange;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::ComparisonCause;
 use cairn_state_machine::rows::replica_marker::{MarkerToken, WITNESSES_MAX, Witness};
 use http::Method;
@@ -29,6 +26,7 @@ use super::Worker;
 use super::error::AttemptError;
 use super::state::Source;
 use crate::error::WorkerError;
+use crate::owners::is_upgraded;
 
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -132,8 +130,7 @@ impl Worker<'_> {
     }
 
     async fn update_marker(&self, state: &mut State) -> Result<(), MarkerError> {
-        let cluster = ClusterRow::get(&self.deps.client.read_stale(), &()).map_err(WorkerError::from)?;
-        if cluster.is_none_or(|cluster| cluster.machine_version < RELEASE_0_2_VERSION) {
+        if !is_upgraded(&self.deps.client.read_stale()).map_err(WorkerError::from)? {
             return Ok(());
         }
         let key = format!("cairn-replica-{}-{}", self.deps.cluster, self.id.1);

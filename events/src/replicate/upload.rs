@@ -4,10 +4,11 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use cairn_core::ObjectKey;
+use cairn_core::share::FairPermit;
 use cairn_core::units::{MIB, PARTS_MAX};
 use cairn_metadata::query;
 use cairn_objects::{ObjectError, ReadSource};
-use cairn_s3_client::{ErrorKind, S3Error, Upload};
+use cairn_s3_client::{ErrorKind, S3Error};
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::rows::lock::VersionLock;
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
@@ -16,14 +17,20 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use super::Worker;
 use super::error::AttemptError;
+use super::resume::OpenUpload;
+use super::state::Source;
 use crate::backoff::Backoff;
 use crate::properties::Properties;
-use crate::target::SLOTS;
+use crate::target::UPLOAD_BYTES;
+use crate::window::permits;
 
-/// The size of a part, unless the object needs larger ones. A slot of the target stands for this much memory.
+/// The size of a part, unless the object needs larger ones.
 pub(super) const PART_BYTES: u64 = 8 * MIB;
 
 const PARTS_IN_FLIGHT: usize = 4;
+
+/// The parts of a smaller object are all sent at once, so resuming it would not be worth two proposals.
+const RESUMABLE_BYTES_MIN: u64 = PARTS_IN_FLIGHT as u64 * PART_BYTES + 1;
 
 /// A part is retried for about half a minute, so that a short outage does not restart a large upload.
 const PART_ATTEMPTS_MAX: u32 = 9;
@@ -47,20 +54,6 @@ impl Commit {
             Err(error) if error.status == 501 && self.condition.is_some() => request(stamp).await,
             result => result,
         }
-    }
-}
-
-/// Aborts an upload that was not completed, also if its task is dropped.
-struct AbortOnDrop(Option<Upload>);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        let Some((upload, runtime)) = self.0.take().zip(tokio::runtime::Handle::try_current().ok()) else { return };
-        runtime.spawn(async move {
-            if let Err(error) = upload.abort().await {
-                tracing::debug!(%error, "cannot abort a multipart upload on a replication target");
-            }
-        });
     }
 }
 
@@ -103,7 +96,7 @@ impl Worker<'_> {
         headers: Vec<(String, String)>,
         commit: &Commit,
     ) -> Result<(), AttemptError> {
-        let _slot = self.slots(1).await;
+        let _memory = self.reserve(attributes.size).await;
         let body = self.read(version, 0..attributes.size).await?;
         let put = |more| self.remote.put(key.as_str(), [headers.clone(), more].concat(), body.clone());
         Ok(commit.send(put).await?)
@@ -111,31 +104,35 @@ impl Worker<'_> {
 
     async fn put_parts(
         &self,
-        version @ (key, _, attributes): Version<'_>,
+        version @ (key, row, attributes): Version<'_>,
         headers: Vec<(String, String)>,
         commit: &Commit,
     ) -> Result<(), AttemptError> {
-        let upload = self.remote.create_upload(key.as_str(), headers).await?;
-        let mut guard = AbortOnDrop(Some(upload.clone()));
         let (size, part_bytes) = (attributes.size, attributes.size.div_ceil(PARTS_MAX.into()).max(PART_BYTES));
+        let source = Source::new(self.deps.cluster, row);
+        let fingerprint = (size >= RESUMABLE_BYTES_MIN).then(|| fingerprint(&source, part_bytes, &headers));
+        let open = self.open_upload(key, headers, fingerprint).await?;
         let parts = (0..size.div_ceil(part_bytes)).map(|index| {
-            self.put_part(version, &upload, index as usize + 1, index * part_bytes..size.min((index + 1) * part_bytes))
+            self.put_part(version, &open, index as usize + 1, index * part_bytes..size.min((index + 1) * part_bytes))
         });
         let etags: Vec<_> = stream::iter(parts).buffered(PARTS_IN_FLIGHT).boxed().try_collect().await?;
         self.announce_write().await?;
-        commit.send(|headers| upload.complete(&etags, headers)).await?;
-        guard.0 = None;
-        Ok(())
+        commit.send(|headers| open.upload.complete(&etags, headers)).await?;
+        Ok(open.completed(key).await?)
     }
 
     async fn put_part(
         &self,
         version: Version<'_>,
-        upload: &Upload,
+        OpenUpload { upload, parts, .. }: &OpenUpload<'_>,
         number: usize,
         range: Range<u64>,
     ) -> Result<String, AttemptError> {
-        let _slots = self.slots((range.end - range.start).div_ceil(PART_BYTES).min(SLOTS as u64) as u32).await;
+        let size = range.end - range.start;
+        if let Some(part) = parts.get(&number).filter(|part| part.size == size) {
+            return Ok(part.etag.clone());
+        }
+        let _memory = self.reserve(size).await;
         let (body, mut backoff) = (self.read(version, range).await?, Backoff::new(self.deps.entropy.clone()));
         for _ in 1..PART_ATTEMPTS_MAX {
             match upload.put_part(number, body.clone()).await {
@@ -146,6 +143,10 @@ impl Worker<'_> {
             }
         }
         Ok(upload.put_part(number, body).await?)
+    }
+
+    async fn reserve(&self, bytes: u64) -> FairPermit {
+        self.target.uploads.acquire(self.share, permits(bytes.min(UPLOAD_BYTES))).await
     }
 
     /// Copies the bytes, so that they hold none of the memory that is reserved for clients' reads.
@@ -162,6 +163,13 @@ impl Worker<'_> {
         }
         Ok(bytes.freeze())
     }
+}
+
+/// Uploads of a key with equal fingerprints have the same parts, and yield the same object.
+fn fingerprint(source: &Source, part_bytes: u64, headers: &[(String, String)]) -> [u8; 32] {
+    let encoded =
+        serde_json::to_vec(&(source.to_string(), part_bytes, headers)).expect("these are strings and a number");
+    blake3::hash(&encoded).into()
 }
 
 /// AWS, MinIO and Cairn share no error code for this, but the wording.

@@ -20,7 +20,9 @@ pub use self::trust::{Trust, TrustError, tls_config};
 
 /// Shorter than the idle timeout of common load balancers, which may drop a connection without closing it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-const IDLE_CONNECTIONS_PER_HOST_MAX: usize = 64;
+
+/// The largest window of replication, which would otherwise reconnect after each pause.
+const IDLE_CONNECTIONS_PER_HOST_MAX: usize = 256;
 
 /// An exchange ended without a complete response. The request may still have taken effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

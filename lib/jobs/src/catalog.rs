@@ -103,10 +103,10 @@ jobs! {
         runs_on: RunsOn::EventsLeader, waits_for_recovery: true
     }
     REPLICATION: "replication", "Replicates buckets to other S3 servers" {
-        runs_on: RunsOn::EventsLeader, waits_for_recovery: true, protects_data: true
+        runs_on: RunsOn::EveryNode, waits_for_recovery: true, protects_data: true
     }
     MIGRATION: "migration", "Copies buckets from other S3 servers" {
-        runs_on: RunsOn::EventsLeader, waits_for_recovery: true
+        runs_on: RunsOn::EveryNode, waits_for_recovery: true
     }
     AUDIT: "audit", "Recounts the metadata, for `cairn audit`" {
         runs_on: RunsOn::Request, cannot_pause: ENDS_BY_ITSELF

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::Clock;
+use cairn_core::lock::Mutex;
 use cairn_http_client::{HttpClient, HttpError, Reach, Trust};
 use futures::future::BoxFuture;
 use http::header::CONTENT_LENGTH;
 use http::{Method, Response, Uri};
+use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use crate::signature::{self, Signer};
@@ -26,6 +28,9 @@ const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(100), Duration::from_
 
 /// A page of a listing has up to 1,000 keys of 1,024 bytes, each of which may be percent-encoded.
 const DOCUMENT_BYTES_MAX: usize = 4 << 20;
+
+/// How long the fastest response counts as the latency. The route to the server may change.
+const LATENCY_LIFETIME: Duration = Duration::from_secs(60);
 
 /// A parsed `http[s]://HOST[:PORT][/BUCKET[/PREFIX]]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,6 +89,8 @@ pub struct S3Client {
     transport: Option<Arc<dyn S3Transport>>,
     clock: Arc<dyn Clock>,
     pub(crate) bandwidth: Bandwidth,
+    /// The shortest recent exchange, and when it began.
+    fastest: Arc<Mutex<Option<(Duration, Instant)>>>,
 }
 
 impl S3Client {
@@ -101,6 +108,7 @@ impl S3Client {
             transport: None,
             clock,
             bandwidth: Bandwidth::default(),
+            fastest: Arc::default(),
         })
     }
 
@@ -115,6 +123,19 @@ impl S3Client {
 
     pub fn url(&self) -> &S3Url {
         &self.url
+    }
+
+    /// The shortest recent response time, which excludes queues as far as possible. Zero before the first response.
+    pub fn latency(&self) -> Duration {
+        self.fastest.lock().map_or(Duration::ZERO, |(latency, _)| latency)
+    }
+
+    fn record_latency(&self, started: Instant) {
+        let elapsed = started.elapsed();
+        let mut fastest = self.fastest.lock();
+        if fastest.is_none_or(|(latency, measured)| elapsed <= latency || measured.elapsed() > LATENCY_LIFETIME) {
+            *fastest = Some((elapsed, started));
+        }
     }
 
     /// A bucket of the server. If the URL names this bucket, only the keys below the URL's prefix are reached.
@@ -147,10 +168,15 @@ impl S3Client {
         let mut delays = RETRY_DELAYS.into_iter();
         loop {
             self.bandwidth.acquire(request.body.len() as u64).await;
+            let started = Instant::now();
             let result = match &self.transport {
                 Some(transport) => transport.send(self.sign(&request)?).await,
                 None => self.http.send(self.sign(&request)?, timeout, bytes_max).await,
             };
+            // A server error may come from a nearby proxy.
+            if result.as_ref().is_ok_and(|response| !response.status().is_server_error()) {
+                self.record_latency(started);
+            }
             let should_retry = match &result {
                 Ok(response) if response.status().is_success() => false,
                 Ok(response) => self.error(response, request.names_object).kind == ErrorKind::Transient,

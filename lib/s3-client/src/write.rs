@@ -1,16 +1,21 @@
 //! Writing and deleting remote objects.
 
+use std::collections::BTreeMap;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use cairn_core::units::PARTS_MAX;
 use cairn_md5::Md5;
 use http::Method;
 
-use crate::xml::escape;
+use crate::xml::{Element, escape};
 use crate::{ErrorKind, RemoteBucket, RemoteRetention, Request, S3Error};
 
 /// Hashing yields to other tasks after this many bytes, which take about half a millisecond.
 const HASH_STEP_BYTES: usize = 256 << 10;
+
+const ETAG_BYTES_MAX: usize = 128;
 
 /// Adds Content-MD5, which protects the body and which buckets with Object Lock require.
 pub(crate) async fn with_digest(request: Request) -> Request {
@@ -31,6 +36,12 @@ pub struct Upload {
     bucket: RemoteBucket,
     key: String,
     id: String,
+}
+
+#[derive(Debug, Clone)]
+pub struct UploadedPart {
+    pub size: u64,
+    pub etag: String,
 }
 
 impl RemoteBucket {
@@ -60,16 +71,50 @@ impl RemoteBucket {
         let request = self.object_request(Method::POST, key).query("uploads", "").headers(headers);
         let document = self.client.document(request, "InitiateMultipartUploadResult").await?;
         let id = document.text("UploadId").ok_or_else(|| S3Error::malformed("UploadId"))?;
-        Ok(Upload { bucket: self.clone(), key: key.to_owned(), id: id.to_owned() })
+        Ok(self.upload(key, id))
+    }
+
+    /// An upload that was created earlier.
+    pub fn upload(&self, key: &str, id: &str) -> Upload {
+        Upload { bucket: self.clone(), key: key.to_owned(), id: id.to_owned() }
     }
 }
 
 impl Upload {
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// The parts that the server has, by number.
+    pub async fn parts(&self) -> Result<BTreeMap<usize, UploadedPart>, S3Error> {
+        let parse = |part: &Element| {
+            let number = part.text("PartNumber")?.parse().ok().filter(|number| *number <= usize::from(PARTS_MAX))?;
+            let etag = part.text("ETag").filter(|etag| etag.len() <= ETAG_BYTES_MAX)?.to_owned();
+            Some((number, UploadedPart { size: part.text("Size")?.parse().ok()?, etag }))
+        };
+        let mut parts = BTreeMap::<usize, _>::new();
+        loop {
+            let known = parts.len();
+            let request = self.request(Method::GET).query_if("part-number-marker", parts.keys().next_back());
+            let page = self.bucket.client.document(request, "ListPartsResult").await?;
+            parts.extend(
+                page.all("Part").map(parse).collect::<Option<Vec<_>>>().ok_or_else(|| S3Error::malformed("part"))?,
+            );
+            if page.text("IsTruncated") != Some("true") || parts.len() == known {
+                return Ok(parts);
+            }
+        }
+    }
+
     /// Returns the part's ETag. Parts are numbered from 1.
     pub async fn put_part(&self, number: usize, body: Bytes) -> Result<String, S3Error> {
         let response =
             self.bucket.client.send(self.request(Method::PUT).query("partNumber", number).body(body)).await?;
-        let etag = response.headers().get("etag").and_then(|etag| etag.to_str().ok()).filter(|etag| etag.len() <= 128);
+        let etag = response
+            .headers()
+            .get("etag")
+            .and_then(|etag| etag.to_str().ok())
+            .filter(|etag| etag.len() <= ETAG_BYTES_MAX);
         etag.map(str::to_owned).ok_or_else(|| S3Error::malformed("ETag"))
     }
 

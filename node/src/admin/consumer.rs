@@ -9,7 +9,9 @@ use cairn_admin_api::api::consumer::{
 use cairn_core::Clock;
 use cairn_metadata::query::{self, ConsumerId};
 use cairn_metadata::{Client, View};
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::ConsumerChange;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::ConsumerRow;
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 
@@ -83,12 +85,15 @@ pub(super) async fn retry(deps: Deps, request: ConsumerRequest) -> Result<Consum
 
 pub(super) async fn verify(
     deps: Deps,
-    VerifyReplicaRequest { bucket, target, repair }: VerifyReplicaRequest,
+    VerifyReplicaRequest { bucket, target, repair, deep }: VerifyReplicaRequest,
 ) -> Result<Consumer> {
-    change(deps, ConsumerRequest { bucket, target }, ConsumerChange::Compare { repair }).await
+    let cluster = ClusterRow::get(&deps.0.read_stale(), &())?;
+    let is_deep = deep == Some(true) || cluster.is_none_or(|cluster| cluster.machine_version < RELEASE_0_2_VERSION);
+    let start = if is_deep { ConsumerChange::Compare { repair } } else { ConsumerChange::CompareListings { repair } };
+    change(deps, ConsumerRequest { bucket, target }, start).await
 }
 
-/// Starts a verification of every replica, which changes nothing there. A pass that repairs is left alone, whether it is running
+/// Starts a deep verification of every replica, which changes nothing there. A pass that repairs is left alone, whether it is running
 /// or is due after a rollback.
 pub(super) async fn verify_all(client: &Client) -> Result<()> {
     let view = client.read().await?;
@@ -121,7 +126,7 @@ async fn change((client, clock): Deps, request: ConsumerRequest, change: Consume
     if change != ConsumerChange::Clear && !before.is_replication() {
         return Err(invalid(format_args!("{} receives notifications, which cannot be retried or compared", id.1)));
     }
-    if matches!(change, ConsumerChange::Compare { .. }) && is_repairing {
+    if matches!(change, ConsumerChange::Compare { .. } | ConsumerChange::CompareListings { .. }) && is_repairing {
         return Err(conflict(format_args!(
             "a comparison is already repairing this replica; `cairn replication status {} --wait` waits for it",
             request.bucket

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_admin_api::api::status::undecryptable_keys_advice;
+use cairn_core::share::FairSemaphore;
 use cairn_erasure::StripeReader;
 use cairn_events::Targets;
 use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
@@ -294,7 +295,10 @@ impl<'a> Shared<'a> {
     }
 
     fn events_deps(&self, gateway: &Gateway, region: Option<String>) -> cairn_events::Deps {
+        let affordable = self.env.memory.transfers / 2 / cairn_events::window::PERMIT_BYTES;
+        let places = file_limit::target_connections_max(affordable as usize);
         cairn_events::Deps {
+            window_pool: FairSemaphore::new(places).with_reserve(),
             client: self.core.client.clone(),
             objects: gateway.objects().clone(),
             targets: self.targets.clone(),

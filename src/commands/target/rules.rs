@@ -109,15 +109,19 @@ pub enum ReplicationCommand {
     },
     /// Compare a bucket with its replica, and report or repair the differences
     ///
-    /// The comparison runs on the server, and continues if this command is interrupted.
+    /// The comparison runs on the server, and continues if this command is interrupted. For keys that are known to be delivered, it
+    /// compares only the sizes and ETags in the two listings. After a rollback, a failed key or a remaining difference it is always deep.
     ///
     /// Exit code: 0 on success, 3 if differences remain after --wait, 1 on failure.
     #[command(
-        after_help = "Examples:\n  cairn replication verify photos site-b --wait\n  cairn replication verify photos site-b --repair"
+        after_help = "Examples:\n  cairn replication verify photos site-b --wait\n  cairn replication verify photos site-b --deep --repair"
     )]
     Verify {
         #[command(flatten)]
         rule: RuleArgs,
+        /// Request every key, to also find metadata, tags and locks that others have changed at the replica
+        #[arg(long)]
+        deep: bool,
         /// Make the replica match the bucket
         #[arg(long)]
         repair: bool,
@@ -165,8 +169,9 @@ pub async fn replication(command: ReplicationCommand) -> anyhow::Result<ExitCode
         ReplicationCommand::Status { bucket, options } => {
             status::run(ListConsumersRequest { bucket, ..Default::default() }, Some(kind), options).await
         }
-        ReplicationCommand::Verify { rule: RuleArgs { bucket, target, connection }, repair, wait } => {
-            status::verify(VerifyReplicaRequest { bucket, target, repair }, wait, &connection).await
+        ReplicationCommand::Verify { rule: RuleArgs { bucket, target, connection }, deep, repair, wait } => {
+            let deep = deep.then_some(true);
+            status::verify(VerifyReplicaRequest { bucket, target, repair, deep }, wait, &connection).await
         }
     }
 }

@@ -117,6 +117,9 @@ pub async fn verify(
         text.list(comparison.differences.iter().map(|it| format!("{:<9} {}", it.kind, escape(&it.key))));
         let unlisted = comparison.different.saturating_sub(comparison.differences.len() as u64);
         text.list((unlisted > 0).then(|| format!("and {unlisted} more")));
+        if comparison.by_listings {
+            text.line("listings show sizes and ETags; --deep also compares the metadata, tags and lock of every key");
+        }
     } else {
         text.line("the comparison is running; `cairn replication status` shows its progress");
     }

@@ -102,6 +102,9 @@ pub struct Comparison {
     /// Whether the metadata was once recovered or rolled back, so that the replica may have the only copy of what differs.
     #[serde(default)]
     pub after_rollback: bool,
+    /// Whether it relies on the listings for keys that are known to be delivered. Otherwise it is deep, and requests every key.
+    #[serde(default)]
+    pub by_listings: bool,
     /// Whether it repairs the differences.
     pub repair: bool,
     /// Whether it has reached the last key.
@@ -160,6 +163,10 @@ pub struct VerifyReplicaRequest {
     /// Whether to repair the differences, instead of only reporting them.
     #[serde(default)]
     pub repair: bool,
+    /// Whether to request every key, which also finds metadata, tags and locks that others have changed at the replica.
+    // Release 0.1.0 refuses the field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deep: Option<bool>,
 }
 
 /// A change that the target refused permanently, or that cannot be sent.

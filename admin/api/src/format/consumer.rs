@@ -37,9 +37,10 @@ pub fn sent(consumer: &Consumer) -> String {
 }
 
 /// The progress or result of a comparison.
-pub fn comparison(Comparison { repair, compared, different, repaired, .. }: &Comparison) -> String {
+pub fn comparison(Comparison { by_listings, repair, compared, different, repaired, .. }: &Comparison) -> String {
     let repaired = if *repair { format!(", {repaired} repaired") } else { String::new() };
-    format!("{} compared, {}{repaired}", counted(compared, "key"), counted(different, "difference"))
+    let kind = if *by_listings { "by listings" } else { "deep" };
+    format!("{} compared, {}{repaired} ({kind})", counted(compared, "key"), counted(different, "difference"))
 }
 
 /// What needs the attention of an operator.

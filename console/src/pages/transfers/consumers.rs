@@ -76,6 +76,7 @@ fn forms(cx: &Context<'_>, it: &Consumer) -> Markup {
     let form = |route, label, command| Form::new(url!(route, bucket = it.bucket, target = it.target), label, command);
     let failures = |flag| Command::new("cairn target failures").arg(&it.target).arg(&it.bucket).words(flag);
     let verify = Command::new("cairn replication verify").arg(&it.bucket).arg(&it.target);
+    let verify = verify.when("deep", "true", |it| it.words("--deep"));
     let (is_replication, has_failures) = (it.kind == ConsumerKind::Replication, it.failures + it.failures_unlisted > 0);
     html! {
         @if is_replication && has_failures && cx.may("cairn:RetryFailures") {
@@ -88,7 +89,10 @@ fn forms(cx: &Context<'_>, it: &Consumer) -> Markup {
         }
         @if is_replication && cx.may("cairn:VerifyReplica") {
             (form("consumer-verify", "Compare with the replica", verify.when("repair", "true", |it| it.words("--repair")))
-                .fields(html! { (Field::checkbox("repair", "Repair the differences", false)) }))
+                .fields(html! {
+                    (Field::checkbox("deep", "Deep: also compare the metadata, tags and lock of every key", false))
+                    (Field::checkbox("repair", "Repair the differences", false))
+                }))
         }
     }
 }
@@ -105,6 +109,8 @@ pub async fn retry(cx: &Context<'_>) -> Result<Reply> {
 
 pub async fn verify(cx: &Context<'_>) -> Result<Reply> {
     let ConsumerRequest { bucket, target } = request(cx)?;
-    cx.admin(endpoints::VERIFY_REPLICA, &VerifyReplicaRequest { bucket, target, repair: cx.flag("repair") }).await?;
+    let request =
+        VerifyReplicaRequest { bucket, target, repair: cx.flag("repair"), deep: cx.flag("deep").then_some(true) };
+    cx.admin(endpoints::VERIFY_REPLICA, &request).await?;
     Ok(Reply::done("The comparison has started."))
 }

@@ -9,12 +9,13 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use cairn_core::BucketId;
+use cairn_core::{BucketId, LogIndex, VersionId};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
-use crate::apply::{bucket, history, session, target};
+use crate::apply::{bucket, clock, history, session, target};
 use crate::arithmetic::{Arithmetic, total};
+use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{ComparisonStep, ConsumerChange, ConsumerProgress, PROGRESS_KEYS_MAX};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -22,12 +23,13 @@ use crate::rows::change::ChangeRow;
 use crate::rows::config::{BucketConfig, ConfigKind};
 use crate::rows::consumer::{
     BUCKET_FAILURES_MAX, CONSUMERS_MAX, Comparison, ComparisonCause, ConsumerError, ConsumerRow, DIFFERENCES_BYTES_MAX,
-    DIFFERENCES_MAX, DifferenceKind, FAILURES_MAX, FailureRow, REASON_BYTES_MAX, Rules,
+    DIFFERENCES_MAX, DifferenceKind, FAILURES_MAX, FailureRow, REASON_BYTES_MAX, ReplicaUpload, Rules,
 };
 use crate::rows::history::{HistoryRow, bucket_prefix};
+use crate::rows::quarantine::QuarantineRow;
 use crate::rows::replica_marker::{ReplicaMarker, WITNESSES_MAX};
 use crate::rows::session::Lease;
-use crate::rows::target::validate_target_name;
+use crate::rows::target::{TargetRow, validate_target_name};
 
 type Id = (BucketId, String);
 
@@ -113,6 +115,8 @@ pub(crate) fn configure(
             retry: None,
             comparison: comparison.clone(),
             marker: None,
+            worker: None,
+            uploads: None,
         };
         rows.put(&(bucket, name), row)?;
     }
@@ -174,35 +178,52 @@ pub(crate) fn change(
         ConsumerChange::RetryFailures => {
             row.retry = Some(context.version());
             if row.unlisted_failures > 0 {
-                require_repair(&mut row, context, ComparisonCause::Verify);
+                require_repair(&mut row, context, ComparisonCause::Verify, None);
             }
         }
-        ConsumerChange::Compare { .. } if row.running_comparison().is_some_and(|running| running.repair) => {
+        ConsumerChange::Compare { .. } | ConsumerChange::CompareListings { .. }
+            if row.running_comparison().is_some_and(|running| running.repair) =>
+        {
             return Err(Rejection::ComparisonRunning.into());
         }
-        ConsumerChange::Compare { repair } => start_comparison(&mut row, context, ComparisonCause::Verify, *repair),
-        ConsumerChange::CompareLocks => start_comparison(&mut row, context, ComparisonCause::Configured, true),
+        ConsumerChange::Compare { repair } => {
+            start_comparison(&mut row, context, ComparisonCause::Verify, *repair, None)
+        }
+        ConsumerChange::CompareListings { repair } => {
+            // The error may be that the target refuses the check for a rollback.
+            let trust = trust(rows, context, (id, &row), row.cursor)?.filter(|_| row.error.is_none());
+            start_comparison(&mut row, context, ComparisonCause::Verify, *repair, trust);
+        }
+        ConsumerChange::Claim => row.worker = context.session,
+        ConsumerChange::SetUploads(uploads) => {
+            check_worker(rows, context, &row)?;
+            if !ReplicaUpload::are_bounded(uploads) {
+                return Err(Rejection::TooLarge.into());
+            }
+            row.uploads = (!uploads.is_empty()).then(|| uploads.clone());
+        }
+        ConsumerChange::CompareLocks => start_comparison(&mut row, context, ComparisonCause::Configured, true, None),
         ConsumerChange::SetWitnesses(witnesses) => {
-            session::check_lease(rows, context, Lease::Events)?;
+            check_worker(rows, context, &row)?;
             row.marker.get_or_insert_default().witnesses = witnesses.iter().take(WITNESSES_MAX).cloned().collect();
         }
         ConsumerChange::LostWitness => {
-            session::check_lease(rows, context, Lease::Events)?;
+            check_worker(rows, context, &row)?;
             let marker = row.marker.get_or_insert_default();
             marker.witnesses.clear();
             marker.record_mismatch(None, context.index);
-            record_gap(&mut row, context);
+            record_gap(&mut row, context, None);
         }
         ConsumerChange::AnnounceMarker(token) => {
-            session::check_lease(rows, context, Lease::Events)?;
+            check_worker(rows, context, &row)?;
             row.marker.get_or_insert_default().announce(*token);
         }
         ConsumerChange::FoundMarker { token, is_explained } => {
-            session::check_lease(rows, context, Lease::Events)?;
+            check_worker(rows, context, &row)?;
             let mut marker = row.marker.take().unwrap_or_default();
             if !is_explained && !marker.expects(*token) {
                 marker.record_mismatch(*token, context.index);
-                record_gap(&mut row, context);
+                record_gap(&mut row, context, None);
             }
             row.marker = Some(ReplicaMarker { current: *token, pending: Vec::new(), ..marker });
         }
@@ -211,13 +232,21 @@ pub(crate) fn change(
     publish_cursor(rows, context, id.0).map(|()| Outcome::Done)
 }
 
+fn check_worker(rows: &mut Transaction<'_>, context: &Context<'_>, row: &ConsumerRow) -> Result<(), Stop> {
+    match row.worker {
+        None => session::check_lease(rows, context, Lease::Events),
+        worker if worker == context.session => Ok(()),
+        Some(_) => Err(Rejection::LeaseHeld.into()),
+    }
+}
+
 fn advance(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
     (id, row): (&Id, &mut ConsumerRow),
     progress: &ConsumerProgress,
 ) -> Result<(), Stop> {
-    session::check_lease(rows, context, Lease::Events)?;
+    check_worker(rows, context, row)?;
     if (progress.configured, progress.from) != (row.configured, row.cursor) {
         return Err(Rejection::Conflict.into());
     }
@@ -234,19 +263,20 @@ fn advance(
     row.retry = row.retry.filter(|retry| progress.retried != Some(*retry));
     record_failures(rows, context, (id, row), progress)?;
     if let Some(step) = &progress.comparison {
-        record_step(row, context, step)?;
+        record_step(rows, context, (id, row), step)?;
     }
     if progress.gap {
-        record_gap(row, context);
+        let trust = trust(rows, context, (id, row), progress.from)?;
+        record_gap(row, context, trust);
     }
     Ok(())
 }
 
-fn record_gap(row: &mut ConsumerRow, context: &Context<'_>) {
+fn record_gap(row: &mut ConsumerRow, context: &Context<'_>, trust: Option<Trust>) {
     row.gaps = row.gaps.saturating_add(1);
     row.last_gap = Some(context.time);
     if row.is_replication() {
-        require_repair(row, context, ComparisonCause::Gap);
+        require_repair(row, context, ComparisonCause::Gap, trust);
     }
 }
 
@@ -272,6 +302,9 @@ fn record_failures(
             rows.remove::<FailureRow>(&at)?;
             row.failures.decrease(1)?;
         }
+    }
+    if let Some(pass) = row.comparison.as_mut().filter(|_| !failed.is_empty()) {
+        pass.baseline = None;
     }
     for failure in failed {
         let at = FailureRow::id(id.0, &id.1, &failure.key);
@@ -302,11 +335,49 @@ fn new_comparison(context: &Context<'_>, cause: ComparisonCause, repair: bool) -
         different: 0,
         repaired: 0,
         differences: Vec::new(),
+        delivered_through: None,
+        baseline: (context.machine_version >= RELEASE_0_2_VERSION).then_some(context.index),
     }
 }
 
-fn start_comparison(row: &mut ConsumerRow, context: &Context<'_>, cause: ComparisonCause, repair: bool) {
-    row.comparison = Some(new_comparison(context, cause, repair));
+/// What lets a new [`Comparison`] rely on the listings.
+#[derive(Clone, Copy)]
+struct Trust {
+    delivered_through: VersionId,
+    baseline: LogIndex,
+}
+
+/// Listings show no metadata, tags or locks. They suffice only if a deep pass has left the replica equal, every later change up to
+/// `delivered_through` has arrived, and neither site has been rolled back or replaced since (invariant 27).
+fn trust(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    (id, row): (&Id, &ConsumerRow),
+    delivered_through: VersionId,
+) -> Result<Option<Trust>, Stop> {
+    let last = row.comparison.as_ref().filter(|pass| pass.finished.is_some() || pass.delivered_through.is_some());
+    let Some(baseline) = last.and_then(|pass| pass.baseline) else { return Ok(None) };
+    let reveals_rollback = |marker: &ReplicaMarker| marker.current.is_some() || !marker.witnesses.is_empty();
+    let is_valid = row.marker.as_ref().is_some_and(reveals_rollback)
+        && row.mismatch().is_none()
+        && rows.get::<QuarantineRow>(&())?.is_none_or(|it| it.rollback_before <= baseline)
+        && rows.require::<TargetRow>(&id.1)?.changed <= baseline
+        && clock::read(rows, context)?.corrections.last().is_none_or(|it| it.index <= baseline);
+    Ok(is_valid.then_some(Trust { delivered_through, baseline }))
+}
+
+fn start_comparison(
+    row: &mut ConsumerRow,
+    context: &Context<'_>,
+    cause: ComparisonCause,
+    repair: bool,
+    trust: Option<Trust>,
+) {
+    let pass = row.comparison.insert(new_comparison(context, cause, repair));
+    if let Some(trust) = trust {
+        pass.delivered_through = Some(trust.delivered_through);
+        pass.baseline = Some(trust.baseline);
+    }
     // The pass meets these keys again.
     if repair {
         row.unlisted_failures = 0;
@@ -314,14 +385,19 @@ fn start_comparison(row: &mut ConsumerRow, context: &Context<'_>, cause: Compari
 }
 
 /// A pass that repairs is not restarted, or frequent gaps would keep it from ever reaching the last keys.
-fn require_repair(row: &mut ConsumerRow, context: &Context<'_>, cause: ComparisonCause) {
+fn require_repair(row: &mut ConsumerRow, context: &Context<'_>, cause: ComparisonCause, trust: Option<Trust>) {
     match &mut row.comparison {
         Some(running) if running.finished.is_none() && running.repair => running.repeat = true,
-        _ => start_comparison(row, context, cause, true),
+        _ => start_comparison(row, context, cause, true, trust),
     }
 }
 
-fn record_step(row: &mut ConsumerRow, context: &Context<'_>, step: &ComparisonStep) -> Result<(), Stop> {
+fn record_step(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    (id, row): (&Id, &mut ConsumerRow),
+    step: &ComparisonStep,
+) -> Result<(), Stop> {
     if step.differences.len() > PROGRESS_KEYS_MAX || step.after.as_ref().is_some_and(|key| key.len() > 2048) {
         return Err(Rejection::TooLarge.into());
     }
@@ -336,6 +412,8 @@ fn record_step(row: &mut ConsumerRow, context: &Context<'_>, step: &ComparisonSt
             DifferenceKind::Different => pass.different.accumulate(1),
         }
         pass.repaired.accumulate(u64::from(difference.repaired));
+        // Every pass finds an extra key again, but the other differences may not show in a listing.
+        pass.baseline = pass.baseline.filter(|_| difference.repaired || difference.kind == DifferenceKind::Extra);
         let has_room =
             pass.differences.len() < DIFFERENCES_MAX && bytes + difference.key.len() <= DIFFERENCES_BYTES_MAX;
         if has_room && (!difference.repaired || pass.cause == ComparisonCause::Verify) {
@@ -347,7 +425,12 @@ fn record_step(row: &mut ConsumerRow, context: &Context<'_>, step: &ComparisonSt
     pass.after.clone_from(&step.after);
     match step.after {
         Some(_) => {}
-        None if pass.repeat => start_comparison(row, context, ComparisonCause::Gap, true),
+        None if pass.repeat => {
+            // This pass has repaired everything that changed before its start.
+            pass.finished = Some(context.time);
+            let trust = trust(rows, context, (id, row), step.id)?;
+            start_comparison(row, context, ComparisonCause::Gap, true, trust);
+        }
         None => {
             pass.finished = Some(context.time);
             row.last_gap = row.last_gap.filter(|_| !pass.repair);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Loaded;
 use super::ledgers::compare;
 use crate::rows::config::BucketConfig;
-use crate::rows::consumer::{FAILURES_MAX, FailureRow};
+use crate::rows::consumer::{FAILURES_MAX, FailureRow, ReplicaUpload};
 use crate::rows::replica_marker::PENDING_TOKENS_MAX;
 use crate::rows::target::TargetKind;
 
@@ -50,6 +50,11 @@ pub(super) fn consumers_match_configurations(rows: &Loaded, violations: &mut Vec
         if row.marker.as_ref().is_some_and(|marker| !row.is_replication() || marker.pending.len() > PENDING_TOKENS_MAX)
         {
             violations.push(format!("{id:?} has an invalid replica marker"));
+        }
+        if row.uploads.as_deref().is_some_and(|uploads| !ReplicaUpload::are_bounded(uploads))
+            || !row.is_replication() && (row.worker.is_some() || row.uploads.is_some())
+        {
+            violations.push(format!("{id:?} has an invalid worker or invalid uploads"));
         }
     }
 }

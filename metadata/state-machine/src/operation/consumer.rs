@@ -4,7 +4,7 @@ use cairn_core::{LogIndex, ObjectKey, VersionId};
 use minicbor::{Decode, Encode};
 
 use crate::batch::{HISTORY_VERSION, RELEASE_0_2_VERSION};
-use crate::rows::consumer::{ConsumerRow, Difference, FailureRow};
+use crate::rows::consumer::{ConsumerRow, Difference, FailureRow, ReplicaUpload};
 use crate::rows::replica_marker::{MarkerToken, Witness};
 use crate::rows::target::TargetRow;
 
@@ -26,7 +26,7 @@ pub enum TargetChange {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum ConsumerChange {
-    /// Accepted only from the holder of the events lease. Rejected with `Conflict` if the consumer is gone, or its cursor or
+    /// Accepted only from [`ConsumerRow::worker`]. Rejected with `Conflict` if the consumer is gone, or its cursor or
     /// rules have changed.
     #[n(0)]
     Advance(#[n(0)] Box<ConsumerProgress>),
@@ -36,16 +36,16 @@ pub enum ConsumerChange {
     /// Asks a replication worker to send the failed keys again. If some are unlisted, it also starts a comparison.
     #[n(2)]
     RetryFailures,
-    /// Starts a comparison. Rejected with `ComparisonRunning` if that would end one that repairs.
+    /// Starts a deep comparison. Rejected with `ComparisonRunning` if that would end one that repairs.
     #[n(3)]
     Compare {
         #[n(0)]
         repair: bool,
     },
-    /// The holder of the events lease is about to write this token to the replica marker.
+    /// The worker is about to write this token to the replica marker.
     #[n(4)]
     AnnounceMarker(#[n(0)] MarkerToken),
-    /// The holder of the events lease has seen or written the replica marker. An unexpected token counts as a gap.
+    /// The worker has seen or written the replica marker. An unexpected token counts as a gap.
     #[n(5)]
     FoundMarker {
         #[n(0)]
@@ -57,12 +57,24 @@ pub enum ConsumerChange {
     /// Starts a comparison as for new rules, which extends the locks of the replica after a correction of the time.
     #[n(6)]
     CompareLocks,
-    /// Accepted only from the holder of the events lease.
+    /// Accepted only from [`ConsumerRow::worker`].
     #[n(7)]
     SetWitnesses(#[n(0)] Vec<Witness>),
-    /// The holder of the events lease has found that the target lacks a witness. It counts as a gap.
+    /// The worker has found that the target lacks a witness. It counts as a gap.
     #[n(8)]
     LostWitness,
+    /// Like `Compare`, but the pass relies on the listings where that is safe.
+    #[n(9)]
+    CompareListings {
+        #[n(0)]
+        repair: bool,
+    },
+    /// Makes the proposer the [`ConsumerRow::worker`], which fences the previous one.
+    #[n(10)]
+    Claim,
+    /// Accepted only from [`ConsumerRow::worker`].
+    #[n(11)]
+    SetUploads(#[n(0)] Vec<ReplicaUpload>),
 }
 
 /// What a worker has done since its last report. Counts are increments.
@@ -153,7 +165,10 @@ impl ConsumerChange {
             | Self::FoundMarker { .. }
             | Self::CompareLocks
             | Self::SetWitnesses(_)
-            | Self::LostWitness => RELEASE_0_2_VERSION,
+            | Self::LostWitness
+            | Self::CompareListings { .. }
+            | Self::Claim
+            | Self::SetUploads(_) => RELEASE_0_2_VERSION,
         }
     }
 
@@ -172,6 +187,9 @@ impl ConsumerChange {
             Self::CompareLocks => ("CompareLocks", format!("target={target}")),
             Self::SetWitnesses(_) => ("SetWitnesses", format!("target={target}")),
             Self::LostWitness => ("LostWitness", format!("target={target}")),
+            Self::CompareListings { repair } => ("CompareListings", format!("target={target} repair={repair}")),
+            Self::Claim => ("ClaimConsumer", format!("target={target}")),
+            Self::SetUploads(uploads) => ("SetReplicaUploads", format!("target={target} uploads={}", uploads.len())),
             Self::Clear => ("ClearConsumer", format!("target={target}")),
             Self::RetryFailures => ("RetryFailures", format!("target={target}")),
             Self::Compare { repair } => ("StartComparison", format!("target={target} repair={repair}")),

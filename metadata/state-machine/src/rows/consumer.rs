@@ -6,7 +6,7 @@
 //! ```
 //! A cursor before the start of the feed is in a **gap**.
 
-use cairn_core::{BucketId, BucketName, ObjectKey, VersionId, WallTime};
+use cairn_core::{BucketId, BucketName, LogIndex, ObjectKey, SessionId, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row, write_terminated};
@@ -33,6 +33,10 @@ pub const REASON_BYTES_MAX: usize = 512;
 /// A comparison lists this many differences, unless their keys are long.
 pub const DIFFERENCES_MAX: usize = 100;
 pub(crate) const DIFFERENCES_BYTES_MAX: usize = 12 * 1024;
+
+/// The most uploads of a consumer that its next worker can resume.
+pub const UPLOADS_MAX: usize = 16;
+pub const UPLOAD_ID_BYTES_MAX: usize = 512;
 
 /// The rules that name a consumer's target.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -123,6 +127,32 @@ pub struct Comparison {
     /// The first of them. Those that were repaired are listed only if an administrator asked for the comparison.
     #[n(12)]
     pub differences: Vec<Difference>,
+    /// A key that has not changed after this position is equal if both listings agree. Without it the pass is **deep**: it
+    /// requests every key. Requires version 11.
+    #[n(13)]
+    pub delivered_through: Option<VersionId>,
+    /// When the last deep pass started, unless a key has since failed or was left different. Requires version 11.
+    #[n(14)]
+    pub baseline: Option<LogIndex>,
+}
+
+/// An unfinished multipart upload at a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ReplicaUpload {
+    #[n(0)]
+    pub key: ObjectKey,
+    /// The target's upload id.
+    #[n(1)]
+    pub id: String,
+    /// Identifies the version, the part size and the headers with which it was created.
+    #[cbor(n(2), with = "minicbor::bytes")]
+    pub fingerprint: [u8; 32],
+}
+
+impl ReplicaUpload {
+    pub(crate) fn are_bounded(uploads: &[Self]) -> bool {
+        uploads.len() <= UPLOADS_MAX && uploads.iter().all(|upload| upload.id.len() <= UPLOAD_ID_BYTES_MAX)
+    }
 }
 
 /// One bucket's deliveries to one target. The row has all that a worker needs, so that it can outlive the bucket.
@@ -175,6 +205,13 @@ pub struct ConsumerRow {
     /// Requires version 11.
     #[n(17)]
     pub marker: Option<ReplicaMarker>,
+    /// The only session that may report progress; it may have ended. `None` stands for the holder of the events lease.
+    /// Requires version 11.
+    #[n(18)]
+    pub worker: Option<SessionId>,
+    /// Requires version 11.
+    #[n(19)]
+    pub uploads: Option<Vec<ReplicaUpload>>,
 }
 
 impl ConsumerRow {
@@ -223,7 +260,8 @@ impl Row for ConsumerRow {
             it.after.as_ref().map_or(0, String::len) + it.differences.iter().map(|it| it.key.len() + 8).sum::<usize>()
         };
         let marker = self.marker.as_ref().map_or(0, ReplicaMarker::weight);
-        512 + REASON_BYTES_MAX + rules + marker + self.comparison.as_ref().map_or(0, comparison)
+        let uploads = self.uploads.iter().flatten().map(|it| 48 + it.key.as_str().len() + it.id.len()).sum::<usize>();
+        512 + REASON_BYTES_MAX + rules + marker + uploads + self.comparison.as_ref().map_or(0, comparison)
     }
 
     cbor_row!();

@@ -74,6 +74,7 @@ fn comparison(row: Comparison, after_rollback: bool) -> api::Comparison {
         started_ms: row.started.0,
         requested: row.cause == ComparisonCause::Verify,
         after_rollback,
+        by_listings: row.delivered_through.is_some(),
         repair: row.repair,
         finished: row.finished.is_some(),
         compared: row.compared,

@@ -9,7 +9,7 @@ use cairn_state_machine::rows::change::{ChangeRow, end_of};
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
 use cairn_state_machine::rows::consumer::{
     BUCKET_FAILURES_MAX, CONSUMERS_MAX, ConsumerRow, DIFFERENCES_MAX, Difference, DifferenceKind, FAILURES_MAX,
-    FailureRow,
+    FailureRow, ReplicaUpload, UPLOADS_MAX,
 };
 use cairn_state_machine::rows::history::{HistoryRow, HistorySettings, LISTEN_SECONDS, UNCONSUMED_SECONDS};
 use cairn_state_machine::rows::notification::NotificationRule;
@@ -303,6 +303,107 @@ fn unexpected_marker_is_a_mismatch_until_a_later_comparison_finds_no_difference(
     }
 }
 
+const VERIFY: ConsumerChange = ConsumerChange::CompareListings { repair: false };
+
+fn on_site(bucket: BucketId, change: ConsumerChange) -> Operation {
+    Operation::Consumer(bucket, "site".into(), change)
+}
+
+fn uploads(count: usize) -> ConsumerChange {
+    ConsumerChange::SetUploads(vec![ReplicaUpload { key: key("a"), id: "id".into(), fingerprint: [0; 32] }; count])
+}
+
+impl Harness {
+    /// Returns the id of the comparison.
+    fn finish_comparison(&mut self, bucket: BucketId, left: Option<DifferenceKind>) -> VersionId {
+        let id = self.consumer(bucket, "site").comparison.unwrap().id;
+        let differences = Vec::from_iter(left.map(|kind| Difference { key: "a".into(), kind, repaired: false }));
+        let end = ComparisonStep { id, after: None, compared: 1, differences };
+        self.succeed(vec![self.advance(bucket, "site", |progress| progress.comparison = Some(end))]);
+        id
+    }
+
+    fn delivered_through(&self, bucket: BucketId) -> Option<VersionId> {
+        self.consumer(bucket, "site").comparison.unwrap().delivered_through
+    }
+}
+
+fn with_equal_replica() -> (Harness, BucketId) {
+    let (mut harness, bucket) = with_targets();
+    let token = MarkerToken { sequence: 5, random: 0 };
+    harness.succeed(vec![replicate(bucket, "site"), announce_marker(bucket, token), found_marker(bucket, Some(token))]);
+    assert_eq!(harness.delivered_through(bucket), None);
+    harness.finish_comparison(bucket, None);
+    (harness, bucket)
+}
+
+#[test]
+fn comparison_after_a_gap_trusts_only_what_preceded_the_gap() {
+    let (mut harness, bucket) = with_equal_replica();
+    let cursor = harness.consumer(bucket, "site").cursor;
+    for _ in 0..2 {
+        harness.succeed(vec![harness.advance(bucket, "site", |progress| progress.gap = true)]);
+        assert_eq!(harness.delivered_through(bucket), Some(cursor));
+    }
+    let first = harness.finish_comparison(bucket, None);
+    assert_eq!(harness.delivered_through(bucket), Some(first));
+}
+
+#[test]
+fn comparison_is_deep_whenever_listings_could_hide_a_difference() {
+    let (equal, bucket) = with_equal_replica();
+    let is_deep_after = |operations, left: Option<DifferenceKind>| {
+        let mut harness = equal.clone();
+        harness.succeed(operations);
+        if left.is_some() {
+            harness.finish_comparison(bucket, left);
+        }
+        harness.succeed(vec![on_site(bucket, VERIFY)]);
+        harness.delivered_through(bucket).is_none()
+    };
+    let deep = on_site(bucket, ConsumerChange::Compare { repair: false });
+    assert!(!is_deep_after(vec![deep.clone()], Some(DifferenceKind::Extra)));
+    assert!(is_deep_after(vec![deep.clone()], Some(DifferenceKind::Different)));
+    let foreign = Some(MarkerToken { sequence: 6, random: 1 });
+    assert!(is_deep_after(vec![found_marker(bucket, foreign)], Some(DifferenceKind::Extra)));
+
+    let failed = vec![FailureRow::new(key("a"), end_of(equal.index), String::new())];
+    let target = equal.get::<TargetRow>(&"site".to_owned()).unwrap();
+    for operations in [
+        vec![deep],
+        vec![equal.advance(bucket, "site", |it| it.failed = failed), on_site(bucket, ConsumerChange::Clear)],
+        vec![equal.advance(bucket, "site", |it| it.error = Some("refused".into()))],
+        vec![on_site(bucket, ConsumerChange::FoundMarker { token: None, is_explained: true })],
+        vec![Operation::Target("site".into(), TargetChange::Replace(target.changed, target))],
+    ] {
+        assert!(is_deep_after(operations.clone(), None), "{operations:?}");
+    }
+}
+
+#[test]
+fn comparison_after_a_rollback_of_the_source_is_deep() {
+    let (mut harness, bucket) = with_equal_replica();
+    let id = SessionId(77);
+    harness.without_session(Operation::RegisterSession { id, kind: SessionKind::Repair, node: NODE });
+    assert_eq!(harness.one(id, Operation::SuspectRollback), Outcome::Done);
+    harness.succeed(vec![harness.advance(bucket, "site", |progress| progress.gap = true)]);
+    assert_eq!(harness.delivered_through(bucket), None);
+}
+
+#[test]
+fn claim_fences_the_previous_worker() {
+    let (mut harness, bucket) = with_equal_replica();
+    for (worker, previous) in [(REPAIR, GATEWAY), (GATEWAY, REPAIR)] {
+        assert_eq!(harness.one(worker, on_site(bucket, ConsumerChange::Claim)), Outcome::Done);
+        for report in
+            [harness.advance(bucket, "site", |_| {}), found_marker(bucket, None), on_site(bucket, uploads(UPLOADS_MAX))]
+        {
+            assert_eq!(harness.one(previous, report.clone()), Outcome::Rejected(Rejection::LeaseHeld));
+            assert_eq!(harness.one(worker, report), Outcome::Done);
+        }
+    }
+}
+
 #[test]
 fn marker_is_replaced_conditionally_and_the_oldest_is_dropped() {
     let (mut harness, id) = Harness::bootstrapped();
@@ -323,7 +424,7 @@ proptest! {
     /// Every change that a consumer has not passed has its row, unless it is seven days old or the metadata was full, and
     /// then the cursor is before the feed's start. In the end nothing remains.
     #[test]
-    fn consumers_miss_no_change_without_a_gap(steps in prop::collection::vec((0..20, 0usize..12), 1..50)) {
+    fn consumers_miss_no_change_without_a_gap(steps in prop::collection::vec((0..21, 0usize..12), 1..50)) {
         let (mut harness, bucket) = with_targets();
         let (mut written, mut may_be_lost) = (Vec::new(), LogIndex(0));
         let on_history = |change| Operation::History(bucket, change);
@@ -354,6 +455,9 @@ proptest! {
                 }
                 16 if number < 8 => vec![announce_marker(bucket, MarkerToken { sequence: 1, random: 1 }); number + 1],
                 16 => vec![found_marker(bucket, Some(MarkerToken { sequence: 1, random: number as u64 % 2 }))],
+                17 => [ConsumerChange::Claim, uploads(2 * number), VERIFY]
+                    .map(|change| Operation::Consumer(bucket, target.into(), change))
+                    .into(),
                 _ => vec![expire(bucket)],
             };
             let before = all::<ConsumerRow>(&harness.rows);

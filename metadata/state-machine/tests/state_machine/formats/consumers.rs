@@ -8,7 +8,8 @@ use cairn_state_machine::operation::{
 use cairn_state_machine::rows::change::{ChangeRow, Event};
 use cairn_state_machine::rows::config::{BucketCompression, BucketConfig, BucketConfigRow};
 use cairn_state_machine::rows::consumer::{
-    Comparison, ComparisonCause, ConsumerError, ConsumerRow, Difference, DifferenceKind, FailureRow, Rules,
+    Comparison, ComparisonCause, ConsumerError, ConsumerRow, Difference, DifferenceKind, FailureRow, ReplicaUpload,
+    Rules,
 };
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::identity::EntityId;
@@ -75,6 +76,8 @@ pub(crate) fn consumer() -> ConsumerRow {
         different: 3,
         repaired: 4,
         differences: differences(),
+        delivered_through: None,
+        baseline: None,
     };
     ConsumerRow {
         bucket_name: photos(),
@@ -95,7 +98,13 @@ pub(crate) fn consumer() -> ConsumerRow {
         retry: Some(LATER),
         comparison: Some(comparison),
         marker: None,
+        worker: None,
+        uploads: None,
     }
+}
+
+fn uploads() -> Vec<ReplicaUpload> {
+    vec![ReplicaUpload { key: key(), id: "upload".into(), fingerprint: [6; 32] }]
 }
 
 fn failure() -> FailureRow {
@@ -113,6 +122,11 @@ pub(super) fn rows(on: &mut impl Examples) {
         witnesses: vec![Witness { key: key(), revision: LATER }],
     });
     on.row("consumer_with_marker", &(BUCKET, "site".to_owned()), ConsumerRow { marker, ..consumer() });
+    let by_listings = |pass| Comparison { delivered_through: Some(version()), baseline: Some(LogIndex(9)), ..pass };
+    let comparison = consumer().comparison.map(by_listings);
+    let claimed =
+        ConsumerRow { comparison, worker: Some(cairn_core::SessionId(5)), uploads: Some(uploads()), ..consumer() };
+    on.row("consumer_claimed", &(BUCKET, "site".to_owned()), claimed);
     on.row("failure", &FailureRow::id(BUCKET, "site", &key()), failure());
     on.row("events_lease", &Lease::Events, LeaseRow { holder: cairn_core::SessionId(5), since: LogIndex(6) });
     let rules = vec![NotificationRule {
@@ -185,6 +199,9 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("compare_locks", on_consumer(ConsumerChange::CompareLocks)),
         ("set_witnesses", on_consumer(ConsumerChange::SetWitnesses(vec![Witness { key: key(), revision: LATER }]))),
         ("lost_witness", on_consumer(ConsumerChange::LostWitness)),
+        ("compare_listings", on_consumer(ConsumerChange::CompareListings { repair: true })),
+        ("claim_consumer", on_consumer(ConsumerChange::Claim)),
+        ("set_replica_uploads", on_consumer(ConsumerChange::SetUploads(uploads()))),
         ("put_replica_marker", Operation::PutReplicaMarker(BUCKET, MARKER, Some(TOKEN))),
         ("listen", Operation::History(BUCKET, HistoryChange::Listen)),
         ("delete_replica", Operation::DeleteObject { bucket: BUCKET, key: key(), version, conditions, bypass: None }),

@@ -1,0 +1,53 @@
+//! Which node replicates or migrates a bucket (ADR 0129). Every node computes the same from its own rows.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use cairn_core::{BucketId, NodeId};
+use cairn_metadata::{Client, View};
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::session::{SessionKind, SessionRow};
+use cairn_state_machine::rows::target::TargetRow;
+use cairn_state_machine::{Row, RowError, Table};
+
+/// The nodes that have a gateway session.
+#[derive(Debug, Default)]
+pub(crate) struct Owners {
+    nodes: BTreeSet<NodeId>,
+    /// `None` while this node's session has ended.
+    local: Option<NodeId>,
+}
+
+impl Owners {
+    /// `None` until the upgrade is finalized, because release 0.1.0 runs everything under the events lease.
+    pub fn read(rows: &View, client: &Client) -> Result<Option<Self>, RowError> {
+        if !is_upgraded(rows)? {
+            return Ok(None);
+        }
+        let session = client.session();
+        let mut owners = Self::default();
+        SessionRow::scan(rows, &[Table::Session as u8], |id, row| {
+            owners.nodes.extend((row.kind == SessionKind::Gateway).then_some(row.node));
+            owners.local = owners.local.or((id == session).then_some(row.node));
+            ControlFlow::Continue(())
+        })?;
+        Ok(Some(owners))
+    }
+
+    /// Rendezvous hashing, so that only the buckets of a node move when it comes or goes.
+    pub fn is_local(&self, name: &str, target: &TargetRow, bucket: BucketId) -> bool {
+        let mut work = blake3::Hasher::new();
+        work.update(name.as_bytes());
+        // A bandwidth limit is enforced in memory, so the buckets that share it stay together.
+        if target.bandwidth.is_none() {
+            work.update(&bucket.to_bytes());
+        }
+        let owner = self.nodes.iter().max_by_key(|node| *work.clone().update(&node.to_bytes()).finalize().as_bytes());
+        owner.is_some_and(|owner| Some(*owner) == self.local)
+    }
+}
+
+pub(crate) fn is_upgraded(rows: &View) -> Result<bool, RowError> {
+    Ok(ClusterRow::get(rows, &())?.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION))
+}
