@@ -146,7 +146,8 @@ impl MetadataNode {
         let config = Arc::new(config);
         let checkpoint =
             recovered.checkpoint.as_ref().map(|payload| CheckpointRecord::from_bytes(payload)).transpose()?;
-        let marker = CorruptionMarker::new(rows.files.clone(), config.run_directories.clone());
+        let files = rows.files.clone();
+        let marker = CorruptionMarker::new(files.clone(), config.run_directories.clone());
         let (opened, for_config) = (checkpoint.clone(), config.clone());
         let rows = config.blocking.run(move || open_rows(rows, opened.as_ref(), &for_config)).await?;
         let device_reads = Arc::new(DeviceReads::new(&config));
@@ -228,6 +229,8 @@ impl MetadataNode {
         let checkpointer =
             Checkpointer { store: store.clone(), raft: raft.clone(), proposer: proposer.clone(), frozen: None };
         let scrubber = Scrubber {
+            applied: applied.clone(),
+            files,
             config: config.clone(),
             rows: rows.clone(),
             device_reads: device_reads.clone(),

@@ -2,15 +2,24 @@
 //!
 //! If all copies of a run are corrupt, a sole voter reports the error and continues. A voter in a larger group stops,
 //! so that it can be restored from the other members. A run in which a read found no intact copy is scrubbed at once.
+//!
+//! A pass reads the runs in the order of their ids. It begins after the saved position and wraps around, so that a node that restarts
+//! during every pass still verifies all runs.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_core::watch::Receiver;
+use cairn_journal::files::FileSystem;
 use cairn_lsm::{LsmError, LsmStore, RunId};
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::apply::state::Applied;
 use crate::checkpoint::MaintenanceReport;
 use crate::config::{MetadataConfig, RunLocations};
 use crate::device_reads::DeviceReads;
@@ -29,7 +38,15 @@ const STEP_BYTES: u64 = 1 << 20;
 /// Pause after each step, which limits the rate to about 50 MiB/s.
 const STEP_INTERVAL: Duration = Duration::from_millis(20);
 
+/// In the first run directory. It needs no checksum, because a pass can begin at any id.
+const POSITION_FILE: &str = "scrubbed";
+
+/// The work that a restart repeats: about a minute.
+const RUNS_PER_SAVE: usize = 32;
+
 pub(crate) struct Scrubber {
+    pub(crate) applied: Arc<Applied>,
+    pub(crate) files: Arc<dyn FileSystem>,
     pub(crate) config: Arc<MetadataConfig>,
     pub(crate) rows: LsmStore,
     pub(crate) device_reads: Arc<DeviceReads>,
@@ -57,11 +74,43 @@ impl Scrubber {
         tokio::time::sleep(INITIAL_DELAY.min(self.config.scrub_interval)).await;
         loop {
             let started = Instant::now();
-            if self.scrub_runs(self.rows.runs().iter().map(|run| run.id).collect()).await {
+            if self.scrub_all().await {
                 self.report.set_damage(None);
             }
             tokio::time::sleep_until(started + self.config.scrub_interval).await;
         }
+    }
+
+    /// Returns false if a run is beyond repair.
+    async fn scrub_all(&self) -> bool {
+        let position = self.access_position(load_position).await.flatten();
+        let mut runs: Vec<RunId> = self.rows.runs().iter().map(|run| run.id).collect();
+        runs.sort_by_key(|run| (Some(*run) <= position, *run));
+        let mut intact = true;
+        for batch in runs.chunks(RUNS_PER_SAVE) {
+            intact &= self.scrub_runs(batch.to_vec()).await;
+            if runs.len() > RUNS_PER_SAVE
+                && self.applied.version() >= RELEASE_0_2_VERSION
+                && let Some(&last) = batch.last()
+            {
+                self.access_position(move |files, directory| save_position(files, directory, last)).await;
+            }
+        }
+        intact
+    }
+
+    async fn access_position<T: Send + 'static>(
+        &self,
+        access: impl FnOnce(&dyn FileSystem, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        let files = self.files.clone();
+        let directory = self.locations.borrow().directories.first()?.clone();
+        let path = directory.join(POSITION_FILE);
+        let result = self.config.blocking.run(move || access(&*files, &directory)).await;
+        if let Err(error) = &result {
+            tracing::warn!(path = %path.display(), %error, "cannot access the position of the metadata scrub; it may repeat some work");
+        }
+        result.ok()
     }
 
     async fn scrub_reported(&self) {
@@ -120,4 +169,24 @@ impl Scrubber {
             }
         }
     }
+}
+
+fn load_position(files: &dyn FileSystem, directory: &Path) -> io::Result<Option<RunId>> {
+    let mut bytes = [0; 8];
+    match files.open_read_only(&directory.join(POSITION_FILE)).and_then(|file| file.read_exact_at(&mut bytes, 0)) {
+        Ok(()) => Ok(Some(RunId(u64::from_be_bytes(bytes)))),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn save_position(files: &dyn FileSystem, directory: &Path, last: RunId) -> io::Result<()> {
+    let path = directory.join(POSITION_FILE);
+    let file = match files.open(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => files.create(&path)?,
+        opened => opened?,
+    };
+    file.write_all_vectored_at(&[Bytes::copy_from_slice(&last.0.to_be_bytes())], 0)?;
+    file.sync_data()?;
+    files.sync_dir(directory)
 }

@@ -1,7 +1,9 @@
 //! Flushes, checkpoints, log purging and scrubbing, including drive failures.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::lock::Mutex;
 use cairn_core::{DriveId, Geometry, StripeId, StripeShape};
 use cairn_journal::files::FileSystem;
 use cairn_journal::files::faulty::FileOperation as Disk;
@@ -226,6 +228,44 @@ fn scrub_repairs_corrupt_run_copy() {
         assert_eq!(node.status().run_error, None);
         assert!(node.status().failure.is_none());
     });
+}
+
+#[test]
+fn scrub_resumes_after_a_restart() {
+    let mut world = World::new(50);
+    world.sizes = small_runs();
+    // Returns the runs that the first pass reads on one drive. Only the first position that it saves is durable.
+    let scrub = async |world: &World| {
+        tokio::time::sleep(Duration::from_secs(59)).await;
+        let read = Arc::new(Mutex::new(Vec::new()));
+        let recorded = read.clone();
+        world.files.before_each(move |operation, path| {
+            if operation == Disk::Read && path.starts_with(dir(2).join("runs")) {
+                recorded.lock().push(path.to_owned());
+            }
+        });
+        // It creates the file, writes and syncs it, and syncs its directory.
+        world.files.power_off_after(4);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        world.files.stop_faults();
+        let mut read = read.lock().clone();
+        read.dedup();
+        read
+    };
+    let first = world.run_and_crash(async |world| {
+        let node = world.start().await.unwrap();
+        let client = gateway(&node).await;
+        for batch in 0..40 {
+            client.propose((0..100).map(|n| write(&format!("key-{batch:02}-{n:02}"), n)).collect()).await.unwrap();
+        }
+        client.close().await;
+        scrub(world).await
+    });
+    let second = world.run(async |world| {
+        let _node = world.start().await.unwrap();
+        scrub(world).await
+    });
+    assert_eq!(second[..8], first[32..40]);
 }
 
 #[test]

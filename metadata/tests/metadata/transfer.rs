@@ -76,7 +76,8 @@ async fn wait_for_exact_files(cluster: &Cluster, machine: usize) {
 
 fn files(cluster: &Cluster, machine: usize) -> usize {
     let files = cluster.machines[machine].files.shared();
-    (0..DRIVES).map(|drive| files.list(&dir(drive).join("runs")).unwrap().len()).sum()
+    let entries = (0..DRIVES).flat_map(|drive| files.list(&dir(drive).join("runs")).unwrap());
+    entries.filter(|entry| entry.name != "scrubbed").count()
 }
 
 /// The bytes transferred to a new member that is interrupted halfway, as a percentage of the snapshot's size.
