@@ -6,6 +6,7 @@
 //! An error leaves the rows unchanged and stops the node: skipping an entry would make this member diverge from the
 //! others. A panic stops it too, but not the process (ADR 0105).
 
+pub mod bucket_changes;
 pub(crate) mod change_watchers;
 pub mod evaluate;
 pub mod hash_history;

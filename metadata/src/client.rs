@@ -174,6 +174,22 @@ impl Client {
         self.inner.node.applied.index()
     }
 
+    /// The entries that this node has applied after this one only renew sessions and the like.
+    pub fn last_change(&self) -> LogIndex {
+        self.inner.node.applied.last_change()
+    }
+
+    /// No entry that this node has applied after this one has changed the bucket's versions, uploads or settings, a profile, or the
+    /// corrections of dates.
+    pub fn last_change_of(&self, bucket: BucketId) -> LogIndex {
+        self.inner.node.applied.last_change_of(bucket)
+    }
+
+    /// The rows that the views of the current session have read, if it is a repair session.
+    pub fn rows_read(&self) -> u64 {
+        self.read_stale().rows_read()
+    }
+
     /// Follows [`Self::applied_index`].
     pub fn watch_applied(&self) -> watch::Receiver<LogIndex> {
         self.inner.node.applied.watch()

@@ -8,12 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::watch::{Receiver, Sender};
-use cairn_core::{LogIndex, WallTime};
+use cairn_core::{BucketId, LogIndex, WallTime};
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::{Outcome, Table};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::apply::bucket_changes::BucketChanges;
 use crate::apply::change_watchers::ChangeWatchers;
 use crate::apply::hash_history::{HashHistory, HashSample};
 use crate::apply::rejections::{RejectedOperations, RejectionHistory};
@@ -63,6 +64,7 @@ struct Inner {
     pressure: FlushPressure,
     rejections: RejectionHistory,
     hash_history: HashHistory,
+    bucket_changes: BucketChanges,
     snapshots_installed: u64,
     snapshot_index: LogIndex,
     low_space: bool,
@@ -142,6 +144,7 @@ impl Applied {
             pressure,
             rejections,
             hash_history: HashHistory::default(),
+            bucket_changes: BucketChanges::starting_after(index),
             snapshots_installed: 0,
             snapshot_index: LogIndex(0),
             low_space: false,
@@ -216,6 +219,14 @@ impl Applied {
         self.inner().rejections.get(index)
     }
 
+    pub(crate) fn last_change(&self) -> LogIndex {
+        LogIndex(self.inner().state.last_change.unwrap_or(0))
+    }
+
+    pub(crate) fn last_change_of(&self, bucket: BucketId) -> LogIndex {
+        self.inner().bucket_changes.last(bucket)
+    }
+
     pub(crate) fn position(&self) -> Option<Position> {
         self.inner().state.last
     }
@@ -270,6 +281,7 @@ impl Applied {
         let effects_hash = inner.state.effects_hash;
         inner.hash_history.record(index, effects_hash);
         inner.rejections.record(index, step.outcomes);
+        inner.bucket_changes.record(index, step.effects);
         let was_due = self.policy.is_due(&inner.pressure);
         let had_garbage = inner.pressure.garbage_since.is_some();
         inner.pressure.record(&step);
@@ -302,6 +314,7 @@ impl Applied {
         inner.pressure = FlushPressure::default();
         inner.rejections = RejectionHistory::starting_after(index);
         inner.hash_history = HashHistory::default();
+        inner.bucket_changes = BucketChanges::starting_after(index);
         inner.snapshots_installed += 1;
         inner.snapshot_index = index;
         drop(inner);

@@ -4,6 +4,7 @@ pub mod watermarks;
 pub mod window;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use cairn_core::lock::{Mutex, MutexGuard, ShardId, Shards};
 use cairn_core::{LogIndex, SessionId, WriteId};
@@ -20,6 +21,8 @@ pub struct Session {
     window: Window,
     writes: Mutex<WriteTracker>,
     views: Shards<ViewTracker>,
+    /// `None` for a gateway, whose requests would contend for the counter.
+    pub(crate) rows_read: Option<Arc<AtomicU64>>,
 }
 
 impl Session {
@@ -31,6 +34,7 @@ impl Session {
             window: Window::default(),
             writes: Mutex::new(WriteTracker::new(registered)),
             views: Shards::new(|| ViewTracker::new(registered)),
+            rows_read: (kind == SessionKind::Repair).then(Arc::default),
         })
     }
 

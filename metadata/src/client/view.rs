@@ -3,6 +3,7 @@
 
 use core::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cairn_core::lock::ShardId;
@@ -32,6 +33,7 @@ struct Inner {
     row_cache: Arc<RowCache>,
     /// `None` if the view does not protect chunks.
     registration: Option<Registration>,
+    rows_read: Option<Arc<AtomicU64>>,
 }
 
 impl View {
@@ -51,7 +53,8 @@ impl View {
         drop(views);
         let registration = Some(Registration { session: session.clone(), shard, index });
         let row_cache = node.applied.row_cache().clone();
-        Self { inner: Arc::new(Inner { rows, row_cache, registration }), as_of: None }
+        let rows_read = session.rows_read.clone();
+        Self { inner: Arc::new(Inner { rows, row_cache, registration, rows_read }), as_of: None }
     }
 
     /// The same rows, except that the versions of one bucket are as they were at `index`, which
@@ -82,10 +85,15 @@ impl View {
 
     fn background_view(&self, registration: Option<Registration>) -> Self {
         let rows = RowsAt(self.inner.rows.0.clone().with_class(ReadClass::Essential));
+        let rows_read = self.inner.rows_read.clone();
         Self {
-            inner: Arc::new(Inner { rows, row_cache: self.inner.row_cache.clone(), registration }),
+            inner: Arc::new(Inner { rows, row_cache: self.inner.row_cache.clone(), registration, rows_read }),
             as_of: self.as_of,
         }
+    }
+
+    pub(crate) fn rows_read(&self) -> u64 {
+        self.inner.rows_read.as_ref().map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
     /// The last log index that the view includes.
@@ -127,6 +135,7 @@ impl RowSource for View {
 
 impl RowSource for Inner {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError> {
+        count_row(self.rows_read.as_deref());
         self.row_cache.get(self.rows.0.index(), key, || self.rows.get(key))
     }
 
@@ -136,11 +145,20 @@ impl RowSource for Inner {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
     ) -> Result<(), RowError> {
-        self.rows.scan(from, to, visit)
+        self.rows.scan(from, to, &mut |key, value| {
+            count_row(self.rows_read.as_deref());
+            visit(key, value)
+        })
     }
 
     fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Box<dyn RowCursor + '_>, RowError> {
-        self.rows.cursor(from, to)
+        Ok(Box::new(RowsWalk(self.rows.0.cursor(from, to).map_err(unreadable)?, self.rows_read.as_deref())))
+    }
+}
+
+fn count_row(rows_read: Option<&AtomicU64>) {
+    if let Some(count) = rows_read {
+        count.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -177,15 +195,16 @@ impl RowSource for RowsAt {
     }
 
     fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Box<dyn RowCursor + '_>, RowError> {
-        Ok(Box::new(RowsWalk(self.0.cursor(from, to).map_err(unreadable)?)))
+        Ok(Box::new(RowsWalk(self.0.cursor(from, to).map_err(unreadable)?, None)))
     }
 }
 
 /// Keeps its position in each run and in the memtable, so that a short seek needs no new lookup.
-struct RowsWalk(cairn_lsm::Cursor);
+struct RowsWalk<'a>(cairn_lsm::Cursor, Option<&'a AtomicU64>);
 
-impl RowCursor for RowsWalk {
+impl RowCursor for RowsWalk<'_> {
     fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, RowError> {
+        count_row(self.1);
         self.0.next_row().map_err(unreadable)
     }
 

@@ -6,6 +6,7 @@ mod principal;
 mod restore;
 mod wire;
 mod apply {
+    mod bucket_changes;
     mod hash_history;
     mod rejections;
     mod row_cache;

@@ -1,5 +1,6 @@
 //! Counts objects and bytes by health, per bucket and in total. The count runs after each scan that finds something
-//! unavailable; otherwise everything is intact and the ledger has the totals.
+//! unavailable; otherwise everything is intact and the ledger has the totals. It is not repeated while its result cannot have
+//! changed, and only rarely while the same drives are unresponsive and everything is readable.
 //!
 //! A count works in steps of a few milliseconds with equal pauses between them. Each step has its own view, so the count
 //! does not hold back garbage collection, and a version that is replaced meanwhile may be counted twice.
@@ -12,6 +13,8 @@ use std::time::Duration;
 use cairn_core::{BucketId, Clock, LogIndex, WallTime};
 use cairn_metadata::Client;
 use cairn_metadata::query::StoredAs;
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::walk::{VersionWalk, VisitedVersion};
@@ -27,6 +30,10 @@ const STEP_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// The pause between counts, as a multiple of the last count's duration.
 const BACKOFF_FACTOR: u32 = 4;
+
+/// While the same drives are unresponsive, the writes of clients are counted after this long for each version: three hours for a
+/// million.
+const REFRESH_MS_PER_VERSION: u64 = 10;
 
 /// Totals for a set of object versions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -64,6 +71,10 @@ impl Tally {
         count.bytes = count.bytes.saturating_add(version.bytes);
     }
 
+    fn readable_versions(&self) -> u64 {
+        self.intact.versions + self.by_margin.values().map(|count| count.versions).sum::<u64>()
+    }
+
     /// Whether any version lacks full redundancy.
     pub fn is_degraded(&self) -> bool {
         !self.by_margin.is_empty() || self.unreachable.versions + self.lost.versions > 0
@@ -90,6 +101,7 @@ pub(crate) async fn count_after_scans(
     stop: CancellationToken,
 ) {
     let mut unavailable = status.watch_unavailable();
+    let mut last_count = None::<(Arc<Unavailable>, Instant)>;
     loop {
         tokio::select! {
             biased;
@@ -97,12 +109,16 @@ pub(crate) async fn count_after_scans(
             changed = unavailable.changed() => if changed.is_err() { return },
         }
         let current = unavailable.borrow_and_update().clone();
-        if current.is_empty() {
+        let same_causes = last_count.as_ref().filter(|(counted, _)| *counted == current);
+        if current.is_empty() || same_causes.is_some_and(|(_, at)| can_keep_report(&client, &status, at.elapsed())) {
             continue;
         }
         let started = clock.elapsed();
         match count(&client, &current, &*clock, &stop).await {
-            Ok(Some(report)) => status.publish_health_report(report),
+            Ok(Some(report)) => {
+                status.publish_health_report(report);
+                last_count = Some((current, Instant::now()));
+            }
             Ok(None) => return,
             Err(error) => {
                 // The next scan triggers another count.
@@ -117,6 +133,19 @@ pub(crate) async fn count_after_scans(
             () = tokio::time::sleep(pause) => {}
         }
     }
+}
+
+/// For a report that was counted with the same unavailable drives and chunks.
+fn can_keep_report(client: &Client, status: &StatusTracker, age: Duration) -> bool {
+    let Some(report) = status.health_report() else { return false };
+    // A recovery waits for a count that follows its adoption. If the rows are unreadable, the count reports that.
+    if !matches!(RecoveryRow::unfinished(&client.read_stale()), Ok(None)) {
+        return false;
+    }
+    let found = status.redundancy();
+    let is_urgent = found.positions_missing + found.stripes_unreachable + report.total.unreachable.versions > 0;
+    let refresh = Duration::from_millis(report.total.readable_versions().saturating_mul(REFRESH_MS_PER_VERSION));
+    client.last_change() <= report.as_of_index || (!is_urgent && age < refresh)
 }
 
 /// Runs one count. Returns `None` if the daemon is stopping.
