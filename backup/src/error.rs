@@ -53,6 +53,9 @@ pub enum BackupError {
     /// The local metadata cannot be read, or a change cannot be committed.
     #[error(transparent)]
     Metadata(SourceError),
+    /// The checkpoint for a base cannot be read.
+    #[error(transparent)]
+    Export(SourceError),
 }
 
 impl BackupError {

@@ -19,8 +19,10 @@
 //! - `catalog`: what a set of files can restore, and which files are obsolete. Pure.
 //! - `owner`: which copy of a cluster may write to a location; `chain`: whether segments belong to one history. Pure.
 //! - [`store`]: where files are kept; `repository`: reads, writes and verifies them
+//! - `base_source`: which member's checkpoint becomes the next base
 //! - `shipper`: keeps a backup up to date on the repair leader, and holds back garbage collection for it
 
+mod base_source;
 mod catalog;
 mod chain;
 mod envelope;
@@ -31,6 +33,7 @@ mod repository;
 mod shipper;
 pub mod store;
 
+pub use base_source::BackupPeers;
 pub use catalog::{Catalog, RestorableRange};
 pub use envelope::BackupKey;
 pub use error::BackupError;

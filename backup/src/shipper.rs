@@ -33,6 +33,7 @@ use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::base_source::BackupPeers;
 use crate::error::BackupError;
 use crate::name::{FileName, RivalName, Timeline};
 use crate::owner::supports_claims;
@@ -91,6 +92,8 @@ pub struct BackupDeps {
     pub cluster: ClusterId,
     pub cluster_secret: [u8; 32],
     pub open_external: OpenExternal,
+    /// `None` on a standalone server.
+    pub peers: Option<Arc<dyn BackupPeers>>,
 }
 
 cairn_core::opaque_debug!(BackupDeps, cluster);
@@ -127,6 +130,7 @@ impl BackupDaemon {
                     listing: None,
                     unverified: None,
                     narrowed_to: None,
+                    next_survey: Instant::now(),
                 }
                 .run(stop.clone())
             });
@@ -155,6 +159,8 @@ struct Shipper {
     unverified: Option<FileName>,
     /// The STANDARD geometry that all files on the drives are known to fit.
     narrowed_to: Option<Geometry>,
+    /// When the checkpoints of the other members may be requested again.
+    next_survey: Instant,
 }
 
 /// What a round needs from the rows.

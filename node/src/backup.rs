@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cairn_admin_api::format::shell::quote;
 use cairn_backup::store::{DriveStore, Location, LocationError, RedundancyScan, S3Access, StoreContext, StoreError};
-use cairn_backup::{BackupDaemon, BackupDeps, BackupError, BackupKey, Repository};
+use cairn_backup::{BackupDaemon, BackupDeps, BackupError, BackupKey, BackupPeers, Repository};
 use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, Entropy, StripeId};
 use cairn_iam::secrets;
@@ -91,10 +91,12 @@ impl BackupAccess {
         node: MetadataNode,
         stripes: Arc<StripePlacer>,
         repair_status: StatusTracker,
+        peers: Option<Arc<dyn BackupPeers>>,
     ) -> BackupDaemon {
         let deps = BackupDeps {
             jobs: env.jobs.clone(),
             node,
+            peers,
             stripes,
             entropy: self.entropy.clone(),
             cluster: self.cluster,

@@ -215,6 +215,11 @@ fn clone_never_mixes_its_history_into_the_backup() {
 }
 
 #[test]
+fn backup_stays_incremental_under_a_new_repair_leader() {
+    Seeds { test: "backup_stays", default_count: 1, long_count: 20 }.run(cluster::recovery::new_leader::simulate);
+}
+
+#[test]
 fn cluster_simulation_is_deterministic() {
     assert_deterministic(3, cluster::simulate);
     coverage::assert_report_is_meaningful();

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_core::{LogIndex, WallTime};
-use cairn_metadata::export::{Export, MetadataSource};
+use cairn_core::{LogIndex, NodeId, WallTime};
+use cairn_metadata::export::{MetadataSource, SourceError};
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{BackupProgress, BackupTarget, OWNER_TOKENS_MAX};
-use tokio::time::Instant;
+use futures::future::join_all;
+use tokio::time::{Instant, timeout};
 
 use super::{Assignment, Shipper, earlier};
+use crate::base_source::{self, BackupPeers, Choice, Overlap};
 use crate::catalog::Catalog;
 use crate::chain::{Segment, entry_hash};
 use crate::error::BackupError;
@@ -28,6 +30,16 @@ const DORMANT_LISTING_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 const RECOVERY_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 const DELETE_BATCH: usize = 64;
+
+/// A base that needs another member waits until this many times the usual number of segments follow the newest one: by default,
+/// four hours after it was due on a cluster that changes in every round. The log is shipped meanwhile.
+const PEER_WAIT_FACTOR: usize = 4;
+
+/// The rounds between two surveys of the members' checkpoints. Each response lists all runs.
+const ROUNDS_PER_SURVEY: u32 = 3;
+
+/// A survey delays the shipping of the log.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The files in the store, as this node knows them.
 pub(super) struct Listing {
@@ -229,19 +241,95 @@ impl<'a> Round<'a> {
         };
         if let Some(beyond) = due_beyond {
             let export = node.export(self.shipper.config.file_bytes);
-            if export.base().next >= beyond {
+            let local = Overlap::of(export.base(), &self.catalog);
+            let is_left_to_peer = match current {
+                Some(current) => self.try_peer_base(local, current, beyond).await?,
+                None => false,
+            };
+            if !is_left_to_peer && export.base().next >= beyond {
                 self.ship_base(&export, current).await?;
-            } else {
+            } else if !is_left_to_peer {
                 node.request_checkpoint();
             }
         }
         self.report(self.up_to_date()).await
     }
 
+    /// Ships another member's checkpoint, or waits for one. Returns false if this node should ship its own.
+    async fn try_peer_base(
+        &mut self,
+        local: Overlap,
+        current: BaseName,
+        beyond: LogIndex,
+    ) -> Result<bool, BackupError> {
+        let config = self.shipper.config;
+        let is_upgraded = self.assignment.supports_claims;
+        let Some(peers) = self.shipper.deps.peers.clone().filter(|_| is_upgraded) else { return Ok(false) };
+        let segments = self.catalog.log_after(&current);
+        let is_overdue = segments.len() >= config.base_after_segments.saturating_mul(PEER_WAIT_FACTOR);
+        if is_overdue || local.missing <= self.bytes_of(&segments) {
+            return Ok(false);
+        }
+        if Instant::now() < self.shipper.next_survey {
+            return Ok(true);
+        }
+        let (exports, all_responded) = self.survey(&*peers).await?;
+        let overlaps: Vec<_> = exports.iter().map(|(_, export)| Overlap::of(export.base(), &self.catalog)).collect();
+        let chosen = match base_source::choose(local, &overlaps, all_responded) {
+            Choice::Local => return Ok(false),
+            Choice::Peer(position) => Some(&exports[position]),
+            Choice::Wait => None,
+        };
+        self.shipper.next_survey = Instant::now() + config.interval * ROUNDS_PER_SURVEY;
+        let Some((node, export)) = chosen else { return Ok(true) };
+        let result = if export.base().next >= beyond {
+            self.ship_base(&**export, Some(current)).await
+        } else {
+            open_export(&*peers, *node, self.shipper.target, beyond).await.map(drop).map_err(BackupError::Export)
+        };
+        match result {
+            // The backup is complete without a new base, so it keeps its hold.
+            Err(BackupError::Export(error)) => {
+                tracing::warn!(%node, %error, "cannot fetch the next base of the metadata backup from this node; it will be retried");
+            }
+            result => result?,
+        }
+        Ok(true)
+    }
+
+    /// The checkpoints of the other members, and whether each of them has provided one.
+    async fn survey(
+        &self,
+        peers: &dyn BackupPeers,
+    ) -> Result<(Vec<(NodeId, Box<dyn MetadataSource>)>, bool), BackupError> {
+        let target = self.shipper.target;
+        let status = self.shipper.deps.node.status();
+        let others =
+            status.members.iter().filter(|it| it.member != status.voter && !status.diverged.contains(&it.member));
+        let nodes: Vec<NodeId> = others.map(|member| member.node).collect();
+        let responses = join_all(nodes.iter().map(|node| open_export(peers, *node, target, LogIndex(0)))).await;
+        // A claim covers only what this node has applied. After this read, that includes every checkpoint of the same history.
+        let applied = self.shipper.client().read().await.map_err(BackupError::metadata)?.index();
+        let mut exports = Vec::new();
+        for (node, response) in nodes.iter().zip(responses) {
+            match response {
+                Ok(export) if export.base().next.0 <= applied.0 + 1 => exports.push((*node, export)),
+                Ok(_) => tracing::warn!(%node, "the checkpoint of this node is ahead of the log, and is not backed up"),
+                Err(error) => tracing::debug!(%node, %error, "cannot open the checkpoint of a member"),
+            }
+        }
+        let all_responded = exports.len() == nodes.len();
+        Ok((exports, all_responded))
+    }
+
+    fn bytes_of(&self, segments: &[SegmentName]) -> u64 {
+        segments.iter().map(|segment| self.catalog.files[&FileName::Segment(*segment)]).sum()
+    }
+
     /// If a new base is due, the index that it must reach to replace half of the segments.
     fn base_due_beyond(&self, base: &BaseName) -> Option<LogIndex> {
         let (segments, config) = (self.catalog.log_after(base), &self.shipper.config);
-        let bytes: u64 = segments.iter().map(|segment| self.catalog.files[&FileName::Segment(*segment)]).sum();
+        let bytes = self.bytes_of(&segments);
         let is_due = bytes >= config.base_after_bytes || segments.len() >= config.base_after_segments;
         segments.get(segments.len() / 2).filter(|_| is_due).map(|middle| LogIndex(middle.last.0 + 1))
     }
@@ -274,7 +362,7 @@ impl<'a> Round<'a> {
     }
 
     /// Uploads the runs that the store lacks, and then the base. That can take hours, so the log is shipped meanwhile.
-    async fn ship_base(&mut self, export: &Export, current: Option<BaseName>) -> Result<(), BackupError> {
+    async fn ship_base(&mut self, export: &dyn MetadataSource, current: Option<BaseName>) -> Result<(), BackupError> {
         let base = export.base();
         let name = BaseName { timeline: self.assignment.timeline, next: base.next, time: base.time };
         if let Some(current) = &current {
@@ -287,7 +375,7 @@ impl<'a> Round<'a> {
         for (run, run_name) in base.runs.iter().zip(&runs) {
             let mut next = Some(0);
             while let Some(block) = next.and_then(|block| self.catalog.missing_block(*run_name, block)) {
-                let piece = export.piece(*run, block).await.map_err(BackupError::Metadata)?;
+                let piece = export.piece(*run, block).await.map_err(BackupError::Export)?;
                 next = piece.next;
                 self.write(FileName::Piece(PieceName { run: *run_name, block, next }), &piece.bytes).await?;
                 if reported.elapsed() >= self.shipper.config.interval {
@@ -384,6 +472,15 @@ impl<'a> Round<'a> {
         }
         Ok(())
     }
+}
+
+async fn open_export(
+    peers: &dyn BackupPeers,
+    node: NodeId,
+    target: BackupTarget,
+    beyond: LogIndex,
+) -> Result<Box<dyn MetadataSource>, SourceError> {
+    timeout(SURVEY_TIMEOUT, peers.export(node, target, beyond)).await?
 }
 
 /// Removes a backup that was disabled.

@@ -6,20 +6,24 @@
 //!                 --consent-->   recorded on the drives: the node may adopt that generation
 //! recovered node  --handshake--> recorded on the drives: the node's generation is superseded -> the node restarts
 //! ```
+//!
+//! The repair leader uses the same exports for the bases of backups.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use cairn_backup::{BackupConfig, BackupPeers};
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Keyring, Method, Payload, Pool, ServiceId, Target};
 use cairn_core::{ClusterId, DriveId, Drives, LogIndex, NodeId, watch};
 use cairn_metadata::MetadataNode;
 use cairn_metadata::export::{Base, CopyStatus, Entries, Export, MetadataSource, RunPiece, RunRef, SourceError};
+use cairn_state_machine::rows::backup::BackupTarget;
 use cairn_state_machine::{RowError, RowSource};
 use cairn_storage_node::MemberRecord;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, select_all};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use tokio_util::sync::CancellationToken;
@@ -27,7 +31,9 @@ use tokio_util::sync::CancellationToken;
 use crate::drives::generation::RecordWriter;
 use crate::drives::names::registered_nodes;
 use crate::peers::raft_transport::RaftServer;
-use crate::peers::rpc::{RECOVERY_CONSENT, RECOVERY_ENTRIES, RECOVERY_EXPORT, RECOVERY_PIECE, RECOVERY_SURVEY};
+use crate::peers::rpc::{
+    BACKUP_EXPORT, RECOVERY_CONSENT, RECOVERY_ENTRIES, RECOVERY_EXPORT, RECOVERY_PIECE, RECOVERY_SURVEY,
+};
 
 /// The size of a piece of a run, or of a page of entries.
 pub const PAGE_BYTES: usize = 1 << 20;
@@ -97,6 +103,9 @@ pub fn addresses(rows: &impl RowSource) -> Result<Vec<String>, RowError> {
     Ok(registered_nodes(rows)?.into_iter().filter_map(|(_, row)| row.address).collect())
 }
 
+/// The latest export for one purpose, with its number.
+type ExportSlot = watch::Sender<Option<(u64, Arc<Export>)>>;
+
 /// The server side.
 #[derive(Debug)]
 pub struct RecoveryService {
@@ -109,8 +118,8 @@ pub struct RecoveryService {
     /// Locked while it is written to the drives.
     consent: tokio::sync::Mutex<Option<u64>>,
     is_without_log: AtomicBool,
-    /// The latest export, with its number.
-    export: watch::Sender<Option<(u64, Arc<Export>)>>,
+    /// For a recovery, the backup on the drives and the external backup.
+    exports: [ExportSlot; 3],
     exports_opened: AtomicU64,
     /// The newer generation, once it has been written to the drives.
     recorded: watch::Sender<Option<u64>>,
@@ -133,7 +142,7 @@ impl RecoveryService {
             records,
             consent: record.consent.into(),
             is_without_log: false.into(),
-            export: watch::Sender::new(None),
+            exports: Default::default(),
             // Numbers from an earlier start are not valid.
             exports_opened: (record.starts << 32).into(),
             recorded: watch::Sender::new(None),
@@ -147,11 +156,12 @@ impl RecoveryService {
 
     /// Records a newer generation when a peer shows one, and drops idle exports.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let expiry = select_all(self.exports.each_ref().map(|slot| Box::pin(Self::expire_exports(slot))));
         let newer = tokio::select! {
             biased;
             newer = self.keys.superseded() => newer,
             () = stop.cancelled() => return,
-            never = self.expire_exports() => match never {},
+            (never, ..) = expiry => match never {},
         };
         let written = self.records.update(move |record| record.superseded_by = record.superseded_by.max(Some(newer)));
         if let Err(error) = written.await {
@@ -191,12 +201,12 @@ impl RecoveryService {
         }
     }
 
-    async fn expire_exports(&self) -> Infallible {
-        let mut used = self.export.subscribe();
+    async fn expire_exports(slot: &ExportSlot) -> Infallible {
+        let mut used = slot.subscribe();
         loop {
             drop(used.wait_for(Option::is_some).await);
             while tokio::time::timeout(EXPORT_IDLE_TIMEOUT, used.changed()).await.is_ok() {}
-            self.export.replace(None);
+            slot.replace(None);
         }
     }
 
@@ -206,7 +216,11 @@ impl RecoveryService {
         }
         Ok(match request.method {
             RECOVERY_SURVEY => reply(Ok(self.state().await)),
-            RECOVERY_EXPORT => reply(self.open_export()),
+            RECOVERY_EXPORT => reply(self.open_export(&self.exports[0], PAGE_BYTES)),
+            BACKUP_EXPORT => {
+                let (target, beyond) = arguments(&request.head)?;
+                reply(self.open_backup_export(target, beyond))
+            }
             RECOVERY_PIECE => {
                 let (number, run, block) = arguments(&request.head)?;
                 let piece = async { self.export(number)?.piece(run, block).await }.await;
@@ -247,21 +261,42 @@ impl RecoveryService {
         }
     }
 
-    fn open_export(&self) -> Result<(u64, Base), SourceError> {
-        let export = Arc::new(self.raft.node()?.export(PAGE_BYTES));
+    fn open_backup_export(&self, target: BackupTarget, beyond: LogIndex) -> Result<(u64, Base), SourceError> {
+        let node = self.raft.node()?;
+        if node.halted().is_some() || node.status().failure.is_some() {
+            return Err("its metadata store has stopped".into());
+        }
+        let slot = match target {
+            BackupTarget::Drives => &self.exports[1],
+            BackupTarget::External => &self.exports[2],
+        };
+        let (number, base) = self.open_export(slot, BackupConfig::default().file_bytes)?;
+        if base.next < beyond {
+            node.request_checkpoint();
+        }
+        Ok((number, base))
+    }
+
+    fn open_export(&self, slot: &ExportSlot, page_bytes: usize) -> Result<(u64, Base), SourceError> {
+        let export = Arc::new(self.raft.node()?.export(page_bytes));
         let (number, base) = (self.exports_opened.fetch_add(1, Ordering::Relaxed), export.base().clone());
-        self.export.replace(Some((number, export)));
+        slot.replace(Some((number, export)));
         Ok((number, base))
     }
 
     /// Also restarts the idle timeout.
     fn export(&self, number: u64) -> Result<Arc<Export>, SourceError> {
         let mut found = None;
-        self.export.send_if_modified(|latest| {
-            found = latest.clone().filter(|(latest, _)| *latest == number);
-            found.is_some()
-        });
-        Ok(found.ok_or("the export has expired, or another recovery has replaced it; repeat the command")?.1)
+        for slot in &self.exports {
+            slot.send_if_modified(|latest| {
+                found = latest.clone().filter(|(latest, _)| *latest == number);
+                found.is_some()
+            });
+            if let Some((_, export)) = found {
+                return Ok(export);
+            }
+        }
+        Err("the export has expired, or another recovery has replaced it; repeat the command".into())
     }
 
     async fn consent_to(&self, generation: u64) -> Result<(), SourceError> {
@@ -358,6 +393,24 @@ impl MetadataSource for RemoteExport {
     fn entries(&self, from: LogIndex) -> BoxFuture<'_, Result<Entries, SourceError>> {
         Box::pin(async move {
             Ok(call(&self.pool, (self.node.into(), Class::Bulk), RECOVERY_ENTRIES, (self.number, from)).await?.1)
+        })
+    }
+}
+
+#[derive(Debug)]
+pub struct BackupExports(pub Arc<Pool>);
+
+impl BackupPeers for BackupExports {
+    fn export(
+        &self,
+        node: NodeId,
+        target: BackupTarget,
+        beyond: LogIndex,
+    ) -> BoxFuture<'_, Result<Box<dyn MetadataSource>, SourceError>> {
+        Box::pin(async move {
+            let (_, (number, base)) =
+                call(&self.0, (node.into(), Class::Bulk), BACKUP_EXPORT, (target, beyond)).await?;
+            Ok(Box::new(RemoteExport { pool: self.0.clone(), node, number, base }) as Box<dyn MetadataSource>)
         })
     }
 }

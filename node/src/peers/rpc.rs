@@ -80,6 +80,9 @@ pub const ADD_DRIVE: Method = Method(44);
 /// Has the receiving node rebuild or copy chunks onto its own drives.
 pub const MOVE_CHUNKS: Method = Method(45);
 
+/// Has the receiving node write extents as a new stripe.
+pub const REWRITE: Method = Method(46);
+
 /// Returns the hash of the label in a backup directory, as the receiving node sees it.
 pub const BACKUP_LABEL: Method = Method(59);
 
@@ -95,6 +98,9 @@ pub const RECOVERY_ENTRIES: Method = Method(53);
 
 /// Allows a node to adopt a newer generation.
 pub const RECOVERY_CONSENT: Method = Method(54);
+
+/// Like [`RECOVERY_EXPORT`], for the next base of a backup.
+pub const BACKUP_EXPORT: Method = Method(55);
 
 /// A service that starts after the listener. Until then its requests are declined as not ready.
 #[derive(Default)]
@@ -144,12 +150,11 @@ impl Service for ControlService {
                 NODE_INFO => self.node_info.handle(),
                 CLIENT_LATENCY | REPORT_DAMAGE | RELAY_DAMAGE => self.repair.get()?.handle(request).await,
                 REGISTER_STORAGE | SELECT_DRIVES | COMMIT_DRIVES => self.storage_nodes.get()?.handle(request).await,
-                MOVE_CHUNKS => self.moves.get()?.handle(request).await,
+                MOVE_CHUNKS | REWRITE => self.moves.get()?.handle(request).await,
                 RATE_DEMAND => self.rate_demand.get()?.handle(request).await,
                 PEER_SECRETS => self.secrets.handle(&request.head).await,
-                RECOVERY_SURVEY | RECOVERY_EXPORT | RECOVERY_PIECE | RECOVERY_ENTRIES | RECOVERY_CONSENT => {
-                    self.recovery.handle(request).await
-                }
+                RECOVERY_SURVEY | RECOVERY_EXPORT | RECOVERY_PIECE | RECOVERY_ENTRIES | RECOVERY_CONSENT
+                | BACKUP_EXPORT => self.recovery.handle(request).await,
                 LEAVE => self.departures.handle(&request),
                 _ => Err(Declined::NoMethod.into()),
             }

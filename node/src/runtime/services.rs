@@ -31,6 +31,7 @@ use crate::memory_monitor::MemoryMonitor;
 use crate::peers::certificates::Certificates;
 use crate::peers::move_chunks::MoveService;
 use crate::peers::rate_demand;
+use crate::peers::recovery::BackupExports;
 use crate::peers::repair::{RepairClient, RepairService};
 use crate::runtime::{CoreComponents, DriveAddition, LogDriveTask, NodeRuntime};
 
@@ -72,7 +73,8 @@ impl NodeRuntime {
 
         let log_drive_task = writable.then(|| LogDriveTask::start(core.log_drives.clone(), core.local_drives.clone()));
         let backup = backup_placer.map(|placer| {
-            backups.start_daemon(env, locked, core.store.node.clone(), placer, shared.repair_status.clone())
+            let peers = core.cluster_view.as_ref().map(|view| Arc::new(BackupExports(view.pool.clone())) as _);
+            backups.start_daemon(env, locked, core.store.node.clone(), placer, shared.repair_status.clone(), peers)
         });
         let events = shared.events_deps(&gateway, region);
         gateway.set_migration_source(Arc::new(ReadThrough::new(events.clone())));

@@ -94,6 +94,7 @@ fn backup_daemon(cluster: &TestCluster, client: Client, external: &External, con
         stripes: Arc::new(cluster.placer(client)),
         cluster: CLUSTER,
         cluster_secret: SECRET,
+        peers: None,
         open_external: Arc::new(move |_| Ok(repository.clone())),
     };
     BackupDaemon::start(&deps, config)
@@ -621,7 +622,7 @@ fn old_history_stays_restorable_until_the_recovery_is_finished() {
     });
 }
 
-async fn put_empty_objects(cluster: &TestCluster, numbers: impl Iterator<Item = u64>) {
+pub async fn put_empty_objects(cluster: &TestCluster, numbers: impl Iterator<Item = u64>) {
     let put = |number: u64| Operation::PutObject {
         bucket: cluster.bucket,
         key: ObjectKey::new(&blake3::hash(&number.to_be_bytes()).to_hex()[..32]).unwrap(),

@@ -3,6 +3,7 @@
 //! Afterwards every object must read back, no chunk may be gone, and no log index may be issued again.
 
 pub mod cloned;
+pub mod new_leader;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
