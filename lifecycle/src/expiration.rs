@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::{BucketId, ObjectKey, VersionId};
+use cairn_core::{BucketId, ObjectKey, VersionId, WallTime};
 use cairn_jobs::{Context, JobError};
 use cairn_metadata::query::{
     self, UploadsEntry, UploadsRequest, UploadsStart, VersionEntry, VersionRequest, VersionStart,
@@ -18,7 +18,7 @@ use cairn_metadata_jobs::{BucketVisitor, Due, Visited};
 use cairn_repair::RewriteContext;
 use cairn_state_machine::operation::{Conditions, EtagCondition, VersionChoice};
 use cairn_state_machine::rows::bucket::Versioning;
-use cairn_state_machine::rows::lifecycle::upload_expiration;
+use cairn_state_machine::rows::lifecycle::{self, LifecycleRule, upload_expiration};
 use cairn_state_machine::rows::migration::Volume;
 use cairn_state_machine::rows::upload::UploadId;
 use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
@@ -34,7 +34,7 @@ impl BucketVisitor for Expiration {
     type Position = ExpirationCursor;
 
     async fn due(&mut self) -> Result<BTreeMap<BucketId, Due>, JobError> {
-        Ok(policy::due(&self.0, |_| true)?)
+        Ok(policy::due(&self.0, |rule| expires_versions(rule) || aborts_uploads(rule))?)
     }
 
     async fn visit_page(
@@ -45,14 +45,11 @@ impl BucketVisitor for Expiration {
     ) -> Result<Visited<ExpirationCursor>, JobError> {
         let started = Instant::now();
         let Some((view, policy)) = Policy::open(&self.0, bucket).await? else {
-            return Ok(Visited::Page { examined: Volume::default(), next: None });
+            return Ok(Visited::Page { examined: Volume::default(), next: None, first_due: 0 });
         };
         let is_in_uploads = cursor.versions_ended;
-        let (operations, examined) = if is_in_uploads {
-            (cursor.uploads_page(&view, &policy)?, Volume::default())
-        } else {
-            cursor.versions_page(&view, &policy)?
-        };
+        let ExpirationPage { operations, examined, expiries } =
+            if is_in_uploads { cursor.uploads_page(&view, &policy)? } else { cursor.versions_page(&view, &policy)? };
         drop(view);
         if !operations.is_empty() {
             let outcomes = self.0.stripes.client.propose(operations).await?;
@@ -63,8 +60,24 @@ impl BucketVisitor for Expiration {
             tracing::info!(%bucket, gone = cursor.deleted, "applied lifecycle rules");
         }
         cx.yield_to_clients(started).await;
-        Ok(Visited::Page { examined, next: (!has_ended).then_some(cursor) })
+        Ok(Visited::Page { examined, next: (!has_ended).then_some(cursor), first_due: policy.first_day(expiries) })
     }
+}
+
+fn expires_versions(rule: &LifecycleRule) -> bool {
+    rule.noncurrent.is_some() || rule.expiration.is_some_and(|it| it != lifecycle::Expiration::Never)
+}
+
+fn aborts_uploads(rule: &LifecycleRule) -> bool {
+    rule.abort_uploads_days.is_some()
+}
+
+#[derive(Debug, Default)]
+pub struct ExpirationPage {
+    pub operations: Vec<Operation>,
+    examined: Volume,
+    /// Includes those of `operations`, so that a deletion that is rejected is tried again on the next day.
+    expiries: Vec<WallTime>,
 }
 
 /// A position in a bucket: first all versions, then all uploads.
@@ -81,28 +94,30 @@ pub struct ExpirationCursor {
 }
 
 impl ExpirationCursor {
-    /// Returns the deletions for the next page, and what it has examined.
-    pub fn versions_page(
-        &mut self,
-        rows: &impl RowSource,
-        policy: &Policy,
-    ) -> Result<(Vec<Operation>, Volume), RowError> {
-        let page = std::mem::take(&mut self.versions).page(rows, policy)?;
+    pub fn versions_page(&mut self, rows: &impl RowSource, policy: &Policy) -> Result<ExpirationPage, RowError> {
+        let page = std::mem::take(&mut self.versions).page(rows, policy, expires_versions)?;
         self.versions_ended = page.next.is_none();
         self.versions = page.next.unwrap_or_default();
-        let mut operations = Vec::new();
-        for version in page.versions.into_iter().filter(|version| version.is_expired(policy)) {
-            operations.extend(deletion(rows, policy, version)?);
+        let mut found = ExpirationPage { examined: page.examined, ..ExpirationPage::default() };
+        for version in page.versions {
+            let Some(expiry) = version.expiry(policy) else { continue };
+            if expiry <= policy.now {
+                // A delete marker that must stay has no expiry until the bucket changes.
+                let Some(operation) = deletion(rows, policy, version)? else { continue };
+                found.operations.push(operation);
+            }
+            found.expiries.push(expiry);
         }
-        Ok((operations, page.examined))
+        Ok(found)
     }
 
-    fn uploads_page(&mut self, rows: &impl RowSource, policy: &Policy) -> Result<Vec<Operation>, RowError> {
+    fn uploads_page(&mut self, rows: &impl RowSource, policy: &Policy) -> Result<ExpirationPage, RowError> {
         let bucket = policy.bucket;
         let start_after = self.after_upload.take().map(|(key, upload)| UploadsStart::Upload { key, upload });
-        let request = UploadsRequest { bucket, prefix: policy.prefix(), delimiter: None, start_after, limit: PAGE };
+        let mut found = ExpirationPage::default();
+        let Some(prefix) = policy.prefix(aborts_uploads) else { return Ok(found) };
+        let request = UploadsRequest { bucket, prefix, delimiter: None, start_after, limit: PAGE };
         let page = query::list_uploads(rows, &request)?;
-        let mut operations = Vec::new();
         for entry in page.entries {
             let UploadsEntry::Upload { key, upload, row } = entry else { continue };
             let expiry = upload_expiration(
@@ -111,15 +126,17 @@ impl ExpirationCursor {
                 key.as_str(),
                 policy.clock.period_start(row.initiated, upload.0.index),
             );
-            if expiry.is_some_and(|(time, _)| time <= policy.now) {
-                operations.push(Operation::AbortUpload { bucket, key, upload });
+            let Some((expiry, _)) = expiry else { continue };
+            found.expiries.push(expiry);
+            if expiry <= policy.now {
+                found.operations.push(Operation::AbortUpload { bucket, key, upload });
             }
         }
         self.after_upload = page.next.map(|next| match next {
             UploadsStart::Upload { key, upload } => (key, upload),
             _ => unreachable!("a listing without a delimiter ends at an upload"),
         });
-        Ok(operations)
+        Ok(found)
     }
 }
 

@@ -14,11 +14,11 @@ use cairn_state_machine::rows::lifecycle::{Day, LifecycleRule};
 use cairn_state_machine::rows::migration::MigrationRow;
 use cairn_state_machine::{Row, RowError, Table};
 
+/// Selects the rules that a walk applies.
+pub(crate) type RuleFilter = fn(&LifecycleRule) -> bool;
+
 /// The buckets with an enabled rule that `applies`. A walk that takes longer than a day is completed before the next begins.
-pub(crate) fn due(
-    context: &RewriteContext,
-    applies: fn(&LifecycleRule) -> bool,
-) -> Result<BTreeMap<BucketId, Due>, RowError> {
+pub(crate) fn due(context: &RewriteContext, applies: RuleFilter) -> Result<BTreeMap<BucketId, Due>, RowError> {
     let client = &context.stripes.client;
     let period = Some(context.config.lifecycle_day.number(client.confirmed_time()));
     let rows = client.read_stale();
@@ -84,11 +84,15 @@ impl Policy {
         Ok(Some((view, policy)))
     }
 
-    /// The longest prefix common to all enabled rules.
-    pub fn prefix(&self) -> &str {
-        let mut prefixes = self.rules.iter().filter(|rule| rule.enabled).map(|rule| rule.filter.prefix());
-        let first = prefixes.next().unwrap_or_default();
-        prefixes.fold(first, |common, other| {
+    /// The number of the day of the earliest of `times`.
+    pub(crate) fn first_day(&self, times: impl IntoIterator<Item = WallTime>) -> u64 {
+        times.into_iter().min().map_or(u64::MAX, |time| self.day.number(time))
+    }
+
+    /// The longest prefix common to the enabled rules that `applies` selects, if there are any.
+    pub fn prefix(&self, applies: RuleFilter) -> Option<&str> {
+        let prefixes = self.rules.iter().filter(|rule| rule.enabled && applies(rule)).map(|rule| rule.filter.prefix());
+        prefixes.reduce(|common, other| {
             let pairs = common.char_indices().zip(other.chars());
             let same = pairs.take_while(|((_, one), other)| one == other).last();
             same.map_or("", |((at, char), _)| &common[..at + char.len_utf8()])

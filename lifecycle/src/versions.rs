@@ -4,14 +4,15 @@ use cairn_core::{LogIndex, ObjectKey, VersionId, WallTime};
 use cairn_metadata::query::{self, VersionEntry, VersionRequest, VersionStart};
 use cairn_state_machine::rows::clock::StoredDate;
 use cairn_state_machine::rows::lifecycle::{
-    FilterInput, LifecycleRule, LifecycleVersion, TransitionTime, current_expiration, noncurrent_expiration,
+    FilterInput, LifecycleRule, LifecycleVersion, TransitionTime, current_expiration, next_transition,
+    noncurrent_expiration,
 };
 use cairn_state_machine::rows::migration::Volume;
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::{RowError, RowSource};
 use minicbor::{Decode, Encode};
 
-use crate::policy::Policy;
+use crate::policy::{Policy, RuleFilter};
 
 /// Number of entries examined, and deleted, at a time. Other requests wait while a log entry is applied.
 pub const PAGE: usize = 250;
@@ -34,12 +35,20 @@ impl Version {
     }
 
     pub fn is_expired(&self, policy: &Policy) -> bool {
+        self.expiry(policy).is_some_and(|time| time <= policy.now)
+    }
+
+    pub fn expiry(&self, policy: &Policy) -> Option<WallTime> {
         let key = self.key.as_str();
-        let expiry = match self.newer {
+        match self.newer {
             None => current_expiration(&policy.rules, policy.day, key, self.info()).map(|(time, _)| time),
             Some(newer) => noncurrent_expiration(&policy.rules, policy.day, key, self.info(), newer),
-        };
-        expiry.is_some_and(|time| time <= policy.now)
+        }
+    }
+
+    /// When the next transition that is not due yet will be.
+    pub fn next_transition(&self, policy: &Policy) -> Option<WallTime> {
+        next_transition(&policy.rules, (policy.day, policy.now), self.key.as_str(), self.info(), self.newer)
     }
 }
 
@@ -76,15 +85,10 @@ pub(crate) struct VersionCursor {
 }
 
 impl VersionCursor {
-    pub fn page(mut self, rows: &impl RowSource, policy: &Policy) -> Result<Page, RowError> {
+    pub fn page(mut self, rows: &impl RowSource, policy: &Policy, applies: RuleFilter) -> Result<Page, RowError> {
+        let Some(prefix) = policy.prefix(applies) else { return Ok(Page::default()) };
         let start_after = self.after.take().map(|(key, version)| VersionStart::Version { key, version });
-        let request = VersionRequest {
-            bucket: policy.bucket,
-            prefix: policy.prefix(),
-            delimiter: None,
-            start_after,
-            limit: PAGE,
-        };
+        let request = VersionRequest { bucket: policy.bucket, prefix, delimiter: None, start_after, limit: PAGE };
         let listed = query::list_versions(rows, &request)?;
         if let Some(VersionEntry::Version { key, row, latest: false }) = listed.entries.first() {
             self.recount(rows, policy, key, row.version)?;

@@ -27,7 +27,7 @@ fn policy(rules: &[LifecycleRule]) -> Policy {
 /// Continues from the stored form of the cursor, as a new leader does.
 fn next_page(cursor: &mut ExpirationCursor, rows: &MapRows, policy: &Policy) -> Vec<Operation> {
     *cursor = minicbor::decode(&minicbor::to_vec(&*cursor).unwrap()).unwrap();
-    cursor.versions_page(rows, policy).unwrap().0
+    cursor.versions_page(rows, policy).unwrap().operations
 }
 
 /// The versions of one key, at these ascending log indexes.
@@ -112,9 +112,9 @@ fn walk_is_limited_to_common_rule_prefix() {
         (vec![rule(true, Some("ä1")), rule(true, Some("ä"))], "ä"),
         (vec![rule(true, Some("a")), rule(true, Some("b"))], ""),
         (vec![rule(true, Some("a")), rule(true, None)], ""),
-        (vec![], ""),
     ] {
         let policy = policy(&rules);
-        assert_eq!(policy.prefix(), prefix);
+        assert_eq!(policy.prefix(|_| true), Some(prefix));
+        assert_eq!(policy.prefix(|rule| !rule.enabled), None);
     }
 }

@@ -1,12 +1,13 @@
 //! The job that pages through buckets. Accounts take turns page by page, and so do the buckets of each, less often.
 //!
-//! A bucket that fails or is blocked keeps its position and waits for the next interval, while the others go on.
+//! A bucket that fails or is blocked keeps its position and waits for the next interval, while the others go on. A periodic walk is
+//! skipped while the bucket is unchanged and the last walk has found nothing that is due yet.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_core::BucketId;
+use cairn_core::{BucketId, LogIndex};
 use cairn_jobs::{Context, Cursor, Job, JobError, Step, error_chain};
 use cairn_metadata::Client;
 use cairn_state_machine::Row;
@@ -49,7 +50,7 @@ pub struct Due {
     /// Identifies the settings that the walk applies. When it changes, the walk starts again at once.
     #[n(0)]
     pub settings: u64,
-    /// A finished walk is repeated when this changes, or in each interval if it is `None`.
+    /// A finished walk can be repeated when this changes. It is repeated in each interval if this is `None`.
     #[n(1)]
     pub period: Option<u64>,
 }
@@ -60,6 +61,8 @@ pub enum Visited<P> {
     Page {
         examined: Volume,
         next: Option<P>,
+        /// The first [`Due::period`] in which this page has work if the bucket does not change. 0 if that is unknown.
+        first_due: u64,
     },
     Blocked(&'static str),
 }
@@ -69,7 +72,16 @@ pub enum Visited<P> {
 pub struct Walks<P> {
     unfinished: BTreeMap<BucketId, Walk<P>>,
     /// Not stored, so a new leader repeats them.
-    finished: BTreeMap<BucketId, Due>,
+    finished: BTreeMap<BucketId, (Due, Forecast)>,
+}
+
+/// The visited pages have no work before `first_due`, unless the bucket changes after `as_of`.
+#[derive(Debug, Clone, Copy, Encode, Decode)]
+struct Forecast {
+    #[n(0)]
+    as_of: LogIndex,
+    #[n(1)]
+    first_due: u64,
 }
 
 #[derive(Debug, Encode, Decode)]
@@ -82,6 +94,8 @@ struct Walk<P> {
     pages: u64,
     #[n(3)]
     examined: Volume,
+    #[n(4)]
+    forecast: Forecast,
 }
 
 impl<P: Default + Encode<()> + for<'b> Decode<'b, ()> + Send + 'static> Cursor for Walks<P> {
@@ -137,11 +151,17 @@ impl<V: BucketVisitor> BucketWalk<V> {
 
     async fn plan(&mut self, walks: &mut Walks<V::Position>) -> Result<(), JobError> {
         let all = self.visitor.due().await?;
-        walks.finished.retain(|bucket, due| due.period.is_some() && all.get(bucket) == Some(&*due));
+        walks.finished.retain(|bucket, (walked, forecast)| {
+            let Some(&Due { settings, period: Some(period) }) = all.get(bucket) else { return false };
+            let has_no_work = period < forecast.first_due && self.client.last_change_of(*bucket) <= forecast.as_of;
+            settings == walked.settings && (walked.period == Some(period) || has_no_work)
+        });
         walks.unfinished.retain(|bucket, walk| all.get(bucket).is_some_and(|due| due.settings == walk.due.settings));
+        let forecast = Forecast { as_of: self.client.applied_index(), first_due: u64::MAX };
         for (bucket, due) in all {
             if !walks.finished.contains_key(&bucket) {
-                let walk = Walk { due, position: V::Position::default(), pages: 0, examined: Volume::default() };
+                let walk =
+                    Walk { due, position: V::Position::default(), pages: 0, examined: Volume::default(), forecast };
                 walks.unfinished.entry(bucket).or_insert(walk);
             }
         }
@@ -183,8 +203,12 @@ impl<V: BucketVisitor> Job for BucketWalk<V> {
         while let Some((account, bucket)) = self.queue.pop() {
             let walk = walks.unfinished.get_mut(&bucket).expect("each queued bucket has a walk");
             let from = walk.position.clone();
-            match self.visitor.visit_page(cx, bucket, from).await {
-                Ok(Visited::Page { examined, next: Some(next) }) => {
+            let visited = self.visitor.visit_page(cx, bucket, from).await;
+            if let Ok(Visited::Page { first_due, .. }) = &visited {
+                walk.forecast.first_due = walk.forecast.first_due.min(*first_due);
+            }
+            match visited {
+                Ok(Visited::Page { examined, next: Some(next), .. }) => {
                     walk.position = next;
                     walk.pages += 1;
                     walk.examined.versions += examined.versions;
@@ -197,7 +221,7 @@ impl<V: BucketVisitor> Job for BucketWalk<V> {
                     return Ok(Step::More);
                 }
                 Ok(Visited::Page { next: None, .. }) => {
-                    walks.finished.insert(bucket, walk.due);
+                    walks.finished.insert(bucket, (walk.due, walk.forecast));
                     walks.unfinished.remove(&bucket);
                     return Ok(Step::More);
                 }

@@ -261,8 +261,37 @@ pub fn due_transition<'r>(
     version: LifecycleVersion<'_>,
     newer: Option<u32>,
 ) -> Option<&'r str> {
+    let schedule = transition_schedule(rules, day, key, version)?;
+    let due = schedule.iter().filter(|(time, _, spared)| *time <= now && applies(*spared, newer));
+    let (_, to, _) = *due.max_by_key(|(time, ..)| *time)?;
+    let reached = |class: &str, noncurrent: bool| {
+        let of_class = schedule.iter().filter(|(_, other, spared)| *other == class && spared.is_some() == noncurrent);
+        of_class.map(|(time, ..)| *time).max()
+    };
+    let goes_back = |noncurrent| reached(to, noncurrent).is_some_and(|time| Some(time) < reached(class, noncurrent));
+    (to != class && !goes_back(false) && !goes_back(true)).then_some(to)
+}
+
+/// The first time after `now` at which the result of [`due_transition`] can change.
+pub fn next_transition(
+    rules: &[LifecycleRule],
+    (day, now): (Day, WallTime),
+    key: &str,
+    version: LifecycleVersion<'_>,
+    newer: Option<u32>,
+) -> Option<WallTime> {
+    let schedule = transition_schedule(rules, day, key, version)?;
+    schedule.iter().filter(|(time, _, spared)| *time > now && applies(*spared, newer)).map(|(time, ..)| *time).min()
+}
+
+/// The due time and class of each transition, and for one of noncurrent versions the number that it spares.
+fn transition_schedule<'r>(
+    rules: &'r [LifecycleRule],
+    day: Day,
+    key: &str,
+    version: LifecycleVersion<'_>,
+) -> Option<Vec<(WallTime, &'r str, Option<u32>)>> {
     let bytes = version.object?.bytes;
-    // The due time and class of each transition, and for one of noncurrent versions the number that it spares.
     let mut schedule = Vec::new();
     for rule in rules.iter().filter(|rule| rule.enabled && rule.filter.matches(key, version.object)) {
         let tests_size = rule.filter.bytes_above.or(rule.filter.bytes_below).is_some();
@@ -277,15 +306,11 @@ pub fn due_transition<'r>(
             schedule.push((time, transition.class.as_str(), spared));
         }
     }
-    let applies = |spared: Option<u32>| spared.is_some() == newer.is_some() && spared <= newer;
-    let due = schedule.iter().filter(|(time, _, spared)| *time <= now && applies(*spared));
-    let (_, to, _) = *due.max_by_key(|(time, ..)| *time)?;
-    let reached = |class: &str, noncurrent: bool| {
-        let of_class = schedule.iter().filter(|(_, other, spared)| *other == class && spared.is_some() == noncurrent);
-        of_class.map(|(time, ..)| *time).max()
-    };
-    let goes_back = |noncurrent| reached(to, noncurrent).is_some_and(|time| Some(time) < reached(class, noncurrent));
-    (to != class && !goes_back(false) && !goes_back(true)).then_some(to)
+    Some(schedule)
+}
+
+fn applies(spared: Option<u32>, newer: Option<u32>) -> bool {
+    spared.is_some() == newer.is_some() && spared <= newer
 }
 
 /// When an incomplete upload is aborted, and by which rule.
