@@ -1,5 +1,5 @@
-//! Applies the lifecycle rules of buckets, daily and when the rules change. Expiration and transitions are separate jobs,
-//! because expiration must not wait while data moves.
+//! Applies the lifecycle rules of buckets, when the rules change and on each day on which a bucket has changed or something in it
+//! is due. Expiration and transitions are separate jobs, because expiration must not wait while data moves.
 //!
 //! - `policy`: which buckets are due, and the rules and the time that apply to a page
 //! - `versions`: pages through versions, and finds since when each is noncurrent
@@ -14,13 +14,13 @@ use cairn_jobs::{Runner, catalog};
 use cairn_metadata_jobs::{BucketVisitor, BucketWalk};
 use cairn_repair::RewriteContext;
 
-pub use crate::expiration::ExpirationCursor;
+pub use crate::expiration::{ExpirationCursor, ExpirationPage};
 pub use crate::policy::Policy;
 pub use crate::versions::PAGE;
 
 pub fn start(runner: &Runner, context: &RewriteContext) {
     runner.spawn(catalog::EXPIRATION, context, |context| walk(context, expiration::Expiration));
-    runner.spawn(catalog::TRANSITION, context, |context| walk(context, transition::Transition));
+    runner.spawn(catalog::TRANSITION, context, |context| walk(context, transition::Transition::new));
 }
 
 fn walk<V: BucketVisitor>(context: RewriteContext, visitor: fn(RewriteContext) -> V) -> BucketWalk<V> {

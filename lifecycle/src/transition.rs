@@ -1,38 +1,60 @@
 //! Applies the transitions in lifecycle rules.
 //!
 //! ```text
-//! daily, and when the rules change: a page of versions -> those that are due -> move their extents
+//! daily, and when the rules change: pages of versions -> those that are due -> move their extents
 //!                                                      -> a new view finds none left -> Transition: the class changes
 //! ```
 //!
 //! A version thus reports its new class only when all its data has that profile. One whose shared extents would lose redundancy
-//! keeps its class, and is examined again the next day.
+//! keeps its class, and is examined again the next day. One in a degraded stripe is examined again when the drives change.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use cairn_core::units::MIB;
 use cairn_core::{BucketId, ObjectKey, VersionId};
 use cairn_jobs::{Context, JobError};
 use cairn_metadata::query;
 use cairn_metadata_jobs::{BucketVisitor, Due, Visited};
-use cairn_repair::execute::move_extents::Batch;
-use cairn_repair::status::jobs::{Amount, PAUSED, RepairJobKind};
+use cairn_repair::execute::move_extents::SkippedExtents;
+use cairn_repair::execute::pipeline::{Pipeline, next_step_size};
+use cairn_repair::status::jobs::{Amount, RepairJobKind};
 use cairn_repair::{RepairError, RewriteContext};
 use cairn_state_machine::operation::{ProfileChange, VersionChoice};
-use cairn_state_machine::rows::lifecycle::due_transition;
+use cairn_state_machine::rows::lifecycle::{LifecycleRule, due_transition};
 use cairn_state_machine::rows::migration::Volume;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
 use tokio::time::Instant;
 
 use crate::policy::{self, Policy};
-use crate::versions::{Page, Version, VersionCursor};
+use crate::versions::{PAGE, Version, VersionCursor};
 
 /// One round moves the extents and the next finds that they have moved. A third is needed if compaction moved one in between.
 const ROUNDS_MAX: usize = 4;
 
 const NO_DRIVES: &str = "the target's drive class has too few drives or too little free space; see `cairn profile ls`";
 
-pub(crate) struct Transition(pub RewriteContext);
+/// Bounds the keys that a step has in memory.
+const STEP_PAGES_MAX: usize = 256;
+
+/// A step takes no further page once it has this much data for each rewrite in flight.
+const STEP_BYTES_PER_SLOT: u64 = 256 * MIB;
+
+pub(crate) struct Transition {
+    context: RewriteContext,
+    skipped: SkippedExtents,
+    pages_per_step: usize,
+}
+
+#[derive(Default)]
+struct Round {
+    /// The versions with outdated extents.
+    again: Versions,
+    /// The changes of class for the other versions.
+    complete: Vec<Operation>,
+    has_moves: bool,
+    skipped: u64,
+}
 
 type Versions = VecDeque<(ObjectKey, VersionId)>;
 
@@ -55,7 +77,11 @@ impl BucketVisitor for Transition {
     type Position = VersionCursor;
 
     async fn due(&mut self) -> Result<BTreeMap<BucketId, Due>, JobError> {
-        Ok(policy::due(&self.0, |rule| rule.transitions.is_some())?)
+        let mut due = policy::due(&self.context, has_transitions)?;
+        for bucket in self.skipped.refresh(|bucket| due.contains_key(bucket), &self.context.status.unavailable()) {
+            due.entry(bucket).and_modify(|due| due.period = None);
+        }
+        Ok(due)
     }
 
     async fn visit_page(
@@ -64,19 +90,32 @@ impl BucketVisitor for Transition {
         bucket: BucketId,
         from: VersionCursor,
     ) -> Result<Visited<VersionCursor>, JobError> {
-        match self.move_page(cx, bucket, from).await {
-            Ok(Page { examined, next, .. }) => Ok(Visited::Page { examined, next }),
+        match self.move_pages(cx, bucket, from).await {
+            Ok(visited) => Ok(visited),
             Err(Interruption::Waiting(reason)) => Ok(Visited::Blocked(reason)),
             Err(Interruption::Failed(error)) => {
-                self.0.status.record_failure(&error);
+                self.context.status.record_failure(&error);
                 Err(error.into())
             }
         }
     }
 
     fn publish(&self, left: Volume, blocked: Option<&str>) {
-        self.0.publish(RepairJobKind::Transition, left.into(), blocked);
+        if left.versions > 0 {
+            self.context.publish(RepairJobKind::Transition, left.into(), blocked);
+        } else {
+            let skipped = Amount { chunks: self.skipped.count(), bytes: 0 };
+            self.context.publish(RepairJobKind::Transition, skipped, self.wait_reason());
+        }
     }
+
+    fn wait_reason(&self) -> Option<&'static str> {
+        self.skipped.wait_reason()
+    }
+}
+
+fn has_transitions(rule: &LifecycleRule) -> bool {
+    rule.transitions.is_some()
 }
 
 /// The versions that are due, by their target.
@@ -112,62 +151,114 @@ fn due_versions(
 }
 
 impl Transition {
-    async fn move_page(&self, cx: &Context, bucket: BucketId, from: VersionCursor) -> Result<Page, Interruption> {
-        let Some((view, policy)) = Policy::open(&self.0, bucket).await? else { return Ok(Page::default()) };
-        let started = Instant::now();
-        let page = from.page(&view, &policy)?;
-        let due = due_versions(&view, &policy, &page.versions)?;
-        drop(view);
-        cx.yield_to_clients(started).await;
-        let mut done = Amount::default();
-        for (profile, mut versions) in due {
-            for _ in 0..ROUNDS_MAX {
-                versions = self.round(cx, bucket, profile, versions, &mut done).await?;
-            }
-        }
-        self.0.status.jobs().record_examined(
-            RepairJobKind::Transition,
-            page.examined.into(),
-            done,
-            self.0.clock.elapsed(),
-        );
-        Ok(page)
+    pub fn new(context: RewriteContext) -> Self {
+        Self { context, skipped: SkippedExtents::default(), pages_per_step: 1 }
     }
 
-    /// Changes the class of the versions whose extents all have the profile, and moves the extents of the others. Returns those, if
-    /// any extent could move.
+    /// A page of small objects fills less than one stripe, so a step that has found work takes several.
+    async fn move_pages(
+        &mut self,
+        cx: &Context,
+        bucket: BucketId,
+        from: VersionCursor,
+    ) -> Result<Visited<VersionCursor>, Interruption> {
+        let RewriteContext { status, clock, rewriter, .. } = &self.context;
+        let started = Instant::now();
+        let unavailable = status.unavailable();
+        let bytes_max = STEP_BYTES_PER_SLOT * rewriter.window()? as u64;
+        let mut due = BTreeMap::<ProfileId, Versions>::new();
+        let mut examined = Amount::default();
+        let mut first_due = 0;
+        let mut pages = 0;
+        let mut next = Some(from);
+        while let Some(from) = next.take_if(|_| pages < self.pages_per_step && examined.bytes < bytes_max) {
+            let Some((view, policy)) = Policy::open(&self.context, bucket).await? else {
+                due.clear();
+                break;
+            };
+            let reading = Instant::now();
+            let page = from.page(&view, &policy, has_transitions)?;
+            for (profile, versions) in due_versions(&view, &policy, &page.versions)? {
+                due.entry(profile).or_default().extend(versions);
+            }
+            drop(view);
+            examined.add(page.examined.into());
+            next = page.next;
+            cx.yield_to_clients(reading).await;
+            if due.is_empty() {
+                first_due = policy.first_day(page.versions.iter().filter_map(|it| it.next_transition(&policy)));
+                break;
+            }
+            pages += 1;
+        }
+        let mut skipped = 0;
+        for (profile, versions) in due {
+            let mut round = self.round(cx, bucket, profile, versions).await?;
+            for _ in 1..ROUNDS_MAX {
+                if round.has_moves {
+                    round = self.round(cx, bucket, profile, round.again).await?;
+                }
+            }
+            skipped += round.skipped;
+        }
+        status.jobs().record_examined(RepairJobKind::Transition, examined, Amount::default(), clock.elapsed());
+        self.skipped.record(bucket, unavailable, skipped, next.is_none());
+        if pages > 0 && next.is_some() {
+            self.pages_per_step = next_step_size(pages, started.elapsed()).min(STEP_PAGES_MAX);
+        }
+        Ok(Visited::Page { examined: Volume { versions: examined.chunks, bytes: examined.bytes }, next, first_due })
+    }
+
+    /// Changes the class of the versions whose extents all have the profile, and moves the extents of the others.
     async fn round(
         &self,
         cx: &Context,
         bucket: BucketId,
         profile: ProfileId,
+        versions: Versions,
+    ) -> Result<Round, Interruption> {
+        let RewriteContext { stripes, status, clock, .. } = &self.context;
+        // A read barrier, so that the views of the batches include the moves of the last round.
+        stripes.client.read().await.map_err(RepairError::from)?;
+        let mut pipeline = Pipeline::new(&self.context, RepairJobKind::Transition);
+        let round = self.start_moves(cx, &mut pipeline, bucket, profile, versions).await;
+        let record =
+            |done| status.jobs().record_examined(RepairJobKind::Transition, Amount::default(), done, clock.elapsed());
+        record(Amount { chunks: 0, ..pipeline.finish().await? });
+        let round = round?;
+        for operations in round.complete.chunks(PAGE) {
+            // A version that was deleted meanwhile is rejected.
+            let outcomes = stripes.client.propose_slice(operations).await.map_err(RepairError::from)?;
+            record(Amount::of(outcomes.iter().filter(|outcome| **outcome == Outcome::Done).count(), 0));
+        }
+        Ok(round)
+    }
+
+    async fn start_moves(
+        &self,
+        cx: &Context,
+        pipeline: &mut Pipeline<'_>,
+        bucket: BucketId,
+        profile: ProfileId,
         mut versions: Versions,
-        done: &mut Amount,
-    ) -> Result<Versions, Interruption> {
-        let stripes = &self.0.stripes;
-        let mut again = Versions::new();
-        let mut has_due = false;
-        let mut complete = Vec::new();
+    ) -> Result<Round, Interruption> {
+        let stripes = &self.context.stripes;
+        let mut round = Round::default();
         // The offset in the first version, and whether it has an outdated extent before that.
         let mut at = 0;
         let mut is_outdated = false;
         while !versions.is_empty() {
-            if let Some(reason) = self.0.wait_reason(cx)? {
+            if let Some(reason) = self.context.wait_reason(cx)? {
                 return Err(Interruption::Waiting(reason));
             }
-            // Wait for the rate limiter first, so that the view is not open meanwhile.
-            if !self.0.admit(0).await {
-                return Err(Interruption::Waiting(PAUSED));
-            }
-            let view = stripes.client.read().await.map_err(RepairError::from)?;
-            let started = Instant::now();
-            let mut batch = Batch::default();
-            let target = self.0.target(bucket, profile)?.ok_or(Interruption::Waiting(NO_DRIVES))?;
+            let target = self.context.target(bucket, profile)?.ok_or(Interruption::Waiting(NO_DRIVES))?;
             if stripes.topology.layout()?.lacks_drives(profile)
-                || self.0.lacks_space(profile, target.geometry.positions())?
+                || self.context.lacks_space(profile, target.geometry.positions())?
             {
                 return Err(Interruption::Waiting(NO_DRIVES));
             }
+            let view = stripes.client.read_stale();
+            let mut batch = self.context.new_batch(target)?;
             while let Some((key, version)) = versions.pop_front() {
                 if let Some(row) = query::version(&view, bucket, &key, VersionChoice::Exactly(version))? {
                     let before = batch.outdated;
@@ -178,22 +269,22 @@ impl Transition {
                         versions.push_front((key, version));
                         break;
                     } else if is_outdated {
-                        again.push_back((key, version));
+                        round.again.push_back((key, version));
                     } else {
-                        complete.push(Operation::Profile(ProfileChange::Transition { bucket, key, version, profile }));
+                        let change = ProfileChange::Transition { bucket, key, version, profile };
+                        round.complete.push(Operation::Profile(change));
                     }
                 }
                 (at, is_outdated) = (0, false);
             }
-            has_due |= !batch.due.is_empty();
-            done.bytes += self.0.move_extents(view, target, &batch).await?.ok_or(Interruption::Waiting(PAUSED))?.bytes;
-            cx.yield_to_clients(started).await;
+            drop(view);
+            round.has_moves |= !batch.due.is_empty();
+            round.skipped += batch.skipped;
+            if let Some(reason) = pipeline.start_batch(target, batch).await? {
+                return Err(Interruption::Waiting(reason));
+            }
+            tokio::task::yield_now().await;
         }
-        if !complete.is_empty() {
-            // A version that was deleted meanwhile is rejected.
-            let outcomes = stripes.client.propose(complete).await.map_err(RepairError::from)?;
-            done.chunks += outcomes.iter().filter(|outcome| **outcome == Outcome::Done).count() as u64;
-        }
-        Ok(if has_due { again } else { Versions::new() })
+        Ok(round)
     }
 }

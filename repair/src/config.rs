@@ -14,7 +14,7 @@ pub struct RepairConfig {
     pub gc_interval: Duration,
     /// Interval between checks for enough inline extents to fill a stripe.
     pub pack_interval: Duration,
-    /// Maximum number of concurrent re-encoding batches, and of stripes being adopted.
+    /// Maximum number of stripes being adopted at a time.
     pub concurrency_max: usize,
     /// Delay after a pass with failures, and between checks of a lease that another daemon holds.
     pub retry_delay: Duration,
@@ -33,7 +33,7 @@ pub struct RepairConfig {
     /// The same delay for other stripes. Also how long the drives must be stable before data returns to the profile's
     /// geometry.
     pub reshape_delay: Duration,
-    /// Interval between scans for stripes to compact. While a drive is low on space, `gc_interval` applies.
+    /// Interval between compactions of the stripes that have lost data. While a drive is low on space, `gc_interval` applies.
     pub compact_interval: Duration,
     /// After each batch, compaction pauses for this many times the batch's duration, unless it has a backlog.
     pub compact_backoff_factor: u32,

@@ -6,8 +6,6 @@
 
 mod packing;
 pub(crate) mod settings_watcher;
-#[doc(hidden)]
-pub mod steps;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -28,28 +26,29 @@ use tokio_util::sync::CancellationToken;
 use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::execute::compact::Compaction;
+use crate::execute::pipeline::Pipeline;
 use crate::execute::profile_change::ProfileChanges;
-use crate::execute::reshape::{self, ReshapeResult};
 use crate::execute::rewrite::RewriteContext;
+use crate::execute::rewriter::Rewriter;
 use crate::execute::worker::MoveWorker;
-use crate::gc::condemn;
+use crate::gc::condemn::{self, OrphanSink};
 use crate::gc::worker::GcWorker;
 use crate::lease::{self, Leadership};
-use crate::plan::{self, Plan, Reshape};
+use crate::plan::{self, PLAN_ORPHANS_MAX, Plan, Reshape};
 use crate::recovery::RECOVERING;
 use crate::recovery::adoption::Adopter;
 use crate::scan::damage::DamageSet;
 use crate::scan::drive_timers::DriveStateTimers;
 use crate::scan::faults::FaultQueue;
+use crate::scan::reshapes::ReshapeCursor;
 use crate::scan::{self, ScanInput};
 use crate::status::StatusTracker;
 use crate::status::health::count::count_after_scans;
-use crate::status::jobs::{Amount, PAUSED, RepairJobKind};
+use crate::status::jobs::{PAUSED, RepairJobKind};
 use crate::stream::RepairStream;
 use crate::supervise::{LivenessMap, Supervisor};
 use crate::throttle::peers::{self, RepairPeers};
 use crate::throttle::{RateLimiter, Urgency};
-use steps::run_steps;
 
 /// After a pass that left work undone, wait at least this many times the duration of the last scan. Retries should be
 /// prompt without spending most of the time scanning.
@@ -94,7 +93,12 @@ impl RepairDaemon {
         let reader = StripeReader::new(drives.clone(), pool.clone(), faults.clone()).uncached();
         let stripes = StripePlacer::new(client.clone(), drives.clone(), pool.clone(), reader, clock.clone());
         let stripes = Arc::new(stripes);
+        let rewriter =
+            Rewriter::new(stripes.clone(), deps.worker.clone(), deps.peers.clone(), faults.clone(), status.clone());
         let context = RewriteContext {
+            rewriter: Arc::new(rewriter),
+            precedence: Arc::default(),
+            stop: stop.clone(),
             stripes: stripes.clone(),
             status: status.clone(),
             limiter: deps.limiter.clone(),
@@ -124,6 +128,7 @@ impl RepairDaemon {
             deps: deps.clone(),
             stripes: stripes.clone(),
             config: config.clone(),
+            precedence: context.precedence.clone(),
             wake: wake_stream.clone(),
             request_scan: wake.clone(),
             stop: stop.clone(),
@@ -155,12 +160,13 @@ impl RepairDaemon {
             cx: runner.register(catalog::SCAN),
             wake_stream,
             deps,
-            stripes,
+            context: context.clone(),
             config,
             wake: wake.clone(),
             stop: stop.clone(),
             drive_timers: DriveStateTimers::default(),
             scan_duration: Duration::ZERO,
+            has_more_orphans: false,
         };
         runner.supervise(main_loop.cx.clone(), main_loop, MainLoop::run);
         Self { wake, runner, context }
@@ -212,7 +218,7 @@ fn start_helpers(runner: &Runner, deps: &RepairDeps, config: &RepairConfig, woke
 struct MainLoop {
     cx: Context,
     deps: RepairDeps,
-    stripes: Arc<StripePlacer>,
+    context: RewriteContext,
     config: RepairConfig,
     wake: Arc<Notify>,
     wake_stream: Arc<Notify>,
@@ -221,6 +227,8 @@ struct MainLoop {
     /// The duration of the last scan. The whole pass is not measured: it may have waited for a metadata leader, and
     /// that must not be multiplied into the next interval.
     scan_duration: Duration,
+    /// The last pass has condemned orphans, and found more than fit into its plan.
+    has_more_orphans: bool,
 }
 
 #[derive(Debug)]
@@ -267,9 +275,13 @@ impl MainLoop {
                 Next::Retry
             });
             tracing::debug!(?next, counting = ?self.scan_duration, "repair pass finished");
-            interval = self.config.scan_interval_min.max(self.scan_duration * self.config.scan_backoff_factor);
+            interval = self.scan_interval();
             retry = self.config.retry_delay.max(self.scan_duration * RETRY_BACKOFF_FACTOR);
         }
+    }
+
+    fn scan_interval(&self) -> Duration {
+        self.config.scan_interval_min.max(self.scan_duration * self.config.scan_backoff_factor)
     }
 
     /// Waits until the next pass is due.
@@ -284,6 +296,7 @@ impl MainLoop {
 
     /// Runs one scan and executes its plan.
     async fn pass(&mut self) -> Result<Next, RepairError> {
+        let has_more_orphans = std::mem::take(&mut self.has_more_orphans);
         let deps = &self.deps;
         // If the lease cannot be checked, clear the status so that stale figures are not trusted.
         let leadership =
@@ -323,12 +336,15 @@ impl MainLoop {
                 deps.client.read().await
             }
         };
-        let scan = self.stop.run_until_cancelled(Box::pin(scan::run(open_view, input))).await;
+        let sink = (has_more_orphans && !settings.paused).then(|| OrphanSink::new(deps.client.clone()));
+        let scan = self.stop.run_until_cancelled(Box::pin(scan::run_with_sink(open_view, input, sink.as_ref()))).await;
+        let condemned = sink.map_or(Ok(0), OrphanSink::finish)?;
+        deps.status.update(|progress| progress.orphans_condemned += condemned);
         self.scan_duration = deps.clock.elapsed().since(started);
         let Some(mut scan) = scan.transpose()? else { return Ok(Next::Again) };
         let mut redundancy = scan.redundancy.clone();
         (redundancy.as_of_index, redundancy.as_of) = (Some(index), Some(deps.clock.wall()));
-        // This must precede condemning any orphan from this scan.
+        // This must precede condemning any orphan from this scan's plan.
         // A recovery has recorded its rollback already.
         if !scan.is_recovering && redundancy.quarantine.detect_rollback(&deps.client).await? {
             return Ok(Next::Again);
@@ -354,17 +370,18 @@ impl MainLoop {
             (progress.planned, progress.reshapes_planned) = (scan.rebuildable, scan.plan.reshapes.len() as u64);
         });
         self.wake_stream.notify_one();
-        let truncated = scan.plan.truncated;
+        let truncated = scan.plan.orphans.len() == PLAN_ORPHANS_MAX;
         let balanced = scan.redundancy.drives_unlisted == 0 && scan.is_balanced();
         let unlisted = scan.redundancy.drives_unlisted;
         let due = scan.plan.reshape_due;
-        let done = if settings.paused { self.pause() } else { self.execute(scan.plan).await? };
+        let done = if settings.paused { self.pause() } else { self.execute(scan.plan, scan.more_reshapes).await? };
         if let Some(requested_at) = settings.rebalance.filter(|_| balanced) {
             let done = Operation::ControlRepair(RepairCommand::StopRebalancing(Some(requested_at)));
             // Rejected if rebalancing was requested again in the meantime.
             let outcomes = self.deps.client.propose(vec![done]).await?;
             tracing::info!(?outcomes, "rebalancing is complete");
         }
+        self.has_more_orphans = truncated && done.condemned > 0;
         Ok(match (done, truncated) {
             (PassStats { interrupted: true, .. }, _) => Next::Again,
             (PassStats { reshaped: 1.., .. }, _) | (PassStats { condemned: 1.., .. }, true) => Next::Again,
@@ -380,44 +397,73 @@ impl MainLoop {
         PassStats::default()
     }
 
-    /// Re-encodes a batch once the rate limiter admits it, unless the plan is cancelled first.
-    async fn reshape(&self, batch: &[Reshape], cancel: &CancellationToken) -> ReshapeResult {
-        let urgency = match batch.iter().map(|reshape| reshape.margin).min() {
-            Some(0) => Urgency::Critical,
-            _ => Urgency::Normal,
-        };
-        let admitted = self.deps.limiter.admit(batch.iter().map(Reshape::peak_bytes).sum(), urgency);
-        match cancel.run_until_cancelled(admitted).await {
-            Some(Ok(())) => {
-                let _memory = self.deps.worker.memory.acquire(batch.iter().map(Reshape::memory_bytes).sum()).await;
-                reshape::reshape(&self.stripes, batch).await
+    /// Executes a plan, and then those of the cursor until the next scan is due.
+    async fn execute(&self, mut plan: Plan, mut more: Option<Box<ReshapeCursor>>) -> Result<PassStats, RepairError> {
+        let RepairDeps { client, drives, status, .. } = &self.deps;
+        let started = Instant::now();
+        let mut done = PassStats::default();
+        loop {
+            if let Err(error) = plan::check(&plan) {
+                tracing::error!(%error, "a repair plan failed validation and was not executed; this is a bug");
+                status.update(|progress| progress.last_failure = Some(error.to_string()));
+                self.cx.count_failure(&error.to_string());
+                return Ok(PassStats { failed: 1, ..done });
             }
-            Some(Err(_)) | None => ReshapeResult::default(),
+            let before = done.reshaped;
+            self.reshape(plan.reshapes, &mut done).await?;
+            if done.interrupted {
+                return Ok(done);
+            }
+            let condemned = condemn::condemn(client, &plan.orphans).await?;
+            status.update(|progress| progress.orphans_condemned += condemned);
+            done.condemned += condemned;
+            let continues = done.reshaped > before && started.elapsed() < self.scan_interval();
+            let Some(cursor) = more.as_mut().filter(|_| continues) else { return Ok(done) };
+            let unavailable = status.unavailable();
+            plan = tokio::select! {
+                biased;
+                () = self.interrupted() => return Ok(PassStats { interrupted: true, ..done }),
+                plan = cursor.next_plan(client, drives, &unavailable) => plan?,
+            };
+            status.update(|progress| progress.reshapes_planned = plan.reshapes.len() as u64);
         }
     }
 
-    async fn execute(&self, plan: Plan) -> Result<PassStats, RepairError> {
-        if let Err(error) = plan::check(&plan) {
-            tracing::error!(%error, "a repair plan failed validation and was not executed; this is a bug");
-            self.deps.status.update(|progress| progress.last_failure = Some(error.to_string()));
-            self.cx.count_failure(&error.to_string());
-            return Ok(PassStats { failed: 1, ..PassStats::default() });
+    /// After an interruption no further batch starts, and the others finish.
+    async fn reshape(&self, reshapes: Vec<Reshape>, done: &mut PassStats) -> Result<(), RepairError> {
+        if reshapes.is_empty() {
+            return Ok(());
         }
-        let mut done = PassStats::default();
-        let cancel = CancellationToken::new();
-        let concurrency = self.config.concurrency_max;
-        if !plan.reshapes.is_empty() {
-            self.deps.status.jobs().begin(RepairJobKind::Recode, self.deps.clock.elapsed());
-            let reshape = async |batch: Vec<Reshape>| (batch.len(), self.reshape(&batch, &cancel).await);
-            let on_done = |(stripes, reshaped)| self.record_reshape(&mut done, stripes, &reshaped);
-            run_steps(plan::batches(plan.reshapes), concurrency, &cancel, self.interrupted(), reshape, on_done).await;
+        self.deps.status.jobs().begin(RepairJobKind::Recode, self.deps.clock.elapsed());
+        let mut pipeline = Pipeline::new(&self.context, RepairJobKind::Recode);
+        tokio::select! {
+            biased;
+            () = self.interrupted() => done.interrupted = true,
+            started = self.start_reshapes(&mut pipeline, reshapes) => started?,
         }
-        if cancel.is_cancelled() {
-            return Ok(PassStats { interrupted: true, ..done });
+        done.reshaped += pipeline.drain().await.chunks;
+        done.failed += pipeline.failures.len() as u64;
+        pipeline.failures.iter().for_each(|error| self.record_failure(error));
+        Ok(())
+    }
+
+    async fn start_reshapes(&self, pipeline: &mut Pipeline<'_>, reshapes: Vec<Reshape>) -> Result<(), RepairError> {
+        let precedence = &self.context.precedence;
+        for batch in plan::batches(reshapes) {
+            let urgency = if batch.iter().any(|it| it.margin == 0) { Urgency::Critical } else { Urgency::Normal };
+            let gains_redundancy = batch.iter().any(|it| it.to.tolerance() > usize::from(it.margin));
+            // Waiting would delay the next scan, so other stripes yield by going one batch at a time.
+            if !gains_redundancy && precedence.wait_reason(None).is_some() {
+                pipeline.drain().await;
+            }
+            if !pipeline.start_stripes(&batch, urgency).await? {
+                break;
+            }
+            if gains_redundancy && pipeline.moved.chunks > 0 {
+                precedence.claim_for_repair();
+            }
         }
-        done.condemned = condemn::condemn(&self.deps.client, &plan.orphans).await?;
-        self.deps.status.update(|progress| progress.orphans_condemned += done.condemned);
-        Ok(done)
+        Ok(())
     }
 
     /// Completes when the rest of a plan should be abandoned: the daemon is stopping, or the drives or settings have
@@ -428,20 +474,6 @@ impl MainLoop {
             () = self.stop.cancelled() => {}
             () = self.wake.notified() => {}
         }
-    }
-
-    fn record_reshape(&self, done: &mut PassStats, planned: usize, reshaped: &ReshapeResult) {
-        done.reshaped += reshaped.extents;
-        done.failed += reshaped.failures.len() as u64;
-        reshaped.failures.iter().for_each(|error| self.record_failure(error));
-        let amount = Amount { chunks: reshaped.stripes, bytes: reshaped.bytes };
-        self.deps.status.jobs().record_done(RepairJobKind::Recode, amount, self.deps.clock.elapsed());
-        self.deps.status.update(|progress| {
-            progress.reshapes_planned = progress.reshapes_planned.saturating_sub(planned as u64);
-            progress.stripes_reshaped += reshaped.stripes;
-            progress.extents_reshaped += reshaped.extents;
-            progress.bytes_reshaped += reshaped.bytes;
-        });
     }
 
     fn record_failure(&self, error: &RepairError) {

@@ -35,6 +35,17 @@ pub struct Reshape {
 }
 
 impl Reshape {
+    pub(crate) fn without_size(
+        stripe: StripeId,
+        row: StripeRow,
+        missing: &[u8],
+        unreachable: &[u8],
+        to: Geometry,
+    ) -> Self {
+        let margin = row.shape.geometry.margin(missing.iter().chain(unreachable).copied()).max(0) as u8;
+        Self { stripe, row, margin, extents: 0, bytes: 0, to }
+    }
+
     /// Least redundancy first, then oldest.
     fn rank(&self) -> (u8, StripeId) {
         (self.margin, self.stripe)
@@ -43,11 +54,6 @@ impl Reshape {
     /// Whether it has less redundancy than its geometry provides.
     pub fn is_degraded(&self) -> bool {
         usize::from(self.margin) < self.row.shape.geometry.tolerance()
-    }
-
-    /// The memory needed for the old stripe's data and the new chunks.
-    pub fn memory_bytes(&self) -> u64 {
-        self.row.shape.data_bytes() + self.peak_bytes()
     }
 
     /// The disk space of the new chunks. The old ones are freed later by garbage collection.
@@ -63,7 +69,7 @@ pub struct Plan {
     /// The time until the next delayed re-encoding is due, if any.
     pub reshape_due: Option<Duration>,
     pub orphans: Vec<Orphan>,
-    /// Whether more work was found than fits. The next pass plans the rest.
+    /// Whether more work was found than fits.
     pub truncated: bool,
 }
 

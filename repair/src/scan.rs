@@ -35,6 +35,7 @@ mod inventory;
 pub(crate) mod probe;
 pub mod quarantine;
 pub mod reporting;
+pub(crate) mod reshapes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -54,12 +55,14 @@ use futures::future::join_all;
 use self::drive_numbers::DriveNumbers;
 use self::garbage::{GARBAGE_SET_MAX, GarbageSet};
 use self::inventory::{DriveScanner, Range, RangeContents, last_name, names_by_drive};
+use self::reshapes::ReshapeCursor;
 use crate::config::RepairConfig;
 use crate::error::RepairError;
-use crate::plan::geometry::{GeometryPolicy, StripeAction};
+use crate::gc::condemn::OrphanSink;
+use crate::plan::geometry::{GeometryPolicy, StripeAction, is_sufficient};
 use crate::plan::relocation::Relocator;
 use crate::plan::space::{self, DriveHeadroom};
-use crate::plan::{Orphan, Plan, Reshape};
+use crate::plan::{Orphan, PLAN_RESHAPES_MAX, Plan, Reshape};
 use crate::recovery::RECOVERING;
 use crate::scan::drive_timers::DriveStateTimers;
 use crate::status::Redundancy;
@@ -116,6 +119,10 @@ pub struct ScanResult {
     pub recode_wait_reason: Option<String>,
     /// Whether a recovery is unfinished. The plan is then empty.
     pub is_recovering: bool,
+    /// Finds the re-encodings that did not fit into the plan, if there are any.
+    pub(crate) more_reshapes: Option<Box<ReshapeCursor>>,
+    /// The margins of all stripes that are due to be re-encoded.
+    reshape_margins: BTreeSet<u8>,
 }
 
 #[derive(Debug)]
@@ -159,7 +166,20 @@ impl<'a> ScanState<'a> {
 }
 
 /// Scans all stripes. `open_view` is called for each range, and must return rows that are no older than before.
-pub async fn run<R, F>(mut open_view: impl FnMut() -> F, input: ScanInput<'_>) -> Result<ScanResult, RepairError>
+pub async fn run<R, F>(open_view: impl FnMut() -> F, input: ScanInput<'_>) -> Result<ScanResult, RepairError>
+where
+    R: RowSource + Sync,
+    F: Future<Output = Result<R, ReadError>>,
+{
+    run_with_sink(open_view, input, None).await
+}
+
+/// With a `sink`, orphans go there instead of into the plan.
+pub(crate) async fn run_with_sink<R, F>(
+    mut open_view: impl FnMut() -> F,
+    input: ScanInput<'_>,
+    sink: Option<&OrphanSink>,
+) -> Result<ScanResult, RepairError>
 where
     R: RowSource + Sync,
     F: Future<Output = Result<R, ReadError>>,
@@ -195,6 +215,7 @@ where
             }
         };
         result.is_recovering |= RecoveryRow::unfinished(rows)?.is_some();
+        let sink = sink.filter(|_| !result.is_recovering);
         let in_use = scanners.iter().filter(|(_, scanner)| *scanner != DriveScanner::Lost).count();
         let pages = in_use.div_ceil(DRIVES_PER_PAGE).clamp(1, PAGES_MAX);
         let (page, more) = stripe_pages(rows, after, pages).await?;
@@ -205,7 +226,7 @@ where
         let expected_by_drive = names_by_drive(&page, &placed, scanners.len());
         let comparisons = scanners.iter_mut().zip(expected_by_drive).map(|((drive, scanner), expected)| {
             let (drive, garbage, timeout) = (*drive, &garbage, config.drive_timeout);
-            async move { scanner.scan_range(drives, drive, range, expected, (rows, garbage), timeout).await }
+            async move { scanner.scan_range(drives, drive, range, expected, (rows, garbage, sink), timeout).await }
         });
         let mut contents = join_all(comparisons).await.into_iter().collect::<Result<Vec<RangeContents>, _>>()?;
         // The last slot is for positions on unknown drives.
@@ -251,23 +272,25 @@ where
     if result.is_recovering {
         result.plan.orphans.clear();
     }
-    if result.redundancy.drives_unlisted > 0 || result.is_recovering {
-        // An unresponsive drive will soon return or be declared lost. Do not move data to suit the interim layout.
-        // During a recovery nodes are still joining, and no old copy would be freed.
-        // Data that only the open files of detached drives keep readable cannot wait.
-        let is_rescue = |reshape: &Reshape| {
-            reshape.margin == 0 && policy.as_ref().is_some_and(|policy| policy.has_detached(&reshape.row))
-        };
-        // Nor should data without any parity.
-        let is_recovering = result.is_recovering;
-        result
-            .plan
-            .reshapes
-            .retain(|reshape| is_rescue(reshape) || (space::gains_first_parity(reshape) && !is_recovering));
-    }
+    let (policy, state) = policy.zip(known).expect("at least one range was scanned");
+    let ScanState { states, layout, rebalances, .. } = state;
+    let headroom = headroom(rows, drives, policy.usable().iter().copied())?;
+    let is_unaffected = |profile: &ProfileId| {
+        let responding = scanners.iter().filter(|(_, it)| *it == DriveScanner::Responding).map(|(drive, _)| *drive);
+        let (_, selected) = layout.select(*profile, responding.filter(|it| policy.usable().contains(it)).collect(), 0);
+        selected.count() >= layout.geometry(*profile).positions()
+            && is_sufficient(&layout, *profile, states.keys().copied(), &selected)
+    };
+    let profiles = query::profiles(rows)?.into_iter().map(|(profile, _)| profile);
+    let unaffected = (result.redundancy.drives_unlisted > 0).then(|| profiles.filter(is_unaffected).collect());
+    let margins = std::mem::take(&mut result.reshape_margins);
+    let is_recovering = result.is_recovering;
+    let cursor =
+        ReshapeCursor { policy, layout, rebalances, is_recovering, unaffected, margins, after: None, left: Vec::new() };
+    let has_more = result.plan.reshapes.len() == PLAN_RESHAPES_MAX;
+    result.plan.reshapes.retain(|reshape| cursor.admits(reshape));
+    result.more_reshapes = has_more.then(|| Box::new(cursor));
     load_live_sizes(rows, &mut result.plan.reshapes).await?;
-    let usable = policy.iter().flat_map(GeometryPolicy::usable).copied();
-    let headroom = headroom(rows, drives, usable)?;
     let left = space::limit(&mut result.plan, &headroom);
     result.redundancy.stripes_needing_a_drive += left.iter().filter(|reshape| reshape.is_degraded()).count() as u64;
     result.recode_wait_reason = match (any_due, result.plan.reshapes.is_empty()) {
@@ -348,10 +371,8 @@ impl ScanResult {
         let ScanState { states, draining, layout, rebalances, .. } = state;
         let (rebalance, is_misplaced) = (rebalances.then_some(layout), layout.is_misplaced(row));
         self.redundancy.stripes_misplaced += u64::from(is_misplaced);
-        let stronger = policy.with_more_parity(row);
-        let wanted =
-            stronger.or_else(|| (is_misplaced && *rebalances).then(|| policy.narrowed_to_class(row)).flatten());
-        if !self.plan_repair(policy, id, row, &missing, &unreachable, wanted)
+        let action = policy.action(row, &missing, &unreachable, is_misplaced && *rebalances);
+        if !self.plan_repair(policy, id, row, &missing, &unreachable, action)
             && let Some((why, moves)) =
                 (Relocator { states, draining, usable: policy.usable(), rebalance }).moves(id, row)
         {
@@ -409,8 +430,7 @@ impl ScanResult {
         }
     }
 
-    /// Counts a stripe and plans its re-encoding. Returns whether it needs that or a rebuild now. If it is intact, it gets the
-    /// `wanted` geometry without a delay.
+    /// Counts a stripe and plans its re-encoding. Returns whether it needs that or a rebuild now.
     fn plan_repair(
         &mut self,
         policy: &GeometryPolicy,
@@ -418,16 +438,14 @@ impl ScanResult {
         row: &StripeRow,
         missing: &[u8],
         unreachable: &[u8],
-        wanted: Option<Geometry>,
+        action: StripeAction,
     ) -> bool {
         let geometry = row.shape.geometry;
-        let Self { redundancy, plan, backlog, rebuildable, .. } = self;
+        let Self { redundancy, plan, backlog, rebuildable, reshape_margins, .. } = self;
         redundancy.count(geometry, missing, unreachable);
         if missing.is_empty() && unreachable.is_empty() && policy.is_reshaped(row) {
             redundancy.stripes_reshaped += 1;
         }
-        let wanted = wanted.filter(|_| missing.len() + unreachable.len() == 0);
-        let action = wanted.map_or_else(|| policy.decide(row, missing, unreachable), StripeAction::Reshape);
         match action {
             StripeAction::Rebuild | StripeAction::NeedsDrive { .. } => {
                 backlog.count(RepairJobKind::Rebuild, Amount::of(missing.len(), row.shape.chunk_bytes));
@@ -442,8 +460,9 @@ impl ScanResult {
             StripeAction::Rebuild => *rebuildable += missing.len() as u64,
             StripeAction::Reshape(to) => {
                 redundancy.stripes_to_reshape += 1;
-                let margin = geometry.margin(missing.iter().chain(unreachable).copied()).max(0) as u8;
-                plan.reshape(Reshape { stripe: id, row: row.clone(), margin, extents: 0, bytes: 0, to });
+                let reshape = Reshape::without_size(id, row.clone(), missing, unreachable, to);
+                reshape_margins.insert(reshape.margin);
+                plan.reshape(reshape);
             }
             StripeAction::Deferred { after, rebuild } => {
                 redundancy.stripes_to_reshape += 1;

@@ -37,9 +37,10 @@ use crate::plan::relocation::StripeMove;
 use crate::scan::PAGE;
 use crate::scan::damage::chunk_at;
 use crate::status::jobs::{Amount, RepairJobKind};
+use crate::throttle::precedence::Precedence;
 
 /// How long a stopping daemon waits for its moves. Those that are abandoned leave orphans.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct RepairStream {
@@ -47,6 +48,7 @@ pub(crate) struct RepairStream {
     pub deps: RepairDeps,
     pub stripes: Arc<StripePlacer>,
     pub config: RepairConfig,
+    pub precedence: Arc<Precedence>,
     /// Notified when the lease is taken, a scan has finished or the settings have changed.
     pub wake: Arc<Notify>,
     /// Requests a reconciliation scan, which updates the status.
@@ -236,6 +238,9 @@ impl RepairStream {
                 if !mover.can_start(&planned) {
                     self.record_no_drive(job, amount.chunks);
                 } else if let Some(delay) = self.deps.limiter.try_admit(amount.bytes, priority.urgency())? {
+                    if job == RepairJobKind::Rebuild {
+                        self.precedence.claim_for_repair();
+                    }
                     return Ok(Some(delay));
                 } else {
                     if round.jobs.insert(job) {
@@ -274,6 +279,7 @@ impl RepairStream {
                     self.cx.report(&Step::More);
                     status.jobs().record_done(job, Amount { chunks: 1, bytes }, self.deps.clock.elapsed());
                     if job == RepairJobKind::Rebuild {
+                        self.precedence.claim_for_repair();
                         status.update(|progress| {
                             progress.planned = progress.planned.saturating_sub(1);
                             progress.positions_moved += 1;

@@ -11,6 +11,7 @@ mod deletion;
 pub mod headroom;
 pub mod memory;
 pub mod peers;
+pub(crate) mod precedence;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Reports every change of a stripe's row to observers in this process.
+//! Reports every change of a stripe's rows to observers in this process.
 
 use std::sync::Weak;
 
@@ -10,7 +10,10 @@ use cairn_state_machine::Table;
 pub trait StripeObserver: Send + Sync {
     /// A row was written, or deleted if `value` is `None`. New views include the change already, and a linearizable read
     /// that must include it has not returned yet.
-    fn changed(&self, key: &[u8], value: Option<&Bytes>);
+    fn changed(&self, _key: &[u8], _value: Option<&Bytes>) {}
+
+    /// The same for the row that counts a stripe's live data.
+    fn live_changed(&self, _key: &[u8], _value: Option<&Bytes>) {}
 
     /// A snapshot has replaced all rows.
     fn replaced(&self);
@@ -33,6 +36,9 @@ impl StripeObservers {
     pub(crate) fn notify(&self, effects: &[(Bytes, Option<Bytes>)]) {
         for (key, value) in effects.iter().filter(|(key, _)| key.first() == Some(&(Table::Stripe as u8))) {
             self.observers().iter().filter_map(Weak::upgrade).for_each(|it| it.changed(key, value.as_ref()));
+        }
+        for (key, value) in effects.iter().filter(|(key, _)| key.first() == Some(&(Table::StripeLive as u8))) {
+            self.observers().iter().filter_map(Weak::upgrade).for_each(|it| it.live_changed(key, value.as_ref()));
         }
     }
 

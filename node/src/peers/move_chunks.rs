@@ -1,20 +1,23 @@
-//! The RPC with which the repair leader has a node rebuild or copy chunks onto its own drives (ADR 0084).
+//! The RPCs with which the repair leader has a node rebuild or copy chunks onto its own drives (ADR 0084), or rewrite a stripe (ADR 0127).
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use cairn_cluster::message::AUTHENTICATED_BYTES_MAX;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
-use cairn_cluster::{Call, CallError, Class, Liveness, Members, Pool, RemoteDrive, Service, ServiceId};
-use cairn_core::{Drives, NodeId, StripeId, StripeShape, watch};
+use cairn_cluster::{Call, CallError, Class, Liveness, Members, Payload, Pool, RemoteDrive, Service, ServiceId};
+use cairn_core::{DriveId, Drives, NodeId, StripeId, StripeShape, watch};
 use cairn_erasure::{ChunkLocation, StripePlacement};
 use cairn_repair::execute::dispatch::BATCH_TIMEOUT;
+use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use cairn_repair::execute::worker::{BATCH_TASKS_MAX, BatchReport, MoveTask, MoveWorker, TaskError};
 use cairn_repair::throttle::peers::WorkerError;
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::peers::rpc::MOVE_CHUNKS;
+use crate::peers::rpc::{MOVE_CHUNKS, REWRITE};
 
 /// The stripe, its shape, each source with its node, the position, the target, and the copy timeout in milliseconds.
 type WireTask = (StripeId, StripeShape, Vec<(PlacedChunk, NodeId)>, u8, PlacedChunk, Option<u64>);
@@ -65,17 +68,43 @@ fn decode_report(bytes: &[u8]) -> Option<BatchReport> {
     Some(BatchReport { results: results.into_iter().map(decode).collect(), faults })
 }
 
-/// Calls a node's worker, and gives up as soon as the node is suspected.
 pub(super) async fn call(
     pool: &Pool,
-    mut members: watch::Receiver<Arc<Members>>,
+    members: watch::Receiver<Arc<Members>>,
     node: NodeId,
     tasks: &[MoveTask],
 ) -> Result<BatchReport, WorkerError> {
+    let call = Call::new(ServiceId::CONTROL, MOVE_CHUNKS, encode_tasks(tasks));
+    send(pool, members, node, call, |head| decode_report(head).filter(|report| report.results.len() == tasks.len()))
+        .await
+}
+
+pub(super) async fn rewrite(
+    pool: &Pool,
+    members: watch::Receiver<Arc<Members>>,
+    node: NodeId,
+    task: &RewriteTask,
+) -> Result<RewriteReport, WorkerError> {
+    let body = minicbor::to_vec(task).expect("encoding to memory cannot fail");
+    // Sending that much inline data costs nearly as much as sending the chunks.
+    if body.len() > AUTHENTICATED_BYTES_MAX {
+        return Err(WorkerError::RunLocally);
+    }
+    let call = Call::new(ServiceId::CONTROL, REWRITE, Bytes::new()).with_body(Payload::Authenticated(body.into()));
+    send(pool, members, node, call, |head| minicbor::decode(head).ok()).await
+}
+
+/// Calls a node's worker, and gives up as soon as the node is suspected.
+async fn send<T>(
+    pool: &Pool,
+    mut members: watch::Receiver<Arc<Members>>,
+    node: NodeId,
+    call: Call,
+    decode: impl FnOnce(&[u8]) -> Option<T>,
+) -> Result<T, WorkerError> {
     if node == pool.node() {
         return Err(WorkerError::RunLocally);
     }
-    let call = Call::new(ServiceId::CONTROL, MOVE_CHUNKS, encode_tasks(tasks));
     let down = async { members.wait_for(|members| members.liveness(node) != Liveness::Alive).await.map(drop) };
     let response = tokio::select! {
         biased;
@@ -83,8 +112,7 @@ pub(super) async fn call(
         response = pool.call(node, Class::Bulk, call, BATCH_TIMEOUT) => response,
     };
     match response {
-        Ok(response) => decode_report(&response.head)
-            .filter(|report| report.results.len() == tasks.len())
+        Ok(response) => decode(&response.head)
             .ok_or_else(|| WorkerError::Failed(format!("node {node} returned a malformed report"))),
         // It runs an older release, or is still starting.
         Err(CallError::Declined(..)) => Err(WorkerError::RunLocally),
@@ -109,10 +137,10 @@ pub struct SourceDrives {
 }
 
 impl SourceDrives {
-    /// Adds a task's remote sources to the worker's set. Those on nodes that are down are removed, so that reads fail at once.
-    fn connect(&self, task: &MoveTask) {
+    /// Adds a task's remote drives to the worker's set. Those on nodes that are down are removed, so that reads fail at once.
+    fn connect(&self, drives: impl IntoIterator<Item = (DriveId, NodeId)>) {
         let members = self.members.borrow().clone();
-        for (&ChunkLocation { drive, .. }, &node) in task.sources.positions.iter().zip(&task.nodes) {
+        for (drive, node) in drives {
             if self.local.get(drive).is_ok() {
                 continue;
             }
@@ -125,12 +153,29 @@ impl SourceDrives {
     }
 }
 
+impl MoveService {
+    async fn rewrite(&self, body: Payload) -> Result<Reply, ServiceError> {
+        let Payload::Authenticated(body) = body else { return Err(Declined::InvalidArguments.into()) };
+        let task = minicbor::decode(&body).ok().filter(RewriteTask::is_valid).ok_or(Declined::InvalidArguments)?;
+        drop(body);
+        if let Some(sources) = &self.sources {
+            sources.connect(task.nodes.clone());
+        }
+        Ok(Reply::head(minicbor::to_vec(self.worker.rewrite(&task).await).expect("encoding to memory cannot fail")))
+    }
+}
+
 impl Service for MoveService {
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
+        if request.method == REWRITE {
+            return self.rewrite(request.body).boxed();
+        }
         async move {
             let tasks = decode_tasks(&request.head).ok_or(Declined::InvalidArguments)?;
             if let Some(sources) = &self.sources {
-                tasks.iter().for_each(|task| sources.connect(task));
+                for task in &tasks {
+                    sources.connect(task.sources.positions.iter().map(|it| it.drive).zip(task.nodes.iter().copied()));
+                }
             }
             Ok(Reply::head(encode_report(self.worker.run(&tasks).await)))
         }
@@ -140,7 +185,7 @@ impl Service for MoveService {
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::{DriveId, SessionId, WriteId};
+    use cairn_core::{SessionId, WriteId};
 
     use super::*;
 

@@ -13,6 +13,7 @@ use cairn_cluster::{Call, Class, Liveness, Members, Pool, Service, ServiceId};
 use cairn_core::latency::ClientLatencyReport;
 use cairn_core::{LogIndex, NodeId, StripeId, WriteId, watch};
 use cairn_metadata::Client;
+use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use cairn_repair::execute::worker::{BatchReport, MoveTask};
 use cairn_repair::scan::damage::{DamageRecord, DamageSet, Position};
 use cairn_repair::status::jobs::Amount;
@@ -172,6 +173,10 @@ impl RepairPeers for RepairClient {
         tasks: &'a [MoveTask],
     ) -> BoxFuture<'a, Result<BatchReport, WorkerError>> {
         move_chunks::call(&self.pool, self.members.clone(), node, tasks).boxed()
+    }
+
+    fn rewrite<'a>(&'a self, node: NodeId, task: &'a RewriteTask) -> BoxFuture<'a, Result<RewriteReport, WorkerError>> {
+        move_chunks::rewrite(&self.pool, self.members.clone(), node, task).boxed()
     }
 
     fn is_reachable(&self, node: NodeId) -> BoxFuture<'_, bool> {

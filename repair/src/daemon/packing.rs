@@ -11,7 +11,7 @@ use cairn_state_machine::rows::repair::RepairSettingsRow;
 use crate::error::RepairError;
 use crate::execute::pack;
 use crate::execute::rewrite::RewriteContext;
-use crate::status::jobs::RepairJobKind;
+use crate::status::jobs::{Amount, RepairJobKind};
 
 pub(super) struct Packing(pub RewriteContext);
 
@@ -19,7 +19,7 @@ impl Job for Packing {
     type Cursor = ();
 
     async fn step(&mut self, _: &Context, _: &mut ()) -> Result<Step, JobError> {
-        Ok(self.pack_one_stripe().await.inspect_err(|error| self.0.status.record_failure(error))?)
+        Ok(self.pack().await.inspect_err(|error| self.0.status.record_failure(error))?)
     }
 
     async fn wait(&mut self) {
@@ -28,8 +28,8 @@ impl Job for Packing {
 }
 
 impl Packing {
-    async fn pack_one_stripe(&self) -> Result<Step, RepairError> {
-        let RewriteContext { stripes, status, clock, .. } = &self.0;
+    async fn pack(&self) -> Result<Step, RepairError> {
+        let RewriteContext { stripes, status, clock, rewriter, .. } = &self.0;
         let rows = stripes.client.read_stale();
         let paused = RepairSettingsRow::get(&rows, &())?.unwrap_or_default().paused;
         status.jobs().set_remaining(RepairJobKind::Pack, pack::due(&rows)?, clock.elapsed());
@@ -37,12 +37,18 @@ impl Packing {
         if paused {
             return Ok(Step::Idle);
         }
-        let packed = pack::pack_stripe(stripes, status).await?;
-        if packed.chunks == 0 {
-            return Ok(Step::Idle);
+        let mut step = Step::Idle;
+        let mut failures = Vec::new();
+        for done in pack::pack_stripes(rewriter).await? {
+            // This is zero if all extents were moved or deleted concurrently. The local rows will catch up.
+            if done.extents > 0 {
+                let packed = Amount { chunks: done.extents, bytes: done.bytes };
+                status.jobs().record_done(RepairJobKind::Pack, packed, clock.elapsed());
+                status.update(|progress| progress.extents_packed += done.extents);
+                step = Step::More;
+            }
+            failures.extend(done.failures);
         }
-        status.jobs().record_done(RepairJobKind::Pack, packed, clock.elapsed());
-        status.update(|progress| progress.extents_packed += packed.chunks);
-        Ok(Step::More)
+        failures.into_iter().next().map_or(Ok(step), Err)
     }
 }

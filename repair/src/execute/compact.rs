@@ -2,7 +2,7 @@
 //!
 //! An object deleted from a packed stripe occupies space until every other object in that stripe is deleted too.
 //! Compaction copies the live extents into new, full stripes by the same steps as re-encoding
-//! ([`crate::execute::reshape`]), with the same crash safety and validation. An old stripe is released with its last
+//! ([`crate::execute::rewriter`]), with the same crash safety and validation. An old stripe is released with its last
 //! live extent.
 //!
 //! ```text
@@ -16,35 +16,40 @@
 //! - **Small**: at most 1 MiB is live. Every stripe costs a row, plus a record and an index entry on each drive, whatever
 //!   its size. Merging reduces the stripe count each time, so it terminates.
 //!
-//! All stripes are scanned at a regular interval. In between, new small stripes are merged as soon as there are many
-//! (`recent`).
+//! The candidates come from a `queue` of the stripes that have changed. They are compacted at a regular interval, so that a stripe
+//! whose objects are all being deleted is not rewritten first, or as soon as there are many.
 //!
-//! Compaction waits while any data is degraded, because rebuilding has priority and degraded reads are expensive.
+//! Compaction waits while chunks are being rebuilt. It skips degraded stripes, because degraded reads are expensive.
 //!
 //! While a drive is low on space, compaction is urgent: it runs whenever the rows or the free space have changed, takes
 //! the stripes with the least live data first, and may use the headroom that other jobs leave to clients.
 
-mod recent;
+mod queue;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
-use cairn_core::units::{KIB, MIB, STRIPE_EXTENTS_MAX};
+use cairn_core::units::{EXTENT_BYTES_MAX, KIB, MIB, STRIPE_EXTENTS_MAX};
 use cairn_core::{LogIndex, MonotonicTime, StripeId};
 use cairn_jobs::{Context, Cursor, Job, JobError, Step};
-use cairn_placement::{PlaceError, placement_of};
+use cairn_placement::PlaceError;
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::{Row, RowError, RowSource, Table};
+use futures::future::join_all;
 
-use self::recent::RecentStripes;
+use self::queue::{CompactionQueue, List};
 use crate::error::RepairError;
-use crate::execute::reshape;
-use crate::execute::rewrite::RewriteContext;
+use crate::execute::pipeline::Pipeline;
+use crate::execute::rewrite::{DEGRADED, RewriteContext};
+use crate::execute::rewriter::selection::read_toc;
 use crate::plan::{PLAN_RESHAPES_MAX, Reshape, batches, batches_except};
-use crate::scan::{drive_states, scan_table, stripe_page};
+use crate::scan::{PAGE, drive_states, scan_table, stripe_page};
+use crate::status::health::Health;
 use crate::status::jobs::{Amount, RepairJobKind};
+use crate::throttle::Urgency;
 use crate::throttle::headroom::Headroom;
 
 /// A stripe is sparse if at least one part in this many is dead.
@@ -62,7 +67,7 @@ const TINY_BYTES_MAX: u64 = 512 * KIB;
 
 const TINY_MERGED_MIN: usize = 16;
 
-/// With this many small stripes to merge, compaction is behind and does not pause between batches.
+/// With this many stripes to rewrite, compaction is behind: it runs batches concurrently, and does not pause between them.
 const BACKLOG_STRIPES: usize = 4 * MANY_SMALL_STRIPES;
 
 /// After a pass that compacted nothing, the next urgent one waits this many times as long as it took.
@@ -93,16 +98,23 @@ impl Candidates {
         for (id, row) in page {
             let live = sizes.get(&id);
             let live = live.ok_or_else(|| RowError::missing::<StripeLiveRow>(&StripeLiveRow::key(&id)))?;
-            let dead_at_most = row.shape.data_bytes().saturating_sub(live.bytes);
-            // A single large extent is either entirely live or entirely dead.
-            if is_packed(&row) && dead_at_most * DEAD_DIVISOR >= row.shape.data_bytes() {
-                self.sparse.push(candidate(id, row, *live));
-            } else if is_small(live.extents, live.bytes) {
-                self.small.push(candidate(id, row, *live));
-            }
+            self.add(id, row, *live);
         }
         Ok(self.after.is_some() && self.sparse.len() + self.small.len() < PLAN_RESHAPES_MAX)
     }
+
+    fn add(&mut self, id: StripeId, row: StripeRow, live: StripeLiveRow) {
+        // A single large extent is either entirely live or entirely dead.
+        if is_packed(&row) && is_sparse(row.shape.data_bytes(), live.bytes) {
+            self.sparse.push(candidate(id, row, live));
+        } else if is_small(live.extents, live.bytes) {
+            self.small.push(candidate(id, row, live));
+        }
+    }
+}
+
+fn stripe_rows(rows: &impl RowSource, stripe: StripeId) -> Result<Option<(StripeRow, StripeLiveRow)>, RowError> {
+    Ok(StripeRow::get(rows, &stripe)?.zip(StripeLiveRow::get(rows, &stripe)?))
 }
 
 fn candidate(stripe: StripeId, row: StripeRow, live: StripeLiveRow) -> Reshape {
@@ -173,12 +185,14 @@ fn take_fitting(waiting: &mut Vec<Reshape>, space: u64) -> Vec<Reshape> {
 /// Runs a pass at the regular interval, and promptly while drives are low on space.
 pub(crate) struct Compaction {
     context: RewriteContext,
-    recent: RecentStripes,
-    /// `None` if a regular scan is due at once.
+    queue: Arc<CompactionQueue>,
+    /// Only a daemon that has been the leader follows the changes.
+    is_observing: bool,
+    /// `None` if a regular pass is due at once.
     last_regular: Option<MonotonicTime>,
     last_ended: Option<MonotonicTime>,
     backoff: Duration,
-    /// The state in which the last scan of all stripes began. Repeating it in the same state finds nothing new.
+    /// The state in which the last pass began. Repeating it in the same state finds nothing new.
     scanned: Option<(LogIndex, u64)>,
     lacks_space: bool,
 }
@@ -201,17 +215,15 @@ impl Cursor for ScanCursor {
     }
 }
 
-struct PassResult {
-    /// Where the next scan resumes.
-    after: Option<StripeId>,
-    lacks_space: bool,
-}
-
 impl Job for Compaction {
     type Cursor = ScanCursor;
 
     async fn step(&mut self, cx: &Context, cursor: &mut ScanCursor) -> Result<Step, JobError> {
-        let mut has_backlog = self.merge_recent(cx).await.unwrap_or_else(|error| {
+        if !std::mem::replace(&mut self.is_observing, true) {
+            self.context.stripes.client.observe_stripes(Arc::<CompactionQueue>::downgrade(&self.queue));
+        }
+        self.examine_changes().await.inspect_err(|_| self.queue.lock().is_complete = false)?;
+        let mut has_backlog = self.merge_if_many(cx).await.unwrap_or_else(|error| {
             self.context.status.failed(cx, &error);
             false
         });
@@ -219,7 +231,8 @@ impl Job for Compaction {
         Ok(match (has_backlog, self.lacks_space) {
             (true, _) => Step::More,
             (false, true) => Step::Blocked(NO_SPACE.to_owned()),
-            (false, false) => Step::Idle,
+            (false, false) if self.queue.lock().get(List::Waiting).is_empty() => Step::Idle,
+            (false, false) => Step::Blocked(DEGRADED.to_owned()),
         })
     }
 
@@ -230,11 +243,12 @@ impl Job for Compaction {
 }
 
 impl Compaction {
-    /// The first regular scan is due one interval after `daemon_started`.
+    /// The first regular pass is due one interval after `daemon_started`.
     pub(crate) fn new(context: RewriteContext, daemon_started: MonotonicTime) -> Self {
         Self {
             context,
-            recent: RecentStripes::default(),
+            queue: Arc::default(),
+            is_observing: false,
             last_regular: Some(daemon_started),
             last_ended: None,
             backoff: Duration::ZERO,
@@ -253,26 +267,24 @@ impl Compaction {
         let started = clock.elapsed();
         let is_dormant = self.context.stripes.client.idle().is_dormant();
         let regular = self.last_regular.is_none_or(|at| started.since(at) >= config.compact_interval && !is_dormant);
+        let regular = regular || self.queue.lock().get(List::Sparse).len() >= PLAN_RESHAPES_MAX;
         // Rows that cannot be read are reported by the regular pass.
         let state = self.urgent_state(cx, self.lacks_space).ok().flatten();
         let has_changed = state.is_some() && (state != self.scanned || cursor.0.is_some());
         let has_rested = self.last_ended.is_none_or(|at| started.since(at) >= self.backoff);
-        if !(regular || has_changed && has_rested) {
+        if !(regular || has_changed && has_rested) || matches!(self.may_run(cx, state.is_some()), Ok(false)) {
             return false;
         }
         if cursor.0.is_none() {
             self.scanned = state;
         }
         let compacted = status.progress().stripes_compacted;
-        let result = self.pass(cx, cursor.0, regular, state.is_some()).await;
+        let result = self.pass(cx, cursor, regular, state.is_some()).await;
+        self.lacks_space = matches!(result, Ok(true));
         // A regular scan goes on until it has reached the end of the table.
-        let continues = result.as_ref().is_ok_and(|result| result.after.is_some() && !result.lacks_space);
-        self.lacks_space = result.as_ref().is_ok_and(|result| result.lacks_space);
-        match result {
-            Ok(result) if cx.may_continue() => cursor.0 = result.after,
-            // The pass has left some of its candidates.
-            Ok(_) => {}
-            Err(error) => status.failed(cx, &error),
+        let continues = cursor.0.is_some() && matches!(result, Ok(false));
+        if let Err(error) = result {
+            status.failed(cx, &error);
         }
         let ended = clock.elapsed();
         let gained = status.progress().stripes_compacted > compacted;
@@ -284,30 +296,92 @@ impl Compaction {
         if self.lacks_space {
             status.jobs().set_wait_reason(RepairJobKind::Compact, NO_SPACE.to_owned());
         } else {
-            // A later scan finds whatever was left undone.
+            // A later pass finds whatever was left undone.
             status.jobs().set_remaining(RepairJobKind::Compact, Amount::default(), ended);
         }
         regular && continues && gained
     }
 
-    /// Merges the new small stripes if there are many, and returns whether there were. Merging frees almost no space, so it
-    /// waits while drives are low on it.
-    async fn merge_recent(&mut self, cx: &Context) -> Result<bool, RepairError> {
-        let client = &self.context.stripes.client;
-        if client.is_reclaim_urgent() || !self.may_run(cx, false)? {
-            return Ok(false);
-        }
-        while self.recent.scan_page(&client.read_stale())? {
+    /// Sorts the stripes that have changed into the lists of candidates.
+    async fn examine_changes(&self) -> Result<(), RowError> {
+        self.queue.lock().set_unavailable(self.context.status.unavailable());
+        let changed = Vec::from_iter(std::mem::take(self.queue.lock().get(List::Changed)));
+        for page in changed.chunks(PAGE) {
+            let rows = self.context.stripes.client.read_stale();
+            let mut candidates = Candidates::default();
+            for &stripe in page {
+                if let Some((row, live)) = stripe_rows(&rows, stripe)? {
+                    candidates.add(stripe, row, live);
+                }
+            }
+            self.enqueue(&candidates);
             tokio::task::yield_now().await;
         }
-        let Some(small) = self.recent.take_if_many(&client.read_stale())? else { return Ok(false) };
-        let result = self.execute(cx, merges(small), false).await;
+        Ok(())
+    }
+
+    fn enqueue(&self, candidates: &Candidates) {
+        for stripe in &candidates.sparse {
+            self.queue.lock().add(List::Sparse, stripe.stripe);
+        }
+        // Stripes of tiny objects look sparse, and must not wait for the regular pass if there are many.
+        let tiny = candidates.sparse.iter().filter(|it| is_small(it.extents, it.row.shape.data_bytes()));
+        for stripe in candidates.small.iter().chain(tiny) {
+            self.queue.lock().add(List::Small, stripe.stripe);
+        }
+    }
+
+    /// The intact stripes of a list. They stay in it until they have been rewritten.
+    async fn load(&self, list: List) -> Result<Vec<Reshape>, RowError> {
+        let unavailable = self.context.status.unavailable();
+        self.queue.lock().set_unavailable(unavailable.clone());
+        let listed = self.queue.lock().get(list).clone();
+        let rows = self.context.stripes.client.read_stale();
+        let mut intact = Vec::new();
+        for stripe in listed {
+            match stripe_rows(&rows, stripe)? {
+                Some((row, live)) if unavailable.health(stripe, &row) == Health::Intact => {
+                    intact.push(candidate(stripe, row, live));
+                }
+                found => {
+                    let mut queue = self.queue.lock();
+                    queue.get(list).remove(&stripe);
+                    if found.is_some() {
+                        queue.add(List::Waiting, stripe);
+                    }
+                }
+            }
+            tokio::task::consume_budget().await;
+        }
+        Ok(intact)
+    }
+
+    /// The batches of small stripes that are worth merging. Once there are none, no rows are read until the list grows.
+    async fn plan_merges(&self) -> Result<Vec<Vec<Reshape>>, RowError> {
+        if !self.queue.lock().has_new_small {
+            return Ok(Vec::new());
+        }
+        let planned = merges(self.load(List::Small).await?);
+        self.queue.lock().has_new_small = !planned.is_empty();
+        Ok(planned)
+    }
+
+    /// Merges the small stripes if there are many, and returns whether it did. Merging frees almost no space, so it waits while
+    /// drives are low on it.
+    async fn merge_if_many(&self, cx: &Context) -> Result<bool, RepairError> {
+        let are_many = self.queue.lock().get(List::Small).len() >= MANY_SMALL_STRIPES;
+        if !are_many || self.context.stripes.client.is_reclaim_urgent() || !self.may_run(cx, false)? {
+            return Ok(false);
+        }
+        let before = self.context.status.progress().stripes_compacted;
+        let result = self.execute(cx, self.plan_merges().await?, false).await;
+        self.queue.lock().evict_if_long(List::Small);
         self.context.status.jobs().set_remaining(
             RepairJobKind::Compact,
             Amount::default(),
             self.context.clock.elapsed(),
         );
-        result.map(|_| true)
+        result.map(|_| self.context.status.progress().stripes_compacted > before)
     }
 
     /// If compaction is urgent and may run: what its outcome depends on, the rows and the free space.
@@ -320,10 +394,11 @@ impl Compaction {
         Ok((lacked_space || headroom.is_low()).then(|| (index, headroom.free_bytes() / FREE_GRAIN_BYTES)))
     }
 
-    /// An urgent pass does not wait for intact stripes to be re-encoded: that needs the space that compaction frees.
+    /// An urgent pass does not wait for other work: that needs the space that compaction frees.
     fn may_run(&self, cx: &Context, urgent: bool) -> Result<bool, RepairError> {
-        Ok(cx.may_continue()
-            && if urgent { self.context.is_leader_with_intact_data()? } else { self.context.is_idle_leader()? })
+        let RewriteContext { status, precedence, .. } = &self.context;
+        let has_turn = urgent || (status.progress().reshapes_planned == 0 && precedence.wait_reason(None).is_none());
+        Ok(self.context.wait_reason(cx)?.is_none() && has_turn)
     }
 
     fn headroom(&self) -> Result<Headroom, RowError> {
@@ -331,104 +406,115 @@ impl Compaction {
         Ok(Headroom::measure(states.into_iter().map(|(drive, row)| (drive, row.state)), &self.context.stripes.drives))
     }
 
-    /// Scans for candidates and compacts them. Only a regular pass merges small stripes, which frees almost nothing.
+    /// Continues the scan of all stripes, or begins one if the queue is incomplete.
+    async fn scan(&self, cx: &Context, cursor: &mut ScanCursor) -> Result<(), RowError> {
+        if cursor.0.is_none() && std::mem::replace(&mut self.queue.lock().is_complete, true) {
+            return Ok(());
+        }
+        let mut candidates = Candidates { after: cursor.0, ..Candidates::default() };
+        while candidates.scan_page(&self.context.stripes.client.read_stale())? && cx.may_continue() {
+            tokio::task::yield_now().await;
+        }
+        self.enqueue(&candidates);
+        cursor.0 = candidates.after;
+        Ok(())
+    }
+
+    /// Compacts the candidates, and returns whether space was lacking. Only a regular pass merges small stripes, which frees almost
+    /// nothing.
     async fn pass(
         &self,
         cx: &Context,
-        after: Option<StripeId>,
+        cursor: &mut ScanCursor,
         regular: bool,
         urgent: bool,
-    ) -> Result<PassResult, RepairError> {
-        let mut candidates = Candidates { after, ..Candidates::default() };
-        while self.may_run(cx, urgent)? && candidates.scan_page(&self.context.stripes.client.read_stale())? {
-            tokio::task::yield_now().await;
-        }
-        let Candidates { sparse, mut small, after } = candidates;
+    ) -> Result<bool, RepairError> {
+        self.scan(cx, cursor).await.inspect_err(|_| self.queue.lock().is_complete = false)?;
         let mut dead = Vec::new();
-        for stripe in sparse {
+        for stripes in self.load(List::Sparse).await?.chunks(self.context.rewriter.nodes()?.max(1)) {
             if !self.may_run(cx, urgent)? {
-                return Ok(PassResult { after, lacks_space: false });
+                return Ok(false);
             }
-            match self.written_bytes(&stripe).await {
-                Some(written_bytes) if is_sparse(written_bytes, stripe.bytes) => dead.push(stripe),
-                Some(_) if is_small(stripe.extents, stripe.bytes) => small.push(stripe),
-                // The apparent dead space was a large table of contents, or the stripe is unreadable and left to the
-                // reconciliation scan.
-                Some(_) | None => {}
-            }
+            dead.extend(join_all(stripes.iter().map(|stripe| self.confirm(stripe))).await.into_iter().flatten());
         }
         if urgent {
             dead.sort_by_key(|stripe| stripe.bytes * 100 / stripe.row.shape.data_bytes().max(1));
         }
-        let merged = if regular { merges(small) } else { Vec::new() };
-        let planned = batches(dead).into_iter().chain(merged).collect();
-        Ok(PassResult { after, lacks_space: self.execute(cx, planned, urgent).await? })
+        let merged = if regular { self.plan_merges().await? } else { Vec::new() };
+        let result = self.execute(cx, batches(dead).into_iter().chain(merged).collect(), urgent).await;
+        self.queue.lock().evict_if_long(List::Sparse);
+        result
+    }
+
+    /// Returns the stripe if its table of contents shows that it is sparse. The apparent dead space may be that table itself.
+    async fn confirm(&self, planned: &Reshape) -> Option<Reshape> {
+        let stripe = planned.stripe;
+        let toc = read_toc(&self.context.stripes.reader, stripe, &planned.row).await;
+        // An unreadable stripe stays in the queue, and is left to the reconciliation scan.
+        let toc = toc.inspect_err(|error| tracing::debug!(%error, "cannot read a stripe's table of contents")).ok()?;
+        let mut queue = self.queue.lock();
+        if is_sparse(toc.iter().map(|entry| entry.length).sum(), planned.bytes) {
+            queue.get(List::Small).remove(&stripe);
+            return Some(planned.clone());
+        }
+        queue.get(List::Sparse).remove(&stripe);
+        if is_small(planned.extents, planned.bytes) {
+            queue.add(List::Small, stripe);
+        }
+        None
     }
 
     /// Rewrites batches until it is interrupted. Returns whether space was lacking.
     async fn execute(&self, cx: &Context, planned: Vec<Vec<Reshape>>, urgent: bool) -> Result<bool, RepairError> {
+        let RewriteContext { stripes, status, clock, config, rewriter, .. } = &self.context;
         let is_behind = planned.iter().map(Vec::len).sum::<usize>() >= BACKLOG_STRIPES;
         let mut left = Amount::default();
         let mut lacks_space = false;
-        let mut full = BTreeSet::new();
+        let mut stuck = BTreeSet::new();
+        let mut failure = None;
         planned.iter().for_each(|batch| left.add(amount(batch)));
-        self.context.status.jobs().set_remaining(RepairJobKind::Compact, left, self.context.clock.elapsed());
-        for mut waiting in planned {
-            while let Some(first) = waiting.first().filter(|first| !full.contains(&first.row.profile())) {
+        status.jobs().set_remaining(RepairJobKind::Compact, left, clock.elapsed());
+        let mut pipeline = Pipeline::new(&self.context, RepairJobKind::Compact);
+        'plan: for mut waiting in planned {
+            while let Some(first) = waiting.first().filter(|first| !stuck.contains(&(first.row.profile(), first.to))) {
                 let positions = first.to.positions();
-                let headroom =
-                    urgent.then(|| Headroom::of_profile(&self.context.stripes, first.row.profile(), positions));
+                let headroom = urgent.then(|| Headroom::of_profile(stripes, first.row.profile(), positions));
                 let space = headroom.transpose()?.map_or(u64::MAX, |headroom| headroom.chunk_bytes_max(positions));
                 let batch = take_fitting(&mut waiting, space);
                 if batch.is_empty() {
                     lacks_space = true;
                     break;
                 }
-                if !self.may_run(cx, urgent)? || !self.context.admit(batch.iter().map(Reshape::peak_bytes).sum()).await
-                {
-                    return Ok(lacks_space);
+                if !self.may_run(cx, urgent)? || !pipeline.start_stripes(&batch, Urgency::Normal).await? {
+                    break 'plan;
                 }
-                let started = self.context.clock.elapsed();
-                match self.rewrite(&batch).await {
-                    // A later batch may belong to another class of drives.
-                    Err(RepairError::Place(PlaceError::Full)) => {
-                        lacks_space = true;
-                        full.insert(batch[0].row.profile());
+                let started = clock.elapsed();
+                // The free space does not reflect the batches in flight.
+                if !is_behind || space < rewriter.window()? as u64 * EXTENT_BYTES_MAX {
+                    pipeline.drain().await;
+                }
+                if pipeline.failures.is_empty() {
+                    cx.report(&Step::More);
+                }
+                for error in pipeline.failures.drain(..) {
+                    // Other stripes may be readable, and a later batch may need other drives.
+                    if !matches!(error, RepairError::Undecodable { .. } | RepairError::IncompleteToc { .. }) {
+                        stuck.insert((batch[0].row.profile(), batch[0].to));
                     }
-                    other => other.map(|()| cx.report(&Step::More))?,
+                    match error {
+                        RepairError::Place(PlaceError::Full) => lacks_space = true,
+                        error => failure = failure.or(Some(error)),
+                    }
                 }
                 if !is_behind {
-                    cx.sleep(self.context.clock.elapsed().since(started) * self.context.config.compact_backoff_factor)
-                        .await;
+                    cx.sleep(clock.elapsed().since(started) * config.compact_backoff_factor).await;
                 }
             }
         }
-        Ok(lacks_space)
-    }
-
-    async fn rewrite(&self, batch: &[Reshape]) -> Result<(), RepairError> {
-        let done = reshape::reshape(&self.context.stripes, batch).await;
-        if done.stripes > 0 || done.failures.is_empty() {
-            let read = amount(batch);
-            self.context.status.jobs().record_done(RepairJobKind::Compact, read, self.context.clock.elapsed());
-            self.context.status.update(|progress| {
-                progress.stripes_compacted += done.stripes;
-                progress.bytes_compacted += read.bytes.saturating_sub(done.bytes);
-            });
-        }
-        done.failures.into_iter().next().map_or(Ok(()), Err)
-    }
-
-    /// The bytes of extents originally written to a stripe, according to its table of contents.
-    async fn written_bytes(&self, planned: &Reshape) -> Option<u64> {
-        let row: &StripeRow = &planned.row;
-        let places = placement_of(planned.stripe, row);
-        match self.context.stripes.reader.read_toc(&places).await {
-            Ok(toc) => Some(toc.iter().map(|entry| entry.length).sum()),
-            Err(error) => {
-                tracing::debug!(stripe = %planned.stripe, %error, "cannot read a stripe's table of contents");
-                None
-            }
+        match failure.or(pipeline.finish().await.err()) {
+            None => Ok(lacks_space),
+            Some(RepairError::Place(PlaceError::Full)) => Ok(true),
+            Some(error) => Err(error),
         }
     }
 }

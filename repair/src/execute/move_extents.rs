@@ -1,39 +1,35 @@
 //! Moves the extents of versions to a profile, in batches. Profile changes and lifecycle transitions both use this.
-//!
-//! An extent keeps its id and its ciphertext, so nothing that references it changes, no key is needed, and concurrent readers find
-//! it in either location. The move of an extent that was overwritten, deleted or moved in the meantime is rejected individually.
 
-use std::collections::BTreeSet;
+mod skipped;
 
-use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
 use cairn_core::units::{MIB, STRIPE_EXTENTS_MAX};
 use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey, StripeId};
-use cairn_erasure::Origin;
-use cairn_jobs::Context;
-use cairn_metadata::{View, query};
-use cairn_placement::{Packing, PendingExtent, placement_of};
-use cairn_state_machine::operation::ProfileChange;
+use cairn_erasure::{Origin, TocEntry};
+use cairn_metadata::query;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
-use cairn_state_machine::rows::inline::InlineExtentRow;
 use cairn_state_machine::rows::manifest::{ManifestRow, ManifestState};
 use cairn_state_machine::rows::object::{Content, ObjectRow};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::StripeRow;
-use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
+use cairn_state_machine::{Row, RowError, RowSource};
 
+pub use self::skipped::SkippedExtents;
 use crate::error::RepairError;
-use crate::execute::failpoints::Failpoint;
-use crate::execute::pack::read_inline;
-use crate::execute::reshape::read_back;
+use crate::execute::pipeline::Pipeline;
 use crate::execute::rewrite::RewriteContext;
-use crate::recovery::{RECOVERING, is_recovering};
-use crate::status::jobs::Amount;
+use crate::execute::rewriter::selection::Selection;
+use crate::execute::rewriter::{Destination, Rewrite};
+use crate::execute::worker::rewrite::is_large;
+use crate::status::health::{Health, Unavailable};
+use crate::status::jobs::{Amount, PAUSED};
+use crate::throttle::Urgency;
+use crate::throttle::headroom::Headroom;
 
 /// Maximum bytes per batch, unless a single extent is larger.
 const BATCH_BYTES_MAX: u64 = 8 * MIB;
-
-/// A larger extent gets its own stripe.
-const PACKED_BYTES_MAX: u32 = MIB as u32;
 
 /// Maximum lookups per batch, after which the task checks for more urgent work.
 const LOOKUPS_MAX: usize = 4096;
@@ -41,8 +37,7 @@ const LOOKUPS_MAX: usize = 4096;
 /// Number of extents of a large object located at a time.
 const LOCATE_BATCH_MAX: usize = 64;
 
-const INTERRUPTED: &str = "the job was interrupted; see `cairn jobs`";
-const WAITING_FOR_REPAIR: &str = "waiting for degraded data to be repaired first";
+const FAILED: &str = "a stripe could not be rewritten";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {
@@ -53,21 +48,21 @@ pub struct Target {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutdatedExtent {
-    extent: ExtentId,
-    length: u32,
-    /// Its stripe and offset, or `None` if it is inline.
-    place: Option<(StripeId, u64)>,
-    pub key: ObjectKey,
-    /// Its offset within the object.
-    offset: u64,
-    /// Present if the extent is the whole object. Otherwise only its stripe's table of contents has it.
-    origin: Option<Origin>,
+    /// `None` if it is inline.
+    stripe: Option<StripeId>,
+    /// It has an origin if the extent is the whole object. Otherwise only its stripe's table of contents has the full entry.
+    pub entry: TocEntry,
+    is_large: bool,
 }
 
 #[derive(Debug, Default)]
 pub struct Batch {
     /// The extents of these profiles stay.
-    spared: BTreeSet<ProfileId>,
+    pub(super) spared: BTreeSet<ProfileId>,
+    /// Moving the extents of these profiles relieves a drive class that is nearly full.
+    urgent: BTreeSet<ProfileId>,
+    unavailable: Arc<Unavailable>,
+    is_urgent: bool,
     pub due: Vec<OutdatedExtent>,
     seen: BTreeSet<ExtentId>,
     bytes: u64,
@@ -75,16 +70,14 @@ pub struct Batch {
     pub examined: Amount,
     /// How many ranges were found in outdated extents, including the shared ones that cannot move.
     pub outdated: u64,
+    /// How many of those wait because their stripe is degraded.
+    pub skipped: u64,
 }
 
 impl Batch {
-    pub fn sparing(spared: BTreeSet<ProfileId>) -> Self {
-        Self { spared, ..Self::default() }
-    }
-
-    fn accepts(&self, length: u32) -> bool {
-        let small = length <= PACKED_BYTES_MAX && self.bytes + u64::from(length) <= BATCH_BYTES_MAX;
-        self.due.is_empty() || small && self.due.len() < STRIPE_EXTENTS_MAX && self.due[0].length <= PACKED_BYTES_MAX
+    fn accepts(&self, length: u64, is_large: bool) -> bool {
+        let fits = self.bytes + length <= BATCH_BYTES_MAX && self.due.len() < STRIPE_EXTENTS_MAX;
+        self.due.first().is_none_or(|first| fits && !is_large && !first.is_large)
     }
 
     /// Adds a version's outdated extents, starting at byte `at`. Returns the offset at which the batch became full, or
@@ -112,10 +105,12 @@ impl Batch {
             self.lookups += places.len().max(1);
             for place in places {
                 let row: ExtentRow = require(rows, &place.extent)?;
-                let geometry = match row.place {
-                    ExtentPlace::Inline { .. } => None,
-                    ExtentPlace::Stripe { stripe, .. } => Some(require::<StripeRow>(rows, &stripe)?.shape.geometry),
+                let (stripe, offset) = match row.place {
+                    ExtentPlace::Inline { .. } => (None, 0),
+                    ExtentPlace::Stripe { stripe, offset } => (Some(stripe), offset),
                 };
+                let source = stripe.map(|stripe| require::<StripeRow>(rows, &stripe)).transpose()?;
+                let geometry = source.as_ref().map(|source| source.shape.geometry);
                 let differs = row.profile != target.profile || geometry.is_some_and(|now| now != target.geometry);
                 let is_outdated = differs && !self.spared.contains(&row.profile);
                 self.outdated += u64::from(is_outdated);
@@ -125,25 +120,37 @@ impl Batch {
                         || geometry.map_or_else(|| require::<ProfileRow>(rows, &row.profile).map(|it| it.geometry), Ok);
                     Ok((is_copied || row.references > 1) && target.geometry.tolerance() < now()?.tolerance())
                 };
-                if is_outdated && !self.seen.contains(&place.extent) && !is_pinned()? {
-                    if !self.accepts(row.length) {
+                let is_due = is_outdated && !self.seen.contains(&place.extent) && !is_pinned()?;
+                let is_urgent = self.urgent.contains(&row.profile);
+                let health = stripe.zip(source.as_ref()).map(|(id, source)| self.unavailable.health(id, source));
+                // Decoding is expensive, but better than a class that refuses writes.
+                let may_read = health.is_none_or(|it| it == Health::Intact || (is_urgent && it.is_readable()));
+                self.skipped += u64::from(is_due && !may_read);
+                if is_due && may_read {
+                    let length = u64::from(row.length);
+                    let is_large = is_large(length, source.as_ref());
+                    if !self.accepts(length, is_large) {
                         return Ok(Some(at));
                     }
-                    let place_now = match row.place {
-                        ExtentPlace::Inline { .. } => None,
-                        ExtentPlace::Stripe { stripe, offset } => Some((stripe, offset)),
-                    };
-                    let extent = place.extent;
-                    let length = row.length;
-                    let offset = place.object_offset;
                     let is_whole = place.length == row.logical_length() && u64::from(place.length) == attributes.size;
                     let logical_length = row.frames.as_ref().map(|frames| frames.logical_length);
-                    let key = key.clone();
                     let origin =
                         is_whole.then(|| Origin { logical_length, ..Origin::whole(attributes.encryption.is_some()) });
-                    self.due.push(OutdatedExtent { extent, length, place: place_now, key, offset, origin });
-                    self.seen.insert(extent);
-                    self.bytes += u64::from(length);
+                    let entry = TocEntry {
+                        extent: place.extent,
+                        bucket: target.bucket,
+                        key: key.clone(),
+                        version: None,
+                        part: None,
+                        object_offset: place.object_offset,
+                        offset,
+                        length,
+                        origin,
+                    };
+                    self.due.push(OutdatedExtent { stripe, entry, is_large });
+                    self.seen.insert(place.extent);
+                    self.bytes += length;
+                    self.is_urgent |= is_urgent;
                 }
                 at = place.object_offset + u64::from(place.length);
                 self.examined.bytes += u64::from(place.length);
@@ -158,114 +165,56 @@ fn require<R: Row>(rows: &impl RowSource, key: &R::Key) -> Result<R, RowError> {
 }
 
 impl RewriteContext {
-    /// Why no extent may move now, if that is so.
-    pub fn wait_reason(&self, cx: &Context) -> Result<Option<&'static str>, RepairError> {
-        if !cx.may_continue() {
-            return Ok(Some(INTERRUPTED));
-        }
-        if self.is_idle_leader()? {
-            return Ok(None);
-        }
-        Ok(Some(if is_recovering(&self.stripes.client)? { RECOVERING } else { WAITING_FOR_REPAIR }))
-    }
-
     /// The target with the geometry that new stripes get, or `None` if there are too few drives.
     pub fn target(&self, bucket: BucketId, profile: ProfileId) -> Result<Option<Target>, RowError> {
-        let layout = self.stripes.topology.layout()?;
-        let (_, usable) = layout.select(profile, self.stripes.topology.usable(&layout), 0);
-        Ok(layout.geometry(profile).fit(usable.count()).map(|geometry| Target { bucket, profile, geometry }))
+        Ok(self.rewriter.geometry(profile)?.map(|geometry| Target { bucket, profile, geometry }))
     }
 
-    /// Moves a batch that was collected in `view`, which keeps its data until that is read. Returns the amount moved, or `None` if
-    /// repair is paused or stopping.
-    pub async fn move_extents(&self, view: View, target: Target, batch: &Batch) -> Result<Option<Amount>, RepairError> {
-        if batch.due.is_empty() {
-            return Ok(Some(Amount::default()));
+    /// An empty batch for the present state of the drives.
+    pub fn new_batch(&self, target: Target) -> Result<Batch, RowError> {
+        let layout = self.stripes.topology.layout()?;
+        let mut urgent = BTreeSet::new();
+        for (profile, row) in query::profiles(&self.stripes.client.read_stale())? {
+            let is_other_class =
+                row.drive_class.is_some_and(|class| Some(&*class) != layout.drive_class(target.profile));
+            if is_other_class && Headroom::of_profile(&self.stripes, profile, 0)?.is_nearly_full() {
+                urgent.insert(profile);
+            }
         }
-        let k = target.geometry.k() as u64;
-        let positions = target.geometry.positions() as u64;
-        if !self.admit(batch.bytes.div_ceil(k) * positions).await {
+        Ok(Batch { urgent, unavailable: self.status.unavailable(), ..Batch::default() })
+    }
+}
+
+impl Pipeline<'_> {
+    /// Starts to move a batch, or returns why the walk must stop for now. No view should be open, because this waits.
+    pub async fn start_batch(&mut self, target: Target, batch: Batch) -> Result<Option<&'static str>, RepairError> {
+        if !self.failures.is_empty() {
+            return Ok(Some(FAILED));
+        }
+        if batch.due.is_empty() {
             return Ok(None);
         }
-        let pending = self.read(&view, target.bucket, &batch.due).await?;
-        drop(view);
-        Failpoint::ExtentsRead.hit();
-        self.write(target.profile, &batch.due, &pending).await.map(Some)
-    }
-
-    async fn read(
-        &self,
-        rows: &(impl RowSource + Sync),
-        bucket: BucketId,
-        due: &[OutdatedExtent],
-    ) -> Result<Vec<PendingExtent>, RepairError> {
-        let mut pending = Vec::with_capacity(due.len());
-        for OutdatedExtent { extent, length, place, key, offset, origin } in due {
-            let Some((stripe, at)) = *place else {
-                let row: InlineExtentRow = require(rows, extent)?;
-                pending.push(read_inline(rows, *extent, row)?.0);
-                continue;
-            };
-            let row: StripeRow = require(rows, &stripe)?;
-            let reader = &self.stripes.reader;
-            let places = placement_of(stripe, &row);
-            let undecodable = |reason: String| RepairError::Undecodable { stripe, reason };
-            let read = reader.read(&places, at..at + u64::from(*length)).await;
-            let data = Bytes::from(read.map_err(|error| undecodable(error.to_string()))?.concat());
-            if origin.is_some() {
-                let id = Some(*extent);
-                let key = key.clone();
-                let offset = *offset;
-                let origin = *origin;
-                pending.push(PendingExtent {
-                    id,
-                    bucket,
-                    key,
-                    part: None,
-                    offset,
-                    data,
-                    cipher: None,
-                    origin,
-                    frames: None,
-                });
-                continue;
-            }
-            let toc = reader.read_toc(&places).await.map_err(|error| undecodable(error.to_string()))?;
-            let entry = toc.into_iter().find(|entry| entry.extent == *extent);
-            let entry = entry.ok_or_else(|| undecodable(format!("its table of contents lacks extent {extent}")))?;
-            pending.push(PendingExtent::moved(entry, data));
+        let Target { bucket, profile, geometry } = target;
+        let precedence = &self.context.precedence;
+        if let Some(reason) = precedence.wait_reason(Some(bucket)).filter(|_| !batch.is_urgent) {
+            return Ok(Some(reason));
         }
-        Ok(pending)
-    }
-
-    /// Writes extents as one stripe and returns the amount moved.
-    async fn write(
-        &self,
-        profile: ProfileId,
-        due: &[OutdatedExtent],
-        pending: &[PendingExtent],
-    ) -> Result<Amount, RepairError> {
-        let packing = match due {
-            [only] if only.length > PACKED_BYTES_MAX => Packing::Large,
-            _ => Packing::Packed,
-        };
-        let placed = self.stripes.place(profile, packing, pending).await?;
-        read_back(&self.stripes, &placed).await?;
-        let stripe = placed.stripe();
-        let moves = due.iter().zip(placed.offsets()).flat_map(|(due, (extent, offset))| {
-            let from = due.place.map(|(stripe, _)| stripe);
-            let change = ProfileChange::SetForExtent { extent, stripe, profile };
-            [Operation::MoveExtent { extent, from, stripe, offset }, Operation::Profile(change)]
-        });
-        let moves = moves.collect();
-        let outcomes = self.stripes.commit(&mut [placed], moves).await?;
-        Failpoint::ExtentsMoved.hit();
-        let moved = due.iter().zip(outcomes.chunks(2)).filter(|(_, outcomes)| outcomes[0] == Outcome::Done);
-        let (extents, bytes) = moved.fold((0, 0), |(n, bytes), (due, _)| (n + 1, bytes + u64::from(due.length)));
-        self.status.update(|progress| {
-            progress.extents_recoded += extents;
-            progress.bytes_recoded += bytes;
-        });
-        Ok(Amount { chunks: extents, bytes })
+        let mut selections = Vec::new();
+        let mut by_stripe = BTreeMap::<StripeId, BTreeMap<_, _>>::new();
+        for OutdatedExtent { stripe, entry, .. } in batch.due {
+            if let Some(stripe) = stripe {
+                by_stripe.entry(stripe).or_default().insert(entry.extent, entry.origin.is_some().then_some(entry));
+            } else {
+                selections.push(Selection::Inline(entry.extent));
+            }
+        }
+        selections.extend(by_stripe.into_iter().map(|(stripe, extents)| Selection::Extents(stripe, extents)));
+        let rewrite = Rewrite { selections, profile, destination: Destination::NewProfile(geometry) };
+        let bytes = batch.bytes.div_ceil(geometry.k() as u64) * geometry.positions() as u64;
+        let has_started = self.start(rewrite, bytes, Urgency::Normal).await?;
+        if batch.is_urgent {
+            precedence.claim_for_full_class(bucket);
+        }
+        Ok((!has_started).then_some(PAUSED))
     }
 }

@@ -29,9 +29,10 @@ use minicbor::{Decode, Encode};
 use tokio::time::Instant;
 
 use crate::error::RepairError;
-use crate::execute::move_extents::{Batch, Target};
+use crate::execute::move_extents::{Batch, SkippedExtents, Target};
+use crate::execute::pipeline::{Pipeline, next_step_size};
 use crate::execute::rewrite::RewriteContext;
-use crate::status::jobs::{Amount, PAUSED, RepairJobKind};
+use crate::status::jobs::{Amount, RepairJobKind};
 use in_flight::{InFlightWrites, PendingChange};
 
 /// The wait reason when all existing objects are rewritten but older uploads remain.
@@ -39,6 +40,9 @@ const WAITING_FOR_UPLOADS: &str =
     "multipart uploads that began before the profile change are still open; complete or abort them";
 
 const NO_DRIVES: &str = "the bucket's profile has too few drives; see `cairn profile ls`";
+
+/// A step has at most this many batches for each one in flight.
+const STEP_WINDOWS_MAX: usize = 16;
 
 /// A position in a bucket: the next row, and the offset within its object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -58,9 +62,14 @@ fn transition_targets(rows: &impl RowSource, target: Target) -> Result<BTreeSet<
     Ok(named.map(|(id, _)| id).collect())
 }
 
-/// Collects the next batch, and returns the cursor after it or `None` at the end.
-pub fn next_batch(rows: &impl RowSource, target: Target, from: &Cursor) -> Result<(Batch, Option<Cursor>), RowError> {
-    let mut batch = Batch::sparing(transition_targets(rows, target)?);
+/// Fills an empty batch, and returns the cursor after it or `None` at the end.
+pub fn next_batch(
+    rows: &impl RowSource,
+    target: Target,
+    from: &Cursor,
+    mut batch: Batch,
+) -> Result<(Batch, Option<Cursor>), RowError> {
+    batch.spared = transition_targets(rows, target)?;
     let mut stopped_at = None;
     let next = query::walk_tables(rows, &VERSION_TABLES, Some(target.bucket), &from.next, |table, name, value| {
         let at = if name == &from.next[..] { from.at } else { 0 };
@@ -92,6 +101,8 @@ pub fn unfinished(rows: &impl RowSource) -> Result<Vec<(BucketId, ProfileId)>, R
 pub(crate) struct ProfileChanges {
     context: RewriteContext,
     changes: BTreeMap<BucketId, Change>,
+    skipped: SkippedExtents,
+    batches_per_step: usize,
 }
 
 struct Change {
@@ -109,9 +120,10 @@ impl BucketVisitor for ProfileChanges {
     type Position = Cursor;
 
     async fn due(&mut self) -> Result<BTreeMap<BucketId, Due>, JobError> {
-        let RewriteContext { stripes, clock, config, .. } = &self.context;
+        let RewriteContext { stripes, clock, config, status, .. } = &self.context;
         let unfinished = unfinished(&stripes.client.read_stale())?;
         self.changes.retain(|bucket, change| unfinished.contains(&(*bucket, change.profile)));
+        self.skipped.refresh(|bucket| self.changes.contains_key(bucket), &status.unavailable());
         let mut due = BTreeMap::new();
         if unfinished.is_empty() {
             return Ok(due);
@@ -128,7 +140,7 @@ impl BucketVisitor for ProfileChanges {
             };
             // After a clean walk, new outdated data can come only from the writes then in flight. Skip the bucket
             // until one of them ends.
-            if change.at_last_clean_walk.as_ref() != Some(&change.in_flight) {
+            if change.at_last_clean_walk.as_ref() != Some(&change.in_flight) && !self.skipped.is_waiting(bucket) {
                 due.insert(bucket, Due { settings: u64::from(profile.0), period: None });
             }
             self.changes.insert(bucket, change);
@@ -137,7 +149,7 @@ impl BucketVisitor for ProfileChanges {
     }
 
     async fn visit_page(&mut self, cx: &Context, bucket: BucketId, from: Cursor) -> Result<Visited<Cursor>, JobError> {
-        let visited = self.move_batch(cx, bucket, from).await;
+        let visited = self.move_batches(cx, bucket, from).await;
         Ok(visited.inspect_err(|error| self.context.status.record_failure(error))?)
     }
 
@@ -147,28 +159,32 @@ impl BucketVisitor for ProfileChanges {
         } else {
             self.context.publish(
                 RepairJobKind::Profile,
-                Amount { chunks: self.older_uploads(), bytes: 0 },
+                Amount { chunks: self.older_uploads() + self.skipped.count(), bytes: 0 },
                 self.wait_reason(),
             );
         }
     }
 
     fn wait_reason(&self) -> Option<&'static str> {
-        (self.older_uploads() > 0).then_some(WAITING_FOR_UPLOADS)
+        (self.older_uploads() > 0).then_some(WAITING_FOR_UPLOADS).or(self.skipped.wait_reason())
     }
 }
 
 impl ProfileChanges {
     pub(crate) fn job(context: RewriteContext) -> BucketWalk<Self> {
         let client = context.stripes.client.clone();
-        BucketWalk::new(client, context.config.recode_interval, Self { context, changes: BTreeMap::new() })
+        BucketWalk::new(
+            client,
+            context.config.recode_interval,
+            Self { context, changes: BTreeMap::new(), skipped: SkippedExtents::default(), batches_per_step: 1 },
+        )
     }
 
     fn older_uploads(&self) -> u64 {
         self.changes.values().filter_map(|change| change.at_last_clean_walk.as_ref()).map(InFlightWrites::uploads).sum()
     }
 
-    async fn move_batch(
+    async fn move_batches(
         &mut self,
         cx: &Context,
         bucket: BucketId,
@@ -177,32 +193,57 @@ impl ProfileChanges {
         let context = &self.context;
         let change = self.changes.get_mut(&bucket).expect("each due bucket has a change");
         let profile = change.profile;
-        // It is put back only after a batch that found nothing.
+        // It is put back only after a step that found nothing.
         let mut at_clean_start = change.at_clean_start.take();
         if from == Cursor::default() {
             at_clean_start = Some(change.in_flight.clone());
         }
-        if let Some(reason) = context.wait_reason(cx)? {
+        let started = Instant::now();
+        let unavailable = context.status.unavailable();
+        // A read barrier for the views of the batches.
+        context.stripes.client.read().await?;
+        let mut pipeline = Pipeline::new(context, RepairJobKind::Profile);
+        let mut next = Some(from);
+        let mut examined = Amount::default();
+        let mut skipped = 0;
+        let mut batches = 0;
+        let blocked = loop {
+            let Some(from) = next.as_ref().filter(|_| batches < self.batches_per_step) else { break None };
+            if let Some(reason) = context.wait_reason(cx)? {
+                break Some(reason);
+            }
+            let view = context.stripes.client.read_stale();
+            let config = BucketConfigRow::get(&view, &(bucket, ConfigKind::Profile))?.map(|row| row.config);
+            if !matches!(config, Some(BucketConfig::Profile(chosen)) if chosen.profile == profile) {
+                return Ok(Visited::Page { examined: Volume::default(), next: None, first_due: 0 });
+            }
+            let Some(target) = context.target(bucket, profile)? else { break Some(NO_DRIVES) };
+            let reading = Instant::now();
+            let (batch, after) = next_batch(&view, target, from, context.new_batch(target)?)?;
+            drop(view);
+            next = after;
+            examined.add(batch.examined);
+            skipped += batch.skipped;
+            if batch.due.is_empty() {
+                cx.yield_to_clients(reading).await;
+                break None;
+            }
+            batches += 1;
+            if let Some(reason) = pipeline.start_batch(target, batch).await? {
+                break Some(reason);
+            }
+        };
+        let moved = pipeline.finish().await?;
+        context.status.jobs().record_examined(RepairJobKind::Profile, examined, moved, context.clock.elapsed());
+        if let Some(reason) = blocked {
             return Ok(Visited::Blocked(reason));
         }
-        let started = Instant::now();
-        // Wait for the rate limiter first, so that the view is not open meanwhile.
-        if at_clean_start.is_none() && !context.admit(0).await {
-            return Ok(Visited::Blocked(PAUSED));
+        if batches == self.batches_per_step {
+            let batches_max = STEP_WINDOWS_MAX * context.rewriter.window()?;
+            self.batches_per_step = next_step_size(batches, started.elapsed()).min(batches_max);
         }
-        // Hold the view until the data is read, so that it is not garbage-collected.
-        let view = context.stripes.client.read().await?;
-        let config = BucketConfigRow::get(&view, &(bucket, ConfigKind::Profile))?.map(|row| row.config);
-        if !matches!(config, Some(BucketConfig::Profile(chosen)) if chosen.profile == profile) {
-            return Ok(Visited::Page { examined: Volume::default(), next: None });
-        }
-        let Some(target) = context.target(bucket, profile)? else { return Ok(Visited::Blocked(NO_DRIVES)) };
-        let (batch, next) = next_batch(&view, target, &from)?;
-        let Some(moved) = context.move_extents(view, target, &batch).await? else {
-            return Ok(Visited::Blocked(PAUSED));
-        };
-        context.status.jobs().record_examined(RepairJobKind::Profile, batch.examined, moved, context.clock.elapsed());
-        match at_clean_start.filter(|_| batch.due.is_empty()) {
+        self.skipped.record(bucket, unavailable, skipped, next.is_none());
+        match at_clean_start.filter(|_| batches == 0 && skipped == 0) {
             None => {}
             Some(in_flight) if next.is_some() => change.at_clean_start = Some(in_flight),
             Some(in_flight) if in_flight.is_empty() => {
@@ -213,7 +254,6 @@ impl ProfileChanges {
             }
             Some(in_flight) => change.at_last_clean_walk = Some(in_flight),
         }
-        cx.yield_to_clients(started).await;
-        Ok(Visited::Page { examined: Volume { versions: batch.examined.chunks, bytes: batch.examined.bytes }, next })
+        Ok(Visited::Page { examined: Volume { versions: examined.chunks, bytes: examined.bytes }, next, first_due: 0 })
     }
 }

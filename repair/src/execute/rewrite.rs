@@ -3,18 +3,27 @@
 use std::sync::Arc;
 
 use cairn_core::Clock;
+use cairn_jobs::Context;
 use cairn_placement::StripePlacer;
 use cairn_state_machine::RowError;
 use cairn_state_machine::rows::profile::ProfileId;
+use tokio_util::sync::CancellationToken;
 
 use crate::config::RepairConfig;
 use crate::error::RepairError;
-use crate::lease;
-use crate::recovery::is_recovering;
+use crate::execute::rewriter::Rewriter;
+use crate::recovery::{RECOVERING, is_recovering};
 use crate::status::StatusTracker;
 use crate::status::jobs::{Amount, RepairJobKind};
+use crate::throttle::RateLimiter;
 use crate::throttle::headroom::Headroom;
-use crate::throttle::{RateLimiter, Urgency};
+use crate::throttle::precedence::Precedence;
+
+pub(crate) const DEGRADED: &str =
+    "the remaining stripes are degraded, and wait for their drives or for repair; see `cairn status`";
+
+const INTERRUPTED: &str = "the job was interrupted; see `cairn jobs`";
+const NOT_SCANNED: &str = "waiting for the first scan of the drives";
 
 #[derive(Clone)]
 pub struct RewriteContext {
@@ -23,25 +32,23 @@ pub struct RewriteContext {
     pub limiter: Arc<RateLimiter>,
     pub clock: Arc<dyn Clock>,
     pub config: RepairConfig,
+    pub rewriter: Arc<Rewriter>,
+    pub(crate) precedence: Arc<Precedence>,
+    pub(crate) stop: CancellationToken,
 }
 
 cairn_core::opaque_debug!(RewriteContext);
 
 impl RewriteContext {
-    /// Whether this daemon is the leader and no more urgent work is pending.
-    pub(crate) fn is_idle_leader(&self) -> Result<bool, RepairError> {
-        Ok(self.status.redundancy().stripes_to_reshape == 0 && self.is_leader_with_intact_data()?)
-    }
-
-    /// Whether this daemon is the leader and no chunk is missing or unreachable. During a recovery a rewrite would free no space.
-    pub(crate) fn is_leader_with_intact_data(&self) -> Result<bool, RepairError> {
-        let intact = self.status.redundancy().as_of_index.is_some() && self.status.unavailable().is_empty();
-        Ok(intact && lease::is_held(&self.stripes.client)? && !is_recovering(&self.stripes.client)?)
-    }
-
-    /// Waits for the rate limiter. Returns `false` if repair is paused or stopping.
-    pub async fn admit(&self, bytes: u64) -> bool {
-        self.limiter.admit(bytes, Urgency::Normal).await.is_ok()
+    /// Why no extent may move now, if that is so. During a recovery a rewrite would free no space.
+    pub fn wait_reason(&self, cx: &Context) -> Result<Option<&'static str>, RepairError> {
+        Ok(if !cx.may_continue() {
+            Some(INTERRUPTED)
+        } else if is_recovering(&self.stripes.client)? {
+            Some(RECOVERING)
+        } else {
+            self.status.redundancy().as_of_index.is_none().then_some(NOT_SCANNED)
+        })
     }
 
     /// Whether some of a profile's drives are low on space, and fewer than `drives` are not.

@@ -1,12 +1,14 @@
-//! The worker that rebuilds or copies chunks onto the drives of its own node. It has no rows and no session: the repair leader
-//! names the sources, the target and the write id, and commits the result.
+//! The worker that rebuilds or copies chunks onto the drives of its own node, and [rewrites](rewrite) extents into new stripes. It has
+//! no rows and no session: the repair leader names the sources, the targets and the write id, and commits the result.
+
+pub mod rewrite;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::chunk::{CHUNK_BYTES_MAX, ChunkRecord};
 use cairn_core::stripe::CHUNK_ALIGNMENT;
-use cairn_core::{ChunkName, Clock, Drives, NodeId};
+use cairn_core::{ChunkName, Clock, Drives, NodeId, StripeShape};
 use cairn_erasure::{ChunkSource, CodingPool, StripePlacement, StripeReader};
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use futures::future::join_all;
@@ -37,14 +39,19 @@ pub struct MoveTask {
 impl MoveTask {
     /// Whether a task from another process describes a possible stripe.
     pub fn is_valid(&self) -> bool {
-        let (shape, positions) = (self.sources.shape, self.sources.positions.len());
-        [shape.geometry.positions(), self.nodes.len()] == [positions; 2]
+        let positions = self.sources.positions.len();
+        is_possible(self.sources.shape, positions)
+            && self.nodes.len() == positions
             && usize::from(self.position) < positions
-            && (1..=CHUNK_BYTES_MAX).contains(&shape.chunk_bytes)
-            && shape.chunk_bytes.is_multiple_of(CHUNK_ALIGNMENT)
-            && shape.block_bytes.is_power_of_two()
-            && shape.block_bytes >= 512
     }
+}
+
+fn is_possible(shape: StripeShape, positions: usize) -> bool {
+    shape.geometry.positions() == positions
+        && (1..=CHUNK_BYTES_MAX).contains(&shape.chunk_bytes)
+        && shape.chunk_bytes.is_multiple_of(CHUNK_ALIGNMENT)
+        && shape.block_bytes.is_power_of_two()
+        && shape.block_bytes >= 512
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,6 +76,7 @@ pub struct BatchReport {
 pub struct MoveWorker {
     drives: Arc<Drives>,
     reader: StripeReader,
+    pool: CodingPool,
     faults: Arc<FaultQueue>,
     clock: Arc<dyn Clock>,
     /// The node's budget for all repair work.
@@ -78,8 +86,8 @@ pub struct MoveWorker {
 impl MoveWorker {
     pub fn new(drives: Arc<Drives>, pool: CodingPool, clock: Arc<dyn Clock>, memory_bytes: u64) -> Arc<Self> {
         let (faults, memory) = (Arc::new(FaultQueue::default()), Arc::new(MoveBudget::new(memory_bytes)));
-        let reader = StripeReader::new(drives.clone(), pool, faults.clone()).uncached();
-        Arc::new(Self { drives, reader, faults, clock, memory })
+        let reader = StripeReader::new(drives.clone(), pool.clone(), faults.clone()).uncached();
+        Arc::new(Self { drives, reader, pool, faults, clock, memory })
     }
 
     /// Runs the tasks concurrently, as far as memory allows. Dropping the future leaves at most orphans.

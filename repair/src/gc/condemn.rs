@@ -2,6 +2,7 @@
 
 use cairn_metadata::Client;
 use cairn_state_machine::{Operation, Outcome};
+use tokio::sync::Mutex;
 
 use crate::error::RepairError;
 use crate::plan::Orphan;
@@ -19,4 +20,31 @@ pub async fn condemn(client: &Client, orphans: &[Orphan]) -> Result<u64, RepairE
         condemned += outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done)).count() as u64;
     }
     Ok(condemned)
+}
+
+/// Condemns orphans while a scan finds them, so that their number is not limited by memory. Only a complete scan can rule out a
+/// rollback of the metadata, so one must have just done that.
+#[derive(Debug)]
+pub(crate) struct OrphanSink {
+    client: Client,
+    /// The drives take turns, and the first error ends the proposals.
+    condemned: Mutex<Result<u64, RepairError>>,
+}
+
+impl OrphanSink {
+    pub fn new(client: Client) -> Self {
+        Self { client, condemned: Mutex::new(Ok(0)) }
+    }
+
+    pub async fn add(&self, orphans: Vec<Orphan>) {
+        let mut condemned = self.condemned.lock().await;
+        if let Ok(before) = *condemned {
+            *condemned = condemn(&self.client, &orphans).await.map(|count| before + count);
+        }
+    }
+
+    /// The number of condemned orphans.
+    pub fn finish(self) -> Result<u64, RepairError> {
+        self.condemned.into_inner()
+    }
 }

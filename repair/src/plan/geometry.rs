@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_core::{DriveId, Geometry, WallTime};
-use cairn_placement::Layout;
+use cairn_placement::{Layout, UsableDrives};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
@@ -159,6 +159,14 @@ impl GeometryPolicy {
         &self.usable
     }
 
+    /// Like [`Self::decide`], but an intact stripe is re-encoded without a delay if it gains parity, or `must_move` to a drive class
+    /// that is too small for it.
+    pub(crate) fn action(&self, row: &StripeRow, missing: &[u8], unreachable: &[u8], must_move: bool) -> StripeAction {
+        let wanted = self.with_more_parity(row).or_else(|| must_move.then(|| self.narrowed_to_class(row)).flatten());
+        let wanted = wanted.filter(|_| missing.is_empty() && unreachable.is_empty());
+        wanted.map_or_else(|| self.decide(row, missing, unreachable), StripeAction::Reshape)
+    }
+
     /// Chooses the action for a stripe with the given missing and unreachable positions.
     pub fn decide(&self, row: &StripeRow, missing: &[u8], unreachable: &[u8]) -> StripeAction {
         let geometry = row.shape.geometry;
@@ -230,4 +238,17 @@ impl GeometryPolicy {
         let spare = activated.len().checked_sub(positions)?;
         Some(activated.get(spare).copied().unwrap_or_default())
     }
+}
+
+/// Whether a stripe on the `selected` drives is in the same drive class, and survives as many node and zone failures, as if `all`
+/// drives were usable.
+pub(crate) fn is_sufficient(
+    layout: &Layout,
+    profile: ProfileId,
+    all: impl Iterator<Item = DriveId>,
+    selected: &UsableDrives,
+) -> bool {
+    let (_, own) = layout.select(profile, all.filter(|drive| layout.is_active(*drive)).collect(), 0);
+    let absent = own.iter().filter(|drive| !selected.contains(*drive)).collect();
+    layout.without_if_safe(own, &absent, layout.geometry(profile)).iter().eq(selected.iter())
 }

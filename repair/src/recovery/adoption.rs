@@ -21,9 +21,9 @@ use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 use cairn_state_machine::rows::session::REPAIR_SESSION_MIN;
 use cairn_state_machine::rows::stripe::StripeRow;
-use cairn_state_machine::{Rejection, Row, RowError};
+use cairn_state_machine::{Operation, Outcome, Rejection, Row, RowError};
 use futures::StreamExt;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -35,7 +35,6 @@ use crate::config::RepairConfig;
 use crate::daemon::RepairDeps;
 use crate::error::RepairError;
 use crate::execute::move_position::Mover;
-use crate::execute::reshape::{commit_moves, read_back};
 use crate::lease;
 use crate::plan::relocation::PositionMove;
 use crate::throttle::Urgency;
@@ -328,10 +327,22 @@ impl Adopter {
         let is_large = shape.block_bytes == LARGE_BLOCK_BYTES && pending.len() == 1;
         let placed = self.stripes.place(profile, if is_large { Packing::Large } else { Packing::Packed }, &pending);
         let placed = placed.await?;
-        read_back(&self.stripes, &placed).await?;
-        let moved = commit_moves(&self.stripes, placed, from, &pending).await?;
-        adopted.extents += moved.chunks;
-        adopted.bytes += moved.bytes;
+        // Invariant 10.
+        try_join_all(placed.chunks().map(|(drive, chunk)| async move {
+            self.stripes.drives.get(drive)?.read_back(chunk).await.map_err(|error| {
+                tracing::warn!(%drive, %chunk, %error, "a new chunk failed read-back verification");
+                RepairError::ReadBack(drive)
+            })
+        }))
+        .await?;
+        let stripe = placed.stripe();
+        let operation = |(from, (extent, offset))| Operation::MoveExtent { extent, from: Some(from), stripe, offset };
+        let moves = from.into_iter().zip(placed.offsets()).map(operation).collect();
+        let outcomes = self.stripes.commit(&mut [placed], moves).await?;
+        for (extent, _) in pending.iter().zip(outcomes).filter(|(_, outcome)| *outcome == Outcome::Done) {
+            adopted.extents += 1;
+            adopted.bytes += extent.data.len() as u64;
+        }
         Ok(())
     }
 }

@@ -14,7 +14,8 @@ use cairn_state_machine::{RowError, RowSource};
 use super::PAGE;
 use super::garbage::GarbageSet;
 use super::probe::is_dead;
-use crate::plan::PLAN_ORPHANS_MAX;
+use crate::gc::condemn::OrphanSink;
+use crate::plan::{Orphan, PLAN_ORPHANS_MAX};
 use crate::scan::quarantine::Quarantine;
 
 /// The chunk names in `(after, until]`. `None` means unbounded.
@@ -86,7 +87,7 @@ impl DriveScanner {
         drive: DriveId,
         range: Range,
         expected: Vec<ChunkName>,
-        (rows, garbage): (&(impl RowSource + Sync), &GarbageSet),
+        (rows, garbage, sink): (&(impl RowSource + Sync), &GarbageSet, Option<&OrphanSink>),
         timeout: Duration,
     ) -> Result<RangeContents, RowError> {
         match self {
@@ -103,7 +104,7 @@ impl DriveScanner {
             return Ok(RangeContents::Unknown);
         }
         let compared = match drives.get(drive) {
-            Ok(store) => compare(&*store, range, expected, (rows, garbage), timeout).await,
+            Ok(store) => compare(&*store, range, expected, (rows, garbage, sink), timeout).await,
             Err(error) => Err(error.into()),
         };
         match compared {
@@ -122,7 +123,7 @@ async fn compare(
     store: &dyn ChunkStore,
     range: Range,
     expected: Vec<ChunkName>,
-    (rows, garbage): (&(impl RowSource + Sync), &GarbageSet),
+    (rows, garbage, sink): (&(impl RowSource + Sync), &GarbageSet, Option<&OrphanSink>),
     timeout: Duration,
 ) -> Result<RangeContents, CompareError> {
     let mut digester = RangeDigester::default();
@@ -148,6 +149,9 @@ async fn compare(
                     orphans.push(stat.name);
                 }
             }
+        }
+        if let Some(sink) = sink {
+            sink.add(orphans.drain(..).map(|chunk| Orphan { chunk, drive: store.drive() }).collect()).await;
         }
         after = page.last().map(|stat| stat.name);
         if page.len() < PAGE || range.until.is_some_and(|until| after > Some(until)) {

@@ -140,6 +140,12 @@ impl Unavailable {
     }
 
     pub fn health(&self, id: StripeId, row: &StripeRow) -> Health {
+        let (missing, unresponsive) = self.positions(id, row);
+        Health::of(row.shape.geometry, &missing, &unresponsive)
+    }
+
+    /// A stripe's missing positions, and those on unresponsive drives.
+    pub(crate) fn positions(&self, id: StripeId, row: &StripeRow) -> (Vec<u8>, Vec<u8>) {
         let (mut missing, mut unresponsive) = (Vec::new(), Vec::new());
         for (position, placed) in (0u8..).zip(&row.positions) {
             let name = ChunkName { stripe: id, position, write: placed.write };
@@ -149,6 +155,6 @@ impl Unavailable {
                 _ => missing.push(position),
             }
         }
-        Health::of(row.shape.geometry, &missing, &unresponsive)
+        (missing, unresponsive)
     }
 }

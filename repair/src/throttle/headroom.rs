@@ -3,6 +3,7 @@
 //! They stop before client writes would be rejected. Otherwise moving data could use up the clients' space, and two
 //! machines switched off by accident would fill all the others.
 
+use cairn_core::capacity::Fullness;
 use cairn_core::chunk_store::DriveHealth;
 use cairn_core::units::{GIB, MIB};
 use cairn_core::{DriveId, Drives};
@@ -48,6 +49,10 @@ impl Headroom {
     /// Whether a drive has nothing free beyond the margin.
     pub(crate) fn is_low(&self) -> bool {
         self.0.iter().any(|health| spare_bytes(health) == 0)
+    }
+
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.is_low() || self.0.iter().any(|health| health.fullness() != Fullness::Normal)
     }
 
     /// Whether drives are low on space, and fewer than `drives` are not.

@@ -11,6 +11,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::{RateLimiter, SAMPLE_INTERVAL};
+use crate::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use crate::execute::worker::{BatchReport, MoveTask};
 use crate::lease::Leadership;
 use crate::scan::damage::{DamageRecord, Position};
@@ -41,6 +42,9 @@ pub trait RepairPeers: Send + Sync + Debug {
         node: NodeId,
         tasks: &'a [MoveTask],
     ) -> BoxFuture<'a, Result<BatchReport, WorkerError>>;
+
+    /// Has a node's worker write a new stripe.
+    fn rewrite<'a>(&'a self, node: NodeId, task: &'a RewriteTask) -> BoxFuture<'a, Result<RewriteReport, WorkerError>>;
 
     /// Whether a node is reachable from this one. If not, nothing can be concluded about its drives.
     fn is_reachable(&self, node: NodeId) -> BoxFuture<'_, bool>;

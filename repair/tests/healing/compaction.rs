@@ -155,7 +155,7 @@ fn small_stripes_stay_bounded_under_steady_writes() {
 
 /// A drive that reports this capacity. It takes more, and fails the test if a write finds it already overfull.
 #[derive(Debug)]
-struct LimitedDrive(Arc<MemoryDrive>, Arc<AtomicU64>);
+pub struct LimitedDrive(pub Arc<MemoryDrive>, pub Arc<AtomicU64>);
 
 impl ChunkStore for LimitedDrive {
     fn drive(&self) -> DriveId {

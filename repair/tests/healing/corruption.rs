@@ -8,6 +8,7 @@ use cairn_core::{ChunkError, ChunkName, DriveId, NodeId, StripeId};
 use cairn_erasure::FaultReporter;
 use cairn_erasure::testing::DriveFault;
 use cairn_placement::Packing;
+use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use cairn_repair::execute::worker::{BatchReport, MoveTask};
 use cairn_repair::scan::damage::{DamageRecord, DamageSet, Position};
 use cairn_repair::status::jobs::Amount;
@@ -38,6 +39,10 @@ impl RepairPeers for FakePeers {
     }
 
     fn move_chunks<'a>(&'a self, _: NodeId, _: &'a [MoveTask]) -> BoxFuture<'a, Result<BatchReport, WorkerError>> {
+        async { Err(WorkerError::RunLocally) }.boxed()
+    }
+
+    fn rewrite<'a>(&'a self, _: NodeId, _: &'a RewriteTask) -> BoxFuture<'a, Result<RewriteReport, WorkerError>> {
         async { Err(WorkerError::RunLocally) }.boxed()
     }
 

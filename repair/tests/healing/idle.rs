@@ -13,7 +13,6 @@ use cairn_journal::files::faulty::{FaultPlan, FileOperation};
 use cairn_lsm::LsmSizes;
 use cairn_metadata::query::{self, ListRequest};
 use cairn_repair::execute::compact::Candidates;
-use cairn_repair::execute::pack::pack_stripe;
 use cairn_repair::gc::queues::GarbageQueues;
 use cairn_repair::scan::drive_timers::DriveStateTimers;
 use cairn_repair::scan::{self, ScanInput};
@@ -24,6 +23,7 @@ use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::{Conditions, Operation, Outcome, RowSource as _};
 
 use crate::cluster::{TestCluster, run_with};
+use crate::moving::pack;
 
 const STRIPES_PER_PROPOSAL: u64 = 100;
 const OBJECT_BYTES: u32 = 1 << 20;
@@ -130,7 +130,7 @@ fn idle_node_frees_and_stops_reading_the_rows_of_deleted_stripes() {
             queues.refresh(&view, view.index(), cluster.client.session()).unwrap();
             assert!(!queues.needs_scan());
         };
-        let pack = async { pack_stripe(&cluster.stripes, &StatusTracker::default()).await.unwrap() };
+        let pack = async { pack(cluster, &StatusTracker::default()).await };
         let compact = async { Candidates::default().scan_page(&view).unwrap() };
         let reads = [
             ("garbage collection", reads_during(cluster, gc).await),

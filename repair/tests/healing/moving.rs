@@ -15,7 +15,7 @@ use cairn_placement::Packing;
 use cairn_repair::daemon::RepairDeps;
 use cairn_repair::error::RepairError;
 use cairn_repair::execute::move_position::Mover;
-use cairn_repair::execute::pack::pack_stripe;
+use cairn_repair::execute::pack::pack_stripes;
 use cairn_repair::plan::relocation::{PositionMove, Priority, StripeMove};
 use cairn_repair::{RepairConfig, RepairDaemon, StatusTracker};
 use cairn_state_machine::operation::{NewContent, NewExtent, NewPlace, Operation};
@@ -26,7 +26,7 @@ use cairn_state_machine::{Conditions, Outcome, Row};
 use futures::future::{BoxFuture, join_all};
 
 use crate::cluster::{TestCluster, run};
-use crate::races::{advance, second_writer};
+use crate::races::{advance, rewriter, second_writer};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -262,6 +262,13 @@ pub async fn put_inline(cluster: &TestCluster, count: u16) {
     assert!(outcomes.iter().all(|outcome| matches!(outcome, Outcome::Put { .. })), "{:?}", outcomes[0]);
 }
 
+/// Returns the number of packed extents.
+pub async fn pack(cluster: &TestCluster, status: &StatusTracker) -> u64 {
+    let packed = pack_stripes(&rewriter(&cluster.stripes, status)).await.unwrap();
+    assert!(packed.iter().all(|done| done.failures.is_empty()), "{packed:?}");
+    packed.iter().map(|done| done.extents).sum()
+}
+
 #[test]
 fn interrupted_packing_can_be_repeated_safely() {
     let mut interrupted = 0;
@@ -271,12 +278,12 @@ fn interrupted_packing_can_be_repeated_safely() {
             make_faulty(cluster, |_| false);
             let status = StatusTracker::default();
             {
-                let packing = pin!(pack_stripe(&cluster.stripes, &status));
+                let packing = pin!(pack(cluster, &status));
                 interrupted += usize::from(advance(packing, polls).await.is_none());
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
             cluster.audit();
-            while pack_stripe(&cluster.stripes, &status).await.unwrap().chunks > 0 {}
+            while pack(cluster, &status).await > 0 {}
             let left = InlineLedgerRow::get(&cluster.client.read_stale(), &()).unwrap().unwrap_or_default();
             assert_eq!(left.extents, 1100 - 1024, "each extent is packed exactly once");
             let bytes: u64 = cluster.rows().values().map(|row| row.shape.data_bytes()).sum();
@@ -292,7 +299,7 @@ fn packing_skips_drives_that_drop_writes() {
         put_inline(cluster, 1100).await;
         make_faulty(cluster, |drive| drive == DriveId(3));
         let status = StatusTracker::default();
-        assert_eq!(pack_stripe(&cluster.stripes, &status).await.unwrap().chunks, 1024);
+        assert_eq!(pack(cluster, &status).await, 1024);
         let (stripe, row) = cluster.rows().pop_first().unwrap();
         assert_eq!(row.shape.geometry.to_string(), "3+2", "4+2 takes all six drives");
         for (position, placed) in (0u8..).zip(&row.positions) {

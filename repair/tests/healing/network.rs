@@ -11,6 +11,7 @@ use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::latency::ClientLatencyReport;
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, Drives, NodeId};
 use cairn_erasure::CodingPool;
+use cairn_repair::execute::worker::rewrite::{RewriteReport, RewriteTask};
 use cairn_repair::execute::worker::{BatchReport, MoveTask};
 use cairn_repair::scan::damage::{DamageRecord, Position};
 use cairn_repair::status::jobs::Amount;
@@ -24,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::{NODE, TestCluster};
 
 /// Every chunk is charged as 2 MiB: a seek of 10 ms and 150 MB/s on a disk, and 1 Gbit/s on a link.
-const DISK_TIME: Duration = Duration::from_millis(24);
+pub const DISK_TIME: Duration = Duration::from_millis(24);
 const LINK_TIME: Duration = Duration::from_millis(17);
 
 const PERMITS: usize = 1 << 20;
@@ -77,6 +78,25 @@ impl Network {
     pub fn machine(&self, node: u64) -> &Machine {
         &self.0[&NodeId(node)].0
     }
+
+    async fn call<T: Send + 'static>(
+        &self,
+        node: NodeId,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, WorkerError> {
+        if node == NODE {
+            return Err(WorkerError::RunLocally);
+        }
+        let machine = self.0[&node].0.clone();
+        // The node does not notice if the leader gives up.
+        let running = tokio::spawn(machine.dead.clone().run_until_cancelled_owned(async move {
+            if machine.is_late.load(Relaxed) {
+                sleep(2 * cairn_repair::execute::dispatch::BATCH_TIMEOUT).await;
+            }
+            work.await
+        }));
+        running.await.unwrap().ok_or_else(|| WorkerError::Failed("connection lost".to_owned()))
+    }
 }
 
 impl RepairPeers for Network {
@@ -93,20 +113,16 @@ impl RepairPeers for Network {
         node: NodeId,
         tasks: &'a [MoveTask],
     ) -> BoxFuture<'a, Result<BatchReport, WorkerError>> {
-        let ((machine, worker), tasks) = (self.0[&node].clone(), tasks.to_vec());
-        Box::pin(async move {
-            if node == NODE {
-                return Err(WorkerError::RunLocally);
-            }
-            // The node does not notice if the leader gives up.
-            let running = tokio::spawn(machine.dead.clone().run_until_cancelled_owned(async move {
-                if machine.is_late.load(Relaxed) {
-                    sleep(2 * cairn_repair::execute::dispatch::BATCH_TIMEOUT).await;
-                }
-                worker.run(&tasks).await
-            }));
-            running.await.unwrap().ok_or_else(|| WorkerError::Failed("connection lost".to_owned()))
-        })
+        let worker = self.0[&node].1.clone();
+        let tasks = tasks.to_vec();
+        Box::pin(self.call(node, async move { worker.run(&tasks).await }))
+    }
+
+    fn rewrite<'a>(&'a self, node: NodeId, task: &'a RewriteTask) -> BoxFuture<'a, Result<RewriteReport, WorkerError>> {
+        let worker = self.0[&node].1.clone();
+        let task = task.clone();
+        assert!(task.is_valid(), "{task:?}");
+        Box::pin(self.call(node, async move { worker.rewrite(&task).await }))
     }
 
     fn is_reachable(&self, node: NodeId) -> BoxFuture<'_, bool> {

@@ -3,17 +3,19 @@
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use cairn_core::units::MIB;
 use cairn_core::{Geometry, WallTime};
 use cairn_erasure::testing::DriveFault;
 use cairn_placement::{Packing, StripePlacer};
-use cairn_repair::RepairConfig;
-use cairn_repair::execute::reshape::reshape;
+use cairn_repair::execute::rewriter::{Rewrite, Rewriter, Rewritten};
 use cairn_repair::plan::{Plan, Reshape, batches, check};
 use cairn_repair::scan::drive_timers::DriveStateTimers;
 use cairn_repair::scan::{self, ScanInput};
+use cairn_repair::{MoveWorker, RepairConfig, StatusTracker};
 use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
 
 use crate::cluster::{TestCluster, run};
@@ -66,6 +68,18 @@ pub async fn advance<F: Future>(mut future: Pin<&mut F>, polls: usize) -> Option
         }
     })
     .await
+}
+
+/// A rewriter on one node, in the session of `stripes`.
+pub fn rewriter(stripes: &StripePlacer, status: &StatusTracker) -> Rewriter {
+    let StripePlacer { client, pool, drives, reader, clock, .. } = stripes;
+    let stripes = StripePlacer::new(client.clone(), drives.clone(), pool.clone(), reader.clone(), clock.clone());
+    let worker = MoveWorker::new(drives.clone(), pool.clone(), clock.clone(), 160 * MIB);
+    Rewriter::new(Arc::new(stripes), worker, None, Arc::default(), status.clone())
+}
+
+async fn reshape(stripes: &StripePlacer, batch: &[Reshape]) -> Rewritten {
+    rewriter(stripes, &StatusTracker::default()).run(&Rewrite::of_stripes(batch)).await
 }
 
 pub async fn reshape_all(stripes: &StripePlacer, plan: &[Vec<Reshape>]) {

@@ -50,12 +50,12 @@ fn config() -> RepairConfig {
     RepairConfig { scan_interval_min: never, compact_interval: never, ..RepairConfig::for_dev() }
 }
 
-fn chunks_on(cluster: &TestCluster, drive: u64) -> u64 {
+pub fn chunks_on(cluster: &TestCluster, drive: u64) -> u64 {
     DriveLedgerRow::get(&cluster.client.read_stale(), &DriveId(drive)).unwrap().unwrap().chunks
 }
 
 /// Kills a node with its worker, and returns the number of chunks lost.
-async fn kill(cluster: &TestCluster, network: &Network, node: u64) -> u64 {
+pub async fn kill(cluster: &TestCluster, network: &Network, node: u64) -> u64 {
     network.machine(node).dead.cancel();
     cluster.set_fault(&[node], Some(DriveFault::Unavailable));
     cluster.set_liveness(&[node], NodeLiveness::Suspect);
@@ -63,7 +63,7 @@ async fn kill(cluster: &TestCluster, network: &Network, node: u64) -> u64 {
     chunks_on(cluster, node)
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
+pub async fn until(what: &str, holds: impl Fn() -> bool) {
     let poll = async {
         while !holds() {
             sleep(Duration::from_millis(20)).await;

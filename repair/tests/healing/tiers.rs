@@ -29,14 +29,14 @@ use crate::settings::order;
 pub const COLD: ProfileId = ProfileId(1);
 const DAY_SECONDS: u32 = 10;
 
-async fn classify(cluster: &TestCluster, class: &str, drives: impl IntoIterator<Item = u64>) {
+pub async fn classify(cluster: &TestCluster, class: &str, drives: impl IntoIterator<Item = u64>) {
     for drive in drives.into_iter().map(DriveId) {
         propose(cluster, Operation::Profile(ProfileChange::SetDriveClass { drive, drive_class: Some(class.into()) }))
             .await;
     }
 }
 
-async fn confine(cluster: &TestCluster, class: &str, drives: &str) {
+pub async fn confine(cluster: &TestCluster, class: &str, drives: &str) {
     propose(
         cluster,
         Operation::Profile(ProfileChange::SetDrives { class: class.into(), drive_class: Some(drives.into()) }),

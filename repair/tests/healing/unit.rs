@@ -7,9 +7,6 @@ mod scan;
 mod status;
 mod supervise;
 mod throttle;
-mod daemon {
-    mod steps;
-}
 mod execute {
     mod compact;
     mod failpoints;

@@ -6,7 +6,7 @@ use cairn_core::{
     BucketId, DriveId, ExtentId, LogIndex, MonotonicTime, ObjectKey, SessionId, StripeId, StripeShape, VersionId,
     WallTime, WriteId,
 };
-use cairn_repair::execute::move_extents::Target;
+use cairn_repair::execute::move_extents::{Batch, Target};
 use cairn_repair::execute::profile_change::in_flight::PendingChange;
 use cairn_repair::execute::profile_change::{Cursor, next_batch};
 use cairn_state_machine::MapRows;
@@ -68,8 +68,8 @@ fn batches(rows: &MapRows, profile: u16, geometry: &str) -> Vec<Vec<String>> {
     let target = Target { bucket: BUCKET, profile: ProfileId(profile), geometry: geometry.parse().unwrap() };
     let (mut found, mut cursor) = (Vec::new(), Some(Cursor::default()));
     while let Some(from) = cursor {
-        let (batch, next) = next_batch(rows, target, &from).unwrap();
-        let keys: Vec<String> = batch.due.iter().map(|due| due.key.as_str().to_owned()).collect();
+        let (batch, next) = next_batch(rows, target, &from, Batch::default()).unwrap();
+        let keys: Vec<String> = batch.due.iter().map(|due| due.entry.key.as_str().to_owned()).collect();
         if !keys.is_empty() {
             found.push(keys);
         }

@@ -1,0 +1,100 @@
+//! The stripes that may be worth compacting. It follows the rows as this member applies them, so an idle cluster reads none.
+//!
+//! The queue is bounded and is not stored. When it is new or has overflowed, a scan of all stripes completes it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_core::StripeId;
+use cairn_core::lock::{Mutex, MutexGuard};
+use cairn_metadata::StripeObserver;
+use cairn_state_machine::Row;
+use cairn_state_machine::rows::stripe::StripeLiveRow;
+
+use crate::execute::worker::rewrite::is_large;
+use crate::plan::PLAN_RESHAPES_MAX;
+use crate::status::health::Unavailable;
+
+#[derive(Debug, Default)]
+pub(super) struct CompactionQueue(Mutex<Lists>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum List {
+    /// New stripes, and those that have lost data.
+    Changed,
+    Sparse,
+    Small,
+    /// Candidates with a chunk that is unavailable.
+    Waiting,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Lists {
+    stripes: [BTreeSet<StripeId>; 4],
+    /// Whether no stripe has been dropped since a scan last began.
+    pub is_complete: bool,
+    /// Whether a small stripe has been added since they were last merged.
+    pub has_new_small: bool,
+    unavailable: Arc<Unavailable>,
+}
+
+impl CompactionQueue {
+    pub fn lock(&self) -> MutexGuard<'_, Lists> {
+        self.0.lock()
+    }
+}
+
+impl Lists {
+    pub fn get(&mut self, list: List) -> &mut BTreeSet<StripeId> {
+        &mut self.stripes[list as usize]
+    }
+
+    pub fn add(&mut self, list: List, stripe: StripeId) {
+        // A pass loads the rows of all candidates. The other lists take 30 bytes for each stripe.
+        let capacity = PLAN_RESHAPES_MAX * if matches!(list, List::Sparse | List::Small) { 2 } else { 8 };
+        if self.get(list).len() < capacity {
+            self.get(list).insert(stripe);
+        }
+        self.is_complete &= self.get(list).contains(&stripe);
+        self.has_new_small |= list == List::Small;
+    }
+
+    /// Leaves a long list to the next scan, so that stripes that cannot be rewritten do not keep all others out.
+    pub fn evict_if_long(&mut self, list: List) {
+        if self.get(list).len() >= PLAN_RESHAPES_MAX {
+            self.get(list).clear();
+            self.is_complete = false;
+        }
+    }
+
+    /// The waiting stripes are examined again when other chunks are unavailable than before.
+    pub fn set_unavailable(&mut self, unavailable: Arc<Unavailable>) {
+        if self.unavailable != unavailable {
+            std::mem::take(self.get(List::Waiting)).into_iter().for_each(|stripe| self.add(List::Changed, stripe));
+        }
+        self.unavailable = unavailable;
+    }
+}
+
+impl StripeObserver for CompactionQueue {
+    fn live_changed(&self, key: &[u8], value: Option<&Bytes>) {
+        let mut lists = self.lock();
+        match (StripeLiveRow::parse_key(key), value.map(|value| StripeLiveRow::decode(key, value)).transpose()) {
+            (Ok(stripe), Ok(None)) => {
+                for list in &mut lists.stripes {
+                    list.remove(&stripe);
+                }
+            }
+            // A single large extent is either entirely live or entirely dead.
+            (Ok(_), Ok(Some(live))) if live.extents == 1 && is_large(live.bytes, None) => {}
+            (Ok(stripe), Ok(Some(_))) => lists.add(List::Changed, stripe),
+            // The scan returns the error.
+            _ => lists.is_complete = false,
+        }
+    }
+
+    fn replaced(&self) {
+        self.lock().is_complete = false;
+    }
+}

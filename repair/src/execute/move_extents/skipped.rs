@@ -1,0 +1,53 @@
+//! The buckets whose walk has skipped extents in degraded stripes. Another walk is useless while the same chunks are unavailable.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_core::BucketId;
+
+use crate::execute::rewrite::DEGRADED;
+use crate::status::health::Unavailable;
+
+#[derive(Debug, Default)]
+pub struct SkippedExtents(BTreeMap<BucketId, Walk>);
+
+#[derive(Debug)]
+struct Walk {
+    unavailable: Arc<Unavailable>,
+    extents: u64,
+    has_ended: bool,
+}
+
+impl SkippedExtents {
+    /// Records a step that began with these chunks `unavailable`, and skipped this many `extents`.
+    pub fn record(&mut self, bucket: BucketId, unavailable: Arc<Unavailable>, extents: u64, has_ended: bool) {
+        let walk = match self.0.remove(&bucket).filter(|walk| !walk.has_ended) {
+            Some(walk) => Walk { extents: walk.extents + extents, has_ended, ..walk },
+            None => Walk { unavailable, extents, has_ended },
+        };
+        if walk.extents > 0 {
+            self.0.insert(bucket, walk);
+        }
+    }
+
+    /// Forgets the buckets that have no more work. Forgets and returns those that are worth another walk.
+    pub fn refresh(&mut self, has_work: impl Fn(&BucketId) -> bool, unavailable: &Unavailable) -> Vec<BucketId> {
+        self.0.retain(|bucket, _| has_work(bucket));
+        let changed = self.0.iter().filter(|(_, walk)| walk.has_ended && *walk.unavailable != *unavailable);
+        let changed: Vec<BucketId> = changed.map(|(bucket, _)| *bucket).collect();
+        self.0.retain(|bucket, _| changed.binary_search(bucket).is_err());
+        changed
+    }
+
+    pub fn is_waiting(&self, bucket: BucketId) -> bool {
+        self.0.get(&bucket).is_some_and(|walk| walk.has_ended)
+    }
+
+    pub fn count(&self) -> u64 {
+        self.0.values().map(|walk| walk.extents).sum()
+    }
+
+    pub fn wait_reason(&self) -> Option<&'static str> {
+        (!self.0.is_empty()).then_some(DEGRADED)
+    }
+}

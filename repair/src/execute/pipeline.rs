@@ -1,0 +1,131 @@
+//! Keeps a job's rewrites in flight, within the rate limit and the window that all jobs share.
+
+use std::time::Duration;
+
+use tokio::task::{JoinError, JoinSet};
+
+use crate::error::RepairError;
+use crate::execute::rewrite::RewriteContext;
+use crate::execute::rewriter::{Rewrite, Rewritten};
+use crate::plan::Reshape;
+use crate::status::jobs::{Amount, RepairJobKind};
+use crate::stream::STOP_TIMEOUT;
+use crate::throttle::Urgency;
+
+/// A job's step should take about this long. It ends with an empty pipeline, so that the cursor can be stored.
+const STEP_DURATION: Duration = Duration::from_secs(30);
+
+/// Dropping it abandons the rewrites in flight, which leaves at most orphans.
+#[derive(Debug)]
+pub struct Pipeline<'a> {
+    pub(super) context: &'a RewriteContext,
+    job: RepairJobKind,
+    tasks: JoinSet<Rewritten>,
+    pub(crate) moved: Amount,
+    pub(crate) failures: Vec<RepairError>,
+}
+
+impl<'a> Pipeline<'a> {
+    pub fn new(context: &'a RewriteContext, job: RepairJobKind) -> Self {
+        Self { context, job, tasks: JoinSet::new(), moved: Amount::default(), failures: Vec::new() }
+    }
+
+    /// Starts to rewrite whole stripes. Returns `false` if repair is paused or stopping.
+    pub(crate) async fn start_stripes(&mut self, batch: &[Reshape], urgency: Urgency) -> Result<bool, RepairError> {
+        self.start(Rewrite::of_stripes(batch), batch.iter().map(Reshape::peak_bytes).sum(), urgency).await
+    }
+
+    /// Starts a rewrite once `bytes` may be written. Returns `false` if repair is paused or stopping.
+    pub(super) async fn start(&mut self, rewrite: Rewrite, bytes: u64, urgency: Urgency) -> Result<bool, RepairError> {
+        let context = self.context.clone();
+        let slot = context.stop.run_until_cancelled(context.rewriter.slot()).await.transpose()?;
+        if slot.is_none() || context.limiter.admit(bytes, urgency).await.is_err() {
+            return Ok(false);
+        }
+        let job = self.job;
+        self.tasks.spawn(async move {
+            let done = context.rewriter.run(&rewrite).await;
+            drop(slot);
+            record_progress(&context, job, &rewrite, &done);
+            done
+        });
+        while let Some(done) = self.tasks.try_join_next() {
+            self.add(done);
+        }
+        Ok(true)
+    }
+
+    /// Waits for the rewrites in flight, but only briefly if the daemon is stopping. Returns the extents moved so far.
+    pub(crate) async fn drain(&mut self) -> Amount {
+        let stop = self.context.stop.clone();
+        let stopped = async {
+            stop.cancelled().await;
+            tokio::time::sleep(STOP_TIMEOUT).await;
+        };
+        let finished = async {
+            while let Some(done) = self.tasks.join_next().await {
+                self.add(done);
+            }
+        };
+        tokio::select! {
+            biased;
+            () = finished => {}
+            () = stopped => {}
+        }
+        self.moved
+    }
+
+    /// Drains the pipeline, and fails unless every rewrite has succeeded.
+    pub async fn finish(mut self) -> Result<Amount, RepairError> {
+        let moved = self.drain().await;
+        let abandoned = (!self.tasks.is_empty()).then_some(RepairError::Halted);
+        self.failures.into_iter().next().or(abandoned).map_or(Ok(moved), Err)
+    }
+
+    fn add(&mut self, done: Result<Rewritten, JoinError>) {
+        match done.map_err(JoinError::try_into_panic) {
+            Ok(done) => {
+                self.moved.add(Amount { chunks: done.extents, bytes: done.bytes });
+                self.failures.extend(done.failures);
+            }
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down.
+            Err(Err(_)) => self.failures.push(RepairError::Halted),
+        }
+    }
+}
+
+fn record_progress(context: &RewriteContext, job: RepairJobKind, rewrite: &Rewrite, done: &Rewritten) {
+    let RewriteContext { status, clock, .. } = context;
+    let record_stripes =
+        |bytes| status.jobs().record_done(job, Amount { chunks: done.stripes, bytes }, clock.elapsed());
+    match job {
+        RepairJobKind::Recode => {
+            record_stripes(done.bytes);
+            status.update(|progress| {
+                progress.reshapes_planned = progress.reshapes_planned.saturating_sub(rewrite.selections.len() as u64);
+                progress.stripes_reshaped += done.stripes;
+                progress.extents_reshaped += done.extents;
+                progress.bytes_reshaped += done.bytes;
+            });
+        }
+        RepairJobKind::Compact => {
+            record_stripes(done.stripe_bytes);
+            status.update(|progress| {
+                progress.stripes_compacted += done.stripes;
+                progress.bytes_compacted += done.stripe_bytes.saturating_sub(done.bytes);
+            });
+        }
+        // The walks over a bucket report their own share of its versions.
+        _ => status.update(|progress| {
+            progress.extents_recoded += done.extents;
+            progress.bytes_recoded += done.bytes;
+        }),
+    }
+}
+
+/// The size of a job's next step, after one of `size` took `duration`. Large steps keep the pipeline full, and short ones let the
+/// buckets take turns.
+pub fn next_step_size(size: usize, duration: Duration) -> usize {
+    if duration < STEP_DURATION { size * 2 } else { size.div_ceil(2) }
+}

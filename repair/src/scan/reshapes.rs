@@ -1,0 +1,85 @@
+//! Continues a re-encoding that does not fit into one plan. The cursor applies the findings of the scan to the stripe rows, and
+//! makes no request to the drives.
+
+use std::collections::BTreeSet;
+
+use cairn_core::{Drives, StripeId};
+use cairn_metadata::Client;
+use cairn_placement::Layout;
+use cairn_state_machine::rows::profile::ProfileId;
+
+use super::{headroom, load_live_sizes, stripe_page};
+use crate::error::RepairError;
+use crate::plan::geometry::{GeometryPolicy, StripeAction};
+use crate::plan::{PLAN_RESHAPES_MAX, Plan, Reshape, space};
+use crate::status::health::Unavailable;
+
+#[derive(Debug)]
+pub(crate) struct ReshapeCursor {
+    pub(super) policy: GeometryPolicy,
+    pub(super) layout: Layout,
+    pub(super) rebalances: bool,
+    pub(super) is_recovering: bool,
+    /// While a drive is unresponsive: the profiles that the other drives are sufficient for.
+    pub(super) unaffected: Option<BTreeSet<ProfileId>>,
+    /// The margins that are left. The rows are read once for each, beginning with the lowest.
+    pub(super) margins: BTreeSet<u8>,
+    pub(super) after: Option<StripeId>,
+    /// The stripes that the last plan had no space for.
+    pub(super) left: Vec<Reshape>,
+}
+
+impl ReshapeCursor {
+    /// Whether a re-encoding that is due may run now.
+    pub(super) fn admits(&self, reshape: &Reshape) -> bool {
+        // Data that only the open files of detached drives keep readable cannot wait.
+        if reshape.margin == 0 && self.policy.has_detached(&reshape.row) {
+            return true;
+        }
+        // An unresponsive drive will soon return or be declared lost, so no data is moved to suit the interim layout.
+        let profile = reshape.row.profile();
+        let is_final = self.unaffected.as_ref().is_none_or(|profiles| {
+            profiles.contains(&profile) && reshape.to == self.layout.geometry(profile) && !reshape.is_degraded()
+        });
+        // During a recovery nodes are still joining, and no old copy would be freed.
+        !self.is_recovering && (is_final || space::gains_first_parity(reshape))
+    }
+
+    /// The next plan, once the previous one has been executed. It is empty at the end, and if the drives lack space.
+    pub async fn next_plan(
+        &mut self,
+        client: &Client,
+        drives: &Drives,
+        unavailable: &Unavailable,
+    ) -> Result<Plan, RepairError> {
+        let mut plan = Plan { reshapes: std::mem::take(&mut self.left), truncated: true, ..Plan::default() };
+        // A read barrier: afterwards the local rows lack the stripes that have been re-encoded.
+        client.read().await?;
+        while let Some(&margin) = self.margins.first().filter(|_| plan.reshapes.len() < PLAN_RESHAPES_MAX) {
+            let rows = client.read_stale();
+            let page = stripe_page(&rows, self.after)?;
+            self.after = page.last().map(|(stripe, _)| *stripe);
+            if self.after.is_none() {
+                self.margins.pop_first();
+            }
+            let mut found = Vec::new();
+            for (stripe, row) in page {
+                let (missing, unreachable) = unavailable.positions(stripe, &row);
+                let must_move = self.rebalances && self.layout.is_misplaced(&row);
+                if let StripeAction::Reshape(to) = self.policy.action(&row, &missing, &unreachable, must_move) {
+                    found.push(Reshape::without_size(stripe, row, &missing, &unreachable, to));
+                }
+            }
+            found.retain(|reshape| reshape.margin == margin && self.admits(reshape));
+            load_live_sizes(&rows, &mut found).await?;
+            plan.reshapes.extend(found);
+            tokio::task::yield_now().await;
+        }
+        // A stripe whose margin has changed in between is found twice.
+        let mut seen = BTreeSet::new();
+        plan.reshapes.retain(|reshape| seen.insert(reshape.stripe));
+        let headroom = headroom(&client.read_stale(), drives, self.policy.usable().iter().copied())?;
+        self.left = space::limit(&mut plan, &headroom);
+        Ok(plan)
+    }
+}
