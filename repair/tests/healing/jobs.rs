@@ -226,7 +226,8 @@ fn changed_rules_discard_the_stored_cursor() {
 fn idle_jobs_write_no_log_entries() {
     run(async |cluster| {
         put_pages(cluster).await;
-        configure(cluster, vec![to_cold("", TransitionTime::Days(9))]).await;
+        let expiration = Some(Expiration::Days(10));
+        configure(cluster, vec![LifecycleRule { expiration, ..to_cold("", TransitionTime::Days(9)) }]).await;
         let node = Node::start(cluster, catalog::EXPIRATION).await;
         let mut entries = Vec::new();
         for paused in [true, false] {
