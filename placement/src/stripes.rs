@@ -150,18 +150,7 @@ impl StripePlacer {
         packing: Packing,
         pending: &[PendingExtent],
     ) -> Result<UncommittedStripe, PlaceError> {
-        self.place_excluding(&BTreeSet::new(), profile, packing, pending).await
-    }
-
-    /// Like [`Self::place`], excluding drives that are known to lose data. The geometry is narrowed if necessary.
-    pub async fn place_excluding(
-        &self,
-        drives: &BTreeSet<DriveId>,
-        profile: ProfileId,
-        packing: Packing,
-        pending: &[PendingExtent],
-    ) -> Result<UncommittedStripe, PlaceError> {
-        let mut failed = drives.clone();
+        let mut failed = BTreeSet::new();
         let mut last = None;
         let mut full = BTreeSet::new();
         let stripe_bytes = pending.iter().map(|extent| extent.data.len()).sum();
@@ -180,7 +169,7 @@ impl StripePlacer {
             let geometry = fit_geometry(requested, usable.count())
                 .map_err(|few| if full.is_empty() { few } else { PlaceError::Full })?;
             self.last_geometry.lock().insert(profile, geometry);
-            match self.write_stripe(&self.writer, (profile, geometry), packing, pending, &ring, &usable).await {
+            match self.write_stripe((profile, geometry), packing, pending, &ring, &usable).await {
                 Ok(placed) => return Ok(placed),
                 Err(error) => {
                     let WriteStripeError::TooFewDrives { faults, .. } = &error;
@@ -202,22 +191,6 @@ impl StripePlacer {
         Err(if full.is_empty() { PlaceError::TooFewDrives(last) } else { PlaceError::Full })
     }
 
-    /// Like [`Self::place`], but never narrows the geometry. Used for re-encoding.
-    pub async fn place_with_geometry(
-        &self,
-        profile: ProfileId,
-        geometry: Geometry,
-        packing: Packing,
-        pending: &[PendingExtent],
-    ) -> Result<UncommittedStripe, PlaceError> {
-        let layout = self.topology.layout()?;
-        let (ring, usable) = layout.select(profile, self.usable(&layout), geometry.positions());
-        let placed = self
-            .write_stripe(&self.writer.with_fixed_geometry(), (profile, geometry), packing, pending, ring, &usable)
-            .await;
-        placed.map_err(|error| if error.is_full() { PlaceError::Full } else { PlaceError::TooFewDrives(Some(error)) })
-    }
-
     /// The writable drives that have no timed-out put in flight.
     fn usable(&self, layout: &Layout) -> UsableDrives {
         self.topology.usable(layout).without(&self.writer.stragglers().pending())
@@ -231,7 +204,6 @@ impl StripePlacer {
 
     async fn write_stripe(
         &self,
-        writer: &StripeWriter,
         (profile, geometry): (ProfileId, Geometry),
         packing: Packing,
         pending: &[PendingExtent],
@@ -264,7 +236,7 @@ impl StripePlacer {
         let encoded = builder.build_on(&self.pool).await;
         let is_usable = |drive: DriveId| usable.contains(drive);
         let targets = Targets { ring, usable: &is_usable };
-        let written = writer.write(&encoded, targets, &mut || ticket.next_id()).await?;
+        let written = self.writer.write(&encoded, targets, &mut || ticket.next_id()).await?;
         let extents = encoded.extents.into_iter().zip(pending.iter().map(|extent| extent.frames.clone())).collect();
         Ok(UncommittedStripe { ticket, places: written.places, extents, profile })
     }

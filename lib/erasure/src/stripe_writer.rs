@@ -99,8 +99,6 @@ pub struct StripeWriter {
     drives: Arc<Drives>,
     pool: CodingPool,
     stragglers: Arc<Stragglers>,
-    /// Whether the caller can retry with a narrower geometry.
-    may_narrow: bool,
 }
 
 /// A put in progress. It may outlive its write.
@@ -134,13 +132,7 @@ struct WriteState<'a> {
 impl StripeWriter {
     /// The pool is used to rehash chunks for new attempts.
     pub fn new(drives: Arc<Drives>, pool: CodingPool) -> Self {
-        Self { drives, pool, stragglers: Arc::default(), may_narrow: true }
-    }
-
-    /// Returns a writer for callers that cannot use a narrower stripe. It abandons a slow drive early only if a spare
-    /// exists.
-    pub fn with_fixed_geometry(&self) -> Self {
-        Self { may_narrow: false, ..self.clone() }
+        Self { drives, pool, stragglers: Arc::default() }
     }
 
     pub fn stragglers(&self) -> &Stragglers {
@@ -315,10 +307,8 @@ impl<'a> WriteState<'a> {
             |drive| pending.contains(&drive) || self.in_flight.iter().any(|(put, _)| put.place.drive == drive);
         let is_remaining = |drive| (self.targets.usable)(drive) && !self.failed.contains(&drive) && !is_late(drive);
         match geometry.fit(self.targets.ring.count(&is_remaining)) {
-            Some(fitted) if fitted == geometry || self.writer.may_narrow => {
-                (PUT_TIMEOUT_FACTOR * slowest).clamp(PUT_TIMEOUT_MIN, PUT_TIMEOUT_MAX)
-            }
-            _ => PUT_TIMEOUT_MAX,
+            Some(_) => (PUT_TIMEOUT_FACTOR * slowest).clamp(PUT_TIMEOUT_MIN, PUT_TIMEOUT_MAX),
+            None => PUT_TIMEOUT_MAX,
         }
     }
 

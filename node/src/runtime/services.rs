@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_admin_api::api::status::undecryptable_keys_advice;
+use cairn_core::share::FairSemaphore;
 use cairn_erasure::StripeReader;
 use cairn_events::Targets;
 use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
@@ -30,6 +31,7 @@ use crate::memory_monitor::MemoryMonitor;
 use crate::peers::certificates::Certificates;
 use crate::peers::move_chunks::MoveService;
 use crate::peers::rate_demand;
+use crate::peers::recovery::BackupExports;
 use crate::peers::repair::{RepairClient, RepairService};
 use crate::runtime::{CoreComponents, DriveAddition, LogDriveTask, NodeRuntime};
 
@@ -71,7 +73,8 @@ impl NodeRuntime {
 
         let log_drive_task = writable.then(|| LogDriveTask::start(core.log_drives.clone(), core.local_drives.clone()));
         let backup = backup_placer.map(|placer| {
-            backups.start_daemon(env, locked, core.store.node.clone(), placer, shared.repair_status.clone())
+            let peers = core.cluster_view.as_ref().map(|view| Arc::new(BackupExports(view.pool.clone())) as _);
+            backups.start_daemon(env, locked, core.store.node.clone(), placer, shared.repair_status.clone(), peers)
         });
         let events = shared.events_deps(&gateway, region);
         gateway.set_migration_source(Arc::new(ReadThrough::new(events.clone())));
@@ -294,7 +297,10 @@ impl<'a> Shared<'a> {
     }
 
     fn events_deps(&self, gateway: &Gateway, region: Option<String>) -> cairn_events::Deps {
+        let affordable = self.env.memory.transfers / 2 / cairn_events::window::PERMIT_BYTES;
+        let places = file_limit::target_connections_max(affordable as usize);
         cairn_events::Deps {
+            window_pool: FairSemaphore::new(places).with_reserve(),
             client: self.core.client.clone(),
             objects: gateway.objects().clone(),
             targets: self.targets.clone(),

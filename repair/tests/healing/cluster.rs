@@ -30,9 +30,9 @@ use cairn_repair::{
     StatusTracker,
 };
 use cairn_state_machine::batch::STATE_MACHINE_VERSION;
-use cairn_state_machine::operation::{NewContent, NewDrive, VersionChoice};
+use cairn_state_machine::operation::{NewContent, NewDrive, ProfileChange, VersionChoice};
 use cairn_state_machine::rows::object::{Attributes, Etag};
-use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveState;
@@ -261,6 +261,13 @@ impl TestCluster {
             *found.entry(row.shape.geometry.to_string()).or_default() += 1;
         }
         found
+    }
+
+    /// The operation that gives the STANDARD profile this geometry.
+    pub fn change_standard(&self, geometry: &str) -> Operation {
+        let (id, class, geometry) = (ProfileId::STANDARD, "STANDARD".into(), geometry.parse().unwrap());
+        let from = ProfileRow::get(&self.client.read_stale(), &id).unwrap().map(|row| row.geometry);
+        Operation::Profile(ProfileChange::Put { id, class, geometry, from, allow_lower_redundancy: true })
     }
 
     pub fn set_fault(&self, drives: &[u64], fault: Option<DriveFault>) {

@@ -6,11 +6,10 @@ use cairn_core::{DriveId, NodeId};
 use cairn_erasure::testing::DriveFault;
 use cairn_repair::Redundancy;
 use cairn_repair::margins::{Conditions, Margin, MarginTracker};
-use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
-use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
-use cairn_state_machine::{Operation, Outcome, Row};
+use cairn_state_machine::{Operation, Outcome};
 
 use crate::cluster::{TestCluster, run};
 
@@ -25,11 +24,9 @@ async fn add_zones(cluster: &mut TestCluster) {
 
 /// Changes STANDARD, and asks for the bucket to be re-encoded.
 async fn change_to(cluster: &TestCluster, geometry: &str) {
-    let (id, geometry) = (ProfileId::STANDARD, geometry.parse().unwrap());
-    let from = ProfileRow::get(&cluster.client.read_stale(), &id).unwrap().map(|row| row.geometry);
-    let put = ProfileChange::Put { id, class: "STANDARD".into(), geometry, from, allow_lower_redundancy: true };
+    let id = ProfileId::STANDARD;
     let config = BucketConfig::Profile(BucketProfile { profile: id, reencoded: false, allow_lower_redundancy: false });
-    let operations = vec![Operation::Profile(put), Operation::PutBucketConfig { id: cluster.bucket, config }];
+    let operations = vec![cluster.change_standard(geometry), Operation::PutBucketConfig { id: cluster.bucket, config }];
     assert_eq!(cluster.client.propose(operations).await.unwrap(), [Outcome::Done, Outcome::Done]);
 }
 

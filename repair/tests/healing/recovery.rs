@@ -112,11 +112,10 @@ fn pending(bucket: BucketId, key: &str, offset: u64, data: Bytes, origin: Option
 }
 
 /// Writes a file of the backup on the drives, as a repair session does.
-async fn put_backup_file(cluster: &TestCluster, name: &str, geometry: &str) -> StripeId {
+async fn put_backup_file(cluster: &TestCluster, name: &str) -> StripeId {
     let placer = cluster.placer(cluster.node.client(SessionKind::Repair).await.unwrap());
     let file = [pending(BACKUP_BUCKET, name, 0, seeded_bytes(99, 5000), None)];
-    let placed = placer.place_with_geometry(ProfileId::STANDARD, geometry.parse().unwrap(), Packing::Packed, &file);
-    let placed = placed.await.unwrap();
+    let placed = placer.place(ProfileId::STANDARD, Packing::Packed, &file).await.unwrap();
     let put = placed.extents().map(|extent| Operation::Backup(BackupChange::PutFile(name.into(), extent))).collect();
     let stripe = placed.stripe();
     assert_eq!(placer.commit(&mut [placed], put).await.unwrap(), [Outcome::Done]);
@@ -285,7 +284,7 @@ fn only_complete_objects_from_after_the_recovered_point_are_salvaged() {
         stream(cluster, "gap", &[0, 2], false).await;
         stream(cluster, "unfinished", &[0, 1], false).await;
         stream(cluster, "secret", &[0, 1, 2], true).await;
-        put_backup_file(cluster, "log", "4+2").await;
+        put_backup_file(cluster, "log").await;
         point.recover(cluster).await;
         cluster.put(Packing::Packed, &[("after the recovery", 100)]).await;
 
@@ -357,7 +356,7 @@ fn nothing_is_deleted_or_rewritten_until_the_recovery_is_finished() {
 fn lost_file_of_the_old_backup_is_not_reported_as_lost_data() {
     run(async |cluster| {
         cluster.put(Packing::Packed, &[("object", 100)]).await;
-        put_backup_file(cluster, "log", "4+2").await;
+        put_backup_file(cluster, "log").await;
         let point = Point::take(cluster).await;
         propose(cluster, vec![Operation::Backup(BackupChange::RemoveFile("log".into()))]).await;
         delete_garbage(cluster);
@@ -372,7 +371,9 @@ fn lost_file_of_the_old_backup_is_not_reported_as_lost_data() {
 #[test]
 fn backup_stripe_gets_more_parity_as_soon_as_the_drives_allow() {
     run(async |cluster| {
-        put_backup_file(cluster, "base", "1+0").await;
+        propose(cluster, vec![cluster.change_standard("1+0")]).await;
+        put_backup_file(cluster, "base").await;
+        propose(cluster, vec![cluster.change_standard("4+2")]).await;
         let daemon = cluster.daemon().await;
         cluster.until(&daemon, "the first scan", |_, _| true).await;
         // Less than the delay that applies to other stripes.

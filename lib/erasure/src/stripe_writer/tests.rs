@@ -224,17 +224,6 @@ async fn uniformly_slow_drives_are_not_abandoned() {
     assert!(written.unwrap().faults.is_empty());
 }
 
-#[tokio::test(start_paused = true)]
-async fn fixed_geometry_waits_unless_a_spare_exists() {
-    for (drives, expected) in [(6, PUT_TIMEOUT_MAX), (7, PUT_TIMEOUT_MIN)] {
-        let memory = MemoryDrives::new(drives);
-        assert_eq!(
-            write_with_hanging_drives(&memory, &writer(&memory).with_fixed_geometry(), "4+2", 1).await.1,
-            expected
-        );
-    }
-}
-
 #[test]
 fn write_future_is_send() {
     fn assert_send<T: Send>(_: &T) {}

@@ -394,7 +394,12 @@ async fn only_drive_with_any_damaged_block_is_salvaged_completely_or_not_at_all(
         file.sync_data().unwrap();
 
         let held_group = block.starts_with(b"CAIRNREC") && block[80] == b'g';
-        let (log, _) = match fixture.open().await {
+        // The first attempt replaces a damaged footer, after which nothing needs to be salvaged.
+        let mut opened = fixture.open().await;
+        if opened.is_err() {
+            opened = fixture.open().await;
+        }
+        let (log, _) = match opened {
             Err(OpLogError::Rejected { rejection: RecoveryRejection::Salvageable { .. }, .. }) => {
                 salvaged += 1;
                 fixture.options.directives.accept_loss = true;
