@@ -142,6 +142,10 @@ impl RemoteDrive {
         };
         let response = match result {
             Ok(response) => response,
+            // The node runs release 0.1.0.
+            Err(CallError::Declined(_, Declined::NoMethod)) if method == wire::GET_UNCACHED => {
+                return Box::pin(self.call(class, wire::GET, arguments, Payload::empty())).await;
+            }
             Err(CallError::Declined(_, Declined::NoMethod)) => {
                 return Err(self.unavailable(format!("node {} does not support method {}", self.node, method.0)));
             }
@@ -182,9 +186,9 @@ impl RemoteDrive {
         Ok(Arc::new(head))
     }
 
-    async fn fetch_slice(&self, name: ChunkName, range: Range<u32>) -> Result<ChunkSlice, ChunkError> {
+    async fn fetch_slice(&self, method: Method, name: ChunkName, range: Range<u32>) -> Result<ChunkSlice, ChunkError> {
         let arguments = wire::encode_range(&name, &range);
-        let (head, body) = self.call(Class::Bulk, wire::GET, &[&arguments], Payload::empty()).await?;
+        let (head, body) = self.call(Class::Bulk, method, &[&arguments], Payload::empty()).await?;
         let head = self.decode_chunk_head(&head)?;
         let Payload::Unverified(parts) = body else { return Err(self.malformed(Malformed("chunk"))) };
         let length: usize = parts.iter().map(Bytes::len).sum();
@@ -237,7 +241,11 @@ impl ChunkStore for RemoteDrive {
     }
 
     fn get(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
-        self.fetch_slice(name, range).boxed()
+        self.fetch_slice(wire::GET, name, range).boxed()
+    }
+
+    fn get_uncached(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
+        self.fetch_slice(wire::GET_UNCACHED, name, range).boxed()
     }
 
     fn header(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {

@@ -47,9 +47,11 @@ impl ChunkService {
                 let chunk = verify_chunk(rest, request.body)?;
                 Ok(self.reply_with_health(store, store.put(chunk).await.map(|()| Bytes::new())))
             }
-            wire::GET => {
+            wire::GET | wire::GET_UNCACHED => {
                 let (name, range) = wire::decode_range(&rest)?;
-                Ok(match store.get(name, range).await {
+                let read =
+                    if request.method == wire::GET { store.get(name, range) } else { store.get_uncached(name, range) };
+                Ok(match read.await {
                     Ok(slice) => {
                         let head = wire::encode_response(Ok(&slice.header().encode()), None);
                         Reply { head, body: Payload::Unverified(vec![slice.into_blocks()]) }

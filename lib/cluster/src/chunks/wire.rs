@@ -21,6 +21,7 @@ pub(super) const DIGEST: Method = Method(8);
 pub(super) const DELETE_AROUND: Method = Method(9);
 /// Method 7 returned the health of one drive.
 pub(super) const NODE_HEALTH: Method = Method(10);
+pub(super) const GET_UNCACHED: Method = Method(11);
 
 /// The most entries in one listing page, which keeps it below 3 MiB.
 pub(super) const PAGE_MAX: usize = 65_536;
