@@ -1,7 +1,5 @@
-//! Helpers for benchmarks: load generation, CPU time and Prometheus metrics.
+//! Helpers for benchmarks: load generation and CPU time.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
@@ -35,7 +33,7 @@ impl Server {
 }
 
 /// User plus system CPU time from a `stat` file in `/proc`.
-pub fn cpu_seconds(stat: &str) -> f64 {
+fn cpu_seconds(stat: &str) -> f64 {
     let text = std::fs::read_to_string(stat).expect("the process is running");
     // The name may contain any character. `utime` and `stime` are the 12th and 13th fields after it.
     let fields: Vec<&str> = text.rsplit(") ").next().expect("fields").split(' ').collect();
@@ -49,15 +47,4 @@ pub fn spread(figures: impl IntoIterator<Item = f64>, decimals: usize) -> String
     sorted.sort_by(f64::total_cmp);
     let [least, middle, greatest] = [0, sorted.len() / 2, sorted.len() - 1].map(|at| sorted[at]);
     format!("{middle:.decimals$} ({least:.decimals$} to {greatest:.decimals$})")
-}
-
-/// Scrapes one metric from [`Server::metrics`]. `name` includes the labels.
-pub fn metric(address: &str, name: &str) -> f64 {
-    let host = address.trim_start_matches("http://").split('/').next().expect("a host");
-    let mut stream = TcpStream::connect(host).expect("the metrics endpoint is listening");
-    write!(stream, "GET /metrics HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").expect("the request is sent");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("the response is text");
-    let found = response.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    found.unwrap_or_else(|| panic!("no {name} in\n{response}")).parse().expect("a number")
 }
