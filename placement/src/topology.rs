@@ -330,7 +330,12 @@ impl Layout {
 
     /// Excludes the `avoided` drives, unless stripes would then tolerate fewer node or zone failures, or not fit at
     /// all.
-    fn without_if_safe(&self, usable: UsableDrives, avoided: &BTreeSet<DriveId>, requested: Geometry) -> UsableDrives {
+    pub fn without_if_safe(
+        &self,
+        usable: UsableDrives,
+        avoided: &BTreeSet<DriveId>,
+        requested: Geometry,
+    ) -> UsableDrives {
         if avoided.is_empty() {
             return usable;
         }
