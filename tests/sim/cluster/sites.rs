@@ -67,8 +67,8 @@ async fn spread(world: &World, preferred: usize) -> usize {
     wait_for_leader_in(world, preferred).await
 }
 
-/// The median time of a request, in round trips between zones.
-async fn round_trips(s3: &Client, method: &str, class: &str, bytes: usize) -> f64 {
+/// The shortest and the median time of a request, in round trips between zones.
+async fn round_trips(s3: &Client, method: &str, class: &str, bytes: usize) -> [f64; 2] {
     let mut times = Vec::new();
     for key in 0..15 {
         let path = &format!("/{BUCKET}/{class}-{bytes}-{key}");
@@ -82,7 +82,7 @@ async fn round_trips(s3: &Client, method: &str, class: &str, bytes: usize) -> f6
         sleep(Duration::from_millis(37)).await;
     }
     times.sort_unstable();
-    times[times.len() / 2].div_duration_f64(ROUND_TRIP)
+    [times[0], times[times.len() / 2]].map(|time| time.div_duration_f64(ROUND_TRIP))
 }
 
 /// Checks the table in docs/how-to/three-sites.md.
@@ -104,16 +104,23 @@ pub fn latencies() {
             ("PUT", "STANDARD_IA", 4096, [2.0, 4.0]),
             ("PUT", "STANDARD", 70_000, [2.0, 3.0]),
             ("GET", "STANDARD", 70_000, [2.0, 3.0]),
+            ("PUT", "STANDARD", (1 << 20) + 1, [3.0, 5.0]),
             ("PUT", "COPIES", 70_000, [3.0, 5.0]),
             ("GET", "COPIES", 70_000, [1.0, 2.0]),
         ];
         let mut measured = Vec::new();
+        let mut far_medians = Vec::new();
         for (method, class, bytes, _) in table {
             let times = [round_trips(&near, method, class, bytes).await, round_trips(&far, method, class, bytes).await];
             println!("{method} of {bytes} bytes, {class}: {times:.2?} round trips");
-            measured.push((method, class, bytes, times.map(f64::round)));
+            measured.push((method, class, bytes, times.map(|[shortest, _]| shortest.round())));
+            // A request may wait for a call that background work has in flight.
+            let [[near_shortest, near_median], [far_shortest, far_median]] = times;
+            assert!(near_median <= near_shortest + 1.0 && far_median <= far_shortest + 2.0);
+            far_medians.push(far_median);
         }
         assert_eq!(measured, table);
+        assert!(far_medians[0] <= 0.7 * far_medians[1]);
     };
     run(1, MACHINES, Some(bootstrapped(MACHINES)), scenario);
 }
