@@ -187,14 +187,14 @@ impl Raft {
             reserves: config.reserves.clone(),
             rows: installer.rows.clone(),
         };
-        let store = LogStore::open(log, recovered, failure.clone(), tasks.clone(), read_only, hooks).await?;
+        let store = LogStore::open(log.clone(), recovered, failure.clone(), tasks.clone(), read_only, hooks).await?;
         let applied = installer.applied.clone();
         store.choose_replay_end(config, applied.index()).await?;
         let state_machine = StateMachine::new(applier, latest_checkpoint, installer, failure.clone());
         let raft_config = raft_config(config).map_err(|error| RaftStartError::Raft(error.to_string()))?;
         // Every task that openraft spawns derives its randomness from this seed.
         let seed = entropy.next_u64();
-        let network = Network { id: config.voter, node: config.node, histories, transfers, applied };
+        let network = Network { id: config.voter, node: config.node, histories, transfers, applied, log };
         let start = openraft::Raft::new(config.voter, Arc::new(raft_config), network, store, state_machine);
         let start = Runtime::seeded(seed, start);
         let raft = Box::pin(start).await.map_err(|error| RaftStartError::Raft(error.to_string()))?;

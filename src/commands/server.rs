@@ -28,6 +28,9 @@ pub struct ServerArgs {
     /// recovery, which `cairn recover finish` ends. Also discards a returning drive's last write if that is in doubt, which needs no recovery
     #[arg(long)]
     accept_loss: bool,
+    /// With --accept-loss: discard all entries after a damaged one. `cairn recover --scan` usually loses far less
+    #[arg(long, requires = "accept_loss")]
+    truncate_log: bool,
     /// Fault injection: add this offset to the wall clock
     #[arg(long, hide = true, value_name = "SECONDS", default_value_t = 0)]
     clock_ahead: u64,
@@ -49,6 +52,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
         accept_new_secret,
         without,
         accept_loss,
+        truncate_log,
         clock_ahead,
         state_machine_version,
         exit_on_stdin_close,
@@ -77,7 +81,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
         &config.log.clone(),
         server_process::run(
             config,
-            ServerOptions { form, accept_new_secret, without, accept_loss, state_machine_version },
+            ServerOptions { form, accept_new_secret, without, accept_loss, truncate_log, state_machine_version },
         ),
     )
 }

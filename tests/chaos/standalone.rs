@@ -357,19 +357,25 @@ async fn overwritten_log_is_recovered_as_the_error_advises() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_drive_loses_no_write_with_its_epoch_record() {
+async fn mirror_loses_no_write_with_both_epoch_records() {
     let home = tempfile::tempdir().unwrap();
-    let (state, drives) = (home.path().join("state"), disks(home.path(), 1..=1));
+    let (state, drives) = (home.path().join("state"), disks(home.path(), 1..=2));
     let launch = || Launch::server(CAIRN, &state, &drives);
     let server = launch().start();
     server.s3().make_bucket(BUCKET).await.ok();
     server.s3().put(BUCKET, "kept", Bytes::from_static(b"in no backup")).await.ok();
     server.kill();
-    let segment = drives[0].join("log/0000000001.segment");
-    let mut bytes = fs::read(&segment).unwrap();
-    // The first group of the journal: its header, and the epoch record.
-    bytes[4096..3 * 4096].fill(0x55);
-    fs::write(segment, bytes).unwrap();
+    for drive in &drives {
+        let segment = drive.join("log/0000000001.segment");
+        let mut bytes = fs::read(&segment).unwrap();
+        // The first group of the journal: its header, and the epoch record.
+        bytes[4096..3 * 4096].fill(0x55);
+        fs::write(segment, bytes).unwrap();
+    }
+    let aside = home.path().join("aside");
+    fs::rename(&drives[1], &aside).unwrap();
+    assert_start_fails(&launch().args(&["--accept-loss"]), &["may have continued on them", "--without"]);
+    fs::rename(&aside, &drives[1]).unwrap();
     assert_start_fails(&launch(), &["No entry appears to be missing", "disk-1", "--accept-loss"]);
     launch().args(&["--accept-loss"]).start().stop();
     assert_eq!(launch().start().s3().get(BUCKET, "kept").await.ok(), "in no backup");

@@ -59,6 +59,8 @@ pub(crate) struct Shared {
     under_replicated: Arc<Notify>,
     /// See [`OpLog::wait_for_unreadable_group`].
     pub found_unreadable: Notify,
+    /// Starts a scrub, because damage often extends to the neighboring blocks.
+    pub found_damage: Arc<Notify>,
     /// Wakes tasks that wait for queue capacity or for a change in the pipeline's state.
     progress: Notify,
     /// Wakes the hedging task when a group is formed.
@@ -219,6 +221,7 @@ impl OpLog {
             writer_mode,
             under_replicated: Arc::new(Notify::new()),
             found_unreadable: Notify::new(),
+            found_damage: Arc::default(),
             progress: Notify::new(),
             group_formed: Arc::new(Notify::new()),
             reclaim_lock: tokio::sync::Mutex::new(()),
@@ -237,7 +240,7 @@ impl OpLog {
                 tokio::spawn(essential("log drive monitor", monitor_drive(Arc::downgrade(&shared), drive)));
             }
         }
-        tokio::spawn(essential("log scrub", crate::scrub::run(Arc::downgrade(&shared))));
+        tokio::spawn(essential("log scrub", crate::scrub::run(Arc::downgrade(&shared), shared.found_damage.clone())));
         if let Some(recorder) = shared.recorder.clone() {
             tokio::spawn(essential("log witness", recorder.run(Arc::downgrade(&shared))));
         }

@@ -33,6 +33,8 @@ pub(crate) async fn read(shared: &Arc<Shared>, range: Range<u64>, bytes_max: usi
                     Ok(group) => extract_entries(&group, &located, index, range.end),
                     // A rewrite may have removed the segment after the lookup.
                     Err(_) if !std::mem::replace(&mut has_retried, true) && has_moved() => continue,
+                    // An error is always that of the first entry.
+                    Err(_) if !entries.is_empty() => break,
                     Err(error) => return Err(error),
                 }
             }
@@ -111,6 +113,7 @@ pub(crate) fn report_damage(shared: &Arc<Shared>, name: GroupName, copy: (usize,
     let was_counted = shared.pipeline().mark_damaged(name.number, copy, &mut effects);
     if was_counted {
         tracing::warn!(drive = %shared.drive(copy.0).id, %name, reason, "replacing a damaged copy of an operation log group");
+        shared.found_damage.notify_one();
     }
     apply_effects(shared, effects);
 }

@@ -57,7 +57,8 @@ pub enum RecoveryRejection {
     },
     /// The log can be opened read-only if a loss is accepted. See `salvage`.
     #[error(
-        "the operation log is damaged on {}. No entry appears to be missing, but that cannot be proven",
+        "the operation log is damaged on {}. No entry appears to be missing there, but that cannot be proven, and a drive that is \
+         absent may have later ones",
         DriveList(drives)
     )]
     Salvageable { drives: Vec<DriveId> },

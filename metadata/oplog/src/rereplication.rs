@@ -25,6 +25,9 @@ const DRIVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const SLOW_TARGET_INTERVAL: Duration = Duration::from_secs(2);
 
+/// A group counts as unreadable only after this long, because its purge cannot be undone. A restart before the purge is refused.
+const TRANSIENT_ERROR_TIME: Duration = Duration::from_secs(3);
+
 /// Copies under-replicated groups until each is on r healthy drives, then waits for a notification.
 pub(crate) async fn rereplicate(log: Weak<Shared>, under_replicated: Arc<Notify>) {
     let mut after = GroupNumber::ZERO;
@@ -58,6 +61,7 @@ pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<CopyTask>) -> GroupNum
     let mut last = GroupNumber::ZERO;
     let mut completions = Vec::new();
     let mut bytes = 0;
+    let mut has_waited = false;
     for task in batch {
         if bytes >= BATCH_BYTES_MAX {
             break;
@@ -65,7 +69,12 @@ pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<CopyTask>) -> GroupNum
         let CopyTask { name, locations, target } = task;
         // Advance even if the copy fails, so that the next round makes progress.
         last = name.number;
-        let group = match read_stored(shared, name, &locations).await {
+        let mut read = read_stored(shared, name, &locations).await;
+        if read.is_err() && !std::mem::replace(&mut has_waited, true) {
+            tokio::time::sleep(TRANSIENT_ERROR_TIME).await;
+            read = read_stored(shared, name, &locations).await;
+        }
+        let group = match read {
             Ok(group) => group,
             Err(error) => {
                 tracing::error!(%error, "cannot re-replicate an operation log group: no readable copy");

@@ -26,9 +26,15 @@ pub(crate) fn salvage(
     for (position, scan) in scans.iter_mut().enumerate() {
         scan.incomplete &= !has_intact_end(position);
     }
-    match (rejection, &mut scans[..]) {
-        (RecoveryRejection::TooManyMissing { .. }, _) => {}
-        (RecoveryRejection::UnknownEpoch { .. }, [only]) => only.epochs = vec![infer_epoch(only, params.identity)?],
+    match rejection {
+        RecoveryRejection::TooManyMissing { .. } => {}
+        RecoveryRejection::UnknownEpoch { drives, .. } => {
+            let holders: Vec<_> = found.iter().filter(|scan| drives.contains(&scan.drive)).collect();
+            let epoch = infer_epoch(&holders, params.identity)?;
+            for scan in scans.iter_mut().filter(|scan| drives.contains(&scan.drive)) {
+                scan.epochs = vec![epoch.clone()];
+            }
+        }
         _ => return None,
     }
     let directives = RecoveryDirectives { accept_loss: false, abandoned: [].into(), ..params.directives.clone() };
@@ -38,9 +44,10 @@ pub(crate) fn salvage(
 
 /// Derives the newest epoch's record from the groups. Returns `None` if two epochs have used the same number, because only the lost record
 /// could tell which group is void.
-fn infer_epoch(scan: &DriveScan, identity: LogIdentity) -> Option<EpochRecord> {
+fn infer_epoch(scans: &[&DriveScan], identity: LogIdentity) -> Option<EpochRecord> {
     let mut epochs = BTreeMap::<EpochId, Ancestor>::new();
-    for name in scan.groups.iter().map(|group| group.name).chain(scan.damaged.iter().copied()) {
+    let groups = || scans.iter().flat_map(|scan| &scan.groups);
+    for name in groups().map(|group| &group.name).chain(scans.iter().flat_map(|scan| &scan.damaged)) {
         let only_this = Ancestor { epoch: name.epoch, first: name.number, last: name.number, forced: false };
         let epoch = epochs.entry(name.epoch).or_insert(only_this);
         epoch.first = epoch.first.min(name.number);
@@ -52,13 +59,15 @@ fn infer_epoch(scan: &DriveScan, identity: LogIdentity) -> Option<EpochRecord> {
         return None;
     }
     let newest = ancestors.pop()?;
+    let mut drive_set: Vec<_> = scans.iter().map(|scan| scan.drive).collect();
+    drive_set.sort_unstable();
     Some(EpochRecord {
         id: newest.epoch,
         identity,
         ancestors,
         kept: newest.first.previous(),
-        floor: scan.groups.iter().map(|group| group.floor).min()?,
-        quorum: Quorum { epoch: newest.epoch, copies: 1, drive_set: vec![scan.drive] },
+        floor: groups().map(|group| group.floor).min()?,
+        quorum: Quorum { epoch: newest.epoch, copies: 1, drive_set },
         prior_quorums: Vec::new(),
         forced: false,
     })

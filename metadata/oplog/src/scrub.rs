@@ -4,11 +4,12 @@
 //! It also verifies what a start needs besides the groups, and has a drive rewritten if that is damaged.
 
 use std::io;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_core::EpochId;
 use cairn_journal::{JournalError, Reader, Record, RecordLocation, RecordName, WriterMode};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::drive_log::check_group;
@@ -24,7 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const GROUP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs until the log is dropped.
-pub(crate) async fn run(log: Weak<Shared>) {
+pub(crate) async fn run(log: Weak<Shared>, found_damage: Arc<Notify>) {
     sleep(INITIAL_DELAY).await;
     while let Some(last) = log.upgrade().map(|shared| shared.pipeline().tracker.acknowledged()) {
         let drives = log.upgrade().map(|shared| shared.pipeline().tracker.healthy().to_vec());
@@ -36,7 +37,11 @@ pub(crate) async fn run(log: Weak<Shared>) {
             after = verified;
             sleep(GROUP_INTERVAL).await;
         }
-        sleep(INTERVAL).await;
+        tokio::select! {
+            biased;
+            () = found_damage.notified() => sleep(GROUP_INTERVAL).await,
+            () = sleep(INTERVAL) => {}
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
@@ -42,6 +43,8 @@ use crate::wire::PAYLOAD_BYTES_MAX;
 
 /// Maximum bytes of entries per read.
 const READ_BYTES_MAX: usize = 4 << 20;
+
+const UNREADABLE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Raft's log. It has a single writer; readers use [`LogReader`].
 #[derive(Debug)]
@@ -90,7 +93,8 @@ impl LogStore {
             Some(index) => Some(read_position(&log, index).await?),
         };
         let volatile = read_only.then(|| Arc::new(Mutex::new(BTreeMap::new())));
-        let reader = LogReader { log, vote: Arc::new(Mutex::new(vote)), volatile, failure: failure.clone() };
+        let guard = hooks.guard.clone();
+        let reader = LogReader { log, vote: Arc::new(Mutex::new(vote)), volatile, failure: failure.clone(), guard };
         *hooks.guard.bounds() = LogBounds { term: vote.map_or(0, |vote| vote.term), committed, last };
         Ok(Self { reader, failure, tasks, purged, committed_unlogged: None, hooks })
     }
@@ -278,6 +282,7 @@ pub(super) struct LogReader {
     /// In read-only mode, the entries that a sole voter keeps in memory so that it can serve reads.
     volatile: Option<VolatileEntries>,
     failure: FailureSignal,
+    guard: Arc<CommitGuard>,
 }
 
 impl LogReader {
@@ -288,6 +293,10 @@ impl LogReader {
             self.failure.fail(NodeFailure::Log(error.to_string()));
         }
         io::Error::other(error)
+    }
+
+    fn is_committed(&self, index: u64) -> bool {
+        self.guard.bounds().committed.is_some_and(|committed| index <= committed.index)
     }
 
     async fn read(&self, range: Range<u64>) -> Result<Vec<Entry>, io::Error> {
@@ -357,6 +366,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
             Ok(frames) => frames.into_iter().map(|frame| read_entry(frame).map_err(io::Error::other)).collect(),
             Err(OpLogError::NotFound { index }) => {
                 tracing::debug!(index, "an entry to replicate is no longer in the log");
+                Ok(Vec::new())
+            }
+            // The checkpointer purges the entry, and the member then gets a snapshot. Stopping would lose this copy of the rows.
+            Err(OpLogError::Unreadable { .. }) if self.is_committed(start) => {
+                tokio::time::sleep(UNREADABLE_RETRY_DELAY).await;
                 Ok(Vec::new())
             }
             Err(error) => Err(self.report_error(error)),

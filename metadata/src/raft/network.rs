@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::NodeId;
+use cairn_oplog::OpLog;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes};
 use openraft::raft::{
@@ -64,13 +65,14 @@ pub(super) struct Network {
     pub(super) histories: Arc<HistoryComparer>,
     pub(super) transfers: Arc<Transfers>,
     pub(super) applied: Arc<Applied>,
+    pub(super) log: OpLog,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = MemberClient;
 
     async fn new_client(&mut self, target: u64, node: &Voter) -> MemberClient {
-        let Self { histories, transfers, applied, .. } = self.clone();
+        let Self { histories, transfers, applied, log, .. } = self.clone();
         MemberClient {
             own: (self.id, self.node),
             target,
@@ -78,6 +80,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             histories,
             transfers,
             applied,
+            log,
             has_sent_entries: false,
             stalled_requests: 0,
         }
@@ -92,6 +95,7 @@ pub(super) struct MemberClient {
     histories: Arc<HistoryComparer>,
     transfers: Arc<Transfers>,
     applied: Arc<Applied>,
+    log: OpLog,
     /// Distinguishes the client of a replication stream from that of the heartbeats.
     has_sent_entries: bool,
     /// Consecutive requests of that stream that were empty although committed entries remained to be sent.
@@ -173,8 +177,10 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         // openraft can keep a stream that a rollback of the member has made obsolete. Once its next entry is purged, it sends
-        // empty requests forever, and only an error ends it.
-        let is_stalled = self.has_sent_entries && rpc.entries.is_empty() && rpc.prev_log_id < rpc.leader_commit;
+        // empty requests forever, and only an error ends it. A stream that waits for an unreadable entry even prevents its purge.
+        let is_stalled = rpc.entries.is_empty()
+            && rpc.prev_log_id < rpc.leader_commit
+            && (self.has_sent_entries || self.log.unreadable_up_to().is_some());
         self.stalled_requests = if is_stalled { self.stalled_requests + 1 } else { 0 };
         if self.stalled_requests > STALLED_REQUESTS_MAX {
             self.stalled_requests = 0;

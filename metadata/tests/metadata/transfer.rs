@@ -222,3 +222,29 @@ fn leader_keeps_the_offered_runs_until_the_transfer_stalls() {
         wait_for_exact_files(cluster, machine).await;
     });
 }
+
+#[test]
+fn new_member_gets_a_snapshot_in_place_of_an_unreadable_entry() {
+    Cluster::run(1, async |cluster| {
+        let client = cluster.bootstrap(1).await;
+        write_rows(&client, 1).await;
+        sleep(Duration::from_secs(30)).await;
+        // A restart empties the cache of entries. The scrub that follows it finds nothing yet.
+        cluster.kill(0).await;
+        cluster.start(0).await.unwrap().ready().await.unwrap();
+        let client = cluster.node(0).client(SessionKind::Gateway).await.unwrap();
+        sleep(Duration::from_secs(30)).await;
+        for (drive, block) in (0..DRIVES).flat_map(|drive| (5..16).map(move |block| (drive, block))) {
+            let segment = dir(drive).join("log/0000000001.segment");
+            let files = &cluster.machines[0].files;
+            // Not every drive has a copy.
+            if files.shared().open(&segment).unwrap().len().unwrap() > 16 * 4096 {
+                files.flip_bit(&segment, block * 4096 + 100, 0).unwrap();
+            }
+        }
+        let joined = cluster.join(&client).await;
+        assert!(cluster.net.run_bytes() > 0);
+        client.promote(cluster.machines[joined].member).await.unwrap();
+        write_rows(&client, 2).await;
+    });
+}

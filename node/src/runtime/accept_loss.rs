@@ -1,13 +1,19 @@
 //! `cairn server --accept-loss`: copies what is left of a standalone server's log into a new generation, so that the indexes of the
 //! lost entries, and with them version ids, are not issued again (ADR 0100). The old log is only read.
 
+use std::ops::ControlFlow;
+
 use cairn_core::LogIndex;
 use cairn_metadata::restore::{RestoreError, RestoreTarget};
 use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
 use cairn_state_machine::rows::recovery::{DRILL_PREFIX, RecoveryRow};
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::{Row, Table};
 use cairn_storage_node::MemberRecord;
 
 use crate::drives::generation;
+use crate::drives::hold::id_list;
 use crate::drives::locked::LockedDrives;
 use crate::drives::topology::StartPolicy;
 use crate::environment::Environment;
@@ -31,15 +37,20 @@ pub(super) async fn start_store(
         ..policy.directives.clone()
     };
     let strict = StartPolicy { directives, ..policy.clone() };
-    match MetadataStore::start_standalone(env, locked, strict.clone()).await {
-        Err(error) if policy.directives.accept_loss && has_remainder(&error) => {}
+    let refusal = match MetadataStore::start_standalone(env, locked, strict.clone()).await {
+        Err(error) if policy.directives.accept_loss && has_remainder(&error) => error,
         started => return started,
-    }
+    };
     let shortened = match MetadataStore::start_standalone(env, locked, policy.clone()).await {
         // A rejection has its own remedy, such as naming more drives.
         Err(error) if !has_remainder(&error) => return Err(copy_failed(&error)),
         started => started?,
     };
+    if metadata_store::is_log_salvageable(&refusal)
+        && let Err(error) = require_all_drives(&shortened, locked, policy).await
+    {
+        return shortened.stop().await.and(Err(error));
+    }
     let known = shortened.log.stats().next_index.unwrap_or(0).max(record.generation);
     let new = NewGeneration::after(env, locked, LogIndex(known));
     let restored = new.restore(&shortened.node.export(PAGE_BYTES), RestoreTarget::Latest, &|_| ()).await;
@@ -56,6 +67,25 @@ pub(super) async fn start_store(
         new.number
     ));
     MetadataStore::start_standalone(env, locked, strict).await
+}
+
+/// The operator has been told that nothing appears to be lost, and so has not agreed to give up the changes on an absent drive.
+async fn require_all_drives(store: &MetadataStore, locked: &LockedDrives, policy: &StartPolicy) -> anyhow::Result<()> {
+    // A read-only client has no session to close.
+    let view = store.node.client(SessionKind::Gateway).await?.read().await?;
+    let mut absent = policy.directives.declared_lost.clone();
+    DriveRow::scan(&view, &[Table::Drive as u8], |drive, row| {
+        let is_in_use = matches!(row.state, DriveState::Active | DriveState::Draining);
+        absent.extend((is_in_use && !locked.has(drive)).then_some(drive));
+        ControlFlow::Continue(())
+    })?;
+    anyhow::ensure!(
+        absent == policy.directives.declared_lost,
+        "drives are missing, and the server may have continued on them. Nothing was changed. Reattach them. If they are permanently \
+         lost, start with --without {} --accept-loss and lose any later changes",
+        id_list(&absent)
+    );
+    Ok(())
 }
 
 fn copy_failed(error: &anyhow::Error) -> anyhow::Error {

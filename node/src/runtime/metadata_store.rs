@@ -280,7 +280,9 @@ impl MetadataStore {
         };
         match start(false).await {
             // It may still be the best copy that the cluster has.
-            Err(error) if is_log_shortened(&error) && record.is_cluster_node() => start(true).await.map(Some),
+            Err(error) if (is_log_shortened(&error) || is_log_salvageable(&error)) && record.is_cluster_node() => {
+                start(true).await.map(Some)
+            }
             started => started.map(Some),
         }
     }
@@ -374,6 +376,11 @@ pub fn is_log_absent(error: &anyhow::Error) -> bool {
 /// Whether the error means that the log is intact, but has lost acknowledged entries at its end.
 pub fn is_log_shortened(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Shortened { .. }, .. }))
+}
+
+/// Whether the error means that the log is damaged, but appears to have all its entries.
+pub fn is_log_salvageable(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Salvageable { .. }, .. }))
 }
 
 pub fn is_divergence(error: &anyhow::Error) -> bool {

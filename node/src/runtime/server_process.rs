@@ -35,6 +35,8 @@ pub struct ServerOptions {
     pub without: Vec<DriveId>,
     /// Starts even if log entries are lost, in a new generation.
     pub accept_loss: bool,
+    /// Extends `accept_loss` to the intact entries after a damaged one.
+    pub truncate_log: bool,
     /// The highest supported state machine version. Only upgrade tests lower it.
     pub state_machine_version: u8,
 }
@@ -63,6 +65,7 @@ pub async fn run(config: NodeConfig, options: ServerOptions) -> anyhow::Result<(
         directives: RecoveryDirectives {
             declared_lost: options.without.into_iter().collect(),
             accept_loss: options.accept_loss,
+            keep_after_damage: !options.truncate_log,
             ..RecoveryDirectives::default()
         },
         is_secret_unconfirmed,
@@ -254,11 +257,20 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) ->
                 .to_owned(),
         );
     }
-    if missing.is_none_or(|missing| missing.iter().any(is_attached)) && metadata_store::is_unusable(&error) {
+    let has_hole =
+        matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Hole { .. }, .. }));
+    if has_hole || missing.is_none_or(|missing| missing.iter().any(is_attached)) && metadata_store::is_unusable(&error)
+    {
         advice.push(
             "first reattach any drive that is absent; if the metadata is permanently lost, rebuild it with `cairn recover --scan`, \
              or with `cairn restore --from URL --key-file FILE` \
              (URL is an external backup, and FILE is its key)"
+                .to_owned(),
+        );
+    }
+    if has_hole {
+        advice.push(
+            "only if no backup is usable, start with --accept-loss --truncate-log, which discards every change from that group on"
                 .to_owned(),
         );
     }

@@ -48,7 +48,7 @@ pub(super) fn select_groups(
     }
     let loss_check = LossCheck { found, base, slots: &slots };
     if let Some(number) = hole {
-        if !directives.accept_loss {
+        if !directives.accept_loss || (directives.keep_after_damage && loss_check.may_be_damage(number)) {
             return Err(loss_check.hole(number, durable));
         }
         last = number.previous();
@@ -116,6 +116,11 @@ impl LossCheck<'_> {
     fn damaged(&self, number: GroupNumber) -> Vec<DriveId> {
         let damaged = self.slots.get(&number).map_or(DriveMask::EMPTY, |slot| slot.damaged);
         damaged.iter().map(|position| self.found[position].drive).collect()
+    }
+
+    /// Whether an available drive may have lost this group.
+    fn may_be_damage(&self, number: GroupNumber) -> bool {
+        self.missing().is_empty() || !self.damaged(number).is_empty() || self.found.iter().any(|scan| scan.incomplete)
     }
 
     fn hole(&self, number: GroupNumber, durable: GroupNumber) -> RecoveryRejection {

@@ -215,6 +215,8 @@ fn gap_before_durable_end_is_rejected() {
         RecoveryRejection::Hole { number: GroupNumber(2), durable: GroupNumber(2), missing: vec![], damaged: vec![] };
     assert_eq!(expect_rejection(&found, &params()), hole);
     let accept = RecoveryDirectives { accept_loss: true, ..RecoveryDirectives::default() };
+    let limited = RecoveryDirectives { keep_after_damage: true, ..accept.clone() };
+    assert_eq!(expect_rejection(&found, &RecoveryParams { directives: limited, ..params() }), hole);
     let plan = start(&found, &RecoveryParams { directives: accept, ..params() });
     assert_eq!((plan.kept.last, plan.epoch.forced), (GroupNumber(1), true));
 }
