@@ -45,7 +45,7 @@ impl Transfer for Consumers {
 
     async fn run(self, deps: &Deps, assignment: &Assignment) -> Result<(), WorkerError> {
         let bucket = assignment.bucket;
-        if self.is_spread() && !claim(&deps.client, bucket, &assignment.target_name).await? {
+        if self.is_spread() && !claim(deps, bucket, &assignment.target_name).await? {
             return Ok(());
         }
         match (self, &assignment.target) {
@@ -57,10 +57,11 @@ impl Transfer for Consumers {
 }
 
 /// Fences the previous worker of a consumer. Returns false if the consumer is gone or belongs to another node by now.
-async fn claim(client: &Client, bucket: BucketId, name: &str) -> Result<bool, WorkerError> {
+async fn claim(deps: &Deps, bucket: BucketId, name: &str) -> Result<bool, WorkerError> {
+    let client = &deps.client;
     let id = (bucket, name.to_owned());
     let view = client.read().await?;
-    let Some(owners) = Owners::read(&view, client)? else { return Ok(true) };
+    let Some(owners) = Owners::read(&view, deps)? else { return Ok(true) };
     let is_local = TargetRow::get(&view, &id.1)?.is_some_and(|target| owners.is_local(name, &target, bucket));
     let Some(row) = ConsumerRow::get(&view, &id)?.filter(|_| is_local) else { return Ok(false) };
     drop(view);

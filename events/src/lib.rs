@@ -29,6 +29,7 @@ use cairn_objects::ObjectStore;
 
 use self::consumers::Consumers;
 pub use self::error::WorkerError;
+pub use self::owners::NodeRoles;
 pub use self::properties::Properties;
 pub use self::publish::WebhookSink;
 pub use self::supervisor::{Assignment, Supervisor, Transfer, Work};
@@ -48,6 +49,8 @@ pub struct Deps {
     pub targets: Arc<Targets>,
     /// The extra places of all windows, in units of [`window::PERMIT_BYTES`].
     pub window_pool: FairSemaphore,
+    /// `None` on a standalone server.
+    pub roles: Option<Arc<dyn NodeRoles>>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     pub cluster: ClusterId,

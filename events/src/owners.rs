@@ -1,17 +1,25 @@
-//! Which node replicates or migrates a bucket (ADR 0129). Every node computes the same from its own rows.
+//! Which node replicates or migrates a bucket (ADR 0129). Every node computes the same from its own rows and from gossip.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::ops::ControlFlow;
 
 use cairn_core::{BucketId, NodeId};
-use cairn_metadata::{Client, View};
+use cairn_metadata::View;
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::rows::target::TargetRow;
 use cairn_state_machine::{Row, RowError, Table};
 
-/// The nodes that have a gateway session.
+use crate::Deps;
+
+/// Every member has a gateway session, but only those that serve S3 must have the master keys.
+pub trait NodeRoles: Debug + Send + Sync {
+    fn may_transfer(&self, node: NodeId) -> bool;
+}
+
+/// The nodes that have a gateway session and may transfer objects.
 #[derive(Debug, Default)]
 pub(crate) struct Owners {
     nodes: BTreeSet<NodeId>,
@@ -21,17 +29,18 @@ pub(crate) struct Owners {
 
 impl Owners {
     /// `None` until the upgrade is finalized, because release 0.1.0 runs everything under the events lease.
-    pub fn read(rows: &View, client: &Client) -> Result<Option<Self>, RowError> {
+    pub fn read(rows: &View, deps: &Deps) -> Result<Option<Self>, RowError> {
         if !is_upgraded(rows)? {
             return Ok(None);
         }
-        let session = client.session();
+        let session = deps.client.session();
         let mut owners = Self::default();
         SessionRow::scan(rows, &[Table::Session as u8], |id, row| {
             owners.nodes.extend((row.kind == SessionKind::Gateway).then_some(row.node));
             owners.local = owners.local.or((id == session).then_some(row.node));
             ControlFlow::Continue(())
         })?;
+        owners.nodes.retain(|node| deps.roles.as_ref().is_none_or(|roles| roles.may_transfer(*node)));
         Ok(Some(owners))
     }
 

@@ -104,7 +104,7 @@ impl<T: Transfer> Job for Supervisor<T> {
         let mut needs_lease = false;
         if self.transfer.is_spread()
             && !work.buckets.is_empty()
-            && let Some(owners) = Owners::read(&view, &self.deps.client)?
+            && let Some(owners) = Owners::read(&view, &self.deps)?
         {
             work.retain_local(&view, &owners)?;
         } else if holder != Some(session) {

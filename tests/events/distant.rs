@@ -213,6 +213,18 @@ async fn difference_that_only_a_deep_comparison_finds_is_not_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn replica_with_other_bytes_and_the_same_metadata_is_different() {
+    let sites = Sites::start().await;
+    sites.data.put("key", Vec::new(), "text".into()).await.unwrap();
+    sites.replicate().await;
+    sites.replicated().await;
+    let metadata = sites.copy.head(ObjectRef::current("key")).await.unwrap().metadata;
+    let headers = metadata.into_iter().map(|(name, value)| (format!("x-amz-meta-{name}"), value)).collect();
+    sites.copy.put("key", headers, "next".into()).await.unwrap();
+    assert_eq!(sites.verify(false).await.different, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn comparison_by_listings_notices_a_rollback_that_they_do_not_show() {
     let sites = Sites::start().await;
     sites.data.put("key", vec![("x-amz-tagging".into(), "a=b".into())], "text".into()).await.unwrap();

@@ -292,7 +292,7 @@ impl Worker<'_> {
         // Equal content has different stamps if one site was migrated from the other, or both were filled from a third.
         let is_amended_copy = match (&object, &remote) {
             (Some((row, attributes, ..)), Some(remote)) if stamp.amended.is_some() => {
-                self.has_content(row, attributes, remote).await?
+                self.has_content(key, row, attributes, remote).await?
             }
             _ => false,
         };
@@ -372,13 +372,19 @@ impl Worker<'_> {
 
     async fn has_content(
         &self,
+        key: &ObjectKey,
         row: &ObjectRow,
         attributes: &Attributes,
         remote: &ObjectHead,
     ) -> Result<bool, AttemptError> {
-        Ok(remote.size == attributes.size
-            && (Source::of(self.deps.cluster, remote).is_some_and(|source| source.has_content_of(row))
-                || remote.etag == self.deps.objects.keys().visible_etag(attributes).await?.to_string()))
+        if remote.size != attributes.size {
+            return Ok(false);
+        }
+        let was_sent = Source::of(self.deps.cluster, remote).is_some_and(|source| source.has_content_of(row));
+        // A client of the replica can replace the bytes and keep the metadata, which only a digest reveals.
+        Ok((was_sent && !state::has_md5_etag(remote))
+            || remote.etag == self.deps.objects.keys().visible_etag(attributes).await?.to_string()
+            || (was_sent && self.has_digest((key, row, attributes), &remote.etag).await?))
     }
 
     async fn is_equal(
@@ -392,7 +398,8 @@ impl Worker<'_> {
         wanted.lock.retention.take_if(|it| {
             is_lock_corrected && Properties::of(remote).lock.retention.is_some_and(|found| found.mode == it.mode)
         });
-        if !self.has_content(row, attributes, remote).await? || !state::has_properties(&Properties::of(remote), &wanted)
+        if !self.has_content(key, row, attributes, remote).await?
+            || !state::has_properties(&Properties::of(remote), &wanted)
         {
             return Ok(false);
         }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use cairn_core::ObjectKey;
-use cairn_s3_client::{ErrorKind, Upload, UploadedPart};
+use cairn_s3_client::{ErrorKind, Upload};
 use cairn_state_machine::Row;
 use cairn_state_machine::operation::ConsumerChange;
 use cairn_state_machine::rows::consumer::{ConsumerRow, ReplicaUpload, UPLOAD_ID_BYTES_MAX, UPLOADS_MAX};
@@ -19,8 +19,8 @@ use crate::owners::is_upgraded;
 pub(super) struct OpenUpload<'w> {
     worker: &'w Worker<'w>,
     pub upload: Upload,
-    /// What the target had when the upload was resumed.
-    pub parts: BTreeMap<usize, UploadedPart>,
+    /// The ETags of the parts that the target had when the upload was resumed.
+    pub parts: BTreeMap<usize, String>,
     state: State,
 }
 

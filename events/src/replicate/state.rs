@@ -131,6 +131,13 @@ pub(super) fn has_properties(replica: &Properties, wanted: &Properties) -> bool 
         && agree(replica.lock.legal_hold, wanted.lock.legal_hold)
 }
 
+/// Multipart and encrypted objects have other ETags.
+pub(super) fn has_md5_etag(remote: &ObjectHead) -> bool {
+    remote.etag.len() == 32
+        && remote.etag.bytes().all(|byte| byte.is_ascii_hexdigit())
+        && !remote.headers.contains_key("x-amz-server-side-encryption")
+}
+
 /// Whether the target's own replication has yet to send this object, possibly to this site.
 pub(super) fn is_being_replicated(remote: &ObjectHead) -> bool {
     remote.headers.get("x-amz-replication-status").is_some_and(|status| status == "PENDING" || status == "FAILED")

@@ -8,7 +8,7 @@ use cairn_core::share::FairPermit;
 use cairn_core::units::{MIB, PARTS_MAX};
 use cairn_metadata::query;
 use cairn_objects::{ObjectError, ReadSource};
-use cairn_s3_client::{ErrorKind, S3Error};
+use cairn_s3_client::{ErrorKind, S3Error, is_etag_of};
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::rows::lock::VersionLock;
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
@@ -128,12 +128,14 @@ impl Worker<'_> {
         number: usize,
         range: Range<u64>,
     ) -> Result<String, AttemptError> {
-        let size = range.end - range.start;
-        if let Some(part) = parts.get(&number).filter(|part| part.size == size) {
-            return Ok(part.etag.clone());
-        }
-        let _memory = self.reserve(size).await;
+        let _memory = self.reserve(range.end - range.start).await;
         let (body, mut backoff) = (self.read(version, range).await?, Backoff::new(self.deps.entropy.clone()));
+        // Anyone who may write to the target can have replaced the part.
+        if let Some(etag) = parts.get(&number)
+            && is_etag_of(etag, &body).await
+        {
+            return Ok(etag.clone());
+        }
         for _ in 1..PART_ATTEMPTS_MAX {
             match upload.put_part(number, body.clone()).await {
                 Err(error) if error.kind == ErrorKind::Transient && error.code != "NoSuchUpload" => {
@@ -143,6 +145,19 @@ impl Worker<'_> {
             }
         }
         Ok(upload.put_part(number, body).await?)
+    }
+
+    /// Whether sending the version would give its replica this MD5 digest as its ETag.
+    pub(super) async fn has_digest(
+        &self,
+        version @ (_, _, attributes): Version<'_>,
+        etag: &str,
+    ) -> Result<bool, AttemptError> {
+        if attributes.size > PART_BYTES {
+            return Ok(false);
+        }
+        let _memory = self.reserve(attributes.size).await;
+        Ok(is_etag_of(etag, &self.read(version, 0..attributes.size).await?).await)
     }
 
     async fn reserve(&self, bytes: u64) -> FairPermit {

@@ -29,6 +29,9 @@ const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(100), Duration::from_
 /// A page of a listing has up to 1,000 keys of 1,024 bytes, each of which may be percent-encoded.
 const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 
+/// For the tags of an object, or an error. Hundreds of such requests can be in flight.
+const OBJECT_DOCUMENT_BYTES_MAX: usize = 64 << 10;
+
 /// How long the fastest response counts as the latency. The route to the server may change.
 const LATENCY_LIFETIME: Duration = Duration::from_secs(60);
 
@@ -164,7 +167,8 @@ impl S3Client {
         let request = write::with_digest(request).await;
         let bytes = request.download + request.body.len() as u64;
         let timeout = request.timeout.unwrap_or(REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN));
-        let bytes_max = DOCUMENT_BYTES_MAX.max(request.download as usize);
+        let document_bytes_max = if request.names_object { OBJECT_DOCUMENT_BYTES_MAX } else { DOCUMENT_BYTES_MAX };
+        let bytes_max = document_bytes_max.max(request.download as usize);
         let mut delays = RETRY_DELAYS.into_iter();
         loop {
             self.bandwidth.acquire(request.body.len() as u64).await;

@@ -26,4 +26,4 @@ pub use self::list::{ListQuery, Listed, ObjectPage, VersionMarker, VersionPage};
 pub use self::object::{METADATA_PREFIX, ObjectHead, ObjectRef, RemoteRetention};
 pub use self::read::{Download, RANGE_BYTES};
 pub use self::request::{ESCAPED, Request, encode_path, encode_query_value};
-pub use self::write::{Upload, UploadedPart};
+pub use self::write::{Upload, is_etag_of};

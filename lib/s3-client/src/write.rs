@@ -17,17 +17,25 @@ const HASH_STEP_BYTES: usize = 256 << 10;
 
 const ETAG_BYTES_MAX: usize = 128;
 
+/// MinIO lists all 10,000 parts at once.
+const PARTS_PAGE_BYTES_MAX: u64 = 4 << 20;
+
 /// Adds Content-MD5, which protects the body and which buckets with Object Lock require.
 pub(crate) async fn with_digest(request: Request) -> Request {
     if request.signs_body || (request.body.is_empty() && request.method != Method::PUT) {
         return request;
     }
+    let digest = STANDARD.encode(md5_of(&request.body).await);
+    request.headers([("content-md5", digest)])
+}
+
+async fn md5_of(body: &[u8]) -> [u8; 16] {
     let mut md5 = Md5::default();
-    for step in request.body.chunks(HASH_STEP_BYTES) {
+    for step in body.chunks(HASH_STEP_BYTES) {
         md5.update(step);
         tokio::task::yield_now().await;
     }
-    request.headers([("content-md5", STANDARD.encode(md5.finish()))])
+    md5.finish()
 }
 
 /// A multipart upload. Dropping it leaves its parts on the server.
@@ -38,10 +46,9 @@ pub struct Upload {
     id: String,
 }
 
-#[derive(Debug, Clone)]
-pub struct UploadedPart {
-    pub size: u64,
-    pub etag: String,
+/// Whether an ETag shows that an object or part has these bytes. It never does on a server whose ETags are not MD5 digests.
+pub async fn is_etag_of(etag: &str, body: &[u8]) -> bool {
+    u128::from_str_radix(etag.trim_matches('"'), 16) == Ok(u128::from_be_bytes(md5_of(body).await))
 }
 
 impl RemoteBucket {
@@ -85,18 +92,18 @@ impl Upload {
         &self.id
     }
 
-    /// The parts that the server has, by number.
-    pub async fn parts(&self) -> Result<BTreeMap<usize, UploadedPart>, S3Error> {
+    /// The ETags of the parts that the server has, by number.
+    pub async fn parts(&self) -> Result<BTreeMap<usize, String>, S3Error> {
         let parse = |part: &Element| {
             let number = part.text("PartNumber")?.parse().ok().filter(|number| *number <= usize::from(PARTS_MAX))?;
             let etag = part.text("ETag").filter(|etag| etag.len() <= ETAG_BYTES_MAX)?.to_owned();
-            Some((number, UploadedPart { size: part.text("Size")?.parse().ok()?, etag }))
+            Some((number, etag))
         };
         let mut parts = BTreeMap::<usize, _>::new();
         loop {
             let known = parts.len();
             let request = self.request(Method::GET).query_if("part-number-marker", parts.keys().next_back());
-            let page = self.bucket.client.document(request, "ListPartsResult").await?;
+            let page = self.bucket.client.document(request.download(PARTS_PAGE_BYTES_MAX), "ListPartsResult").await?;
             parts.extend(
                 page.all("Part").map(parse).collect::<Option<Vec<_>>>().ok_or_else(|| S3Error::malformed("part"))?,
             );

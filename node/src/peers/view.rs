@@ -18,6 +18,20 @@ pub struct ClusterView {
     pub listener_metrics: ListenerMetrics,
 }
 
+impl cairn_events::NodeRoles for ClusterView {
+    /// True for the nodes that serve S3, and for all if none does.
+    fn may_transfer(&self, node: NodeId) -> bool {
+        let members = self.members.borrow().clone();
+        let info = if node == self.local.node {
+            Some(&self.info)
+        } else {
+            members.0.get(&node).and_then(|it| it.info.as_ref())
+        };
+        let mut all = members.0.values().filter_map(|member| member.info.as_ref()).chain([&self.info]);
+        info.is_none_or(|info| info.s3.is_some()) || all.all(|info| info.s3.is_none())
+    }
+}
+
 /// The local node's Raft identity. Gossip reports only the other nodes.
 #[derive(Debug, Clone, Copy)]
 pub struct LocalNode {

@@ -300,6 +300,7 @@ impl<'a> Shared<'a> {
         let affordable = self.env.memory.transfers / 2 / cairn_events::window::PERMIT_BYTES;
         let places = file_limit::target_connections_max(affordable as usize);
         cairn_events::Deps {
+            roles: self.core.cluster_view.clone().map(|view| Arc::new(view) as _),
             window_pool: FairSemaphore::new(places).with_reserve(),
             client: self.core.client.clone(),
             objects: gateway.objects().clone(),
