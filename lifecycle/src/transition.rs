@@ -15,7 +15,7 @@ use cairn_core::{BucketId, ObjectKey, VersionId};
 use cairn_jobs::{Context, JobError};
 use cairn_metadata::query;
 use cairn_metadata_jobs::{BucketVisitor, Due, Visited};
-use cairn_repair::execute::move_extents::SkippedExtents;
+use cairn_repair::execute::move_extents::{NO_TARGET, SkippedExtents};
 use cairn_repair::execute::pipeline::{Pipeline, next_step_size};
 use cairn_repair::status::jobs::{Amount, RepairJobKind};
 use cairn_repair::{RepairError, RewriteContext};
@@ -251,7 +251,7 @@ impl Transition {
             if let Some(reason) = self.context.wait_reason(cx)? {
                 return Err(Interruption::Waiting(reason));
             }
-            let target = self.context.target(bucket, profile)?.ok_or(Interruption::Waiting(NO_DRIVES))?;
+            let target = self.context.target(bucket, profile)?.ok_or(Interruption::Waiting(NO_TARGET))?;
             if stripes.topology.layout()?.lacks_drives(profile)
                 || self.context.lacks_space(profile, target.geometry.positions())?
             {

@@ -318,6 +318,15 @@ impl Layout {
         self.survived(&drives, to).is_some_and(|(nodes, zones)| nodes >= nodes_before && zones >= zones_before)
     }
 
+    /// Whether stripes of the profile `to` survive fewer node or zone failures than those of `from`, with all active drives.
+    pub fn loses_failure_domains(&self, from: ProfileId, to: ProfileId) -> bool {
+        let [before, after] = [from, to].map(|profile| {
+            let (_, drives) = self.select(profile, self.active.drives.keys().copied().collect(), 0);
+            self.survived(&drives, self.geometry(profile)).unwrap_or_default()
+        });
+        after.0 < before.0 || after.1 < before.1
+    }
+
     /// The node failures and the zone failures that a stripe on these drives survives, or `None` if none fits.
     fn survived(&self, drives: &UsableDrives, requested: Geometry) -> Option<(usize, usize)> {
         let geometry = requested.fit(drives.count())?;

@@ -178,6 +178,9 @@ fn render_plan(plan: &ProfilePlan) -> String {
     ));
     text.line(format!("  this takes about {} on idle drives", duration::elapsed(plan.seconds)));
     text.line(format!("  once re-encoded, an object survives {}{warning}", counted(survives, "drive failure")));
+    if plan.loses_failure_domains {
+        text.line("  it then survives FEWER FAILURES OF NODES OR ZONES THAN NOW; a larger share of parity avoids that");
+    }
     if let Ok(geometry) = geometry.parse::<Geometry>() {
         let drives = geometry.positions() + 1;
         text.line(format!(
@@ -215,7 +218,7 @@ fn render(profiles: &Profiles) -> String {
         let state = if bucket.reencoded {
             "; all objects are re-encoded"
         } else {
-            "; re-encoding existing objects, or waiting for uploads in progress"
+            "; re-encoding existing objects, or waiting for uploads in progress (at least ten minutes)"
         };
         text.line(format!("bucket {} uses {}{state}", bucket.bucket, bucket.class));
     }

@@ -154,7 +154,14 @@ fn render(zones: &Zones) -> String {
         None => String::new(),
         Some(zone) if zones.leader == zones.preferred => format!("the leader is in its preferred zone, {zone}\n"),
         Some(zone) => {
-            format!("the leader moves to its preferred zone, {zone}, once a voter there is up and has caught up\n")
+            let current = zones.leader.as_deref().filter(|zone| !zone.is_empty()).unwrap_or("no zone");
+            if zones.zones.iter().any(|it| it.zone == *zone && it.voters > 0) {
+                format!(
+                    "the leader is in {current}; it moves to its preferred zone, {zone}, once a voter there has caught up and reaches all nodes\n"
+                )
+            } else {
+                format!("the leader is in {current}, because its preferred zone, {zone}, has no voter\n")
+            }
         }
     };
     table.align_right(2..=5).render() + &summary + &leader

@@ -97,6 +97,11 @@ fn idempotency_token_is_found_despite_a_wrong_clock() {
 }
 
 #[test]
+fn leader_avoids_a_preferred_zone_with_a_broken_link() {
+    with_large_stack(cluster::sites::preferred_zone_with_a_broken_link);
+}
+
+#[test]
 fn put_through_a_lagging_node_sees_every_earlier_change() {
     with_large_stack(cluster::sites::stale_rows_decide_no_put);
 }

@@ -93,8 +93,8 @@ pub async fn store(
     upload: UploadBody,
     mut plan: WritePlan,
 ) -> Result<Stored, ObjectError> {
-    if store.stripes.client.is_full() {
-        return Err(ObjectError::Full);
+    while store.stripes.client.is_full() {
+        plan = authorization.replan().await?.ok_or(ObjectError::Full)?;
     }
     let Stored { outcome, etag, checksum } = match upload.left() {
         0 => store_empty(store, authorization, upload, &mut plan).await?,
@@ -174,9 +174,14 @@ async fn store_small(
             (data.clone(), checksum.clone(), expected.clone(), Arc::clone(&memory));
         let object =
             SmallObject { to: plan.to.clone(), entry: plan.stored_entry(), data, stored, checksum, expected, memory };
-        let stored = store.packer.put(object).await?;
-        if !plan.revise(&stored.outcome, authorization).await? {
-            return Ok(stored);
+        match store.packer.put(object).await {
+            Ok(stored) if !plan.revise(&stored.outcome, authorization).await? => return Ok(stored),
+            Ok(_) => {}
+            // Nothing was committed, and the bucket may have another profile by now.
+            Err(error @ (ObjectError::Full | ObjectError::TooFewDrives(_))) => {
+                *plan = authorization.replan().await?.ok_or(error)?;
+            }
+            Err(error) => return Err(error),
         }
         compresses = store.compresses(&plan.to, size)?;
     }

@@ -12,6 +12,7 @@ use cairn_admin_api::api::profile::{
 };
 use cairn_core::{Drives, Geometry};
 use cairn_metadata::{Client, View, query};
+use cairn_placement::Layout;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::{ProfileChange, RepairCommand};
 use cairn_state_machine::row::Table;
@@ -169,7 +170,8 @@ fn by_class(view: &View, class: &str) -> Result<(ProfileId, ProfileRow)> {
 
 fn estimate(view: &View, drives: &Drives, bucket: &str, class: &str) -> Result<ProfilePlan> {
     let (id, row) = bucket::find(view, bucket)?;
-    let (target, standard) = (by_class(view, class)?.1, by_class(view, "STANDARD")?.1);
+    let (target_id, target) = by_class(view, class)?;
+    let (_, standard) = by_class(view, "STANDARD")?;
     let assigned = match BucketConfigRow::get(view, &(id, ConfigKind::Profile))?.map(|row| row.config) {
         Some(BucketConfig::Profile(assigned)) => ProfileRow::get(view, &assigned.profile)?,
         _ => None,
@@ -196,6 +198,7 @@ fn estimate(view: &View, drives: &Drives, bucket: &str, class: &str) -> Result<P
         free_bytes,
         survives: geometry.tolerance(),
         lowers_redundancy,
+        loses_failure_domains: Layout::read(view)?.loses_failure_domains(by_class(view, &current.class)?.0, target_id),
         seconds: (written_bytes.saturating_mul(2) / BYTES_PER_SECOND).max(1),
         refused: refused.map(str::to_owned),
     })

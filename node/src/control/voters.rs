@@ -9,8 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_cluster::{Liveness, Members, Pool};
-use cairn_core::NodeId;
-use cairn_core::watch;
+use cairn_core::{Drives, NodeId, watch};
 use cairn_metadata::{Client, MemberStatus, MetadataNode, MetadataStatus};
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
@@ -84,7 +83,7 @@ fn read_topology(client: &Client) -> Result<Option<(usize, RegisteredNodes)>, Ro
 pub async fn reconcile(
     node: MetadataNode,
     client: Client,
-    pool: Arc<Pool>,
+    (pool, drives): (Arc<Pool>, Arc<Drives>),
     local: LocalNode,
     members: watch::Receiver<Arc<Members>>,
     grace: Duration,
@@ -127,7 +126,7 @@ pub async fn reconcile(
         let recorded = nodes.iter().filter_map(|(_, row)| row.voter);
         let mut step = unfinished_removal(recorded, &status.members).or_else(|| next_step(&snapshot));
         if step.is_none() {
-            let successor = successor_in_preferred_zone(&mut handover, &client, &pool, &status, &snapshot);
+            let successor = successor_in_preferred_zone(&mut handover, &client, &pool, &drives, &status, &snapshot);
             step = stop.run_until_cancelled(successor).await.flatten().map(Step::TransferLeadership);
         }
         let Some(step) = step else { continue };
@@ -159,6 +158,7 @@ async fn successor_in_preferred_zone(
     handover: &mut Handover,
     client: &Client,
     pool: &Pool,
+    drives: &Drives,
     status: &MetadataStatus,
     snapshot: &Snapshot<'_>,
 ) -> Option<u64> {
@@ -166,9 +166,17 @@ async fn successor_in_preferred_zone(
     let zone = ClusterRow::get(&client.read_stale(), &()).inspect_err(unreadable).ok()??.leader_zone?;
     let voters = snapshot.successors_in(&zone);
     let member = handover.successor(&zone, status.term, status.last_index, &voters, Instant::now())?;
+    let info = node_info::request(pool, voters.iter().find(|voter| voter.member == member)?.node).await.ok()?;
+    // Gossip hides a broken link, but the drives show it. A node that cannot reach the leader serves nothing.
+    let reaches_all = info.writable_drives.is_some_and(|theirs| theirs.is_superset(&drives.writable()));
+    if !reaches_all {
+        tracing::warn!(
+            zone,
+            "the leader stays outside its preferred zone, which cannot reach all nodes; check the network"
+        );
+    }
     // A node that is shutting down has just given up the leadership.
-    let info = node_info::request(pool, voters.iter().find(|voter| voter.member == member)?.node).await;
-    info.is_ok_and(|info| info.ready).then_some(member)
+    (reaches_all && info.ready).then_some(member)
 }
 
 /// The voters that gossip does not list, and since when. Gossip forgets a failed node when all other nodes restart.

@@ -37,6 +37,10 @@ const LOOKUPS_MAX: usize = 4096;
 /// Number of extents of a large object located at a time.
 const LOCATE_BATCH_MAX: usize = 64;
 
+/// Why a job waits that has no [`Target`].
+pub const NO_TARGET: &str =
+    "too few drives, nodes or zones are available for the full redundancy of the new profile; see `cairn status`";
+
 const FAILED: &str = "a stripe could not be rewritten";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

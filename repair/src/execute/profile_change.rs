@@ -29,7 +29,7 @@ use minicbor::{Decode, Encode};
 use tokio::time::Instant;
 
 use crate::error::RepairError;
-use crate::execute::move_extents::{Batch, SkippedExtents, Target};
+use crate::execute::move_extents::{Batch, NO_TARGET, SkippedExtents, Target};
 use crate::execute::pipeline::{Pipeline, next_step_size};
 use crate::execute::rewrite::RewriteContext;
 use crate::status::jobs::{Amount, RepairJobKind};
@@ -38,8 +38,6 @@ use in_flight::{InFlightWrites, PendingChange};
 /// The wait reason when all existing objects are rewritten but older uploads remain.
 const WAITING_FOR_UPLOADS: &str =
     "multipart uploads that began before the profile change are still open; complete or abort them";
-
-const NO_DRIVES: &str = "the bucket's profile has too few drives; see `cairn profile ls`";
 
 /// A step has at most this many batches for each one in flight.
 const STEP_WINDOWS_MAX: usize = 16;
@@ -217,7 +215,7 @@ impl ProfileChanges {
             if !matches!(config, Some(BucketConfig::Profile(chosen)) if chosen.profile == profile) {
                 return Ok(Visited::Page { examined: Volume::default(), next: None, first_due: 0 });
             }
-            let Some(target) = context.target(bucket, profile)? else { break Some(NO_DRIVES) };
+            let Some(target) = context.target(bucket, profile)? else { break Some(NO_TARGET) };
             let reading = Instant::now();
             let (batch, after) = next_batch(&view, target, from, context.new_batch(target)?)?;
             drop(view);

@@ -1,9 +1,11 @@
 //! A cluster of six machines in three zones that are 40 ms apart (ADR 0126).
 
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_harness::object_mix::MixRequest;
+use cairn_journal::FileSystem;
 use cairn_node::config::credentials::Credentials;
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::ProfileChange;
@@ -12,7 +14,7 @@ use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::machine::ip;
+use super::machine::{DRIVE, ip};
 use super::model::wire::document;
 use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, World, bootstrapped, run};
 use crate::client::Client;
@@ -63,6 +65,9 @@ async fn spread(world: &World, preferred: usize) -> usize {
         admin(&s3, "nodes/zone", json!({"node": format!("{}:7000", ip(machine)), "zone": ZONES[machine % 3]})).await;
     }
     admin(&s3, "nodes/leader-zone", json!({"zone": ZONES[preferred]})).await;
+    // These machines have master keys, so only encrypted PUTs are authorized provisionally.
+    let encryption = document("encryption").replace('$', "AES256");
+    assert_eq!(s3.send("PUT", &format!("/{BUCKET}"), "encryption=", encryption.into()).await.0, 200);
     links_between_zones().for_each(|(from, to)| world.env.network.set_latency(ip(from), ip(to), ROUND_TRIP / 2));
     wait_for_leader_in(world, preferred).await
 }
@@ -125,6 +130,37 @@ pub fn latencies() {
     run(1, MACHINES, Some(bootstrapped(MACHINES)), scenario);
 }
 
+/// The leader stays where all nodes reach it.
+pub fn preferred_zone_with_a_broken_link() {
+    let scenario = async |world: &World| {
+        let leader = spread(world, 0).await;
+        for (from, to) in links_between_zones().filter(|(from, to)| (from % 3, to % 3) == (1, 2)) {
+            world.env.network.partition(ip(from), ip(to));
+        }
+        admin(&client(world, leader).await, "nodes/leader-zone", json!({"zone": ZONES[1]})).await;
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(client(world, 2).await.send("HEAD", &format!("/{BUCKET}"), "", Bytes::new()).await.0, 200);
+        world.env.network.heal();
+        wait_for_leader_in(world, 1).await;
+    };
+    run(3, MACHINES, Some(bootstrapped(MACHINES)), scenario);
+}
+
+const SECRET: &[u8] = b"top secret";
+
+fn has_secret(disk: &dyn FileSystem, dir: &Path) -> bool {
+    disk.list(dir).unwrap().into_iter().any(|entry| {
+        let path = dir.join(&entry.name);
+        if entry.is_dir {
+            return has_secret(disk, &path);
+        }
+        let file = disk.open_read_only(&path).unwrap();
+        let mut bytes = vec![0; file.len().unwrap() as usize];
+        file.read_exact_at(&mut bytes, 0).unwrap();
+        memchr::memmem::find(&bytes, SECRET).is_some()
+    })
+}
+
 /// A PUT through a node that has not received a change must behave as if it had.
 pub fn stale_rows_decide_no_put() {
     let scenario = async |world: &World| {
@@ -140,12 +176,13 @@ pub fn stale_rows_decide_no_put() {
         for bytes in [0, 10, 100_000] {
             let name = format!("sites-{bytes}");
             let (bucket, path, body) = (&format!("/{name}"), &format!("/{name}/key"), Bytes::from(vec![7; bytes]));
-            let put = async |s3: &Client| {
+            let put_with = async |s3: &Client, headers: &[(&str, &str)], body: &Bytes| {
                 let heal = async {
                     sleep(ROUND_TRIP).await;
                     world.env.network.heal();
                 };
-                let ((status, headers, _), ()) = futures::join!(s3.exchange("PUT", path, "", body.clone()), heal);
+                let request = MixRequest { method: "PUT", path, query: "", headers, body: body.clone(), key: None };
+                let ((status, headers, _), ()) = futures::join!(s3.request(request), heal);
                 let (found, stored_headers, stored) = current.exchange("GET", path, "", Bytes::new()).await;
                 if status == 200 {
                     assert!(stored == body && stored_headers["etag"] == headers["etag"]);
@@ -155,6 +192,7 @@ pub fn stale_rows_decide_no_put() {
                 }
                 (status, headers, stored_headers)
             };
+            let put = async |s3: &Client| put_with(s3, &[("x-amz-server-side-encryption", "AES256")], &body).await;
 
             fall_behind().await;
             configure("PUT", bucket, "", String::new()).await;
@@ -162,7 +200,12 @@ pub fn stale_rows_decide_no_put() {
 
             fall_behind().await;
             configure("PUT", bucket, "encryption=", document("encryption").replace('$', "AES256")).await;
-            assert!(put(&lagging).await.2.contains_key("x-amz-server-side-encryption"));
+            let secret = Bytes::from(SECRET.repeat(bytes / 10));
+            assert!(put_with(&lagging, &[], &secret).await.2.contains_key("x-amz-server-side-encryption"));
+            assert!(
+                !has_secret(&*world.machines[leader].disk().shared(), Path::new(DRIVE)),
+                "plaintext has reached a drive"
+            );
 
             fall_behind().await;
             configure("PUT", bucket, "lifecycle=", document("lifecycle").to_owned()).await;
@@ -171,7 +214,7 @@ pub fn stale_rows_decide_no_put() {
             fall_behind().await;
             configure("DELETE", bucket, "", String::new()).await;
             configure("PUT", bucket, "", String::new()).await;
-            let (status, _, stored) = put(&lagging).await;
+            let (status, _, stored) = put_with(&lagging, &[], &body).await;
             assert!(status == 200 && !stored.contains_key("x-amz-server-side-encryption"), "a recreated bucket");
 
             let changes = json!([{"grant": {"bucket": name, "access": "read-write"}}, {"add_key": {}}]);

@@ -130,6 +130,9 @@ pub struct ProfilePlan {
     pub survives: usize,
     /// Whether that is fewer than for STANDARD or the current class.
     pub lowers_redundancy: bool,
+    /// Whether objects then survive fewer failures of nodes or zones than with the current class.
+    #[serde(default)]
+    pub loses_failure_domains: bool,
     /// The estimated duration on an idle cluster.
     pub seconds: u64,
     /// Why the change is not possible.

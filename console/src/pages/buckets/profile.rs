@@ -62,6 +62,7 @@ pub async fn plan(cx: &Context<'_>) -> Result<Reply> {
             dt { "Afterwards" } dd { "An object survives " (counted(plan.survives, "drive failure")) }
         }
         p { "The bucket stays available. The old data is reclaimed afterwards." }
+        @if plan.loses_failure_domains { (ui::notice(Tone::Warning, "This profile survives fewer failures of nodes or zones than the current one.")) }
         @if *lowers_redundancy { (ui::notice(Tone::Warning, "This profile survives fewer failures than STANDARD or the current one.")) }
     };
     let action = url!("bucket-profile", bucket = bucket, class = class, lower = lowers_redundancy);

@@ -1,14 +1,14 @@
 //! A guarded operation is applied only while the inputs of its authorization decision are unchanged.
 
 use cairn_state_machine::operation::{Guard, ObjectGuard};
-use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
+use cairn_state_machine::rows::config::{BucketConfig, BucketProfile, ConfigKind};
 use cairn_state_machine::rows::object::ObjectRow;
 
 use super::*;
 
 const STALE: Outcome = Outcome::Rejected(Rejection::AuthorizationChanged);
 
-fn guard(harness: &Harness, bucket: BucketId) -> Guard {
+pub(super) fn guard(harness: &Harness, bucket: BucketId) -> Guard {
     Guard { decided_at: harness.index, access_key: None, bucket: Some(bucket), object: None, entities: Vec::new() }
 }
 
@@ -16,7 +16,7 @@ fn put_empty(bucket: BucketId) -> Operation {
     put_with(bucket, "k", 0, NewContent::Extents(Vec::new()), Conditions::default())
 }
 
-fn passes(harness: &mut Harness, guard: &Guard) -> bool {
+pub(super) fn passes(harness: &mut Harness, guard: &Guard) -> bool {
     let operation = Operation::RemoveBucketConfig { id: guard.bucket.unwrap(), kind: ConfigKind::Cors };
     let outcome = harness.one(GATEWAY, guard.clone().protect(operation));
     assert!(outcome == STALE || outcome == Outcome::Done, "{outcome:?}");
@@ -24,10 +24,11 @@ fn passes(harness: &mut Harness, guard: &Guard) -> bool {
 }
 
 #[test]
-fn only_a_changed_access_configuration_invalidates_a_guard() {
+fn only_a_changed_setting_that_a_write_reads_invalidates_a_guard() {
     let (mut harness, id) = Harness::bootstrapped();
     let policy = |text: &str| Operation::PutBucketConfig { id, config: BucketConfig::Policy(text.into()) };
     let remove = Operation::RemoveBucketConfig { id, kind: ConfigKind::Policy };
+    let profile = BucketProfile { profile: ProfileId::STANDARD, reencoded: false, allow_lower_redundancy: false };
     for (change, valid) in [
         (remove.clone(), true),
         (policy("a"), false),
@@ -35,6 +36,7 @@ fn only_a_changed_access_configuration_invalidates_a_guard() {
         (policy("b"), false),
         (Operation::PutBucketConfig { id, config: BucketConfig::Tags(vec![("a".into(), "b".into())]) }, true),
         (remove, false),
+        (Operation::PutBucketConfig { id, config: BucketConfig::Profile(profile) }, false),
     ] {
         let before = guard(&harness, id);
         assert_eq!(harness.one(GATEWAY, change.clone()), Outcome::Done);

@@ -227,3 +227,11 @@ fn moment_in_a_migration_stays_refused_when_its_row_is_gone() {
     }
     harness.succeed(uses(after).into());
 }
+
+#[test]
+fn start_invalidates_the_guards_of_writes() {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    let before = guards::guard(&harness, bucket);
+    assert_eq!(start(&mut harness, bucket), Outcome::Done);
+    assert!(!guards::passes(&mut harness, &before));
+}
