@@ -84,6 +84,13 @@ impl Policy {
         Ok(Some((view, policy)))
     }
 
+    /// Whether the bucket still has these rules, and has not been given Object Lock.
+    pub(crate) fn is_current(&self, rows: &View) -> Result<bool, RowError> {
+        let config = BucketConfigRow::get(rows, &(self.bucket, ConfigKind::Lifecycle))?.map(|row| row.config);
+        Ok(matches!(config, Some(BucketConfig::Lifecycle(rules)) if rules == self.rules)
+            && BucketRow::get(rows, &self.bucket)?.is_some_and(|row| row.lock.is_some() == self.has_object_lock))
+    }
+
     /// The number of the day of the earliest of `times`.
     pub(crate) fn first_day(&self, times: impl IntoIterator<Item = WallTime>) -> u64 {
         times.into_iter().min().map_or(u64::MAX, |time| self.day.number(time))

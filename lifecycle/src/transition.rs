@@ -34,6 +34,8 @@ const ROUNDS_MAX: usize = 4;
 
 const NO_DRIVES: &str = "the target's drive class has too few drives or too little free space; see `cairn profile ls`";
 
+const SETTINGS_CHANGED: &str = "the settings of the bucket have changed, and are read again shortly";
+
 /// Bounds the keys that a step has in memory.
 const STEP_PAGES_MAX: usize = 256;
 
@@ -170,6 +172,7 @@ impl Transition {
         let mut examined = Amount::default();
         let mut first_due = 0;
         let mut pages = 0;
+        let mut first_policy = None;
         let mut next = Some(from);
         while let Some(from) = next.take_if(|_| pages < self.pages_per_step && examined.bytes < bytes_max) {
             let Some((view, policy)) = Policy::open(&self.context, bucket).await? else {
@@ -190,13 +193,15 @@ impl Transition {
                 break;
             }
             pages += 1;
+            first_policy.get_or_insert(policy);
         }
         let mut skipped = 0;
         for (profile, versions) in due {
-            let mut round = self.round(cx, bucket, profile, versions).await?;
+            let policy = first_policy.as_ref().expect("a page has found these versions");
+            let mut round = self.round(cx, policy, profile, versions).await?;
             for _ in 1..ROUNDS_MAX {
                 if round.has_moves {
-                    round = self.round(cx, bucket, profile, round.again).await?;
+                    round = self.round(cx, policy, profile, round.again).await?;
                 }
             }
             skipped += round.skipped;
@@ -213,7 +218,7 @@ impl Transition {
     async fn round(
         &self,
         cx: &Context,
-        bucket: BucketId,
+        policy: &Policy,
         profile: ProfileId,
         versions: Versions,
     ) -> Result<Round, Interruption> {
@@ -221,7 +226,7 @@ impl Transition {
         // A read barrier, so that the views of the batches include the moves of the last round.
         stripes.client.read().await.map_err(RepairError::from)?;
         let mut pipeline = Pipeline::new(&self.context, RepairJobKind::Transition);
-        let round = self.start_moves(cx, &mut pipeline, bucket, profile, versions).await;
+        let round = self.start_moves(cx, &mut pipeline, policy, profile, versions).await;
         let record =
             |done| status.jobs().record_examined(RepairJobKind::Transition, Amount::default(), done, clock.elapsed());
         record(Amount { chunks: 0, ..pipeline.finish().await? });
@@ -238,11 +243,12 @@ impl Transition {
         &self,
         cx: &Context,
         pipeline: &mut Pipeline<'_>,
-        bucket: BucketId,
+        policy: &Policy,
         profile: ProfileId,
         mut versions: Versions,
     ) -> Result<Round, Interruption> {
         let stripes = &self.context.stripes;
+        let bucket = policy.bucket;
         let mut round = Round::default();
         // The offset in the first version, and whether it has an outdated extent before that.
         let mut at = 0;
@@ -258,6 +264,9 @@ impl Transition {
                 return Err(Interruption::Waiting(NO_DRIVES));
             }
             let view = stripes.client.read_stale();
+            if !policy.is_current(&view)? {
+                return Err(Interruption::Waiting(SETTINGS_CHANGED));
+            }
             let mut batch = self.context.new_batch(target)?;
             while let Some((key, version)) = versions.pop_front() {
                 if let Some(row) = query::version(&view, bucket, &key, VersionChoice::Exactly(version))? {

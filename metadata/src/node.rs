@@ -409,6 +409,11 @@ impl MetadataNode {
         RowsAt(self.inner.rows.view().with_class(ReadClass::Client))
     }
 
+    /// Whether the history of this member is known to differ from the leader's. It may not have stopped yet.
+    pub fn differs_from_leader(&self) -> bool {
+        crate::divergence::difference_from_leader(&self.inner).is_some()
+    }
+
     pub fn status(&self) -> MetadataStatus {
         let inner = &self.inner;
         let leadership = *inner.raft.leadership().borrow();

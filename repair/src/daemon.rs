@@ -451,7 +451,7 @@ impl MainLoop {
         let precedence = &self.context.precedence;
         for batch in plan::batches(reshapes) {
             let urgency = if batch.iter().any(|it| it.margin == 0) { Urgency::Critical } else { Urgency::Normal };
-            let gains_redundancy = batch.iter().any(|it| it.to.tolerance() > usize::from(it.margin));
+            let gains_redundancy = batch.iter().any(Reshape::gains_redundancy);
             // Waiting would delay the next scan, so other stripes yield by going one batch at a time.
             if !gains_redundancy && precedence.wait_reason(None).is_some() {
                 pipeline.drain().await;

@@ -56,6 +56,10 @@ impl Reshape {
         usize::from(self.margin) < self.row.shape.geometry.tolerance()
     }
 
+    pub(crate) fn gains_redundancy(&self) -> bool {
+        self.to.tolerance() > usize::from(self.margin)
+    }
+
     /// The disk space of the new chunks. The old ones are freed later by garbage collection.
     pub fn peak_bytes(&self) -> u64 {
         self.bytes.div_ceil(self.to.k() as u64) * self.to.positions() as u64
@@ -148,7 +152,7 @@ pub(crate) fn batches_except(reshapes: Vec<Reshape>, alone: fn(&Reshape) -> bool
     for reshape in reshapes {
         let own = (reshape.extents as usize, reshape.bytes, reshape.row.shape.data_bytes());
         let shares = |other: &Reshape| {
-            let target = |reshape: &Reshape| (reshape.to, reshape.row.profile);
+            let target = |reshape: &Reshape| (reshape.to, reshape.row.profile, reshape.gains_redundancy());
             !alone(other) && !alone(&reshape) && target(other) == target(&reshape)
         };
         let fits = extents + own.0 <= STRIPE_EXTENTS_MAX

@@ -279,7 +279,7 @@ where
         let responding = scanners.iter().filter(|(_, it)| *it == DriveScanner::Responding).map(|(drive, _)| *drive);
         let (_, selected) = layout.select(*profile, responding.filter(|it| policy.usable().contains(it)).collect(), 0);
         selected.count() >= layout.geometry(*profile).positions()
-            && is_sufficient(&layout, *profile, states.keys().copied(), &selected)
+            && is_sufficient(&layout, *profile, None, states.keys().copied(), &selected)
     };
     let profiles = query::profiles(rows)?.into_iter().map(|(profile, _)| profile);
     let unaffected = (result.redundancy.drives_unlisted > 0).then(|| profiles.filter(is_unaffected).collect());

@@ -57,6 +57,8 @@ pub(super) struct Round<'a> {
     listed: Instant,
     /// As of the latest check.
     ownership: Ownership,
+    /// Whether the next base comes from another member. A part of it may have been uploaded.
+    waits_for_peer: bool,
 }
 
 impl<'a> Round<'a> {
@@ -76,6 +78,7 @@ impl<'a> Round<'a> {
             catalog: Catalog::default(),
             listed: Instant::now(),
             ownership: Ownership::default(),
+            waits_for_peer: false,
         };
         round.check_owner().await?;
         if round.is_external() && !round.uses_claims() && known.is_some() {
@@ -204,10 +207,11 @@ impl<'a> Round<'a> {
         let (shipped, (window, start)) = (self.ship().await, self.window());
         let mut obsolete = self.catalog.obsolete(start, window, self.spared_timelines());
         // Files are deleted after a failure too, because the store may be full. An interrupted upload keeps its pieces.
-        if shipped.is_err() {
+        if shipped.is_err() || self.waits_for_peer {
             let known: BTreeSet<&RunName> = self.catalog.bases.values().flatten().collect();
             obsolete.retain(|name| !matches!(name, FileName::Piece(piece) if !known.contains(&piece.run)));
-        } else {
+        }
+        if shipped.is_ok() {
             obsolete.extend(self.shipper.lost.iter().copied());
         }
         shipped.and(self.prune(&obsolete).await)?;
@@ -246,6 +250,7 @@ impl<'a> Round<'a> {
                 Some(current) => self.try_peer_base(local, current, beyond).await?,
                 None => false,
             };
+            self.waits_for_peer = is_left_to_peer;
             if !is_left_to_peer && export.base().next >= beyond {
                 self.ship_base(&export, current).await?;
             } else if !is_left_to_peer {

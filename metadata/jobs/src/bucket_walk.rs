@@ -227,7 +227,8 @@ impl<V: BucketVisitor> Job for BucketWalk<V> {
                 }
                 Ok(Visited::Blocked(reason)) => {
                     cx.report(&Step::Blocked(reason.to_owned()));
-                    self.blocked = Some(reason.to_owned());
+                    // Another bucket's error matters more.
+                    self.blocked.get_or_insert_with(|| reason.to_owned());
                 }
                 Err(error) => {
                     let reason = format!("bucket {}: {}", self.name_of(bucket), error_chain(&*error));

@@ -263,8 +263,8 @@ impl RecoveryService {
 
     fn open_backup_export(&self, target: BackupTarget, beyond: LogIndex) -> Result<(u64, Base), SourceError> {
         let node = self.raft.node()?;
-        if node.halted().is_some() || node.status().failure.is_some() {
-            return Err("its metadata store has stopped".into());
+        if node.halted().is_some() || node.status().failure.is_some() || node.differs_from_leader() {
+            return Err("its metadata store has stopped or diverged".into());
         }
         let slot = match target {
             BackupTarget::Drives => &self.exports[1],

@@ -476,6 +476,8 @@ impl Compaction {
         status.jobs().set_remaining(RepairJobKind::Compact, left, clock.elapsed());
         let mut pipeline = Pipeline::new(&self.context, RepairJobKind::Compact);
         'plan: for mut waiting in planned {
+            let unavailable = status.unavailable();
+            waiting.retain(|it| unavailable.health(it.stripe, &it.row) == Health::Intact);
             while let Some(first) = waiting.first().filter(|first| !stuck.contains(&(first.row.profile(), first.to))) {
                 let positions = first.to.positions();
                 let headroom = urgent.then(|| Headroom::of_profile(stripes, first.row.profile(), positions));

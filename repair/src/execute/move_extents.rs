@@ -215,10 +215,8 @@ impl Pipeline<'_> {
         selections.extend(by_stripe.into_iter().map(|(stripe, extents)| Selection::Extents(stripe, extents)));
         let rewrite = Rewrite { selections, profile, destination: Destination::NewProfile(geometry) };
         let bytes = batch.bytes.div_ceil(geometry.k() as u64) * geometry.positions() as u64;
+        self.urgent_bucket = batch.is_urgent.then_some(bucket);
         let has_started = self.start(rewrite, bytes, Urgency::Normal).await?;
-        if batch.is_urgent {
-            precedence.claim_for_full_class(bucket);
-        }
         Ok((!has_started).then_some(PAUSED))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_core::BucketId;
 use tokio::task::{JoinError, JoinSet};
 
 use crate::error::RepairError;
@@ -21,13 +22,22 @@ pub struct Pipeline<'a> {
     pub(super) context: &'a RewriteContext,
     job: RepairJobKind,
     tasks: JoinSet<Rewritten>,
+    /// The bucket of the next rewrite, if that relieves a drive class that is nearly full.
+    pub(super) urgent_bucket: Option<BucketId>,
     pub(crate) moved: Amount,
     pub(crate) failures: Vec<RepairError>,
 }
 
 impl<'a> Pipeline<'a> {
     pub fn new(context: &'a RewriteContext, job: RepairJobKind) -> Self {
-        Self { context, job, tasks: JoinSet::new(), moved: Amount::default(), failures: Vec::new() }
+        Self {
+            context,
+            job,
+            tasks: JoinSet::new(),
+            urgent_bucket: None,
+            moved: Amount::default(),
+            failures: Vec::new(),
+        }
     }
 
     /// Starts to rewrite whole stripes. Returns `false` if repair is paused or stopping.
@@ -43,9 +53,13 @@ impl<'a> Pipeline<'a> {
             return Ok(false);
         }
         let job = self.job;
+        let urgent_bucket = self.urgent_bucket;
         self.tasks.spawn(async move {
             let done = context.rewriter.run(&rewrite).await;
             drop(slot);
+            if let Some(bucket) = urgent_bucket.filter(|_| done.extents > 0) {
+                context.precedence.claim_for_full_class(bucket);
+            }
             record_progress(&context, job, &rewrite, &done);
             done
         });

@@ -63,8 +63,10 @@ pub struct Rewrite {
 pub(crate) enum Destination {
     /// As for a client's write, the geometry is narrowed to the usable drives.
     Fitted,
-    /// This geometry, on other drives if the profile's class has too few.
-    Exact(Geometry),
+    /// For data that gains redundancy: this geometry, on any drives that are usable.
+    Stronger(Geometry),
+    /// This geometry. The extents stay if absent drives would put them into another class or fewer failure domains.
+    Equal(Geometry),
     /// The extents get the profile. They stay if the usable drives cannot keep its promises.
     NewProfile(Geometry),
 }
@@ -73,7 +75,9 @@ impl Rewrite {
     /// The live extents of a batch of stripes, which has at least one.
     pub fn of_stripes(batch: &[Reshape]) -> Self {
         let selections = batch.iter().map(|reshape| Selection::Stripe(reshape.stripe)).collect();
-        Self { selections, profile: batch[0].row.profile(), destination: Destination::Exact(batch[0].to) }
+        let destination =
+            if batch.iter().any(Reshape::gains_redundancy) { Destination::Stronger } else { Destination::Equal };
+        Self { selections, profile: batch[0].row.profile(), destination: destination(batch[0].to) }
     }
 }
 
@@ -149,7 +153,7 @@ impl Rewriter {
         let DriveMap { layout, nodes, .. } = &*self.drive_map()?;
         let (_, usable) = layout.select(profile, self.stripes.topology.usable(layout), 0);
         let geometry = layout.geometry(profile).fit(usable.count());
-        Ok(geometry.filter(|_| is_sufficient(layout, profile, nodes.keys().copied(), &usable)))
+        Ok(geometry.filter(|_| is_sufficient(layout, profile, None, nodes.keys().copied(), &usable)))
     }
 
     /// The caller applies the rate limit.
@@ -218,7 +222,9 @@ impl Rewriter {
         let StripePlacer { client, topology, .. } = &*self.stripes;
         let too_few = || target_error(failed).unwrap_or(PlaceError::TooFewDrives(None).into());
         let (requested, drives_min) = match rewrite.destination {
-            Destination::Exact(geometry) | Destination::NewProfile(geometry) => (geometry, geometry.positions()),
+            Destination::Stronger(geometry) | Destination::Equal(geometry) | Destination::NewProfile(geometry) => {
+                (geometry, geometry.positions())
+            }
             Destination::Fitted => {
                 let geometry = layout.geometry(rewrite.profile);
                 (layout.plain_copies(client, geometry)?.unwrap_or(geometry), 0)
@@ -227,9 +233,13 @@ impl Rewriter {
         // Failed drives are excluded after the selection, so that a full class does not fill the others.
         let (ring, usable) = layout.select(rewrite.profile, topology.usable(layout), drives_min);
         let usable = usable.without(&failed.keys().copied().collect());
-        if matches!(rewrite.destination, Destination::NewProfile(_))
-            && !is_sufficient(layout, rewrite.profile, nodes.keys().copied(), &usable)
-        {
+        let suffices = |exact| is_sufficient(layout, rewrite.profile, exact, nodes.keys().copied(), &usable);
+        let may_write = match rewrite.destination {
+            Destination::Fitted | Destination::Stronger(_) => true,
+            Destination::Equal(geometry) => suffices(Some(geometry)),
+            Destination::NewProfile(_) => suffices(None),
+        };
+        if !may_write {
             return Err(too_few());
         }
         let bytes: u64 = sources.iter().flat_map(Source::entries).map(|entry| entry.length).sum();

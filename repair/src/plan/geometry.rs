@@ -241,14 +241,16 @@ impl GeometryPolicy {
 }
 
 /// Whether a stripe on the `selected` drives is in the same drive class, and survives as many node and zone failures, as if `all`
-/// drives were usable.
+/// drives were usable. Without an `exact` geometry, it has the profile's.
 pub(crate) fn is_sufficient(
     layout: &Layout,
     profile: ProfileId,
+    exact: Option<Geometry>,
     all: impl Iterator<Item = DriveId>,
     selected: &UsableDrives,
 ) -> bool {
-    let (_, own) = layout.select(profile, all.filter(|drive| layout.is_active(*drive)).collect(), 0);
+    let active = all.filter(|drive| layout.is_active(*drive)).collect();
+    let (_, own) = layout.select(profile, active, exact.map_or(0, |geometry| geometry.positions()));
     let absent = own.iter().filter(|drive| !selected.contains(*drive)).collect();
-    layout.without_if_safe(own, &absent, layout.geometry(profile)).iter().eq(selected.iter())
+    layout.without_if_safe(own, &absent, exact.unwrap_or(layout.geometry(profile))).iter().eq(selected.iter())
 }

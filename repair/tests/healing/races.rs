@@ -78,7 +78,7 @@ pub fn rewriter(stripes: &StripePlacer, status: &StatusTracker) -> Rewriter {
     Rewriter::new(Arc::new(stripes), worker, None, Arc::default(), status.clone())
 }
 
-async fn reshape(stripes: &StripePlacer, batch: &[Reshape]) -> Rewritten {
+pub async fn reshape(stripes: &StripePlacer, batch: &[Reshape]) -> Rewritten {
     rewriter(stripes, &StatusTracker::default()).run(&Rewrite::of_stripes(batch)).await
 }
 

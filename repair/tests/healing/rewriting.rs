@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_core::stripe::PACKED_BLOCK_BYTES;
 use cairn_core::units::{KIB, MIB};
-use cairn_core::{BucketName, ChunkStore, DriveId, ExtentId, ObjectKey, StripeId, WallTime, WriteId};
+use cairn_core::{BucketName, ChunkStore, DriveId, ExtentId, NodeId, ObjectKey, StripeId, WallTime, WriteId};
 use cairn_erasure::testing::{DriveFault, seeded_bytes};
 use cairn_erasure::{EncodedStripe, StripeBuilder, StripeExtent};
 use cairn_jobs::catalog;
@@ -16,7 +16,7 @@ use cairn_placement::{Packing, placement_of};
 use cairn_repair::RepairConfig;
 use cairn_repair::execute::profile_change;
 use cairn_repair::execute::worker::rewrite::{RewriteTask, Source};
-use cairn_repair::plan::{PLAN_ORPHANS_MAX, PLAN_RESHAPES_MAX};
+use cairn_repair::plan::{PLAN_ORPHANS_MAX, PLAN_RESHAPES_MAX, Reshape};
 use cairn_repair::status::jobs::RepairJobKind;
 use cairn_state_machine::operation::{NewContent, NewExtent, NewPlace, RepairCommand};
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
@@ -31,6 +31,7 @@ use crate::cluster::{Daemon, NODE, TestCluster, attributes, run, start_daemon};
 use crate::compaction::LimitedDrive;
 use crate::lifecycle::{configure, propose};
 use crate::network::{DISK_TIME, Network};
+use crate::races::reshape;
 use crate::settings::order;
 use crate::streaming::{chunks_on, kill, until};
 use crate::tiers::{COLD, add_profile, classify, confine, to_cold};
@@ -162,6 +163,24 @@ fn transition_does_not_leave_its_class_when_its_drives_are_absent() {
         until("it waits", || waits_for(cluster, &leader, RepairJobKind::Transition, "too few drives")).await;
         assert_eq!(moved(&leader), 0);
         leader.daemon.stop().await;
+    });
+}
+
+#[test]
+fn stripe_that_gains_nothing_is_not_rewritten_into_fewer_zones() {
+    run(async |cluster| {
+        cluster.add_nodes(3).await;
+        for node in 1..=9 {
+            propose(cluster, Operation::SetZone(NodeId(node), format!("zone-{}", node % 3))).await;
+        }
+        put(cluster, 1).await;
+        let (stripe, row) = cluster.rows().pop_first().unwrap();
+        let batch = [Reshape { stripe, to: row.shape.geometry, row, margin: 2, extents: 1, bytes: OBJECT_BYTES }];
+        let stripes = cluster.placer(cluster.deps().await.client);
+        for (fault, extents) in [(Some(DriveFault::Unavailable), 0), (None, 1)] {
+            cluster.set_fault(&[3, 6, 9], fault);
+            assert_eq!(reshape(&stripes, &batch).await.extents, extents);
+        }
     });
 }
 

@@ -13,7 +13,8 @@ pub struct SkippedExtents(BTreeMap<BucketId, Walk>);
 
 #[derive(Debug)]
 struct Walk {
-    unavailable: Arc<Unavailable>,
+    /// `None` if this has changed during the walk.
+    unavailable: Option<Arc<Unavailable>>,
     extents: u64,
     has_ended: bool,
 }
@@ -22,8 +23,12 @@ impl SkippedExtents {
     /// Records a step that began with these chunks `unavailable`, and skipped this many `extents`.
     pub fn record(&mut self, bucket: BucketId, unavailable: Arc<Unavailable>, extents: u64, has_ended: bool) {
         let walk = match self.0.remove(&bucket).filter(|walk| !walk.has_ended) {
-            Some(walk) => Walk { extents: walk.extents + extents, has_ended, ..walk },
-            None => Walk { unavailable, extents, has_ended },
+            Some(walk) => Walk {
+                extents: walk.extents + extents,
+                has_ended,
+                unavailable: walk.unavailable.filter(|it| *it == unavailable),
+            },
+            None => Walk { unavailable: Some(unavailable), extents, has_ended },
         };
         if walk.extents > 0 {
             self.0.insert(bucket, walk);
@@ -33,7 +38,8 @@ impl SkippedExtents {
     /// Forgets the buckets that have no more work. Forgets and returns those that are worth another walk.
     pub fn refresh(&mut self, has_work: impl Fn(&BucketId) -> bool, unavailable: &Unavailable) -> Vec<BucketId> {
         self.0.retain(|bucket, _| has_work(bucket));
-        let changed = self.0.iter().filter(|(_, walk)| walk.has_ended && *walk.unavailable != *unavailable);
+        let changed =
+            self.0.iter().filter(|(_, walk)| walk.has_ended && walk.unavailable.as_deref() != Some(unavailable));
         let changed: Vec<BucketId> = changed.map(|(bucket, _)| *bucket).collect();
         self.0.retain(|bucket, _| changed.binary_search(bucket).is_err());
         changed
