@@ -52,7 +52,12 @@ fn listing(view: &View, bucket: BucketId) -> Result<Listing, RowError> {
     let page = query::list(view, &ListRequest { bucket, prefix: "", delimiter: None, start_after: None, limit: 1000 })?;
     assert_eq!(page.next, None);
     let entry = |entry| match entry {
-        ListEntry::Object { key, row } => (key.as_str().to_owned(), (row.version, row.object().unwrap().0.etag.md5)),
+        ListEntry::Object { key, row } => {
+            let (attributes, _) = row.object().unwrap();
+            // The feed has no ETag for an encrypted object.
+            let md5 = if attributes.encryption.is_some() { [0; 16] } else { attributes.etag.md5 };
+            (key.as_str().to_owned(), (row.version, md5))
+        }
         ListEntry::CommonPrefix(prefix) => panic!("{prefix} without a delimiter"),
     };
     Ok(page.entries.into_iter().map(entry).collect())
@@ -250,7 +255,9 @@ impl HistoryClient {
                         for (_, change) in group {
                             let key = change.key.as_str().to_owned();
                             match change.current() {
-                                Some(current) => replica.insert(key, (current.version, current.etag.unwrap().md5)),
+                                Some(current) => {
+                                    replica.insert(key, (current.version, current.etag.map_or([0; 16], |it| it.md5)))
+                                }
                                 None => replica.remove(&key),
                             };
                         }

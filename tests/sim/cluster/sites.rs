@@ -118,7 +118,8 @@ pub fn latencies() {
         for (method, class, bytes, _) in table {
             let times = [round_trips(&near, method, class, bytes).await, round_trips(&far, method, class, bytes).await];
             println!("{method} of {bytes} bytes, {class}: {times:.2?} round trips");
-            measured.push((method, class, bytes, times.map(|[shortest, _]| shortest.round())));
+            // The table omits the transfer. A chunk that exceeds the window of a simulated connection adds half a round trip.
+            measured.push((method, class, bytes, times.map(|[shortest, _]| shortest.floor())));
             // A request may wait for a call that background work has in flight.
             let [[near_shortest, near_median], [far_shortest, far_median]] = times;
             assert!(near_median <= near_shortest + 1.0 && far_median <= far_shortest + 2.0);
