@@ -28,7 +28,7 @@ pub struct ServerArgs {
     /// recovery, which `cairn recover finish` ends. Also discards a returning drive's last write if that is in doubt, which needs no recovery
     #[arg(long)]
     accept_loss: bool,
-    /// With --accept-loss: discard all entries after a damaged one. `cairn recover --scan` usually loses far less
+    /// With --accept-loss: if a group of the log is reported as missing, discard all later ones. `cairn recover --scan` usually loses far less
     #[arg(long, requires = "accept_loss")]
     truncate_log: bool,
     /// Fault injection: add this offset to the wall clock

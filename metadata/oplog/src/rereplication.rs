@@ -76,6 +76,7 @@ pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<CopyTask>) -> GroupNum
         }
         let group = match read {
             Ok(group) => group,
+            Err(_) if !shared.pipeline().is_retained(name.number) => continue,
             Err(error) => {
                 tracing::error!(%error, "cannot re-replicate an operation log group: no readable copy");
                 shared.pipeline().unreadable = Some(name.number);

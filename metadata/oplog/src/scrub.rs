@@ -10,7 +10,7 @@ use std::time::Duration;
 use cairn_core::EpochId;
 use cairn_journal::{JournalError, Reader, Record, RecordLocation, RecordName, WriterMode};
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::drive_log::check_group;
 use crate::group::{GroupNumber, StoredName};
@@ -21,12 +21,16 @@ use crate::segments::Rewrite;
 const INITIAL_DELAY: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
+/// Damage starts a pass at once. If more is found, the next waits this long, and then twice as long each time.
+const REPEAT_DELAY_MIN: Duration = Duration::from_secs(60);
+
 /// Leaves the drives to appends most of the time.
 const GROUP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs until the log is dropped.
 pub(crate) async fn run(log: Weak<Shared>, found_damage: Arc<Notify>) {
     sleep(INITIAL_DELAY).await;
+    let mut delay = GROUP_INTERVAL;
     while let Some(last) = log.upgrade().map(|shared| shared.pipeline().tracker.acknowledged()) {
         let drives = log.upgrade().map(|shared| shared.pipeline().tracker.healthy().to_vec());
         for drive in drives.unwrap_or_default() {
@@ -37,10 +41,12 @@ pub(crate) async fn run(log: Weak<Shared>, found_damage: Arc<Notify>) {
             after = verified;
             sleep(GROUP_INTERVAL).await;
         }
-        tokio::select! {
-            biased;
-            () = found_damage.notified() => sleep(GROUP_INTERVAL).await,
-            () = sleep(INTERVAL) => {}
+        if timeout(INTERVAL, found_damage.notified()).await.is_ok() {
+            // A drive that fails every read must not be rewritten continuously.
+            sleep(delay).await;
+            delay = (2 * delay).clamp(REPEAT_DELAY_MIN, INTERVAL);
+        } else {
+            delay = GROUP_INTERVAL;
         }
     }
 }

@@ -46,7 +46,7 @@ pub(super) async fn start_store(
         Err(error) if !has_remainder(&error) => return Err(copy_failed(&error)),
         started => started?,
     };
-    if metadata_store::is_log_salvageable(&refusal)
+    if (metadata_store::is_log_salvageable(&refusal) || metadata_store::has_log_hole(&refusal))
         && let Err(error) = require_all_drives(&shortened, locked, policy).await
     {
         return shortened.stop().await.and(Err(error));
@@ -69,11 +69,14 @@ pub(super) async fn start_store(
     MetadataStore::start_standalone(env, locked, strict).await
 }
 
-/// The operator has been told that nothing appears to be lost, and so has not agreed to give up the changes on an absent drive.
+/// An operator who accepts damage to the log has not agreed to give up the changes on a drive that is absent or unreadable.
 async fn require_all_drives(store: &MetadataStore, locked: &LockedDrives, policy: &StartPolicy) -> anyhow::Result<()> {
     // A read-only client has no session to close.
     let view = store.node.client(SessionKind::Gateway).await?.read().await?;
     let mut absent = policy.directives.declared_lost.clone();
+    absent.extend(store.failed_at_start.iter().map(|failure| failure.drive));
+    let attached: Vec<_> = locked.log_dirs().iter().map(|dir| dir.identity().drive).collect();
+    absent.extend(store.report.epoch.quorum.drive_set.iter().filter(|drive| !attached.contains(drive)));
     DriveRow::scan(&view, &[Table::Drive as u8], |drive, row| {
         let is_in_use = matches!(row.state, DriveState::Active | DriveState::Draining);
         absent.extend((is_in_use && !locked.has(drive)).then_some(drive));
@@ -81,8 +84,8 @@ async fn require_all_drives(store: &MetadataStore, locked: &LockedDrives, policy
     })?;
     anyhow::ensure!(
         absent == policy.directives.declared_lost,
-        "drives are missing, and the server may have continued on them. Nothing was changed. Reattach them. If they are permanently \
-         lost, start with --without {} --accept-loss and lose any later changes",
+        "drives are missing or unreadable, and the server may have continued on them. Nothing was changed. Reattach them. If they are permanently \
+         lost, add --without {} to --accept-loss and lose any later changes",
         id_list(&absent)
     );
     Ok(())

@@ -383,6 +383,11 @@ pub fn is_log_salvageable(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Salvageable { .. }, .. }))
 }
 
+/// Whether the error means that a group in the middle of the log has no intact copy.
+pub fn has_log_hole(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Hole { .. }, .. }))
+}
+
 pub fn is_divergence(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(NodeFailure::Diverged { .. }))
 }

@@ -240,11 +240,14 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) ->
             );
         }
         Some(OpLogError::Rejected { rejection: RecoveryRejection::Salvageable { drives }, .. }) => {
-            let damaged = discovery.present.iter().filter(|(_, identity)| drives.contains(&identity.drive));
+            let name = |drive: &DriveId| {
+                let found = discovery.present.iter().find(|(_, identity)| identity.drive == *drive);
+                found.map_or_else(|| format!("metadata drive {drive}"), |(path, _)| path.display().to_string())
+            };
             advice.push(format!(
                 "check the disk of {}, and reattach any drive that is absent. If that does not help, start once with --accept-loss, \
                  which copies all intact entries to a new log",
-                damaged.map(|(path, _)| path.display().to_string()).collect::<Vec<_>>().join(", ")
+                drives.iter().map(name).collect::<Vec<_>>().join(", ")
             ));
             return anyhow::anyhow!("{error:#}; {}", advice.join("; "));
         }
@@ -257,8 +260,7 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) ->
                 .to_owned(),
         );
     }
-    let has_hole =
-        matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Hole { .. }, .. }));
+    let has_hole = metadata_store::has_log_hole(&error);
     if has_hole || missing.is_none_or(|missing| missing.iter().any(is_attached)) && metadata_store::is_unusable(&error)
     {
         advice.push(
@@ -270,7 +272,8 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery, process: &Process) ->
     }
     if has_hole {
         advice.push(
-            "only if no backup is usable, start with --accept-loss --truncate-log, which discards every change from that group on"
+            "only if no backup is usable, start with --accept-loss --truncate-log and any --without that you have given, which \
+             discards every change from that group on"
                 .to_owned(),
         );
     }

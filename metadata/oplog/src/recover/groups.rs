@@ -120,7 +120,9 @@ impl LossCheck<'_> {
 
     /// Whether an available drive may have lost this group.
     fn may_be_damage(&self, number: GroupNumber) -> bool {
-        self.missing().is_empty() || !self.damaged(number).is_empty() || self.found.iter().any(|scan| scan.incomplete)
+        self.missing().len() <= self.base.missing_max()
+            || !self.damaged(number).is_empty()
+            || self.found.iter().any(|scan| scan.incomplete)
     }
 
     fn hole(&self, number: GroupNumber, durable: GroupNumber) -> RecoveryRejection {
