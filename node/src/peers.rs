@@ -11,6 +11,7 @@
 pub(crate) mod certificates;
 pub(crate) mod formation;
 mod leave;
+pub(crate) mod links;
 pub(crate) mod move_chunks;
 pub(crate) mod node_info;
 pub mod raft_transport;
@@ -155,6 +156,7 @@ impl PeerNetwork {
             rate_demand: rate_demand.clone(),
             storage_nodes: storage_nodes.clone(),
             node_info: node_info.clone(),
+            pool: pool.clone(),
             departures: departures.clone(),
             secrets,
         };

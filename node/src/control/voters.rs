@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_cluster::{Liveness, Members, Pool};
-use cairn_core::{Drives, NodeId, watch};
+use cairn_core::NodeId;
+use cairn_core::watch;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, MetadataStatus};
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
@@ -21,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 use crate::control::voters::leader_zone::Handover;
 use crate::control::voters::plan::{Snapshot, Step, next_step, unfinished_removal};
 use crate::drives::names::registered_nodes;
-use crate::peers::node_info;
 use crate::peers::view::LocalNode;
+use crate::peers::{links, node_info};
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -83,7 +84,7 @@ fn read_topology(client: &Client) -> Result<Option<(usize, RegisteredNodes)>, Ro
 pub async fn reconcile(
     node: MetadataNode,
     client: Client,
-    (pool, drives): (Arc<Pool>, Arc<Drives>),
+    pool: Arc<Pool>,
     local: LocalNode,
     members: watch::Receiver<Arc<Members>>,
     grace: Duration,
@@ -126,7 +127,7 @@ pub async fn reconcile(
         let recorded = nodes.iter().filter_map(|(_, row)| row.voter);
         let mut step = unfinished_removal(recorded, &status.members).or_else(|| next_step(&snapshot));
         if step.is_none() {
-            let successor = successor_in_preferred_zone(&mut handover, &client, &pool, &drives, &status, &snapshot);
+            let successor = successor_in_preferred_zone(&mut handover, &client, &pool, &status, &snapshot);
             step = stop.run_until_cancelled(successor).await.flatten().map(Step::TransferLeadership);
         }
         let Some(step) = step else { continue };
@@ -158,7 +159,6 @@ async fn successor_in_preferred_zone(
     handover: &mut Handover,
     client: &Client,
     pool: &Pool,
-    drives: &Drives,
     status: &MetadataStatus,
     snapshot: &Snapshot<'_>,
 ) -> Option<u64> {
@@ -166,17 +166,19 @@ async fn successor_in_preferred_zone(
     let zone = ClusterRow::get(&client.read_stale(), &()).inspect_err(unreadable).ok()??.leader_zone?;
     let voters = snapshot.successors_in(&zone);
     let member = handover.successor(&zone, status.term, status.last_index, &voters, Instant::now())?;
-    let info = node_info::request(pool, voters.iter().find(|voter| voter.member == member)?.node).await.ok()?;
-    // Gossip hides a broken link, but the drives show it. A node that cannot reach the leader serves nothing.
-    let reaches_all = info.writable_drives.is_some_and(|theirs| theirs.is_superset(&drives.writable()));
-    if !reaches_all {
+    let successor = voters.iter().find(|voter| voter.member == member)?.node;
+    let members = status.members.iter().map(|member| member.node).collect();
+    // A node that cannot reach the leader serves nothing.
+    if !links::reaches_as_many(pool, successor, members).await {
         tracing::warn!(
             zone,
             "the leader stays outside its preferred zone, which cannot reach all nodes; check the network"
         );
+        return None;
     }
     // A node that is shutting down has just given up the leadership.
-    (reaches_all && info.ready).then_some(member)
+    let info = node_info::request(pool, successor).await;
+    info.is_ok_and(|info| info.ready).then_some(member)
 }
 
 /// The voters that gossip does not list, and since when. Gossip forgets a failed node when all other nodes restart.

@@ -4,11 +4,12 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
-use cairn_cluster::{Method, Service};
+use cairn_cluster::{Method, Pool, Service};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use crate::peers::leave::Departures;
+use crate::peers::links;
 use crate::peers::node_info::NodeInfoService;
 use crate::peers::recovery::RecoveryService;
 use crate::peers::registration::RegistrationService;
@@ -102,6 +103,9 @@ pub const RECOVERY_CONSENT: Method = Method(54);
 /// Like [`RECOVERY_EXPORT`], for the next base of a backup.
 pub const BACKUP_EXPORT: Method = Method(55);
 
+/// Returns those of the listed nodes that the receiving node can reach.
+pub const PROBE_LINKS: Method = Method(56);
+
 /// A service that starts after the listener. Until then its requests are declined as not ready.
 #[derive(Default)]
 pub struct DeferredService(OnceLock<Arc<dyn Service>>);
@@ -133,6 +137,7 @@ pub struct ControlService {
     pub rate_demand: Arc<DeferredService>,
     pub storage_nodes: Arc<DeferredService>,
     pub node_info: Arc<NodeInfoService>,
+    pub pool: Arc<Pool>,
     pub departures: Arc<Departures>,
     pub secrets: Arc<PeerSecretManager>,
 }
@@ -147,6 +152,7 @@ impl Service for ControlService {
                 }
                 BACKUP_LABEL | REPAIR_REPORT | CONFIRM_CLOCK | JOBS => self.admin.get()?.handle(request).await,
                 FORMATION => Ok(Reply::head(self.membership.clone())),
+                PROBE_LINKS => links::handle(&self.pool, &request.head).await,
                 NODE_INFO => self.node_info.handle(),
                 CLIENT_LATENCY | REPORT_DAMAGE | RELAY_DAMAGE => self.repair.get()?.handle(request).await,
                 REGISTER_STORAGE | SELECT_DRIVES | COMMIT_DRIVES => self.storage_nodes.get()?.handle(request).await,

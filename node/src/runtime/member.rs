@@ -575,7 +575,7 @@ async fn start_peer_tasks(
         voters::reconcile(
             store.node.clone(),
             client.clone(),
-            (peers.pool.clone(), drives.clone()),
+            peers.pool.clone(),
             local,
             peers.members(),
             options.detector_config.grace,
