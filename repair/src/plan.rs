@@ -56,6 +56,11 @@ impl Reshape {
         usize::from(self.margin) < self.row.shape.geometry.tolerance()
     }
 
+    /// Whether it has lost chunks, or is about to get its first parity. Any usable drives are then better than waiting.
+    pub(crate) fn is_endangered(&self) -> bool {
+        self.is_degraded() || (self.margin == 0 && self.gains_redundancy())
+    }
+
     pub(crate) fn gains_redundancy(&self) -> bool {
         self.to.tolerance() > usize::from(self.margin)
     }
@@ -152,7 +157,7 @@ pub(crate) fn batches_except(reshapes: Vec<Reshape>, alone: fn(&Reshape) -> bool
     for reshape in reshapes {
         let own = (reshape.extents as usize, reshape.bytes, reshape.row.shape.data_bytes());
         let shares = |other: &Reshape| {
-            let target = |reshape: &Reshape| (reshape.to, reshape.row.profile, reshape.gains_redundancy());
+            let target = |reshape: &Reshape| (reshape.to, reshape.row.profile, reshape.is_endangered());
             !alone(other) && !alone(&reshape) && target(other) == target(&reshape)
         };
         let fits = extents + own.0 <= STRIPE_EXTENTS_MAX

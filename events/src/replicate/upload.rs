@@ -154,7 +154,8 @@ impl Worker<'_> {
         etag: &str,
     ) -> Result<bool, AttemptError> {
         if attributes.size > PART_BYTES {
-            return Ok(false);
+            // Reading all of it is too expensive. The ETag of a single part is its digest, which the caller has compared.
+            return Ok(attributes.etag.parts.is_some());
         }
         let _memory = self.reserve(attributes.size).await;
         Ok(is_etag_of(etag, &self.read(version, 0..attributes.size).await?).await)

@@ -63,10 +63,10 @@ pub struct Rewrite {
 pub(crate) enum Destination {
     /// As for a client's write, the geometry is narrowed to the usable drives.
     Fitted,
-    /// For data that gains redundancy: this geometry, on any drives that are usable.
-    Stronger(Geometry),
+    /// For endangered data: this geometry, on any drives that are usable.
+    Anywhere(Geometry),
     /// This geometry. The extents stay if absent drives would put them into another class or fewer failure domains.
-    Equal(Geometry),
+    Spread(Geometry),
     /// The extents get the profile. They stay if the usable drives cannot keep its promises.
     NewProfile(Geometry),
 }
@@ -76,7 +76,7 @@ impl Rewrite {
     pub fn of_stripes(batch: &[Reshape]) -> Self {
         let selections = batch.iter().map(|reshape| Selection::Stripe(reshape.stripe)).collect();
         let destination =
-            if batch.iter().any(Reshape::gains_redundancy) { Destination::Stronger } else { Destination::Equal };
+            if batch.iter().any(Reshape::is_endangered) { Destination::Anywhere } else { Destination::Spread };
         Self { selections, profile: batch[0].row.profile(), destination: destination(batch[0].to) }
     }
 }
@@ -222,7 +222,7 @@ impl Rewriter {
         let StripePlacer { client, topology, .. } = &*self.stripes;
         let too_few = || target_error(failed).unwrap_or(PlaceError::TooFewDrives(None).into());
         let (requested, drives_min) = match rewrite.destination {
-            Destination::Stronger(geometry) | Destination::Equal(geometry) | Destination::NewProfile(geometry) => {
+            Destination::Anywhere(geometry) | Destination::Spread(geometry) | Destination::NewProfile(geometry) => {
                 (geometry, geometry.positions())
             }
             Destination::Fitted => {
@@ -231,13 +231,19 @@ impl Rewriter {
             }
         };
         // Failed drives are excluded after the selection, so that a full class does not fill the others.
-        let (ring, usable) = layout.select(rewrite.profile, topology.usable(layout), drives_min);
-        let usable = usable.without(&failed.keys().copied().collect());
-        let suffices = |exact| is_sufficient(layout, rewrite.profile, exact, nodes.keys().copied(), &usable);
+        let (ring, selected) = layout.select(rewrite.profile, topology.usable(layout), drives_min);
+        let usable = selected.clone().without(&failed.keys().copied().collect());
+        let suffices = |exact, drives| is_sufficient(layout, rewrite.profile, exact, nodes.keys().copied(), &drives);
+        let is_compaction = sources.iter().filter_map(Source::row).all(|row| row.shape.geometry == requested);
         let may_write = match rewrite.destination {
-            Destination::Fitted | Destination::Stronger(_) => true,
-            Destination::Equal(geometry) => suffices(Some(geometry)),
-            Destination::NewProfile(_) => suffices(None),
+            Destination::Fitted | Destination::Anywhere(_) => true,
+            // Compaction cannot wait for a full node, because that may need it to get space again.
+            Destination::Spread(geometry) if is_compaction => {
+                let broken = failed.iter().filter(|(_, fault)| **fault != TargetFault::Full).map(|(drive, _)| *drive);
+                suffices(Some(geometry), selected.without(&broken.collect()))
+            }
+            Destination::Spread(geometry) => suffices(Some(geometry), usable.clone()),
+            Destination::NewProfile(_) => suffices(None, usable.clone()),
         };
         if !may_write {
             return Err(too_few());

@@ -167,7 +167,7 @@ fn transition_does_not_leave_its_class_when_its_drives_are_absent() {
 }
 
 #[test]
-fn stripe_that_gains_nothing_is_not_rewritten_into_fewer_zones() {
+fn intact_stripe_is_not_rewritten_while_a_zone_is_absent() {
     run(async |cluster| {
         cluster.add_nodes(3).await;
         for node in 1..=9 {
@@ -175,11 +175,17 @@ fn stripe_that_gains_nothing_is_not_rewritten_into_fewer_zones() {
         }
         put(cluster, 1).await;
         let (stripe, row) = cluster.rows().pop_first().unwrap();
-        let batch = [Reshape { stripe, to: row.shape.geometry, row, margin: 2, extents: 1, bytes: OBJECT_BYTES }];
         let stripes = cluster.placer(cluster.deps().await.client);
-        for (fault, extents) in [(Some(DriveFault::Unavailable), 0), (None, 1)] {
-            cluster.set_fault(&[3, 6, 9], fault);
-            assert_eq!(reshape(&stripes, &batch).await.extents, extents);
+        for (fault, to, extents) in [
+            (DriveFault::Unavailable, "4+2", 0),
+            (DriveFault::Unavailable, "2+4", 0),
+            (DriveFault::OutOfSpace, "2+4", 0),
+            (DriveFault::OutOfSpace, "4+2", 1),
+        ] {
+            cluster.set_fault(&[3, 6, 9], Some(fault));
+            let to = to.parse().unwrap();
+            let batch = [Reshape { stripe, to, row: row.clone(), margin: 2, extents: 1, bytes: OBJECT_BYTES }];
+            assert_eq!(reshape(&stripes, &batch).await.extents, extents, "{to}");
         }
     });
 }
