@@ -45,6 +45,9 @@ const FENCE: &str = "fence";
 
 const FORK: &str = "fork";
 
+/// Stands for the ETag of an encrypted object, which the feed omits.
+const ENCRYPTED: [u8; 16] = [0; 16];
+
 /// The version and the ETag of each key.
 type Listing = BTreeMap<String, (VersionId, [u8; 16])>;
 
@@ -54,8 +57,7 @@ fn listing(view: &View, bucket: BucketId) -> Result<Listing, RowError> {
     let entry = |entry| match entry {
         ListEntry::Object { key, row } => {
             let (attributes, _) = row.object().unwrap();
-            // The feed has no ETag for an encrypted object.
-            let md5 = if attributes.encryption.is_some() { [0; 16] } else { attributes.etag.md5 };
+            let md5 = if attributes.encryption.is_some() { ENCRYPTED } else { attributes.etag.md5 };
             (key.as_str().to_owned(), (row.version, md5))
         }
         ListEntry::CommonPrefix(prefix) => panic!("{prefix} without a delimiter"),
@@ -202,9 +204,11 @@ impl HistoryClient {
         let written_by_clients = self.seen[&index].iter().filter(|(key, _)| key.starts_with('k'));
         let Some((key, (_, md5))) = written_by_clients.choose(&mut self.rng) else { return "nothing to read".into() };
         let path = format!("/{BUCKET}--{}-s3alias/{key}", Moment::Index(index));
-        let (status, body) = running.s3.send("GET", &path, "", Bytes::new()).await;
+        let (status, headers, body) = running.s3.exchange("GET", &path, "", Bytes::new()).await;
         coverage::request("history: read alias", Some(status));
-        let is_correct = status == 200 && Md5::digest(&body)[..] == md5[..];
+        let digest = Md5::digest(&body);
+        let matches_response = || headers["etag"] == format!("\"{}\"", hex::encode(digest));
+        let is_correct = status == 200 && if *md5 == ENCRYPTED { matches_response() } else { digest[..] == md5[..] };
         assert!(is_correct || status == 410 || status >= 500, "GET {path}: {status} with {} bytes", body.len());
         format!("GET {path} -> {status}")
     }
@@ -256,7 +260,7 @@ impl HistoryClient {
                             let key = change.key.as_str().to_owned();
                             match change.current() {
                                 Some(current) => {
-                                    replica.insert(key, (current.version, current.etag.map_or([0; 16], |it| it.md5)))
+                                    replica.insert(key, (current.version, current.etag.map_or(ENCRYPTED, |it| it.md5)))
                                 }
                                 None => replica.remove(&key),
                             };
