@@ -142,7 +142,7 @@ pub(crate) struct Pipeline {
     paused: bool,
     drives: Vec<DriveId>,
     /// The journal directories, for error messages.
-    dirs: Vec<PathBuf>,
+    pub dirs: Vec<PathBuf>,
     copies: usize,
     timers: WriteTimers,
     timeouts: Timeouts,

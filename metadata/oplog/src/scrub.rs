@@ -3,6 +3,7 @@
 //!
 //! It also verifies what a start needs besides the groups, and has a drive rewritten if that is damaged.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,7 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::drive_log::check_group;
 use crate::group::{GroupNumber, StoredName};
-use crate::oplog::Shared;
+use crate::oplog::{Shared, apply_effects};
+use crate::pipeline::Effects;
 use crate::read::report_damage;
 use crate::segments::Rewrite;
 
@@ -24,6 +26,9 @@ const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Damage starts a pass at once. If more is found, the next waits this long, and then twice as long each time.
 const REPEAT_DELAY_MIN: Duration = Duration::from_secs(60);
 
+/// Fewer failures may be due to a few bad blocks.
+const UNREADABLE_COPIES_MIN: usize = 8;
+
 /// Leaves the drives to appends most of the time.
 const GROUP_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -31,15 +36,20 @@ const GROUP_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) async fn run(log: Weak<Shared>, found_damage: Arc<Notify>) {
     sleep(INITIAL_DELAY).await;
     let mut delay = GROUP_INTERVAL;
+    let mut suspects = BTreeSet::new();
     while let Some(last) = log.upgrade().map(|shared| shared.pipeline().tracker.acknowledged()) {
         let drives = log.upgrade().map(|shared| shared.pipeline().tracker.healthy().to_vec());
         for drive in drives.unwrap_or_default() {
             verify_structure(&log, drive).await;
         }
         let mut after = GroupNumber::ZERO;
-        while let Some(verified) = verify_next(&log, after).await.filter(|verified| *verified < last) {
+        let mut counts = BTreeMap::new();
+        while let Some(verified) = verify_next(&log, after, &mut counts).await.filter(|verified| *verified < last) {
             after = verified;
             sleep(GROUP_INTERVAL).await;
+        }
+        if let Some(shared) = log.upgrade() {
+            exclude_unreadable(&shared, &counts, &mut suspects);
         }
         if timeout(INTERVAL, found_damage.notified()).await.is_ok() {
             // A drive that fails every read must not be rewritten continuously.
@@ -51,8 +61,40 @@ pub(crate) async fn run(log: Weak<Shared>, found_damage: Arc<Notify>) {
     }
 }
 
+/// The copies that a pass has verified on one drive.
+#[derive(Default)]
+struct Counts {
+    intact: usize,
+    damaged: usize,
+}
+
+/// Excludes a drive that has returned no intact copy in two passes. Its writes may still succeed, so each
+/// replacement would count as a copy.
+fn exclude_unreadable(shared: &Arc<Shared>, counts: &BTreeMap<usize, Counts>, suspects: &mut BTreeSet<usize>) {
+    // The exclusion may restart the log, which then needs every group.
+    let unreadable = shared.pipeline().unreadable;
+    let others_suffice = counts.values().any(|count| count.damaged == 0)
+        && unreadable.is_none_or(|number| !shared.pipeline().is_retained(number));
+    for (&drive, count) in counts {
+        if count.intact > 0 {
+            suspects.remove(&drive);
+        } else if count.damaged >= UNREADABLE_COPIES_MIN && !suspects.insert(drive) && others_suffice {
+            let source = io::Error::other("none of the written data can be read back");
+            let path = shared.pipeline().dirs[drive].clone();
+            let error = Arc::new(JournalError::Io { operation: "verify", path, source });
+            let mut effects = Effects::default();
+            shared.pipeline().exclude_drive(drive, error, shared.clock().elapsed(), &mut effects);
+            apply_effects(shared, effects);
+        }
+    }
+}
+
 /// Returns the number of the group that was verified. A drive that hangs does not keep the log alive.
-async fn verify_next(log: &Weak<Shared>, after: GroupNumber) -> Option<GroupNumber> {
+async fn verify_next(
+    log: &Weak<Shared>,
+    after: GroupNumber,
+    counts: &mut BTreeMap<usize, Counts>,
+) -> Option<GroupNumber> {
     let writer_mode = log.upgrade()?.writer_mode();
     let (name, locations) = log.upgrade()?.pipeline().next_to_scrub(after)?;
     for (position, location) in locations {
@@ -63,6 +105,9 @@ async fn verify_next(log: &Weak<Shared>, after: GroupNumber) -> Option<GroupNumb
         };
         if let Err(reason) = blocking(writer_mode, verify).await {
             report_damage(&log.upgrade()?, name, (position, location), &reason);
+            counts.entry(position).or_default().damaged += 1;
+        } else {
+            counts.entry(position).or_default().intact += 1;
         }
     }
     Some(name.number)

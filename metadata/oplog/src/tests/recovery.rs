@@ -414,3 +414,14 @@ async fn only_drive_with_any_damaged_block_is_salvaged_completely_or_not_at_all(
     }
     assert!(salvaged > 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn drive_that_accepts_writes_but_fails_every_read_is_excluded() {
+    let (fixture, log, _) = long_mirror(15).await;
+    fixture.disk(2).set_plan(FaultPlan { read_error: 1.0, ..FaultPlan::default() });
+    sleep(Duration::from_secs(120)).await;
+    assert!(!log.stats().is_writable(), "the mirror must not count its unreadable half");
+    fixture.crash();
+    drop(log);
+    assert_first_drive_suffices(&fixture).await;
+}
