@@ -208,7 +208,8 @@ pub fn call_samples() -> Vec<Vec<u8>> {
         "31": [[[0, [bytes(&FIXTURE.bucket.to_bytes())]], [5, 6]]], "40": registration, "41": [peer, [own], true],
         "42": [[6, [peer, [[new_drive, 100, "label"]]]]], "43": damage,
         "45": [[write, shape, [source, source], 1, [own, write], 100]],
-        "50": [], "51": [], "52": [1, [1, 0, 1, 9, 1, 0, bytes(&[0; 32]), 1], 0], "53": [1, 0], "54": 0, "55": [0, 0], "56": [1],
+        "50": [], "51": [], "52": [1, [1, 0, 1, 9, 1, 0, bytes(&[0; 32]), 1], 0], "53": [1, 0], "54": 0, "55": [0, 0],
+        "56": [node, peer],
     });
     let in_json = json!({
         "2": {}, "6": {"bucket": "data"}, "7": {"identify": FIXTURE.drive.to_string()}, "20": "describe",
