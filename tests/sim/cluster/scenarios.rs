@@ -110,7 +110,8 @@ pub fn conditional_write_races_with_rewrite() {
         world.form().await;
         let s3 = leader(world).await.wait_until_running().await.s3;
         let delay = Duration::from_millis(10);
-        world.env.network.set_faults(Faults { delay: delay..=delay, ..Faults::default() });
+        // The two writes share their ReadIndex rounds. With a constant delay they would advance in step, and could not overtake.
+        world.env.network.set_faults(Faults { delay: delay / 10..=2 * delay, ..Faults::default() });
         let path = &format!("/{BUCKET}/raced");
         let put = async |headers: &[(&'static str, &str)]| {
             s3.request(MixRequest { method: "PUT", path, query: "", headers, body: "text".into(), key: None }).await
