@@ -19,7 +19,7 @@ use crate::apply::{bucket, capacity, migration, object};
 use crate::arithmetic::Arithmetic;
 use crate::batch::RELEASE_0_2_VERSION;
 use crate::outcome::{Outcome, Rejection};
-use crate::rows::bucket::BucketRow;
+use crate::rows::bucket::{BucketRow, Versioning};
 use crate::rows::config::{BucketConfigRow, ConfigKind};
 use crate::rows::history::{SnapshotRow, pin_name};
 use crate::rows::job::{JOB_CURSOR_BYTES_MAX, JOB_EXCEPTIONS_MAX, JobCounts, JobKind, JobRow, JobState};
@@ -207,6 +207,13 @@ pub(super) fn copy_version(
         }
         // If the newest version was refused, an older one must not take its place.
         let is_newest = newest_at(rows, (source, job.index), key)?.is_some_and(|newest| newest.version == version);
+        // The entry that created the fork may have gone on to enable versioning on the source, and to write versions.
+        if !row.null
+            && context.machine_version >= RELEASE_0_2_VERSION
+            && rows.require::<BucketRow>(&bucket)?.versioning == Versioning::Off
+        {
+            bucket::set_versioning(rows, bucket, Versioning::Enabled)?;
+        }
         object::append(rows, context, (bucket, key), &row, is_newest)?;
         Ok(Action::Written(row.usage().bytes))
     };

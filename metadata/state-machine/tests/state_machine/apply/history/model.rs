@@ -423,3 +423,11 @@ proptest! {
         model.delete_all();
     }
 }
+
+#[test]
+fn fork_is_versioned_if_its_own_entry_adds_versions_to_the_source() {
+    let mut model = Model::new(None);
+    let requests = [(Kind::Fork, 50), (Kind::Put, 0), (Kind::Versioning, 0), (Kind::Put, 0)];
+    model.requests(&requests.map(|(kind, number)| Request { kind, bucket: 0, key: 0, number }));
+    model.delete_all();
+}
