@@ -27,13 +27,16 @@ use std::time::Duration;
 use cairn_core::LogIndex;
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_lsm::LsmError;
+use cairn_oplog::OpLog;
 use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::topology::VoterRow;
 use cairn_state_machine::{Operation, Row};
 
+use crate::apply::state::Applied;
 use crate::client::propose::Proposer;
 use crate::client::view::RowsAt;
 use crate::config::RetentionPolicy;
+use crate::failure::FailureSignal;
 use crate::raft::{AppliedState, Position, Raft};
 use crate::status::MaintenanceFailures;
 
@@ -42,6 +45,30 @@ pub(crate) use store::RunStore;
 
 /// Delay before retrying. A full or failing drive does not recover quickly.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a stop waits for the repair of a damaged log, and how often it looks.
+const STOP_REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
+const STOP_REPAIR_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Delays a stop while the log has damage that would prevent the next start. Until the flush and the purge, the memtable has the
+/// only copy of what the damaged entries changed.
+pub(crate) async fn repair_log_before_stop(log: &OpLog, applied: &Applied, failure: &FailureSignal) {
+    if !log.has_damage_that_prevents_a_start() {
+        return;
+    }
+    tracing::warn!("the operation log is damaged; repairing it before the stop");
+    let deadline = tokio::time::Instant::now() + STOP_REPAIR_TIMEOUT;
+    while log.has_damage_that_prevents_a_start() {
+        if failure.cause().is_some() || tokio::time::Instant::now() > deadline {
+            tracing::error!("the operation log is still damaged. If the next start fails, see `cairn recover --help`");
+            return;
+        }
+        if log.unreadable_up_to().is_some() {
+            applied.request_flush();
+        }
+        tokio::time::sleep(STOP_REPAIR_INTERVAL).await;
+    }
+}
 
 /// Why a flush or compaction failed.
 #[derive(Debug, thiserror::Error)]

@@ -346,6 +346,11 @@ impl OpLog {
         pipeline.contents.index_to_purge(number)
     }
 
+    /// Whether a group is known to have no intact copy, or too many drives await a rewrite. Only a running node can repair that.
+    pub fn has_damage_that_prevents_a_start(&self) -> bool {
+        self.shared.pipeline().has_damage_that_prevents_a_start()
+    }
+
     /// Waits until a group is found unreadable. That is repeated every minute, until it is read or purged. Only one task may wait.
     pub async fn wait_for_unreadable_group(&self) {
         loop {

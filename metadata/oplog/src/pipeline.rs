@@ -477,7 +477,7 @@ impl Pipeline {
         let was_healthy = self.tracker.healthy().contains(&drive);
         if was_healthy {
             let name = self.drives[drive];
-            tracing::warn!(drive = %name, error = %source, "the operation log stopped using a drive after a write error");
+            tracing::warn!(drive = %name, error = %source, "the operation log stopped using a drive after an error");
             if matches!(*source, JournalError::Full { .. }) {
                 self.full.insert(drive);
             }

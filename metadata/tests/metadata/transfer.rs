@@ -234,17 +234,41 @@ fn new_member_gets_a_snapshot_in_place_of_an_unreadable_entry() {
         cluster.start(0).await.unwrap().ready().await.unwrap();
         let client = cluster.node(0).client(SessionKind::Gateway).await.unwrap();
         sleep(Duration::from_secs(30)).await;
-        for (drive, block) in (0..DRIVES).flat_map(|drive| (5..16).map(move |block| (drive, block))) {
-            let segment = dir(drive).join("log/0000000001.segment");
-            let files = &cluster.machines[0].files;
-            // Not every drive has a copy.
-            if files.shared().open(&segment).unwrap().len().unwrap() > 16 * 4096 {
-                files.flip_bit(&segment, block * 4096 + 100, 0).unwrap();
-            }
-        }
+        damage_all_copies_of_the_log(cluster);
         let joined = cluster.join(&client).await;
         assert!(cluster.net.run_bytes() > 0);
         client.promote(cluster.machines[joined].member).await.unwrap();
         write_rows(&client, 2).await;
+    });
+}
+
+fn damage_all_copies_of_the_log(cluster: &Cluster) {
+    for (drive, block) in (0..DRIVES).flat_map(|drive| (5..16).map(move |block| (drive, block))) {
+        let segment = dir(drive).join("log/0000000001.segment");
+        let files = &cluster.machines[0].files;
+        // Not every drive has a copy.
+        if files.shared().open(&segment).unwrap().len().unwrap() > 16 * 4096 {
+            files.flip_bit(&segment, block * 4096 + 100, 0).unwrap();
+        }
+    }
+}
+
+#[test]
+fn stop_waits_for_the_purge_of_an_unreadable_entry() {
+    Cluster::run(1, async |cluster| {
+        let client = cluster.bootstrap(1).await;
+        write_rows(&client, 1).await;
+        cluster.kill(0).await;
+        let node = cluster.start(0).await.unwrap();
+        node.ready().await.unwrap();
+        damage_all_copies_of_the_log(cluster);
+        while node.status().log.under_replicated == 0 {
+            sleep(Duration::from_millis(100)).await;
+        }
+        let applied = node.status().applied_index;
+        node.close().await.unwrap();
+        cluster.kill(0).await;
+        cluster.start(0).await.unwrap().ready().await.unwrap();
+        assert!(cluster.node(0).status().applied_index >= applied);
     });
 }

@@ -84,6 +84,15 @@ impl Pipeline {
             && (self.floor_acknowledged..=self.tracker.acknowledged()).contains(&number)
     }
 
+    /// See [`crate::OpLog::has_damage_that_prevents_a_start`].
+    pub fn has_damage_that_prevents_a_start(&self) -> bool {
+        let goal = self.goal();
+        let rewrites = self.tracker.healthy().iter().filter_map(|&drive| self.rewrite_of(drive)).count();
+        let has_no_copy = |(number, stored): (&GroupNumber, _)| self.is_retained(*number) && goal.holders(stored) == 0;
+        (rewrites > 0 && rewrites + self.failed.len() >= self.copies)
+            || (self.under_replicated > 0 && self.stored.iter().any(has_no_copy))
+    }
+
     /// The first retained group after `after`, with its copies on healthy drives.
     pub fn next_to_scrub(&self, after: GroupNumber) -> Option<(GroupName, Vec<(usize, RecordLocation)>)> {
         let (&number, stored) = self.stored.range(after.next().max(self.floor_acknowledged)..).next()?;
