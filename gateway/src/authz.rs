@@ -164,7 +164,8 @@ impl Authorizer {
         // The guard covers neither the list of profiles nor the accounts of grantees.
         let is_guarded = text(headers, "x-amz-storage-class").is_none_or(|class| class == "STANDARD")
             && !headers.keys().any(|name| name.as_str().starts_with("x-amz-grant-"));
-        if length > PACKED_BYTES_MAX || !is_guarded {
+        // A condition on the ETag needs a confirmed read anyway.
+        if length > PACKED_BYTES_MAX || !is_guarded || headers.contains_key("if-match") {
             return None;
         }
         match Decision::make(&self.configs, self.client.read_provisional()?, path, request_context) {
