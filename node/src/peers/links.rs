@@ -4,22 +4,57 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_cluster::service::{Declined, Reply, ServiceError};
-use cairn_cluster::{Call, Class, Pool, ServiceId};
+use cairn_cluster::{Call, CallError, Class, Pool, ServiceId};
 use cairn_core::NodeId;
 use futures::future::join_all;
 
-use crate::peers::node_info;
 use crate::peers::rpc::PROBE_LINKS;
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(2500);
 const NODES_MAX: usize = 1024;
+
+/// In a larger cluster, [`broken`] checks only the links of the voters, because the number of pairs grows quadratically.
+const ALL_PAIRS_NODES_MAX: usize = 32;
 
 /// Whether `peer` confirms that it reaches each of the `nodes` that this node reaches.
 pub(crate) async fn reaches_as_many(pool: &Pool, peer: NodeId, nodes: BTreeSet<NodeId>) -> bool {
     let ours = reachable(pool, nodes).await;
-    let call = Call::new(ServiceId::CONTROL, PROBE_LINKS, encode(&ours));
-    let response = pool.call(peer, Class::Control, call, 2 * PROBE_TIMEOUT).await;
-    response.is_ok_and(|response| minicbor::decode(&response.head).ok() == Some(ours))
+    reachable_from(pool, peer, &ours).await == Some(ours)
+}
+
+/// The pairs of nodes that are both running, and of which one cannot reach the other. The lower id is first.
+pub(crate) async fn broken(
+    pool: &Pool,
+    nodes: &BTreeSet<NodeId>,
+    voters: &BTreeSet<NodeId>,
+) -> BTreeSet<(NodeId, NodeId)> {
+    let voters = &(voters & nodes);
+    let reports = nodes.iter().map(|&node| async move {
+        let asked = if nodes.len() <= ALL_PAIRS_NODES_MAX || voters.contains(&node) { nodes } else { voters };
+        Some((node, asked, reachable_from(pool, node, asked).await?))
+    });
+    let reports: Vec<_> = join_all(reports).await.into_iter().flatten().collect();
+    let running: BTreeSet<NodeId> =
+        reports.iter().flat_map(|(node, _, reached)| reached.iter().chain([node])).copied().collect();
+    let mut links = BTreeSet::new();
+    for (node, asked, reached) in &reports {
+        let missed = asked.iter().take(NODES_MAX).filter(|other| running.contains(other) && !reached.contains(other));
+        links.extend(missed.map(|other| (*node.min(other), *node.max(other))));
+    }
+    links
+}
+
+/// `None` if `peer` does not respond, or runs release 0.1.0.
+async fn reachable_from(pool: &Pool, peer: NodeId, nodes: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+    if peer == pool.node() {
+        return Some(reachable(pool, nodes.clone()).await);
+    }
+    let call = Call::new(ServiceId::CONTROL, PROBE_LINKS, encode(nodes));
+    let response = pool.call(peer, Class::Control, call, REPORT_TIMEOUT).await;
+    let response =
+        response.inspect_err(|error| tracing::debug!(%peer, %error, "cannot probe the links of a node")).ok()?;
+    minicbor::decode(&response.head).ok()
 }
 
 pub(super) async fn handle(pool: &Pool, head: &[u8]) -> Result<Reply, ServiceError> {
@@ -29,8 +64,14 @@ pub(super) async fn handle(pool: &Pool, head: &[u8]) -> Result<Reply, ServiceErr
 
 async fn reachable(pool: &Pool, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let probes = nodes.into_iter().take(NODES_MAX).map(|node| async move {
-        (node == pool.node() || node_info::request_with_timeout(pool, node.into(), PROBE_TIMEOUT).await.is_ok())
-            .then_some(node)
+        // A probe of no nodes costs the peer nothing. Even a refusal shows that the link works.
+        let call = Call::new(ServiceId::CONTROL, PROBE_LINKS, encode(&BTreeSet::new()));
+        let responds = node == pool.node()
+            || matches!(
+                pool.call(node, Class::Control, call, PROBE_TIMEOUT).await,
+                Ok(_) | Err(CallError::Declined(..))
+            );
+        responds.then_some(node)
     });
     join_all(probes).await.into_iter().flatten().collect()
 }

@@ -141,6 +141,12 @@ pub fn preferred_zone_with_a_broken_link() {
         admin(&client(world, leader).await, "nodes/leader-zone", json!({"zone": ZONES[1]})).await;
         sleep(Duration::from_secs(20)).await;
         assert_eq!(client(world, 2).await.send("HEAD", &format!("/{BUCKET}"), "", Bytes::new()).await.0, 200);
+        for machine in 0..3 {
+            let status = world.status(&world.machines[machine].wait_until_running().await).await.unwrap();
+            let verdict = &status["verdict"];
+            assert!(verdict["findings"].as_array().unwrap().iter().any(|it| it["kind"] == "broken_link"), "{verdict}");
+            assert_eq!(verdict["metadata"]["zones"], 0, "without the leader's zone, the others form no quorum");
+        }
         world.env.network.heal();
         wait_for_leader_in(world, 1).await;
     };

@@ -85,6 +85,8 @@ pub enum FindingKind {
     Diverged,
     /// A node that votes or holds drives is down.
     NodeDown,
+    /// Running nodes cannot reach each other.
+    BrokenLink,
     /// A drive has failed, or has not been rebuilt.
     DriveFailed,
     /// Stripes lack chunks.

@@ -18,21 +18,28 @@ pub const RESUME_REPAIR: &str = "Repair is paused: run `cairn repair resume`.";
 
 /// The remedies, causes before consequences.
 pub fn remedies(status: &ClusterStatus) -> Vec<String> {
+    let verdict = status.verdict();
+    let finding = |kind: FindingKind| verdict.findings.iter().find(|it| it.kind == kind);
+    // A broken link makes nodes and drives look failed. The verdict names those that really are.
+    let is_at_fault = |id: &String| {
+        finding(FindingKind::BrokenLink).is_none() || verdict.findings.iter().any(|it| it.subject.as_ref() == Some(id))
+    };
     let mut remedies: Vec<String> = status
         .nodes
         .iter()
         .filter(|node| !node.is_alive() && node.diverged.is_none() && node.halted_at.is_none())
+        .filter(|node| is_at_fault(&node.id))
         .map(|node| for_node(status, node))
         .collect();
-    let verdict = status.verdict();
-    let finding = |kind: FindingKind| verdict.findings.iter().find(|it| it.kind == kind);
     // The other remedies would be refused.
     if let Some(remedy) = finding(FindingKind::ReadOnly).and_then(|it| it.remedy.clone()) {
         return vec![remedy];
     }
     remedies.extend(verdict.findings.iter().filter(|it| !it.level.is_healthy()).filter_map(|it| it.remedy.clone()));
     remedies.dedup();
-    remedies.extend(status.drives.iter().filter_map(|drive| for_failed_drive(status, drive)));
+    remedies.extend(
+        status.drives.iter().filter(|it| is_at_fault(&it.id)).filter_map(|drive| for_failed_drive(status, drive)),
+    );
     let offers_a_drive = finding(FindingKind::ReducedWrites).is_some()
         || status.drives.iter().any(|drive| drive.has_failed() && is_on_live_node(status, drive));
     let ClusterStatus { data, repair, .. } = status;

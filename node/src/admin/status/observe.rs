@@ -29,6 +29,7 @@ use crate::admin::profile::standard;
 use crate::admin::rpc::{self, RpcError};
 use crate::drives::names::Names;
 use crate::drives::report::StorageReport;
+use crate::peers::links;
 use crate::peers::rpc::{REPAIR_REPORT, STATUS};
 use crate::peers::view::ClusterView;
 
@@ -82,7 +83,8 @@ impl StatusService {
     ) -> Result<(ClusterStatus, Probes)> {
         self.local_drives.check_if_delayed().await;
         let cluster = self.cluster_view.as_ref();
-        let (report, probes) = futures::join!(Box::pin(self.report_from(leader)), Probes::of_alive(cluster));
+        let (report, probes, broken_links) =
+            futures::join!(Box::pin(self.report_from(leader)), Probes::of_alive(cluster), self.broken_links());
         let (RepairReport { mut status, damage, mut unresponsive, faults_waiting, healing }, leader_problem) = report?;
         unresponsive.extend(self.unreadable.lock().iter().copied());
         let (view, metadata) = (self.client.read_stale().into_rows_only(), self.node.status());
@@ -146,6 +148,7 @@ impl StatusService {
             hung_drives: self.local_drives.hung(&self.node),
             returning_drives,
             is_log_stalled,
+            broken_links,
             names,
         });
         status.set_verdict(verdict);
@@ -156,6 +159,16 @@ impl StatusService {
             durability.plain_copies = self.client.allows_plain_copies()?;
         }
         Ok((status, probes))
+    }
+
+    async fn broken_links(&self) -> Vec<[String; 2]> {
+        let Some(cluster) = &self.cluster_view else { return Vec::new() };
+        let members = cluster.members.borrow().clone();
+        let alive = members.with_liveness(cairn_cluster::Liveness::Alive).map(|member| member.node);
+        let nodes = alive.chain([cluster.local.node]).collect();
+        let voters = self.node.status().members.iter().filter(|it| it.is_voter).map(|it| it.node).collect();
+        let broken = links::broken(&cluster.pool, &nodes, &voters).await;
+        broken.into_iter().map(|(one, other)| [one.to_string(), other.to_string()]).collect()
     }
 
     /// The drives whose chunks the last scan counted as missing only because they were lost, and that work again.

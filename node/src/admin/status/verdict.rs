@@ -1,5 +1,6 @@
 //! Decides whether the data is safe. [`assess`] is pure, and is the only code that does so (docs/adr/0103-one-verdict.md).
 
+mod links;
 mod metadata;
 mod standalone;
 #[cfg(test)]
@@ -57,6 +58,8 @@ pub(super) struct Observations<'a> {
     pub returning_drives: Vec<DriveId>,
     /// Whether the entry that wakes the drives of an idle server is overdue.
     pub is_log_stalled: bool,
+    /// The ids of pairs of running nodes, of which one cannot reach the other.
+    pub broken_links: Vec<[String; 2]>,
     pub names: Names,
 }
 
@@ -93,6 +96,7 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     let data = data_margin(seen, metadata);
     check_excess(status, data.drives.into_iter().chain(metadata.drives), &mut findings);
     standalone::check(seen, &mut findings);
+    links::check(seen, &mut findings);
     check_nodes(seen, &mut findings);
     check_scan(seen, &mut findings);
     check_drives(seen, &mut findings);
@@ -213,6 +217,9 @@ fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
         if !node.is_voter && !seen.status.drives.iter().any(is_in_use) {
             continue;
         }
+        if !node.responds() && links::is_affected(seen, &node.id) {
+            continue;
+        }
         if !node.is_alive() {
             let state = if node.responds() { "starting or stopping" } else { "down" };
             findings.add_failure(FindingKind::NodeDown, &node.id, format!("node {name} is {state}"));
@@ -283,6 +290,7 @@ fn check_drives(seen: &Observations<'_>, findings: &mut Findings) {
                 format!("{} of {} {outlook}", counted(drive.chunks, "chunk"), drive.label)
             }
             (DriveState::Draining, _) if drive.chunks == 0 || drive.out_of_space => continue,
+            _ if links::explains_failure(seen, drive) => continue,
             // A node that is down is one finding, whatever the number of its drives.
             (_, Some(problem)) if status.nodes.iter().all(|node| node.id != drive.node || node.responds()) => {
                 format!("{}: {problem}", drive.label)

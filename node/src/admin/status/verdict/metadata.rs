@@ -9,11 +9,14 @@ use cairn_admin_api::format::counted;
 use cairn_core::DriveId;
 use cairn_state_machine::rows::profile::ProfileId;
 
-use super::{Findings, Observations, saturate};
+use super::{Findings, Observations, links, saturate};
 
 /// How many more drive failures can destroy a voter's log, if the drives in `also_failed` fail too. 0 if it does not count.
 fn copies_left(seen: &Observations<'_>, node: &Node, also_failed: &BTreeSet<DriveId>) -> usize {
     if !node.is_voter || !node.is_alive() || node.storage_only || node.diverged.is_some() {
+        return 0;
+    }
+    if links::is_cut_from_leader(seen, node) {
         return 0;
     }
     // Release 0.1.0 does not report its copies.
@@ -40,8 +43,10 @@ pub(super) fn drives_survived(seen: &Observations<'_>, also_failed: &BTreeSet<Dr
 
 pub(super) fn margin(seen: &Observations<'_>) -> SafetyMargin {
     let mut by_zone = BTreeMap::<&str, usize>::new();
+    let unreliable = links::unreliable_voters(seen);
     for node in &seen.status.nodes {
-        *by_zone.entry(&node.zone).or_default() += usize::from(copies_left(seen, node, &BTreeSet::new()) > 0);
+        let counts = copies_left(seen, node, &BTreeSet::new()) > 0 && !unreliable.contains(node.id.as_str());
+        *by_zone.entry(&node.zone).or_default() += usize::from(counts);
     }
     let mut zones: Vec<usize> = by_zone.into_values().collect();
     zones.sort_unstable();
@@ -83,7 +88,7 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
             }
         }
         if log.under_replicated_parts > 0 && log.copies == 1 {
-            problems.push(format!("the operation log{owner} is damaged; do not stop the server until it is repaired"));
+            problems.push(format!("the operation log{owner} is damaged; do not kill the server until it is repaired"));
         } else if log.under_replicated_parts > 0 {
             problems
                 .push(format!("the operation log{owner} has entries on fewer than {}", counted(log.copies, "drive")));

@@ -37,6 +37,7 @@ fn verdict(change_status: impl FnOnce(&mut ClusterStatus), change: impl FnOnce(&
         hung_drives: Vec::new(),
         returning_drives: Vec::new(),
         is_log_stalled: false,
+        broken_links: Vec::new(),
         names: Names::default(),
     };
     change(&mut seen);
@@ -210,4 +211,23 @@ fn runs_that_have_not_been_copied_to_a_new_drive_lower_the_margin() {
     );
     assert_eq!(copying.level, Degraded);
     assert!(copying.metadata.drives < complete.metadata.drives);
+}
+
+#[test]
+fn broken_link_uses_up_the_margin_of_the_quorum_and_blames_no_disk() {
+    for leader in 0..3 {
+        let change = |status: &mut ClusterStatus| {
+            status.nodes[leader].is_leader = true;
+            status.drives[0].problem = Some("did not respond to the last scan".to_owned());
+        };
+        let mut status = ClusterStatus::default();
+        let found = verdict(change, |seen| {
+            seen.broken_links = vec![["0", "1"].map(str::to_owned)];
+            status = seen.status.clone();
+        });
+        assert_eq!((found.level, found.metadata.nodes, found.metadata.zones), (Degraded, Some(0), Some(0)));
+        status.set_verdict(found);
+        let remedies = advice::remedies(&status);
+        assert!(matches!(&remedies[..], [only] if only.contains("network")), "{remedies:?}");
+    }
 }
