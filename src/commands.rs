@@ -309,15 +309,18 @@ enum Command {
         after_help = "Examples:\n  cairn recover --config /etc/cairn/node.toml --dry-run\n  cairn recover --config /etc/cairn/node.toml\n  cairn recover --config /etc/cairn/node.toml --scan\n  cairn recover --scan /mnt/disk-1 /mnt/disk-2 /mnt/disk-3 /mnt/disk-4\n  cairn recover --config /etc/cairn/node.toml --before 5120\n  cairn recover cairn-data/drive-* --state cairn-data --before 5120\n  cairn recover status\n  cairn recover finish"
     )]
     Recover(Box<recover::RecoverArgs>),
-    /// Restore the metadata from an external backup
+    /// Restore an external backup, onto new drives or the cluster's own
     ///
     /// Run it on one stopped node, with the settings of `cairn server`. It reads and verifies the backup, shows what may be lost, and
     /// on confirmation makes this node the only voter of a new generation of the cluster. It is refused while a quorum answers. It also
     /// writes cluster.json, if that is missing.
     ///
-    /// The backup has no object data: the drives must still hold the chunks. No chunk is deleted until `cairn recover finish`.
+    /// If the backup was enabled with --data, the drives can be empty directories, of any number. The server then reads the objects from
+    /// the backup at once, and fills the drives after `cairn recover finish`. With --peers, it becomes the first node of a cluster.
+    ///
+    /// Otherwise the drives must still hold the chunks. No chunk is deleted until `cairn recover finish`.
     #[command(
-        after_help = "Examples:\n  cairn restore --config /etc/cairn/node.toml --from /mnt/backup --key-file backup.key --dry-run\n  cairn restore --config /etc/cairn/node.toml --from s3://backups/cairn --key-file backup.key\n  cairn restore /srv/disk-1 /srv/disk-2 --from /mnt/backup --key-file backup.key --to 2026-03-01T14:30:00Z\n  cairn restore /copy/disk-1 /copy/disk-2 --state /copy/state --from /mnt/backup --key-file backup.key --drill"
+        after_help = "Examples:\n  cairn restore /new/disk-1 /new/disk-2 /new/disk-3 --state /new/state --from s3://backups/cairn --key-file backup.key\n  cairn restore drill/disk --state drill/state --from s3://backups/cairn --key-file backup.key --drill\n  cairn restore --config /etc/cairn/node.toml --from /mnt/backup --key-file backup.key --dry-run\n  cairn restore --config /etc/cairn/node.toml --from s3://backups/cairn --key-file backup.key\n  cairn restore /srv/disk-1 /srv/disk-2 --from /mnt/backup --key-file backup.key --to 2026-03-01T14:30:00Z\n  cairn restore /copy/disk-1 /copy/disk-2 --state /copy/state --from /mnt/backup --key-file backup.key --drill"
     )]
     Restore(Box<recover::RestoreArgs>),
     /// Benchmark any S3 server

@@ -5,6 +5,8 @@
 //! timeline 2^36                     (restored from here) base D ==== segments
 //! ```
 
+mod points;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -196,7 +198,9 @@ impl Catalog {
             let is_later = |name: &FileName| match name {
                 FileName::Base(other) => other.timeline == base.timeline && other.next > next,
                 FileName::Segment(segment) => segment.timeline == base.timeline && segment.last >= next,
-                FileName::Label | FileName::Piece(_) | FileName::Claim(_) | FileName::Rival(_) => false,
+                FileName::Label | FileName::Piece(_) | FileName::Claim(_) | FileName::Rival(_) | FileName::Point(_) => {
+                    false
+                }
             };
             !self.files.keys().any(is_later)
         };
@@ -240,8 +244,15 @@ impl Catalog {
     }
 
     /// The files that are not needed to restore any point from `start` on, bases first. The newest point of a timeline is kept
-    /// until another one has replaced it before `start`. The timelines below `spared` are kept entirely.
-    pub(crate) fn obsolete(&self, start: WallTime, window: Duration, spared: Timeline) -> Vec<FileName> {
+    /// until another one has replaced it before `start`. The timelines below `spared` are kept entirely, and
+    /// the `pinned` bases with their log.
+    pub(crate) fn obsolete(
+        &self,
+        start: WallTime,
+        window: Duration,
+        spared: Timeline,
+        pinned: &[BaseName],
+    ) -> Vec<FileName> {
         // A base can be much older than its timeline, but a segment cannot.
         let has_begun = |base: &&BaseName| self.segments(base.timeline).any(|segment| segment.time <= start);
         let first_timeline = self.bases.keys().rfind(has_begun).map(|base| base.timeline);
@@ -263,7 +274,7 @@ impl Catalog {
         if kept.is_empty() {
             return Vec::new();
         }
-        kept.extend(self.bases.keys().filter(|base| base.timeline < spared));
+        kept.extend(self.bases.keys().filter(|base| base.timeline < spared || pinned.contains(base)));
         let runs: BTreeSet<&RunName> = kept.iter().flat_map(|base| &self.bases[*base]).collect();
         let is_needed = |name: &FileName| match name {
             _ if name.timeline().is_some_and(|timeline| timeline < spared) => true,
@@ -272,6 +283,9 @@ impl Catalog {
             FileName::Base(base) => kept.contains(&base),
             FileName::Segment(segment) => {
                 kept.iter().any(|base| base.timeline == segment.timeline && segment.last >= base.next)
+            }
+            FileName::Point(point) => {
+                kept.iter().any(|base| base.timeline == point.timeline && base.point().index <= point.index)
             }
             FileName::Piece(piece) => runs.contains(&piece.run),
         };

@@ -116,6 +116,11 @@ impl Envelope {
         }
     }
 
+    /// The cluster that a header names. It is not authenticated.
+    pub(crate) fn cluster_of(file: &[u8]) -> Option<ClusterId> {
+        Some(ClusterId::from_bytes(*file.get(..KEY_ID_AT)?.last_chunk()?))
+    }
+
     fn key_id(&self) -> [u8; 8] {
         self.key.as_ref().map_or([0; 8], BackupKey::id)
     }

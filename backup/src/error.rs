@@ -2,6 +2,7 @@
 
 use cairn_core::ClusterId;
 use cairn_metadata::export::SourceError;
+use cairn_state_machine::RowError;
 use cairn_state_machine::rows::backup::DISPLACED;
 
 use crate::store::StoreError;
@@ -58,17 +59,23 @@ pub enum BackupError {
     Export(SourceError),
 }
 
+impl From<RowError> for BackupError {
+    fn from(error: RowError) -> Self {
+        Self::metadata(error)
+    }
+}
+
 impl BackupError {
-    pub(crate) fn metadata(error: impl Into<SourceError>) -> Self {
+    pub fn metadata(error: impl Into<SourceError>) -> Self {
         Self::Metadata(error.into())
     }
 
-    pub(crate) fn damaged(name: impl ToString, reason: impl ToString) -> Self {
+    pub fn damaged(name: impl ToString, reason: impl ToString) -> Self {
         Self::Damaged { name: name.to_string(), reason: reason.to_string() }
     }
 
     /// Whether one file is unusable, as opposed to the whole backup or the way to it.
-    pub(crate) fn is_damage(&self) -> bool {
+    pub fn is_damage(&self) -> bool {
         matches!(
             self,
             Self::Damaged { .. }

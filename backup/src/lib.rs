@@ -10,12 +10,13 @@
 //! - a **base** names a checkpoint and its runs. It is written after them.
 //! - a **piece** is a part of a run. Bases share the runs that they have in common.
 //! - a **segment** holds consecutive log entries.
+//! - a **pack** holds object data, and a **point** marks an index whose data is all in packs. `cairn_offsite` decides what they hold.
 //!
 //! A base and the unbroken sequence of segments after it can be restored to any index that they cover. Each recovery, rollback
 //! or takeover starts a new **timeline**, so that the entries of two histories are never mixed.
 //!
 //! Modules:
-//! - `name`, `envelope`: the names and the encoding of the files (`docs/formats/backup.md`)
+//! - `name`, `envelope`, `pack`: the names and the encoding of the files (`docs/formats/backup.md`)
 //! - `catalog`: what a set of files can restore, and which files are obsolete. Pure.
 //! - `owner`: which copy of a cluster may write to a location; `chain`: whether segments belong to one history. Pure.
 //! - [`store`]: where files are kept; `repository`: reads, writes and verifies them
@@ -29,6 +30,7 @@ mod envelope;
 mod error;
 mod name;
 mod owner;
+mod pack;
 mod repository;
 mod shipper;
 pub mod store;
@@ -37,7 +39,8 @@ pub use base_source::BackupPeers;
 pub use catalog::{Catalog, RestorableRange};
 pub use envelope::BackupKey;
 pub use error::BackupError;
-pub use name::LABEL_NAME;
-pub use owner::{Ownership, supports_claims};
+pub use name::{DataPoint, LABEL_NAME, pack_name};
+pub use owner::{Ownership, current_timeline, supports_claims};
+pub use pack::{EncodedPack, PACK_DATA_BYTES_MAX, PACK_EXTENTS_MAX, PackCodec, PackToc};
 pub use repository::{Repository, RestorePoint, Verification};
 pub use shipper::{BackupConfig, BackupDaemon, BackupDeps, OpenExternal, hold_limit};

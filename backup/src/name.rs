@@ -2,14 +2,33 @@
 
 use std::fmt;
 
-use cairn_core::{LogIndex, WallTime};
+use cairn_core::{LogIndex, WallTime, WriteId};
 use cairn_metadata::export::RunRef;
+use cairn_state_machine::rows::pack::PackFile;
 
 /// The file that marks a location as the backup of one cluster under one key.
 pub const LABEL_NAME: &str = "cairn-backup";
 
 /// The names of claims and rivals begin with this.
 pub(crate) const OWNER_PREFIX: &str = "owner-";
+
+/// Every name outside [`PACK_DIRECTORY`] begins with one of these.
+pub(crate) const PREFIXES: [&str; 6] = [LABEL_NAME, "base-", "log-", "run-", OWNER_PREFIX, "point-"];
+
+/// Packs can be far more than the other files, so they are listed apart, in pages.
+pub(crate) const PACK_DIRECTORY: &str = "packs";
+
+/// Names have the order of the ids.
+pub fn pack_name(file: &PackFile) -> String {
+    format!("{PACK_DIRECTORY}/{}-{}", hex::encode(file.id.to_bytes()), hex::encode(file.salt))
+}
+
+pub(crate) fn parse_pack_name(name: &str, bytes: u64) -> Option<PackFile> {
+    let (id, salt) = name.strip_prefix(PACK_DIRECTORY)?.strip_prefix('/')?.split_once('-')?;
+    let decode = |text| <[u8; 16]>::try_from(hex::decode(text).ok()?).ok();
+    let file = PackFile { id: WriteId::from_bytes(decode(id)?), salt: decode(salt)?, bytes: bytes.try_into().ok()? };
+    (pack_name(&file) == name).then_some(file)
+}
 
 /// Identifies a history: 0, the log index of the latest recovery or rollback, or the number that a takeover chose.
 pub(crate) type Timeline = LogIndex;
@@ -49,6 +68,16 @@ pub(crate) struct PieceName {
     pub next: Option<u32>,
 }
 
+/// A log index that can be restored onto new drives, because the backup has its object data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DataPoint {
+    pub timeline: LogIndex,
+    pub index: LogIndex,
+    pub time: WallTime,
+    /// False if some of the data had no copy.
+    pub is_complete: bool,
+}
+
 /// See [`crate::owner`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ClaimName {
@@ -75,12 +104,17 @@ pub(crate) enum FileName {
     Piece(PieceName),
     Claim(ClaimName),
     Rival(RivalName),
+    Point(DataPoint),
 }
 
 impl fmt::Display for FileName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Label => f.write_str(LABEL_NAME),
+            Self::Point(DataPoint { timeline, index, time, is_complete }) => {
+                let state = if is_complete { "complete" } else { "incomplete" };
+                write!(f, "point-{:015}-{:015}-{:013}-{state}", timeline.0, index.0, time.0)
+            }
             Self::Base(BaseName { timeline, next, time }) => {
                 write!(f, "base-{:015}-{:015}-{:013}", timeline.0, next.0, time.0)
             }
@@ -106,6 +140,7 @@ impl FileName {
         match *self {
             Self::Base(BaseName { timeline, .. })
             | Self::Segment(SegmentName { timeline, .. })
+            | Self::Point(DataPoint { timeline, .. })
             | Self::Claim(ClaimName { timeline, .. })
             | Self::Rival(RivalName { timeline, .. }) => Some(timeline),
             Self::Label | Self::Piece(_) => None,
@@ -139,6 +174,12 @@ impl FileName {
                 token: u64::from_str_radix(token, 16).ok()?,
                 hold: index(hold)?,
             }),
+            ["point", timeline, last, at, state] => Self::Point(DataPoint {
+                timeline: index(timeline)?,
+                index: index(last)?,
+                time: time(at)?,
+                is_complete: state == "complete",
+            }),
             _ => Self::Label,
         };
         (name.to_string() == text).then_some(name)
@@ -153,6 +194,7 @@ mod tests {
     fn names_round_trip() {
         for text in [
             "cairn-backup",
+            "point-000000000000001-000000000000041-1767225600000-incomplete",
             "base-000000000000000-000000000000041-1767225600000",
             "log-001085000000000-001085000000004-001085000000009-1767225600000",
             "run-000000000000000000000000000000ab-0-1024",

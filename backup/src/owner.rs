@@ -15,6 +15,7 @@ use cairn_core::LogIndex;
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::rows::backup::BackupRow;
 use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 
 use crate::name::{ClaimName, FileName, RivalName, Timeline};
@@ -22,6 +23,12 @@ use crate::name::{ClaimName, FileName, RivalName, Timeline};
 /// Whether the state machine version allows claims, and links between segments.
 pub fn supports_claims(rows: &impl RowSource) -> Result<bool, RowError> {
     Ok(ClusterRow::get(rows, &())?.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION))
+}
+
+/// The timeline that the cluster writes to this backup.
+pub fn current_timeline(rows: &impl RowSource, backup: &BackupRow) -> Result<LogIndex, RowError> {
+    let rollback = QuarantineRow::get(rows, &())?.unwrap_or_default().rollback_before;
+    Ok(backup.owner.as_ref().map_or(rollback, |owner| owner.timeline.max(rollback)))
 }
 
 /// The claims and rivals in a location.
@@ -74,7 +81,7 @@ impl Ownership {
     }
 
     /// If other copies of the cluster were refused in this timeline, the index up to which all of them were backed up.
-    pub(crate) fn rival(&self, timeline: Timeline) -> Option<LogIndex> {
+    pub fn rival(&self, timeline: Timeline) -> Option<LogIndex> {
         self.rivals.iter().find(|rival| rival.timeline == timeline).map(|rival| rival.last)
     }
 

@@ -1,5 +1,7 @@
 //! Reads, writes and verifies the files of one backup in a store.
 
+mod packs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,6 +60,25 @@ impl Repository {
     /// An external backup has a key; the one on the cluster's drives has none.
     pub fn new(store: Arc<dyn BackupStore>, cluster: ClusterId, key: Option<BackupKey>) -> Self {
         Self { store, envelope: Envelope { cluster, key } }
+    }
+
+    /// Opens the backup of whichever cluster has written to the store with this key.
+    pub async fn identify(store: Arc<dyn BackupStore>, key: BackupKey) -> Result<Self, BackupError> {
+        let mut repository = Self::new(store, ClusterId(0), Some(key));
+        let mut failure = BackupError::Empty;
+        for name in repository.files("base-").await?.into_keys().rev() {
+            let header = within(CALL_TIMEOUT, repository.store.get(&name.to_string())).await?;
+            repository.envelope.cluster = Envelope::cluster_of(&header).unwrap_or(ClusterId(0));
+            match repository.envelope.decode(&name.to_string(), header) {
+                Ok(_) => return Ok(repository),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    pub fn cluster(&self) -> ClusterId {
+        self.envelope.cluster
     }
 
     /// Prepares a location for this cluster and key, and checks that it can be listed, written and read. A location that

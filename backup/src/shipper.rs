@@ -25,8 +25,8 @@ use cairn_state_machine::rows::backup::{
     BACKUP_TEXT_BYTES_MAX, BackupDestination, BackupFailure, BackupProgress, BackupRow, BackupTarget,
 };
 use cairn_state_machine::rows::clock::ClockRow;
+use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::profile::ProfileId;
-use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::{Lease, LeaseRow};
 use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 use crate::base_source::BackupPeers;
 use crate::error::BackupError;
 use crate::name::{FileName, RivalName, Timeline};
-use crate::owner::supports_claims;
+use crate::owner::{current_timeline, supports_claims};
 use crate::repository::Repository;
 use crate::store::{DriveStore, RedundancyScan};
 use round::{Listing, Round};
@@ -169,6 +169,7 @@ struct Assignment {
     /// The confirmed time that goes with `clock`.
     confirmed: WallTime,
     row: BackupRow,
+    copies: CopyLedgerRow,
     timeline: Timeline,
     /// The operator may still want another point of the old timeline, so no file is deleted, and nothing external is written.
     is_recovering: bool,
@@ -231,11 +232,11 @@ impl Shipper {
             return Ok(None);
         }
         let (row, recovery) = (BackupRow::of(rows, self.target)?, RecoveryRow::get(rows, &())?);
-        let rollback = QuarantineRow::get(rows, &())?.unwrap_or_default().rollback_before;
         Ok(Some(Assignment {
             confirmed: self.client().confirmed_time(),
             clock: ClockRow::read(&self.client().read_stale())?,
-            timeline: row.owner.as_ref().map_or(rollback, |owner| owner.timeline.max(rollback)),
+            timeline: current_timeline(rows, &row)?,
+            copies: CopyLedgerRow::read(rows)?,
             row,
             is_recovering: recovery.as_ref().is_some_and(|recovery| recovery.finished.is_none()),
             generation: recovery.as_ref().map_or(LogIndex(0), |recovery| recovery.generation),

@@ -7,18 +7,22 @@ mod s3;
 mod scan;
 
 use std::fmt::Debug;
+use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::WallTime;
 use cairn_core::units::EXTENT_BYTES_MAX;
+use cairn_state_machine::rows::pack::PackFile;
 use futures::future::BoxFuture;
 
 pub use directory::{DirectoryStore, StoreContext};
 pub use drives::{DriveStore, RedundancyScan};
-pub use location::{Location, LocationError, S3Access, S3Location};
+pub use location::{Location, LocationError, Protection, S3Access, S3Location};
 pub use s3::S3Store;
 pub use scan::ScannedDrives;
 
-/// No file is larger. A store must refuse to read one that is.
+/// No file but a pack is larger. A store must refuse to read one that is.
 pub const FILE_BYTES_MAX: u64 = EXTENT_BYTES_MAX;
 
 /// A store must refuse to list more files. That many hold several terabytes of metadata, and their catalog takes 300 MB.
@@ -55,4 +59,32 @@ pub trait BackupStore: Send + Sync + Debug {
 
     /// Deletes files in this order. Those that do not exist are ignored.
     fn delete<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Result<(), StoreError>>;
+
+    fn as_external(&self) -> Option<&dyn ExternalStore> {
+        None
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ListedPack {
+    pub file: PackFile,
+    /// Whether a delete marker hides it. It can be read for as long as it is locked.
+    pub is_deleted: bool,
+}
+
+/// What a store needs to hold packs. They are written and deleted like other files, but are not part of [`BackupStore::list`].
+pub trait ExternalStore: Send + Sync {
+    /// It may return fewer bytes, or fail, if the file is too short.
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>>;
+
+    /// The next packs after this name. The page is empty only at the end.
+    fn list_packs<'a>(&'a self, after: Option<&'a str>) -> BoxFuture<'a, Result<Vec<ListedPack>, StoreError>>;
+
+    /// How long ago a file was written. `None` if the store has no clock of its own.
+    fn age<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Duration>, StoreError>>;
+
+    fn time(&self) -> BoxFuture<'_, Result<WallTime, StoreError>>;
+
+    /// Locks a file like a new one, unless it is already locked until then.
+    fn renew_lock<'a>(&'a self, name: &'a str, until: WallTime) -> BoxFuture<'a, Result<(), StoreError>>;
 }

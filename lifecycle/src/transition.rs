@@ -8,13 +8,17 @@
 //! A version thus reports its new class only when all its data has that profile. One whose shared extents would lose redundancy
 //! keeps its class, and is examined again the next day. One in a degraded stripe is examined again when the drives change.
 
+mod remote;
+
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use cairn_core::units::MIB;
 use cairn_core::{BucketId, ObjectKey, VersionId};
 use cairn_jobs::{Context, JobError};
 use cairn_metadata::query;
 use cairn_metadata_jobs::{BucketVisitor, Due, Visited};
+use cairn_offsite::{BackupError, Offsite};
 use cairn_repair::execute::move_extents::{NO_TARGET, SkippedExtents};
 use cairn_repair::execute::pipeline::{Pipeline, next_step_size};
 use cairn_repair::status::jobs::{Amount, RepairJobKind};
@@ -22,14 +26,15 @@ use cairn_repair::{RepairError, RewriteContext};
 use cairn_state_machine::operation::{ProfileChange, VersionChoice};
 use cairn_state_machine::rows::lifecycle::{LifecycleRule, due_transition};
 use cairn_state_machine::rows::migration::Volume;
-use cairn_state_machine::rows::profile::ProfileId;
-use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use tokio::time::Instant;
 
 use crate::policy::{self, Policy};
 use crate::versions::{PAGE, Version, VersionCursor};
 
-/// One round moves the extents and the next finds that they have moved. A third is needed if compaction moved one in between.
+/// One round moves the extents and the next finds that they have moved. A third is needed if compaction moved one in between,
+/// or if they were remote.
 const ROUNDS_MAX: usize = 4;
 
 const NO_DRIVES: &str = "the target's drive class has too few drives or too little free space; see `cairn profile ls`";
@@ -44,6 +49,7 @@ const STEP_BYTES_PER_SLOT: u64 = 256 * MIB;
 
 pub(crate) struct Transition {
     context: RewriteContext,
+    offsite: Arc<Offsite>,
     skipped: SkippedExtents,
     pages_per_step: usize,
 }
@@ -67,6 +73,8 @@ enum Interruption {
     Waiting(&'static str),
     #[error(transparent)]
     Failed(#[from] RepairError),
+    #[error(transparent)]
+    Remote(#[from] BackupError),
 }
 
 impl From<RowError> for Interruption {
@@ -95,6 +103,7 @@ impl BucketVisitor for Transition {
         match self.move_pages(cx, bucket, from).await {
             Ok(visited) => Ok(visited),
             Err(Interruption::Waiting(reason)) => Ok(Visited::Blocked(reason)),
+            Err(Interruption::Remote(error)) => Err(error.into()),
             Err(Interruption::Failed(error)) => {
                 self.context.status.record_failure(&error);
                 Err(error.into())
@@ -126,11 +135,15 @@ fn due_versions(
     policy: &Policy,
     versions: &[Version],
 ) -> Result<BTreeMap<ProfileId, Versions>, RowError> {
-    let profiles = query::profiles(rows)?;
+    let profiles = query::storage_classes(rows)?;
     let by_id = |wanted: ProfileId| profiles.iter().find(|(id, _)| *id == wanted).map(|(_, profile)| profile);
     // Object Lock may have been enabled, or a geometry changed, since the rules were accepted.
-    let tolerance_min =
-        by_id(ProfileId::STANDARD).filter(|_| policy.has_object_lock).map_or(0, |it| it.geometry.tolerance());
+    let mut targets = BTreeMap::new();
+    for (id, profile) in &profiles {
+        if !policy.has_object_lock || profile.suits_object_lock(rows)? {
+            targets.insert(profile.class.as_str(), *id);
+        }
+    }
     let mut due = BTreeMap::<ProfileId, Versions>::new();
     for version in versions {
         let Version { key, row, newer, .. } = version;
@@ -142,10 +155,7 @@ fn due_versions(
         let class = by_id(attributes.profile).filter(|_| attributes.headers.class.is_none());
         let class = class.map_or("", |profile| profile.class.as_str());
         let to = due_transition(&policy.rules, (policy.day, policy.now), (key.as_str(), class), version.info(), *newer);
-        let Some(to) = to else { continue };
-        if let Some((id, _)) =
-            profiles.iter().find(|(_, it)| it.class == to && it.geometry.tolerance() >= tolerance_min)
-        {
+        if let Some(id) = to.and_then(|to| targets.get(to)) {
             due.entry(*id).or_default().push_back((key.clone(), row.version));
         }
     }
@@ -153,8 +163,8 @@ fn due_versions(
 }
 
 impl Transition {
-    pub fn new(context: RewriteContext) -> Self {
-        Self { context, skipped: SkippedExtents::default(), pages_per_step: 1 }
+    pub fn new(context: RewriteContext, offsite: Arc<Offsite>) -> Self {
+        Self { context, offsite, skipped: SkippedExtents::default(), pages_per_step: 1 }
     }
 
     /// A page of small objects fills less than one stripe, so a step that has found work takes several.
@@ -224,9 +234,13 @@ impl Transition {
     ) -> Result<Round, Interruption> {
         let RewriteContext { stripes, status, clock, .. } = &self.context;
         // A read barrier, so that the views of the batches include the moves of the last round.
-        stripes.client.read().await.map_err(RepairError::from)?;
+        let target = ProfileRow::get(&stripes.client.read().await.map_err(RepairError::from)?, &profile)?;
         let mut pipeline = Pipeline::new(&self.context, RepairJobKind::Transition);
-        let round = self.start_moves(cx, &mut pipeline, policy, profile, versions).await;
+        let round = if target.is_some_and(|target| target.is_remote()) {
+            self.offload(cx, policy, profile, versions).await
+        } else {
+            self.start_moves(cx, &mut pipeline, policy, profile, versions).await
+        };
         let record =
             |done| status.jobs().record_examined(RepairJobKind::Transition, Amount::default(), done, clock.elapsed());
         record(Amount { chunks: 0, ..pipeline.finish().await? });
@@ -270,9 +284,9 @@ impl Transition {
             let mut batch = self.context.new_batch(target)?;
             while let Some((key, version)) = versions.pop_front() {
                 if let Some(row) = query::version(&view, bucket, &key, VersionChoice::Exactly(version))? {
-                    let before = batch.outdated;
+                    let before = (batch.outdated, batch.remote.len());
                     let stopped = batch.add_version(&view, target, &key, &row, at)?;
-                    is_outdated |= batch.outdated > before;
+                    is_outdated |= (batch.outdated, batch.remote.len()) != before;
                     if let Some(offset) = stopped {
                         at = offset;
                         versions.push_front((key, version));
@@ -287,7 +301,12 @@ impl Transition {
                 (at, is_outdated) = (0, false);
             }
             drop(view);
-            round.has_moves |= !batch.due.is_empty();
+            round.has_moves |= !batch.due.is_empty() || !batch.remote.is_empty();
+            if !batch.remote.is_empty()
+                && let Some(reason) = self.offsite.fetch_remote(cx, &batch.remote).await?
+            {
+                return Err(Interruption::Waiting(reason));
+            }
             round.skipped += batch.skipped;
             if let Some(reason) = pipeline.start_batch(target, batch).await? {
                 return Err(Interruption::Waiting(reason));

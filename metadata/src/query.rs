@@ -48,7 +48,7 @@ pub use locate::{LocatedPlace, LocatedRange, locate};
 pub use moment::{InvalidMoment, Moment, MomentError, history_has_work, resolve_moment, snapshots};
 pub use objects::{newest, version};
 pub use parts::{ObjectPart, ObjectParts, parts};
-pub use profiles::profiles;
+pub use profiles::{profiles, storage_classes};
 pub use removed::last_row;
 pub use stored::{StoredAs, StoredVersion, VERSION_TABLES, version_table_of, walk_tables};
 pub use uploads::{

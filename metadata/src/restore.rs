@@ -16,10 +16,11 @@ use std::sync::Arc;
 use cairn_core::{LogIndex, WallTime};
 use cairn_lsm::{CompactionPolicy, LsmError, LsmOptions, LsmStore, RunSet};
 use cairn_oplog::{OpLog, OpLogError};
+use cairn_state_machine::batch::RequestId;
 use cairn_state_machine::operation::RecoveryStart;
 use cairn_state_machine::rows::backup::LogPoint;
 use cairn_state_machine::rows::clock::ClockRow;
-use cairn_state_machine::rows::session::SessionRow;
+use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::{Batch, Operation, Outcome, Proposal, Row, RowError, RowSource, Table};
 
 use crate::apply::state::Applied;
@@ -101,6 +102,8 @@ pub struct Restored {
     rows: LsmStore,
     applied: Arc<Applied>,
     applier: Applier,
+    /// See [`Self::amend`].
+    amendments: Vec<Vec<Operation>>,
 }
 
 /// Rebuilds the rows in the first `config.run_copies` run directories, which must exist and be empty. `config.voter` is the new
@@ -128,7 +131,7 @@ pub async fn restore(
     let version = active_version(&RowsAt(rows.view()), &config)?;
     let applied = Arc::new(Applied::new(state, config.flush, version));
     let applier = Applier::new(rows.clone(), applied.clone(), config.clone());
-    let mut restored = Restored { config, rows, applied, applier };
+    let mut restored = Restored { config, rows, applied, applier, amendments: Vec::new() };
     restored.replay(source, target, progress).await?;
     match cairn_state_machine::rows::cluster::ClusterRow::get(&restored.rows(), &())? {
         Some(_) => Ok(restored),
@@ -170,6 +173,11 @@ impl Restored {
     /// The last entry that was restored.
     pub fn point(&self) -> LogPoint {
         LogPoint { index: self.applied.index(), time: self.applied.times().date }
+    }
+
+    /// Adds a proposal that is applied when the generation begins. It must not be rejected.
+    pub fn amend(&mut self, operations: Vec<Operation>) {
+        self.amendments.push(operations);
     }
 
     async fn replay(
@@ -254,18 +262,31 @@ impl Restored {
             operations.push(Operation::EndSession { id, last_renewal: Some(row.renewed) });
             ControlFlow::Continue(())
         })?;
+        let mut proposals: Vec<_> = operations.into_iter().map(|operation| (None, vec![operation])).collect();
+        if !self.amendments.is_empty() {
+            let kind = SessionKind::Gateway;
+            let session = kind.session_id(generation);
+            let last_renewal = Some(LogIndex(generation + proposals.len() as u64));
+            proposals.push((None, vec![Operation::RegisterSession { id: session, kind, node }]));
+            let requests = (1..).map(|number| Some(RequestId { session, number, lowest_pending: number }));
+            proposals.extend(requests.zip(std::mem::take(&mut self.amendments)));
+            proposals.push((None, vec![Operation::EndSession { id: session, last_renewal }]));
+        }
         let mut position = Position { term: before.last.map_or(0, |last| last.term) + 1, index: generation };
-        for operation in operations {
+        for (request, operations) in proposals {
             let batch = Batch {
                 machine_version: self.applied.version(),
                 time: before.time.max(now),
-                proposals: vec![Proposal { request: None, operations: vec![operation], authors: None }],
+                proposals: vec![Proposal { request, operations, authors: None }],
                 // One machine's clock must not expire object locks.
                 confirmed_time: Some(before.confirmed_time()),
             };
             let outcomes = self.apply(position, EntryContent::Batch(&batch.encode())).await?;
-            if outcomes != [[Outcome::Done]] {
-                return Err(RestoreError::Inconsistent(format!("the recovery was rejected: {outcomes:?}")));
+            if let Some(outcome) = outcomes.iter().flatten().find(|outcome| **outcome != Outcome::Done) {
+                return Err(RestoreError::Inconsistent(format!("the recovery was rejected: {outcome:?}")));
+            }
+            if self.applied.pressure().memtable_bytes >= self.config.flush.memtable_bytes {
+                self.flush().await?;
             }
             position.index += 1;
         }

@@ -1,20 +1,29 @@
-//! Opens the backups of the metadata, for the backup daemon and for the admin API.
+//! Opens the backups, for their jobs, for the gateway and for the admin API.
 //!
 //! The row of the external backup holds its key and credentials, encrypted with a key that is derived from the cluster secret.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_admin_api::format::shell::quote;
-use cairn_backup::store::{DriveStore, Location, LocationError, RedundancyScan, S3Access, StoreContext, StoreError};
-use cairn_backup::{BackupDaemon, BackupDeps, BackupError, BackupKey, BackupPeers, Repository};
+use cairn_backup::store::{
+    DriveStore, Location, LocationError, Protection, RedundancyScan, S3Access, StoreContext, StoreError,
+};
+use cairn_backup::{BackupDaemon, BackupDeps, BackupError, BackupKey, BackupPeers, OpenExternal, Repository};
 use cairn_core::lock::Mutex;
-use cairn_core::{ClusterId, Entropy, StripeId};
+use cairn_core::{ClusterId, Entropy, StripeId, WallTime};
 use cairn_iam::secrets;
-use cairn_metadata::MetadataNode;
+use cairn_metadata::{Client, MetadataNode};
+use cairn_objects::{PackReadError, PackReader};
+use cairn_offsite::Copies;
 use cairn_placement::StripePlacer;
 use cairn_repair::{Health, StatusTracker};
-use cairn_state_machine::rows::backup::BackupDestination;
+use cairn_state_machine::rows::backup::{BackupDestination, BackupOptions};
+use cairn_state_machine::rows::pack::PackFile;
 use cairn_state_machine::rows::stripe::StripeRow;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -22,12 +31,62 @@ use crate::drives::locked::LockedDrives;
 use crate::environment::Environment;
 
 /// All that is needed to open the external backup. Its JSON is what a [`BackupDestination`] holds in encrypted form.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct ExternalSettings {
     pub url: String,
     /// In hexadecimal.
     pub key: String,
     pub s3: Option<S3Access>,
+    /// See [`Protection::as_of`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub as_of_ms: Option<u64>,
+}
+
+cairn_core::opaque_debug!(ExternalSettings, as_of_ms);
+
+impl ExternalSettings {
+    pub(crate) fn parse(&self, options: BackupOptions) -> Result<(Location, BackupKey), InvalidSettings> {
+        let protection =
+            Protection { lock: options.lock_seconds.map(Duration::from_secs), as_of: self.as_of_ms.map(WallTime) };
+        let location = Location::parse(&self.url, self.s3.clone())?.with_protection(protection)?;
+        Ok((location, BackupKey::from_hex(&self.key).ok_or(InvalidSettings::Key)?))
+    }
+
+    /// It has no window and no options yet.
+    pub(crate) fn destination(
+        &self,
+        location: &Location,
+        settings_key: &[u8; 32],
+        entropy: &dyn Entropy,
+    ) -> BackupDestination {
+        let url = location.to_string();
+        let plaintext = Zeroizing::new(serde_json::to_vec(self).expect("the settings have a JSON form"));
+        let encrypted = secrets::encrypt(settings_key, url.as_bytes(), &plaintext, entropy);
+        BackupDestination { url, encrypted_secrets: encrypted.into(), window_seconds: 0, options: None }
+    }
+}
+
+pub(crate) fn settings_key(cluster_secret: &[u8; 32]) -> Zeroizing<[u8; 32]> {
+    blake3::derive_key("cairn 2026 backup settings v1", cluster_secret).into()
+}
+
+#[derive(Debug)]
+struct Packs {
+    access: Arc<BackupAccess>,
+    client: Client,
+}
+
+impl PackReader for Packs {
+    fn read(&self, pack: PackFile, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, PackReadError>> {
+        let failed = |error: BackupError| {
+            tracing::warn!(%error, "cannot read object data from the external backup");
+            if error.is_damage() { PackReadError::Lost } else { PackReadError::Unavailable }
+        };
+        Box::pin(async move {
+            let copies = Copies::open(&self.client, &self.access.opener()).map_err(failed)?;
+            copies.ok_or(PackReadError::Lost)?.read(&pack, range).await.map_err(failed)
+        })
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +115,7 @@ impl RedundancyScan for RepairScan {
 
 pub struct BackupAccess {
     pub context: StoreContext,
-    /// Whether this node can become the repair leader, and must therefore reach the external backup.
+    /// Whether this node can become the repair leader, and must therefore reach the external backup. Others only read object data.
     pub may_write: bool,
     /// For reading the backup on the drives.
     pub on_drives: Repository,
@@ -77,7 +136,7 @@ impl BackupAccess {
             may_write,
             on_drives: Repository::new(Arc::new(DriveStore(stripes)), locked.cluster(), None),
             cluster: locked.cluster(),
-            settings_key: blake3::derive_key("cairn 2026 backup settings v1", locked.secret().expose()).into(),
+            settings_key: settings_key(locked.secret().expose()),
             entropy: env.entropy.clone(),
             opened: Mutex::default(),
         }
@@ -101,30 +160,34 @@ impl BackupAccess {
             entropy: self.entropy.clone(),
             cluster: self.cluster,
             cluster_secret: *locked.secret().expose(),
-            open_external: Arc::new(move |destination| self.external(destination)),
+            open_external: self.opener(),
         };
         let scan: Arc<dyn RedundancyScan> = Arc::new(RepairScan(repair_status));
         BackupDaemon::start_with_scan(&deps, env.backup, Some(&scan))
     }
 
+    pub fn opener(self: &Arc<Self>) -> OpenExternal {
+        let access = self.clone();
+        Arc::new(move |destination| access.external(destination))
+    }
+
+    pub fn pack_reader(self: &Arc<Self>, client: Client) -> Box<dyn PackReader> {
+        Box::new(Packs { access: self.clone(), client })
+    }
+
     /// Does not access the location.
-    pub fn open(&self, settings: &ExternalSettings) -> Result<(Location, Repository), InvalidSettings> {
-        let location = Location::parse(&settings.url, settings.s3.clone())?;
-        let key = BackupKey::from_hex(&settings.key).ok_or(InvalidSettings::Key)?;
+    pub fn open(
+        &self,
+        settings: &ExternalSettings,
+        options: BackupOptions,
+    ) -> Result<(Location, Repository), InvalidSettings> {
+        let (location, key) = settings.parse(options)?;
         let repository = Repository::new(location.open(&self.context)?, self.cluster, Some(key));
         Ok((location, repository))
     }
 
-    pub fn destination(
-        &self,
-        location: &Location,
-        settings: &ExternalSettings,
-        window_seconds: u64,
-    ) -> BackupDestination {
-        let url = location.to_string();
-        let plaintext = Zeroizing::new(serde_json::to_vec(settings).expect("the settings consist of strings"));
-        let encrypted = secrets::encrypt(&self.settings_key, url.as_bytes(), &plaintext, &*self.entropy);
-        BackupDestination { url, encrypted_secrets: encrypted.into(), window_seconds }
+    pub fn destination(&self, location: &Location, settings: &ExternalSettings) -> BackupDestination {
+        settings.destination(location, &self.settings_key, &*self.entropy)
     }
 
     pub fn external(&self, destination: &BackupDestination) -> Result<Repository, BackupError> {
@@ -143,7 +206,7 @@ impl BackupAccess {
             secrets::decrypt(&self.settings_key, destination.url.as_bytes(), &destination.encrypted_secrets);
         let settings = plaintext.ok().and_then(|plaintext| serde_json::from_slice(&plaintext).ok());
         let settings = settings.ok_or_else(|| unusable(&"its key cannot be decrypted with this cluster secret"))?;
-        let (_, repository) = self.open(&settings).map_err(|error| unusable(&error))?;
+        let (_, repository) = self.open(&settings, destination.options()).map_err(|error| unusable(&error))?;
         Ok(opened.insert((destination.clone(), repository)).1.clone())
     }
 }

@@ -1,13 +1,25 @@
 //! Starts the background jobs of each lease.
 
+use cairn_backup::OpenExternal;
 use cairn_jobs::{Jobs, Runner};
+use cairn_offsite::{Offsite, OffsiteConfig};
 use cairn_repair::daemon::RepairDeps;
 use cairn_repair::{RepairConfig, RepairDaemon};
 
+use crate::environment::Environment;
+
 /// Starts repair, and the other jobs that run under its lease.
-pub(crate) fn start_repair(deps: RepairDeps, config: RepairConfig) -> RepairDaemon {
+pub(crate) fn start_repair(
+    deps: RepairDeps,
+    config: RepairConfig,
+    env: &Environment,
+    open_external: OpenExternal,
+) -> RepairDaemon {
     let daemon = RepairDaemon::start(deps, config);
-    cairn_lifecycle::start(daemon.runner(), daemon.context());
+    let config = OffsiteConfig { interval: env.backup.interval, memory_bytes: env.memory.repair / 2 };
+    let offsite = Offsite::new(daemon.context().clone(), open_external, config);
+    cairn_offsite::start(daemon.runner(), &offsite);
+    cairn_lifecycle::start(daemon.runner(), daemon.context(), offsite);
     cairn_history::start(daemon.runner(), daemon.context());
     daemon
 }

@@ -12,6 +12,7 @@
 mod commit;
 mod dropped;
 mod freed;
+mod new_drives;
 mod plan;
 mod rebuild;
 mod rejoin;
@@ -26,7 +27,7 @@ use std::sync::Arc;
 use cairn_admin_api::format::bytes;
 use cairn_backup::Repository;
 use cairn_cluster::Network;
-use cairn_core::{ClusterId, LogIndex, NodeId};
+use cairn_core::{ClusterId, Geometry, LogIndex, NodeId};
 use cairn_journal::files::real::RealFs;
 use cairn_metadata::restore::RestoreProgress;
 pub use cairn_metadata::restore::RestoreTarget;
@@ -35,10 +36,12 @@ use cairn_storage_node::DirError;
 
 pub use commit::Prepared;
 pub use dropped::Dropped;
-pub use plan::{NodeReport, Plan, Position, ScanReport};
+pub use new_drives::NewNode;
+pub use plan::{DataReport, NodeReport, Plan, Position, ScanReport};
 pub use rebuild::prepare;
 pub use rejoin::{Rejoin, RejoinPlan, prepare_rejoin};
 
+pub use crate::backup::ExternalSettings;
 use crate::config::cluster_file::ClusterFile;
 use crate::config::join_token::SharedSecret;
 use crate::config::node::{MetadataDriveSettings, NodeConfig};
@@ -87,7 +90,7 @@ pub struct PointChoice {
     pub target: RestoreTarget,
     /// Required if more than one history has the target.
     pub timeline: Option<LogIndex>,
-    /// Accept a point of an external backup whose data is no longer kept.
+    /// Accept a point of an external backup whose data is no longer kept, or is incomplete.
     pub force: bool,
 }
 
@@ -105,6 +108,8 @@ pub enum Source<'a> {
     Scan { dirs: Vec<PathBuf>, point: PointChoice },
     /// An external backup. `location` names it for operators.
     Backup { open: OpenBackup<'a>, location: String, point: PointChoice },
+    /// An external backup with object data, onto empty drives.
+    NewDrives { settings: Box<ExternalSettings>, node: NewNode, point: PointChoice },
 }
 
 impl fmt::Debug for Source<'_> {
@@ -157,7 +162,7 @@ fn advise_if_locked(error: anyhow::Error) -> anyhow::Error {
 pub enum Refusal {
     #[error(
         "none of the directories is a drive of a cluster that has run. Use the settings of `cairn server` (--config, or the \
-         drives), on a node that still has at least one of its drives"
+         drives), on a node that still has at least one of its drives. For `cairn restore` onto new drives, all must be empty"
     )]
     NoDrives,
     #[error("a storage-only node holds no metadata, and joins a recovered cluster by itself: run this on another node")]
@@ -236,6 +241,26 @@ pub enum Refusal {
          (URL is an external backup, and FILE is its key) or `cairn recover --scan`"
     )]
     DrillDrive(PathBuf),
+    #[error(
+        "these directories are empty, but a server has run with the state directory {0}. If its disks are only unmounted, mount them. \
+         For a restore or a drill on new drives, name a new directory with --state"
+    )]
+    StateInUse(PathBuf),
+    #[error(
+        "{class} as {geometry} needs at least {} drives, and there are {drives}. Add drives, or --peers for a cluster, or accept less \
+         redundancy with `--geometry {suggested}`", geometry.tolerance() + 1
+    )]
+    TooFewDrives { class: String, geometry: Geometry, drives: usize, suggested: Geometry },
+    #[error(
+        "the restored point knows none of these drives, because another restore has formatted them. Repeat the command with empty \
+         directories and a new --state"
+    )]
+    UnknownDrives,
+    #[error(
+        "the backup lacks {0}. Put the missing files back, choose another point with --to, or accept the loss with --force; `cairn \
+         unreadable` then lists the objects"
+    )]
+    DataMissing(String),
 }
 
 #[cfg(test)]

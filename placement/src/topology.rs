@@ -416,8 +416,12 @@ mod tests {
 
     fn rows(states: &[DriveState]) -> MapRows {
         let mut rows = MapRows::default();
-        let standard =
-            ProfileRow { class: "STANDARD".into(), geometry: Geometry::standard_for(states.len()), drive_class: None };
+        let standard = ProfileRow {
+            class: "STANDARD".into(),
+            geometry: Geometry::standard_for(states.len()),
+            drive_class: None,
+            remote: None,
+        };
         rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), standard.encode());
         let node =
             NodeRow { zone: String::new(), joined: WallTime(0), voter: Some(1), no_vote_since: None, address: None };

@@ -184,7 +184,7 @@ impl ChunkStore for ConsistentDrive {
 
 fn topology(drives: &[(u64, DriveState)]) -> MapRows {
     let mut rows = MapRows::default();
-    let profile = ProfileRow { class: "STANDARD".into(), geometry: GEOMETRY, drive_class: None };
+    let profile = ProfileRow { class: "STANDARD".into(), geometry: GEOMETRY, drive_class: None, remote: None };
     rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), profile.encode());
     for node in 0..NODES {
         let row = NodeRow { zone: zone(node), joined: WallTime(0), voter: None, no_vote_since: None, address: None };

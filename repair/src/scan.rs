@@ -44,6 +44,7 @@ use cairn_core::{ChunkName, DriveId, Drives, Geometry, StripeId, WallTime, Write
 use cairn_metadata::{ReadError, query};
 use cairn_placement::Layout;
 use cairn_state_machine::row::{Row, Table, table_end};
+use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
@@ -250,7 +251,12 @@ where
         for batch in page.chunks(PAGE) {
             for (id, row) in batch {
                 let (on, rest) = remaining.split_at(row.positions.len());
+                let lost_before = result.redundancy.stripes_lost;
                 result.evaluate(state, policy, *id, row, on, &contents);
+                if result.redundancy.stripes_lost > lost_before && StripeLiveRow::is_in_backup(rows, *id)? {
+                    result.redundancy.stripes_lost = lost_before;
+                    result.redundancy.stripes_in_backup += 1;
+                }
                 remaining = rest;
             }
             // There may be millions of stripes, so let other tasks run.
@@ -263,6 +269,7 @@ where
         after = last;
     };
     let rows = &view;
+    result.unavailable.lost_pack_bytes = CopyLedgerRow::read(rows)?.totals.lost_bytes;
     let redundancy = &mut result.redundancy;
     redundancy.drives_unlisted =
         scanners.iter().filter(|(_, scanner)| *scanner == DriveScanner::Unresponsive).count() as u64;
@@ -331,7 +338,7 @@ fn recode_delay(left: std::time::Duration) -> String {
 /// for those in the plan, since there may be millions.
 async fn load_live_sizes(rows: &(impl RowSource + Sync), reshapes: &mut Vec<Reshape>) -> Result<(), RowError> {
     for mut reshape in std::mem::take(reshapes) {
-        if let Some(StripeLiveRow { extents, bytes }) = StripeLiveRow::get(rows, &reshape.stripe)? {
+        if let Some(StripeLiveRow { extents, bytes, .. }) = StripeLiveRow::get(rows, &reshape.stripe)? {
             (reshape.extents, reshape.bytes) = (extents, bytes);
             reshapes.push(reshape);
         }

@@ -37,8 +37,10 @@ pub struct Redundancy {
     pub stripes_degraded: u64,
     /// When the first of them became degraded. If the log has no timestamp, when this daemon first noticed.
     pub degraded_since: Option<WallTime>,
-    /// Stripes with fewer than k chunks left.
+    /// Stripes with fewer than k chunks left, other than those in the backup.
     pub stripes_lost: u64,
+    /// Stripes with fewer than k chunks left, whose extents can all be read from the external backup.
+    pub stripes_in_backup: u64,
     /// Stripes that are unreadable because drives do not respond, but are not lost.
     pub stripes_unreachable: u64,
     /// Stripes with full redundancy in a geometry other than their profile's, chosen to fit the available drives.

@@ -492,7 +492,7 @@ impl Supervisor {
 
 /// Whether the last scan could read every stripe.
 fn is_readable(scan: &Redundancy) -> bool {
-    scan.as_of_index.is_some() && scan.stripes_lost + scan.stripes_unreachable == 0
+    scan.as_of_index.is_some() && scan.stripes_lost + scan.stripes_in_backup + scan.stripes_unreachable == 0
 }
 
 fn least_margin(scan: &Redundancy) -> usize {

@@ -1,4 +1,4 @@
-//! `cairn backup`: configures, inspects and verifies the backups of the metadata.
+//! `cairn backup`: configures, inspects and verifies the backups.
 
 pub mod location;
 mod settings;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use cairn_admin_api::api::backup::{
     BackupContents, BackupPoint, BackupRequest, BackupStatus, BackupTarget, BackupVerification, Backups,
-    VerificationRequest,
+    StartVerificationRequest, VerificationRequest,
 };
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::{backup, bytes, counted, duration, timestamp};
@@ -24,13 +24,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Back up the metadata continuously to a directory or an S3 bucket
+    /// Back up the metadata, and with --data the objects, continuously to a directory or an S3 bucket
     ///
     /// The backup is encrypted with the key in --key-file, which is created if it does not exist. The server tests the location
-    /// first. A directory is a path on the server; in a cluster, every node with the repair role must mount it. Object data is not
-    /// copied. Run the command again to change the window or the credentials.
+    /// first. A directory is a path on the server; in a cluster, every node with the repair role must mount it. Run the command
+    /// again to change an option or the credentials; the options that it omits keep their values.
     #[command(
-        after_help = "Examples:\n  cairn backup enable /mnt/backup/cairn --key-file backup.key\n  cairn backup enable s3://backups/cairn --s3-endpoint https://s3.example.org --key-file backup.key --window 7d\n  cairn backup enable --drives"
+        after_help = "Examples:\n  cairn backup enable /mnt/backup/cairn --key-file backup.key\n  cairn backup enable s3://backups/cairn --s3-endpoint https://s3.example.org --key-file backup.key --data --window 7d\n  cairn backup enable s3://locked/cairn --key-file backup.key --data --rate 50MiB --lock 30d\n  cairn backup enable --drives"
     )]
     Enable(Box<settings::EnableArgs>),
     /// Stop the external backup, or the one on the drives
@@ -68,13 +68,38 @@ pub enum BackupCommand {
     /// Exit code: 0 on success, 3 if a file is known to be damaged or missing, 1 on failure.
     #[command(after_help = "Example:\n  cairn backup ls")]
     Ls(ConnectionArgs),
-    /// Read and authenticate every file of the enabled backups, and check that they form one history
+    /// Read and authenticate the enabled backups, and check that they form one history
+    ///
+    /// All metadata is read. Of the object data, only the listing is checked unless you give --sample or --all. Object data that is
+    /// found missing or damaged is uploaded again.
     ///
     /// The verification runs on a node, and continues if this command is interrupted. Running the command again joins it.
     ///
     /// Exit code: 0 if all files are intact and the newest point can be restored, 3 if not, 1 on failure.
-    #[command(after_help = "Example:\n  cairn backup verify")]
-    Verify(ConnectionArgs),
+    #[command(
+        after_help = "Examples:\n  cairn backup verify\n  cairn backup verify --sample 1%\n  cairn backup verify --all"
+    )]
+    Verify {
+        /// Also read this share of the files with object data, and at least one
+        #[arg(long, value_name = "PERCENT", value_parser = parse_sample)]
+        sample: Option<u64>,
+        /// Also read all object data
+        #[arg(long, conflicts_with = "sample")]
+        all: bool,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+}
+
+/// Returns parts per million.
+fn parse_sample(text: &str) -> Result<u64, &'static str> {
+    let percent = text
+        .strip_suffix('%')
+        .and_then(|number| number.parse::<f64>().ok())
+        .filter(|percent| *percent > 0.0 && *percent <= 100.0);
+    percent
+        .map(|percent| (percent * 10_000.0).ceil() as u64)
+        .ok_or("expected a percentage above 0 and up to 100, such as 1%")
 }
 
 pub async fn run(command: BackupCommand) -> anyhow::Result<ExitCode> {
@@ -86,7 +111,9 @@ pub async fn run(command: BackupCommand) -> anyhow::Result<ExitCode> {
         }
         BackupCommand::Status { wait, timeout, connection } => status(wait.then_some(timeout), &connection).await,
         BackupCommand::Ls(connection) => list(&connection).await,
-        BackupCommand::Verify(connection) => verify(&connection).await,
+        BackupCommand::Verify { sample, all, connection } => {
+            verify(sample.or(all.then_some(1_000_000)), &connection).await
+        }
     }
 }
 
@@ -94,7 +121,11 @@ async fn status(wait: Option<Duration>, connection: &ConnectionArgs) -> anyhow::
     let (client, started, mut progress) = (connection.client()?, Instant::now(), Progress::new());
     let mut status = client.call(endpoints::GET_BACKUPS, &Empty {}).await?;
     let needed = status.last_change_index;
-    let is_behind = |backup: &&BackupStatus| backup.enabled && backup.last.is_none_or(|last| last.index < needed);
+    let is_behind = |backup: &&BackupStatus| {
+        let last = backup.data.filter(|data| data.enabled).map_or(backup.last, |data| data.complete_point);
+        backup.enabled
+            && (last.is_none_or(|last| last.index < needed) || backup.lock.is_some_and(|lock| lock.until_ms.is_none()))
+    };
     let mut gave_up = false;
     while let Some((timeout, behind)) = wait.zip(status.backups.iter().find(is_behind)) {
         let name = backup::name(behind.target);
@@ -107,7 +138,11 @@ async fn status(wait: Option<Duration>, connection: &ConnectionArgs) -> anyhow::
             output::notice(format_args!("the {name} did not reach index {needed} within {timeout:?}"));
             break;
         }
-        progress.message(&format!("waiting for the {name}: {}", backup::summary(behind)));
+        let data = behind.data.as_ref().filter(|data| data.enabled && behind.failure.is_none());
+        progress.message(&format!(
+            "waiting for the {name}: {}",
+            data.map_or_else(|| backup::summary(behind), backup::data_summary)
+        ));
         tokio::time::sleep(POLL_INTERVAL).await;
         status = client.call(endpoints::GET_BACKUPS, &Empty {}).await?;
     }
@@ -140,10 +175,21 @@ fn render_status(status: &Backups) -> String {
         let window = duration::elapsed(it.window_seconds.unwrap_or(0));
         let details = [
             it.location.as_ref().map(|location| format!("in {location}, with a restore window of {window}")),
-            it.last.map(|last| format!("contains everything up to {}", render_point(last))),
+            it.last.map(|last| format!("contains the metadata up to {}", render_point(last))),
             it.hold_index.map(|hold| format!("data that was deleted after index {hold} is kept")),
         ];
         details.iter().flatten().for_each(|detail| text.field("", detail));
+        if let Some(data) = &it.data {
+            text.field("Data", backup::data_summary(data));
+            let details = [
+                data.complete_point.map(|point| format!("a restore onto new drives reaches {}", render_point(point))),
+                data.bytes_per_second.map(|rate| format!("uploads are limited to {} per second", bytes(rate))),
+                (data.remote_bytes > 0)
+                    .then(|| format!("{} in remote storage classes has no other copy", bytes(data.remote_bytes))),
+            ];
+            details.iter().flatten().for_each(|detail| text.field("", detail));
+        }
+        it.lock.iter().for_each(|lock| text.field("Lock", backup::lock_summary(lock)));
     }
     status.backups.iter().filter_map(backup::advice).for_each(|advice| text.field("Warning", advice));
     text.into()
@@ -168,8 +214,9 @@ async fn list(connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
 fn render_contents(contents: &[BackupContents], status: &Backups) -> String {
     let (mut table, mut text) = (Table::new(&["BACKUP", "TIMELINE", "FROM", "TO"]), Text::default());
     for it in contents {
-        for range in &it.ranges {
-            let (target, timeline) = (it.target.to_string(), range.timeline.to_string());
+        let with_data = it.data_ranges.iter().map(|range| (range, ", with data"));
+        for (range, suffix) in it.ranges.iter().map(|range| (range, "")).chain(with_data) {
+            let (target, timeline) = (format!("{}{suffix}", it.target), range.timeline.to_string());
             table.row(&[&target, &timeline, &render_point(range.first), &render_point(range.last)]);
         }
     }
@@ -179,7 +226,7 @@ fn render_contents(contents: &[BackupContents], status: &Backups) -> String {
         text.line(format!("{}: {} in {}", backup::name(it.target), bytes(it.bytes), counted(it.files, "file")));
         text.list(&it.problems);
         let hold = status.backups.iter().find(|backup| backup.target == it.target).and_then(|backup| backup.hold_index);
-        let oldest = it.ranges.first().map(|range| range.first.index);
+        let oldest = it.ranges.first().filter(|_| it.data_ranges.is_empty()).map(|range| range.first.index);
         text.list(oldest.and_then(|oldest| match hold {
             Some(hold) if hold <= oldest => None,
             Some(hold) => Some(format!("a restore to before index {hold} may lack data that has been deleted since")),
@@ -189,10 +236,10 @@ fn render_contents(contents: &[BackupContents], status: &Backups) -> String {
     text.into()
 }
 
-async fn verify(connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
+async fn verify(sample_ppm: Option<u64>, connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
     let (client, mut results, mut text) = (connection.client()?, Vec::new(), Text::default());
     for target in enabled_targets(&client.call(endpoints::GET_BACKUPS, &Empty {}).await?)? {
-        let result = verify_one(&client, target).await?;
+        let result = verify_one(&client, target, sample_ppm).await?;
         let verdict = match &result.failure {
             Some(_) => "INCOMPLETE",
             None if result.problems.is_empty() => "INTACT",
@@ -200,6 +247,14 @@ async fn verify(connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
         };
         let (files, size) = (counted(result.files, "file"), bytes(result.progress.done_bytes));
         text.line(format!("{verdict}: {}, {files} read, {size}", backup::name(target)));
+        text.list(match (result.packs, sample_ppm) {
+            (Some(_), None) => Some("the object data was only listed; --sample or --all reads it".to_owned()),
+            (Some(packs), Some(_)) => Some(format!("that includes {} with object data", counted(packs, "file"))),
+            (None, Some(_)) if target == BackupTarget::External && result.failure.is_none() => {
+                Some("it has no object data".to_owned())
+            }
+            (None, _) => None,
+        });
         text.list(result.problems.iter().chain(&result.failure));
         results.push(result);
     }
@@ -207,9 +262,14 @@ async fn verify(connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
     Ok(output::exit_code(results.iter().all(|it| it.problems.is_empty() && it.failure.is_none())))
 }
 
-async fn verify_one(client: &Client, target: BackupTarget) -> anyhow::Result<BackupVerification> {
+async fn verify_one(
+    client: &Client,
+    target: BackupTarget,
+    sample_ppm: Option<u64>,
+) -> anyhow::Result<BackupVerification> {
     // The id is valid only on the node that started the verification.
-    let (node, mut state) = client.call_any(endpoints::START_VERIFICATION, &BackupRequest { target }).await?;
+    let (node, mut state) =
+        client.call_any(endpoints::START_VERIFICATION, &StartVerificationRequest { target, sample_ppm }).await?;
     let mut progress = Progress::new();
     while !state.finished {
         let (done, total) = (state.progress.done_bytes, state.progress.total_bytes);

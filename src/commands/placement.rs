@@ -68,10 +68,17 @@ fn render(placement: &Placement) -> String {
     text.into()
 }
 
-fn add_extent(text: &mut Text, Extent { id, offset, length, compressed_length, references, stripe }: &Extent) {
+fn add_extent(text: &mut Text, Extent { id, offset, length, compressed_length, references, stripe, pack }: &Extent) {
     let compressed = compressed_length.map_or_else(String::new, |length| format!(", compressed to {}", bytes(length)));
     let shared = if *references > 1 { format!(", {references} references") } else { String::new() };
     text.line(format!("bytes {offset} to {}: extent {id}{compressed}{shared}", offset + length.saturating_sub(1)));
+    match pack {
+        Some(pack) if stripe.is_none() => {
+            return text.line(format!("  remote: its only copy is in {pack} of the external backup"));
+        }
+        Some(pack) => text.line(format!("  has a copy in {pack} of the external backup")),
+        None => {}
+    }
     let Some(stripe) = stripe else {
         return text.line("  inline: stored and replicated with the metadata until it is packed into a stripe");
     };

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::profile::{
-    ApplyProfileRequest, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
+    ApplyProfileRequest, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest, RemoteClassRequest,
 };
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::{bytes, counted, tiers};
@@ -27,11 +27,20 @@ pub enum ProfileCommand {
     Ls(ConnectionArgs),
     /// Add a profile: a storage class with its erasure-coding geometry and its drives
     #[command(
-        after_help = "Examples:\n  cairn profile add NARROW 2+2\n  cairn profile add WIDE 12+2+2    # rebuilds read 6 chunks instead of 12\n  cairn profile add COLD 8+3 --drive-class hdd"
+        after_help = "Examples:\n  cairn profile add NARROW 2+2\n  cairn profile add WIDE 12+2+2    # rebuilds read 6 chunks instead of 12\n  cairn profile add COLD 8+3 --drive-class hdd\n  cairn profile add CLOUD --remote"
     )]
     Add {
         /// Storage class name (uppercase letters, digits and underscores)
         class: String,
+        /// K+M data and parity chunks, or K+L+G data, local parity and global parity chunks
+        ///
+        /// K+M survives the loss of any M drives. K+L+G, a local reconstruction code, survives the loss of any G+1 drives, and
+        /// rebuilds a chunk from K/L others.
+        #[arg(required_unless_present = "remote")]
+        geometry: Option<Geometry>,
+        /// Keep its data only at the location of the external backup. Lifecycle transitions move objects to it
+        #[arg(long, conflicts_with_all = ["geometry", "drive_class", "wait"])]
+        remote: bool,
         #[command(flatten)]
         args: GeometryArgs,
     },
@@ -39,7 +48,12 @@ pub enum ProfileCommand {
     ///
     /// Shows the effect and asks for confirmation. Existing data is re-encoded at once if that adds parity or widens its stripes.
     #[command(after_help = "Example:\n  cairn profile set-default 6+3 --yes")]
-    SetDefault(GeometryArgs),
+    SetDefault {
+        /// K+M data and parity chunks, or K+L+G for a local reconstruction code (see `cairn profile add --help`)
+        geometry: Geometry,
+        #[command(flatten)]
+        args: GeometryArgs,
+    },
     /// Assign a profile to a bucket and re-encode its objects in the background
     ///
     /// Shows the plan and asks for confirmation. The bucket stays available.
@@ -61,11 +75,6 @@ pub enum ProfileCommand {
 
 #[derive(Debug, Args)]
 pub struct GeometryArgs {
-    /// K+M data and parity chunks, or K+L+G data, local parity and global parity chunks
-    ///
-    /// K+M survives the loss of any M drives. K+L+G, a local reconstruction code, survives the loss of any G+1 drives, and
-    /// rebuilds a chunk from K/L others.
-    geometry: Geometry,
     /// Use only the drives of this class (see `cairn drive set-class`), or with "" all drives [default: unchanged]
     #[arg(long, value_name = "NAME")]
     drive_class: Option<String>,
@@ -85,8 +94,13 @@ pub async fn run(command: ProfileCommand) -> anyhow::Result<ExitCode> {
             let profiles = args.client()?.call(endpoints::LIST_PROFILES, &Empty {}).await?;
             output::print(args.json, &profiles, render(&profiles))?;
         }
-        ProfileCommand::Add { class, args } => put(class, args).await?,
-        ProfileCommand::SetDefault(args) => put("STANDARD".to_owned(), args).await?,
+        ProfileCommand::Add { class, geometry: Some(geometry), args, .. } => put(class, geometry, args).await?,
+        ProfileCommand::Add { class, args: GeometryArgs { connection, .. }, .. } => {
+            let profiles =
+                connection.client()?.call(endpoints::ADD_REMOTE_CLASS, &RemoteClassRequest { class }).await?;
+            output::print(connection.json, &profiles, render(&profiles))?;
+        }
+        ProfileCommand::SetDefault { geometry, args } => put("STANDARD".to_owned(), geometry, args).await?,
         ProfileCommand::Apply { bucket, class, yes, connection } => apply(&connection, bucket, class, yes).await?,
     }
     Ok(ExitCode::SUCCESS)
@@ -95,7 +109,8 @@ pub async fn run(command: ProfileCommand) -> anyhow::Result<ExitCode> {
 /// Adds a profile, or changes its geometry after confirmation.
 async fn put(
     class: String,
-    GeometryArgs { geometry, drive_class, wait, yes, connection }: GeometryArgs,
+    geometry: Geometry,
+    GeometryArgs { drive_class, wait, yes, connection }: GeometryArgs,
 ) -> anyhow::Result<()> {
     let client = connection.client()?;
     let existing = client.call(endpoints::LIST_PROFILES, &Empty {}).await?.profiles;
@@ -214,6 +229,13 @@ fn render(profiles: &Profiles) -> String {
     let mut text = Text::default();
     text.append(&table.render());
     text.append(&problems(profiles));
+    if !profiles.remote_classes.is_empty() {
+        let classes = profiles.remote_classes.join(", ");
+        text.line(format!(
+            "remote, with the only copy in the external backup: {classes} ({})",
+            bytes(profiles.remote_bytes)
+        ));
+    }
     for bucket in &profiles.buckets {
         let state = if bucket.reencoded {
             "; all objects are re-encoded"

@@ -6,15 +6,19 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use cairn_admin_api::format::{bytes, parse_timestamp};
 use cairn_backup::BackupError;
-use cairn_core::LogIndex;
 use cairn_core::lock::Mutex;
+use cairn_core::{Geometry, LogIndex, WallTime};
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::ranges;
 use cairn_node::config::sources::Settings;
 use cairn_node::drives::user_state;
 use cairn_node::environment::Environment;
-use cairn_node::recovery::{self, NodeReport, Plan, PointChoice, RecoveryOptions, RestoreTarget, Source, parse_target};
+use cairn_node::recovery::{
+    self, ExternalSettings, NewNode, NodeReport, Plan, PointChoice, RecoveryOptions, RestoreTarget, Source,
+    parse_target,
+};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -77,10 +81,16 @@ pub struct RestoreArgs {
     /// The history to restore, if the backup has several [default: list them and ask]
     #[arg(long, value_name = "NUMBER")]
     timeline: Option<u64>,
-    /// Restore a point whose deleted and overwritten data is no longer kept
+    /// Restore a point whose deleted and overwritten data is no longer kept, or whose data in the backup is incomplete
     #[arg(long)]
     force: bool,
-    /// Rehearse on copies of all drives. The result cannot be finished, and uses no other node, external backup or target
+    /// On new drives: the geometry of STANDARD, and of the profiles that do not fit [default: the same parity as before]
+    #[arg(long, value_name = "K+M")]
+    geometry: Option<Geometry>,
+    /// On new drives: read a locked backup as it was at this time (RFC 3339), before an attack
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_timestamp(text).ok_or("expected a time such as 2026-03-01T14:30:00Z"))]
+    as_of: Option<WallTime>,
+    /// Rehearse on new drives, or on copies of all drives. The result cannot be finished, only reads the backup, and uses no other node or target
     #[arg(long)]
     drill: bool,
     #[command(flatten)]
@@ -144,13 +154,29 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
-    let (config, env) = args.offline.load(&[])?;
+    let (mut config, mut env) = args.offline.load(&[])?;
+    if NewNode::has_empty_drives(&env, &config) && args.offline.settings.allows_user_state() {
+        // A user's state directories are found by the cluster id, which a drill shares with production.
+        anyhow::ensure!(!args.drill, "a drill needs a state directory of its own: add --state, with a new directory");
+        config.state = user_state::choose(&config.drives, false)?;
+        env = Environment::real(&config)?;
+    }
+    let new_node = NewNode::from_config(&env, &config, args.geometry)?;
+    anyhow::ensure!(
+        new_node.is_some() || (args.geometry.is_none() && args.as_of.is_none()),
+        "--geometry and --as-of apply only to a restore onto empty directories"
+    );
     let mut from = args.from.clone();
     if !from.contains("://") && Path::new(&from).is_relative() {
         from = std::fs::canonicalize(&from).with_context(|| format!("--from {from}"))?.display().to_string();
     }
     let open = |cluster| args.location.open(&from, cluster, &env.backup_context());
-    let source = |point| Source::Backup { open: Box::new(open), location: from.clone(), point };
+    let settings =
+        Box::new(ExternalSettings { as_of_ms: args.as_of.map(|time| time.0), ..args.location.settings(&from)? });
+    let source = |point| match new_node.clone() {
+        Some(node) => Source::NewDrives { settings: settings.clone(), node, point },
+        None => Source::Backup { open: Box::new(open), location: from.clone(), point },
+    };
     let point = PointChoice { force: args.force, ..point_choice(args.to, args.timeline) };
     super::serve(&config.log, rebuild(&args.offline, &config, &env, source, point, args.drill))
 }
@@ -224,7 +250,9 @@ async fn rebuild<'a>(
         }
     };
     let (plan, cluster_path) = (prepared.plan.clone(), config.cluster_file_path());
-    let decided = args.decide(&plan, render_plan(&plan), "Replace the cluster's metadata with this copy?");
+    let prompt =
+        if plan.new_drives { "Restore onto these drives?" } else { "Replace the cluster's metadata with this copy?" };
+    let decided = args.decide(&plan, render_plan(&plan), prompt);
     let is_written = match decided.and_then(|yes| yes.then(|| prepared.restore_cluster_file(&cluster_path)).transpose())
     {
         Ok(Some(is_written)) => is_written,
@@ -234,6 +262,9 @@ async fn rebuild<'a>(
         }
     };
     let without_consent = prepared.commit().await?;
+    if plan.new_drives {
+        user_state::record_paths(&config.state, &config.drives)?;
+    }
     let mut text = Text::default();
     text.line(format!("Recovered up to index {}. The cluster is now in generation {}.", plan.index, plan.generation));
     if is_written {
@@ -293,6 +324,9 @@ fn render_plan(plan: &Plan) -> String {
         text.field("Timeline", timeline.to_string());
     }
     text.field("Recovers", format!("up to index {} ({})", plan.index, plan.time));
+    if let Some(data) = plan.data {
+        text.field("Data", format!("{} in the backup", bytes(data.bytes - data.missing_bytes)));
+    }
     text.field("Onto", format!("node {}, with the drives {}", plan.node, drives.join(", ")));
     for (at, node) in plan.nodes.iter().enumerate() {
         text.field(if at == 0 { "Nodes" } else { "" }, format!("{}: {}", node.name(), describe(node)));

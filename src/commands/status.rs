@@ -89,6 +89,9 @@ fn render(status: &ClusterStatus) -> String {
         }
         remedies = advice::remedies(status);
     }
+    for data in status.backups.iter().filter(|it| !it.paused).filter_map(|it| it.data).filter(|data| data.enabled) {
+        text.field("Backup", backup::data_summary(&data));
+    }
     let minor = status.clock.warning().filter(|_| status.clock.late_seconds < LATE_SECONDS_MIN);
     add_advice(&mut text, status, remedies, minor.as_deref());
     text.into()
@@ -126,6 +129,7 @@ fn render_verbose(status: &ClusterStatus) -> String {
     add_repair(&mut text, status);
     for (it, label) in status.backups.iter().zip(["Backup", ""]) {
         text.field(label, format!("{}: {}", it.target, backup::summary(it)));
+        it.data.iter().for_each(|data| text.field("", format!("object data: {}", backup::data_summary(data))));
     }
     if let Some(summary) = consumer::summary(&status.transfers) {
         let is_paused = status.unfinished_recovery().is_some();
@@ -189,6 +193,9 @@ fn redundancy(status: &ClusterStatus) -> String {
     match margin.drives {
         _ if status.verdict().level == SafetyLevel::Lost => "some data is lost".to_owned(),
         None => "is waiting for the redundancy check".to_owned(),
+        Some(..0) if status.verdict().depends_on_backup() => {
+            "is read from the backup where the drives lack it".to_owned()
+        }
         Some(..0) => "some data may be unreadable until its drives return".to_owned(),
         Some(_) if !status.has_chunks() && status.stored.versions == 0 => "nothing is stored yet".to_owned(),
         Some(_) if !status.has_chunks() && status.stored.bytes_in_metadata == 0 => {

@@ -161,7 +161,7 @@ endpoints! {
     /// Returns the size of a backup, and the points that it can restore.
     LIST_BACKUP: GET "backup/contents", backup::BackupRequest => OK backup::BackupContents, LONG, "cairn:ListBackup";
     /// Starts the verification of a backup on the node that receives the request, or joins the running one.
-    START_VERIFICATION: POST "backup/verify", backup::BackupRequest => ACCEPTED backup::BackupVerification, LONG, "cairn:VerifyBackup";
+    START_VERIFICATION: POST "backup/verify", backup::StartVerificationRequest => ACCEPTED backup::BackupVerification, LONG, "cairn:VerifyBackup";
     /// Returns the progress or result of a verification.
     GET_VERIFICATION: GET "backup/verify", backup::VerificationRequest => OK backup::BackupVerification, SHORT, "cairn:GetBackup";
 
@@ -301,6 +301,8 @@ endpoints! {
     LIST_PROFILES: GET "profiles", Empty => OK profile::Profiles, SHORT, "cairn:ListProfiles";
     /// Adds a storage profile or changes its geometry and drives.
     PUT_PROFILE: POST "profiles", profile::PutProfileRequest => OK profile::Profiles, LONG, "cairn:PutProfile";
+    /// Adds a storage class for lifecycle transitions, whose data is only at the location of the external backup.
+    ADD_REMOTE_CLASS: POST "profiles/remote", profile::RemoteClassRequest => OK profile::Profiles, LONG, "cairn:PutProfile";
     /// Returns the cost of re-encoding a bucket, without changing anything.
     PLAN_PROFILE: GET "profiles/plan", profile::ProfilePlanRequest => OK profile::ProfilePlan, SHORT, "cairn:PlanProfile";
     /// Returns the effect of a new geometry for STANDARD, without changing anything.

@@ -27,7 +27,7 @@ impl Catalog {
     }
 
     fn pruned(mut self, start: u64, window: u64) -> Self {
-        self.obsolete(WallTime(start), Duration::from_millis(window), LogIndex(0))
+        self.obsolete(WallTime(start), Duration::from_millis(window), LogIndex(0), &[])
             .iter()
             .for_each(|name| self.remove(name));
         self
@@ -84,7 +84,7 @@ fn run_is_complete_only_with_every_piece() {
 
 #[test]
 fn old_base_is_deleted_with_the_runs_that_only_it_needs() {
-    assert_eq!(two_bases().obsolete(WallTime(19), Duration::ZERO, LogIndex(0)), []);
+    assert_eq!(two_bases().obsolete(WallTime(19), Duration::ZERO, LogIndex(0), &[]), []);
     let pruned = two_bases().pruned(20, 0);
     assert_eq!((pruned.bases.len(), pruned.file_count()), (1, 5));
     assert!(pruned.piece(RunName(1), 0).is_none() && pruned.piece(RunName(2), 0).is_some());
@@ -102,7 +102,7 @@ fn replaced_timeline_is_kept_for_the_window_even_if_the_new_base_is_old() {
 #[test]
 fn spared_timeline_loses_no_file() {
     let catalog = two_bases().with_base(7, 5, &[]).with_log(7, 6, 25);
-    assert_eq!(catalog.obsolete(WallTime(999), Duration::ZERO, LogIndex(7)), []);
+    assert_eq!(catalog.obsolete(WallTime(999), Duration::ZERO, LogIndex(7), &[]), []);
 }
 
 #[test]

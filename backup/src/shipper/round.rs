@@ -1,5 +1,7 @@
 //! One round of a shipper: brings one backup up to date.
 
+mod points;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -59,6 +61,8 @@ pub(super) struct Round<'a> {
     ownership: Ownership,
     /// Whether the next base comes from another member. A part of it may have been uploaded.
     waits_for_peer: bool,
+    /// The cut that this round has published, or 0.
+    published: LogIndex,
 }
 
 impl<'a> Round<'a> {
@@ -79,6 +83,7 @@ impl<'a> Round<'a> {
             listed: Instant::now(),
             ownership: Ownership::default(),
             waits_for_peer: false,
+            published: LogIndex(0),
         };
         round.check_owner().await?;
         if round.is_external() && !round.uses_claims() && known.is_some() {
@@ -205,7 +210,8 @@ impl<'a> Round<'a> {
 
     pub(super) async fn run(mut self) -> Result<Listing, BackupError> {
         let (shipped, (window, start)) = (self.ship().await, self.window());
-        let mut obsolete = self.catalog.obsolete(start, window, self.spared_timelines());
+        let expired = self.expire_points().await;
+        let mut obsolete = self.catalog.obsolete(start, window, self.spared_timelines(), &self.pinned_bases());
         // Files are deleted after a failure too, because the store may be full. An interrupted upload keeps its pieces.
         if shipped.is_err() || self.waits_for_peer {
             let known: BTreeSet<&RunName> = self.catalog.bases.values().flatten().collect();
@@ -214,7 +220,7 @@ impl<'a> Round<'a> {
         if shipped.is_ok() {
             obsolete.extend(self.shipper.lost.iter().copied());
         }
-        shipped.and(self.prune(&obsolete).await)?;
+        shipped.and(expired).and(self.prune(&obsolete).await)?;
         Ok(Listing { catalog: self.catalog, listed: self.listed, configured: self.assignment.row.configured })
     }
 
@@ -223,7 +229,8 @@ impl<'a> Round<'a> {
         let Assignment { timeline, generation, recovered, .. } = *self.assignment;
         let expired = self.older_than(RECOVERY_RETENTION);
         let is_given_up = timeline == generation && recovered.is_some_and(|recovered| recovered <= expired);
-        if self.is_external() && !is_given_up { timeline } else { LogIndex(0) }
+        let lacks_data = self.assignment.copies.is_enabled && !self.has_complete_point();
+        if self.is_external() && (!is_given_up || lacks_data) { timeline } else { LogIndex(0) }
     }
 
     async fn ship(&mut self) -> Result<(), BackupError> {
@@ -257,6 +264,7 @@ impl<'a> Round<'a> {
                 node.request_checkpoint();
             }
         }
+        self.publish_point().await?;
         self.report(self.up_to_date()).await
     }
 
@@ -444,7 +452,8 @@ impl<'a> Round<'a> {
     fn up_to_date(&self) -> BackupProgress {
         let Assignment { row, timeline, .. } = &*self.assignment;
         let last = self.catalog.newest_base(*timeline).map(|base| self.catalog.last_point(&base));
-        let window_start = self.catalog.index_at(*timeline, self.window().1);
+        let local_window_start = if self.has_complete_point() { WallTime(u64::MAX) } else { self.window().1 };
+        let window_start = self.catalog.index_at(*timeline, local_window_start);
         let was_released = row.progress.last.is_some() && row.progress.hold.is_none();
         let is_shortened = self.shipper.client().is_reclaim_urgent() || was_released;
         let shortened_to = last.filter(|_| is_shortened).map(|last| last.index).or(row.progress.shortened_to);
@@ -455,6 +464,7 @@ impl<'a> Round<'a> {
             upload: None,
             rival: self.ownership.rival(*timeline).filter(|_| self.uses_claims()),
             shortened_to: shortened_to.filter(|index| *index > window_start && self.uses_claims()),
+            points: self.kept_points(),
         }
     }
 

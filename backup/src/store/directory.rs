@@ -5,23 +5,28 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::lock::Mutex;
 use cairn_core::units::{GIB, MIB};
-use cairn_core::{Clock, Entropy};
+use cairn_core::{Clock, Entropy, WallTime};
 use cairn_journal::{FileSystem, WriterMode};
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::{BackupStore, FILE_BYTES_MAX, FILES_MAX, StoreError};
-use crate::name::{FileName, LABEL_NAME};
+use super::{BackupStore, ExternalStore, FILE_BYTES_MAX, FILES_MAX, ListedPack, StoreError};
+use crate::name::{FileName, LABEL_NAME, PACK_DIRECTORY, parse_pack_name};
 
 /// A call on a hung filesystem keeps its thread, so these two bound the threads of a process.
 const THREADS_PER_DIRECTORY: usize = 4;
 const BUSY_DIRECTORIES_MAX: usize = 8;
+
+/// Each page reads the whole directory.
+const PACKS_PER_PAGE: usize = 50_000;
 
 /// Followed by the time of creation and a random number.
 const TEMPORARY_PREFIX: &str = ".cairn-tmp-";
@@ -105,12 +110,19 @@ impl DirectoryStore {
         Self { context, path }
     }
 
+    /// Calls for the `name` of a pack have their own threads, so that the log does not wait for them.
     fn run<T: Send + 'static>(
         &self,
+        name: &str,
         call: impl FnOnce(&Self, &dyn FileSystem) -> Result<T, StoreError> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, StoreError>> {
         let store = self.clone();
-        Box::pin(self.context.run_blocking(&self.path, move || call(&store, &*store.context.files)))
+        let dir = self.directory_of(name);
+        Box::pin(async move { self.context.run_blocking(&dir, move || call(&store, &*store.context.files)).await })
+    }
+
+    fn directory_of(&self, name: &str) -> PathBuf {
+        if name.starts_with(PACK_DIRECTORY) { self.path.join(PACK_DIRECTORY) } else { self.path.clone() }
     }
 
     fn failed(&self, action: &'static str) -> impl Fn(io::Error) -> StoreError {
@@ -137,7 +149,9 @@ impl DirectoryStore {
             }
             (entries, _) => entries.map_err(self.failed("list it"))?,
         };
-        let is_foreign = |name: &str| FileName::parse(name).is_none() && !name.starts_with('.') && name != "lost+found";
+        let is_foreign = |name: &str| {
+            FileName::parse(name).is_none() && !name.starts_with('.') && !["lost+found", PACK_DIRECTORY].contains(&name)
+        };
         if entries.iter().all(|entry| entry.name != LABEL_NAME) && entries.iter().any(|entry| is_foreign(&entry.name)) {
             return Err(unavailable(&self.path, "use it", "it contains other files; choose an empty or new directory"));
         }
@@ -147,7 +161,16 @@ impl DirectoryStore {
     fn write(&self, files: &dyn FileSystem, name: &str, contents: Bytes) -> Result<(), StoreError> {
         if name == LABEL_NAME { self.prepare(files) } else { self.require_label(files) }?;
         let space = files.space(&self.path).map_err(self.failed("measure its free space"))?;
-        let reserve = reserve_bytes(space.total_bytes);
+        let dir = self.directory_of(name);
+        let mut reserve = reserve_bytes(space.total_bytes);
+        if dir != self.path {
+            // Packs stop first. Their space is freed only while the log and new restore points can be written.
+            reserve += reserve / 4;
+            files
+                .create_dir_all(&dir)
+                .and_then(|()| files.sync_dir(&self.path))
+                .map_err(self.failed("create a directory"))?;
+        }
         if space.available_bytes < reserve + contents.len() as u64 {
             let (free, reserve) = (space.available_bytes / MIB, reserve / MIB);
             let cause =
@@ -163,7 +186,7 @@ impl DirectoryStore {
         if renamed.is_err() {
             remove_temporary(files, &temporary);
         }
-        renamed.and_then(|()| files.sync_dir(&self.path)).map_err(self.failed("write a file"))
+        renamed.and_then(|()| files.sync_dir(&dir)).map_err(self.failed("write a file"))
     }
 
     fn read(&self, files: &dyn FileSystem, name: String) -> Result<Bytes, StoreError> {
@@ -178,6 +201,39 @@ impl DirectoryStore {
             file.read_exact_at(&mut contents, 0).map(|()| contents.into())
         });
         contents.map_err(|error| StoreError::Unreadable(format!("backup file {}: {error}", path.display())))
+    }
+
+    /// An I/O error says nothing about the file, which may be on a network filesystem.
+    fn read_range(&self, files: &dyn FileSystem, name: String, range: Range<u64>) -> Result<Bytes, StoreError> {
+        let file = match files.open_read_only(&self.path.join(&name)) {
+            Err(error) if is_missing(&error) => return self.require_label(files).and(Err(StoreError::NotFound(name))),
+            file => file.map_err(self.failed("open a file"))?,
+        };
+        let end = file.len().map_err(self.failed("read a file"))?.min(range.end);
+        let mut contents = vec![0; end.saturating_sub(range.start) as usize];
+        file.read_exact_at(&mut contents, range.start.min(end)).map_err(self.failed("read a file"))?;
+        Ok(contents.into())
+    }
+
+    fn scan_packs(&self, files: &dyn FileSystem, after: &str) -> Result<Vec<ListedPack>, StoreError> {
+        let entries = match files.list(&self.path.join(PACK_DIRECTORY)) {
+            Err(error) if is_missing(&error) => return self.require_label(files).map(|()| Vec::new()),
+            entries => entries.map_err(self.failed("list its packs"))?,
+        };
+        let names =
+            entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| format!("{PACK_DIRECTORY}/{}", entry.name));
+        let mut names: Vec<String> =
+            names.filter(|name| name.as_str() > after && parse_pack_name(name, 0).is_some()).collect();
+        names.sort_unstable();
+        let mut listed = Vec::new();
+        for name in names.iter().take(PACKS_PER_PAGE) {
+            let length = match files.open_read_only(&self.path.join(name)).and_then(|file| file.len()) {
+                Err(error) if is_missing(&error) => continue,
+                length => length.map_err(self.failed("open a file"))?,
+            };
+            listed.extend(parse_pack_name(name, length).map(|file| ListedPack { file, is_deleted: false }));
+        }
+        Ok(listed)
     }
 
     /// Also removes the temporary files that a crash has left.
@@ -231,13 +287,13 @@ fn remove_temporary(files: &dyn FileSystem, path: &Path) {
 
 impl BackupStore for DirectoryStore {
     fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
-        let name = name.to_owned();
-        self.run(move |store, files| store.write(files, &name, contents))
+        let owned = name.to_owned();
+        self.run(name, move |store, files| store.write(files, &owned, contents))
     }
 
     fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Bytes, StoreError>> {
-        let name = name.to_owned();
-        self.run(move |store, files| store.read(files, name))
+        let owned = name.to_owned();
+        self.run(name, move |store, files| store.read(files, owned))
     }
 
     fn list(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
@@ -245,11 +301,39 @@ impl BackupStore for DirectoryStore {
     }
 
     fn list_prefix(&self, prefix: &'static str) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
-        self.run(move |store, files| store.scan(files, prefix))
+        self.run(prefix, move |store, files| store.scan(files, prefix))
     }
 
     fn delete<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Result<(), StoreError>> {
         let names = names.to_vec();
-        self.run(move |store, files| store.remove(files, &names))
+        self.run("", move |store, files| store.remove(files, &names))
+    }
+
+    fn as_external(&self) -> Option<&dyn ExternalStore> {
+        Some(self)
+    }
+}
+
+impl ExternalStore for DirectoryStore {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>> {
+        let owned = name.to_owned();
+        self.run(name, move |store, files| store.read_range(files, owned, range))
+    }
+
+    fn list_packs<'a>(&'a self, after: Option<&'a str>) -> BoxFuture<'a, Result<Vec<ListedPack>, StoreError>> {
+        let after = after.unwrap_or_default().to_owned();
+        self.run(PACK_DIRECTORY, move |store, files| store.scan_packs(files, &after))
+    }
+
+    fn age<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
+        Box::pin(async move { self.get_range(name, 0..1).await.map(|_| None) })
+    }
+
+    fn time(&self) -> BoxFuture<'_, Result<WallTime, StoreError>> {
+        Box::pin(async { Ok(self.context.clock.wall()) })
+    }
+
+    fn renew_lock<'a>(&'a self, _: &'a str, _: WallTime) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async { Err(unavailable(&self.path, "lock a file", "only S3 has Object Lock")) })
     }
 }

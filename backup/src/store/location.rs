@@ -3,7 +3,9 @@
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use cairn_core::WallTime;
 use http::Uri;
 
 use super::{BackupStore, DirectoryStore, S3Store, StoreContext};
@@ -26,12 +28,23 @@ pub enum LocationError {
     Credentials,
     #[error("an s3:// location needs credentials, and a directory takes no S3 options")]
     Options,
+    #[error("--lock and --as-of need an s3:// location in a bucket with Object Lock")]
+    Protection,
     #[error("{0}")]
     Authority(String),
 }
 
 /// How to reach an S3 bucket. It is the type of the admin API, which does not print its secrets.
 pub use cairn_admin_api::api::backup::S3Access;
+
+/// How the versions of files protect a backup against a holder of its key and credentials.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Protection {
+    /// For how long a file must outlast its deletion.
+    pub lock: Option<Duration>,
+    /// Ignore everything that the location dates later, and write nothing.
+    pub as_of: Option<WallTime>,
+}
 
 /// Its text identifies the place, and contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +62,7 @@ pub struct S3Location {
     pub(super) scheme: String,
     pub(super) host: String,
     pub(super) access: S3Access,
+    pub(super) protection: Protection,
 }
 
 impl Location {
@@ -67,6 +81,14 @@ impl Location {
             (None, _) if !path.is_absolute() => Err(LocationError::Scheme),
             (None, None) => Ok(Self::Directory(path.components().filter(|it| *it != Component::CurDir).collect())),
             (Some(_), None) | (None, Some(_)) => Err(LocationError::Options),
+        }
+    }
+
+    pub fn with_protection(self, protection: Protection) -> Result<Self, LocationError> {
+        match self {
+            Self::S3(location) => Ok(Self::S3(Box::new(S3Location { protection, ..*location }))),
+            Self::Directory(_) if protection == Protection::default() => Ok(self),
+            Self::Directory(_) => Err(LocationError::Protection),
         }
     }
 
@@ -103,7 +125,14 @@ impl S3Location {
         let (scheme, host) = scheme.zip(host).ok_or(LocationError::Endpoint)?;
         let parts = prefix.split('/').filter(|part| !["", "."].contains(part));
         let prefix = parts.flat_map(|part| [part, "/"]).collect();
-        Ok(Self { bucket: bucket.to_owned(), prefix, scheme: scheme.to_owned(), host: host.to_owned(), access })
+        Ok(Self {
+            bucket: bucket.to_owned(),
+            prefix,
+            scheme: scheme.to_owned(),
+            host: host.to_owned(),
+            access,
+            protection: Protection::default(),
+        })
     }
 }
 

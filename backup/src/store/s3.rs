@@ -1,18 +1,27 @@
 //! Keeps backup files below a prefix of an S3 bucket.
 
+mod protection;
+
+use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::NodeId;
+use cairn_core::lock::Mutex;
+use cairn_core::{NodeId, WallTime};
 use cairn_http_client::Reach;
 use cairn_s3_client::xml::Element;
-use cairn_s3_client::{RemoteBucket, Request, S3Access, S3Client};
+use cairn_s3_client::{ListQuery, RemoteBucket, Request, S3Access, S3Client};
 use futures::future::BoxFuture;
-use http::Method;
+use http::{Method, Response};
+use tokio::time::Instant;
 
-use super::{BackupStore, FILE_BYTES_MAX, FILES_MAX, LocationError, S3Location, StoreContext, StoreError};
-use crate::name::FileName;
+use super::{
+    BackupStore, ExternalStore, FILE_BYTES_MAX, FILES_MAX, ListedPack, LocationError, S3Location, StoreContext,
+    StoreError,
+};
+use crate::name::{FileName, LABEL_NAME, PACK_DIRECTORY, parse_pack_name};
 
 /// Shorter than the repository's timeout, whose message does not name the location.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(55);
@@ -24,6 +33,10 @@ const PAGES_MAX: usize = FILES_MAX / 100;
 pub struct S3Store {
     location: S3Location,
     bucket: RemoteBucket,
+    /// The last reading of the server's clock.
+    clock: Mutex<Option<(WallTime, Instant)>>,
+    /// A cache of the versions that reads must name.
+    versions: Mutex<BTreeMap<String, String>>,
 }
 
 impl S3Store {
@@ -38,7 +51,12 @@ impl S3Store {
         };
         let client = S3Client::new(&format!("{scheme}://{host}"), access, Reach::Any, context.clock.clone());
         let client = client.map_err(|error| LocationError::Authority(error.to_string()))?;
-        Ok(Self { location: location.clone(), bucket: client.bucket(&bucket) })
+        Ok(Self {
+            location: location.clone(),
+            bucket: client.bucket(&bucket),
+            clock: Mutex::default(),
+            versions: Mutex::default(),
+        })
     }
 
     /// If the server is Cairn, the node that responds. It begins the extended request id.
@@ -50,19 +68,34 @@ impl S3Store {
     }
 
     fn file_request(&self, method: Method, name: &str) -> Request {
-        self.bucket.object_request(method, &format!("{}{name}", self.location.prefix))
+        self.bucket.object_request(method, &self.key(name))
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}{name}", self.location.prefix)
+    }
+
+    async fn read_request(&self, method: Method, name: &str) -> Result<Request, StoreError> {
+        Ok(self.file_request(method, name).query_if("versionId", self.version_to_read(name).await?))
     }
 
     /// Returns the body of a successful response. `file` names the file that the request expects to exist.
     async fn send(&self, request: Request, file: Option<&str>) -> Result<Bytes, StoreError> {
-        let error = match self.bucket.client().send(request.timeout(REQUEST_TIMEOUT)).await {
-            Ok(response) => return Ok(response.into_body()),
+        self.exchange(request.timeout(REQUEST_TIMEOUT), file).await.map(Response::into_body)
+    }
+
+    /// Like [`Self::send`], with a timeout that grows with the size.
+    async fn exchange(&self, request: Request, file: Option<&str>) -> Result<Response<Bytes>, StoreError> {
+        let error = match self.bucket.client().send(request).await {
+            Ok(response) => return Ok(response),
             Err(error) => error,
         };
         Err(match (error.code.as_str(), file) {
             // The status alone does not prove that a file is missing: any web server may respond with 404.
-            ("NoSuchKey", Some(name)) => StoreError::NotFound(name.to_owned()),
-            (_, Some(name)) if error.is_too_large => StoreError::Unreadable(format!("backup file {name}: {error}")),
+            ("NoSuchKey" | "NoSuchVersion", Some(name)) => StoreError::NotFound(name.to_owned()),
+            (code, Some(name)) if error.is_too_large || code == "InvalidRange" => {
+                StoreError::Unreadable(format!("backup file {name}: {error}"))
+            }
             ("AccessDenied", _) => self.unavailable(format_args!(
                 "{error}; the credentials must allow listing, reading, writing and deleting objects"
             )),
@@ -105,12 +138,24 @@ impl S3Store {
 
 impl BackupStore for S3Store {
     fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
-        let request = self.file_request(Method::PUT, name).signed_body(contents);
-        Box::pin(async move { self.send(request, None).await.map(drop) })
+        Box::pin(async move {
+            self.require_writable()?;
+            let lock = self.lock_headers(name).await?;
+            let is_locked = !lock.is_empty();
+            let request = self.file_request(Method::PUT, name).headers(lock);
+            if name.starts_with(PACK_DIRECTORY) {
+                return self.exchange(request.body(contents), None).await.map(drop);
+            }
+            // Object Lock requires Content-MD5.
+            self.send(if is_locked { request.body(contents) } else { request.signed_body(contents) }, None).await?;
+            if is_locked && name == LABEL_NAME { self.require_locked(name).await } else { Ok(()) }
+        })
     }
 
     fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Bytes, StoreError>> {
-        Box::pin(self.send(self.file_request(Method::GET, name).download(FILE_BYTES_MAX), Some(name)))
+        Box::pin(async move {
+            self.send(self.read_request(Method::GET, name).await?.download(FILE_BYTES_MAX), Some(name)).await
+        })
     }
 
     fn list(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
@@ -119,6 +164,9 @@ impl BackupStore for S3Store {
 
     fn list_prefix(&self, prefix: &'static str) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
         Box::pin(async move {
+            if self.location.protection.as_of.is_some() {
+                return self.list_past(prefix).await;
+            }
             let mut files = Vec::new();
             let mut token = None;
             for _ in 0..PAGES_MAX {
@@ -136,6 +184,7 @@ impl BackupStore for S3Store {
     fn delete<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
             for name in names {
+                self.require_writable()?;
                 // Some servers report a missing key, unlike AWS.
                 match self.send(self.file_request(Method::DELETE, name), Some(name)).await {
                     Ok(_) | Err(StoreError::NotFound(_)) => {}
@@ -144,5 +193,60 @@ impl BackupStore for S3Store {
             }
             Ok(())
         })
+    }
+
+    fn as_external(&self) -> Option<&dyn ExternalStore> {
+        Some(self)
+    }
+}
+
+impl ExternalStore for S3Store {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, StoreError>> {
+        Box::pin(async move {
+            let request = self.read_request(Method::GET, name).await?.download(range.end - range.start);
+            let request = request.headers([("range", format!("bytes={}-{}", range.start, range.end - 1))]);
+            self.exchange(request, Some(name)).await.map(Response::into_body)
+        })
+    }
+
+    fn list_packs<'a>(&'a self, after: Option<&'a str>) -> BoxFuture<'a, Result<Vec<ListedPack>, StoreError>> {
+        Box::pin(async move {
+            if self.is_protected() {
+                return self.list_original_packs(after).await;
+            }
+            let prefix = &self.key(&format!("{PACK_DIRECTORY}/"));
+            let after = after.map(|name| self.key(name));
+            let mut token = None;
+            loop {
+                let query = ListQuery {
+                    prefix,
+                    start_after: after.as_deref(),
+                    token: token.as_deref(),
+                    ..ListQuery::default()
+                };
+                let page = self.bucket.list(query).await.map_err(|error| self.unavailable(error))?;
+                let files = page
+                    .objects
+                    .iter()
+                    .filter_map(|it| parse_pack_name(it.key.strip_prefix(&self.location.prefix)?, it.size));
+                let packs: Vec<_> = files.map(|file| ListedPack { file, is_deleted: false }).collect();
+                token = page.next;
+                if token.is_none() || !packs.is_empty() {
+                    return Ok(packs);
+                }
+            }
+        })
+    }
+
+    fn age<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
+        Box::pin(self.file_age(name))
+    }
+
+    fn time(&self) -> BoxFuture<'_, Result<WallTime, StoreError>> {
+        Box::pin(self.server_time())
+    }
+
+    fn renew_lock<'a>(&'a self, name: &'a str, until: WallTime) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(self.extend_retention(name, until))
     }
 }

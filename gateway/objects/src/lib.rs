@@ -39,7 +39,7 @@ pub use lookup::{ObjectVersion, format_version_id};
 pub use manifest::{PendingManifest, UploadRef};
 pub use outcome::last_or_first_rejection;
 pub use packer::PACKED_BYTES_MAX;
-pub use read::{ObjectBody, ObjectReader, ObjectStream, ReadAborted, ReadSource};
+pub use read::{ObjectBody, ObjectReader, ObjectStream, PackReadError, PackReader, ReadAborted, ReadSource};
 pub use store::{ObjectStore, StoreConfig};
 pub use upload::{ByteStream, FinishedUpload, TrailerSource, UploadBody};
 pub use write::Stored;

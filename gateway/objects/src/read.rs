@@ -12,6 +12,7 @@
 //! A failure after the first byte aborts the connection. A read never returns wrong bytes or a truncated success
 //! (invariant 2).
 
+mod backup;
 mod window;
 
 use core::future::poll_fn;
@@ -19,6 +20,7 @@ use core::ops::Range;
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -37,6 +39,7 @@ use futures::Stream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 
+pub use self::backup::{PackReadError, PackReader};
 use self::window::Window;
 use crate::budget::{MemoryBudget, Reservation};
 use crate::compression::{self, InvalidFrame};
@@ -106,6 +109,7 @@ pub struct ObjectReader {
     pub stripes: StripeReader,
     pub pool: CodingPool,
     pub budget: MemoryBudget,
+    pub packs: Arc<OnceLock<Box<dyn PackReader>>>,
 }
 
 /// Bytes together with their reservation, which is released once they have been sent.
@@ -217,20 +221,44 @@ impl ObjectReader {
         location: &LocatedRange,
         range: Range<u64>,
     ) -> Result<Vec<Bytes>, ObjectError> {
-        match self.read_stored(location, &range).await {
-            Err(error) if error.may_have_moved() => Box::pin(self.reread_moved(source, range, error)).await,
+        match self.read_stored(&source.view, location, &range).await {
+            Err(ObjectError::Unreadable(error)) => Box::pin(self.read_elsewhere(source, location, range, error)).await,
             stored => self.decode(source, location, &range, stored?).await,
         }
     }
 
-    /// Reads the stored bytes that are needed for a range within one location.
-    async fn read_stored(&self, location: &LocatedRange, range: &Range<u64>) -> Result<Vec<Bytes>, ReadStripeError> {
+    /// Reads a range whose stripe has failed: from where it has moved, or else from the backup.
+    async fn read_elsewhere(
+        &self,
+        source: &ReadSource,
+        location: &LocatedRange,
+        range: Range<u64>,
+        error: ReadStripeError,
+    ) -> Result<Vec<Bytes>, ObjectError> {
+        let moved = if error.may_have_moved() {
+            self.reread_moved(source, range.clone(), error).await
+        } else {
+            Err(error.into())
+        };
+        let Err(local @ ObjectError::Unreadable(_)) = moved else { return moved };
+        let stored = self.read_copy(&source.view, location, &range, Some(local)).await?;
+        self.decode(source, location, &range, stored).await
+    }
+
+    /// Reads the stored bytes that are needed for a range within one location of this view.
+    async fn read_stored(
+        &self,
+        view: &View,
+        location: &LocatedRange,
+        range: &Range<u64>,
+    ) -> Result<Vec<Bytes>, ObjectError> {
         let Range { start, end } = location.in_place(range);
         match &location.place {
             LocatedPlace::Inline(bytes) => Ok(vec![bytes.slice(start as usize..end as usize)]),
             LocatedPlace::Stripe { id, row, offset } => {
-                self.stripes.read(&placement_of(*id, row), offset + start..offset + end).await
+                Ok(self.stripes.read(&placement_of(*id, row), offset + start..offset + end).await?)
             }
+            LocatedPlace::Remote => Box::pin(self.read_copy(view, location, range, None)).await,
         }
     }
 
@@ -295,7 +323,7 @@ impl ObjectReader {
             let Ok(locations) = locate(&fresh, &source.content, at..range.end) else { return Err(error.into()) };
             for location in locations {
                 let end = at + u64::from(location.length);
-                let stored = self.read_stored(&location, &(at..end)).await?;
+                let stored = self.read_stored(&fresh, &location, &(at..end)).await?;
                 parts.extend(self.decode(source, &location, &(at..end), stored).await?);
                 at = end;
             }

@@ -32,6 +32,7 @@ pub fn matches_profile<S: RowSource + ?Sized>(
         let has_enough_parity = match &place.place {
             // Inline extents are later packed according to their profile.
             LocatedPlace::Inline(_) => true,
+            LocatedPlace::Remote => false,
             LocatedPlace::Stripe { row, .. } => row.shape.geometry.tolerance() >= required.tolerance(),
         };
         has_enough_parity && place.profile == profile
@@ -128,7 +129,7 @@ mod tests {
             }
         };
         let extent = ExtentId { write, ordinal: 0 };
-        put(rows, &extent, &ExtentRow { place, length: 10, references: 1, profile, frames: None });
+        put(rows, &extent, &ExtentRow { place, length: 10, references: 1, profile, frames: None, copy: None });
         ExtentRange { extent, offset: 0, length: 10 }
     }
 
@@ -139,7 +140,12 @@ mod tests {
             put(
                 &mut rows,
                 &id,
-                &ProfileRow { class: class.into(), geometry: geometry.parse().unwrap(), drive_class: None },
+                &ProfileRow {
+                    class: class.into(),
+                    geometry: geometry.parse().unwrap(),
+                    drive_class: None,
+                    remote: None,
+                },
             );
         }
         let content = Content::Ranges(vec![

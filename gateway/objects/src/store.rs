@@ -28,7 +28,7 @@ use crate::error::ObjectError;
 use crate::in_flight::InFlight;
 use crate::large::pace::EXTENT_BYTES_MIN;
 use crate::packer::{self, Packer, VerifiedObject};
-use crate::read::{ObjectBody, ObjectReader, ReadSource};
+use crate::read::{ObjectBody, ObjectReader, PackReader, ReadSource};
 use crate::upload::UploadBody;
 use crate::write::{self, Stored};
 
@@ -81,8 +81,13 @@ impl ObjectStore {
             extent_bytes_max: config.extent_bytes_max.clamp(EXTENT_BYTES_MIN, EXTENT_BYTES_MAX),
             data_keys: KeyManager::new(config.master_keys, entropy),
             in_flight: InFlight::default(),
-            reader: ObjectReader { client, stripes: reader, pool, budget: config.read_budget },
+            reader: ObjectReader { client, stripes: reader, pool, budget: config.read_budget, packs: Arc::default() },
         }
+    }
+
+    /// Lets reads use the external backup. Only the first call has an effect.
+    pub fn set_pack_reader(&self, reader: Box<dyn PackReader>) {
+        self.reader.packs.get_or_init(|| reader);
     }
 
     /// Stores and commits a body. `entry` builds the object or part from the body's size, ETag and checksum.

@@ -110,7 +110,13 @@ async fn read_ahead_is_charged_to_reader() {
 
     let (budget, pool) = (MemoryBudget::new(TOTAL, Duration::from_secs(60)), CodingPool::inline());
     let stripes = StripeReader::new(Arc::clone(&server.drives.drives), pool.clone(), server.faults.clone());
-    let reader = ObjectReader { client: server.metadata.clone(), stripes, pool, budget: budget.clone() };
+    let reader = ObjectReader {
+        client: server.metadata.clone(),
+        stripes,
+        pool,
+        budget: budget.clone(),
+        packs: Default::default(),
+    };
     let held = || TOTAL - budget.free();
     let reading = async {
         transfer::set_share(Share::new(1, 1));

@@ -53,7 +53,7 @@ impl Fixture {
     fn reader(&self, drives: &Arc<Drives>) -> ObjectReader {
         let (client, pool) = (self.server.metadata.clone(), CodingPool::inline());
         let stripes = StripeReader::new(Arc::clone(drives), pool.clone(), self.server.faults.clone());
-        ObjectReader { client, stripes, pool, budget: self.budget.clone() }
+        ObjectReader { client, stripes, pool, budget: self.budget.clone(), packs: Default::default() }
     }
 
     fn local_reader(&self) -> ObjectReader {

@@ -80,6 +80,19 @@ jobs! {
     EXTERNAL_BACKUP: "external-backup", "Backs up the metadata to a directory or an S3 server" {
         cannot_pause: Some("garbage collection would wait for it; use `cairn backup disable`"), protects_data: true
     }
+    DATA_BACKUP: "data-backup", "Copies object data to the external backup, and makes its restore points" {
+        cannot_pause: Some("deleted data would be kept for it; use `cairn backup enable` with `--rate` or `--no-data`"),
+        waits_for_recovery: true, protects_data: true
+    }
+    BACKUP_MAINTENANCE: "backup-maintenance", "Checks, rewrites and deletes the object data in the external backup" {
+        waits_for_recovery: true
+    }
+    BACKUP_LOCK: "backup-lock", "Renews the Object Lock on the files of the external backup" {
+        waits_for_recovery: true, protects_data: true
+    }
+    BACKUP_HEALING: "backup-healing", "Fetches the data that the drives have lost from the external backup" {
+        repair_pause: RepairPause::Stops, protects_data: true
+    }
     PACKING: "packing", "Moves small objects from the metadata into stripes" {
         repair_pause: RepairPause::MovesNoData
     }

@@ -11,6 +11,7 @@ use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow};
 use cairn_state_machine::rows::object::{Content, ExtentRange};
+use cairn_state_machine::rows::pack::PackPosition;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{RowError, RowSource};
@@ -29,6 +30,8 @@ pub struct LocatedRange {
     pub place: LocatedPlace,
     /// `None` if the extent is not compressed.
     pub frames: Option<Arc<Frames>>,
+    /// The copy of the whole extent in the external backup.
+    pub copy: Option<PackPosition>,
 }
 
 impl LocatedRange {
@@ -63,6 +66,8 @@ pub enum LocatedPlace {
         /// The offset in the stripe's data.
         offset: u64,
     },
+    /// Only in the external backup.
+    Remote,
 }
 
 /// Returns up to `limit` consecutive locations, beginning at the start of `range`. To get more, call again from where
@@ -196,7 +201,10 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
             Some(frames) if frames.is_valid_for(extent.length) => 0..extent.length,
             Some(_) => return Err(corrupt("the frames do not match the extent")),
         };
+        let copy = extent.packed();
         let place = match extent.place {
+            ExtentPlace::Remote if copy.is_none() => return Err(corrupt("the remote extent has no copy")),
+            ExtentPlace::Remote => LocatedPlace::Remote,
             ExtentPlace::Inline { bytes, hash } => {
                 let bytes = Bytes::from(Vec::from(bytes));
                 // No block checksum covers inline data, so verify its own hash (invariant 2).
@@ -215,7 +223,16 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
             }
         };
         let (profile, frames) = (extent.profile, extent.frames.map(Arc::new));
-        Ok(LocatedRange { object_offset, length, extent: range.extent, extent_offset: start, profile, place, frames })
+        Ok(LocatedRange {
+            object_offset,
+            length,
+            extent: range.extent,
+            extent_offset: start,
+            profile,
+            place,
+            frames,
+            copy,
+        })
     }
 }
 

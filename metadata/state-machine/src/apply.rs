@@ -32,6 +32,7 @@ mod manifest;
 mod member;
 mod migration;
 mod object;
+mod pack;
 mod profile;
 mod quarantine;
 mod quota;
@@ -102,7 +103,7 @@ pub fn apply(rows: &dyn RowSource, index: LogIndex, batch: &Batch) -> Result<App
     if batch.machine_version == 0 || batch.machine_version > STATE_MACHINE_VERSION {
         return Err(ApplyError::UnsupportedVersion { index, found: batch.machine_version });
     }
-    let mut transaction = Transaction::new(rows);
+    let mut transaction = Transaction::for_entry(rows, batch);
     let mut outcomes = Vec::with_capacity(batch.proposals.len());
     let mut ordinal = 0;
     for proposal in &batch.proposals {
@@ -133,7 +134,7 @@ pub fn measure_first_operation(
     batch: &Batch,
 ) -> Result<(Applied, (usize, usize)), RowError> {
     let proposal = &batch.proposals[0];
-    let mut transaction = Transaction::new(rows);
+    let mut transaction = Transaction::for_entry(rows, batch);
     let mut context = Context::new(index, batch, proposal, 0);
     let outcome = apply_operation(&mut transaction, &mut context, &proposal.operations[0])?;
     let touched = transaction.touched();

@@ -40,6 +40,7 @@ use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, Manif
 use crate::rows::migration::MigrationRow;
 use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
+use crate::rows::pack::{CopyLedgerRow, CopyQueueRow, ExtentCopy, PackRow, PackTotals};
 use crate::rows::profile::{ProfileId, ProfileLedgerRow};
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
 use crate::rows::target::TargetRow;
@@ -90,6 +91,10 @@ enum Item {
     Manifest(ManifestId),
     Extents(StripeId),
     Bytes(StripeId),
+    Copied(StripeId),
+    Queued(ExtentId),
+    PackBytes(WriteId),
+    RemoteBytes(WriteId),
 }
 
 impl Item {
@@ -100,6 +105,10 @@ impl Item {
             Self::Manifest(ManifestId(write)) => (1, write, 0),
             Self::Extents(StripeId(write)) => (2, write, 0),
             Self::Bytes(StripeId(write)) => (3, write, 0),
+            Self::Copied(StripeId(write)) => (4, write, 0),
+            Self::Queued(extent) => (5, extent.write, extent.ordinal),
+            Self::PackBytes(pack) => (6, pack, 0),
+            Self::RemoteBytes(pack) => (7, pack, 0),
         };
         bytes[0] = tag;
         bytes[1..3].copy_from_slice(&u16::to_be_bytes(ordinal));
@@ -116,6 +125,10 @@ impl fmt::Display for Item {
             Self::Manifest(ManifestId(manifest)) => write!(f, "references to manifest {manifest}"),
             Self::Extents(stripe) => write!(f, "extents in stripe {stripe}"),
             Self::Bytes(stripe) => write!(f, "live bytes in stripe {stripe}"),
+            Self::Copied(stripe) => write!(f, "copied extents in stripe {stripe}"),
+            Self::Queued(extent) => write!(f, "queue rows of extent {extent}"),
+            Self::PackBytes(pack) => write!(f, "live bytes in pack {pack}"),
+            Self::RemoteBytes(pack) => write!(f, "remote bytes in pack {pack}"),
         }
     }
 }
@@ -169,9 +182,18 @@ struct Ledger {
     entities: BTreeMap<EntityId, [u64; 6]>,
     inline: InlineLedgerRow,
     compression: CompressionLedgerRow,
+    copies: CopyCounts,
     histories: BTreeMap<BucketId, HistoryLedger>,
     users_of_targets: BTreeMap<String, u32>,
     failures: BTreeMap<(BucketId, String), u32>,
+}
+
+/// The counters of a [`CopyLedgerRow`].
+#[derive(Debug, Default, PartialEq)]
+struct CopyCounts {
+    totals: PackTotals,
+    queued_bytes: u64,
+    kept_bytes: u64,
 }
 
 /// The counters of a [`HistoryRow`].
@@ -315,6 +337,27 @@ impl Audit {
             let (id, row) = (StripeLiveRow::parse_key(key)?, StripeLiveRow::decode(key, value)?);
             self.tally(Item::Extents(id), u64::from(row.extents), 0);
             self.tally(Item::Bytes(id), row.bytes, 0);
+            self.tally(Item::Copied(id), row.copied.unwrap_or(0).into(), 0);
+            Ok(())
+        } else if is(Table::Pack) {
+            let row = PackRow::decode(key, value)?;
+            self.tally(Item::PackBytes(row.file.id), row.live_bytes, 0);
+            self.tally(Item::RemoteBytes(row.file.id), row.remote_bytes, 0);
+            if self.is_summing() {
+                self.counted.copies.totals.accumulate(PackTotals::of(&row));
+            }
+            Ok(())
+        } else if is(Table::CopyQueue) {
+            let (_, extent) = CopyQueueRow::parse_key(key)?;
+            let is_kept = CopyQueueRow::decode(key, value)?.is_kept;
+            self.tally(Item::Queued(extent), 0, 1);
+            self.tally(Item::Extent(extent), 0, is_kept.into());
+            if is_kept && self.is_summing() {
+                self.counted
+                    .copies
+                    .kept_bytes
+                    .accumulate(ExtentRow::get(rows, &extent)?.map_or(0, |row| row.length.into()));
+            }
             Ok(())
         } else if self.is_summing() {
             self.ledger_row(key, value)
@@ -390,6 +433,9 @@ impl Audit {
             self.recorded.inline = InlineLedgerRow::decode(key, value)?;
         } else if is(Table::CompressionLedger) {
             self.recorded.compression = CompressionLedgerRow::decode(key, value)?;
+        } else if is(Table::CopyLedger) {
+            let CopyLedgerRow { totals, queued_bytes, kept_bytes, .. } = CopyLedgerRow::decode(key, value)?;
+            self.recorded.copies = CopyCounts { totals, queued_bytes, kept_bytes };
         } else if is(Table::History) {
             let id = HistoryRow::parse_key(key)?;
             let HistoryRow { past_bytes, change_bytes, snapshots, pins, .. } = HistoryRow::decode(key, value)?;
@@ -483,11 +529,24 @@ impl Audit {
                 self.counted.inline.extents.accumulate(1);
                 self.counted.inline.bytes.accumulate(u64::from(row.length));
             }
-            ExtentPlace::Inline { .. } => {}
+            ExtentPlace::Inline { .. } | ExtentPlace::Remote => {}
             ExtentPlace::Stripe { stripe, .. } => {
                 self.tally(Item::Extents(stripe), 0, 1);
                 self.tally(Item::Bytes(stripe), 0, u64::from(row.length));
+                row.packed().iter().for_each(|_| self.tally(Item::Copied(stripe), 0, 1));
             }
+        }
+        match row.copy {
+            Some(ExtentCopy::Queued(_)) => {
+                self.tally(Item::Queued(id), 1, 0);
+                let bytes = if self.is_summing() { row.length.into() } else { 0 };
+                self.counted.copies.queued_bytes.accumulate(bytes);
+            }
+            Some(ExtentCopy::Packed(position)) => {
+                self.tally(Item::PackBytes(position.pack), 0, row.length.into());
+                self.tally(Item::RemoteBytes(position.pack), 0, row.remote_bytes());
+            }
+            None => {}
         }
         if let Some(compressed) = CompressionLedgerRow::of(row).filter(|_| self.is_summing()) {
             self.counted.compression.accumulate(compressed);
@@ -599,6 +658,10 @@ impl Audit {
         if self.counted.compression != self.recorded.compression {
             let [recorded, counted] = [&self.recorded, &self.counted].map(|ledger| format!("{:?}", ledger.compression));
             found.push(("compressed extents".into(), recorded, counted));
+        }
+        if self.counted.copies != self.recorded.copies {
+            let [recorded, counted] = [&self.recorded, &self.counted].map(|ledger| format!("{:?}", ledger.copies));
+            found.push(("copies in the backup".into(), recorded, counted));
         }
         for (subject, recorded, counted) in found {
             self.report(subject, recorded, counted);

@@ -11,6 +11,7 @@ mod identity;
 mod ledgers;
 mod loaded;
 mod migration;
+mod packs;
 mod sessions;
 mod stripes;
 mod uploads;
@@ -66,6 +67,8 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "history_usage_balances", invariant: 11, run: history::history_usage_balances },
     Checker { name: "inline_ledger_balances", invariant: 11, run: ledgers::inline_ledger_balances },
     Checker { name: "compression_ledger_balances", invariant: 11, run: ledgers::compression_ledger_balances },
+    Checker { name: "packs_balance", invariant: 11, run: packs::packs_balance },
+    Checker { name: "copy_queue_balances", invariant: 11, run: packs::copy_queue_balances },
     Checker { name: "drive_ledgers_balance", invariant: 11, run: ledgers::drive_ledgers_balance },
     Checker { name: "profile_ledgers_balance", invariant: 11, run: ledgers::profile_ledgers_balance },
     Checker { name: "upload_ledgers_balance", invariant: 11, run: uploads::upload_ledgers_balance },

@@ -96,6 +96,11 @@ pub enum Table {
     /// The files of the backup on the cluster's own drives.
     BackupFile = 0x71,
     Recovery = 0x72,
+    /// The files with object data at the location of the external backup.
+    Pack = 0x73,
+    /// The extents that await their upload.
+    CopyQueue = 0x74,
+    CopyLedger = 0x75,
     /// The settings and state of each bucket's history and change feed.
     History = 0x80,
     /// The former rows of `Object` and `OlderVersion`.
@@ -210,11 +215,34 @@ pub trait Row: Sized {
     fn scan<S: RowSource + ?Sized>(
         rows: &S,
         prefix: &[u8],
+        visit: impl FnMut(Self::Key, Self) -> ControlFlow<()>,
+    ) -> Result<(), RowError> {
+        Self::scan_between(rows, prefix, prefix_end(prefix).as_deref(), visit)
+    }
+
+    /// Like [`Self::scan`], from a key to the end of the table.
+    fn scan_from<S: RowSource + ?Sized>(
+        rows: &S,
+        from: &[u8],
+        visit: impl FnMut(Self::Key, Self) -> ControlFlow<()>,
+    ) -> Result<(), RowError> {
+        Self::scan_between(rows, from, Some(&table_end(Self::TABLE)), visit)
+    }
+
+    /// The lower bound of the keys after this one, or of all keys.
+    fn successor(key: Option<&Self::Key>) -> Vec<u8> {
+        key.map_or_else(|| vec![Self::TABLE as u8], |key| [&Self::lookup_key(key)[..], &[0]].concat())
+    }
+
+    fn scan_between<S: RowSource + ?Sized>(
+        rows: &S,
+        from: &[u8],
+        to: Option<&[u8]>,
         mut visit: impl FnMut(Self::Key, Self) -> ControlFlow<()>,
     ) -> Result<(), RowError> {
-        assert_eq!(prefix.first(), Some(&(Self::TABLE as u8)), "the scan prefix must start with the table byte");
+        assert_eq!(from.first(), Some(&(Self::TABLE as u8)), "the scan prefix must start with the table byte");
         let mut failure = None;
-        rows.scan(prefix, prefix_end(prefix).as_deref(), &mut |key, value| match Self::parse_key(key)
+        rows.scan(from, to, &mut |key, value| match Self::parse_key(key)
             .and_then(|parsed| Ok((parsed, Self::decode(key, value)?)))
         {
             Ok((key, row)) => visit(key, row),

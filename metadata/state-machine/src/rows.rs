@@ -29,6 +29,7 @@ pub mod migration;
 pub mod notification;
 pub mod object;
 pub mod owner;
+pub mod pack;
 pub mod profile;
 pub mod quarantine;
 pub mod recovery;

@@ -8,21 +8,24 @@ use std::sync::Arc;
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::backup::{self as api, BackupContents, BackupRange, BackupRequest, Backups};
 use cairn_admin_api::format::backup::name;
-use cairn_backup::{BackupError, Repository};
+use cairn_backup::{BackupError, DataPoint, Repository};
 use cairn_core::{Clock, Entropy};
 use cairn_jobs::Jobs;
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::BackupChange;
-use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, LogPoint};
+use cairn_state_machine::rows::pack::CopyLedgerRow;
 
 use super::AdminDeps;
 use super::error::{Result, commit, conflict, unavailable};
 use super::node::NodeDirectory;
+use super::status::StatusService;
 use super::status::backup::{self as status, point};
 use crate::backup::BackupAccess;
 
 pub(super) struct BackupService {
     jobs: Jobs,
+    status: Arc<StatusService>,
     access: Arc<BackupAccess>,
     nodes: NodeDirectory,
     clock: Arc<dyn Clock>,
@@ -31,8 +34,9 @@ pub(super) struct BackupService {
 }
 
 impl BackupService {
-    pub(super) fn new(deps: &AdminDeps) -> Self {
+    pub(super) fn new(deps: &AdminDeps, status: Arc<StatusService>) -> Self {
         Self {
+            status,
             jobs: deps.jobs.clone(),
             access: deps.backups.clone(),
             nodes: NodeDirectory::new(deps),
@@ -57,6 +61,21 @@ impl BackupService {
         Ok((repository, row))
     }
 
+    /// Why data depends on the external backup, and how to end that.
+    async fn sole_copy(&self) -> Result<Option<&'static str>> {
+        let totals = CopyLedgerRow::read(&self.nodes.client.read().await?)?.totals;
+        if totals.remote_bytes > 0 {
+            return Ok(Some(
+                "it has the only copy of the data in remote storage classes: delete those objects, or move them back with a lifecycle transition to STANDARD",
+            ));
+        }
+        if totals.live_bytes == totals.lost_bytes {
+            return Ok(None);
+        }
+        let margin = self.status.cluster().await?.verdict().data.drives;
+        Ok((margin < Some(0)).then_some("it may have the only copy of some data: wait until `cairn status` shows that the drives have it all, and delete what `cairn unreadable` lists"))
+    }
+
     async fn change(&self, change: BackupChange) -> Result<Empty> {
         commit(&self.nodes.client, vec![Operation::Backup(change)]).await.map(|()| Empty {})
     }
@@ -74,7 +93,12 @@ pub(super) async fn enable_drives(service: Arc<BackupService>, _: Empty) -> Resu
 pub(super) async fn disable(service: Arc<BackupService>, BackupRequest { target }: BackupRequest) -> Result<Empty> {
     let change = match target {
         api::BackupTarget::Drives => BackupChange::SetDrives(false),
-        api::BackupTarget::External => BackupChange::SetExternal(None),
+        api::BackupTarget::External => {
+            if let Some(reason) = service.sole_copy().await? {
+                return Err(conflict(format_args!("the external backup cannot be disabled, because {reason}")));
+            }
+            BackupChange::SetExternal(None)
+        }
     };
     service.change(change).await
 }
@@ -89,6 +113,20 @@ pub(super) async fn list(
     }
     let ranges = catalog.ranges().into_iter();
     let ranges = ranges.map(|it| BackupRange { timeline: it.timeline.0, first: point(it.first), last: point(it.last) });
-    let (files, bytes) = (catalog.file_count() as u64, catalog.bytes());
-    Ok(BackupContents { target, files, bytes, ranges: ranges.collect(), problems: catalog.problems })
+    let ledger = match target {
+        api::BackupTarget::External => CopyLedgerRow::read(&service.nodes.client.read().await?)?,
+        api::BackupTarget::Drives => CopyLedgerRow::default(),
+    };
+    let mut points = catalog.points();
+    points.retain(|point| point.is_complete && Some(point.index) > ledger.last_loss);
+    let position = |it: &DataPoint| point(LogPoint { index: it.index, time: it.time });
+    let range = |points: &[DataPoint]| BackupRange {
+        timeline: points[0].timeline.0,
+        first: position(&points[0]),
+        last: position(&points[points.len() - 1]),
+    };
+    let data_ranges = points.chunk_by(|one, next| one.timeline == next.timeline).map(range).collect();
+    let files = catalog.file_count() as u64 + ledger.totals.packs;
+    let bytes = catalog.bytes() + ledger.totals.file_bytes;
+    Ok(BackupContents { target, files, bytes, ranges: ranges.collect(), data_ranges, problems: catalog.problems })
 }

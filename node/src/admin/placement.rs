@@ -81,7 +81,7 @@ fn locate(
             let row = ExtentRow::get(rows, &id)?;
             let row = row.ok_or_else(|| not_found(format!("there is no extent {id}")))?;
             let stripe = match row.place {
-                ExtentPlace::Inline { .. } => None,
+                ExtentPlace::Inline { .. } | ExtentPlace::Remote => None,
                 ExtentPlace::Stripe { stripe, offset } => Some((stripe, offset)),
             };
             let (extent, locations) = locator.extent(id, 0, row.length, stripe)?;
@@ -97,7 +97,7 @@ fn locate(
             let found = query::locate(rows, content, request.from..attributes.size, EXTENTS_MAX)?;
             for place in found {
                 let stripe = match &place.place {
-                    LocatedPlace::Inline(_) => None,
+                    LocatedPlace::Inline(_) | LocatedPlace::Remote => None,
                     LocatedPlace::Stripe { id, offset, .. } => Some((*id, *offset)),
                 };
                 let (extent, locations) = locator.extent(place.extent, place.object_offset, place.length, stripe)?;
@@ -112,7 +112,7 @@ fn locate(
                 key: key.as_str().to_owned(),
                 version: cairn_objects::format_version_id(version.version, version.null),
                 bytes: attributes.size,
-                profile: profile.geometry.to_string(),
+                profile: if profile.is_remote() { "remote".to_owned() } else { profile.geometry.to_string() },
                 class: profile.class,
             });
         }
@@ -155,6 +155,8 @@ impl<R: RowSource> Locator<'_, R> {
     ) -> Result<(Extent, Vec<(DriveId, ChunkName)>), RowError> {
         let row = ExtentRow::get(self.rows, &id)?;
         let compressed_length = row.as_ref().filter(|row| row.frames.is_some()).map(|row| u64::from(row.length));
+        let pack = row.as_ref().and_then(ExtentRow::packed).map(|position| position.row(self.rows)).transpose()?;
+        let pack = pack.map(|pack| cairn_backup::pack_name(&pack.file));
         let references = row.map_or(0, |row| row.references);
         let (stripe, locations) = match stripe {
             None => (None, Vec::new()),
@@ -168,13 +170,21 @@ impl<R: RowSource> Locator<'_, R> {
             }
         };
         Ok((
-            Extent { id: id.to_string(), offset, length: u64::from(length), compressed_length, references, stripe },
+            Extent {
+                id: id.to_string(),
+                offset,
+                length: u64::from(length),
+                compressed_length,
+                references,
+                stripe,
+                pack,
+            },
             locations,
         ))
     }
 
     fn stripe(&self, id: StripeId, row: &StripeRow, offset: u64) -> Result<Stripe, RowError> {
-        let live = StripeLiveRow::get(self.rows, &id)?.unwrap_or(StripeLiveRow { extents: 0, bytes: 0 });
+        let live = StripeLiveRow::get(self.rows, &id)?.unwrap_or(StripeLiveRow { extents: 0, bytes: 0, copied: None });
         let geometry = row.shape.geometry;
         // Only the set of drives matters, not which position is on which drive.
         let ring_drives =

@@ -9,6 +9,7 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::drive::SetDriveClassRequest;
 use cairn_admin_api::api::profile::{
     self as api, ApplyProfileRequest, Profile, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
+    RemoteClassRequest,
 };
 use cairn_core::{Drives, Geometry};
 use cairn_metadata::{Client, View, query};
@@ -16,14 +17,16 @@ use cairn_placement::Layout;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::{ProfileChange, RepairCommand};
 use cairn_state_machine::row::Table;
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile, ConfigKind};
+use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row};
 
 use super::bucket;
-use super::error::{Result, commit, invalid, not_found};
+use super::error::{Result, commit, conflict, invalid, not_found};
 use super::status::{StatusService, classes};
 use crate::drives::names::Names;
 use cairn_admin_api::format::counted;
@@ -70,7 +73,45 @@ pub(super) async fn list(service: Arc<StatusService>, _: Empty) -> Result<Profil
         overhead: geometry.positions() as f64 / geometry.k() as f64,
         usage: usage.remove(class).unwrap_or_default(),
     });
-    Ok(Profiles { profiles: profiles.collect(), buckets, proposed: (!is_current).then(|| recommended.to_string()) })
+    let remote = query::storage_classes(&view)?.into_iter().filter(|(_, row)| row.is_remote());
+    Ok(Profiles {
+        profiles: profiles.collect(),
+        buckets,
+        proposed: (!is_current).then(|| recommended.to_string()),
+        remote_classes: remote.map(|(_, row)| row.class).collect(),
+        remote_bytes: CopyLedgerRow::read(&view)?.totals.remote_bytes,
+    })
+}
+
+pub(super) async fn add_remote(
+    service: Arc<StatusService>,
+    RemoteClassRequest { class }: RemoteClassRequest,
+) -> Result<Profiles> {
+    let view = service.client.read().await?;
+    if !BackupRow::of(&view, BackupTarget::External)?.enabled {
+        return Err(conflict(
+            "a remote storage class keeps its data with the external backup: see `cairn backup enable --help`",
+        ));
+    }
+    let all = query::storage_classes(&view)?;
+    match all.iter().find(|(_, row)| row.class == class) {
+        Some((_, row)) if row.is_remote() => {}
+        Some(_) => {
+            return Err(conflict(format_args!(
+                "{class} is already a storage class on the drives: choose another name"
+            )));
+        }
+        None => {
+            commit(&service.client, vec![Operation::Profile(ProfileChange::AddRemote { id: next_id(&all), class })])
+                .await?
+        }
+    }
+    list(service, Empty {}).await
+}
+
+/// Profiles are never deleted, so ids are never reused.
+fn next_id(all: &[(ProfileId, ProfileRow)]) -> ProfileId {
+    ProfileId(all.last().map_or(0, |(id, _)| id.0 + 1))
 }
 
 pub(super) async fn put(service: Arc<StatusService>, request: PutProfileRequest) -> Result<Profiles> {
@@ -81,9 +122,8 @@ pub(super) async fn put(service: Arc<StatusService>, request: PutProfileRequest)
     }
     let geometry: Geometry = geometry.parse().map_err(|reason| invalid(format_args!("geometry: {reason}")))?;
     let view = client.read().await?;
-    let all = query::profiles(&view)?;
-    // Profiles are never deleted, so ids are never reused.
-    let next = ProfileId(all.last().map_or(0, |(id, _)| id.0 + 1));
+    let all = query::storage_classes(&view)?;
+    let next = next_id(&all);
     let (id, from) =
         all.iter().find(|(_, row)| row.class == class).map_or((next, None), |(id, row)| (*id, Some(row.geometry)));
     let drives = active_drives(&view)?;
@@ -164,7 +204,10 @@ fn active_drives(view: &View) -> Result<usize> {
 }
 
 fn by_class(view: &View, class: &str) -> Result<(ProfileId, ProfileRow)> {
-    let found = query::profiles(view)?.into_iter().find(|(_, row)| row.class == class);
+    let found = query::storage_classes(view)?.into_iter().find(|(_, row)| row.class == class);
+    if found.as_ref().is_some_and(|(_, row)| row.is_remote()) {
+        return Err(invalid(format_args!("{class} is remote, so only a lifecycle transition can move objects to it")));
+    }
     found.ok_or_else(|| not_found(format_args!("there is no storage class {class}: see `cairn profile ls`")))
 }
 

@@ -50,7 +50,7 @@ pub(super) fn build(
     let owners = (client.clone(), deps.local_drives.clone(), deps.cluster_view.clone().map(Arc::new));
     let drainer = Arc::new(drain::Drainer::new(deps, &nodes));
     let audits = Arc::new(audit::Audits::new(deps));
-    let backups = Arc::new(backup::BackupService::new(deps));
+    let backups = Arc::new(backup::BackupService::new(deps, status.clone()));
     let salvager = Arc::new(Salvager::new(client.clone(), deps.drives.clone(), CodingPool::inline()));
     let buckets = history::scope::Deps { client: client.clone(), clock: deps.clock.clone() };
     let (targets, consumers) = ((client.clone(), deps.targets.clone()), (client.clone(), deps.clock.clone()));
@@ -149,6 +149,7 @@ pub(super) fn build(
     routes.add(api::SET_LIMITS, client, limit::set);
     routes.add(api::LIST_PROFILES, status, profile::list);
     routes.add(api::PUT_PROFILE, status, profile::put);
+    routes.add(api::ADD_REMOTE_CLASS, status, profile::add_remote);
     routes.add(api::SET_DRIVE_CLASS, status, profile::set_drive_class);
     routes.add(api::PLAN_PROFILE, &storage, profile::plan);
     routes.add(api::PLAN_STANDARD, status, profile::standard::plan);

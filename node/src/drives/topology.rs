@@ -30,7 +30,7 @@ use cairn_oplog::RecoveryDirectives;
 const OWNER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest drive label that the state machine accepts.
-const PATH_BYTES_MAX: usize = 512;
+pub(crate) const PATH_BYTES_MAX: usize = 512;
 
 /// The drives found do not match the metadata.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +85,7 @@ pub async fn reconcile_standalone(
     for (drive, row) in &registered {
         if DriveLedgerRow::get(&view, drive)?.is_none_or(|ledger| ledger.chunks == 0) {
             empty.insert(*drive);
-        } else if row.state == DriveState::Lost && !present.contains_key(drive) {
+        } else if row.state == DriveState::Lost && !row.is_former() && !present.contains_key(drive) {
             rebuilding.push(format!("{} (drive {drive}, lost earlier and not yet rebuilt)", row.label));
         }
     }
@@ -209,7 +209,7 @@ pub async fn reconcile_member(
     let unused = registered.iter().filter(|(drive, row)| row.state == DriveState::Removed && present.contains(drive));
     notices.extend(unused.map(|(drive, row)| format!("{} (drive {drive}) is no longer used", row.label)));
     let missing = registered.iter().filter(|(drive, row)| {
-        row.node == locked.node() && row.state != DriveState::Removed && !present.contains(drive)
+        row.node == locked.node() && row.state != DriveState::Removed && !row.is_former() && !present.contains(drive)
     });
     notices.extend(missing.map(|(drive, row)| format!("{} (drive {drive}) of this node is missing", row.label)));
     Ok(notices)

@@ -1,4 +1,4 @@
-//! Metrics of the metadata backups. Only `backup_enabled` has a value for a backup that is disabled.
+//! Metrics of the backups. Only `backup_enabled` has a value for a backup that is disabled.
 
 use cairn_admin_api::api::backup::BackupStatus;
 use prometheus_client::registry::Registry;
@@ -32,6 +32,21 @@ pub fn register(registry: &mut Registry, backups: &[BackupStatus]) {
     );
     gauge("backup_window_shortened", "Whether data was freed before it left the restore window", |backup| {
         Some(backup.shortened_to_index.is_some().into())
+    });
+    gauge("backup_data_age_seconds", "Age of the newest point that has all object data", |backup| {
+        backup.data?.age_seconds
+    });
+    gauge("backup_data_seconds_behind", "How long the upload for the next such point has been running", |backup| {
+        Some(backup.data?.behind_seconds)
+    });
+    gauge("backup_data_backlog_bytes", "Object data that awaits its upload", |backup| Some(backup.data?.backlog_bytes));
+    gauge("backup_data_stored_bytes", "Size of the files with object data", |backup| Some(backup.data?.stored_bytes));
+    gauge("backup_data_remote_bytes", "Data in remote storage classes", |backup| Some(backup.data?.remote_bytes));
+    gauge("backup_data_lost_bytes", "Object data whose file is missing or damaged", |backup| {
+        Some(backup.data?.lost_bytes)
+    });
+    gauge("backup_lock_overdue", "Whether the renewal of the Object Lock is late", |backup| {
+        Some(backup.lock?.overdue.into())
     });
     gauge("backup_hold_released", "Whether garbage collection has stopped waiting for a backup", |backup| {
         Some(backup.hold_released.into())

@@ -65,6 +65,7 @@ fn data(registry: &mut Registry, status: &ClusterStatus) {
         "Stripes with less redundancy than their profile requires",
         data.stripes_degraded,
     );
+    gauge(registry, "stripes_in_backup", "Stripes whose data is only in the external backup", data.stripes_in_backup);
     gauge(registry, "stripes_lost", "Stripes that are permanently unreadable", data.stripes_lost);
     let unreachable = "Stripes that are unreadable because drives are unreachable";
     gauge(registry, "stripes_unreachable", unreachable, data.stripes_unreachable);

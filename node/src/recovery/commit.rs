@@ -82,7 +82,7 @@ impl Prepared {
     /// Begins the new generation. Returns a message for each peer in the plan that has not recorded its consent.
     pub async fn commit(self) -> anyhow::Result<Vec<String>> {
         let Self { plan, node, attempt, restored, .. } = self;
-        if plan.drill && !plan.standalone {
+        if plan.drill && (!plan.standalone || node.is_new) {
             node.locked.dirs().iter().chain(&node.others).try_for_each(|dir| drill::mark(dir))?;
         }
         if let Err(error) = Box::pin(write_log(&node, &attempt, restored, &plan.source)).await {
@@ -103,6 +103,9 @@ impl Prepared {
         // A cluster node learns of a newer generation from its peers.
         if plan.standalone && !plan.drill {
             abandoned::mark_recovered(&node.env, &node.locked, generation);
+        }
+        if node.is_new {
+            node.locked.mark_formed()?;
         }
         // The files stay after an error, because a record may have been written.
         attempt.new_generation(&node).commit(record)?;

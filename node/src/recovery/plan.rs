@@ -48,6 +48,10 @@ pub struct Plan {
     pub silent_voters: Vec<String>,
     pub scan: Option<ScanReport>,
     pub dropped: Option<Dropped>,
+    /// Whether the drives were empty.
+    pub new_drives: bool,
+    /// The object data that the backup has for this index, if the recovery relies on it.
+    pub data: Option<DataReport>,
     /// Files of the backup that are damaged, but not needed for this index.
     pub backup_problems: Vec<String>,
     pub warnings: Vec<String>,
@@ -64,6 +68,14 @@ pub struct NodeReport {
     pub position: Option<Position>,
     /// Why it has no position.
     pub problem: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct DataReport {
+    pub bytes: u64,
+    /// The part in remote storage classes.
+    pub remote_bytes: u64,
+    pub missing_bytes: u64,
 }
 
 /// The end of a node's log.
@@ -126,6 +138,8 @@ pub(super) struct Findings {
     pub has_other_secret: bool,
     pub dropped: Option<Dropped>,
     pub is_drill: bool,
+    pub data: Option<DataReport>,
+    pub warnings: Vec<String>,
 }
 
 impl Findings {
@@ -136,7 +150,9 @@ impl Findings {
             NodeReport::new(*peer, Some(answer.address.to_string()), answer.state.generation, &answer.state.log)
         });
         let mut silent = registered_nodes(&restored.rows())?;
-        silent.retain(|(id, row)| !self.is_drill && row.voter.is_some() && *id != own && !answers.contains_key(id));
+        silent.retain(|(id, row)| {
+            !self.is_drill && !node.is_new && row.voter.is_some() && *id != own && !answers.contains_key(id)
+        });
         let mut plan = Plan {
             cluster: node.locked.cluster().to_string(),
             node: own.to_string(),
@@ -152,12 +168,15 @@ impl Findings {
             silent_voters: silent.into_iter().map(|(id, row)| row.address.unwrap_or_else(|| id.to_string())).collect(),
             scan: self.scan.clone(),
             dropped: self.dropped.clone(),
+            new_drives: node.is_new,
+            data: self.data,
             backup_problems: self.backup_problems.clone(),
             warnings: Vec::new(),
             next_steps: next_steps(!node.record.is_cluster_node(), node.cluster_file.is_some()),
         };
         plan.warnings = losses(&plan, self.has_target, RecoveryRow::get(&restored.rows(), &())?.as_ref());
         plan.warnings.extend(self.freed.iter().map(|reason| format!("Objects may be unreadable: {reason}.")));
+        plan.warnings.extend(self.warnings.iter().cloned());
         if self.has_later_timeline {
             plan.warnings.push(
                 "The backup has a later timeline. If the cluster on these drives wrote it, the data of this one may have been \
@@ -204,7 +223,9 @@ impl Findings {
                     .to_owned(),
             );
         }
-        if self.is_drill {
+        if node.is_new {
+            plan.describe_new_drives();
+        } else if self.is_drill {
             plan.describe_drill();
         }
         Ok(plan)
@@ -212,6 +233,30 @@ impl Findings {
 }
 
 impl Plan {
+    fn describe_new_drives(&mut self) {
+        let mut steps =
+            vec!["Start `cairn server` with the same drives and settings. It reads the objects from the backup."];
+        if self.drill {
+            self.source.insert_str(0, DRILL_PREFIX);
+            self.warnings[0] =
+                "This is a drill. It only reads the backup, contacts no other node, and does not fill its drives."
+                    .to_owned();
+            steps.push("Read your objects, or run `cairn backup verify --all` against the drill.");
+            steps.push("Stop the drill, and delete its drives and its state directory. It cannot be finished.");
+        } else {
+            self.warnings.push(
+                "If the old cluster still runs, finishing this restore stops its backup. To rehearse, add --drill."
+                    .to_owned(),
+            );
+            if !self.standalone {
+                steps.push("Start the other new nodes with this one in their --peers, and the output of `cairn node token` as their cluster secret.");
+            }
+            steps.push("Run `cairn recover finish`. It begins to fill the drives, and resumes the backup. Until then, new writes have none.");
+            steps.push("`cairn status` shows how much data is still only in the backup.");
+        }
+        self.next_steps = steps.into_iter().map(str::to_owned).collect();
+    }
+
     fn describe_drill(&mut self) {
         self.source.insert_str(0, DRILL_PREFIX);
         self.warnings

@@ -4,23 +4,30 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use cairn_admin_api::format::{bytes, timestamp};
 use cairn_backup::store::ScannedDrives;
-use cairn_backup::{BackupError, Catalog, Repository};
+use cairn_backup::{BackupError, Catalog, DataPoint, Repository, RestorePoint};
 use cairn_cluster::RemoteDrive;
 use cairn_core::{Drives, LogIndex};
 use cairn_erasure::StripeReader;
 use cairn_metadata::NodeFailure;
 use cairn_metadata::export::MetadataSource;
 use cairn_metadata::restore::{RestoreError, RestoreTarget, Restored};
+use cairn_offsite::PointData;
 use cairn_repair::FaultQueue;
+use cairn_state_machine::Row;
+use cairn_state_machine::rows::backup::BackupOptions;
+use cairn_state_machine::rows::topology::NodeRow;
 use cairn_storage_node::Drive;
 
 use super::commit::{Attempt, Prepared};
 use super::dropped::{self, Dropped};
-use super::plan::{Findings, ScanReport};
+use super::plan::{DataReport, Findings, ScanReport};
 use super::stopped_node::{LocalCopy, StoppedNode, close_copy};
 use super::survey::{Survey, Surveyor, parse_addresses, rank};
-use super::{PointChoice, RecoveryOptions, RecoveryProgress, Refusal, Source, advise_if_locked};
+use super::{
+    ExternalSettings, NewNode, PointChoice, RecoveryOptions, RecoveryProgress, Refusal, Source, advise_if_locked,
+};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
 use crate::drives::drill;
@@ -47,15 +54,20 @@ pub async fn prepare(
     } else if let Some(drive) = drill::find_marked(&*env.files, &[&options.dirs[..], to_scan].concat()) {
         return Err(Refusal::DrillDrive(drive.clone()).into());
     }
-    let is_from_backup = matches!(source, Source::Scan { .. } | Source::Backup { .. });
-    let mut node = StoppedNode::open(env, &options, to_scan, is_from_backup).map_err(advise_if_locked)?;
+    let is_external = matches!(source, Source::Backup { .. } | Source::NewDrives { .. });
+    let is_from_backup = is_external || matches!(source, Source::Scan { .. });
     let has_target = match &source {
         Source::Survivors => false,
         Source::Before { .. } => true,
-        Source::Scan { point, .. } | Source::Backup { point, .. } => point.target != RestoreTarget::Latest,
+        Source::Scan { point, .. } | Source::Backup { point, .. } | Source::NewDrives { point, .. } => {
+            point.target != RestoreTarget::Latest
+        }
     };
-    let is_external = matches!(source, Source::Backup { .. });
     let mut findings = Findings { is_drill: options.is_drill, has_target, is_external, ..Findings::default() };
+    if let Source::NewDrives { settings, node, point } = source {
+        return Box::pin(onto_new_drives(env, &options, &settings, &node, point, findings, progress)).await;
+    }
+    let mut node = StoppedNode::open(env, &options, to_scan, is_from_backup).map_err(advise_if_locked)?;
     let rebuilt = match source {
         Source::Survivors => Box::pin(from_survivors(&node, &options, &mut findings, progress)).await,
         Source::Before { index, accept_loss } => {
@@ -67,9 +79,19 @@ pub async fn prepare(
             let repository = open(node.locked.cluster())?;
             Box::pin(from_backup(&mut node, &options, (&repository, point), &mut findings, progress)).await
         }
+        Source::NewDrives { .. } => unreachable!("handled above"),
     };
+    plan(node, rebuilt.map_err(|error| advise_if_panicked(error, is_from_backup)), &findings).await
+}
+
+/// After an error, it deletes what the attempt has written.
+async fn plan(
+    node: StoppedNode,
+    rebuilt: anyhow::Result<(Attempt, Restored)>,
+    findings: &Findings,
+) -> anyhow::Result<Prepared> {
     let planned = async {
-        let (mut attempt, restored) = rebuilt.map_err(|error| advise_if_panicked(error, is_from_backup))?;
+        let (mut attempt, restored) = rebuilt?;
         // The restored rows can list nodes that the survey has not contacted. They may have a quorum or a newer log.
         let addresses = parse_addresses(&rpc::addresses(&restored.rows())?);
         attempt.surveyor.ask(&mut attempt.survey, addresses).await?;
@@ -244,6 +266,84 @@ async fn from_best_copy(
     Ok((attempt, restored))
 }
 
+/// The key and the point are checked before the drives are formatted.
+async fn onto_new_drives(
+    env: &Environment,
+    options: &RecoveryOptions,
+    settings: &ExternalSettings,
+    new: &NewNode,
+    choice: PointChoice,
+    mut findings: Findings,
+    progress: Report<'_>,
+) -> anyhow::Result<Prepared> {
+    let (location, key) = settings.parse(BackupOptions::default())?;
+    findings.source = format!("the backup at {location}");
+    let repository = Repository::identify(location.open(&env.backup_context())?, key).await?;
+    let catalog = repository.catalog().await?;
+    let data_point = chosen(catalog.clone(), choice)?.select_point(choice.target, choice.force)?;
+    let mut node =
+        StoppedNode::format(env, options, repository.cluster(), new.is_cluster_node).map_err(advise_if_locked)?;
+    let rebuilt = async {
+        let (attempt, mut restored) =
+            from_data_point(&mut node, options, (&repository, choice), &catalog, data_point, &mut findings, progress)
+                .await?;
+        new.amend(&node, settings, &mut restored, &mut findings)?;
+        Ok((attempt, restored))
+    };
+    let rebuilt = Box::pin(rebuilt).await;
+    plan(node, rebuilt, &findings).await
+}
+
+/// Restores a point whose object data is in the backup, so that it does not matter what the drives have freed.
+async fn from_data_point(
+    node: &mut StoppedNode,
+    options: &RecoveryOptions,
+    (repository, choice): (&Repository, PointChoice),
+    catalog: &Catalog,
+    data_point: DataPoint,
+    findings: &mut Findings,
+    progress: Report<'_>,
+) -> anyhow::Result<(Attempt, Restored)> {
+    let highest = note_catalog(catalog, findings);
+    let target = RestoreTarget::Index(data_point.index);
+    let point = repository.restore_point(catalog.choose(data_point.timeline)?, target).await?;
+    note_point(node, &point, findings);
+    let attempt = begin_replacing(node, options, progress).await?;
+    let (attempt, mut restored) = rebuild(node, attempt, (&point, target), highest, progress).await?;
+    let data = PointData::read(repository, data_point, &restored.rows()).await?;
+    if data.missing_bytes > 0 {
+        let example = data.missing_files.first().map(|name| format!(", such as that in {name}")).unwrap_or_default();
+        let missing = format!("{} of the object data of this point{example}", bytes(data.missing_bytes));
+        anyhow::ensure!(choice.force, Refusal::DataMissing(missing));
+        findings.warnings.push(format!("The backup lacks {missing}."));
+    }
+    let is_later = |point: &DataPoint| point.timeline == data_point.timeline && point.index > data_point.index;
+    if !data_point.is_complete {
+        findings.warnings.push(
+            "This point is INCOMPLETE: some objects had no copy yet. `cairn unreadable` will list them.".to_owned(),
+        );
+    } else if let Some(later) = catalog.points().into_iter().rfind(is_later).filter(|_| !findings.has_target) {
+        findings.warnings.push(format!(
+            "The backup has a later point, from {}, that lacks some object data. `--force` restores that one.",
+            timestamp(later.time)
+        ));
+    }
+    findings.data =
+        Some(DataReport { bytes: data.bytes, remote_bytes: data.remote_bytes, missing_bytes: data.missing_bytes });
+    data.proposals.into_iter().for_each(|proposal| restored.amend(proposal));
+    Ok((attempt, restored))
+}
+
+/// Also takes the cluster secret from the backup, if the node has none.
+fn note_point(node: &mut StoppedNode, point: &RestorePoint, findings: &mut Findings) {
+    findings.timeline = Some(point.timeline().0);
+    if let Some(secret) = point.cluster_secret().map(ClusterSecret::from_bytes) {
+        let cluster = node.locked.cluster();
+        let file = node.cluster_file.get_or_insert_with(|| ClusterFile::new(cluster, secret.clone()));
+        (findings.is_secret_confirmed, findings.has_other_secret) = (file.secret == secret, file.secret != secret);
+    }
+}
+
 async fn from_backup(
     node: &mut StoppedNode,
     options: &RecoveryOptions,
@@ -254,16 +354,13 @@ async fn from_backup(
     let catalog = repository.catalog().await?;
     let highest = note_catalog(&catalog, findings);
     let newest = catalog.highest_timeline();
-    let point = repository.restore_point(chosen(catalog, choice)?, choice.target).await?;
-    findings.timeline = Some(point.timeline().0);
+    let point = repository.restore_point(chosen(catalog.clone(), choice)?, choice.target).await?;
+    note_point(node, &point, findings);
     findings.has_later_timeline = point.timeline() < newest;
-    if let Some(secret) = point.cluster_secret().map(ClusterSecret::from_bytes) {
-        let cluster = node.locked.cluster();
-        let file = node.cluster_file.get_or_insert_with(|| ClusterFile::new(cluster, secret.clone()));
-        (findings.is_secret_confirmed, findings.has_other_secret) = (file.secret == secret, file.secret != secret);
-    }
     let attempt = begin_replacing(node, options, progress).await?;
     let (attempt, restored) = rebuild(node, attempt, (&point, choice.target), highest, progress).await?;
+    let is_unknown = NodeRow::get(&restored.rows(), &node.locked.node())?.is_none();
+    anyhow::ensure!(node.record.is_cluster_node() || !is_unknown, Refusal::UnknownDrives);
     // Before version 11, a copy that was refused leaves no mark in the location.
     if let Some(last) = attempt.local.freed.displaced_at
         && choice.timeline.is_none()
@@ -278,7 +375,18 @@ async fn from_backup(
     // The newest point has no better alternative, so the plan only warns.
     let is_newest = choice.target == RestoreTarget::Latest && !findings.has_later_timeline;
     match attempt.local.freed.reason(&point, restored.point().index).await? {
-        Some(reason) if !choice.force && !is_newest => return Err(Refusal::DataFreed(reason).into()),
+        Some(reason) if !choice.force && !is_newest => {
+            let wanted = RestoreTarget::Index(restored.point().index);
+            let Ok(data_point) = catalog.choose(point.timeline())?.select_point(wanted, false) else {
+                return Err(Refusal::DataFreed(reason).into());
+            };
+            drop((attempt, restored));
+            node.delete_attempt();
+            findings.has_later_timeline = false;
+            findings.warnings.push("The drives no longer have all data of the requested index, so this is the last point up to it whose data is in the backup.".to_owned());
+            return from_data_point(node, options, (repository, choice), &catalog, data_point, findings, progress)
+                .await;
+        }
         reason => findings.freed = reason,
     }
     Ok((attempt, restored))
@@ -324,7 +432,7 @@ async fn from_scan(
             anyhow::bail!(
                 "these drives suffice only for an outdated backup, from {} ({report}). Add the drives of other nodes as \
                  directories or with --peers, or accept the loss of everything since with `--to {}`",
-                cairn_admin_api::format::timestamp(range.last.time),
+                timestamp(range.last.time),
                 range.last.index.0
             );
         }

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cairn_core::LogIndex;
+use cairn_core::{ClusterId, LogIndex};
+use cairn_journal::FileSystem;
 use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, MemberRecord};
 
 use super::freed::Freed;
@@ -31,6 +32,8 @@ pub(super) struct StoppedNode {
     pub others: Vec<Arc<DriveDir>>,
     /// The directories that cannot be used, with the reasons.
     pub unusable: Vec<String>,
+    /// Whether the command has formatted the drives.
+    pub is_new: bool,
 }
 
 /// This node's own copy of the metadata.
@@ -66,10 +69,7 @@ impl StoppedNode {
             own.extend(to_scan.iter().filter(|path| formed(path).is_some_and(|it| Some(it.node) == node)).cloned());
         }
         let DriveIdentity { cluster, .. } = own.iter().find_map(|path| formed(path)).ok_or(Refusal::NoDrives)?;
-        let cluster_file = options.secret.as_ref().map(|secret| match secret {
-            SharedSecret::Token(file) => file.clone(),
-            SharedSecret::Phrase(secret) => ClusterFile::new(cluster, secret.clone()),
-        });
+        let cluster_file = cluster_file(options, cluster);
         let cluster = cluster_file.as_ref().map_or(cluster, |file| file.cluster);
         // `open_node` formats empty directories unless a drive of the node that it chooses is formed.
         let nodes: Vec<_> = own.iter().filter_map(|path| Some(identity(path)?.node)).collect();
@@ -101,7 +101,34 @@ impl StoppedNode {
             }
         }
         let record = generation::enter(&locked)?;
-        Ok(Self { env: env.clone(), locked, record, cluster_file, others, unusable })
+        Ok(Self { env: env.clone(), locked, record, cluster_file, others, unusable, is_new: false })
+    }
+
+    /// Formats empty directories. They are no drives of the cluster until the recovery is committed.
+    pub fn format(
+        env: &Environment,
+        options: &RecoveryOptions,
+        cluster: ClusterId,
+        is_cluster_node: bool,
+    ) -> anyhow::Result<Self> {
+        let cluster_file = cluster_file(options, cluster);
+        if let Some(other) = cluster_file.as_ref().map(|file| file.cluster).filter(|other| *other != cluster) {
+            anyhow::bail!(
+                "the backup belongs to cluster {cluster}, but this node's cluster.json or token to cluster {other}"
+            );
+        }
+        let locked = LockedDrives::open_node(env, &options.dirs, cluster, &ClusterSecret::generate(&*env.entropy))?;
+        anyhow::ensure!(!locked.is_formed() && locked.moved().is_empty(), Refusal::NoDrives);
+        let record = MemberRecord { starts: is_cluster_node.into(), ..generation::enter(&locked)? };
+        Ok(Self {
+            env: env.clone(),
+            locked,
+            record,
+            cluster_file,
+            others: Vec::new(),
+            unusable: Vec::new(),
+            is_new: true,
+        })
     }
 
     /// The highest generation that any of the drives mentions.
@@ -121,6 +148,9 @@ impl StoppedNode {
             addresses: Vec::new(),
             freed: Freed::default(),
         };
+        if self.is_new {
+            return (unusable("its drives are new".to_owned()), None);
+        }
         let store = match MetadataStore::open_alone(&self.env, &self.locked, self.record).await {
             Ok(Some(store)) => store,
             Ok(None) => return (unusable("it is not a Raft member".to_owned()), None),
@@ -157,8 +187,28 @@ impl StoppedNode {
             {
                 tracing::warn!(%error, path = %dir.path().display(), "cannot delete the files of this attempt; the next start retries");
             }
+            if self.is_new
+                && let Err(error) = unformat(&*self.env.files, dir.path())
+            {
+                tracing::warn!(%error, path = %dir.path().display(), "cannot empty the directory again");
+            }
         }
     }
+}
+
+/// Removes what formatting has created. It deletes nothing inside subdirectories, so it fails on a drive that holds anything.
+fn unformat(files: &dyn FileSystem, dir: &Path) -> std::io::Result<()> {
+    let mut entries = files.list(dir)?;
+    entries.retain(|entry| entry.name != "lost+found" && !entry.name.starts_with('.'));
+    entries.sort_by_key(|entry| !entry.is_dir);
+    entries.iter().try_for_each(|entry| files.remove(&dir.join(&entry.name)))
+}
+
+fn cluster_file(options: &RecoveryOptions, cluster: ClusterId) -> Option<ClusterFile> {
+    options.secret.as_ref().map(|secret| match secret {
+        SharedSecret::Token(file) => file.clone(),
+        SharedSecret::Phrase(secret) => ClusterFile::new(cluster, secret.clone()),
+    })
 }
 
 /// The copy was only read, so a failure does not affect the recovery.

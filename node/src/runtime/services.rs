@@ -59,7 +59,12 @@ impl NodeRuntime {
             Some(config) => {
                 let client = core.store.node.client(SessionKind::Repair).await?;
                 backup_placer = Some(shared.placer(&client));
-                Some(jobs::start_repair(RepairDeps { liveness, ..shared.repair_deps(client) }, config))
+                Some(jobs::start_repair(
+                    RepairDeps { liveness, ..shared.repair_deps(client) },
+                    config,
+                    env,
+                    backups.opener(),
+                ))
             }
             None => None,
         };
@@ -69,6 +74,7 @@ impl NodeRuntime {
         shared.serve_peers(&gateway, &admin);
         let region = gateway.region.clone();
         let gateway = shared.gateway(gateway, &admin)?;
+        gateway.objects().set_pack_reader(backups.pack_reader(core.client.clone()));
         let standard_geometry = topology::standard_geometry(&core.client).await?;
 
         let log_drive_task = writable.then(|| LogDriveTask::start(core.log_drives.clone(), core.local_drives.clone()));

@@ -76,6 +76,8 @@ pub struct Batch {
     pub outdated: u64,
     /// How many of those wait because their stripe is degraded.
     pub skipped: u64,
+    /// The extents that are only in the external backup. They are neither counted nor moved.
+    pub remote: Vec<ExtentId>,
 }
 
 impl Batch {
@@ -112,6 +114,11 @@ impl Batch {
                 let (stripe, offset) = match row.place {
                     ExtentPlace::Inline { .. } => (None, 0),
                     ExtentPlace::Stripe { stripe, offset } => (Some(stripe), offset),
+                    ExtentPlace::Remote => {
+                        self.remote.push(place.extent);
+                        at = place.object_offset + u64::from(place.length);
+                        continue;
+                    }
                 };
                 let source = stripe.map(|stripe| require::<StripeRow>(rows, &stripe)).transpose()?;
                 let geometry = source.as_ref().map(|source| source.shape.geometry);

@@ -4,7 +4,7 @@
 //!   use that while the drive is attached, and fall back to degraded reads afterwards. It is kept while the remaining
 //!   drives are fewer than the stripe width, in case the operator wants it back.
 //! - A lost drive is removed once all its positions are rebuilt, but only if it was replaced on a standalone server: the
-//!   same log entry declared it lost and added another drive. Any other lost drive may return, and removal is irreversible.
+//!   same log entry declared it lost and added another drive, or by a restore. Any other lost drive may return, and removal is irreversible.
 //!
 //! Neither waits for its garbage, which a backup may hold for a day.
 
@@ -28,7 +28,7 @@ pub async fn remove(client: &Client, include_replaced: bool) -> Result<u64, Repa
         let ledger = DriveLedgerRow::get(&view, &drive)?.unwrap_or_default();
         let done = match row.state {
             DriveState::Draining => enough && ledger.chunks == 0,
-            DriveState::Lost => include_replaced && ledger.chunks == 0 && is_replaced(row.since),
+            DriveState::Lost => ledger.chunks == 0 && (row.is_former() || include_replaced && is_replaced(row.since)),
             DriveState::Active | DriveState::Removed => false,
         };
         if done {

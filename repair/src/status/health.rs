@@ -34,6 +34,8 @@ pub struct Unavailable {
     drives: BTreeMap<DriveId, UnavailableDrive>,
     pub chunks: BTreeMap<ChunkName, WallTime>,
     truncated: bool,
+    /// The size of the extents whose copy in the external backup is lost.
+    pub lost_pack_bytes: u64,
 }
 
 /// The health of a stripe, or of an object as given by its worst stripe.
@@ -129,9 +131,9 @@ impl Unavailable {
         self.chunks.keys().copied()
     }
 
-    /// Whether every referenced chunk is readable.
+    /// Whether every referenced chunk and pack is readable.
     pub fn is_empty(&self) -> bool {
-        self.drives.is_empty() && self.chunks.is_empty()
+        self.drives.is_empty() && self.chunks.is_empty() && self.lost_pack_bytes == 0
     }
 
     /// Whether more chunks are missing than were recorded, so that degraded objects are undercounted.

@@ -65,7 +65,8 @@ impl External {
         external.files.shared().create_dir_all(Path::new(DIR)).unwrap();
         external.files.shared().sync_dir(Path::new("/")).unwrap();
         external.repository.initialize(&*SeededEntropy::new(9)).await.unwrap();
-        let destination = BackupDestination { url: DIR.into(), encrypted_secrets: vec![].into(), window_seconds };
+        let destination =
+            BackupDestination { url: DIR.into(), encrypted_secrets: vec![].into(), window_seconds, options: None };
         change(cluster, BackupChange::SetExternal(Some(destination))).await;
         external
     }

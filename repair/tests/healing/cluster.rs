@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_backup::{BackupError, Repository};
 use cairn_core::clock::SimulatedClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::{KIB, MIB};
@@ -22,6 +23,7 @@ use cairn_metadata::fixture::VoterFixture;
 use cairn_metadata::query::LocatedPlace;
 use cairn_metadata::restore::{RestoreError, RestoreTarget, next_generation, restore};
 use cairn_metadata::{BlockingMode, Client, MetadataNode, StartError, View, query};
+use cairn_offsite::{Offsite, OffsiteConfig};
 use cairn_oplog::{LogIdentity, VoterId};
 use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
 use cairn_repair::daemon::RepairDeps;
@@ -72,8 +74,20 @@ pub struct Daemon {
 
 /// Starts all jobs of the repair lease, as a node does.
 pub fn start_daemon(deps: RepairDeps, config: RepairConfig) -> RepairDaemon {
+    start_daemon_with_backup(deps, config, None)
+}
+
+/// With an external backup, it also runs the jobs for object data.
+pub fn start_daemon_with_backup(deps: RepairDeps, config: RepairConfig, external: Option<Repository>) -> RepairDaemon {
     let daemon = RepairDaemon::start(deps, config);
-    cairn_lifecycle::start(daemon.runner(), daemon.context());
+    let has_backup = external.is_some();
+    let open_external = Arc::new(move |_: &_| external.clone().ok_or(BackupError::Empty));
+    let config = OffsiteConfig { interval: Duration::from_secs(10), memory_bytes: 64 << 20 };
+    let offsite = Offsite::new(daemon.context().clone(), open_external, config);
+    if has_backup {
+        cairn_offsite::start(daemon.runner(), &offsite);
+    }
+    cairn_lifecycle::start(daemon.runner(), daemon.context(), offsite);
     cairn_history::start(daemon.runner(), daemon.context());
     daemon
 }

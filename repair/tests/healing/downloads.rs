@@ -27,6 +27,7 @@ async fn download(cluster: &TestCluster) -> ObjectBody {
         stripes: cluster.stripes.reader.clone(),
         pool: CodingPool::inline(),
         budget: MemoryBudget::new(64 * MIB, MINUTE),
+        packs: Default::default(),
     };
     reader.read(ReadSource { view, content: row.object().unwrap().1.clone(), cipher: None }, 0..LENGTH).await.unwrap()
 }

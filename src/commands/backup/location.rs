@@ -7,6 +7,7 @@ use cairn_backup::store::{Location, S3Access, StoreContext};
 use cairn_backup::{BackupKey, Repository};
 use cairn_core::ClusterId;
 use cairn_node::config::secret::Secret;
+use cairn_node::recovery::ExternalSettings;
 use cairn_s3_client::signature::REGION;
 use clap::Args;
 
@@ -38,6 +39,16 @@ impl LocationArgs {
     pub fn open(&self, url: &str, cluster: ClusterId, context: &StoreContext) -> anyhow::Result<Repository> {
         let store = Location::parse(url, self.s3_access(url)?)?.open(context)?;
         Ok(Repository::new(store, cluster, Some(self.key()?)))
+    }
+
+    /// What a restored node needs to reach the backup.
+    pub fn settings(&self, url: &str) -> anyhow::Result<ExternalSettings> {
+        Ok(ExternalSettings {
+            url: url.to_owned(),
+            key: self.key()?.to_hex(),
+            s3: self.s3_access(url)?,
+            as_of_ms: None,
+        })
     }
 
     pub(super) fn key_path(&self) -> anyhow::Result<&Path> {

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use cairn_admin_api::api::backup::{BackupRequest, BackupTarget, EnableExternalRequest};
-use cairn_admin_api::format::{backup, duration};
+use cairn_admin_api::format::{backup, bytes, duration};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_backup::BackupKey;
 use cairn_backup::store::Location;
 use cairn_core::Entropy as _;
 use cairn_core::entropy::SystemEntropy;
-use cairn_loadgen::quantity::parse_duration;
+use cairn_loadgen::quantity::{parse_duration, parse_size};
 use cairn_node::config::key_files;
 use clap::Args;
 
@@ -22,8 +22,10 @@ use crate::output::{self, Text};
 /// Three rounds at the default interval.
 const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(30);
 
+const WINDOW_SECONDS_DEFAULT: u64 = 24 * 3600;
+
 const EXTERNAL_ENDS: &str = "Its files stay, but deleted data is no longer kept for it: after a restore from it, objects that \
-    have since been deleted or overwritten are unreadable.";
+    have since been deleted or overwritten are unreadable, unless it has their data.";
 
 const DRIVES_END: &str = "The backup on the drives is deleted, so `cairn recover --scan` can no longer rebuild the metadata. \
     Without an external backup, losing the metadata then loses all objects.";
@@ -34,11 +36,25 @@ pub struct EnableArgs {
     #[arg(required_unless_present = "drives", requires = "key_file")]
     url: Option<String>,
     /// Enable the backup on the cluster's own drives again, which is on by default
-    #[arg(long, conflicts_with_all = ["url", "window", "LocationArgs"])]
+    #[arg(long, conflicts_with_all = ["url", "window", "data", "no_data", "rate", "lock", "LocationArgs"])]
     drives: bool,
-    /// How far back a restore can go. Deleted and overwritten data keeps its space for this long
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
-    window: Duration,
+    /// How far back a restore can go. Deleted and overwritten data keeps its space for this long: on the drives, or with --data at the
+    /// location [default: unchanged, at first 24h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    window: Option<Duration>,
+    /// Also back up the object data, so that a restore needs nothing from this site
+    #[arg(long)]
+    data: bool,
+    /// Stop backing up the object data
+    #[arg(long, conflicts_with = "data")]
+    no_data: bool,
+    /// Upload at most this much object data per second, or with 0 any amount [default: unchanged, at first 0]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    rate: Option<u64>,
+    /// Keep each file under Object Lock for this long after it was last needed, or with 0 not at all. Nobody can shorten a lock
+    /// [default: unchanged, at first 0]
+    #[arg(long, value_name = "DURATION", value_parser = |text: &str| if text == "0" { Ok(Duration::ZERO) } else { parse_duration(text) })]
+    lock: Option<Duration>,
     #[command(flatten)]
     location: LocationArgs,
     /// Replace a backup at another location without asking
@@ -60,7 +76,8 @@ pub struct DisableArgs {
     connection: ConnectionArgs,
 }
 
-pub async fn enable(EnableArgs { url, window, location, yes, connection, .. }: EnableArgs) -> anyhow::Result<()> {
+pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
+    let EnableArgs { url, window, data, no_data, rate, lock, location, yes, connection, .. } = args;
     let (client, mut text) = (connection.client()?, Text::default());
     let Some(url) = url else {
         let response = client.call(endpoints::ENABLE_DRIVE_BACKUP, &Empty {}).await?;
@@ -73,15 +90,43 @@ pub async fn enable(EnableArgs { url, window, location, yes, connection, .. }: E
         output::notice(format_args!("this replaces the backup in {old}. {EXTERNAL_ENDS}"));
         output::confirm(yes, "Replace it?")?;
     }
+    if no_data && status.backups.iter().any(|it| it.data.is_some_and(|data| data.enabled)) {
+        output::notice(
+            "new objects will not be backed up, and the restore points for new drives expire with the window",
+        );
+        output::confirm(yes, "Stop backing up the object data?")?;
+    }
     create_key_if_missing(location.key_path()?)?;
-    let request = EnableExternalRequest { url, key: location.key()?.to_hex(), window_seconds: window.as_secs(), s3 };
+    let window_seconds =
+        window.map(|window| window.as_secs()).or(status.backups.iter().find_map(|it| it.window_seconds));
+    let request = EnableExternalRequest {
+        url,
+        key: location.key()?.to_hex(),
+        window_seconds: window_seconds.unwrap_or(WINDOW_SECONDS_DEFAULT),
+        s3,
+        data: (data || no_data).then_some(data),
+        bytes_per_second: rate,
+        lock_seconds: lock.map(|lock| lock.as_secs()),
+    };
     let enabled = client.call(endpoints::ENABLE_EXTERNAL_BACKUP, &request).await?;
-    text.line(format!("the metadata is now backed up to {}", enabled.location));
-    text.list([
-        format!("deleted and overwritten data keeps its space for {}", duration::elapsed(enabled.window_seconds)),
-        "object data is not copied, and a restore needs the drives".to_owned(),
-        "`cairn backup status --wait` waits for the first backup".to_owned(),
-    ]);
+    let window = duration::elapsed(enabled.window_seconds);
+    if enabled.data {
+        text.line(format!("the metadata and the object data are now backed up to {}", enabled.location));
+        text.list([format!(
+            "a restore can go back {window}, and needs only the backup key, the credentials and any master keys"
+        )]);
+    } else {
+        text.line(format!("the metadata is now backed up to {}", enabled.location));
+        text.list([
+            format!("deleted and overwritten data keeps its space for {window}"),
+            "object data is not copied, and a restore needs the drives; add --data to copy it".to_owned(),
+        ]);
+    }
+    text.list(
+        enabled.bytes_per_second.map(|rate| format!("at most {} of object data is uploaded per second", bytes(rate))),
+    );
+    text.list(enabled.lock_seconds.map(|seconds| format!("files outlast their deletion by {}; the bucket needs a lifecycle rule for noncurrent versions to free their space", duration::elapsed(seconds))));
+    text.list(["`cairn backup status --wait` waits for the first backup"]);
     let unchecked = enabled.unchecked_nodes.iter();
     text.list(
         unchecked.map(|node| format!("node {node} is down: if it has the repair role, it must mount the directory")),

@@ -1,4 +1,4 @@
-//! The backups of the metadata. The key and the credentials of a backup can be set, but never read.
+//! The backups of the metadata and of object data. The key and the credentials of a backup can be set, but never read.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -56,6 +56,15 @@ pub struct EnableExternalRequest {
     pub window_seconds: u64,
     /// Required for an `s3://` location.
     pub s3: Option<S3Access>,
+    /// Whether object data is backed up too. By default, that is not changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<bool>,
+    /// The most object data that is uploaded in a second, or 0 for no limit. By default, that is not changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_per_second: Option<u64>,
+    /// How long each file stays under Object Lock after it was last needed, or 0 for no lock. By default, that is not changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lock_seconds: Option<u64>,
 }
 
 cairn_core::opaque_debug!(EnableExternalRequest, window_seconds);
@@ -69,6 +78,13 @@ pub struct EnabledExternal {
     pub window_seconds: u64,
     /// The nodes that are down, and whose access to the directory could therefore not be checked.
     pub unchecked_nodes: Vec<String>,
+    /// Whether object data is backed up too.
+    #[serde(default)]
+    pub data: bool,
+    /// The limit on the upload of object data.
+    pub bytes_per_second: Option<u64>,
+    /// How long each file stays under Object Lock after it was last needed.
+    pub lock_seconds: Option<u64>,
 }
 
 /// The state of both backups.
@@ -115,6 +131,52 @@ pub struct BackupStatus {
     pub rival_index: Option<u64>,
     /// If data was freed before it left the restore window, the oldest log index that still has all its data.
     pub shortened_to_index: Option<u64>,
+    /// Null unless the backup has or receives object data.
+    pub data: Option<DataBackupStatus>,
+    /// Null unless its files are under Object Lock.
+    pub lock: Option<BackupLock>,
+}
+
+/// The object data in the external backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DataBackupStatus {
+    /// Whether all object data is backed up. Otherwise there is only that of remote storage classes, or of an earlier setting.
+    pub enabled: bool,
+    /// The newest point that can be restored onto new drives with all its data. Null before the first, and after the loss of a file.
+    pub complete_point: Option<BackupPoint>,
+    /// The age of that point. It grows while the cluster is idle.
+    pub age_seconds: Option<u64>,
+    /// For how long the upload for the next complete point has been running.
+    pub behind_seconds: u64,
+    /// The data that awaits its upload. An estimate while `sweeping`.
+    pub backlog_bytes: u64,
+    /// Whether data is being uploaded that predates the backup, or whose copy was lost.
+    pub sweeping: bool,
+    /// Deleted data that the drives keep until it is uploaded.
+    pub kept_bytes: u64,
+    /// The number of files with object data.
+    pub packs: u64,
+    /// Their size, including deleted data.
+    pub stored_bytes: u64,
+    /// The data in remote storage classes, which has no other copy.
+    pub remote_bytes: u64,
+    /// The data whose file is missing or damaged.
+    pub lost_bytes: u64,
+    /// The part of that which is in remote storage classes.
+    pub lost_remote_bytes: u64,
+    /// The limit on the upload.
+    pub bytes_per_second: Option<u64>,
+}
+
+/// The Object Lock on the files of the external backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupLock {
+    /// How long each file stays locked after it was last needed.
+    pub seconds: u64,
+    /// Until when all files are locked, in milliseconds since the Unix epoch; null while they are being locked.
+    pub until_ms: Option<u64>,
+    /// Whether that is sooner than it should be, because the renewal is late.
+    pub overdue: bool,
 }
 
 /// This cluster owns the location of its external backup.
@@ -164,6 +226,9 @@ pub struct BackupContents {
     pub bytes: u64,
     /// Oldest first.
     pub ranges: Vec<BackupRange>,
+    /// For each timeline, the oldest and the newest point that can be restored onto new drives with all object data.
+    #[serde(default)]
+    pub data_ranges: Vec<BackupRange>,
     /// Files that were found to be damaged or missing. Only a verification reads all files.
     pub problems: Vec<String>,
 }
@@ -179,6 +244,17 @@ pub struct BackupRange {
     pub last: BackupPoint,
 }
 
+/// Starts a verification.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StartVerificationRequest {
+    /// The backup.
+    pub target: BackupTarget,
+    /// How many of the files with object data to read, in parts per million. By default, only their listing is checked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sample_ppm: Option<u64>,
+}
+
 /// Polls a verification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VerificationRequest {
@@ -189,7 +265,7 @@ pub struct VerificationRequest {
     pub wait: u64,
 }
 
-/// A running or finished verification, which reads and authenticates every file of a backup.
+/// A running or finished verification, which reads and authenticates every file of the metadata, and a sample of the others.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupVerification {
     /// It is valid only on the node that started the verification.
@@ -200,6 +276,8 @@ pub struct BackupVerification {
     pub finished: bool,
     /// The number of files read so far.
     pub files: u64,
+    /// How many of those have object data; null if the backup has none.
+    pub packs: Option<u64>,
     /// The bytes read so far.
     pub progress: BackupProgress,
     /// If it has finished with none and without a failure, every file is intact and the newest point can be restored.

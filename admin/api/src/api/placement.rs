@@ -61,8 +61,10 @@ pub struct Extent {
     pub compressed_length: Option<u64>,
     /// The number of versions and parts that reference it.
     pub references: u32,
-    /// The stripe that stores it; null for an inline extent.
+    /// The stripe that stores it; null for an inline or remote extent.
     pub stripe: Option<Stripe>,
+    /// The file of the external backup that has a copy. Without a stripe, that is the only one.
+    pub pack: Option<String>,
 }
 
 /// An erasure-coded stripe.

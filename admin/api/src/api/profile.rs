@@ -12,6 +12,20 @@ pub struct Profiles {
     pub buckets: Vec<BucketProfile>,
     /// The recommended STANDARD geometry for the current number of drives, if it differs from the current one.
     pub proposed: Option<String>,
+    /// The storage classes whose data is only at the location of the external backup.
+    #[serde(default)]
+    pub remote_classes: Vec<String>,
+    /// The size of their data.
+    #[serde(default)]
+    pub remote_bytes: u64,
+}
+
+/// Adds a remote storage class.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoteClassRequest {
+    /// Its name.
+    pub class: String,
 }
 
 /// One profile.

@@ -94,6 +94,9 @@ pub struct DataRedundancy {
     pub stripes_degraded: u64,
     /// Stripes that have too few chunks to be read.
     pub stripes_lost: u64,
+    /// The stripes that the drives have lost, and whose data is read from the external backup. They are not counted as lost.
+    #[serde(default)]
+    pub stripes_in_backup: u64,
     /// Stripes that cannot be read until unreachable drives return.
     pub stripes_unreachable: u64,
     /// Stripes that have fewer or more data chunks than their profile specifies, and at least its parity.

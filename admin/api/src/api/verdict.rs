@@ -91,6 +91,10 @@ pub enum FindingKind {
     DriveFailed,
     /// Stripes lack chunks.
     ChunksMissing,
+    /// The drives have lost data, or have not received it since a restore, and it is read from the external backup.
+    OnlyInBackup,
+    /// Data in a remote storage class has its only copy in the external backup.
+    RemoteData,
     /// Stripes have less parity than their profile.
     BelowProfile,
     /// The metadata lacks copies.
@@ -155,6 +159,11 @@ impl Verdict {
     /// The messages of the findings that need attention.
     pub fn problems(&self) -> Vec<String> {
         self.findings.iter().filter(|it| !it.level.is_healthy()).map(|it| it.message.clone()).collect()
+    }
+
+    /// Whether the worst finding is that data is read from the external backup.
+    pub fn depends_on_backup(&self) -> bool {
+        self.findings.first().is_some_and(|finding| finding.kind == FindingKind::OnlyInBackup)
     }
 
     /// The other findings, which describe the installation.

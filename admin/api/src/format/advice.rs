@@ -46,7 +46,7 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let mut add = |applies: bool, remedy: &str| remedies.extend(applies.then(|| remedy.to_owned()));
     add(
         data.stripes_lost + data.stripes_unreachable > 0,
-        "`cairn unreadable` lists the objects that cannot be read. They become readable when their drives return; otherwise upload them again from a replica or another copy. Metadata backups do not contain their data.",
+        "`cairn unreadable` lists the objects that cannot be read. They become readable when their drives return; otherwise upload them again from a replica or another copy. A backup has their data only with `--data`.",
     );
     add(
         data.stripes_needing_a_drive + repair.waiting_for_a_drive > 0 && !offers_a_drive,

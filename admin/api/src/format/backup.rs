@@ -1,9 +1,12 @@
-//! Describes the state of the metadata backups.
+//! Describes the state of the backups.
 
 use cairn_core::WallTime;
 
-use crate::api::backup::{BackupStatus, BackupTarget};
-use crate::format::{bytes, duration, timestamp};
+use crate::api::backup::{BackupLock, BackupStatus, BackupTarget, DataBackupStatus};
+use crate::format::{bytes, counted, duration, timestamp};
+
+/// An upload that takes longer to reach a restore point is reported.
+const BEHIND_SECONDS_MAX: u64 = 3600;
 
 /// The name of a backup in a sentence.
 pub fn name(target: BackupTarget) -> &'static str {
@@ -32,6 +35,59 @@ pub fn summary(backup: &BackupStatus) -> String {
     }
 }
 
+/// The newest complete point, the backlog and the size at the location.
+pub fn data_summary(data: &DataBackupStatus) -> String {
+    let mut parts = vec![match data.age_seconds {
+        _ if !data.enabled => "new data is not backed up".to_owned(),
+        Some(age) => format!("complete as of {} ago", duration::elapsed(age)),
+        None => "no complete restore point yet".to_owned(),
+    }];
+    if data.backlog_bytes > 0 {
+        parts.push(format!("{}{} to upload", if data.sweeping { "about " } else { "" }, bytes(data.backlog_bytes)));
+    }
+    parts.push(format!("{} in {} at the location", bytes(data.stored_bytes), counted(data.packs, "file")));
+    parts.join("; ")
+}
+
+pub fn lock_summary(lock: &BackupLock) -> String {
+    let state = match lock.until_ms {
+        Some(until) => format!("all are locked until {} or later", timestamp(WallTime(until))),
+        None => "the existing ones are being locked".to_owned(),
+    };
+    format!("files outlast their deletion by {}; {state}", duration::elapsed(lock.seconds))
+}
+
+fn data_advice(backup: &BackupStatus) -> Option<String> {
+    let data = backup.data.filter(|_| !backup.paused)?;
+    if data.lost_bytes > 0 {
+        let outlook = if data.enabled {
+            "What the drives still have is uploaded again, and"
+        } else {
+            "If the drives lack it too,"
+        };
+        let lost = bytes(data.lost_bytes);
+        return Some(format!(
+            "Files of the external backup with {lost} of object data are missing or damaged. {outlook} `cairn unreadable` lists the objects that are lost"
+        ));
+    }
+    (data.behind_seconds > BEHIND_SECONDS_MAX).then(|| {
+        format!(
+            "The backup of object data has not reached a complete restore point for {}, and has {} to upload. `cairn jobs` shows \
+             whether data-backup is failing; otherwise the link or --rate limits it",
+            duration::elapsed(data.behind_seconds),
+            bytes(data.backlog_bytes)
+        )
+    })
+}
+
+fn lock_advice(backup: &BackupStatus) -> Option<String> {
+    let until = backup.lock.filter(|lock| lock.overdue && !backup.paused)?.until_ms?;
+    Some(format!(
+        "The Object Lock on the external backup was not renewed in time, and ends at {}: see backup-lock in `cairn jobs`",
+        timestamp(WallTime(until))
+    ))
+}
+
 /// What is wrong with a backup, and what follows from it.
 pub fn advice(backup: &BackupStatus) -> Option<String> {
     let (name, failure) = (name(backup.target), backup.failure.as_ref());
@@ -58,12 +114,19 @@ pub fn advice(backup: &BackupStatus) -> Option<String> {
              was failing, so a restore to before index {index} is refused. If space is low, add drives or choose a shorter --window"
         )
     });
-    [state, consequence, paused, rival, shortened].into_iter().flatten().reduce(|text, more| format!("{text}. {more}"))
+    [state, consequence, paused, rival, shortened, data_advice(backup), lock_advice(backup)]
+        .into_iter()
+        .flatten()
+        .reduce(|text, more| format!("{text}. {more}"))
 }
 
 /// Whether an operator must act. A shortened window grows again by itself.
 pub fn needs_action(backup: &BackupStatus) -> bool {
-    backup.failure.is_some() || backup.hold_released || backup.paused || backup.rival_index.is_some()
+    backup.failure.is_some()
+        || backup.hold_released
+        || backup.paused
+        || backup.rival_index.is_some()
+        || data_advice(backup).or(lock_advice(backup)).is_some()
 }
 
 #[cfg(test)]

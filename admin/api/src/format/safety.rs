@@ -13,6 +13,7 @@ pub fn headline(verdict: &Verdict) -> String {
         SafetyLevel::Unprotected => return format!("HEALTHY, but {}", limitation(verdict)),
         SafetyLevel::Unknown => "UNKNOWN: the redundancy is being checked",
         SafetyLevel::Degraded => "NOT FULLY REDUNDANT",
+        SafetyLevel::AtRisk if verdict.depends_on_backup() => "AT RISK: some data is only in the backup",
         SafetyLevel::AtRisk => "AT RISK: one more drive failure can lose data",
         SafetyLevel::MayBeUnreadable => "TOO MANY DRIVES HAVE FAILED",
         SafetyLevel::Diverged => "DIVERGED: the nodes do not have the same metadata",
@@ -26,6 +27,7 @@ fn limitation(verdict: &Verdict) -> &'static str {
         Some(FindingKind::NoParity) => "without redundancy: the data has no parity",
         Some(FindingKind::SharedDisk) => "not protected against a disk failure",
         Some(FindingKind::WeakMetadata) => "the metadata has less redundancy than the data",
+        Some(FindingKind::RemoteData) => "remote data has only one copy",
         _ => "not fully checked",
     }
 }
@@ -57,6 +59,9 @@ pub fn sentence(status: &ClusterStatus) -> String {
             &format!("The cluster is not fully redundant: {} can fail without loss", counted(drives, "more drive"))
         }
         (SafetyLevel::Degraded, None) => "The cluster is not fully redundant",
+        (SafetyLevel::AtRisk, _) if verdict.depends_on_backup() => {
+            "Your data is at risk: some of it is only in the backup"
+        }
         (SafetyLevel::AtRisk, _) => "Your data is at risk: one more drive failure can lose some or all of it",
         (SafetyLevel::MayBeUnreadable, _) => "More drives have failed than your data tolerates: some of it may be lost",
         (SafetyLevel::Diverged, _) => "A node has diverged: its metadata differs from that of the others",

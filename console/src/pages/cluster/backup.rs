@@ -1,4 +1,4 @@
-//! The state of the metadata backups. They are configured with the CLI, because the key file stays with the operator.
+//! The state of the backups. They are configured with the CLI, because the key file stays with the operator.
 
 use cairn_admin_api::api::backup::{BackupStatus, BackupTarget};
 use cairn_admin_api::format::{backup, duration};
@@ -24,12 +24,18 @@ pub fn card(backups: &[BackupStatus]) -> Markup {
     };
     let body = html! {
         (ui::table("Metadata backups", &["Location", "State", "Last backup"], rows))
+        @for data in backups.iter().filter_map(|backup| backup.data.as_ref()) {
+            p { strong { "Object data: " } (backup::data_summary(data)) "." }
+        }
+        @for lock in backups.iter().filter_map(|backup| backup.lock.as_ref()) {
+            p { strong { "Object Lock: " } (backup::lock_summary(lock)) "." }
+        }
         @for advice in backups.iter().filter_map(backup::advice) { (ui::notice(Tone::Warning, ui::message(&advice))) }
         @if backups.iter().all(|backup| backup.location.is_none()) {
-            (Command::new("cairn backup enable /mnt/backup/cairn --key-file backup.key"))
+            (Command::new("cairn backup enable /mnt/backup/cairn --key-file backup.key --data"))
         }
     };
-    ui::card("Metadata backups", html! {}, body)
+    ui::card("Backups", html! {}, body)
 }
 
 /// Pending changes are normal under load, so they have no state of their own.

@@ -50,7 +50,12 @@ fn render(target: Target<'_>, placement: &Placement, from: u64) -> Markup {
                 }
             }
         }
-        @if placement.extents.iter().any(|extent| extent.stripe.is_none()) {
+        @if placement.extents.iter().any(|extent| extent.stripe.is_none() && extent.pack.is_some()) {
+            p.muted { "Data of this object is in a remote storage class: its only copy is in the external backup." }
+        } @else if size > 0 && placement.extents.iter().all(|extent| extent.pack.is_some()) {
+            p.muted { "The external backup has a copy, which is read if the drives lack the data." }
+        }
+        @if placement.extents.iter().any(|extent| extent.stripe.is_none() && extent.pack.is_none()) {
             p.muted {
                 @if stripes.is_empty() { "This object" } @else { "A part of this object" }
                 " is stored inline: it is replicated with the metadata until it is packed into a stripe."

@@ -75,7 +75,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 struct Location {
     source: Arc<ReadSource>,
     range: LocatedRange,
-    /// The stripe and the location's offset in it. `None` for an inline extent.
+    /// The stripe and the location's offset in it. `None` for an inline or remote extent.
     stripe: Option<(StripePlacement, u64)>,
 }
 
@@ -407,7 +407,7 @@ impl Window {
 impl Location {
     fn new(source: &Arc<ReadSource>, range: LocatedRange) -> Arc<Self> {
         let stripe = match &range.place {
-            LocatedPlace::Inline(_) => None,
+            LocatedPlace::Inline(_) | LocatedPlace::Remote => None,
             LocatedPlace::Stripe { id, row, offset } => Some((placement_of(*id, row), *offset)),
         };
         Arc::new(Self { source: Arc::clone(source), range, stripe })
@@ -472,10 +472,9 @@ impl Step {
                     let stored = runs.take(self.runs.len() / self.ranges.len()).flatten().collect();
                     reader.decode(source, location, range, stored).await?
                 }
-                Some(Err(error)) if error.may_have_moved() => {
-                    Box::pin(reader.reread_moved(source, range.clone(), error.clone())).await?
+                Some(Err(error)) => {
+                    Box::pin(reader.read_elsewhere(source, location, range.clone(), error.clone())).await?
                 }
-                Some(Err(error)) => return Err(error.clone().into()),
             };
             let mut at = range.start;
             for bytes in plaintext {

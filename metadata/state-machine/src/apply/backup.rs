@@ -3,8 +3,8 @@
 use cairn_core::LogIndex;
 
 use crate::apply::context::Context;
-use crate::apply::extent;
 use crate::apply::transaction::{Stop, Transaction, malformed};
+use crate::apply::{extent, pack};
 use crate::operation::BackupChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::backup::{
@@ -27,12 +27,17 @@ pub(crate) fn change(
         BackupChange::Report { target, configured, progress } => report(rows, context, *target, *configured, progress)?,
         BackupChange::PutFile(name, new) => {
             remove_file(rows, context, name)?;
-            extent::add(rows, context, std::slice::from_ref(new), ProfileId::STANDARD, None)?;
+            let row = extent::create(rows, context, new, ProfileId::STANDARD, None)?;
+            rows.put(&new.id, row)?;
             rows.put(name, BackupFileRow { extent: new.id, length: new.length })?;
         }
         BackupChange::RemoveFile(name) => remove_file(rows, context, name)?,
         BackupChange::Claim { configured, token, follows } => claim(rows, context, *configured, *token, follows)?,
         BackupChange::TakeOver { configured, timeline } => take_over(rows, context, *configured, *timeline)?,
+        BackupChange::Pack { configured, change } => {
+            let backup = rows.get::<BackupRow>(&BackupTarget::External)?.filter(|row| row.configured == *configured);
+            pack::change(rows, context, backup.as_deref().ok_or(Rejection::Conflict)?, change)?;
+        }
     }
     Ok(Outcome::Done)
 }
@@ -50,6 +55,9 @@ fn configure(
     }
     let before = row(rows, target)?;
     let is_same_place = before.destination.as_ref().map(|to| &to.url) == destination.map(|to| &to.url);
+    if target == BackupTarget::External {
+        pack::configure(rows, context, destination, is_same_place)?;
+    }
     let progress = if enabled && is_same_place { before.progress } else { BackupProgress::default() };
     let destination = destination.cloned();
     rows.put(&target, BackupRow { configured: context.index, enabled, destination, progress, owner: before.owner })

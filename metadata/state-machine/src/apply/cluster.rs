@@ -43,7 +43,10 @@ pub(crate) fn bootstrap(
     )?;
     rows.put(voter, topology::NO_CHECKPOINT)?;
     topology::add_drives(rows, context, *node, drives)?;
-    rows.put(&ProfileId::STANDARD, ProfileRow { class: "STANDARD".into(), geometry: *standard, drive_class: None })?;
+    rows.put(
+        &ProfileId::STANDARD,
+        ProfileRow { class: "STANDARD".into(), geometry: *standard, drive_class: None, remote: None },
+    )?;
     identity::create_default_account(rows, context)?;
     identity::put_root_key(rows, context, access_key, encrypted_secret)
 }

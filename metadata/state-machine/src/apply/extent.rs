@@ -10,12 +10,11 @@ use crate::apply::context::Context;
 use crate::apply::inline::Owner;
 use crate::apply::session::check_write;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{inline, stripe};
+use crate::apply::{inline, pack, stripe};
 use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{NewExtent, NewPlace};
 use crate::outcome::{Outcome, Rejection};
-use crate::row::Row;
 use crate::rows::extent::{CompressionLedgerRow, ExtentPlace, ExtentRow, INLINE_BYTES_MAX};
 use crate::rows::object::ExtentRange;
 use crate::rows::profile::ProfileId;
@@ -27,6 +26,10 @@ const RELEASE_ROWS_MAX: usize = 3 + 4 * POSITIONS_MAX + 2;
 /// The most bytes that releasing one range can touch. An inline extent is read, and rewritten if it is still
 /// referenced.
 const RELEASE_BYTES_MAX: usize = 2 * INLINE_BYTES_MAX as usize + RELEASE_ROWS_MAX * 192;
+
+/// What the release of a copy adds: its queue row or pack, and their ledger.
+const COPY_ROWS_MAX: usize = 2;
+const COPY_BYTES_MAX: usize = 1024;
 
 /// Rows reserved for the caller of an incremental release (the row that lists the ranges, and its progress), and for the ledger of
 /// the stripe's profile.
@@ -44,45 +47,59 @@ pub(crate) fn add(
     let mut ranges = Vec::with_capacity(extents.len());
     let mut bytes = 0u64;
     for new in extents {
-        if new.length == 0 || u64::from(new.length) > EXTENT_BYTES_MAX {
-            return Err(malformed("the extent is empty or too long"));
+        let mut row = create(rows, context, new, profile, owner)?;
+        if let ExtentPlace::Stripe { .. } = row.place {
+            row.copy = pack::enqueue(rows, context, new.id, new.length)?;
         }
-        if let Some(frames) = &new.frames
-            && (context.machine_version < RELEASE_0_2_VERSION || !frames.is_valid_for(new.length))
-        {
-            return Err(malformed("the frames of a compressed extent are invalid, or need a later version"));
-        }
-        let place = match &new.place {
-            NewPlace::Inline(inline) => {
-                if inline.len() != new.length as usize || new.length > INLINE_BYTES_MAX {
-                    return Err(malformed("the inline data has the wrong length or is too long"));
-                }
-                ExtentPlace::Inline { bytes: inline.clone(), hash: *blake3::hash(inline).as_bytes() }
-            }
-            NewPlace::Stripe { stripe, offset } => {
-                let shape = context.open_stripe(*stripe)?;
-                check_bounds(shape, *offset, new.length)?;
-                ExtentPlace::Stripe { stripe: *stripe, offset: *offset }
-            }
-        };
-        check_write(rows, new.id.write)?;
-        let key = ExtentRow::key(&new.id);
-        if rows.get_at::<ExtentRow>(&key)?.is_some() {
-            return Err(malformed("the extent already exists"));
-        }
-        match (&place, owner) {
-            (ExtentPlace::Stripe { stripe, .. }, _) => stripe::add_extent(rows, *stripe, new.length)?,
-            (ExtentPlace::Inline { .. }, Some(owner)) => inline::add(rows, new.id, new.length, owner)?,
-            (ExtentPlace::Inline { .. }, None) => return Err(malformed("a manifest page cannot add inline extents")),
-        }
-        let row = ExtentRow { place, length: new.length, references: 1, profile, frames: new.frames.clone() };
         let length = row.logical_length();
-        account_compression(rows, &row, Arithmetic::plus)?;
-        rows.put_at(&key, row)?;
+        rows.put(&new.id, row)?;
         ranges.push(ExtentRange { extent: new.id, offset: 0, length });
         bytes.increase(u64::from(length))?;
     }
     Ok((ranges, bytes))
+}
+
+/// Validates and counts a new extent. The caller stores its row.
+pub(crate) fn create(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    new: &NewExtent,
+    profile: ProfileId,
+    owner: Option<Owner<'_>>,
+) -> Result<ExtentRow, Stop> {
+    if new.length == 0 || u64::from(new.length) > EXTENT_BYTES_MAX {
+        return Err(malformed("the extent is empty or too long"));
+    }
+    if let Some(frames) = &new.frames
+        && (context.machine_version < RELEASE_0_2_VERSION || !frames.is_valid_for(new.length))
+    {
+        return Err(malformed("the frames of a compressed extent are invalid, or need a later version"));
+    }
+    let place = match &new.place {
+        NewPlace::Inline(inline) => {
+            if inline.len() != new.length as usize || new.length > INLINE_BYTES_MAX {
+                return Err(malformed("the inline data has the wrong length or is too long"));
+            }
+            ExtentPlace::Inline { bytes: inline.clone(), hash: *blake3::hash(inline).as_bytes() }
+        }
+        NewPlace::Stripe { stripe, offset } => {
+            let shape = context.open_stripe(*stripe)?;
+            check_bounds(shape, *offset, new.length)?;
+            ExtentPlace::Stripe { stripe: *stripe, offset: *offset }
+        }
+    };
+    check_write(rows, new.id.write)?;
+    if rows.get::<ExtentRow>(&new.id)?.is_some() {
+        return Err(malformed("the extent already exists"));
+    }
+    match (&place, owner) {
+        (ExtentPlace::Stripe { stripe, .. }, _) => stripe::add_extent(rows, *stripe, new.length)?,
+        (_, Some(owner)) => inline::add(rows, new.id, new.length, owner)?,
+        (_, None) => return Err(malformed("a manifest page cannot add inline extents")),
+    }
+    let row = ExtentRow { place, length: new.length, references: 1, profile, frames: new.frames.clone(), copy: None };
+    account_compression(rows, &row, Arithmetic::plus)?;
+    Ok(row)
 }
 
 /// Adds an extent to the ledger of compressed ones, or subtracts it. For other extents no row is touched, so the entries of earlier
@@ -131,14 +148,20 @@ pub(crate) fn inline_bytes(rows: &mut Transaction<'_>, ranges: &[ExtentRange]) -
 
 /// Whether the operation's budget allows one more release, with `spare_bytes` left over.
 pub(crate) fn can_release(rows: &Transaction<'_>, spare_bytes: usize) -> bool {
-    rows.has_budget(RELEASE_ROWS_MAX + SPARE_ROWS, RELEASE_BYTES_MAX + spare_bytes)
+    has_budget(rows, 1, RELEASE_ROWS_MAX + SPARE_ROWS, RELEASE_BYTES_MAX + spare_bytes)
 }
 
 /// Whether the operation's budget allows releasing the content of any version, with the given rows and bytes left over.
 pub(crate) fn can_release_version(rows: &Transaction<'_>, spare_rows: usize, spare_bytes: usize) -> bool {
     // The inline extents of a version together are no larger than one can be.
     let bytes = RELEASE_BYTES_MAX + (VERSION_RANGES_MAX - 1) * RELEASE_ROWS_MAX * 192;
-    rows.has_budget(VERSION_RANGES_MAX * RELEASE_ROWS_MAX + spare_rows, bytes + spare_bytes)
+    has_budget(rows, VERSION_RANGES_MAX, VERSION_RANGES_MAX * RELEASE_ROWS_MAX + spare_rows, bytes + spare_bytes)
+}
+
+/// Also reserves what the copies of this many ranges need. Entries of earlier versions must stop where they did.
+fn has_budget(rows: &Transaction<'_>, ranges: usize, row_count: usize, bytes: usize) -> bool {
+    let copies = if rows.has_copies { ranges } else { 0 };
+    rows.has_budget(row_count + copies * COPY_ROWS_MAX, bytes + copies * COPY_BYTES_MAX)
 }
 
 /// Releases as many ranges as the operation's budget allows, and returns their number.
@@ -156,18 +179,26 @@ pub(crate) fn release_some(
     Ok(done)
 }
 
-/// Drops one reference. The last one deletes the extent and removes it from its stripe.
 pub(crate) fn release(rows: &mut Transaction<'_>, context: &Context<'_>, range: &ExtentRange) -> Result<(), Stop> {
-    let row: Rc<ExtentRow> = rows.require::<ExtentRow>(&range.extent)?;
+    release_reference(rows, context, range.extent)
+}
+
+/// Drops one reference. The last one deletes the extent and removes it from its stripe, unless a cut of the backup needs it.
+pub(crate) fn release_reference(rows: &mut Transaction<'_>, context: &Context<'_>, id: ExtentId) -> Result<(), Stop> {
+    let row: Rc<ExtentRow> = rows.require::<ExtentRow>(&id)?;
     let references = row.references.minus(1)?;
     if references > 0 {
-        return rows.put(&range.extent, ExtentRow { references, ..(*row).clone() });
+        return rows.put(&id, ExtentRow { references, ..(*row).clone() });
     }
-    rows.remove::<ExtentRow>(&range.extent)?;
+    if pack::keep_or_release(rows, context, id, &row)? {
+        return Ok(());
+    }
+    rows.remove::<ExtentRow>(&id)?;
     account_compression(rows, &row, Arithmetic::minus)?;
     match row.place {
-        ExtentPlace::Stripe { stripe, .. } => stripe::release_extent(rows, context, stripe, row.length),
-        ExtentPlace::Inline { .. } => inline::remove(rows, range.extent, row.length),
+        ExtentPlace::Stripe { stripe, .. } => stripe::release_extent(rows, context, stripe, &row),
+        ExtentPlace::Inline { .. } => inline::remove(rows, id, row.length),
+        ExtentPlace::Remote => Ok(()),
     }
 }
 
@@ -183,7 +214,7 @@ pub(crate) fn move_to(
     let shape = context.open_stripe(to)?;
     let row = rows.get::<ExtentRow>(&extent)?.ok_or(Rejection::Conflict)?;
     let current = match row.place {
-        ExtentPlace::Inline { .. } => None,
+        ExtentPlace::Inline { .. } | ExtentPlace::Remote => None,
         ExtentPlace::Stripe { stripe, .. } => Some(stripe),
     };
     if current != from {
@@ -194,6 +225,11 @@ pub(crate) fn move_to(
     }
     check_bounds(shape, offset, row.length)?;
     stripe::add_extent(rows, to, row.length)?;
+    if row.packed().is_some() {
+        stripe::change_copied(rows, to, Arithmetic::plus)?;
+    }
+    let is_inline = matches!(row.place, ExtentPlace::Inline { .. });
+    let copy = if is_inline { pack::enqueue(rows, context, extent, row.length)? } else { row.copy };
     let place = ExtentPlace::Stripe { stripe: to, offset };
     let moved = ExtentRow {
         place,
@@ -201,11 +237,13 @@ pub(crate) fn move_to(
         references: row.references,
         profile: row.profile,
         frames: row.frames.clone(),
+        copy,
     };
     rows.put(&extent, moved)?;
     match current {
-        Some(old) => stripe::release_extent(rows, context, old, row.length)?,
-        None => inline::remove(rows, extent, row.length)?,
+        Some(old) => stripe::release_extent(rows, context, old, &row)?,
+        None if is_inline => inline::remove(rows, extent, row.length)?,
+        None => pack::fetched(rows, context, &row)?,
     }
     Ok(Outcome::Done)
 }

@@ -128,7 +128,7 @@ pub fn due_until(rows: &(impl RowSource + ?Sized)) -> Result<LogIndex, RowError>
 }
 
 /// [`due_until`], including the changes of the current entry.
-fn due_in_transaction(rows: &mut Transaction<'_>) -> Result<LogIndex, Stop> {
+pub(crate) fn due_in_transaction(rows: &mut Transaction<'_>) -> Result<LogIndex, Stop> {
     if recovery::is_unfinished(rows)? {
         return Ok(LogIndex(0));
     }

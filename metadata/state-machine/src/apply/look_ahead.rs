@@ -5,10 +5,10 @@
 
 use core::ops::ControlFlow;
 
-use cairn_core::BucketId;
+use cairn_core::{BucketId, ExtentId};
 
 use crate::apply::history::expire::CHANGES_MAX;
-use crate::operation::{HistoryChange, NewContent, NewExtent, Operation};
+use crate::operation::{BackupChange, HistoryChange, NewContent, NewExtent, Operation, PackChange};
 use crate::row::{Row, Table, prefix_end};
 use crate::rows::change::ChangeRow;
 use crate::rows::commit_token::CommitTokenRow;
@@ -17,6 +17,7 @@ use crate::rows::garbage::GarbageRow;
 use crate::rows::history::{HistoryRow, PastRow, bucket_prefix};
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow};
 use crate::rows::object::{Content, ExtentRange, ObjectRow};
+use crate::rows::pack::{CopyQueueRow, ExtentCopy, PackRow};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId, UploadRetirementRow};
@@ -50,6 +51,13 @@ pub(crate) fn request_rows(source: &dyn RowSource, operation: &Operation) {
                 row.parts.iter().for_each(|part| rows.release(ranges_of(&part.content)));
             }
         }
+        Operation::Backup(BackupChange::Pack { change, .. }) => match change {
+            PackChange::Copy { extents, .. } => rows.release_extents(&mut extents.iter().map(|(id, _)| *id)),
+            PackChange::Defer(extents) | PackChange::Offload(_, extents) => {
+                rows.release_extents(&mut extents.iter().copied())
+            }
+            _ => {}
+        },
         Operation::RetireUpload { upload } => rows.release_parts(*upload),
         Operation::History(bucket, HistoryChange::Expire { .. }) => rows.expire(*bucket),
         Operation::ExpireCommitTokens(keys) => keys.iter().for_each(|key| rows.request::<CommitTokenRow>(key)),
@@ -93,7 +101,16 @@ impl LookAhead<'_> {
     }
 
     fn release(&self, ranges: &[ExtentRange]) {
-        for extent in ranges.iter().filter_map(|range| self.get::<ExtentRow>(&range.extent)) {
+        self.release_extents(&mut ranges.iter().map(|range| range.extent));
+    }
+
+    fn release_extents(&self, extents: &mut dyn Iterator<Item = ExtentId>) {
+        for (id, extent) in extents.filter_map(|id| Some((id, self.get::<ExtentRow>(&id)?))) {
+            match extent.copy {
+                Some(ExtentCopy::Queued(index)) => self.request::<CopyQueueRow>(&(index, id)),
+                Some(ExtentCopy::Packed(position)) => self.request::<PackRow>(&position.pack),
+                None => {}
+            }
             // A stripe's row is read only when its last extent is released.
             if let ExtentPlace::Stripe { stripe, .. } = extent.place
                 && self.get::<StripeLiveRow>(&stripe).is_some_and(|live| live.extents == 1)

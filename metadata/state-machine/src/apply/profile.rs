@@ -32,6 +32,12 @@ pub(crate) fn change(
         ProfileChange::Put { id, class, geometry, from, allow_lower_redundancy } => {
             put(rows, context, *id, class, *geometry, *from, *allow_lower_redundancy)
         }
+        ProfileChange::AddRemote { id, class } => {
+            let geometry = must_exist(rows, ProfileId::STANDARD)?;
+            put(rows, context, *id, class, geometry, None, false)?;
+            rows.put(id, ProfileRow { class: class.clone(), geometry, drive_class: None, remote: Some(true) })?;
+            Ok(Outcome::Done)
+        }
         ProfileChange::SetForStripe { stripe, profile } => set_for_stripe(rows, context, *stripe, *profile),
         ProfileChange::SetForExtent { extent, stripe, profile } => {
             set_for_extent(rows, context, *extent, *stripe, *profile)
@@ -64,6 +70,7 @@ fn put(
     }
     match &known {
         Some(row) if row.class != class => return Err(malformed("the storage class of a profile cannot be changed")),
+        Some(row) if row.is_remote() => return Err(malformed("a remote storage class has no geometry")),
         Some(_) => {}
         None => {
             let all = rows.first::<ProfileRow>(&[Table::Profile as u8], PROFILES_MAX)?;
@@ -84,7 +91,7 @@ fn put(
         ));
     }
     let drive_class = known.and_then(|row| row.drive_class.clone());
-    rows.put(&id, ProfileRow { class: class.to_owned(), geometry, drive_class })?;
+    rows.put(&id, ProfileRow { class: class.to_owned(), geometry, drive_class, remote: None })?;
     Ok(Outcome::Done)
 }
 
@@ -164,7 +171,7 @@ fn set_for_extent(
     match row.place {
         // The preceding `MoveExtent` was rejected because of a concurrent change.
         ExtentPlace::Stripe { stripe: current, .. } if current != stripe => return Err(Rejection::Conflict.into()),
-        ExtentPlace::Inline { .. } => return Err(Rejection::Conflict.into()),
+        ExtentPlace::Inline { .. } | ExtentPlace::Remote => return Err(Rejection::Conflict.into()),
         ExtentPlace::Stripe { .. } => {}
     }
     rows.put(&extent, ExtentRow { profile, ..(*row).clone() })?;

@@ -27,6 +27,7 @@ use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::batch::TIERS_VERSION;
 use crate::operation::Operation;
 use crate::outcome::{Outcome, Rejection};
+use crate::rows::extent::ExtentRow;
 use crate::rows::profile::ProfileLedgerRow;
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{PlacedChunk, StripeLiveRow, StripeRow};
@@ -53,7 +54,7 @@ pub(crate) fn create(
         })?;
     }
     rows.put(&id, StripeRow { shape, positions: positions.to_vec(), profile: None })?;
-    rows.put(&id, StripeLiveRow { extents: 0, bytes: 0 })?;
+    rows.put(&id, StripeLiveRow { extents: 0, bytes: 0, copied: None })?;
     context.open(id, shape);
     Ok(Outcome::Done)
 }
@@ -162,7 +163,18 @@ pub(crate) fn add_extent(rows: &mut Transaction<'_>, id: StripeId, length: u32) 
     if live.extents as usize >= STRIPE_EXTENTS_MAX {
         return Err(malformed("too many extents in one stripe"));
     }
-    rows.put(&id, StripeLiveRow { extents: live.extents.plus(1)?, bytes: live.bytes.plus(length.into())? })
+    rows.put(&id, StripeLiveRow { extents: live.extents.plus(1)?, bytes: live.bytes.plus(length.into())?, ..*live })
+}
+
+/// Adds one to the extents of a stripe that are also in a pack, or subtracts one.
+pub(crate) fn change_copied(
+    rows: &mut Transaction<'_>,
+    id: StripeId,
+    apply: fn(u32, u32) -> Result<u32, OutOfRange>,
+) -> Result<(), Stop> {
+    let live = rows.require::<StripeLiveRow>(&id)?;
+    let copied = apply(live.copied.unwrap_or(0), 1)?;
+    rows.put(&id, StripeLiveRow { copied: (copied > 0).then_some(copied), ..*live })
 }
 
 /// Removes a live extent. The last one drops the stripe, unless the stripe is still open.
@@ -170,16 +182,19 @@ pub(crate) fn release_extent(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
     id: StripeId,
-    length: u32,
+    extent: &ExtentRow,
 ) -> Result<(), Stop> {
+    if extent.packed().is_some() {
+        change_copied(rows, id, Arithmetic::minus)?;
+    }
     let live = rows.require::<StripeLiveRow>(&id)?;
     let extents = live.extents.minus(1)?;
-    let bytes = live.bytes.minus(u64::from(length))?;
+    let bytes = live.bytes.minus(u64::from(extent.length))?;
     if extents == 0 && !context.is_open(id) {
         assert_eq!(bytes, 0, "invariant 11: a stripe without live extents has no live bytes");
         return drop_stripe(rows, context, id);
     }
-    rows.put(&id, StripeLiveRow { extents, bytes })
+    rows.put(&id, StripeLiveRow { extents, bytes, ..*live })
 }
 
 pub(crate) fn change_ledger(

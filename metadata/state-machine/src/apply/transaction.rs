@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use crate::apply::table::TableRows;
 use crate::arithmetic::{Arithmetic, OutOfRange};
+use crate::batch::{Batch, RELEASE_0_2_VERSION};
 use crate::operation::{OPERATION_BYTES_MAX, OPERATION_ROWS_MAX};
 use crate::outcome::Rejection;
 use crate::row::{Row, prefix_end};
@@ -42,6 +43,7 @@ use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, Reti
 use crate::rows::migration::{MigrationKeyRow, MigrationReportRow, MigrationRow};
 use crate::rows::object::{ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
+use crate::rows::pack::{CopyLedgerRow, CopyQueueRow, PackRow};
 use crate::rows::profile::{ProfileLedgerRow, ProfileRow};
 use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow, QuarantineRow};
 use crate::rows::recovery::RecoveryRow;
@@ -186,6 +188,9 @@ tables! {
     backups: BackupRow,
     backup_files: BackupFileRow,
     recovery: RecoveryRow,
+    packs: PackRow,
+    copy_queue: CopyQueueRow,
+    copy_ledger: CopyLedgerRow,
     histories: HistoryRow,
     past: PastRow,
     changes: ChangeRow,
@@ -216,11 +221,26 @@ pub struct Transaction<'a> {
     key: Vec<u8>,
     /// The first [`RowError::Busy`]. Once it is set, the transaction has no result.
     busy: Option<RowError>,
+    /// Whether the version of the entry has copies of extents, whose release touches more rows.
+    pub(crate) has_copies: bool,
 }
 
 impl<'a> Transaction<'a> {
     pub fn new(base: &'a dyn RowSource) -> Self {
-        Self { base, tables: Tables::default(), operation: 1, rows: 0, bytes: 0, key: Vec::new(), busy: None }
+        Self {
+            base,
+            tables: Tables::default(),
+            operation: 1,
+            rows: 0,
+            bytes: 0,
+            key: Vec::new(),
+            busy: None,
+            has_copies: false,
+        }
+    }
+
+    pub(crate) fn for_entry(base: &'a dyn RowSource, batch: &Batch) -> Self {
+        Self { has_copies: batch.machine_version >= RELEASE_0_2_VERSION, ..Self::new(base) }
     }
 
     pub(crate) fn base(&self) -> &'a dyn RowSource {

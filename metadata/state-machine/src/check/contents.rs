@@ -56,6 +56,7 @@ pub(super) fn extents_are_within_stripes(rows: &Loaded, violations: &mut Vec<Str
                 .stripes
                 .get(stripe)
                 .is_some_and(|stripe| offset + u64::from(extent.length) <= stripe.shape.data_bytes()),
+            ExtentPlace::Remote => extent.packed().is_some(),
         };
         if !valid {
             violations.push(format!("{id:?} has an invalid location: {:?}", extent.place));
@@ -66,8 +67,9 @@ pub(super) fn extents_are_within_stripes(rows: &Loaded, violations: &mut Vec<Str
 /// The reference counts of extents and manifests are correct.
 pub(super) fn references_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut extents: BTreeMap<ExtentId, u32> = BTreeMap::new();
-    for range in ranges(rows) {
-        *extents.entry(range.extent).or_default() += 1;
+    let kept = rows.copy_queue.iter().filter(|(_, row)| row.is_kept).map(|((_, extent), _)| *extent);
+    for extent in ranges(rows).map(|range| range.extent).chain(kept) {
+        *extents.entry(extent).or_default() += 1;
     }
     for (id, extent) in &rows.extents {
         let counted = extents.get(id).copied().unwrap_or(0);

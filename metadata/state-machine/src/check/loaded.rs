@@ -28,6 +28,7 @@ use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, Manif
 use crate::rows::migration::{MigrationKeyRow, MigrationReportRow, MigrationRow};
 use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
+use crate::rows::pack::{CopyLedgerRow, CopyQueueRow, PackRow};
 use crate::rows::profile::{ProfileId, ProfileLedgerRow};
 use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow};
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
@@ -80,6 +81,9 @@ pub struct Loaded {
     pub(super) bucket_uploads: BTreeMap<BucketId, BucketUploadsRow>,
     pub(super) bucket_configs: BTreeMap<(BucketId, ConfigKind), BucketConfigRow>,
     pub(super) backup_files: Vec<ExtentRange>,
+    pub(super) packs: BTreeMap<WriteId, PackRow>,
+    pub(super) copy_queue: BTreeMap<(LogIndex, ExtentId), CopyQueueRow>,
+    pub(super) copy_ledger: CopyLedgerRow,
     pub(super) extents: BTreeMap<ExtentId, ExtentRow>,
     pub(super) stripes: BTreeMap<StripeId, StripeRow>,
     pub(super) stripe_live: BTreeMap<StripeId, StripeLiveRow>,
@@ -155,6 +159,9 @@ impl Loaded {
             bucket_uploads: table(rows)?,
             bucket_configs: table(rows)?,
             backup_files: table::<BackupFileRow>(rows)?.values().map(BackupFileRow::range).collect(),
+            packs: table(rows)?,
+            copy_queue: table(rows)?,
+            copy_ledger: CopyLedgerRow::read(rows)?,
             extents: table(rows)?,
             stripes: table(rows)?,
             stripe_live: table(rows)?,

@@ -3,7 +3,7 @@
 use cairn_core::{LogIndex, NodeId, WallTime};
 use minicbor::{Decode, Encode};
 
-use super::{NewExtent, Operation};
+use super::{NewExtent, Operation, PackChange};
 use crate::batch::{Batch, Proposal, RELEASE_0_2_VERSION};
 use crate::rows::backup::{BackupDestination, BackupProgress, BackupTarget, LogPoint};
 
@@ -49,6 +49,14 @@ pub enum BackupChange {
         #[n(1)]
         timeline: LogIndex,
     },
+    /// Rejected if the settings of the external backup have changed.
+    #[n(7)]
+    Pack {
+        #[n(0)]
+        configured: LogIndex,
+        #[n(1)]
+        change: PackChange,
+    },
 }
 
 /// Starts a new generation. It is applied offline, to metadata that was rebuilt from a backup or another node.
@@ -69,11 +77,15 @@ impl BackupChange {
     pub(super) fn min_version(&self) -> u8 {
         match self {
             Self::SetDrives(_)
-            | Self::SetExternal(_)
-            | Self::Report { progress: BackupProgress { rival: None, shortened_to: None, .. }, .. }
+            | Self::SetExternal(None | Some(BackupDestination { options: None, .. }))
+            | Self::Report { progress: BackupProgress { rival: None, shortened_to: None, points: None, .. }, .. }
             | Self::PutFile(..)
             | Self::RemoveFile(_) => 1,
-            Self::Report { .. } | Self::Claim { .. } | Self::TakeOver { .. } => RELEASE_0_2_VERSION,
+            Self::SetExternal(_)
+            | Self::Pack { .. }
+            | Self::Report { .. }
+            | Self::Claim { .. }
+            | Self::TakeOver { .. } => RELEASE_0_2_VERSION,
         }
     }
 
@@ -89,6 +101,7 @@ impl BackupChange {
                 ("ReportBackup", format!("target={} last={last} hold={hold}", target.name()))
             }
             Self::PutFile(name, extent) => ("PutBackupFile", format!("name={name} bytes={}", extent.length)),
+            Self::Pack { change, .. } => change.describe(),
             Self::RemoveFile(name) => ("RemoveBackupFile", format!("name={name}")),
             Self::Claim { token, .. } => ("ClaimBackup", format!("token={token:016x}")),
             Self::TakeOver { timeline, .. } => ("TakeOverBackup", format!("timeline={}", timeline.0)),
@@ -116,7 +129,7 @@ fn needs_backup(proposal: &Proposal) -> bool {
                 | Operation::ReportFull(..)
                 | Operation::GarbageCollected { .. }
                 | Operation::Backup(BackupChange::Report { .. } | BackupChange::Claim { .. })
-        )
+        ) || matches!(operation, Operation::Backup(BackupChange::Pack { change, .. }) if change.is_routine())
     };
     let is_file = |operation: &Operation| matches!(operation, Operation::Backup(BackupChange::PutFile(..)));
     let operations = &proposal.operations;

@@ -214,6 +214,9 @@ impl Operation {
                 "SetDriveClass",
                 format!("drive={drive} drive_class={}", drive_class.as_deref().unwrap_or("none")),
             ),
+            Self::Profile(ProfileChange::AddRemote { class, .. }) => {
+                plain("AddRemoteProfile", format!("class={class}"))
+            }
             Self::Profile(ProfileChange::SetDrives { class, drive_class }) => plain(
                 "SetProfileDrives",
                 format!("class={class} drive_class={}", drive_class.as_deref().unwrap_or("none")),

@@ -80,4 +80,12 @@ pub enum ProfileChange {
         #[n(3)]
         profile: ProfileId,
     },
+    /// Defines a storage class whose data is only at the location of the external backup.
+    #[n(7)]
+    AddRemote {
+        #[n(0)]
+        id: ProfileId,
+        #[n(1)]
+        class: String,
+    },
 }

@@ -25,6 +25,7 @@ impl Operation {
             Self::Consumer(_, _, change) => change.min_version(),
             Self::Backup(change) => change.min_version(),
             Self::CorrectTime(_)
+            | Self::Profile(ProfileChange::AddRemote { .. })
             | Self::PauseJob(..)
             | Self::SaveJobCursor(..)
             | Self::PutReplicaMarker(..)

@@ -68,6 +68,45 @@ pub struct BackupDestination {
     /// How far back a restore can go. Deleted data is kept for this long.
     #[n(2)]
     pub window_seconds: u64,
+    /// `None` means the defaults. Requires version 11.
+    #[n(3)]
+    pub options: Option<BackupOptions>,
+}
+
+impl BackupDestination {
+    pub fn options(&self) -> BackupOptions {
+        self.options.unwrap_or_default()
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct BackupOptions {
+    /// Whether all object data is backed up too.
+    #[n(0)]
+    pub copies_data: bool,
+    /// Limits the upload of packs.
+    #[n(1)]
+    pub bytes_per_second: Option<u64>,
+    /// How long each file stays under Object Lock after it was last needed.
+    #[n(2)]
+    pub lock_seconds: Option<u64>,
+}
+
+/// The restore points with object data that the location has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct KeptPoints {
+    #[n(0)]
+    pub timeline: LogIndex,
+    #[n(1)]
+    pub oldest: Option<LogIndex>,
+    #[n(2)]
+    pub newest_complete: Option<LogPoint>,
+    /// The newest cut whose point file was written, or never will be.
+    #[n(3)]
+    pub published: LogIndex,
+    /// Whether the location has another history, which may need any pack that this one has not written.
+    #[n(4)]
+    pub has_other_timeline: bool,
 }
 
 /// A position in the log, and the time of its entry.
@@ -109,6 +148,9 @@ pub struct BackupProgress {
     /// The hold has moved to this point early, so the older part of the restore window lacks its data.
     #[n(5)]
     pub shortened_to: Option<LogIndex>,
+    /// `None` until the location has been listed, and before version 11.
+    #[n(6)]
+    pub points: Option<KeptPoints>,
 }
 
 impl BackupProgress {
@@ -153,6 +195,11 @@ impl BackupRow {
         Self { enabled: target == BackupTarget::Drives, ..Self::default() }
     }
 
+    /// Whether its files are kept under Object Lock.
+    pub fn is_locked(&self) -> bool {
+        self.destination.as_ref().is_some_and(|to| to.options().lock_seconds.is_some())
+    }
+
     pub fn of(rows: &(impl RowSource + ?Sized), target: BackupTarget) -> Result<Self, RowError> {
         Ok(Self::get(rows, &target)?.unwrap_or_else(|| Self::initial(target)))
     }
@@ -164,7 +211,11 @@ impl Row for BackupRow {
 
     fn weight(&self) -> usize {
         let owner = self.owner.as_ref().map_or(0, |_| 32 + 9 * OWNER_TOKENS_MAX);
-        128 + owner + 2 * BACKUP_TEXT_BYTES_MAX + self.destination.as_ref().map_or(0, |to| to.encrypted_secrets.len())
+        let data = self.progress.points.map_or(0, |_| 96);
+        128 + owner
+            + data
+            + 2 * BACKUP_TEXT_BYTES_MAX
+            + self.destination.as_ref().map_or(0, |to| to.encrypted_secrets.len())
     }
 
     cbor_row!();

@@ -7,6 +7,7 @@ use minicbor::{Decode, Encode};
 
 use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::row::{Row, Table, cbor_row};
+use crate::rows::pack::{ExtentCopy, PackPosition};
 use crate::rows::profile::ProfileId;
 
 /// Inline extents must be small, because they pass through the log and a row is always read whole.
@@ -31,6 +32,9 @@ pub enum ExtentPlace {
         #[n(1)]
         offset: u64,
     },
+    /// Only in its pack. Requires version 11.
+    #[n(2)]
+    Remote,
 }
 
 /// An extent. It is freed only as a whole.
@@ -50,9 +54,21 @@ pub struct ExtentRow {
     /// `None` if the extent is not compressed. Requires version 11.
     #[n(4)]
     pub frames: Option<Frames>,
+    /// At the location of the external backup. Requires version 11.
+    #[n(5)]
+    pub copy: Option<ExtentCopy>,
 }
 
 impl ExtentRow {
+    /// Where its copy is, if it has been uploaded.
+    pub fn packed(&self) -> Option<PackPosition> {
+        if let Some(ExtentCopy::Packed(position)) = self.copy { Some(position) } else { None }
+    }
+
+    pub(crate) fn remote_bytes(&self) -> u64 {
+        if self.place == ExtentPlace::Remote { self.length.into() } else { 0 }
+    }
+
     /// The length that the ranges of objects address.
     pub fn logical_length(&self) -> u32 {
         self.frames.as_ref().map_or(self.length, |frames| frames.logical_length)
@@ -66,7 +82,7 @@ impl Row for ExtentRow {
     fn weight(&self) -> usize {
         let plain = match &self.place {
             ExtentPlace::Inline { bytes, .. } => 128 + bytes.len(),
-            ExtentPlace::Stripe { .. } => 96,
+            ExtentPlace::Stripe { .. } | ExtentPlace::Remote => 96,
         };
         plain + self.frames.as_ref().map_or(0, Frames::weight)
     }

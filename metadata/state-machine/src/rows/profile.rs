@@ -6,6 +6,8 @@ use minicbor::{Decode, Encode};
 use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::key::struct_key;
 use crate::row::{Row, Table, cbor_row};
+use crate::rows::backup::{BackupRow, BackupTarget};
+use crate::source::{RowError, RowSource};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
@@ -27,6 +29,24 @@ pub struct ProfileRow {
     /// The class of the drives for its stripes. `None` means all drives.
     #[n(2)]
     pub drive_class: Option<String>,
+    /// Set for a class whose data is only in packs. It has no stripes, so its geometry is not used. Requires version 11.
+    #[n(3)]
+    pub remote: Option<bool>,
+}
+
+impl ProfileRow {
+    pub fn is_remote(&self) -> bool {
+        self.remote == Some(true)
+    }
+
+    /// Whether it protects data as well as a bucket with Object Lock requires.
+    pub fn suits_object_lock(&self, rows: &(impl RowSource + ?Sized)) -> Result<bool, RowError> {
+        if self.is_remote() {
+            return Ok(BackupRow::of(rows, BackupTarget::External)?.is_locked());
+        }
+        let standard = Self::get(rows, &ProfileId::STANDARD)?;
+        Ok(standard.is_none_or(|standard| self.geometry.tolerance() >= standard.geometry.tolerance()))
+    }
 }
 
 impl Row for ProfileRow {

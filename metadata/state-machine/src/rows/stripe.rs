@@ -5,7 +5,10 @@ use cairn_core::{ChunkName, DriveId, StripeId, StripeShape, WriteId};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
+use crate::rows::backup::{BackupRow, BackupTarget};
+use crate::rows::pack::CopyLedgerRow;
 use crate::rows::profile::ProfileId;
+use crate::source::{RowError, RowSource};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct PlacedChunk {
@@ -57,6 +60,18 @@ pub struct StripeLiveRow {
     pub extents: u32,
     #[n(1)]
     pub bytes: u64,
+    /// How many of the extents are also in a pack. Never zero.
+    #[n(2)]
+    pub copied: Option<u32>,
+}
+
+impl StripeLiveRow {
+    /// Whether all extents of a stripe can be read from the external backup. The row does not name their packs, so none may be lost.
+    pub fn is_in_backup(rows: &(impl RowSource + ?Sized), stripe: StripeId) -> Result<bool, RowError> {
+        Ok(Self::get(rows, &stripe)?.is_some_and(|live| live.copied == Some(live.extents))
+            && CopyLedgerRow::read(rows)?.totals.lost_bytes == 0
+            && BackupRow::of(rows, BackupTarget::External)?.enabled)
+    }
 }
 
 impl Row for StripeLiveRow {

@@ -78,6 +78,16 @@ pub struct DriveRow {
     pub class: Option<String>,
 }
 
+/// A restore onto new drives declares the old ones lost, and puts this before their labels.
+pub const FORMER_DRIVE_PREFIX: &str = "former drive ";
+
+impl DriveRow {
+    /// Whether a restore has replaced it. Its data comes from the backup.
+    pub fn is_former(&self) -> bool {
+        self.state == DriveState::Lost && self.label.starts_with(FORMER_DRIVE_PREFIX)
+    }
+}
+
 impl Row for DriveRow {
     const TABLE: Table = Table::Drive;
     type Key = DriveId;

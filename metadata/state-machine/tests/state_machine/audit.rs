@@ -52,6 +52,7 @@ fn each_wrong_count_is_reported() {
             references,
             profile: cairn_state_machine::rows::profile::ProfileId::STANDARD,
             frames: None,
+            copy: None,
         }
     };
     type Break = Box<dyn Fn(&mut MapRows)>;
@@ -82,8 +83,14 @@ fn each_wrong_count_is_reported() {
             "references to manifest",
             Box::new(|rows| put(rows, &key("a"), object(7, 10, Content::Manifest(ManifestId(write(4)))))),
         ),
-        ("extents in stripe", Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 2, bytes: 10 }))),
-        ("live bytes in stripe", Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 1, bytes: 9 }))),
+        (
+            "extents in stripe",
+            Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 2, bytes: 10, copied: None })),
+        ),
+        (
+            "live bytes in stripe",
+            Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 1, bytes: 9, copied: None })),
+        ),
         (
             "version",
             Box::new(move |rows| {
@@ -136,6 +143,7 @@ fn only_the_wrong_count_among_thousands_is_reported() {
             references,
             profile: cairn_state_machine::rows::profile::ProfileId::STANDARD,
             frames: None,
+            copy: None,
         };
         put(&mut rows, &extent(n), row);
         let ranges = vec![ExtentRange { extent: extent(n), offset: 0, length: 1 }];

@@ -97,11 +97,15 @@ pub(crate) fn consistent_rows() -> MapRows {
     put(&mut rows, &key("a"), object(7, 10, Content::Ranges(vec![range])));
     let stripe = StripeId(write(1));
     let place = ExtentPlace::Stripe { stripe, offset: 0 };
-    put(&mut rows, &extent, ExtentRow { place, length: 10, references: 1, profile: ProfileId::STANDARD, frames: None });
+    put(
+        &mut rows,
+        &extent,
+        ExtentRow { place, length: 10, references: 1, profile: ProfileId::STANDARD, frames: None, copy: None },
+    );
     let shape = StripeShape { geometry: Geometry::new(2, 1).unwrap(), chunk_bytes: 64, block_bytes: 4096 };
     let positions = (0..3).map(|drive| PlacedChunk { drive: DriveId(drive), write: write(1) }).collect();
     put(&mut rows, &stripe, StripeRow { shape, positions, profile: None });
-    put(&mut rows, &stripe, StripeLiveRow { extents: 1, bytes: 10 });
+    put(&mut rows, &stripe, StripeLiveRow { extents: 1, bytes: 10, copied: None });
     for drive in 0..3 {
         let row = DriveRow {
             node: NodeId(1),
@@ -230,7 +234,7 @@ fn every_checker_can_fail() {
         ),
         (
             "stripe_live_counts_balance",
-            Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 1, bytes: 11 })),
+            Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 1, bytes: 11, copied: None })),
         ),
         (
             "bucket_ledgers_balance",

@@ -218,7 +218,11 @@ fn every_row(on: &mut impl Examples) {
     on.row("cluster_with_leader_zone", &(), ClusterRow { leader_zone: Some("east".into()), ..cluster.clone() });
     on.row("cluster_with_default_history", &(), ClusterRow { default_history: history::SETTINGS, ..cluster });
     let geometry = Geometry::new(4, 2).unwrap();
-    on.row("profile", &ProfileId::STANDARD, ProfileRow { class: "STANDARD".into(), geometry, drive_class: None });
+    on.row(
+        "profile",
+        &ProfileId::STANDARD,
+        ProfileRow { class: "STANDARD".into(), geometry, drive_class: None, remote: None },
+    );
     let node = NodeRow { zone: "east".into(), joined: WallTime(2), voter: Some(1), no_vote_since: None, address: None };
     on.row("node", &NodeId(10), node.clone());
     on.row("node_with_address", &NodeId(12), NodeRow { address: Some("10.0.0.1:7000".into()), ..node.clone() });
@@ -281,11 +285,12 @@ fn every_row(on: &mut impl Examples) {
     let ranges = vec![ExtentRange { extent: extent(), offset: 0, length: 16 << 20 }; 2];
     on.row("manifest_page", &(ManifestId(write(3)), 2), ManifestPageRow { offset: 1 << 32, ranges });
     let here = ExtentPlace::Inline { bytes: vec![1, 2].into(), hash: [7; 32] };
-    let extent_row = |place| ExtentRow { place, length: 2, references: 1, profile: ProfileId(0), frames: None };
+    let extent_row =
+        |place| ExtentRow { place, length: 2, references: 1, profile: ProfileId(0), frames: None, copy: None };
     on.row("extent_inline", &extent(), extent_row(here));
     on.row("extent_stripe", &extent(), extent_row(ExtentPlace::Stripe { stripe: StripeId(write(9)), offset: 4096 }));
     on.row("stripe", &StripeId(write(9)), StripeRow { shape: shape(), positions: placed(), profile: None });
-    on.row("stripe_live", &StripeId(write(9)), StripeLiveRow { extents: 64, bytes: 1 << 20 });
+    on.row("stripe_live", &StripeId(write(9)), StripeLiveRow { extents: 64, bytes: 1 << 20, copied: None });
     let inline_row = InlineExtentRow {
         bucket: BucketId(9 << 16),
         key: key(),

@@ -30,7 +30,8 @@ pub(super) fn rows_of(lengths: &[u32]) -> (MapRows, Vec<ExtentRange>) {
         } else {
             ExtentPlace::Stripe { stripe: StripeId(write(number / 4)), offset: number * 1000 }
         };
-        let row = ExtentRow { place, length: whole, references: 1, profile: ProfileId::STANDARD, frames: None };
+        let row =
+            ExtentRow { place, length: whole, references: 1, profile: ProfileId::STANDARD, frames: None, copy: None };
         put(&mut rows, &extent(number), &row);
         let positions = (0..3).map(|drive| PlacedChunk { drive: DriveId(drive), write: write(number / 4) }).collect();
         put(&mut rows, &StripeId(write(number / 4)), &StripeRow { shape, positions, profile: None });
@@ -82,6 +83,7 @@ pub(super) fn assert_located(
             at += length;
             let begin = u64::from(place.extent_offset);
             let number = match place.place {
+                LocatedPlace::Remote => panic!("no extent is remote"),
                 LocatedPlace::Inline(bytes) => {
                     prop_assert_eq!(bytes.len() as u64, length);
                     u64::from(bytes[0])

@@ -4,6 +4,7 @@
 //! parse -> not inside a drive, not this cluster -> write the label and read it back -> other nodes see the same label -> commit
 //! ```
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +12,14 @@ use std::time::Duration;
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::backup::{BackupTarget, EnableExternalRequest, EnabledExternal, TakenOver};
 use cairn_backup::store::{BackupStore as _, DirectoryStore, Location, S3Location, S3Store, StoreError};
-use cairn_backup::{BackupError, LABEL_NAME, supports_claims};
+use cairn_backup::{BackupError, LABEL_NAME, Repository, pack_name, supports_claims};
 use cairn_core::LogIndex;
 use cairn_state_machine::Row;
 use cairn_state_machine::operation::BackupChange;
-use cairn_state_machine::rows::backup::BACKUP_SECRETS_BYTES_MAX;
+use cairn_state_machine::rows::backup::{
+    self as rows, BACKUP_SECRETS_BYTES_MAX, BackupDestination, BackupOptions, BackupRow,
+};
+use cairn_state_machine::rows::pack::{CopyLedgerRow, PackRow};
 use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use futures::future::join_all;
@@ -31,6 +35,10 @@ use crate::config::key_files::require_outside_drives;
 use crate::peers::rpc::BACKUP_LABEL;
 
 const WINDOW_SECONDS_MAX: u64 = 365 * 24 * 3600;
+const LOCK_SECONDS_MIN: u64 = 60;
+
+/// A lower one probably lacks its unit.
+const RATE_MIN: u64 = 16 * 1024;
 
 /// A recovery begins above every timeline, and log indexes have 48 bits.
 const TIMELINE_MAX: LogIndex = LogIndex(3 << 46);
@@ -40,7 +48,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 const RPC_TIMEOUT: Duration = Duration::from_secs(25);
 
 pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest) -> Result<EnabledExternal> {
-    let EnableExternalRequest { url, key, window_seconds, s3 } = request;
+    let options = options(&service, &request).await?;
+    let EnableExternalRequest { url, key, window_seconds, s3, .. } = request;
     if window_seconds > WINDOW_SECONDS_MAX {
         return Err(invalid("the restore window must be at most a year"));
     }
@@ -48,9 +57,12 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
         return Err(invalid("temporary credentials expire: give the backup an access key without a session token"));
     }
     require_no_recovery(&service).await?;
-    let (access, settings) = (&service.access, ExternalSettings { url, key, s3 });
-    let (location, repository) = access.open(&settings).map_err(invalid)?;
-    let destination = access.destination(&location, &settings, window_seconds);
+    let (access, settings) = (&service.access, ExternalSettings { url, key, s3, as_of_ms: None });
+    let (location, repository) = access.open(&settings, options).map_err(invalid)?;
+    // Release 0.1.0 knows no options.
+    let stored_options = Some(options).filter(|options| *options != BackupOptions::default());
+    let destination =
+        BackupDestination { window_seconds, options: stored_options, ..access.destination(&location, &settings) };
     if destination.encrypted_secrets.len() > BACKUP_SECRETS_BYTES_MAX {
         return Err(invalid(format_args!(
             "the credentials and CA certificates exceed {BACKUP_SECRETS_BYTES_MAX} bytes"
@@ -65,8 +77,73 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
         Location::Directory(path) => require_shared(&service, path).await?,
         Location::S3(_) => Vec::new(),
     };
+    require_packs(&service, &repository).await?;
     service.change(BackupChange::SetExternal(Some(destination))).await?;
-    Ok(EnabledExternal { location: location.to_string(), window_seconds, unchecked_nodes })
+    let BackupOptions { copies_data: data, bytes_per_second, lock_seconds } = options;
+    Ok(EnabledExternal {
+        location: location.to_string(),
+        window_seconds,
+        unchecked_nodes,
+        data,
+        bytes_per_second,
+        lock_seconds,
+    })
+}
+
+/// An option that the request omits keeps its value, so that a change of the credentials ends no protection.
+async fn options(service: &BackupService, request: &EnableExternalRequest) -> Result<BackupOptions> {
+    let view = service.nodes.client.read().await?;
+    let before =
+        BackupRow::of(&view, rows::BackupTarget::External)?.destination.map(|to| to.options()).unwrap_or_default();
+    let options = BackupOptions {
+        copies_data: request.data.unwrap_or(before.copies_data),
+        bytes_per_second: request.bytes_per_second.or(before.bytes_per_second).filter(|rate| *rate > 0),
+        lock_seconds: request.lock_seconds.or(before.lock_seconds).filter(|seconds| *seconds > 0),
+    };
+    if options.lock_seconds.is_some_and(|seconds| !(LOCK_SECONDS_MIN..=WINDOW_SECONDS_MAX).contains(&seconds)) {
+        return Err(invalid("the lock must last between a minute and a year"));
+    }
+    if options.bytes_per_second.is_some_and(|rate| rate < RATE_MIN) {
+        return Err(invalid("the rate must be at least 16 KiB per second"));
+    }
+    if options != BackupOptions::default() && !supports_claims(&view)? {
+        return Err(conflict(
+            "--data, --rate and --lock need the new release on all nodes: run `cairn upgrade finalize` first",
+        ));
+    }
+    // The rows do not say which remote data belongs to buckets with Object Lock.
+    if before.lock_seconds.is_some()
+        && options.lock_seconds.is_none()
+        && CopyLedgerRow::read(&view)?.totals.remote_bytes > 0
+    {
+        return Err(conflict(
+            "the lock cannot be removed while remote storage classes have data: it may protect locked objects",
+        ));
+    }
+    Ok(options)
+}
+
+/// While data is only in the backup, new settings must reach all its packs.
+async fn require_packs(service: &BackupService, repository: &Repository) -> Result<()> {
+    let Some(reason) = service.sole_copy().await? else { return Ok(()) };
+    let view = service.nodes.client.read().await?.into_rows_only();
+    if let Some(missing) = cairn_offsite::missing_packs(repository, &view).await.map_err(conflict)?.first() {
+        return Err(conflict(format_args!(
+            "this location lacks {}. Copy all files of the backup there first. It cannot start anew, because {reason}",
+            pack_name(&missing.file)
+        )));
+    }
+    let mut sample = None;
+    PackRow::scan(&view, &[PackRow::TABLE as u8], |_, pack| {
+        sample = Some(pack.file).filter(|_| pack.live_bytes > 0 && !pack.is_lost);
+        if sample.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    let Some(file) = sample else { return Ok(()) };
+    repository
+        .read_toc(&file)
+        .await
+        .map(drop)
+        .map_err(|error| conflict(format_args!("{error}; check the key, and see `cairn backup verify --all`")))
 }
 
 pub async fn take_over(service: Arc<BackupService>, _: Empty) -> Result<TakenOver> {

@@ -6,16 +6,18 @@ use std::time::Duration;
 
 use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::backup::{
-    BackupProgress, BackupRequest, BackupTarget, BackupVerification, VerificationRequest,
+    BackupProgress, BackupTarget, BackupVerification, StartVerificationRequest, VerificationRequest,
 };
 use cairn_backup::{BackupError, Repository, Verification};
 use cairn_core::LogIndex;
 use cairn_core::lock::Mutex;
 use cairn_jobs::{OnDemand, catalog};
+use cairn_offsite::{Copies, PARTS_PER_MILLION_ALL, PackVerification};
 use cairn_state_machine::rows::backup::BackupRow;
+use cairn_state_machine::rows::pack::CopyLedgerRow;
 use tokio::sync::watch;
 
-use super::super::error::{Result, not_found};
+use super::super::error::{Result, conflict, invalid, not_found};
 use super::BackupService;
 
 /// The latest verification of each backup.
@@ -24,25 +26,53 @@ pub type Verifications = Mutex<BTreeMap<BackupTarget, VerificationRun>>;
 pub struct VerificationRun {
     /// The settings under which the backup was opened.
     configured: LogIndex,
+    sample: u64,
     state: OnDemand<BackupVerification>,
 }
 
+struct DataCheck {
+    copies: Copies,
+    sample: u64,
+    seed: u64,
+}
+
 /// Starts a verification, or joins the running one.
-pub async fn start(service: Arc<BackupService>, BackupRequest { target }: BackupRequest) -> Result<BackupVerification> {
-    let (repository, BackupRow { configured, progress, .. }) = service.open(target).await?;
+pub async fn start(
+    service: Arc<BackupService>,
+    StartVerificationRequest { target, sample_ppm }: StartVerificationRequest,
+) -> Result<BackupVerification> {
+    let sample = sample_ppm.unwrap_or(0);
+    if sample > PARTS_PER_MILLION_ALL {
+        return Err(invalid("the sample must be at most 100%"));
+    }
+    let (repository, backup) = service.open(target).await?;
+    let BackupRow { configured, progress, .. } = backup.clone();
+    let client = service.nodes.client.clone();
+    let ledger = CopyLedgerRow::read(&client.read_stale())?;
+    let has_data = target == BackupTarget::External && (ledger.is_enabled || ledger.totals.packs > 0);
+    let data = has_data.then(|| DataCheck {
+        copies: Copies { client, repository: repository.clone(), backup },
+        sample,
+        seed: service.entropy.next_u64(),
+    });
     // The files may be intact, but they are not this cluster's backup.
     let displaced = progress.failure.as_ref().filter(|_| progress.is_displaced()).map(|failure| failure.reason.clone());
     let mut jobs = service.verifications.lock();
     let latest = jobs.get(&target).filter(|job| job.configured == configured).map(|job| job.state.poll());
     if let Some(running) = latest.filter(|latest| !latest.finished) {
-        return Ok(running);
+        let is_enough = jobs[&target].sample >= sample;
+        return if is_enough {
+            Ok(running)
+        } else {
+            Err(conflict("a verification of a smaller sample is running: `cairn backup verify` waits for it"))
+        };
     }
     let id = jobs.values().map(|job| job.state.poll().id).max().unwrap_or(0) + 1;
     let started = BackupVerification { id, target, ..BackupVerification::default() };
     let state = OnDemand::start(&service.jobs, catalog::BACKUP_VERIFICATION, started.clone(), |sender| {
-        run(repository, displaced, sender)
+        run(repository, data, displaced, sender)
     });
-    jobs.insert(target, VerificationRun { configured, state });
+    jobs.insert(target, VerificationRun { configured, sample, state });
     Ok(started)
 }
 
@@ -62,6 +92,7 @@ pub async fn get(
 
 async fn run(
     repository: Repository,
+    data: Option<DataCheck>,
     displaced: Option<String>,
     sender: watch::Sender<BackupVerification>,
 ) -> Result<(), BackupError> {
@@ -71,5 +102,21 @@ async fn run(
     };
     let result = repository.verify(&report).await.map(|found| report(&found));
     sender.send_modify(|it| it.problems.extend(displaced));
-    result.map(|()| sender.send_modify(|it| it.finished = true))
+    result?;
+    if let Some(DataCheck { copies, sample, seed }) = data {
+        let metadata = sender.borrow().clone();
+        let report = |found: &PackVerification| {
+            sender.send_modify(|it| {
+                it.files = metadata.files + found.packs;
+                it.packs = Some(found.packs);
+                it.progress.done_bytes = metadata.progress.done_bytes + found.bytes;
+                it.progress.total_bytes = metadata.progress.total_bytes + found.total_bytes.max(found.bytes);
+            });
+        };
+        let found = copies.verify(sample, seed, &report).await?;
+        report(&found);
+        sender.send_modify(|it| it.problems.extend(found.problems));
+    }
+    sender.send_modify(|it| it.finished = true);
+    Ok(())
 }

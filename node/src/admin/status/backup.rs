@@ -1,18 +1,27 @@
-//! The state of the metadata backups, from their rows.
+//! The state of the backups, from their rows.
 
-use cairn_admin_api::api::backup::{self as api, BackupFailure, BackupPoint, BackupProgress, BackupStatus, Backups};
+use std::ops::ControlFlow;
+
+use cairn_admin_api::api::backup::{
+    self as api, BackupFailure, BackupLock, BackupPoint, BackupProgress, BackupStatus, Backups, DataBackupStatus,
+};
 use cairn_backup::hold_limit;
 use cairn_core::WallTime;
 use cairn_metadata::MetadataNode;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, LogPoint};
+use cairn_state_machine::rows::bucket::BucketLedgerRow;
+use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
-use cairn_state_machine::{RowError, RowSource};
+use cairn_state_machine::{Row, RowError, RowSource, Table};
 
 /// `node` must have applied everything that `rows` contain.
 pub fn read(rows: &impl RowSource, node: &MetadataNode, now: WallTime) -> Result<Backups, RowError> {
     let (last_change, mut backups) = (node.applied_point().last_change, Vec::new());
     for target in BackupTarget::ALL {
-        let BackupRow { enabled, destination, progress, .. } = BackupRow::of(rows, target)?;
+        let row = BackupRow::of(rows, target)?;
+        let data = data(rows, &row, now)?;
+        let lock = lock(rows, &row, now)?;
+        let BackupRow { enabled, destination, progress, .. } = row;
         let (last, hold) = (progress.last, progress.hold);
         let displaced = progress.is_displaced();
         let failure = progress.failure.map(|failure| BackupFailure {
@@ -36,12 +45,58 @@ pub fn read(rows: &impl RowSource, node: &MetadataNode, now: WallTime) -> Result
             failure,
             paused: enabled && target == BackupTarget::External && RecoveryRow::unfinished(rows)?.is_some(),
             displaced,
+            data,
+            lock,
             rival_index: progress.rival.map(|index| index.0),
             shortened_to_index: progress.shortened_to.map(|index| index.0),
             upload: progress.upload.map(|(done_bytes, total_bytes)| BackupProgress { done_bytes, total_bytes }),
         });
     }
     Ok(Backups { last_change_index: last_change.0, backups })
+}
+
+fn data(rows: &impl RowSource, backup: &BackupRow, now: WallTime) -> Result<Option<DataBackupStatus>, RowError> {
+    let ledger = CopyLedgerRow::read(rows)?;
+    let totals = ledger.totals;
+    let Some(destination) = backup.destination.as_ref().filter(|_| ledger.is_enabled || totals.packs > 0) else {
+        return Ok(None);
+    };
+    // No ledger counts the extents without a copy. The sizes of the buckets ignore sharing, compression and history.
+    let mut unswept_bytes = 0_u64;
+    if ledger.sweep.is_some() {
+        BucketLedgerRow::scan(rows, &[Table::BucketLedger as u8], |_, bucket| {
+            unswept_bytes = unswept_bytes.saturating_add(bucket.bytes);
+            ControlFlow::Continue(())
+        })?;
+        unswept_bytes = unswept_bytes.saturating_sub(totals.live_bytes + ledger.queued_bytes) + totals.lost_bytes;
+    }
+    let seconds_since = |time: WallTime| now.0.saturating_sub(time.0) / 1000;
+    let complete_point = ledger.complete_point(backup);
+    Ok(Some(DataBackupStatus {
+        enabled: ledger.is_enabled,
+        complete_point: complete_point.map(point),
+        age_seconds: complete_point.map(|point| seconds_since(point.time)),
+        behind_seconds: ledger.behind_since.map_or(0, seconds_since),
+        backlog_bytes: ledger.queued_bytes + unswept_bytes,
+        sweeping: ledger.sweep.is_some(),
+        kept_bytes: ledger.kept_bytes,
+        packs: totals.packs,
+        stored_bytes: totals.file_bytes,
+        remote_bytes: totals.remote_bytes,
+        lost_bytes: totals.lost_bytes,
+        lost_remote_bytes: totals.lost_remote_bytes,
+        bytes_per_second: destination.options().bytes_per_second,
+    }))
+}
+
+fn lock(rows: &impl RowSource, backup: &BackupRow, now: WallTime) -> Result<Option<BackupLock>, RowError> {
+    let Some(seconds) = backup.destination.as_ref().and_then(|to| to.options().lock_seconds) else { return Ok(None) };
+    let until_ms = CopyLedgerRow::read(rows)?.locked_until.map(|until| until.0);
+    Ok(Some(BackupLock {
+        seconds,
+        until_ms,
+        overdue: until_ms.is_some_and(|until| until.saturating_sub(now.0) / 1000 < seconds),
+    }))
 }
 
 pub fn point(point: LogPoint) -> BackupPoint {

@@ -164,8 +164,10 @@ impl StatusService {
     async fn broken_links(&self) -> Vec<[String; 2]> {
         let Some(cluster) = &self.cluster_view else { return Vec::new() };
         let members = cluster.members.borrow().clone();
-        let alive = members.with_liveness(cairn_cluster::Liveness::Alive).map(|member| member.node);
-        let nodes = alive.chain([cluster.local.node]).collect();
+        // A node whose heartbeats are only relayed may count as suspect.
+        let states = [cairn_cluster::Liveness::Alive, cairn_cluster::Liveness::Suspect];
+        let others = states.into_iter().flat_map(|state| members.with_liveness(state)).map(|member| member.node);
+        let nodes = others.chain([cluster.local.node]).collect();
         let voters = self.node.status().members.iter().filter(|it| it.is_voter).map(|it| it.node).collect();
         let broken = links::broken(&cluster.pool, &nodes, &voters).await;
         broken.into_iter().map(|(one, other)| [one.to_string(), other.to_string()]).collect()

@@ -92,6 +92,7 @@ fn data(scan: &Redundancy) -> DataRedundancy {
         stripes_by_margin: scan.stripes_by_margin.clone(),
         stripes_degraded: scan.stripes_degraded,
         stripes_lost: scan.stripes_lost,
+        stripes_in_backup: scan.stripes_in_backup,
         stripes_unreachable: scan.stripes_unreachable,
         stripes_narrow: scan.stripes_reshaped,
         stripes_misplaced: scan.stripes_misplaced,
@@ -121,7 +122,7 @@ fn is_replaced(row: &DriveRow, all: &BTreeMap<DriveId, DriveRow>) -> bool {
             && other.node == row.node
             && (has_same_path || other.since == row.since)
     };
-    row.state == topology::DriveState::Lost && all.values().any(is_successor)
+    row.is_former() || row.state == topology::DriveState::Lost && all.values().any(is_successor)
 }
 
 /// Omits the drives that are removed, and those that are replaced and rebuilt. Only a standalone server removes the latter.

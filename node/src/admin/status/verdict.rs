@@ -1,5 +1,6 @@
 //! Decides whether the data is safe. [`assess`] is pure, and is the only code that does so (docs/adr/0103-one-verdict.md).
 
+mod backup;
 mod links;
 mod metadata;
 mod standalone;
@@ -94,7 +95,12 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     let (status, mut findings) = (seen.status, Findings::default());
     let metadata = metadata::margin(seen);
     let data = data_margin(seen, metadata);
-    check_excess(status, data.drives.into_iter().chain(metadata.drives), &mut findings);
+    backup::check(status, &mut findings);
+    check_excess(
+        status,
+        data.drives.filter(|_| !backup::covers_all_losses(status)).into_iter().chain(metadata.drives),
+        &mut findings,
+    );
     standalone::check(seen, &mut findings);
     links::check(seen, &mut findings);
     check_nodes(seen, &mut findings);
@@ -154,7 +160,7 @@ fn data_margin(seen: &Observations<'_>, metadata: SafetyMargin) -> SafetyMargin 
         None => SafetyMargin { drives: Some(seen.tolerance(ProfileId::STANDARD)), nodes: None, zones: None },
     };
     // A repair leader of release 0.1.0 reports what its scan found only in these counts.
-    if scan.stripes_lost + scan.stripes_unreachable > 0 {
+    if scan.stripes_lost + scan.stripes_in_backup + scan.stripes_unreachable > 0 {
         margin.drives = margin.drives.min(Some(-1));
     } else if let Some(&least) = scan.stripes_by_margin.keys().next().filter(|_| scan.stripes_degraded > 0) {
         margin.drives = margin.drives.min(Some(least.into()));
@@ -241,7 +247,8 @@ fn check_scan(seen: &Observations<'_>, findings: &mut Findings) {
     {
         findings.add_effect(FindingKind::Unchecked, Unknown, "the redundancy check has not finished".to_owned());
     }
-    let degraded = scan.stripes_degraded.saturating_sub(scan.stripes_lost + scan.stripes_unreachable);
+    let degraded =
+        scan.stripes_degraded.saturating_sub(scan.stripes_lost + scan.stripes_in_backup + scan.stripes_unreachable);
     // The scan counts the chunks of a detached drive as missing, but they may still be copied out, or be mounted again.
     let is_detached =
         |drive: &Drive| drive.chunks > 0 && drive.problem.as_ref().is_some_and(|it| it.contains(DETACHED));
@@ -284,7 +291,7 @@ fn check_drives(seen: &Observations<'_>, findings: &mut Findings) {
     let only_lost_remain = status.data.stripes_lost > 0 && status.data.stripes_degraded <= status.data.stripes_lost;
     let is_hopeless = only_lost_remain && seen.returning_drives.is_empty();
     let outlook = if is_hopeless { "cannot be rebuilt" } else { "must still be rebuilt" };
-    for drive in &status.drives {
+    for drive in status.drives.iter().filter(|drive| !backup::is_former(drive)) {
         let message = match (drive.state, &drive.problem) {
             (DriveState::Lost, _) if drive.chunks > 0 => {
                 format!("{} of {} {outlook}", counted(drive.chunks, "chunk"), drive.label)

@@ -13,6 +13,7 @@ use cairn_metadata::query::{self, LocatedPlace, StoredAs, StoredVersion, VERSION
 use cairn_state_machine::row::{Row, Table, prefix_end};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::object::{Content, ExtentRange, ObjectRow};
+use cairn_state_machine::rows::pack::PackPosition;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{RowError, RowSource};
 
@@ -152,9 +153,13 @@ impl VersionWalk {
             *left = left.saturating_sub(1);
             let extent = ExtentRow::get(rows, &range.extent)?;
             let extent = extent.ok_or_else(|| RowError::missing::<ExtentRow>(&ExtentRow::key(&range.extent)))?;
-            // Inline extents are as durable as the metadata.
-            let ExtentPlace::Stripe { stripe, .. } = extent.place else { continue };
-            health = health.worse(self.stripe_health(rows, unavailable, stripe)?);
+            let local = match extent.place {
+                // Inline extents are as durable as the metadata.
+                ExtentPlace::Inline { .. } => continue,
+                ExtentPlace::Stripe { stripe, .. } => Some(self.stripe_health(rows, unavailable, stripe)?),
+                ExtentPlace::Remote => None,
+            };
+            health = health.worse(extent_health(rows, local, extent.packed())?);
         }
         Ok(health)
     }
@@ -182,9 +187,12 @@ impl VersionWalk {
             };
             at = last.object_offset + u64::from(last.length);
             for place in &places {
-                if let LocatedPlace::Stripe { id, row, .. } = &place.place {
-                    health = health.worse(unavailable.health(*id, row));
-                }
+                let local = match &place.place {
+                    LocatedPlace::Inline(_) => continue,
+                    LocatedPlace::Stripe { id, row, .. } => Some(unavailable.health(*id, row)),
+                    LocatedPlace::Remote => None,
+                };
+                health = health.worse(extent_health(rows, local, place.copy)?);
             }
             // Check after the lookup, so that even the smallest step makes progress.
             if *left == 0 && at < bytes && health != Health::Lost {
@@ -213,6 +221,19 @@ impl VersionWalk {
         self.stripes.insert(id, health);
         Ok(health)
     }
+}
+
+/// Combines the health of an extent's stripe, if it has one, with that of its copy in the external backup.
+fn extent_health(
+    rows: &impl RowSource,
+    stripe: Option<Health>,
+    copy: Option<PackPosition>,
+) -> Result<Health, RowError> {
+    Ok(match (stripe, copy) {
+        (Some(health), _) if health.is_readable() => health,
+        (_, Some(copy)) if copy.is_usable(rows)? => stripe.map_or(Health::Intact, |_| Health::Degraded(0)),
+        _ => stripe.unwrap_or(Health::Lost),
+    })
 }
 
 enum Visit {

@@ -5,7 +5,6 @@ use std::mem::discriminant;
 use cairn_core::units::KIB;
 use cairn_metadata::query;
 use cairn_state_machine::rows::lifecycle::{Expiration, LifecycleRule, Transition, TransitionTime};
-use cairn_state_machine::rows::profile::ProfileId;
 use s3s::dto::{
     NoncurrentVersionTransition, Transition as S3Transition, TransitionDefaultMinimumObjectSize as MinimumSize,
     TransitionStorageClass,
@@ -87,9 +86,7 @@ pub(super) fn validate_order(rule: &LifecycleRule) -> S3Result<()> {
 
 /// Checks that each target has a profile, and in a bucket with Object Lock one that is as durable as STANDARD.
 pub(super) fn validate_classes(rules: &[LifecycleRule], decision: &Decision) -> Result<(), GatewayError> {
-    let profiles = query::profiles(decision.view())?;
-    let standard = profiles.iter().find(|(id, _)| *id == ProfileId::STANDARD);
-    let tolerance_min = decision.target().row.lock.and(standard).map_or(0, |(_, row)| row.geometry.tolerance());
+    let profiles = query::storage_classes(decision.view())?;
     for Transition { class, .. } in rules.iter().flat_map(LifecycleRule::transitions) {
         let Some((_, profile)) = profiles.iter().find(|(_, row)| row.class == *class) else {
             let defined = profiles.iter().map(|(_, row)| row.class.as_str()).collect::<Vec<_>>().join(", ");
@@ -97,9 +94,15 @@ pub(super) fn validate_classes(rules: &[LifecycleRule], decision: &Decision) -> 
                 s3_error!(InvalidStorageClass, "A transition must name a defined storage class: {defined}.").into()
             );
         };
-        if profile.geometry.tolerance() < tolerance_min {
-            let reason = "tolerates fewer failures than STANDARD, so a bucket with Object Lock cannot use it";
-            return Err(s3_error!(InvalidRequest, "{class} {reason}.").into());
+        if decision.target().row.lock.is_some() && !profile.suits_object_lock(decision.view())? {
+            let reason = if profile.is_remote() {
+                "is in a backup that is not locked"
+            } else {
+                "tolerates fewer failures than STANDARD"
+            };
+            return Err(
+                s3_error!(InvalidRequest, "{class} {reason}, so a bucket with Object Lock cannot use it.").into()
+            );
         }
     }
     Ok(())

@@ -27,8 +27,12 @@ fn hold(harness: &mut Harness, at: Option<LogIndex>) -> Option<LogIndex> {
 }
 
 fn set_external(harness: &mut Harness, url: Option<&str>) {
-    let destination =
-        url.map(|url| BackupDestination { url: url.into(), encrypted_secrets: vec![1].into(), window_seconds: 0 });
+    let destination = url.map(|url| BackupDestination {
+        url: url.into(),
+        encrypted_secrets: vec![1].into(),
+        window_seconds: 0,
+        options: None,
+    });
     assert_eq!(harness.one(GATEWAY, Operation::Backup(BackupChange::SetExternal(destination))), Outcome::Done);
 }
 

@@ -451,7 +451,7 @@ impl Model {
                 for (at, nth) in (0u64..).zip(extents) {
                     let (extent, row) = &existing[nth % existing.len()];
                     let from = match row.place {
-                        ExtentPlace::Inline { .. } => None,
+                        ExtentPlace::Inline { .. } | ExtentPlace::Remote => None,
                         ExtentPlace::Stripe { stripe, .. } => Some(stripe),
                     };
                     let offset = at * u64::from(LENGTH);

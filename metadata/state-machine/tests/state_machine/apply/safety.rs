@@ -262,7 +262,7 @@ fn rewrite_moves_live_extents_and_drops_old_stripe() {
     let row = harness.get::<ExtentRow>(&extent).unwrap();
     assert_eq!(row.place, ExtentPlace::Stripe { stripe: full, offset: 0 });
     assert!(harness.get::<StripeRow>(&old).is_none(), "its last extent has moved");
-    assert_eq!(harness.get::<StripeLiveRow>(&full).unwrap(), StripeLiveRow { extents: 1, bytes: 100 });
+    assert_eq!(harness.get::<StripeLiveRow>(&full).unwrap(), StripeLiveRow { extents: 1, bytes: 100, copied: None });
     // Rewriting an extent that has already moved changes nothing.
     let late = StripeId(harness.write(REPAIR));
     let again = Operation::MoveExtent { extent, from: Some(old), stripe: late, offset: 0 };
@@ -378,7 +378,7 @@ fn stripe_survives_overwrite_within_its_proposal() {
     let stripe = StripeId(harness.write(GATEWAY));
     let twice = vec![put_in(bucket, "a", stripe, 0), put_in(bucket, "a", stripe, 1)];
     assert!(harness.propose(GATEWAY, packed(stripe, twice)).iter().all(|outcome| rejection(outcome).is_none()));
-    assert_eq!(harness.get::<StripeLiveRow>(&stripe).unwrap(), StripeLiveRow { extents: 1, bytes: 100 });
+    assert_eq!(harness.get::<StripeLiveRow>(&stripe).unwrap(), StripeLiveRow { extents: 1, bytes: 100, copied: None });
     let garbage: Option<GarbageRow> = harness.garbage().first().and_then(|key| harness.get(key));
     assert!(garbage.is_none());
 }
@@ -389,7 +389,7 @@ fn open_stripe_survives_without_live_extents() {
     let stripe = StripeId(harness.write(GATEWAY));
     let between = vec![put_in(bucket, "a", stripe, 0), delete(bucket, "a"), put_in(bucket, "b", stripe, 1)];
     assert!(harness.propose(GATEWAY, packed(stripe, between)).iter().all(|outcome| rejection(outcome).is_none()));
-    assert_eq!(harness.get::<StripeLiveRow>(&stripe).unwrap(), StripeLiveRow { extents: 1, bytes: 100 });
+    assert_eq!(harness.get::<StripeLiveRow>(&stripe).unwrap(), StripeLiveRow { extents: 1, bytes: 100, copied: None });
     assert!(harness.garbage().is_empty());
 }
 

@@ -82,7 +82,7 @@ fn five_tebibytes(harness: &mut Harness, bucket: BucketId) -> (UploadId, Vec<Com
         put(harness, &placed.drive, DriveLedgerRow { bytes: 8 << 20, ..ledger });
     }
     put(harness, &stripe, StripeRow { shape, ..row });
-    put(harness, &stripe, StripeLiveRow { extents: 1, bytes: u64::from(length) });
+    put(harness, &stripe, StripeLiveRow { extents: 1, bytes: u64::from(length), copied: None });
     let mut left = OBJECT_BYTES_MAX;
     let (mut references, mut parts) = (1, Vec::new());
     for number in 1..=PARTS_MAX {

@@ -17,6 +17,7 @@ fn destination() -> BackupDestination {
         url: "s3://vault/cairn".into(),
         encrypted_secrets: vec![1, 2, 3].into(),
         window_seconds: 86_400,
+        options: None,
     }
 }
 

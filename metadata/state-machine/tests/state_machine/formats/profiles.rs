@@ -44,7 +44,7 @@ pub(super) fn rows(on: &mut impl Examples) {
     on.row(
         "profile_on_drives",
         &COLD,
-        ProfileRow { class: "COLD".into(), geometry: shape().geometry, drive_class: hdd.clone() },
+        ProfileRow { class: "COLD".into(), geometry: shape().geometry, drive_class: hdd.clone(), remote: None },
     );
     on.row("profile_ledger", &COLD, ProfileLedgerRow { stripes: 2, bytes: 49_152 });
     let (state, since, changed, label) = (DriveState::Active, LogIndex(8), WallTime(3), "/mnt/b".into());

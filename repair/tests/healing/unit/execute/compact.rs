@@ -13,7 +13,7 @@ fn put(rows: &mut MapRows, counter: u64, block_bytes: u32, data: u64, live: u64)
     let shape = StripeShape::for_data(data, "4+2".parse().unwrap(), block_bytes).unwrap();
     let positions = (0..6).map(|drive| PlacedChunk { drive: DriveId(drive), write }).collect();
     rows.0.insert(StripeRow::key(&StripeId(write)), StripeRow { shape, positions, profile: None }.encode());
-    let live = StripeLiveRow { extents: 1, bytes: live };
+    let live = StripeLiveRow { extents: 1, bytes: live, copied: None };
     rows.0.insert(StripeLiveRow::key(&StripeId(write)), live.encode());
 }
 

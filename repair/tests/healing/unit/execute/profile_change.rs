@@ -46,7 +46,11 @@ fn object(rows: &mut MapRows, key: &str, counter: u64, stripe: Option<StripeId>,
             ExtentPlace::Inline { hash: *blake3::hash(&bytes).as_bytes(), bytes: bytes.into() }
         }
     };
-    put(rows, &extent, &ExtentRow { place, length, references, profile: ProfileId::STANDARD, frames: None });
+    put(
+        rows,
+        &extent,
+        &ExtentRow { place, length, references, profile: ProfileId::STANDARD, frames: None, copy: None },
+    );
     let attributes = Attributes::new(u64::from(length), Etag { md5: [0; 16], parts: None });
     let content = Content::Ranges(vec![ExtentRange { extent, offset: 0, length }]);
     let version = VersionId { index: LogIndex(counter), ordinal: 0 };

@@ -33,7 +33,11 @@ fn extent(rows: &mut MapRows, counter: u64, stripe: Option<StripeId>) -> ExtentR
         Some(stripe) => ExtentPlace::Stripe { stripe, offset: 0 },
         None => ExtentPlace::Inline { hash: *blake3::hash(&bytes).as_bytes(), bytes: bytes.into() },
     };
-    put(rows, &id, &ExtentRow { place, length: 100, references: 1, profile: ProfileId::STANDARD, frames: None });
+    put(
+        rows,
+        &id,
+        &ExtentRow { place, length: 100, references: 1, profile: ProfileId::STANDARD, frames: None, copy: None },
+    );
     ExtentRange { extent: id, offset: 0, length: 100 }
 }
 

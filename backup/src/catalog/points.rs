@@ -1,0 +1,89 @@
+//! Which restore points with object data a backup offers, and which of them have left the restore window. Pure.
+
+use cairn_core::{LogIndex, WallTime};
+use cairn_metadata::restore::RestoreTarget;
+
+use super::{Catalog, date};
+use crate::error::BackupError;
+use crate::name::{BaseName, DataPoint, FileName, Timeline};
+
+impl Catalog {
+    /// The points whose metadata can be restored, oldest first.
+    pub fn points(&self) -> Vec<DataPoint> {
+        let mut points: Vec<_> = self.point_files().collect();
+        let ranges = if points.is_empty() { Vec::new() } else { self.ranges() };
+        points.retain(|point| {
+            ranges
+                .iter()
+                .any(|it| it.timeline == point.timeline && (it.first.index..=it.last.index).contains(&point.index))
+        });
+        points
+    }
+
+    pub(crate) fn point_files(&self) -> impl Iterator<Item = DataPoint> {
+        let first = DataPoint { timeline: LogIndex(0), index: LogIndex(0), time: WallTime(0), is_complete: false };
+        self.files
+            .range(FileName::Point(first)..)
+            .filter_map(|(name, _)| if let FileName::Point(point) = name { Some(*point) } else { None })
+    }
+
+    /// The last point at or before the target.
+    pub fn select_point(&self, target: RestoreTarget, accepts_incomplete: bool) -> Result<DataPoint, BackupError> {
+        self.newest_timeline().ok_or(BackupError::Empty)?;
+        self.require_one_history(target)?;
+        let points = self.points();
+        let precedes = |point: &&DataPoint| match target {
+            RestoreTarget::Latest => true,
+            RestoreTarget::Index(index) => point.index <= index && self.base_for(point.timeline, index).is_some(),
+            RestoreTarget::Time(time) => point.time <= time,
+        };
+        if let Some(point) = points.iter().filter(|point| point.is_complete || accepts_incomplete).rfind(precedes) {
+            return Ok(*point);
+        }
+        let mut complete = points.iter().filter(|point| point.is_complete);
+        let describe = |point: &DataPoint| format!("index {} ({})", point.index.0, date(point.time));
+        let available = match complete.clone().next().zip(complete.next_back()) {
+            Some((first, last)) => format!("`--to` can restore {} to {}", describe(first), describe(last)),
+            None if !points.is_empty() => "its points are incomplete, because the first upload had not finished or some data was unreadable. `--force` restores what it has".to_owned(),
+            None if self.point_files().next().is_some() => format!("files of the metadata are missing or damaged; {}", self.describe()),
+            None => "it was enabled without `--data`, or only just now. A restore from it needs the cluster's own drives".to_owned(),
+        };
+        Err(BackupError::Incomplete {
+            problem: "the backup has no such restore point with all object data".to_owned(),
+            available,
+        })
+    }
+
+    /// The base from which an index is restored.
+    pub(crate) fn base_for(&self, timeline: Timeline, index: LogIndex) -> Option<BaseName> {
+        let covers = |base: &&BaseName| {
+            base.timeline == timeline && base.point().index <= index && index < self.next_index(base)
+        };
+        self.bases.keys().rfind(covers).copied()
+    }
+
+    /// The points that were replaced before `start`, oldest first, each with its replacement. Only a complete point replaces a complete one.
+    /// If no further points are made, each counts as its own replacement.
+    pub(crate) fn expired_points(
+        &self,
+        timeline: Timeline,
+        start: WallTime,
+        is_continued: bool,
+    ) -> Vec<(DataPoint, DataPoint)> {
+        let offered = self.points();
+        let files: Vec<_> = self.point_files().filter(|point| point.timeline == timeline).collect();
+        let (mut next, mut next_complete, mut expired) = (None, None, Vec::new());
+        for point in files.into_iter().rev() {
+            let later = if point.is_complete { next_complete } else { next };
+            let replacement = if is_continued { later } else { Some(point) };
+            expired.extend(replacement.filter(|it| it.time <= start).map(|replacement| (point, replacement)));
+            // A point that a wrong clock has dated into the future must not keep the one before it.
+            if point.time <= start && offered.binary_search(&point).is_ok() {
+                next = Some(point);
+                next_complete = next.filter(|_| point.is_complete).or(next_complete);
+            }
+        }
+        expired.reverse();
+        expired
+    }
+}

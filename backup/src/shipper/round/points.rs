@@ -1,0 +1,102 @@
+//! Writes and expires the files of the restore points that have object data.
+
+use std::ops::ControlFlow;
+
+use cairn_core::LogIndex;
+use cairn_state_machine::rows::backup::{KeptPoints, LogPoint};
+use cairn_state_machine::rows::pack::{Cut, PackFile, PackRow};
+use cairn_state_machine::{Row, RowError, RowSource};
+
+use super::{DELETE_BATCH, Round};
+use crate::error::BackupError;
+use crate::name::{BaseName, DataPoint, FileName};
+
+/// More do not fit into a file. The next cut then becomes a point instead: its rows know these packs.
+const POINT_PACKS_MAX: usize = 250_000;
+
+impl Round<'_> {
+    fn unpublished_cut(&self) -> Option<Cut> {
+        self.assignment.copies.unpublished_cut(&self.assignment.row).filter(|_| self.uses_claims())
+    }
+
+    /// Writes the point of a cut whose data is uploaded. The log must have been shipped.
+    pub(super) async fn publish_point(&mut self) -> Result<(), BackupError> {
+        let Some(cut) = self.unpublished_cut().filter(|cut| cut.pending_bytes == 0) else { return Ok(()) };
+        let LogPoint { index, time } = cut.point;
+        let timeline = self.assignment.timeline;
+        let packs = packs_of(&self.shipper.client().read_stale(), &cut)?;
+        // The log may have a gap there, or the cut may be from before a recovery.
+        if self.catalog.base_for(timeline, index).is_some() && packs.len() <= POINT_PACKS_MAX {
+            self.check_owner().await?;
+            let name = FileName::Point(DataPoint { timeline, index, time, is_complete: cut.is_complete });
+            self.write(name, &minicbor::to_vec(packs).expect("encoding to memory cannot fail")).await?;
+        }
+        self.published = index;
+        Ok(())
+    }
+
+    pub(super) fn kept_points(&self) -> Option<KeptPoints> {
+        let timeline = self.assignment.timeline;
+        let newest = self.catalog.points().into_iter().rfind(|point| point.timeline == timeline && point.is_complete);
+        let reported = self.assignment.row.progress.points.map_or(LogIndex(0), |points| points.published);
+        self.uses_claims().then(|| KeptPoints {
+            timeline,
+            oldest: self.catalog.point_files().find(|point| point.timeline == timeline).map(|point| point.index),
+            newest_complete: newest.map(|DataPoint { index, time, .. }| LogPoint { index, time }),
+            published: self.published.max(reported),
+            has_other_timeline: self.catalog.bases.keys().any(|base| base.timeline != timeline),
+        })
+    }
+
+    /// Whether the location has all object data of some point, so that the drives need not keep deleted data for the window.
+    pub(super) fn has_complete_point(&self) -> bool {
+        let copies = &self.assignment.copies;
+        copies.is_enabled && copies.complete_point(&self.assignment.row).is_some()
+    }
+
+    /// The bases that the points and the cut need: in each unbroken range of the log, that of the oldest.
+    pub(super) fn pinned_bases(&self) -> Vec<BaseName> {
+        let timeline = self.assignment.timeline;
+        let points =
+            self.catalog.points().into_iter().filter(|point| point.timeline == timeline).map(|point| point.index);
+        let mut bases = Vec::new();
+        let mut covered_until = LogIndex(0);
+        for index in points.chain(self.unpublished_cut().map(|cut| cut.point.index)) {
+            if index >= covered_until
+                && let Some(base) = self.catalog.base_for(timeline, index)
+            {
+                covered_until = self.catalog.next_index(&base);
+                bases.push(base);
+            }
+        }
+        bases
+    }
+
+    /// A point expires only if the clock of the location agrees.
+    pub(super) async fn expire_points(&mut self) -> Result<(), BackupError> {
+        let (window, start) = self.window();
+        let due = self.catalog.expired_points(self.assignment.timeline, start, self.assignment.copies.is_enabled);
+        let mut expired = Vec::new();
+        for (point, replacement) in due.into_iter().take(DELETE_BATCH) {
+            if self.repository.age(FileName::Point(replacement)).await?.is_some_and(|age| age < window) {
+                break;
+            }
+            expired.push(FileName::Point(point));
+        }
+        self.prune(&expired).await
+    }
+}
+
+/// The packs that hold extents of the cut, and that the rows at its index do not know. It may list some more.
+fn packs_of(rows: &impl RowSource, cut: &Cut) -> Result<Vec<PackFile>, RowError> {
+    let Some((low, high)) = cut.packs else { return Ok(Vec::new()) };
+    let mut packs = Vec::new();
+    PackRow::scan_from(rows, &PackRow::key(&low), |id, pack| {
+        if id > high || packs.len() > POINT_PACKS_MAX {
+            return ControlFlow::Break(());
+        }
+        packs.extend((pack.created.index > cut.point.index && pack.timeline.is_some()).then_some(pack.file));
+        ControlFlow::Continue(())
+    })?;
+    Ok(packs)
+}

@@ -1,0 +1,219 @@
+//! Object Lock on the files of a backup, and reads of their earlier versions.
+//!
+//! An attacker in the cluster has the key and the credentials, and can thus forge or hide any file. What remains are the locked versions,
+//! and the times that the server has given them. The name of a pack is not known before it is written, so its oldest version is genuine.
+
+use std::time::Duration;
+
+use cairn_core::WallTime;
+use cairn_s3_client::{Listed, RemoteRetention, VersionMarker};
+use http::{HeaderMap, Method};
+use tokio::time::Instant;
+
+use super::S3Store;
+use crate::name::{FileName, OWNER_PREFIX, PACK_DIRECTORY, PREFIXES, parse_pack_name};
+use crate::store::{FILES_MAX, ListedPack, Protection, StoreError};
+
+const CLOCK_READING_AGE_MAX: Duration = Duration::from_secs(600);
+const CACHED_VERSIONS_MAX: usize = 16_384;
+
+const MODE: &str = "x-amz-object-lock-mode";
+const RETAIN_UNTIL: &str = "x-amz-object-lock-retain-until-date";
+
+/// The versions of one file that are not later than [`Protection::as_of`].
+struct Versions {
+    name: String,
+    /// It may be a delete marker.
+    newest: Listed,
+    /// Never a delete marker.
+    oldest: Option<Listed>,
+}
+
+impl Versions {
+    fn to_read(&self) -> Option<&Listed> {
+        if self.name.starts_with(PACK_DIRECTORY) {
+            self.oldest.as_ref()
+        } else {
+            Some(&self.newest).filter(|it| !it.is_delete_marker)
+        }
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+fn http_date(headers: &HeaderMap, name: &str) -> Option<WallTime> {
+    let since_epoch =
+        httpdate::parse_http_date(text(headers, name)?).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+    Some(later(WallTime(0), since_epoch))
+}
+
+fn later(time: WallTime, by: Duration) -> WallTime {
+    WallTime(time.0.saturating_add(by.as_millis() as u64))
+}
+
+/// A retention in governance mode does not count, because it can be lifted.
+fn locked_until(headers: &HeaderMap) -> Option<WallTime> {
+    text(headers, MODE).filter(|mode| *mode == "COMPLIANCE")?;
+    cairn_admin_api::format::parse_timestamp(text(headers, RETAIN_UNTIL)?)
+}
+
+impl S3Store {
+    pub(super) fn is_protected(&self) -> bool {
+        self.location.protection != Protection::default()
+    }
+
+    /// The shipper reuses files by their names, which is unsafe where an attacker has written.
+    pub(super) fn require_writable(&self) -> Result<(), StoreError> {
+        if self.location.protection.as_of.is_none() {
+            return Ok(());
+        }
+        Err(self.unavailable(
+            "this cluster was restored with --as-of, so it only reads here. Once its drives are filled, run `cairn backup enable URL \
+             --key-file FILE` (URL is a new location, and FILE is a new backup key)",
+        ))
+    }
+
+    pub(super) async fn server_time(&self) -> Result<WallTime, StoreError> {
+        let reading = *self.clock.lock();
+        if let Some((time, read)) = reading.filter(|(_, read)| read.elapsed() < CLOCK_READING_AGE_MAX) {
+            return Ok(later(time, read.elapsed()));
+        }
+        let request = self
+            .bucket
+            .request(Method::GET)
+            .query("list-type", 2)
+            .query("max-keys", 1)
+            .query("prefix", self.key(crate::LABEL_NAME));
+        let response = self.exchange(request, None).await?;
+        let time = http_date(response.headers(), "date").ok_or_else(|| self.unavailable("its response has no date"))?;
+        *self.clock.lock() = Some((time, Instant::now()));
+        Ok(time)
+    }
+
+    /// A GET, because the response to a HEAD does not say why it failed.
+    async fn headers_of(&self, name: &str) -> Result<HeaderMap, StoreError> {
+        let request = self.read_request(Method::GET, name).await?.headers([("range", "bytes=0-0".to_owned())]);
+        Ok(self.exchange(request, Some(name)).await?.into_parts().0.headers)
+    }
+
+    pub(super) async fn file_age(&self, name: &str) -> Result<Option<Duration>, StoreError> {
+        let headers = self.headers_of(name).await?;
+        let times = http_date(&headers, "date").zip(http_date(&headers, "last-modified"));
+        Ok(times.map(|(now, written)| Duration::from_millis(now.0.saturating_sub(written.0))))
+    }
+
+    /// Half as long again as the lock, which leaves time for the renewal.
+    async fn new_retention(&self) -> Result<Option<RemoteRetention>, StoreError> {
+        let Some(lock) = self.location.protection.lock else { return Ok(None) };
+        Ok(Some(RemoteRetention { is_governance: false, until: later(self.server_time().await?, lock * 3 / 2) }))
+    }
+
+    /// Claims are replaced in every round, and a restore does not need them.
+    pub(super) async fn lock_headers(&self, name: &str) -> Result<Vec<(&'static str, String)>, StoreError> {
+        let Some(retention) = self.new_retention().await?.filter(|_| !name.starts_with(OWNER_PREFIX)) else {
+            return Ok(Vec::new());
+        };
+        let (mode, until) = retention.format().map_err(|error| self.unavailable(error))?;
+        Ok(vec![(MODE, mode.to_owned()), (RETAIN_UNTIL, until)])
+    }
+
+    /// Some servers ignore the headers. Reading a version checks the permissions that packs need.
+    pub(super) async fn require_locked(&self, name: &str) -> Result<(), StoreError> {
+        let version = self.version_page(name, None).await?.pop().and_then(|file| file.newest.version);
+        let response =
+            self.exchange(self.file_request(Method::GET, name).query_if("versionId", version), Some(name)).await?;
+        let reason = "it does not show a new file as locked: the bucket needs Object Lock, and the credentials s3:GetObjectRetention";
+        locked_until(response.headers()).map(drop).ok_or_else(|| self.unavailable(reason))
+    }
+
+    pub(super) async fn extend_retention(&self, name: &str, until: WallTime) -> Result<(), StoreError> {
+        let headers = self.headers_of(name).await?;
+        let Some(retention) = self.new_retention().await?.filter(|_| locked_until(&headers) < Some(until)) else {
+            return Ok(());
+        };
+        let version = text(&headers, "x-amz-version-id").unwrap_or("null");
+        self.bucket.put_retention(&self.key(name), version, retention).await.map_err(|error| self.unavailable(error))
+    }
+
+    /// `None` for the current version.
+    pub(super) async fn version_to_read(&self, name: &str) -> Result<Option<String>, StoreError> {
+        if self.location.protection.as_of.is_none() && !(self.is_protected() && name.starts_with(PACK_DIRECTORY)) {
+            return Ok(None);
+        }
+        if let Some(version) = self.versions.lock().get(name) {
+            return Ok(Some(version.clone()));
+        }
+        let file = self.version_page(name, None).await?.into_iter().find(|file| file.name == name);
+        let version = file
+            .and_then(|file| file.to_read()?.version.clone())
+            .ok_or_else(|| StoreError::NotFound(name.to_owned()))?;
+        let mut cached = self.versions.lock();
+        if cached.len() == CACHED_VERSIONS_MAX {
+            cached.clear();
+        }
+        cached.insert(name.to_owned(), version.clone());
+        Ok(Some(version))
+    }
+
+    /// The files as they were at [`Protection::as_of`].
+    pub(super) async fn list_past(&self, prefix: &str) -> Result<Vec<(String, u64)>, StoreError> {
+        let mut files = Vec::new();
+        for prefix in PREFIXES.into_iter().filter(|it| it.starts_with(prefix)) {
+            let mut page = self.version_page(prefix, None).await?;
+            while let Some(last) = page.last() {
+                files.extend(page.iter().filter_map(|file| Some((file.name.clone(), file.to_read()?.size))));
+                if files.len() > FILES_MAX {
+                    return Err(self.unavailable(format_args!("the listing has more than {FILES_MAX} files")));
+                }
+                page = self.version_page(prefix, Some(&last.name)).await?;
+            }
+        }
+        Ok(files)
+    }
+
+    pub(super) async fn list_original_packs(&self, after: Option<&str>) -> Result<Vec<ListedPack>, StoreError> {
+        let listed = |versions: Versions| {
+            let file = parse_pack_name(&versions.name, versions.oldest?.size)?;
+            Some(ListedPack { file, is_deleted: versions.newest.is_delete_marker })
+        };
+        Ok(self.version_page(&format!("{PACK_DIRECTORY}/"), after).await?.into_iter().filter_map(listed).collect())
+    }
+
+    /// The next files that can be read, or none at the end. The caller's timeout bounds the number of requests.
+    async fn version_page(&self, prefix: &str, after: Option<&str>) -> Result<Vec<Versions>, StoreError> {
+        let mut marker = after.map(|name| VersionMarker { key: self.key(name), version: None });
+        let mut files: Vec<Versions> = Vec::new();
+        loop {
+            let page = self.bucket.list_versions(&self.key(prefix), marker.as_ref(), None).await;
+            let page = page.map_err(|error| self.unavailable(error))?;
+            for version in page.versions {
+                let Some(name) = version.key.strip_prefix(&self.location.prefix).filter(|name| Some(*name) > after)
+                else {
+                    continue;
+                };
+                if self.location.protection.as_of.is_some_and(|as_of| version.modified > as_of) {
+                    continue;
+                }
+                let original = Some(version.clone()).filter(|it| !it.is_delete_marker);
+                match files.last_mut().filter(|file| file.name == name) {
+                    Some(file) => file.oldest = original.or(file.oldest.take()),
+                    None => files.push(Versions { name: name.to_owned(), oldest: original, newest: version }),
+                }
+            }
+            marker = page.next;
+            // The versions of the last file may continue on the next page.
+            let unfinished = if marker.is_some() { files.pop() } else { None };
+            files.retain(|file| {
+                file.to_read().is_some_and(|it| {
+                    FileName::parse(&file.name).is_some() || parse_pack_name(&file.name, it.size).is_some()
+                })
+            });
+            if marker.is_none() || !files.is_empty() {
+                return Ok(files);
+            }
+            files.extend(unfinished);
+        }
+    }
+}

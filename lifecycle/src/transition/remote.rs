@@ -1,0 +1,98 @@
+//! Transitions to a remote storage class. It has one copy, so data that another object shares stays on the drives, as for any weaker
+//! profile. So does an inline extent, until it is packed into a stripe.
+
+use cairn_core::ExtentId;
+use cairn_jobs::Context;
+use cairn_metadata::query::{self, LocatedPlace};
+use cairn_state_machine::operation::{ProfileChange, VersionChoice};
+use cairn_state_machine::rows::extent::ExtentRow;
+use cairn_state_machine::rows::manifest::{ManifestRow, ManifestState};
+use cairn_state_machine::rows::object::{Content, ObjectRow};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::{Operation, Row, RowError, RowSource};
+
+use super::{Interruption, Round, SETTINGS_CHANGED, Transition, Versions};
+use crate::policy::Policy;
+
+const LOCATE_BATCH_MAX: usize = 256;
+
+/// Each batch first waits for a round of the backup, so it is large.
+const BATCH_EXTENTS: usize = 16_000;
+
+/// The extents of a version that are not remote.
+#[derive(Default)]
+struct LocalExtents {
+    ids: Vec<ExtentId>,
+    /// Whether one of them cannot move. The others then stay too, because the version keeps its class.
+    must_stay: bool,
+}
+
+impl Transition {
+    pub(super) async fn offload(
+        &self,
+        cx: &Context,
+        policy: &Policy,
+        profile: ProfileId,
+        mut versions: Versions,
+    ) -> Result<Round, Interruption> {
+        let bucket = policy.bucket;
+        let mut round = Round::default();
+        while !versions.is_empty() {
+            if let Some(reason) = self.context.wait_reason(cx)? {
+                return Err(Interruption::Waiting(reason));
+            }
+            let view = self.context.stripes.client.read_stale();
+            if !policy.is_current(&view)? {
+                return Err(Interruption::Waiting(SETTINGS_CHANGED));
+            }
+            let mut batch = Vec::new();
+            while batch.len() < BATCH_EXTENTS
+                && let Some((key, version)) = versions.pop_front()
+            {
+                let Some(row) = query::version(&view, bucket, &key, VersionChoice::Exactly(version))? else { continue };
+                let local = local_extents(&view, &row).await?;
+                if local.ids.is_empty() {
+                    round.complete.push(Operation::Profile(ProfileChange::Transition {
+                        bucket,
+                        key,
+                        version,
+                        profile,
+                    }));
+                } else if !local.must_stay {
+                    batch.extend(local.ids);
+                    round.again.push_back((key, version));
+                }
+            }
+            drop(view);
+            round.has_moves |= !batch.is_empty();
+            for extents in batch.chunks(2 * BATCH_EXTENTS) {
+                if let Some(reason) = self.offsite.offload(cx, extents).await? {
+                    return Err(Interruption::Waiting(reason));
+                }
+            }
+        }
+        Ok(round)
+    }
+}
+
+async fn local_extents(rows: &(impl RowSource + Sync), version: &ObjectRow) -> Result<LocalExtents, RowError> {
+    let mut local = LocalExtents::default();
+    let Some((attributes, content)) = version.object() else { return Ok(local) };
+    // Copies of a large object share its manifest, and its extents have only one reference.
+    if let Content::Manifest(id) = content {
+        local.must_stay = ManifestRow::get(rows, id)?.is_none_or(|row| row.state != ManifestState::Referenced(1));
+    }
+    let mut at = 0;
+    while at < attributes.size {
+        for range in query::locate(rows, content, at..attributes.size, LOCATE_BATCH_MAX)? {
+            at = range.object_offset + u64::from(range.length);
+            if range.place != LocatedPlace::Remote {
+                let is_shared = ExtentRow::get(rows, &range.extent)?.is_none_or(|row| row.references > 1);
+                local.must_stay |= is_shared || matches!(range.place, LocatedPlace::Inline(_));
+                local.ids.push(range.extent);
+            }
+        }
+        tokio::task::consume_budget().await;
+    }
+    Ok(local)
+}

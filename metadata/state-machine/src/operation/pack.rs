@@ -1,0 +1,81 @@
+//! The operations on copies of object data. See [`crate::rows::pack`].
+
+use cairn_core::{ExtentId, LogIndex, WallTime, WriteId};
+use minicbor::{Decode, Encode};
+
+use crate::rows::pack::PackFile;
+
+/// The extents of one change. The budget of an operation suffices to drop a stripe for each.
+pub const PACK_CHANGE_EXTENTS_MAX: usize = 16;
+
+/// Extents that no longer exist, or to which a change no longer applies, are skipped.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum PackChange {
+    /// Rejected while extents are kept, or the point of the previous cut may still be written.
+    #[n(0)]
+    Cut {
+        #[n(0)]
+        kept_bytes_max: u64,
+    },
+    /// Gives up an unfinished cut.
+    #[n(1)]
+    Abandon,
+    /// Moves extents to the end of the queue, which makes their cut incomplete. Kept ones are freed instead. Once the backup of data is
+    /// disabled, all leave the queue.
+    #[n(2)]
+    Defer(#[n(0)] Vec<ExtentId>),
+    /// Adds a pack that the location has acknowledged, or, without a timeline, one that was found there and can no longer be committed.
+    #[n(3)]
+    Add {
+        #[n(0)]
+        file: PackFile,
+        #[n(1)]
+        timeline: Option<LogIndex>,
+    },
+    /// Records the offsets of extents in a pack that the same entry adds. Only a recovery may use a pack that was found.
+    #[n(4)]
+    Copy {
+        #[n(0)]
+        pack: WriteId,
+        #[n(1)]
+        extents: Vec<(ExtentId, u32)>,
+        /// Only a pack that was read back in full replaces a copy that is not lost.
+        #[n(2)]
+        was_read_back: bool,
+    },
+    /// Frees the local copies of unshared extents, which have just been read back from this pack.
+    #[n(5)]
+    Offload(#[n(0)] WriteId, #[n(1)] Vec<ExtentId>),
+    #[n(6)]
+    SetLost(#[n(0)] WriteId, #[n(1)] bool),
+    /// Removes the row of a dead pack whose file is deleted.
+    #[n(7)]
+    Remove(#[n(0)] WriteId),
+    /// A sweep that began after this index has found every extent inline, queued or copied.
+    #[n(8)]
+    EndSweep(#[n(0)] LogIndex),
+    #[n(9)]
+    SetLockedUntil(#[n(0)] WallTime),
+}
+
+impl PackChange {
+    /// Whether it needs neither a backup nor a new restore point.
+    pub(super) fn is_routine(&self) -> bool {
+        matches!(self, Self::Add { timeline: None, .. } | Self::Remove(_) | Self::SetLockedUntil(_))
+    }
+
+    pub(super) fn describe(&self) -> (&'static str, String) {
+        match self {
+            Self::Cut { kept_bytes_max } => ("CutBackup", format!("kept_bytes_max={kept_bytes_max}")),
+            Self::Abandon => ("AbandonCut", String::new()),
+            Self::Defer(extents) => ("DeferCopies", format!("extents={}", extents.len())),
+            Self::Add { file, .. } => ("AddPack", format!("pack={} bytes={}", file.id, file.bytes)),
+            Self::Copy { pack, extents, .. } => ("AddCopies", format!("pack={pack} extents={}", extents.len())),
+            Self::Offload(pack, extents) => ("OffloadExtents", format!("pack={pack} extents={}", extents.len())),
+            Self::SetLost(pack, is_lost) => ("SetPackLost", format!("pack={pack} lost={is_lost}")),
+            Self::Remove(pack) => ("RemovePack", format!("pack={pack}")),
+            Self::EndSweep(index) => ("EndSweep", format!("after={}", index.0)),
+            Self::SetLockedUntil(time) => ("SetBackupLock", format!("until={}", time.0)),
+        }
+    }
+}

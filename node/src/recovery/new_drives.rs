@@ -1,0 +1,229 @@
+//! A restore onto new, empty drives, from a backup that has the object data (ADR 0130).
+//!
+//! Only the metadata is copied. The old drives become lost drives of the new node, so reads fall back to the backup, and filling the new
+//! drives is the ordinary healing of lost stripes.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+
+use cairn_admin_api::format::{bytes, counted};
+use cairn_backup::store::Location;
+use cairn_core::Geometry;
+use cairn_metadata::query::{self, StoredVersion, VERSION_TABLES};
+use cairn_metadata::restore::Restored;
+use cairn_objects::MasterKeys;
+use cairn_repair::scan::drive_states;
+use cairn_state_machine::operation::{self, BackupChange, DriveMove, ProfileChange};
+use cairn_state_machine::rows::backup::{BackupDestination, BackupFileRow, BackupRow, BackupTarget};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::topology::{DriveState, FORMER_DRIVE_PREFIX};
+use cairn_state_machine::{Operation, Row, RowError, RowSource};
+use cairn_storage_node::{DirState, DriveDir, Formation};
+
+use super::Refusal;
+use super::plan::Findings;
+use super::stopped_node::StoppedNode;
+use crate::backup::{ExternalSettings, settings_key};
+use crate::config::master_keys;
+use crate::config::node::NodeConfig;
+use crate::config::state_dir::{nodes_path, spare_nodes_path};
+use crate::drives::names::{Names, registered_nodes};
+use crate::drives::topology::{PATH_BYTES_MAX, new_drive};
+use crate::environment::Environment;
+
+const OPERATIONS_PER_PROPOSAL: usize = 256;
+
+/// What the restored node will be.
+#[derive(Debug, Clone, Default)]
+pub struct NewNode {
+    /// Otherwise it is a standalone server.
+    pub is_cluster_node: bool,
+    pub zone: String,
+    /// For STANDARD, and for the profiles that do not fit. It is the operator's consent to less redundancy.
+    pub geometry: Option<Geometry>,
+    pub master_keys: MasterKeys,
+}
+
+impl NewNode {
+    /// Those that an interrupted restore has left count as empty.
+    pub fn has_empty_drives(env: &Environment, config: &NodeConfig) -> bool {
+        let is_new = |path: &PathBuf| match DriveDir::inspect(&*env.files, path) {
+            Ok(DirState::Missing | DirState::Empty) => true,
+            Ok(DirState::Drive { identity, .. }) => identity.state == Formation::Forming,
+            _ => false,
+        };
+        !config.drives.is_empty() && config.drives.iter().all(is_new)
+    }
+
+    /// `None` unless the drives are empty.
+    pub fn from_config(
+        env: &Environment,
+        config: &NodeConfig,
+        geometry: Option<Geometry>,
+    ) -> anyhow::Result<Option<Self>> {
+        if !Self::has_empty_drives(env, config) {
+            return Ok(None);
+        }
+        let state = &config.state;
+        // Its witness and its list of drives belong to that server, which may be production.
+        if [nodes_path(state), spare_nodes_path(state), state.join("metrics-history")].iter().any(|path| path.exists())
+        {
+            return Err(Refusal::StateInUse(state.clone()).into());
+        }
+        let master_keys =
+            master_keys::open(config.master_keys.as_deref(), config.vault.as_ref(), &config.all_drives())?;
+        Ok(Some(Self { is_cluster_node: config.is_cluster_node(), zone: config.zone.clone(), geometry, master_keys }))
+    }
+
+    /// Makes the restored rows describe this node, and the backup as it reaches it.
+    pub(super) fn amend(
+        &self,
+        node: &StoppedNode,
+        settings: &ExternalSettings,
+        restored: &mut Restored,
+        findings: &mut Findings,
+    ) -> anyhow::Result<()> {
+        let rows = restored.rows();
+        // First, because new drives change a STANDARD that is still adaptive.
+        let mut operations = self.fit_profiles(&rows, node, findings)?;
+        operations.extend(replace_drives(&rows, node)?);
+        operations.push(Operation::SetZone(node.locked.node(), self.zone.clone()));
+        BackupFileRow::scan(&rows, &[BackupFileRow::TABLE as u8], |name, _| {
+            operations.push(Operation::Backup(BackupChange::RemoveFile(name)));
+            ControlFlow::Continue(())
+        })?;
+        operations.push(Operation::Backup(BackupChange::SetExternal(Some(destination(&rows, node, settings)?))));
+        operations.chunks(OPERATIONS_PER_PROPOSAL).for_each(|proposal| restored.amend(proposal.to_vec()));
+
+        let missing = Vec::from_iter(missing_master_keys(&rows, &self.master_keys)?);
+        if !missing.is_empty() {
+            findings.warnings.push(format!(
+                "These master keys are missing or wrong: {}. The backup does not contain them. The objects that they encrypt cannot \
+                 be read until the server is started with them, in --master-keys.",
+                missing.join(", ")
+            ));
+        }
+        if settings.s3.as_ref().is_some_and(|s3| s3.session_token.is_some()) {
+            findings.warnings.push(
+                "The server reads the objects with these temporary credentials, so reads fail once they expire."
+                    .to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    fn fit_profiles(
+        &self,
+        rows: &impl RowSource,
+        node: &StoppedNode,
+        findings: &mut Findings,
+    ) -> anyhow::Result<Vec<Operation>> {
+        let drives = node.locked.dirs().len();
+        let awaits_nodes = self.is_cluster_node && !findings.is_drill;
+        let suggested = Geometry::standard_for(drives);
+        let fitted = |geometry: Geometry| if awaits_nodes { Some(geometry) } else { geometry.fit(drives) };
+        let mut operations = Vec::new();
+        for (id, row) in query::profiles(rows)? {
+            let (class, before) = (row.class, row.geometry);
+            let chosen =
+                self.geometry.filter(|_| id == ProfileId::STANDARD || fitted(before).is_none()).unwrap_or(before);
+            let geometry = fitted(chosen).or(findings.is_drill.then_some(suggested));
+            let geometry = geometry.ok_or_else(|| Refusal::TooFewDrives {
+                class: class.clone(),
+                geometry: chosen,
+                drives,
+                suggested,
+            })?;
+            if id == ProfileId::STANDARD && !findings.is_drill {
+                check_space(node, geometry, findings);
+            }
+            if geometry != before {
+                let survived = counted(geometry.tolerance(), "drive");
+                let less = if geometry.tolerance() < before.tolerance() { ", FEWER THAN BEFORE" } else { "" };
+                findings.warnings.push(format!(
+                    "{class} changes from {before} to {geometry}, and survives the loss of {survived}{less}."
+                ));
+                let change =
+                    ProfileChange::Put { id, class, geometry, from: Some(before), allow_lower_redundancy: true };
+                operations.push(Operation::Profile(change));
+            }
+        }
+        Ok(operations)
+    }
+}
+
+fn check_space(node: &StoppedNode, geometry: Geometry, findings: &mut Findings) {
+    let local_bytes = findings.data.as_ref().map_or(0, |data| data.bytes - data.remote_bytes);
+    let needed = local_bytes / geometry.k() as u64 * geometry.positions() as u64;
+    let spaces = node.locked.dirs().iter().filter_map(|dir| dir.files().space(dir.path()).ok());
+    let free = spaces.map(|space| space.available_bytes).fold(0, u64::saturating_add);
+    if needed > free {
+        findings.warnings.push(format!(
+            "The data needs about {}, and these drives have {} free. The rest stays only in the backup until you add drives or nodes.",
+            bytes(needed),
+            bytes(free)
+        ));
+    }
+}
+
+/// Registers the new drives, declares all others lost, and removes the old nodes with their addresses.
+fn replace_drives(rows: &impl RowSource, stopped: &StoppedNode) -> Result<Vec<Operation>, RowError> {
+    let node = stopped.locked.node();
+    let names = Names::read(rows)?;
+    let mut operations = Vec::new();
+    for (drive, row) in drive_states(rows)?.into_iter().filter(|(_, row)| row.state != DriveState::Removed) {
+        if row.state != DriveState::Lost {
+            operations.push(Operation::SetDriveState { drive, from: row.state, to: DriveState::Lost });
+        }
+        operations.push(Operation::MoveDrive(DriveMove { drive, from: row.node, to: node }));
+        if !row.is_former() {
+            let mut label = format!("{FORMER_DRIVE_PREFIX}{}", names.drive(drive));
+            label.truncate(label.floor_char_boundary(PATH_BYTES_MAX));
+            operations.push(Operation::SetLocation(operation::Location {
+                node,
+                address: None,
+                drives: vec![(drive, label)],
+            }));
+        }
+    }
+    operations.extend(registered_nodes(rows)?.into_iter().map(|(id, _)| Operation::RemoveNode(id)));
+    operations.push(Operation::RegisterDrives {
+        node,
+        drives: stopped.locked.dirs().iter().map(|dir| new_drive(dir)).collect(),
+    });
+    Ok(operations)
+}
+
+/// The restored settings, with the URL and the credentials that the restore was given.
+fn destination(
+    rows: &impl RowSource,
+    node: &StoppedNode,
+    settings: &ExternalSettings,
+) -> anyhow::Result<BackupDestination> {
+    let restored = BackupRow::of(rows, BackupTarget::External)?.destination.zip(node.cluster_file.as_ref());
+    let (before, cluster_file) =
+        restored.ok_or_else(|| anyhow::anyhow!("the backup was disabled at this point: choose another with --to"))?;
+    let mut options = before.options();
+    options.lock_seconds = options.lock_seconds.filter(|_| Location::is_s3(&settings.url));
+    let (location, _) = settings.parse(options)?;
+    let given = settings.destination(&location, &settings_key(cluster_file.secret.expose()), &*node.env.entropy);
+    Ok(BackupDestination { window_seconds: before.window_seconds, options: Some(options), ..given })
+}
+
+/// Tries each key of the file on one version. A key service is not asked, and is assumed to have the others.
+fn missing_master_keys(rows: &impl RowSource, keys: &MasterKeys) -> Result<BTreeSet<String>, RowError> {
+    let (mut seen, mut missing) = (BTreeSet::new(), BTreeSet::new());
+    query::walk_tables(rows, &VERSION_TABLES, None, &[], |table, key, value| {
+        let version = StoredVersion::decode(table, key, value)?;
+        if let Some(encryption) = version.row.object().and_then(|(attributes, _)| attributes.encryption.as_ref())
+            && let Some(name) = &encryption.master
+            && seen.insert(name.clone())
+            && keys.named(name).map_or(keys.external.is_none(), |key| key.unwrap_key(&encryption.wrapped_key).is_none())
+        {
+            missing.insert(name.clone());
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(missing)
+}

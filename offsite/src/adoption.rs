@@ -1,0 +1,110 @@
+//! Lets the rows of a recovery use the packs that were written after their index.
+
+use std::collections::BTreeSet;
+
+use cairn_backup::{BackupError, DataPoint, PackToc, Repository, pack_name};
+use cairn_state_machine::operation::PackChange;
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
+use cairn_state_machine::rows::extent::ExtentRow;
+use cairn_state_machine::rows::pack::{CopyLedgerRow, ExtentCopy, PackFile};
+use cairn_state_machine::{Operation, Row, RowError, RowSource};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+
+use crate::copies::{Copies, addition, operations, unless_damaged};
+use crate::listing::{Page, REQUESTS_IN_FLIGHT, missing_packs};
+
+/// The object data of a restore point.
+#[derive(Debug, Default)]
+pub struct PointData {
+    /// To be applied when the recovery begins.
+    pub proposals: Vec<Vec<Operation>>,
+    pub bytes: u64,
+    /// The part of that which the location lacks.
+    pub missing_bytes: u64,
+    /// The part that stays there, because it is in a remote storage class.
+    pub remote_bytes: u64,
+    pub missing_files: Vec<String>,
+}
+
+impl PointData {
+    /// `rows` are those at the index of the point.
+    pub async fn read(
+        repository: &Repository,
+        point: DataPoint,
+        rows: &(impl RowSource + Sync),
+    ) -> Result<Self, BackupError> {
+        let backup = BackupRow::of(rows, BackupTarget::External)?;
+        let CopyLedgerRow { totals, queued_bytes, .. } = CopyLedgerRow::read(rows)?;
+        let mut data = Self {
+            bytes: totals.live_bytes + queued_bytes,
+            missing_bytes: totals.lost_bytes + queued_bytes,
+            remote_bytes: totals.remote_bytes,
+            ..Self::default()
+        };
+        for pack in missing_packs(repository, rows).await? {
+            data.missing_bytes += pack.live_bytes;
+            data.missing_files.push(pack_name(&pack.file));
+            data.proposals.push(operations(&backup, vec![PackChange::SetLost(pack.file.id, true)]));
+        }
+        let mut found = BTreeSet::new();
+        let mut tables = read_tables(repository, repository.read_point(point).await?);
+        while let Some((file, toc)) = tables.try_next().await? {
+            let Some(toc) = toc else {
+                data.missing_files.push(pack_name(&file));
+                continue;
+            };
+            let toc = needed_part(rows, toc)?;
+            for entry in &toc.entries {
+                let copy = ExtentRow::get(rows, &entry.extent)?.and_then(|row| row.copy);
+                if matches!(copy, Some(ExtentCopy::Queued(_))) && found.insert(entry.extent) {
+                    data.missing_bytes -= entry.length;
+                }
+            }
+            data.proposals.push(operations(&backup, addition(file, &toc, None, false)));
+        }
+        Ok(data)
+    }
+}
+
+impl Copies {
+    /// Adopts each unknown pack that has an extent without a usable copy. Returns whether there was one.
+    pub(crate) async fn adopt_unknown(&self) -> Result<bool, BackupError> {
+        let (mut has_adopted, mut after) = (false, None);
+        loop {
+            let page = Page::read(&self.repository, &self.view().await?.into_rows_only(), after).await?;
+            let mut tables = read_tables(&self.repository, page.unknown);
+            while let Some((file, toc)) = tables.try_next().await? {
+                let Some(toc) = toc.filter(|toc| toc.takeover == self.takeover()) else { continue };
+                let toc = needed_part(&self.client.read_stale(), toc)?;
+                if !toc.entries.is_empty() {
+                    self.commit(addition(file, &toc, None, false)).await?;
+                    has_adopted = true;
+                }
+            }
+            after = page.next;
+            if after.is_none() {
+                return Ok(has_adopted);
+            }
+        }
+    }
+}
+
+/// A pack that is missing or damaged has no table.
+fn read_tables(
+    repository: &Repository,
+    files: Vec<PackFile>,
+) -> impl Stream<Item = Result<(PackFile, Option<PackToc>), BackupError>> + Unpin {
+    let read = move |file| async move { Ok((file, unless_damaged(repository.read_toc(&file).await)?)) };
+    stream::iter(files).map(read).buffered(REQUESTS_IN_FLIGHT)
+}
+
+fn needed_part(rows: &impl RowSource, toc: PackToc) -> Result<PackToc, RowError> {
+    let mut entries = Vec::new();
+    for entry in toc.entries {
+        let Some(row) = ExtentRow::get(rows, &entry.extent)? else { continue };
+        if u64::from(row.length) == entry.length && crate::transfer::lacks_copy(rows, &row)? {
+            entries.push(entry);
+        }
+    }
+    Ok(PackToc { entries, ..toc })
+}

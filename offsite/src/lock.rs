@@ -1,0 +1,60 @@
+//! The job that keeps every file of the backup under Object Lock for at least the configured time ahead.
+//!
+//! In multiples of that time: a file is locked for 1.5 when it is written or renewed. A pass renews those with less than 1.3 left, and
+//! begins when some may have only 1.1. All dates are those of the location, because a lock cannot be shortened after a wrong clock.
+
+use std::sync::Arc;
+
+use cairn_backup::{BackupError, pack_name};
+use cairn_core::WallTime;
+use cairn_jobs::{Context, Job, JobError, Step};
+use cairn_state_machine::operation::PackChange;
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
+use futures::{StreamExt, TryStreamExt, stream};
+
+use crate::copies::Copies;
+use crate::listing::REQUESTS_IN_FLIGHT;
+use crate::transfer::{Offsite, while_allowed};
+
+pub(crate) struct LockRenewal(pub Arc<Offsite>);
+
+impl Job for LockRenewal {
+    type Cursor = ();
+
+    const STOPS_MID_STEP: bool = true;
+
+    async fn step(&mut self, cx: &Context, (): &mut ()) -> Result<Step, JobError> {
+        let is_locked = BackupRow::of(&self.0.client().read_stale(), BackupTarget::External)?.is_locked();
+        let Some(copies) = (if is_locked { self.0.open()? } else { None }) else { return Ok(Step::Idle) };
+        // A round of the shipper that began under the earlier settings may still write files without a lock.
+        if !copies.has_shipped(copies.backup.configured) && copies.backup.progress.failure.is_none() {
+            return Ok(Step::Idle);
+        }
+        let now = copies.repository.time().await?;
+        let tenths_ahead = |tenths: u64| WallTime(now.0 + copies.options().lock_seconds.unwrap_or(0) * 100 * tenths);
+        if self.0.ledger()?.locked_until >= Some(tenths_ahead(11)) {
+            return Ok(Step::Idle);
+        }
+        while_allowed(cx, renew_all(&copies, tenths_ahead(13))).await?;
+        Ok(Step::Idle)
+    }
+
+    async fn wait(&mut self) {
+        self.0.client().idle().sleep(self.0.interval).await;
+    }
+}
+
+async fn renew_all(copies: &Copies, until: WallTime) -> Result<(), BackupError> {
+    renew(copies, copies.repository.lockable_files().await?, until).await?;
+    let mut packs = copies.next_packs(&[]).await?;
+    while !packs.is_empty() {
+        renew(copies, packs.iter().map(|pack| pack_name(&pack.file)).collect(), until).await?;
+        packs = copies.next_packs(&packs).await?;
+    }
+    copies.commit(vec![PackChange::SetLockedUntil(until)]).await
+}
+
+async fn renew(copies: &Copies, names: Vec<String>, until: WallTime) -> Result<(), BackupError> {
+    let renew = |name: String| async move { copies.repository.renew_lock(&name, until).await };
+    stream::iter(names).map(renew).buffered(REQUESTS_IN_FLIGHT).try_collect().await
+}

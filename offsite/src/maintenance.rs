@@ -1,0 +1,200 @@
+//! The job that deletes dead packs. Once a day it also compares the listing with the rows, reads a sample, and rewrites wasteful packs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_backup::BackupError;
+use cairn_core::units::MIB;
+use cairn_core::{LogIndex, WallTime};
+use cairn_jobs::{Context, Job, JobError, Step};
+use cairn_metadata::View;
+use cairn_state_machine::operation::PackChange;
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, KeptPoints};
+use cairn_state_machine::rows::clock::ClockRow;
+use cairn_state_machine::rows::pack::{PackFile, PackRow};
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::{Row, RowError, due_until};
+use tokio::time::Instant;
+
+use crate::copies::{Copies, horizon};
+use crate::transfer::{Offsite, ROWS_PER_PAGE, row_in_pack, while_allowed};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// A pack that was found without a row may belong to a history that an operator still wants.
+const UNKNOWN_DAYS: u32 = 7;
+
+/// Many providers charge for at least this long.
+const REWRITE_DAYS: u32 = 30;
+
+const SMALL_PACK_BYTES: u32 = MIB as u32;
+
+/// In parts per million.
+const DAILY_SAMPLE: u64 = 1000;
+
+/// How often lost packs are looked for: every ten minutes by default.
+const INTERVALS_PER_SEARCH: u32 = 60;
+
+/// A collection reads all rows of packs, so it waits one more interval for this many.
+const PACKS_PER_INTERVAL: u64 = 10_000;
+
+const DELETE_BATCH: usize = 64;
+
+pub(crate) struct Maintenance {
+    offsite: Arc<Offsite>,
+    next_check: Instant,
+    next_search: Instant,
+    next_collection: Instant,
+    /// What the last collection depended on.
+    collected: Option<Retention>,
+}
+
+/// Decides which dead packs can be deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Retention {
+    /// No view, checkpoint, backup of the metadata or restore point needs the packs that died before this index.
+    dead_before: LogIndex,
+    points: KeptPoints,
+}
+
+impl Retention {
+    fn read(view: &View) -> Result<Option<Self>, RowError> {
+        let points = BackupRow::of(view, BackupTarget::External)?.progress.points;
+        let due = due_until(view)?;
+        Ok(horizon(view)?
+            .zip(points)
+            .map(|(horizon, points)| Self { dead_before: due.min(LogIndex(horizon.0 + 1)), points }))
+    }
+
+    fn releases(&self, pack: &PackRow, found_before: WallTime) -> bool {
+        pack.dead_since.is_some_and(|index| index < self.dead_before)
+            && (pack.timeline == Some(self.points.timeline) || !self.points.has_other_timeline)
+            && (pack.timeline.is_some() || pack.created.time <= found_before)
+    }
+}
+
+impl Job for Maintenance {
+    type Cursor = ();
+
+    const STOPS_MID_STEP: bool = true;
+
+    async fn step(&mut self, cx: &Context, (): &mut ()) -> Result<Step, JobError> {
+        let copies = if self.offsite.ledger()? == Default::default() { None } else { self.offsite.open()? };
+        if let Some(copies) = copies {
+            while_allowed(cx, self.maintain(&copies)).await?;
+        }
+        Ok(Step::Idle)
+    }
+
+    async fn wait(&mut self) {
+        self.offsite.client().idle().sleep(self.offsite.interval).await;
+    }
+}
+
+impl Maintenance {
+    pub fn new(offsite: Arc<Offsite>) -> Self {
+        let now = Instant::now();
+        Self { offsite, next_check: now + HOUR, next_search: now, next_collection: now, collected: None }
+    }
+
+    async fn maintain(&mut self, copies: &Copies) -> Result<(), BackupError> {
+        let totals = self.offsite.ledger()?.totals;
+        let now = Instant::now();
+        if now >= self.next_check {
+            // A check that keeps failing must not prevent the collection: the location may be full.
+            self.next_check = now + HOUR;
+            self.collected = None;
+            let is_writable = copies.has_shipped(LogIndex(0));
+            copies.compare_listing(is_writable).await?;
+            let seed = self.offsite.context.clock.wall().0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            copies.read_sample(DAILY_SAMPLE, seed, &|_| ()).await?;
+            if is_writable {
+                self.rewrite(copies).await?;
+            }
+            self.next_check = now + DAY;
+        } else if totals.lost_bytes > 0 && now >= self.next_search {
+            self.next_search = now + self.offsite.interval * INTERVALS_PER_SEARCH;
+            copies.compare_listing(false).await?;
+        }
+        if totals.dead_packs > 0 && now >= self.next_collection {
+            self.collect(copies).await?;
+            self.next_collection = now + self.offsite.interval * (totals.packs / PACKS_PER_INTERVAL) as u32;
+        }
+        Ok(())
+    }
+
+    /// The date up to which rows are certain to be this old.
+    fn older_than(&self, days: u32) -> Result<WallTime, RowError> {
+        let client = self.offsite.client();
+        let confirmed = client.confirmed_time();
+        let clock = ClockRow::read(&client.read_stale())?;
+        let now = confirmed.min(client.confirmed_time());
+        Ok(clock.stored_cutoff(WallTime(now.0.saturating_sub((DAY * days).as_millis() as u64))))
+    }
+
+    async fn collect(&mut self, copies: &Copies) -> Result<(), BackupError> {
+        let retention = Retention::read(&copies.client.read_stale())?;
+        let Some(retention) = retention.filter(|_| retention != self.collected) else { return Ok(()) };
+        let found_before = self.older_than(UNKNOWN_DAYS)?;
+        let mut packs = copies.next_packs(&[]).await?;
+        while !packs.is_empty() {
+            let dead: Vec<PackFile> =
+                packs.iter().filter(|pack| retention.releases(pack, found_before)).map(|pack| pack.file).collect();
+            for batch in dead.chunks(DELETE_BATCH) {
+                if !is_sole_owner(copies, retention.points.timeline).await? {
+                    return Ok(());
+                }
+                copies.repository.delete_packs(batch).await?;
+                copies.commit(batch.iter().map(|file| PackChange::Remove(file.id)).collect()).await?;
+            }
+            packs = copies.next_packs(&packs).await?;
+        }
+        self.collected = Some(retention);
+        Ok(())
+    }
+
+    /// Moves the live extents of old packs that are small or mostly dead into new ones. The old ones die with that.
+    async fn rewrite(&self, copies: &Copies) -> Result<(), BackupError> {
+        let written_before = self.older_than(REWRITE_DAYS)?;
+        let is_sparse = |pack: &PackRow| pack.live_bytes < u64::from(pack.file.bytes) / 2;
+        let mut packs = copies.next_packs(&[]).await?;
+        while !packs.is_empty() {
+            let old =
+                packs.iter().filter(|pack| pack.live_bytes > 0 && !pack.is_lost && pack.created.time <= written_before);
+            let due: Vec<PackRow> =
+                old.filter(|pack| is_sparse(pack) || pack.file.bytes < SMALL_PACK_BYTES).copied().collect();
+            let mut extents = Vec::new();
+            for pack in &due {
+                let Some(toc) = copies.read_toc(&pack.file).await? else { continue };
+                // A pack of tiny extents only seems sparse, because of its table of contents.
+                let is_mostly_dead = pack.live_bytes <= toc.entries.iter().map(|entry| entry.length).sum::<u64>() / 2;
+                if is_mostly_dead || (due.len() > 1 && toc.entries.len() < cairn_backup::PACK_EXTENTS_MAX / 2) {
+                    let view = copies.client.read_stale();
+                    for entry in &toc.entries {
+                        extents.extend(row_in_pack(&view, pack.file.id, entry)?.map(|row| (entry.extent, row.length)));
+                    }
+                }
+                if extents.len() >= ROWS_PER_PAGE {
+                    self.offsite.upload(copies, std::mem::take(&mut extents)).await?;
+                }
+            }
+            self.offsite.upload(copies, extents).await?;
+            packs = copies.next_packs(&packs).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether this cluster still writes that timeline, and no copy of it has been refused. Such a copy may need any pack.
+async fn is_sole_owner(copies: &Copies, timeline: LogIndex) -> Result<bool, BackupError> {
+    let ownership = copies.repository.ownership().await?;
+    let view = copies.view().await?;
+    let backup = BackupRow::of(&view, BackupTarget::External)?;
+    let generation = RecoveryRow::get(&view, &())?.map_or(LogIndex(0), |recovery| recovery.generation);
+    Ok(backup.configured == copies.backup.configured
+        && cairn_backup::current_timeline(&view, &backup)? == timeline
+        && !backup.progress.is_displaced()
+        && ownership.admits(&backup, generation)
+        && ownership.rival(timeline).is_none())
+}

@@ -1,0 +1,188 @@
+//! Moves extents between stripes and packs, within one budget of memory and bandwidth. Stored bytes are copied as they are, so no
+//! master key is needed.
+
+mod fetch;
+mod upload;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_backup::{BackupError, OpenExternal, PACK_DATA_BYTES_MAX};
+use cairn_core::lock::Mutex;
+use cairn_core::units::{EXTENT_BYTES_MAX, KIB};
+use cairn_core::{ExtentId, WriteId};
+use cairn_erasure::TocEntry;
+use cairn_jobs::Context;
+use cairn_metadata::Client;
+use cairn_repair::RewriteContext;
+use cairn_s3_client::Bandwidth;
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::pack::{CopyLedgerRow, PackFile};
+use cairn_state_machine::{Row, RowError, RowSource};
+use tokio::sync::Semaphore;
+
+use crate::copies::{Copies, unless_damaged};
+
+const TRANSFERS_MAX: u64 = 4;
+
+/// How often the jobs look for work, and check whether a transfer may go on.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The rows that a walk reads without yielding: those of four full packs.
+pub(crate) const ROWS_PER_PAGE: usize = 16_000;
+
+/// Extents that are further apart are read separately.
+const GAP_BYTES_MAX: u64 = 4 * KIB;
+
+#[derive(Debug, Clone, Copy)]
+pub struct OffsiteConfig {
+    /// The time between two rounds of the metadata backup. The other intervals are multiples of it.
+    pub interval: Duration,
+    /// For packs in transit. One of 16 MiB is always allowed.
+    pub memory_bytes: u64,
+}
+
+pub struct Offsite {
+    pub(crate) context: RewriteContext,
+    pub(crate) interval: Duration,
+    open_external: OpenExternal,
+    pack_bytes_max: u64,
+    /// A permit for each pack in memory.
+    transfers: Semaphore,
+    /// With the rate for which it was made.
+    bandwidth: Mutex<(Option<u64>, Bandwidth)>,
+}
+
+cairn_core::opaque_debug!(Offsite, pack_bytes_max);
+
+/// Stored bytes, with their entries in the table of contents of their source.
+type Extents = Vec<(TocEntry, Bytes)>;
+
+impl Offsite {
+    pub fn new(context: RewriteContext, open_external: OpenExternal, config: OffsiteConfig) -> Arc<Self> {
+        let pack_bytes_max = (config.memory_bytes / TRANSFERS_MAX).clamp(EXTENT_BYTES_MAX, PACK_DATA_BYTES_MAX);
+        let transfers = Semaphore::new((config.memory_bytes / pack_bytes_max).clamp(1, TRANSFERS_MAX) as usize);
+        Arc::new(Self {
+            context,
+            interval: config.interval,
+            open_external,
+            pack_bytes_max,
+            transfers,
+            bandwidth: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.context.stripes.client
+    }
+
+    pub(crate) fn ledger(&self) -> Result<CopyLedgerRow, RowError> {
+        CopyLedgerRow::read(&self.client().read_stale())
+    }
+
+    pub(crate) fn open(&self) -> Result<Option<Copies>, BackupError> {
+        Copies::open(self.client(), &self.open_external)
+    }
+
+    pub(crate) async fn poll(&self) {
+        self.client().idle().sleep(POLL_INTERVAL.min(self.interval)).await;
+    }
+
+    /// Visits one page of extents, or fewer if the visitor breaks. Returns the last one, or `None` at the end of the table.
+    pub(crate) fn walk_extents(
+        rows: &impl RowSource,
+        after: Option<ExtentId>,
+        mut visit: impl FnMut(ExtentId, ExtentRow) -> Result<ControlFlow<()>, RowError>,
+    ) -> Result<Option<ExtentId>, RowError> {
+        let (mut count, mut stopped) = (0, None);
+        ExtentRow::scan_from(rows, &ExtentRow::successor(after.as_ref()), |id, row| {
+            count += 1;
+            match visit(id, row) {
+                Ok(ControlFlow::Continue(())) if count < ROWS_PER_PAGE => return ControlFlow::Continue(()),
+                result => stopped = Some(result.map(|_| id)),
+            }
+            ControlFlow::Break(())
+        })?;
+        stopped.transpose()
+    }
+}
+
+/// Runs long work of a job, and drops it when the job must stop. That leaves at most orphans. Each call in it has its own timeout.
+pub(crate) async fn while_allowed<T>(
+    cx: &Context,
+    work: impl Future<Output = Result<T, BackupError>>,
+) -> Result<Option<T>, BackupError> {
+    let stopped = async {
+        while cx.may_continue() {
+            cx.sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        result = Box::pin(work) => result.map(Some),
+        () = stopped => Ok(None),
+    }
+}
+
+/// Whether an extent that the backup of the metadata does not contain is in no intact pack either.
+pub(crate) fn lacks_copy(rows: &impl RowSource, extent: &ExtentRow) -> Result<bool, RowError> {
+    match extent.packed() {
+        Some(position) => Ok(position.row(rows)?.is_lost),
+        None => Ok(!matches!(extent.place, ExtentPlace::Inline { .. })),
+    }
+}
+
+/// Groups those of the extents that have a copy.
+fn by_pack(rows: &impl RowSource, extents: &[ExtentId]) -> Result<BTreeMap<PackFile, BTreeSet<ExtentId>>, RowError> {
+    let mut packs = BTreeMap::<PackFile, BTreeSet<_>>::new();
+    for id in extents {
+        if let Some(position) = ExtentRow::get(rows, id)?.and_then(|row| row.packed()) {
+            packs.entry(position.row(rows)?.file).or_default().insert(*id);
+        }
+    }
+    Ok(packs)
+}
+
+/// The row of an entry's extent, if its copy is in this pack.
+pub(crate) fn row_in_pack(
+    rows: &impl RowSource,
+    pack: WriteId,
+    entry: &TocEntry,
+) -> Result<Option<ExtentRow>, RowError> {
+    let is_here =
+        |row: &ExtentRow| row.packed().is_some_and(|it| it.pack == pack && u64::from(it.offset) == entry.offset);
+    Ok(ExtentRow::get(rows, &entry.extent)?.filter(|row| is_here(row) && u64::from(row.length) == entry.length))
+}
+
+/// Groups entries, which are in the order of their offsets, into those that are read together.
+fn runs(entries: &[TocEntry]) -> Vec<&[TocEntry]> {
+    entries.chunk_by(|first, second| second.offset - (first.offset + first.length) <= GAP_BYTES_MAX).collect()
+}
+
+fn span(run: &[TocEntry]) -> Range<u64> {
+    let last = &run[run.len() - 1];
+    run[0].offset..last.offset + last.length
+}
+
+/// `data` is the [`span`] of the run.
+fn split(run: &[TocEntry], data: &Bytes) -> Extents {
+    let slice = |entry: &TocEntry| data.slice((entry.offset - run[0].offset) as usize..).slice(..entry.length as usize);
+    run.iter().map(|entry| (entry.clone(), slice(entry))).collect()
+}
+
+/// Reads extents from a pack, and omits those that are damaged.
+async fn read_packed(copies: &Copies, file: &PackFile, entries: &[TocEntry]) -> Result<Extents, BackupError> {
+    let mut extents = Vec::new();
+    let mut pending = runs(entries);
+    while let Some(run) = pending.pop() {
+        match unless_damaged(copies.read(file, span(run)).await)? {
+            Some(data) => extents.extend(split(run, &data)),
+            None if run.len() > 1 => pending.extend(run.chunks(run.len().div_ceil(2))),
+            None => {}
+        }
+    }
+    Ok(extents)
+}
