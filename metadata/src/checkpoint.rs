@@ -37,7 +37,7 @@ use crate::client::propose::Proposer;
 use crate::client::view::RowsAt;
 use crate::config::RetentionPolicy;
 use crate::failure::FailureSignal;
-use crate::raft::{AppliedState, Position, Raft};
+use crate::raft::{AppliedState, LatestCheckpoint, Position, Raft};
 use crate::status::MaintenanceFailures;
 
 pub(crate) use compactor::Compactor;
@@ -47,20 +47,31 @@ pub(crate) use store::RunStore;
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a stop waits for the repair of a damaged log, and how often it looks.
-const STOP_REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
+const STOP_REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
 const STOP_REPAIR_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Delays a stop while the log has damage that would prevent the next start. Until the flush and the purge, the memtable has the
 /// only copy of what the damaged entries changed.
-pub(crate) async fn repair_log_before_stop(log: &OpLog, applied: &Applied, failure: &FailureSignal) {
-    if !log.has_damage_that_prevents_a_start() {
+pub(crate) async fn repair_log_before_stop(
+    log: &OpLog,
+    checkpoint: &LatestCheckpoint,
+    applied: &Applied,
+    failure: &FailureSignal,
+) {
+    if !log.has_seen_damage() && !log.has_damage_that_prevents_a_start() {
         return;
     }
-    tracing::warn!("the operation log is damaged; repairing it before the stop");
+    tracing::warn!("the operation log has had damage; flushing and repairing it before the stop");
     let deadline = tokio::time::Instant::now() + STOP_REPAIR_TIMEOUT;
-    while log.has_damage_that_prevents_a_start() {
+    // A start does not read the entries before the checkpoint, so a flush also covers damage that has not been found yet.
+    let index = applied.index().0;
+    let is_flushed = || checkpoint.get().and_then(|it| it.applied.last).is_some_and(|last| last.index >= index);
+    applied.request_flush();
+    while log.has_damage_that_prevents_a_start() || !is_flushed() {
         if failure.cause().is_some() || tokio::time::Instant::now() > deadline {
-            tracing::error!("the operation log is still damaged. If the next start fails, see `cairn recover --help`");
+            tracing::error!(
+                "the operation log may still be damaged. If the next start fails, see `cairn recover --help`"
+            );
             return;
         }
         if log.unreadable_up_to().is_some() {

@@ -550,7 +550,13 @@ impl MetadataNode {
     pub fn close(self) -> BoxFuture<'static, Result<(), NodeFailure>> {
         Box::pin(async move {
             let inner = &self.inner;
-            crate::checkpoint::repair_log_before_stop(&inner.log, &inner.applied, &inner.failure).await;
+            crate::checkpoint::repair_log_before_stop(
+                &inner.log,
+                &inner.latest_checkpoint,
+                &inner.applied,
+                &inner.failure,
+            )
+            .await;
             inner.tasks.stop().await;
             let raft = inner.raft.shutdown().await.map_err(NodeFailure::Raft);
             // The next start then meets the entry without a quorum, before it takes part in Raft.

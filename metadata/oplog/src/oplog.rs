@@ -346,6 +346,11 @@ impl OpLog {
         pipeline.contents.index_to_purge(number)
     }
 
+    /// Whether any copy was found damaged since the start. There may then be damage that the scrub has not reached.
+    pub fn has_seen_damage(&self) -> bool {
+        self.shared.pipeline().counters.damaged > 0
+    }
+
     /// Whether a group is known to have no intact copy, or too many drives await a rewrite. Only a running node can repair that.
     pub fn has_damage_that_prevents_a_start(&self) -> bool {
         self.shared.pipeline().has_damage_that_prevents_a_start()

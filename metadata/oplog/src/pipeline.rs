@@ -109,6 +109,7 @@ pub(crate) struct Counters {
     pub records: u64,
     pub hedged: u64,
     pub copied: u64,
+    pub damaged: u64,
 }
 
 /// The mutable state of a running log.

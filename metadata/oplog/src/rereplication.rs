@@ -21,6 +21,9 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 
 const DRIVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// While a rewrite makes progress. It removes one segment each time, and a stop may be waiting for it.
+const REWRITE_INTERVAL: Duration = Duration::from_millis(100);
+
 /// How soon a group is tried again if it has no readable copy, and if its only possible targets are slow.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const SLOW_TARGET_INTERVAL: Duration = Duration::from_secs(2);
@@ -124,8 +127,14 @@ pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<CopyTask>) -> GroupNum
 /// advances the drive's rewrite.
 pub(crate) async fn monitor_drive(log: Weak<Shared>, drive: usize) {
     let Some(idle) = log.upgrade().map(|shared| shared.idle()) else { return };
+    let mut last_progress = 0;
     loop {
-        idle.sleep(DRIVE_CHECK_INTERVAL).await;
+        let is_rewriting = log.upgrade().is_some_and(|shared| {
+            let pipeline = shared.pipeline();
+            let progress = pipeline.counters.copied + pipeline.counters.damaged;
+            std::mem::replace(&mut last_progress, progress) != progress && pipeline.rewrite_of(drive).is_some()
+        });
+        idle.sleep(if is_rewriting { REWRITE_INTERVAL } else { DRIVE_CHECK_INTERVAL }).await;
         let Some(handle) = log.upgrade().and_then(|shared| shared.drive(drive).handle().cloned()) else { return };
         let checked = handle.check().await;
         let Some(shared) = log.upgrade() else { return };

@@ -25,6 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Damage starts a pass at once. If more is found, the next waits this long, and then twice as long each time.
 const REPEAT_DELAY_MIN: Duration = Duration::from_secs(60);
+const REPEAT_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// Fewer failures may be due to a few bad blocks.
 const UNREADABLE_COPIES_MIN: usize = 8;
@@ -54,7 +55,7 @@ pub(crate) async fn run(log: Weak<Shared>, found_damage: Arc<Notify>) {
         if timeout(INTERVAL, found_damage.notified()).await.is_ok() {
             // A drive that fails every read must not be rewritten continuously.
             sleep(delay).await;
-            delay = (2 * delay).clamp(REPEAT_DELAY_MIN, INTERVAL);
+            delay = (2 * delay).clamp(REPEAT_DELAY_MIN, REPEAT_DELAY_MAX);
         } else {
             delay = GROUP_INTERVAL;
         }
@@ -71,19 +72,20 @@ struct Counts {
 /// Excludes a drive that has returned no intact copy in two passes. Its writes may still succeed, so each
 /// replacement would count as a copy.
 fn exclude_unreadable(shared: &Arc<Shared>, counts: &BTreeMap<usize, Counts>, suspects: &mut BTreeSet<usize>) {
-    // The exclusion may restart the log, which then needs every group.
-    let unreadable = shared.pipeline().unreadable;
-    let others_suffice = counts.values().any(|count| count.damaged == 0)
-        && unreadable.is_none_or(|number| !shared.pipeline().is_retained(number));
     for (&drive, count) in counts {
         if count.intact > 0 {
             suspects.remove(&drive);
-        } else if count.damaged >= UNREADABLE_COPIES_MIN && !suspects.insert(drive) && others_suffice {
+        } else if count.damaged >= UNREADABLE_COPIES_MIN && !suspects.insert(drive) {
             let source = io::Error::other("none of the written data can be read back");
             let path = shared.pipeline().dirs[drive].clone();
             let error = Arc::new(JournalError::Io { operation: "verify", path, source });
             let mut effects = Effects::default();
-            shared.pipeline().exclude_drive(drive, error, shared.clock().elapsed(), &mut effects);
+            let mut pipeline = shared.pipeline();
+            // The exclusion may restart the log, which then needs every group.
+            if pipeline.is_complete_without(drive) {
+                pipeline.exclude_drive(drive, error, shared.clock().elapsed(), &mut effects);
+            }
+            drop(pipeline);
             apply_effects(shared, effects);
         }
     }

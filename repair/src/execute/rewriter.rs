@@ -232,16 +232,10 @@ impl Rewriter {
         };
         // Failed drives are excluded after the selection, so that a full class does not fill the others.
         let (ring, selected) = layout.select(rewrite.profile, topology.usable(layout), drives_min);
-        let usable = selected.clone().without(&failed.keys().copied().collect());
+        let usable = selected.without(&failed.keys().copied().collect());
         let suffices = |exact, drives| is_sufficient(layout, rewrite.profile, exact, nodes.keys().copied(), &drives);
-        let is_compaction = sources.iter().filter_map(Source::row).all(|row| row.shape.geometry == requested);
         let may_write = match rewrite.destination {
             Destination::Fitted | Destination::Anywhere(_) => true,
-            // Compaction cannot wait for a full node, because that may need it to get space again.
-            Destination::Spread(geometry) if is_compaction => {
-                let broken = failed.iter().filter(|(_, fault)| **fault != TargetFault::Full).map(|(drive, _)| *drive);
-                suffices(Some(geometry), selected.without(&broken.collect()))
-            }
             Destination::Spread(geometry) => suffices(Some(geometry), usable.clone()),
             Destination::NewProfile(_) => suffices(None, usable.clone()),
         };

@@ -177,12 +177,13 @@ fn intact_stripe_is_not_rewritten_while_a_zone_is_absent() {
         let (stripe, row) = cluster.rows().pop_first().unwrap();
         let stripes = cluster.placer(cluster.deps().await.client);
         for (fault, to, extents) in [
-            (DriveFault::Unavailable, "4+2", 0),
-            (DriveFault::Unavailable, "2+4", 0),
-            (DriveFault::OutOfSpace, "2+4", 0),
-            (DriveFault::OutOfSpace, "4+2", 1),
+            (Some(DriveFault::Unavailable), "4+2", 0),
+            (Some(DriveFault::Unavailable), "2+4", 0),
+            (Some(DriveFault::OutOfSpace), "2+4", 0),
+            (Some(DriveFault::OutOfSpace), "4+2", 0),
+            (None, "4+2", 1),
         ] {
-            cluster.set_fault(&[3, 6, 9], Some(fault));
+            cluster.set_fault(&[3, 6, 9], fault);
             let to = to.parse().unwrap();
             let batch = [Reshape { stripe, to, row: row.clone(), margin: 2, extents: 1, bytes: OBJECT_BYTES }];
             assert_eq!(reshape(&stripes, &batch).await.extents, extents, "{to}");

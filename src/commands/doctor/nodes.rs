@@ -10,7 +10,7 @@ pub fn check(nodes: &[NodeCheck]) -> (Vec<String>, Vec<String>) {
     for node in nodes {
         let name = node.name();
         if let Some(problem) = &node.problem {
-            problems.push(format!("node {name} is unreachable from the other nodes: {problem}"));
+            problems.push(format!("node {name} is unreachable from the responding node: {problem}"));
         }
         if let Some(problem) = &node.s3_problem {
             problems.push(format!("the S3 endpoint of node {name} is unreachable ({problem}): check the firewall"));

@@ -107,6 +107,8 @@ pub enum FindingKind {
     NoParity,
     /// Drives share a physical disk.
     SharedDisk,
+    /// Stripes would survive the loss of a node if they were rebalanced.
+    TooFewNodes,
     /// The metadata survives fewer drive failures than the data, although nothing has failed.
     WeakMetadata,
     /// A node's release does not report everything that a verdict needs.

@@ -38,7 +38,12 @@ pub fn healing(status: &ClusterStatus, durability: &Durability) -> String {
 pub fn pending_loss(status: &ClusterStatus) -> Option<String> {
     let grace = duration::elapsed(status.durability?.grace_seconds?);
     let failed = status.drives.iter().filter(|drive| drive.state == DriveState::Active && drive.has_failed()).count();
-    if status.verdict().findings.iter().any(|finding| finding.kind == FindingKind::ReadOnly) {
+    if status
+        .verdict()
+        .findings
+        .iter()
+        .any(|finding| matches!(finding.kind, FindingKind::ReadOnly | FindingKind::BrokenLink))
+    {
         return None;
     }
     // Repair reports a hold only after the grace period.

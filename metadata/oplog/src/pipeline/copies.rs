@@ -84,6 +84,12 @@ impl Pipeline {
             && (self.floor_acknowledged..=self.tracker.acknowledged()).contains(&number)
     }
 
+    /// Whether every acknowledged group has a copy on another healthy drive.
+    pub fn is_complete_without(&self, drive: usize) -> bool {
+        let drives = self.tracker.healthy().iter().copied().filter(|other| *other != drive).collect();
+        self.is_replicated_on(ReplicationGoal { drives, copies: 1 })
+    }
+
     /// See [`crate::OpLog::has_damage_that_prevents_a_start`].
     pub fn has_damage_that_prevents_a_start(&self) -> bool {
         let goal = self.goal();
@@ -111,6 +117,7 @@ impl Pipeline {
         stored.locations.retain(|counted| *counted != copy);
         stored.damaged.retain(|(drive, _)| *drive != copy.0);
         stored.damaged.push(copy);
+        self.counters.damaged += 1;
         if self.is_under_replicated(number) {
             self.under_replicated += usize::from(!was_under_replicated);
             effects.under_replicated = true;

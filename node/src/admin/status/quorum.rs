@@ -19,6 +19,7 @@ use super::report::{self, Sources};
 use super::{StatusService, nodes};
 use crate::admin::raft;
 use crate::drives::local::LocalDrives;
+use crate::peers::links;
 use crate::peers::view::ClusterView;
 
 /// How long a read may take before the other voters are probed. With a quorum it takes milliseconds.
@@ -122,7 +123,15 @@ impl LocalState<'_> {
         let mut advice: Vec<String> = without_log.map(|(node, _)| check_drives(node)).collect();
         advice.extend(nodes.iter().any(|node| node.diverged.is_some()).then(|| format!("{DIVERGED_REMEDY}.")));
         advice.extend(nodes.iter().find_map(|node| node.halted_at).map(|index| halted_remedy(index) + "."));
-        if down.is_empty() || down.iter().any(|(node, _)| node.halted_at.is_none()) {
+        let cut_off = if quorum.is_lost() { Vec::new() } else { self.running_but_unreachable(&nodes).await };
+        let is_cut_off = |node: &Node| cut_off.contains(&node.id);
+        let reason = |voter: &(&Node, ProbeError)| match is_cut_off(voter.0) {
+            true => format!("{} is running, but has no connection to this node", voter.0.name()),
+            false => reason(voter),
+        };
+        if down.iter().any(|(node, _)| is_cut_off(node)) {
+            advice.push("The other nodes may have a quorum: ask one of them, and check the network and the firewalls of this node.".to_owned());
+        } else if down.is_empty() || down.iter().any(|(node, _)| node.halted_at.is_none()) {
             advice.extend(remedies(&quorum, down.iter().any(|(_, error)| is_wiped(error))));
         }
         Ok(NoQuorumReport {
@@ -139,6 +148,16 @@ impl LocalState<'_> {
             nodes,
             drives,
         })
+    }
+
+    /// The ids of the voters that only other voters can reach.
+    async fn running_but_unreachable(&self, nodes: &[Node]) -> Vec<String> {
+        let own = self.cluster_view.local.node;
+        let asked =
+            nodes.iter().filter(|node| node.is_voter).filter_map(|node| node.id.parse().ok()).chain([own]).collect();
+        let broken = links::broken(&self.cluster_view.pool, &asked, &asked).await;
+        let own_links = broken.into_iter().filter(|(one, other)| *one == own || *other == own);
+        own_links.map(|(one, other)| if one == own { other } else { one }.to_string()).collect()
     }
 
     /// A status from the local rows. Only its nodes, drives and metadata are valid.

@@ -108,6 +108,7 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     check_drives(seen, &mut findings);
     check_profiles(seen, &mut findings);
     check_disks(seen, &mut findings);
+    check_spread(seen, &mut findings);
     metadata::check(seen, &mut findings);
     let level = findings.level();
     let Findings(mut findings) = findings;
@@ -379,6 +380,36 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
             };
             findings.add_with_remedy(FindingKind::NoParity, Unprotected, message, remedy);
         }
+    }
+}
+
+/// Data that was written while a node was down, full or not there yet stays on the others.
+fn check_spread(seen: &Observations<'_>, findings: &mut Findings) {
+    let status = seen.status;
+    let could_survive_a_node = |profile: ProfileId, geometry: Geometry| {
+        let class = seen.profiles.get(&profile).and_then(|(name, _)| status.classes.get(name)?.drive_class.as_ref());
+        let drives = || {
+            status
+                .drives
+                .iter()
+                .filter(|it| it.state == DriveState::Active && (class.is_none() || it.class.as_ref() == class))
+        };
+        let usable =
+            status.nodes.iter().map(|node| drives().filter(|it| it.node == node.id).count().min(geometry.tolerance()));
+        usable.sum::<usize>() >= geometry.positions()
+    };
+    if findings.level().is_healthy()
+        && seen
+            .stripes()
+            .any(|(profile, geometry, margin)| margin.nodes == Some(0) && could_survive_a_node(profile, geometry))
+    {
+        let message = "some data is on too few nodes to survive the loss of one".to_owned();
+        findings.add_with_remedy(
+            FindingKind::TooFewNodes,
+            Safe,
+            message,
+            "When every node has free space, run `cairn rebalance apply`.",
+        );
     }
 }
 

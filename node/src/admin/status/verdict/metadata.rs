@@ -36,9 +36,14 @@ fn majority(seen: &Observations<'_>) -> usize {
 
 /// The drive failures that are survived after those in `also_failed`, or -1. The worst ones hit the voters with the fewest copies.
 pub(super) fn drives_survived(seen: &Observations<'_>, also_failed: &BTreeSet<DriveId>) -> i32 {
-    let mut copies: Vec<usize> = seen.status.nodes.iter().map(|node| copies_left(seen, node, also_failed)).collect();
-    copies.sort_unstable();
-    copies.iter().rev().skip(majority(seen) - 1).sum::<usize>() as i32 - 1
+    let survived_without = |ignored: BTreeSet<&str>| {
+        let nodes = seen.status.nodes.iter().filter(|node| !ignored.contains(node.id.as_str()));
+        let mut copies: Vec<usize> = nodes.map(|node| copies_left(seen, node, also_failed)).collect();
+        copies.sort_unstable();
+        copies.iter().rev().skip(majority(seen) - 1).sum::<usize>() as i32 - 1
+    };
+    // Broken links between followers matter only after another failure.
+    survived_without(BTreeSet::new()).min(survived_without(links::unreliable_voters(seen)).max(0))
 }
 
 pub(super) fn margin(seen: &Observations<'_>) -> SafetyMargin {

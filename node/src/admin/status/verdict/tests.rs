@@ -231,3 +231,17 @@ fn broken_link_uses_up_the_margin_of_the_quorum_and_blames_no_disk() {
         assert!(matches!(&remedies[..], [only] if only.contains("network")), "{remedies:?}");
     }
 }
+
+#[test]
+fn data_on_too_few_nodes_is_reported_if_a_rebalance_would_help() {
+    for (geometry, helps) in [("4+2", true), ("6+2", false)] {
+        let found = verdict(
+            |_| {},
+            |seen| {
+                seen.margins = stripes(geometry, 2, 1);
+                seen.margins.iter_mut().flatten().for_each(|(_, margin)| margin.nodes = Some(0));
+            },
+        );
+        assert_eq!(found.findings.iter().any(|it| it.kind == FindingKind::TooFewNodes), helps);
+    }
+}
