@@ -32,6 +32,10 @@ pub struct Catalog {
     pub(crate) files: BTreeMap<FileName, u64>,
     /// The bases that are intact and have all their pieces, with their runs.
     pub(crate) bases: BTreeMap<BaseName, Vec<RunName>>,
+    /// The hash of the cluster secret in each base that has one.
+    pub(crate) secrets: BTreeMap<BaseName, blake3::Hash>,
+    /// The listed bases whose own file could not be read.
+    pub(crate) unread_bases: Vec<FileName>,
     /// Why the other bases cannot be used.
     pub problems: Vec<String>,
 }

@@ -47,7 +47,7 @@ impl BackupKey {
         &self.0
     }
 
-    fn id(&self) -> [u8; 8] {
+    pub(crate) fn id(&self) -> [u8; 8] {
         *blake3::derive_key("cairn 2026 backup key id v1", &self.0).first_chunk().expect("a key has 32 bytes")
     }
 

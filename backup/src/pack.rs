@@ -29,6 +29,9 @@ pub(crate) const BLOCK_BYTES: u64 = 64 * KIB;
 const TAG_BYTES: u64 = 16;
 const STORED_BLOCK_BYTES: u64 = BLOCK_BYTES + TAG_BYTES;
 
+/// The salt begins with this much of the id of the key.
+const KEY_ID_BYTES: usize = 4;
+
 const VERSION: u8 = 1;
 const TRAILER_BYTES: usize = 5;
 
@@ -78,9 +81,15 @@ impl PackCodec {
 
         let mut hasher = blake3::Hasher::new_keyed(&blake3::derive_key("cairn 2026 pack salt v1", self.key.expose()));
         parts.iter().for_each(|part| _ = hasher.update(blake3::hash(part).as_bytes()));
-        let salt = *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes");
+        let mut salt: [u8; 16] = *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes");
+        salt[..KEY_ID_BYTES].copy_from_slice(&self.key.id()[..KEY_ID_BYTES]);
         let file = PackFile { id, salt, bytes: (length + length.div_ceil(BLOCK_BYTES) * TAG_BYTES) as u32 };
         EncodedPack { file, toc, bytes: self.encrypt(&file, parts) }
+    }
+
+    /// Whether the name of a pack shows that it was written with this key.
+    pub fn has_key_of(&self, file: &PackFile) -> bool {
+        file.salt[..KEY_ID_BYTES] == self.key.id()[..KEY_ID_BYTES]
     }
 
     /// Frees each part once it is copied, so that the data is not in memory twice.
@@ -251,6 +260,6 @@ mod tests {
 
     #[test]
     fn encoding_does_not_change() {
-        assert_eq!(blake3::hash(&encode(&vec![1; 70_000]).bytes).to_hex()[..16], *"GOLDEN");
+        assert_eq!(blake3::hash(&encode(&vec![1; 70_000]).bytes).to_hex()[..16], *"77d4dfa0ffa7889a");
     }
 }

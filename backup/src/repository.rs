@@ -19,7 +19,7 @@ use crate::catalog::Catalog;
 use crate::chain::{Chain, Segment};
 use crate::envelope::{BackupKey, Envelope};
 use crate::error::BackupError;
-use crate::name::{BaseName, FileName, OWNER_PREFIX, RunName, SegmentName, Timeline};
+use crate::name::{BaseName, FileName, OWNER_PREFIX, PieceName, RunName, SegmentName, Timeline};
 use crate::owner::Ownership;
 use crate::store::{BackupStore, FILE_BYTES_MAX, StoreError};
 
@@ -54,6 +54,16 @@ pub struct Verification {
     pub total_bytes: u64,
     /// Empty if every file is intact, the segments form a chain, and the newest point can be restored.
     pub problems: Vec<String>,
+    /// Whether files that the newest point needs are missing.
+    is_incomplete: bool,
+    /// The files with wrong or unreadable contents, and their sizes.
+    damaged: Vec<(FileName, u64)>,
+}
+
+impl Verification {
+    pub fn has_files_to_replace(&self) -> bool {
+        self.is_incomplete || !self.damaged.is_empty()
+    }
 }
 
 impl Repository {
@@ -88,6 +98,11 @@ impl Repository {
         self.write(FileName::Label, &[], entropy).await
     }
 
+    /// Checks that the location can be read, with this key.
+    pub async fn probe(&self) -> Result<(), BackupError> {
+        self.read(FileName::Label).await.map(drop)
+    }
+
     /// The files whose names begin with `prefix`, and their sizes.
     pub(crate) async fn files(&self, prefix: &'static str) -> Result<BTreeMap<FileName, u64>, BackupError> {
         let listed = within(LIST_TIMEOUT, self.store.list_prefix(prefix)).await?;
@@ -118,7 +133,10 @@ impl Repository {
         for name in catalog.files.keys().copied().take_while(is_read).collect::<Vec<_>>() {
             let checked = match name {
                 FileName::Base(base) => {
-                    self.read_base(base).await.and_then(|file| catalog.add_base(base, &file.base.runs))
+                    self.read_base(base).await.inspect_err(|_| catalog.unread_bases.push(name)).and_then(|file| {
+                        catalog.secrets.extend(file.cluster_secret.map(|secret| (base, blake3::hash(&*secret))));
+                        catalog.add_base(base, &file.base.runs)
+                    })
                 }
                 _ => self.read(name).await.map(drop),
             };
@@ -158,6 +176,13 @@ impl Repository {
                 }),
                 name => self.read(name).await.map(drop),
             };
+            // This release has read the label and the bases, so a higher version in another file is damage too.
+            if let Err(
+                BackupError::Damaged { .. } | BackupError::Newer { .. } | BackupError::Store(StoreError::Unreadable(_)),
+            ) = checked
+            {
+                result.damaged.push((*name, *bytes));
+            }
             match checked {
                 // A file may have become obsolete since the listing. The new listing below shows whether it is needed.
                 Ok(()) | Err(BackupError::Store(StoreError::NotFound(_))) => {}
@@ -170,6 +195,7 @@ impl Repository {
         }
         let catalog = self.catalog().await?;
         let incomplete = catalog.select(RestoreTarget::Latest).err().map(|error| error.to_string());
+        result.is_incomplete = incomplete.is_some();
         let gaps = gaps(&catalog, &linked);
         for problem in catalog.problems.into_iter().chain(incomplete).chain(gaps) {
             if !result.problems.contains(&problem) {
@@ -177,6 +203,47 @@ impl Repository {
             }
         }
         Ok(result)
+    }
+
+    /// Deletes the files that a verification has found damaged. The shipper would otherwise go on building on them.
+    pub async fn delete_damaged(&self, verification: &Verification, entropy: &dyn Entropy) -> Result<(), BackupError> {
+        for &(name, bytes) in &verification.damaged {
+            if !matches!(name, FileName::Label | FileName::Claim(_) | FileName::Rival(_)) {
+                self.confirm_damage(name, bytes, entropy).await?;
+                tracing::warn!(%name, "deleting a damaged file of the backup, so that it is replaced");
+                self.delete(&[name]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless the stored file is at fault, rather than the way to it: it must be wrong in the same way before and after a new
+    /// file of its size was read correctly.
+    pub(crate) async fn confirm_damage(
+        &self,
+        name: FileName,
+        bytes: u64,
+        entropy: &dyn Entropy,
+    ) -> Result<(), BackupError> {
+        let text = name.to_string();
+        let read = async || match within(CALL_TIMEOUT, self.store.get(&text)).await {
+            Err(StoreError::NotFound(_) | StoreError::Unreadable(_)) => Ok(None),
+            file => file.map(Some),
+        };
+        let before = read().await?;
+        // No base has this run, so the file is obsolete if a crash leaves it.
+        let control = FileName::Piece(PieceName { run: RunName(entropy.next_u64().into()), block: 0, next: None });
+        let written = self.write(control, &vec![0; bytes.min(FILE_BYTES_MAX / 2) as usize], entropy).await;
+        self.delete(&[control]).await?;
+        let is_reliable = match written {
+            Err(error) if !error.is_damage() => return Err(error),
+            written => written.is_ok() && read().await? == before,
+        };
+        if is_reliable && before.is_none_or(|file| self.envelope.decode(&text, file).is_err()) {
+            return Ok(());
+        }
+        Err(StoreError::Unavailable(format!("the backup location returns wrong bytes at times, as it did for {name}"))
+            .into())
     }
 
     async fn read(&self, name: FileName) -> Result<Bytes, BackupError> {

@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::base_source::BackupPeers;
 use crate::error::BackupError;
-use crate::name::{FileName, RivalName, Timeline};
+use crate::name::{ClaimName, FileName, RivalName, Timeline};
 use crate::owner::{current_timeline, supports_claims};
 use crate::repository::Repository;
 use crate::store::{DriveStore, RedundancyScan};
@@ -130,6 +130,7 @@ impl BackupDaemon {
                     listing: None,
                     unverified: None,
                     narrowed_to: None,
+                    foreign_claim: None,
                     next_survey: Instant::now(),
                 }
                 .run(stop.clone())
@@ -161,6 +162,8 @@ struct Shipper {
     narrowed_to: Option<Geometry>,
     /// When the checkpoints of the other members may be requested again.
     next_survey: Instant,
+    /// The newest claim in the location, as of the last round of an unfinished recovery.
+    foreign_claim: Option<ClaimName>,
 }
 
 /// What a round needs from the rows.
@@ -257,8 +260,17 @@ impl Shipper {
             (BackupTarget::Drives, _) => {
                 Ok(Repository::new(Arc::new(DriveStore(self.deps.stripes.clone())), self.deps.cluster, None))
             }
-            (BackupTarget::External, Some(destination)) if !assignment.is_recovering => {
+            (BackupTarget::External, Some(destination))
+                if !assignment.is_recovering && destination.options().as_of.is_none() =>
+            {
                 (self.deps.open_external)(destination)
+            }
+            (BackupTarget::External, Some(destination))
+                if assignment.copies.totals.packs > 0 || !assignment.is_recovering =>
+            {
+                let repository = (self.deps.open_external)(destination);
+                self.probe(&mut assignment, repository).await?;
+                return self.notice_old_cluster(&assignment).await;
             }
             (BackupTarget::External, _) => return Ok(()),
         };
@@ -312,6 +324,40 @@ impl Shipper {
         Ok(())
     }
 
+    /// Reports whether a location responds that is only read. Objects may depend on it.
+    async fn probe(
+        &self,
+        assignment: &mut Assignment,
+        repository: Result<Repository, BackupError>,
+    ) -> Result<(), BackupError> {
+        let before = &assignment.row.progress;
+        let error = async { repository?.probe().await }.await.err();
+        let failure = error
+            .and_then(|error| self.behind(&BackupProgress { hold: None, ..before.clone() }, error.to_string()).failure);
+        let progress =
+            BackupProgress { failure, hold: before.hold.filter(|_| assignment.is_recovering), ..before.clone() };
+        self.report(&mut assignment.row, progress).await
+    }
+
+    /// If the cluster that wrote the backup still runs, it would delete the packs of the restored point when that leaves its window.
+    async fn notice_old_cluster(&mut self, Assignment { row, .. }: &Assignment) -> Result<(), BackupError> {
+        let rows = self.client().read_stale().into_rows_only();
+        let may_write =
+            row.progress.failure.is_none() && row.options().as_of.is_none() && !RecoveryRow::is_drill(&rows)?;
+        let Some((recovery, destination)) =
+            RecoveryRow::unfinished(&rows)?.zip(row.destination.as_ref()).filter(|_| may_write)
+        else {
+            return Ok(());
+        };
+        let repository = (self.deps.open_external)(destination)?;
+        let newest = repository.ownership().await?.newest().next().copied();
+        if self.foreign_claim.is_some() && self.foreign_claim != newest {
+            self.write_rival(&repository, recovery.recovered.index).await?;
+        }
+        self.foreign_claim = newest;
+        Ok(())
+    }
+
     async fn lost_files(&self) -> Result<BTreeSet<FileName>, BackupError> {
         let Some(scan) = self.scan.clone() else { return Ok(BTreeSet::new()) };
         let names = DriveStore(self.deps.stripes.clone()).lost_files(&*scan).await?;
@@ -322,8 +368,11 @@ impl Shipper {
     async fn mark_rival(&self, Assignment { row, supports_claims, .. }: &Assignment) -> Result<(), BackupError> {
         let Some(destination) = row.destination.as_ref().filter(|_| *supports_claims) else { return Ok(()) };
         let repository = (self.deps.open_external)(destination)?;
+        self.write_rival(&repository, row.progress.last.map_or(LogIndex(0), |last| last.index)).await
+    }
+
+    async fn write_rival(&self, repository: &Repository, last: LogIndex) -> Result<(), BackupError> {
         let ownership = repository.ownership().await?;
-        let last = row.progress.last.map_or(LogIndex(0), |last| last.index);
         let rival = ownership.newest().next().map(|claim| RivalName { timeline: claim.timeline, last });
         match rival.filter(|rival| !ownership.rivals.contains(rival)) {
             Some(rival) => repository.write(FileName::Rival(rival), &[], &*self.deps.entropy).await,

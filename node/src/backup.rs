@@ -13,7 +13,7 @@ use cairn_backup::store::{
 };
 use cairn_backup::{BackupDaemon, BackupDeps, BackupError, BackupKey, BackupPeers, OpenExternal, Repository};
 use cairn_core::lock::Mutex;
-use cairn_core::{ClusterId, Entropy, StripeId, WallTime};
+use cairn_core::{ClusterId, Entropy, StripeId};
 use cairn_iam::secrets;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_objects::{PackReadError, PackReader};
@@ -37,17 +37,13 @@ pub struct ExternalSettings {
     /// In hexadecimal.
     pub key: String,
     pub s3: Option<S3Access>,
-    /// See [`Protection::as_of`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub as_of_ms: Option<u64>,
 }
 
-cairn_core::opaque_debug!(ExternalSettings, as_of_ms);
+cairn_core::opaque_debug!(ExternalSettings);
 
 impl ExternalSettings {
     pub(crate) fn parse(&self, options: BackupOptions) -> Result<(Location, BackupKey), InvalidSettings> {
-        let protection =
-            Protection { lock: options.lock_seconds.map(Duration::from_secs), as_of: self.as_of_ms.map(WallTime) };
+        let protection = Protection { lock: options.lock_seconds.map(Duration::from_secs), as_of: options.as_of };
         let location = Location::parse(&self.url, self.s3.clone())?.with_protection(protection)?;
         Ok((location, BackupKey::from_hex(&self.key).ok_or(InvalidSettings::Key)?))
     }
@@ -199,7 +195,10 @@ impl BackupAccess {
             StoreError::Unavailable(format!(
                 "{}: {cause}; run `cairn backup enable {} --key-file FILE` again (FILE is your backup key)",
                 destination.url,
-                quote(&destination.url)
+                match destination.url.rsplit_once(" at ").filter(|_| Location::is_s3(&destination.url)) {
+                    Some((url, endpoint)) => format!("{} --s3-endpoint {}", quote(url), quote(endpoint)),
+                    None => quote(&destination.url),
+                }
             ))
         };
         let plaintext =

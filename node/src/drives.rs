@@ -20,6 +20,7 @@ pub(crate) mod remembered;
 pub(crate) mod replacement;
 pub mod report;
 pub mod topology;
+pub mod unfinished_restore;
 pub mod user_state;
 pub mod watchdog;
 pub mod witness;

@@ -162,7 +162,7 @@ fn advise_if_locked(error: anyhow::Error) -> anyhow::Error {
 pub enum Refusal {
     #[error(
         "none of the directories is a drive of a cluster that has run. Use the settings of `cairn server` (--config, or the \
-         drives), on a node that still has at least one of its drives. For `cairn restore` onto new drives, all must be empty"
+         drives), on a node that still has at least one of its drives. For a restore onto new drives, all must be empty"
     )]
     NoDrives,
     #[error("a storage-only node holds no metadata, and joins a recovered cluster by itself: run this on another node")]
@@ -252,13 +252,13 @@ pub enum Refusal {
     )]
     TooFewDrives { class: String, geometry: Geometry, drives: usize, suggested: Geometry },
     #[error(
-        "the restored point knows none of these drives, because another restore has formatted them. Repeat the command with empty \
-         directories and a new --state"
+        "the restored point knows none of these drives, because a restore onto them is complete: start the server. To restore \
+         again, use empty directories and a new --state"
     )]
     UnknownDrives,
     #[error(
         "the backup lacks {0}. Put the missing files back, choose another point with --to, or accept the loss with --force; `cairn \
-         unreadable` then lists the objects"
+         unreadable` then lists the objects. If the backup is locked, --as-of with a time before the loss finds the files"
     )]
     DataMissing(String),
 }

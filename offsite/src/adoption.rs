@@ -41,13 +41,15 @@ impl PointData {
             remote_bytes: totals.remote_bytes,
             ..Self::default()
         };
-        for pack in missing_packs(repository, rows).await? {
+        for pack in missing_packs(repository, rows).await?.into_iter().filter(|pack| !pack.is_lost) {
             data.missing_bytes += pack.live_bytes;
             data.missing_files.push(pack_name(&pack.file));
             data.proposals.push(operations(&backup, vec![PackChange::SetLost(pack.file.id, true)]));
         }
         let mut found = BTreeSet::new();
-        let mut tables = read_tables(repository, repository.read_point(point).await?);
+        // Without its file, the queued data counts as missing.
+        let files = unless_damaged(repository.read_point(point).await)?.unwrap_or_default();
+        let mut tables = read_tables(repository, files);
         while let Some((file, toc)) = tables.try_next().await? {
             let Some(toc) = toc else {
                 data.missing_files.push(pack_name(&file));

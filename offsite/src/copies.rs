@@ -4,12 +4,13 @@
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
-use cairn_backup::{BackupError, OpenExternal, PackToc, Repository, current_timeline};
+use cairn_backup::{BackupError, OpenExternal, Ownership, PackToc, Repository, current_timeline};
 use cairn_core::{LogIndex, WriteId};
 use cairn_metadata::{Client, View};
 use cairn_state_machine::operation::{BackupChange, PACK_CHANGE_EXTENTS_MAX, PackChange};
-use cairn_state_machine::rows::backup::{BackupOptions, BackupRow, BackupTarget};
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::pack::{CopyLedgerRow, PackFile, PackRow};
+use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 
 const PACK_ROWS_PER_PAGE: usize = 1024;
@@ -29,10 +30,6 @@ impl Copies {
         Ok(repository.map(|repository| Self { client: client.clone(), repository, backup }))
     }
 
-    pub(crate) fn options(&self) -> BackupOptions {
-        self.backup.destination.as_ref().map(|to| to.options()).unwrap_or_default()
-    }
-
     pub(crate) fn takeover(&self) -> LogIndex {
         self.backup.owner.as_ref().map_or(LogIndex(0), |owner| owner.timeline)
     }
@@ -42,6 +39,27 @@ impl Copies {
     pub(crate) fn has_shipped(&self, index: LogIndex) -> bool {
         let progress = &self.backup.progress;
         progress.failure.is_none() && progress.last.is_some_and(|last| last.index >= index.max(self.backup.configured))
+    }
+
+    /// Whether this cluster still writes that timeline, and no copy of it has been refused. Such a copy may need any pack.
+    pub(crate) async fn is_sole_owner(&self, timeline: LogIndex) -> Result<bool, BackupError> {
+        let ownership = self.repository.ownership().await?;
+        Ok(ownership.rival(timeline).is_none() && self.is_owner(&ownership, timeline).await?)
+    }
+
+    pub(crate) async fn is_owner(&self, ownership: &Ownership, timeline: LogIndex) -> Result<bool, BackupError> {
+        let view = self.view().await?;
+        let backup = BackupRow::of(&view, BackupTarget::External)?;
+        let generation = RecoveryRow::get(&view, &())?.map_or(LogIndex(0), |recovery| recovery.generation);
+        Ok(backup.configured == self.backup.configured
+            && current_timeline(&view, &backup)? == timeline
+            && !backup.progress.is_displaced()
+            && ownership.admits(&backup, generation))
+    }
+
+    /// Whether waiting for the shipper is of any use.
+    pub(crate) fn is_being_written(&self) -> bool {
+        self.backup.progress.failure.is_none() && self.backup.options().as_of.is_none()
     }
 
     pub(crate) async fn view(&self) -> Result<View, BackupError> {

@@ -3,7 +3,7 @@
 //!
 //! A lost stripe has no readable table of contents, so a walk of all extents finds its contents.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Row, RowError};
+use tokio::time::Instant;
 
 use crate::copies::Copies;
 use crate::transfer::{Offsite, while_allowed};
@@ -26,6 +27,9 @@ const PACKS_PER_STEP: usize = 32;
 
 /// How long to wait for space. Each attempt reads from the location.
 const BLOCKED_INTERVALS: u32 = 6;
+
+/// How often a recovery lists the packs: every ten minutes by default.
+const LISTING_INTERVALS: u32 = 60;
 
 /// What a pass depends on. It is repeated when this changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,6 +40,8 @@ struct Losses {
     is_recovering: bool,
     /// The scan, if it has found stripes that are certain to be in the backup.
     scan: Option<LogIndex>,
+    /// Advances during a recovery, when no other job notices that a pack has disappeared.
+    period: u64,
 }
 
 pub(crate) struct Healer {
@@ -44,6 +50,7 @@ pub(crate) struct Healer {
     losses: Option<Losses>,
     /// The position of the pass in progress.
     after: Option<ExtentId>,
+    started: Instant,
     healed_bytes: u64,
     is_blocked: bool,
     /// The settings and the lost bytes of packs that the scan has been asked to count.
@@ -73,15 +80,20 @@ impl Job for Healer {
             configured: copies.backup.configured,
             is_recovering,
             scan: as_of_index.filter(|_| stripes_in_backup > 0 && !is_recovering),
+            period: if is_recovering {
+                (self.started.elapsed().as_millis() / (self.offsite.interval * LISTING_INTERVALS).as_millis()) as u64
+            } else {
+                0
+            },
         };
         let is_first_page = self.after.is_none();
         if is_first_page && self.losses == Some(losses) {
             return Ok(Step::Idle);
         }
         let work = async {
-            if is_recovering && stripes_lost + losses.pack_bytes > 0 {
+            if is_recovering && (stripes_lost + losses.pack_bytes > 0 || losses.period > 0) {
                 copies.compare_listing(false).await?;
-                if copies.adopt_unknown().await? {
+                if stripes_lost + losses.pack_bytes > 0 && copies.adopt_unknown().await? {
                     status.request_scan();
                 }
             } else if !is_recovering && stripes_lost + stripes_in_backup > 0 && ledger.totals.live_bytes > 0 {
@@ -107,7 +119,15 @@ impl Job for Healer {
 
 impl Healer {
     pub fn new(offsite: Arc<Offsite>) -> Self {
-        Self { offsite, losses: None, after: None, healed_bytes: 0, is_blocked: false, scanned_with: None }
+        Self {
+            offsite,
+            losses: None,
+            after: None,
+            started: Instant::now(),
+            healed_bytes: 0,
+            is_blocked: false,
+            scanned_with: None,
+        }
     }
 
     /// What the scan counts as lost depends on the packs.
@@ -130,12 +150,12 @@ impl Healer {
             Ok(StripeRow::get(view, &stripe)?.is_some_and(|row| unavailable.health(stripe, &row) == Health::Lost))
         };
         let view = copies.view().await?;
-        let mut packs = BTreeSet::new();
+        let mut packs = BTreeMap::<_, BTreeSet<_>>::new();
         let last = Offsite::walk_extents(&view, self.after, |id, extent| {
             if let Some(position) = extent.packed()
                 && is_lost(&view, id, &extent)?
             {
-                packs.insert(position.row(&view)?.file);
+                packs.entry(position.row(&view)?.file).or_default().insert(id);
             }
             Ok(if packs.len() < PACKS_PER_STEP { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;

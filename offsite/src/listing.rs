@@ -1,6 +1,7 @@
 //! Compares the packs that the location lists with their rows, one page at a time.
 
-use cairn_backup::{BackupError, Repository};
+use cairn_backup::store::StoreError;
+use cairn_backup::{BackupError, Repository, pack_name};
 use cairn_core::WriteId;
 use cairn_state_machine::operation::PackChange;
 use cairn_state_machine::rows::pack::{PackFile, PackRow};
@@ -19,6 +20,8 @@ pub(crate) const REQUESTS_IN_FLIGHT: usize = 8;
 pub(crate) struct Page {
     /// Not listed, or with another size.
     missing: Vec<PackRow>,
+    /// Deleted by someone else, and readable only until their lock ends.
+    hidden: Vec<PackRow>,
     /// Listed, although they count as lost.
     returned: Vec<PackRow>,
     /// Listed packs that have no row, and that no session can still commit.
@@ -41,8 +44,12 @@ impl Page {
             page.next = packs.last().map(|pack| pack.file.id);
             listed.retain(|pack| Some(pack.file.id) <= page.next);
         }
+        // Packs that are left from an earlier key cannot be read.
+        let codec = repository.pack_codec()?;
+        listed.retain(|pack| codec.has_key_of(&pack.file));
         for pack in &packs {
             match listed.binary_search_by_key(&pack.file, |it| it.file) {
+                Ok(position) if listed[position].is_deleted => page.hidden.push(*pack),
                 Ok(_) if pack.is_lost => page.returned.push(*pack),
                 Ok(_) => {}
                 Err(_) => page.missing.push(*pack),
@@ -68,7 +75,7 @@ pub async fn missing_packs(
     let (mut missing, mut after) = (Vec::new(), None);
     loop {
         let page = Page::read(repository, rows, after).await?;
-        missing.extend(page.missing.into_iter().filter(|pack| pack.live_bytes > 0 && !pack.is_lost));
+        missing.extend(page.missing.into_iter().filter(|pack| pack.live_bytes > 0));
         after = page.next;
         if after.is_none() {
             return Ok(missing);
@@ -89,6 +96,10 @@ impl Copies {
             page.missing.retain(|pack| !pack.is_lost && is_needed(pack, horizon));
             let confirm = |pack: PackRow| async move { self.read_toc(&pack.file).await.map(drop) };
             stream::iter(page.missing).map(confirm).buffered(REQUESTS_IN_FLIGHT).try_collect::<()>().await?;
+            for pack in page.hidden {
+                let error = StoreError::NotFound(pack_name(&pack.file)).into();
+                unless_damaged(self.record_damage::<()>(&pack.file, Err(error)).await)?;
+            }
             for pack in page.returned {
                 if pack.live_bytes > 0 && unless_damaged(self.repository.verify_pack(&pack.file).await)?.is_some() {
                     self.commit(vec![PackChange::SetLost(pack.file.id, false)]).await?;

@@ -10,11 +10,14 @@ use cairn_core::WallTime;
 use cairn_jobs::{Context, Job, JobError, Step};
 use cairn_state_machine::operation::PackChange;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 
 use crate::copies::Copies;
 use crate::listing::REQUESTS_IN_FLIGHT;
 use crate::transfer::{Offsite, while_allowed};
+
+/// With this many failures among the files of one list, the location itself has failed.
+const FAILURES_MAX: usize = 64;
 
 pub(crate) struct LockRenewal(pub Arc<Offsite>);
 
@@ -27,11 +30,12 @@ impl Job for LockRenewal {
         let is_locked = BackupRow::of(&self.0.client().read_stale(), BackupTarget::External)?.is_locked();
         let Some(copies) = (if is_locked { self.0.open()? } else { None }) else { return Ok(Step::Idle) };
         // A round of the shipper that began under the earlier settings may still write files without a lock.
-        if !copies.has_shipped(copies.backup.configured) && copies.backup.progress.failure.is_none() {
+        if !copies.has_shipped(copies.backup.configured) && copies.is_being_written() {
             return Ok(Step::Idle);
         }
         let now = copies.repository.time().await?;
-        let tenths_ahead = |tenths: u64| WallTime(now.0 + copies.options().lock_seconds.unwrap_or(0) * 100 * tenths);
+        let tenths_ahead =
+            |tenths: u64| WallTime(now.0 + copies.backup.options().lock_seconds.unwrap_or(0) * 100 * tenths);
         if self.0.ledger()?.locked_until >= Some(tenths_ahead(11)) {
             return Ok(Step::Idle);
         }
@@ -44,17 +48,23 @@ impl Job for LockRenewal {
     }
 }
 
+/// A file that cannot be renewed does not keep the others from it.
 async fn renew_all(copies: &Copies, until: WallTime) -> Result<(), BackupError> {
-    renew(copies, copies.repository.lockable_files().await?, until).await?;
+    let mut result = renew(copies, copies.repository.lockable_files().await?, until).await;
     let mut packs = copies.next_packs(&[]).await?;
     while !packs.is_empty() {
-        renew(copies, packs.iter().map(|pack| pack_name(&pack.file)).collect(), until).await?;
+        result = result.and(renew(copies, packs.iter().map(|pack| pack_name(&pack.file)).collect(), until).await);
         packs = copies.next_packs(&packs).await?;
     }
+    result?;
     copies.commit(vec![PackChange::SetLockedUntil(until)]).await
 }
 
 async fn renew(copies: &Copies, names: Vec<String>, until: WallTime) -> Result<(), BackupError> {
     let renew = |name: String| async move { copies.repository.renew_lock(&name, until).await };
-    stream::iter(names).map(renew).buffered(REQUESTS_IN_FLIGHT).try_collect().await
+    let errors = stream::iter(names)
+        .map(renew)
+        .buffered(REQUESTS_IN_FLIGHT)
+        .filter_map(|result| std::future::ready(result.err()));
+    errors.take(FAILURES_MAX).collect::<Vec<_>>().await.pop().map_or(Ok(()), Err)
 }

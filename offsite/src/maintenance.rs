@@ -1,5 +1,6 @@
 //! The job that deletes dead packs. Once a day it also compares the listing with the rows, reads a sample, and rewrites wasteful packs.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,13 +12,13 @@ use cairn_metadata::View;
 use cairn_state_machine::operation::PackChange;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, KeptPoints};
 use cairn_state_machine::rows::clock::ClockRow;
+use cairn_state_machine::rows::extent::ExtentPlace;
 use cairn_state_machine::rows::pack::{PackFile, PackRow};
-use cairn_state_machine::rows::recovery::RecoveryRow;
-use cairn_state_machine::{Row, RowError, due_until};
+use cairn_state_machine::{RowError, due_until};
 use tokio::time::Instant;
 
 use crate::copies::{Copies, horizon};
-use crate::transfer::{Offsite, ROWS_PER_PAGE, row_in_pack, while_allowed};
+use crate::transfer::{Offsite, ROWS_PER_PAGE, lacks_copy, row_in_pack, while_allowed};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -48,6 +49,8 @@ pub(crate) struct Maintenance {
     next_collection: Instant,
     /// What the last collection depended on.
     collected: Option<Retention>,
+    /// The last loss after which the remote extents were salvaged.
+    salvaged: Option<LogIndex>,
 }
 
 /// Decides which dead packs can be deleted.
@@ -95,7 +98,14 @@ impl Job for Maintenance {
 impl Maintenance {
     pub fn new(offsite: Arc<Offsite>) -> Self {
         let now = Instant::now();
-        Self { offsite, next_check: now + HOUR, next_search: now, next_collection: now, collected: None }
+        Self {
+            offsite,
+            next_check: now + HOUR,
+            next_search: now,
+            next_collection: now,
+            collected: None,
+            salvaged: None,
+        }
     }
 
     async fn maintain(&mut self, copies: &Copies) -> Result<(), BackupError> {
@@ -116,10 +126,32 @@ impl Maintenance {
         } else if totals.lost_bytes > 0 && now >= self.next_search {
             self.next_search = now + self.offsite.interval * INTERVALS_PER_SEARCH;
             copies.compare_listing(false).await?;
+            self.salvage_remote(copies).await?;
         }
         if totals.dead_packs > 0 && now >= self.next_collection {
             self.collect(copies).await?;
             self.next_collection = now + self.offsite.interval * (totals.packs / PACKS_PER_INTERVAL) as u32;
+        }
+        Ok(())
+    }
+
+    /// Moves the intact remote extents out of lost packs. If all data is backed up, the sweep does that.
+    async fn salvage_remote(&mut self, copies: &Copies) -> Result<(), BackupError> {
+        let ledger = self.offsite.ledger()?;
+        let is_due = !ledger.is_enabled && ledger.totals.lost_remote_bytes > 0 && copies.has_shipped(LogIndex(0));
+        let mut after = None;
+        while is_due && self.salvaged != ledger.last_loss {
+            let view = copies.view().await?;
+            let mut extents = Vec::new();
+            after = Offsite::walk_extents(&view, after, |id, row| {
+                extents
+                    .extend((row.place == ExtentPlace::Remote && lacks_copy(&view, &row)?).then_some((id, row.length)));
+                Ok(ControlFlow::Continue(()))
+            })?;
+            drop(view);
+            self.offsite.upload(copies, extents).await?;
+            self.salvaged = ledger.last_loss.filter(|_| after.is_none());
+            tokio::task::yield_now().await;
         }
         Ok(())
     }
@@ -142,7 +174,7 @@ impl Maintenance {
             let dead: Vec<PackFile> =
                 packs.iter().filter(|pack| retention.releases(pack, found_before)).map(|pack| pack.file).collect();
             for batch in dead.chunks(DELETE_BATCH) {
-                if !is_sole_owner(copies, retention.points.timeline).await? {
+                if !copies.is_sole_owner(retention.points.timeline).await? {
                     return Ok(());
                 }
                 copies.repository.delete_packs(batch).await?;
@@ -184,17 +216,4 @@ impl Maintenance {
         }
         Ok(())
     }
-}
-
-/// Whether this cluster still writes that timeline, and no copy of it has been refused. Such a copy may need any pack.
-async fn is_sole_owner(copies: &Copies, timeline: LogIndex) -> Result<bool, BackupError> {
-    let ownership = copies.repository.ownership().await?;
-    let view = copies.view().await?;
-    let backup = BackupRow::of(&view, BackupTarget::External)?;
-    let generation = RecoveryRow::get(&view, &())?.map_or(LogIndex(0), |recovery| recovery.generation);
-    Ok(backup.configured == copies.backup.configured
-        && cairn_backup::current_timeline(&view, &backup)? == timeline
-        && !backup.progress.is_displaced()
-        && ownership.admits(&backup, generation)
-        && ownership.rival(timeline).is_none())
 }

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_backup::store::StoreError;
 use cairn_backup::{BackupError, OpenExternal, PACK_DATA_BYTES_MAX};
 use cairn_core::lock::Mutex;
 use cairn_core::units::{EXTENT_BYTES_MAX, KIB};
-use cairn_core::{ExtentId, WriteId};
+use cairn_core::{BucketId, ExtentId, ObjectKey, WriteId};
 use cairn_erasure::TocEntry;
 use cairn_jobs::Context;
 use cairn_metadata::Client;
@@ -178,11 +179,46 @@ async fn read_packed(copies: &Copies, file: &PackFile, entries: &[TocEntry]) -> 
     let mut extents = Vec::new();
     let mut pending = runs(entries);
     while let Some(run) = pending.pop() {
-        match unless_damaged(copies.read(file, span(run)).await)? {
+        let read = copies.read(file, span(run)).await;
+        if let Err(BackupError::Store(StoreError::NotFound(_))) = read {
+            break;
+        }
+        match unless_damaged(read)? {
             Some(data) => extents.extend(split(run, &data)),
             None if run.len() > 1 => pending.extend(run.chunks(run.len().div_ceil(2))),
             None => {}
         }
     }
     Ok(extents)
+}
+
+/// The table of contents, or if it is damaged, what the rows say about these extents. They do not name the objects, which only a
+/// salvage without metadata needs.
+async fn read_entries(
+    copies: &Copies,
+    file: &PackFile,
+    extents: &BTreeSet<ExtentId>,
+) -> Result<Vec<TocEntry>, BackupError> {
+    if let Some(toc) = copies.read_toc(file).await? {
+        return Ok(toc.entries);
+    }
+    let rows = &copies.client.read_stale();
+    let key = ObjectKey::new("unknown").expect("it is a valid key");
+    let mut entries = Vec::new();
+    for &extent in extents {
+        let Some(row) = ExtentRow::get(rows, &extent)? else { continue };
+        entries.extend(row.packed().filter(|position| position.pack == file.id).map(|position| TocEntry {
+            extent,
+            bucket: BucketId(u64::MAX),
+            key: key.clone(),
+            version: None,
+            part: None,
+            object_offset: 0,
+            offset: position.offset.into(),
+            length: row.length.into(),
+            origin: None,
+        }));
+    }
+    entries.sort_by_key(|entry| entry.offset);
+    Ok(entries)
 }

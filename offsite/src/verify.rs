@@ -1,9 +1,11 @@
 //! Checks the listing of the packs, reads a sample of them in full, and compares those with the rows. Damage is recorded, so that the
 //! data is uploaded again.
 
-use cairn_backup::{BackupError, PackToc, pack_name};
+use cairn_backup::{BackupError, PackToc, Verification, pack_name};
+use cairn_core::Entropy;
 use cairn_metadata::View;
 use cairn_state_machine::Row;
+use cairn_state_machine::operation::PackChange;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::extent::ExtentRow;
 use cairn_state_machine::rows::pack::{CopyLedgerRow, PackFile, PackPosition, PackRow};
@@ -28,6 +30,19 @@ pub struct PackVerification {
 }
 
 impl Copies {
+    /// Has the shipper replace the files of the metadata that are damaged or missing. Returns false if this cluster may not write.
+    pub async fn replace_metadata(&self, found: &Verification, entropy: &dyn Entropy) -> Result<bool, BackupError> {
+        // A recovery clears the points.
+        let Some(points) = self.backup.progress.points.filter(|_| found.has_files_to_replace()) else {
+            return Ok(false);
+        };
+        if !self.is_owner(&self.repository.ownership().await?, points.timeline).await? {
+            return Ok(false);
+        }
+        self.repository.delete_damaged(found, entropy).await?;
+        self.commit(vec![PackChange::MetadataLost]).await.map(|()| true)
+    }
+
     /// `sample` is in parts per million. Unless it is zero, at least one pack is read. `seed` chooses which.
     pub async fn verify(
         &self,
@@ -121,8 +136,9 @@ impl Copies {
 
 /// During a recovery the rows know no points, and are themselves the point that is verified.
 fn has_complete_point(rows: &View, ledger: &CopyLedgerRow) -> Result<bool, BackupError> {
-    if RecoveryRow::unfinished(rows)?.is_some() {
+    let backup = BackupRow::of(rows, BackupTarget::External)?;
+    if RecoveryRow::unfinished(rows)?.is_some() || backup.options().as_of.is_some() {
         return Ok(ledger.cut.is_some_and(|cut| cut.is_complete && cut.pending_bytes == 0));
     }
-    Ok(ledger.complete_point(&BackupRow::of(rows, BackupTarget::External)?).is_some())
+    Ok(ledger.complete_point(&backup).is_some())
 }

@@ -256,6 +256,7 @@ where
                 if result.redundancy.stripes_lost > lost_before && StripeLiveRow::is_in_backup(rows, *id)? {
                     result.redundancy.stripes_lost = lost_before;
                     result.redundancy.stripes_in_backup += 1;
+                    result.redundancy.bytes_in_backup += StripeLiveRow::get(rows, id)?.map_or(0, |live| live.bytes);
                 }
                 remaining = rest;
             }

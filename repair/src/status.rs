@@ -41,6 +41,8 @@ pub struct Redundancy {
     pub stripes_lost: u64,
     /// Stripes with fewer than k chunks left, whose extents can all be read from the external backup.
     pub stripes_in_backup: u64,
+    /// Their live data, less what has been fetched since the scan.
+    pub bytes_in_backup: u64,
     /// Stripes that are unreadable because drives do not respond, but are not lost.
     pub stripes_unreachable: u64,
     /// Stripes with full redundancy in a geometry other than their profile's, chosen to fit the available drives.
@@ -166,6 +168,12 @@ impl StatusTracker {
     /// The findings of the last scan. Empty unless this daemon is the leader.
     pub fn redundancy(&self) -> Redundancy {
         self.read().redundancy.clone()
+    }
+
+    /// Counts data that was fetched from the external backup, so that the status shows progress between scans.
+    pub fn record_fetched(&self, bytes: u64) {
+        let redundancy = &mut self.write().redundancy;
+        redundancy.bytes_in_backup = redundancy.bytes_in_backup.saturating_sub(bytes);
     }
 
     /// Makes the daemon scan again, because the findings of the last scan may be out of date.

@@ -70,8 +70,8 @@ pub enum BackupCommand {
     Ls(ConnectionArgs),
     /// Read and authenticate the enabled backups, and check that they form one history
     ///
-    /// All metadata is read. Of the object data, only the listing is checked unless you give --sample or --all. Object data that is
-    /// found missing or damaged is uploaded again.
+    /// All metadata is read. Of the object data, only the listing is checked unless you give --sample or --all. What is
+    /// found missing or damaged in the external backup is uploaded again.
     ///
     /// The verification runs on a node, and continues if this command is interrupted. Running the command again joins it.
     ///
@@ -179,7 +179,7 @@ fn render_status(status: &Backups) -> String {
             it.hold_index.map(|hold| format!("data that was deleted after index {hold} is kept")),
         ];
         details.iter().flatten().for_each(|detail| text.field("", detail));
-        if let Some(data) = &it.data {
+        if let Some(data) = it.data.as_ref().filter(|_| !it.paused) {
             text.field("Data", backup::data_summary(data));
             let details = [
                 data.complete_point.map(|point| format!("a restore onto new drives reaches {}", render_point(point))),
@@ -189,7 +189,10 @@ fn render_status(status: &Backups) -> String {
             ];
             details.iter().flatten().for_each(|detail| text.field("", detail));
         }
-        it.lock.iter().for_each(|lock| text.field("Lock", backup::lock_summary(lock)));
+        it.lock
+            .iter()
+            .filter(|lock| !it.paused || lock.until_ms.is_some())
+            .for_each(|lock| text.field("Lock", backup::lock_summary(lock)));
     }
     status.backups.iter().filter_map(backup::advice).for_each(|advice| text.field("Warning", advice));
     text.into()

@@ -13,11 +13,10 @@ use cairn_core::{Geometry, LogIndex, WallTime};
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::ranges;
 use cairn_node::config::sources::Settings;
-use cairn_node::drives::user_state;
+use cairn_node::drives::{unfinished_restore, user_state};
 use cairn_node::environment::Environment;
 use cairn_node::recovery::{
-    self, ExternalSettings, NewNode, NodeReport, Plan, PointChoice, RecoveryOptions, RestoreTarget, Source,
-    parse_target,
+    self, NewNode, NodeReport, Plan, PointChoice, RecoveryOptions, RestoreTarget, Source, parse_target,
 };
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -155,13 +154,14 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
 
 pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let (mut config, mut env) = args.offline.load(&[])?;
-    if NewNode::has_empty_drives(&env, &config) && args.offline.settings.allows_user_state() {
+    if unfinished_restore::are_unused(&*env.files, &config.drives) && args.offline.settings.allows_user_state() {
         // A user's state directories are found by the cluster id, which a drill shares with production.
         anyhow::ensure!(!args.drill, "a drill needs a state directory of its own: add --state, with a new directory");
         config.state = user_state::choose(&config.drives, false)?;
         env = Environment::real(&config)?;
     }
-    let new_node = NewNode::from_config(&env, &config, args.geometry)?;
+    let new_node =
+        NewNode::from_config(&env, &config, args.geometry)?.map(|node| NewNode { as_of: args.as_of, ..node });
     anyhow::ensure!(
         new_node.is_some() || (args.geometry.is_none() && args.as_of.is_none()),
         "--geometry and --as-of apply only to a restore onto empty directories"
@@ -171,8 +171,7 @@ pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         from = std::fs::canonicalize(&from).with_context(|| format!("--from {from}"))?.display().to_string();
     }
     let open = |cluster| args.location.open(&from, cluster, &env.backup_context());
-    let settings =
-        Box::new(ExternalSettings { as_of_ms: args.as_of.map(|time| time.0), ..args.location.settings(&from)? });
+    let settings = Box::new(args.location.settings(&from)?);
     let source = |point| match new_node.clone() {
         Some(node) => Source::NewDrives { settings: settings.clone(), node, point },
         None => Source::Backup { open: Box::new(open), location: from.clone(), point },
@@ -268,7 +267,8 @@ async fn rebuild<'a>(
     let mut text = Text::default();
     text.line(format!("Recovered up to index {}. The cluster is now in generation {}.", plan.index, plan.generation));
     if is_written {
-        text.line(format!("Wrote {} from the backup. Copy it to every node that has lost it.", cluster_path.display()));
+        let advice = if plan.new_drives { "" } else { " Copy it to every node that has lost it." };
+        text.line(format!("Wrote {} from the backup.{advice}", cluster_path.display()));
     }
     if !without_consent.is_empty() {
         text.line("These nodes have not recorded their consent. If one exits, run `cairn recover rejoin` there:");

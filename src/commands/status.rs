@@ -129,7 +129,10 @@ fn render_verbose(status: &ClusterStatus) -> String {
     add_repair(&mut text, status);
     for (it, label) in status.backups.iter().zip(["Backup", ""]) {
         text.field(label, format!("{}: {}", it.target, backup::summary(it)));
-        it.data.iter().for_each(|data| text.field("", format!("object data: {}", backup::data_summary(data))));
+        it.data
+            .iter()
+            .filter(|_| !it.paused)
+            .for_each(|data| text.field("", format!("object data: {}", backup::data_summary(data))));
     }
     if let Some(summary) = consumer::summary(&status.transfers) {
         let is_paused = status.unfinished_recovery().is_some();

@@ -41,6 +41,15 @@ pub async fn run(UnreadableArgs { bucket, connection }: UnreadableArgs) -> anyho
         (_, false) => writeln!(out, "{} cannot be read", counted(count, "version"))?,
         (_, true) => writeln!(out, "at least {} cannot be read", counted(count, "version"))?,
     }
+    // The caller may lack the permission for this request, which only adds a caution.
+    if count > 0
+        && let Ok(status) = client.call(endpoints::GET_BACKUPS, &cairn_admin_api::Empty {}).await
+        && status.backups.iter().any(|backup| backup.data.is_some_and(|data| data.lost_bytes > 0))
+    {
+        output::notice(
+            "all objects in a damaged file of the backup are listed until its intact data is saved: try to read each before you delete it",
+        );
+    }
     Ok(output::exit_code(count == 0))
 }
 

@@ -45,6 +45,8 @@ pub(crate) const CACHE: &str = "cache";
 pub const METADATA_ELSEWHERE: &str = "metadata.elsewhere";
 /// An empty file on each drive of the drill of a cluster.
 pub const DRILL_MARKER: &str = "cairn-drill";
+/// An empty file on each drive that a restore has formatted, until that is committed.
+pub const RESTORE_MARKER: &str = "cairn-restore";
 /// An empty file that is created and removed to test whether a disk responds.
 pub const WRITE_PROBE: &str = "write.probe";
 
@@ -63,6 +65,7 @@ const KNOWN: &[&str] = &[
     CACHE,
     METADATA_ELSEWHERE,
     DRILL_MARKER,
+    RESTORE_MARKER,
     WRITE_PROBE,
     SCRUB,
     "scrub.position.new",

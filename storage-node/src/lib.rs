@@ -52,7 +52,7 @@ mod verify;
 
 pub use capacity::require_capacity;
 pub use drive::Drive;
-pub use drive_dir::{DRILL_MARKER, DirError, DirState, DriveDir, METADATA_ELSEWHERE, WRITE_PROBE};
+pub use drive_dir::{DRILL_MARKER, DirError, DirState, DriveDir, METADATA_ELSEWHERE, RESTORE_MARKER, WRITE_PROBE};
 pub use failed_drive::FailedDrive;
 pub use generation_dirs::GenerationDirs;
 pub use identity::{DriveClass, DriveIdentity, Formation, Slot};

@@ -2,6 +2,7 @@
 
 use cairn_core::{LogIndex, WallTime};
 use cairn_metadata::restore::RestoreTarget;
+use cairn_state_machine::rows::backup::LogPoint;
 
 use super::{Catalog, date};
 use crate::error::BackupError;
@@ -27,18 +28,38 @@ impl Catalog {
             .filter_map(|(name, _)| if let FileName::Point(point) = name { Some(*point) } else { None })
     }
 
-    /// The last point at or before the target.
+    /// The last point at or before the target. If its metadata is gone, an earlier one is restored only on request.
     pub fn select_point(&self, target: RestoreTarget, accepts_incomplete: bool) -> Result<DataPoint, BackupError> {
         self.newest_timeline().ok_or(BackupError::Empty)?;
         self.require_one_history(target)?;
         let points = self.points();
+        // Without `--data`, the log goes on after the last point, and the backup still has the data of remote storage classes.
+        if let Some(range) = self.ranges().last().filter(|_| accepts_incomplete) {
+            let LogPoint { index, time } = range.last;
+            let is_named = target == RestoreTarget::Index(index) && points.iter().all(|point| point.index < index);
+            if is_named || (target == RestoreTarget::Latest && points.is_empty()) {
+                return Ok(DataPoint { timeline: range.timeline, index, time, is_complete: false });
+            }
+        }
         let precedes = |point: &&DataPoint| match target {
             RestoreTarget::Latest => true,
             RestoreTarget::Index(index) => point.index <= index && self.base_for(point.timeline, index).is_some(),
             RestoreTarget::Time(time) => point.time <= time,
         };
         if let Some(point) = points.iter().filter(|point| point.is_complete || accepts_incomplete).rfind(precedes) {
-            return Ok(*point);
+            let later = self
+                .point_files()
+                .filter(|it| it.timeline == point.timeline && it.index > point.index && it.is_complete);
+            return match later.filter(|it| precedes(&it) && !accepts_incomplete).last() {
+                None => Ok(*point),
+                Some(later) => Err(BackupError::Incomplete {
+                    problem: format!(
+                        "files of the metadata that the point from {} needs are missing or damaged",
+                        date(later.time)
+                    ),
+                    available: format!("`--to {}` restores the point from {}", point.index.0, date(point.time)),
+                }),
+            };
         }
         let mut complete = points.iter().filter(|point| point.is_complete);
         let describe = |point: &DataPoint| format!("index {} ({})", point.index.0, date(point.time));
@@ -46,7 +67,7 @@ impl Catalog {
             Some((first, last)) => format!("`--to` can restore {} to {}", describe(first), describe(last)),
             None if !points.is_empty() => "its points are incomplete, because the first upload had not finished or some data was unreadable. `--force` restores what it has".to_owned(),
             None if self.point_files().next().is_some() => format!("files of the metadata are missing or damaged; {}", self.describe()),
-            None => "it was enabled without `--data`, or only just now. A restore from it needs the cluster's own drives".to_owned(),
+            None => "it was enabled without `--data`, or only just now. A restore from it needs the cluster's own drives; without them, `--force` restores only the metadata and the data of remote storage classes".to_owned(),
         };
         Err(BackupError::Incomplete {
             problem: "the backup has no such restore point with all object data".to_owned(),

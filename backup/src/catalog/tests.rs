@@ -152,3 +152,22 @@ fn pruning_keeps_every_point_in_the_window_and_few_bases() {
         }
     }
 }
+
+#[test]
+fn point_other_than_the_newest_complete_one_is_restored_only_on_request() {
+    let with_point = |mut catalog: Catalog, at| {
+        let point =
+            crate::DataPoint { timeline: LogIndex(0), index: LogIndex(at), time: WallTime(at), is_complete: true };
+        catalog.files.insert(FileName::Point(point), 1);
+        catalog
+    };
+    let selected =
+        |catalog: &Catalog, target| [false, true].map(|force| Some(catalog.select_point(target, force).ok()?.index.0));
+    assert_eq!(selected(&two_bases(), RestoreTarget::Latest), [None, Some(30)]);
+    let catalog = with_point(two_bases(), 25);
+    assert_eq!(selected(&catalog, RestoreTarget::Latest), [Some(25), Some(25)]);
+    assert_eq!(selected(&catalog, index(30)), [Some(25), Some(30)]);
+    let with_gap = with_point(catalog.with_log(0, 35, 40), 38);
+    assert_eq!(selected(&with_gap, RestoreTarget::Latest), [None, Some(25)]);
+    assert_eq!(selected(&with_gap, index(25)), [Some(25), Some(25)]);
+}

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{WallTime, WriteId};
 use cairn_state_machine::rows::pack::PackFile;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{CALL_TIMEOUT, LIST_TIMEOUT, Repository, within};
 use crate::error::BackupError;
@@ -36,7 +37,11 @@ impl Repository {
     }
 
     pub async fn write_pack(&self, file: &PackFile, bytes: Bytes) -> Result<(), BackupError> {
-        Ok(within(transfer_timeout(file.bytes.into()), self.store.put(&pack_name(file), bytes)).await?)
+        // In a task of its own, so that the digests of several packs are computed in parallel.
+        let (store, name, timeout) = (self.store.clone(), pack_name(file), transfer_timeout(file.bytes.into()));
+        let upload =
+            AbortOnDropHandle::new(tokio::spawn(async move { within(timeout, store.put(&name, bytes)).await }));
+        Ok(upload.await.map_err(|error| StoreError::Unavailable(error.to_string()))??)
     }
 
     /// Reads and authenticates a range of the contents, with one request.
@@ -111,10 +116,10 @@ impl Repository {
             .collect())
     }
 
-    /// Renews the lock on a file if it ends before `until`. A missing file is ignored: it may have just become obsolete.
+    /// Renews the lock on a file if it ends before `until`. A missing or empty file is ignored: no restore can use it.
     pub async fn renew_lock(&self, name: &str, until: WallTime) -> Result<(), BackupError> {
         match within(CALL_TIMEOUT, self.external()?.renew_lock(name, until)).await {
-            Err(StoreError::NotFound(_)) => Ok(()),
+            Err(StoreError::NotFound(_) | StoreError::Unreadable(_)) => Ok(()),
             renewed => Ok(renewed?),
         }
     }

@@ -49,6 +49,7 @@ pub(super) struct Listing {
     listed: Instant,
     /// The settings under which the store was listed.
     configured: LogIndex,
+    last_loss: Option<LogIndex>,
 }
 
 pub(super) struct Round<'a> {
@@ -73,7 +74,11 @@ impl<'a> Round<'a> {
         known: Option<Listing>,
     ) -> Result<Self, BackupError> {
         let age_max = if shipper.client().idle().is_dormant() { DORMANT_LISTING_AGE_MAX } else { LISTING_AGE_MAX };
-        let is_fresh = |it: &Listing| it.configured == assignment.row.configured && it.listed.elapsed() < age_max;
+        let is_fresh = |it: &Listing| {
+            it.configured == assignment.row.configured
+                && it.last_loss == assignment.copies.last_loss
+                && it.listed.elapsed() < age_max
+        };
         let mut known = known.filter(is_fresh);
         let mut round = Self {
             shipper,
@@ -163,8 +168,18 @@ impl<'a> Round<'a> {
                 false => BackupError::RolledBack,
             });
         }
+        // Such a base is obsolete, with the log and the points that only it can restore.
+        for name in &catalog.unread_bases {
+            self.confirm_damage(&catalog, *name).await?;
+        }
         (self.catalog, self.listed) = (catalog, Instant::now());
         Ok(())
+    }
+
+    /// The drives verify what they return, so only an external location can misreport an intact file.
+    async fn confirm_damage(&self, catalog: &Catalog, name: FileName) -> Result<(), BackupError> {
+        let Some(&bytes) = catalog.files.get(&name).filter(|_| self.is_external()) else { return Ok(()) };
+        self.repository.confirm_damage(name, bytes, &*self.shipper.deps.entropy).await
     }
 
     /// Checks that the backup ends with an intact entry of this cluster's log, so that two histories are never joined.
@@ -177,12 +192,16 @@ impl<'a> Round<'a> {
             match self.repository.read_segment(last).await {
                 Ok(mut entries) => end = Some((last.last, entries.frames.pop())),
                 Err(error @ BackupError::Damaged { .. }) => {
+                    self.confirm_damage(&self.catalog, FileName::Segment(last)).await?;
                     tracing::warn!(%error, "deleting a damaged file at the end of the backup; its entries are written again");
                     self.repository.delete(&[FileName::Segment(last)]).await?;
                     self.catalog.remove(&FileName::Segment(last));
                 }
                 // The file may become readable again. It does not count meanwhile, so its entries are written again.
-                Err(error) if error.is_damage() => self.catalog.remove(&FileName::Segment(last)),
+                Err(error) if error.is_damage() => {
+                    self.confirm_damage(&self.catalog, FileName::Segment(last)).await?;
+                    self.catalog.remove(&FileName::Segment(last));
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -221,7 +240,12 @@ impl<'a> Round<'a> {
             obsolete.extend(self.shipper.lost.iter().copied());
         }
         shipped.and(expired).and(self.prune(&obsolete).await)?;
-        Ok(Listing { catalog: self.catalog, listed: self.listed, configured: self.assignment.row.configured })
+        Ok(Listing {
+            catalog: self.catalog,
+            listed: self.listed,
+            configured: self.assignment.row.configured,
+            last_loss: self.assignment.copies.last_loss,
+        })
     }
 
     /// The timelines below this one may be the only copy of another history. Only a finished recovery gives them up.
@@ -241,7 +265,8 @@ impl<'a> Round<'a> {
         let due_beyond = match &current {
             Some(base) => {
                 self.ship_log(base, LogIndex(0)).await?;
-                self.base_due_beyond(base)
+                let after_settings = LogIndex(self.assignment.row.configured.max(base.next).0 + 1);
+                self.has_other_secret(base).then_some(after_settings).or(self.base_due_beyond(base))
             }
             // That base can wait for a change. Replacing a base creates garbage, and the flush that frees it may purge the log
             // again, so an idle cluster would never stop writing bases.
@@ -337,6 +362,11 @@ impl<'a> Round<'a> {
 
     fn bytes_of(&self, segments: &[SegmentName]) -> u64 {
         segments.iter().map(|segment| self.catalog.files[&FileName::Segment(*segment)]).sum()
+    }
+
+    /// A restore takes the cluster secret from its base, and the access keys work only with the current one.
+    fn has_other_secret(&self, base: &BaseName) -> bool {
+        self.catalog.secrets.get(base).is_some_and(|hash| *hash != blake3::hash(&self.shipper.deps.cluster_secret))
     }
 
     /// If a new base is due, the index that it must reach to replace half of the segments.

@@ -166,10 +166,7 @@ impl DirectoryStore {
         if dir != self.path {
             // Packs stop first. Their space is freed only while the log and new restore points can be written.
             reserve += reserve / 4;
-            files
-                .create_dir_all(&dir)
-                .and_then(|()| files.sync_dir(&self.path))
-                .map_err(self.failed("create a directory"))?;
+            files.create_dir_all(&dir).map_err(self.failed("create a directory"))?;
         }
         if space.available_bytes < reserve + contents.len() as u64 {
             let (free, reserve) = (space.available_bytes / MIB, reserve / MIB);
@@ -182,6 +179,8 @@ impl DirectoryStore {
         let file = files.create(&temporary).map_err(self.failed("create a file"))?;
         let synced = file.write_all_vectored_at(&[contents], 0).and_then(|()| file.sync_data());
         drop(file);
+        // A rename into another directory is durable only if both names are.
+        let synced = synced.and_then(|()| if dir == self.path { Ok(()) } else { files.sync_dir(&self.path) });
         let renamed = synced.and_then(|()| files.rename(&temporary, &self.path.join(name)));
         if renamed.is_err() {
             remove_temporary(files, &temporary);
@@ -200,7 +199,15 @@ impl DirectoryStore {
             let mut contents = vec![0; length.ok_or(io::ErrorKind::FileTooLarge)?];
             file.read_exact_at(&mut contents, 0).map(|()| contents.into())
         });
-        contents.map_err(|error| StoreError::Unreadable(format!("backup file {}: {error}", path.display())))
+        contents.map_err(|error| {
+            // An unreadable file is eventually replaced, which a wrong permission does not justify.
+            let kind = if error.kind() == io::ErrorKind::PermissionDenied {
+                StoreError::Unavailable
+            } else {
+                StoreError::Unreadable
+            };
+            kind(format!("backup file {}: {error}", path.display()))
+        })
     }
 
     /// An I/O error says nothing about the file, which may be on a network filesystem.
@@ -274,7 +281,11 @@ impl DirectoryStore {
                 removed => removed.map_err(self.failed("delete a file"))?,
             }
         }
-        files.sync_dir(&self.path).map_err(self.failed("delete a file"))
+        // Packs are deleted apart from other files.
+        match files.sync_dir(&self.directory_of(names.first().map_or("", String::as_str))) {
+            Err(error) if is_missing(&error) => Ok(()),
+            synced => synced.map_err(self.failed("delete a file")),
+        }
     }
 }
 

@@ -28,7 +28,9 @@ pub enum LocationError {
     Credentials,
     #[error("an s3:// location needs credentials, and a directory takes no S3 options")]
     Options,
-    #[error("--lock and --as-of need an s3:// location in a bucket with Object Lock")]
+    #[error(
+        "--lock and --as-of need an s3:// location in a bucket with Object Lock; `--lock 0` removes an earlier --lock"
+    )]
     Protection,
     #[error("{0}")]
     Authority(String),

@@ -111,6 +111,9 @@ fn summary(status: &ClusterStatus) -> Markup {
     let stored = bytes(drives.iter().map(|drive| drive.bytes).sum());
     let margin = match verdict.data.drives {
         None => "The margin is not known".to_owned(),
+        Some(..0) if verdict.depends_on_backup() => {
+            format!("{} is only in the backup", bytes(status.data.bytes_in_backup))
+        }
         Some(..0) => "Some data may be unreadable".to_owned(),
         Some(_) if !status.has_chunks() => "No data is on the drives yet".to_owned(),
         Some(drives) => format!("Survives the loss of {}", counted(drives, "more drive")),

@@ -158,6 +158,10 @@ impl MemoryBudget {
         usage.free >= usage.total / 4 * 3
     }
 
+    pub(crate) fn has_waiters(&self) -> bool {
+        lock(&self.state).has_waiters()
+    }
+
     pub fn reserved(&self) -> u64 {
         let usage = &lock(&self.state).usage;
         usage.total - usage.free

@@ -20,7 +20,7 @@ use core::ops::Range;
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -39,7 +39,7 @@ use futures::Stream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 
-pub use self::backup::{PackReadError, PackReader};
+pub use self::backup::{PackReadError, PackReader, Packs};
 use self::window::Window;
 use crate::budget::{MemoryBudget, Reservation};
 use crate::compression::{self, InvalidFrame};
@@ -109,7 +109,7 @@ pub struct ObjectReader {
     pub stripes: StripeReader,
     pub pool: CodingPool,
     pub budget: MemoryBudget,
-    pub packs: Arc<OnceLock<Box<dyn PackReader>>>,
+    pub packs: Arc<Packs>,
 }
 
 /// Bytes together with their reservation, which is released once they have been sent.

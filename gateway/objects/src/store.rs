@@ -87,7 +87,7 @@ impl ObjectStore {
 
     /// Lets reads use the external backup. Only the first call has an effect.
     pub fn set_pack_reader(&self, reader: Box<dyn PackReader>) {
-        self.reader.packs.get_or_init(|| reader);
+        self.reader.packs.reader.get_or_init(|| reader);
     }
 
     /// Stores and commits a body. `entry` builds the object or part from the body's size, ETag and checksum.

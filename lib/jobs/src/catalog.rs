@@ -81,7 +81,7 @@ jobs! {
         cannot_pause: Some("garbage collection would wait for it; use `cairn backup disable`"), protects_data: true
     }
     DATA_BACKUP: "data-backup", "Copies object data to the external backup, and makes its restore points" {
-        cannot_pause: Some("deleted data would be kept for it; use `cairn backup enable` with `--rate` or `--no-data`"),
+        cannot_pause: Some("deleted data would be kept for it; use the option --rate or --no-data of `cairn backup enable`"),
         waits_for_recovery: true, protects_data: true
     }
     BACKUP_MAINTENANCE: "backup-maintenance", "Checks, rewrites and deletes the object data in the external backup" {

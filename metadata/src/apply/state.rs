@@ -10,7 +10,8 @@ use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::watch::{Receiver, Sender};
 use cairn_core::{BucketId, LogIndex, WallTime};
 use cairn_state_machine::batch::RELEASE_0_2_VERSION;
-use cairn_state_machine::{Outcome, Table};
+use cairn_state_machine::rows::pack::PackRow;
+use cairn_state_machine::{Outcome, Row, Table};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -460,10 +461,17 @@ impl FlushPressure {
         let row_bytes = |(key, value): &Effect| key.len() + value.as_ref().map_or(0, Bytes::len);
         self.memtable_bytes += step.effects.iter().map(row_bytes).sum::<usize>() as u64;
         self.log_bytes += step.entry_bytes as u64;
-        let garbage = |(key, value): &Effect| value.is_some() && key.first() == Some(&(Table::Garbage as u8));
+        let garbage = |(key, value): &Effect| value.as_ref().is_some_and(|value| is_garbage(key, value));
         self.tombstones += step.effects.iter().filter(|(_, value)| value.is_none()).count() as u64;
         if self.garbage_since.is_none() && (self.tombstones >= TOMBSTONES_MAX || step.effects.iter().any(garbage)) {
             self.garbage_since = Some(Instant::now());
         }
     }
+}
+
+/// Whether a row stands for space that is freed only after the next checkpoint.
+fn is_garbage(key: &[u8], value: &[u8]) -> bool {
+    let is_in = |table: Table| key.first() == Some(&(table as u8));
+    is_in(Table::Garbage)
+        || (is_in(Table::Pack) && PackRow::decode(key, value).is_ok_and(|pack| pack.dead_since.is_some()))
 }

@@ -69,11 +69,11 @@ impl BackupService {
                 "it has the only copy of the data in remote storage classes: delete those objects, or move them back with a lifecycle transition to STANDARD",
             ));
         }
-        if totals.live_bytes == totals.lost_bytes {
+        if totals.live_bytes == 0 {
             return Ok(None);
         }
         let margin = self.status.cluster().await?.verdict().data.drives;
-        Ok((margin < Some(0)).then_some("it may have the only copy of some data: wait until `cairn status` shows that the drives have it all, and delete what `cairn unreadable` lists"))
+        Ok((margin < Some(0)).then_some("it may have the only copy of some data: wait until `cairn status` shows that the drives have it all, and see `cairn unreadable`"))
     }
 
     async fn change(&self, change: BackupChange) -> Result<Empty> {

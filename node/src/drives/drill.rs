@@ -14,7 +14,11 @@ use cairn_journal::FileSystem;
 use cairn_storage_node::{DRILL_MARKER, DriveDir};
 
 pub fn mark(dir: &DriveDir) -> anyhow::Result<()> {
-    let path = dir.path().join(DRILL_MARKER);
+    create_marker(dir, DRILL_MARKER)
+}
+
+pub(super) fn create_marker(dir: &DriveDir, name: &str) -> anyhow::Result<()> {
+    let path = dir.path().join(name);
     let created = match dir.files().create(&path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         created => created.and_then(|file| file.sync_data()),

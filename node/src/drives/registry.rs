@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use cairn_core::{DriveId, NodeId};
 use cairn_metadata::Client;
 use cairn_repair::scan::drive_states;
+use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow, NodeRow};
 use cairn_state_machine::{MapRows, Operation, Outcome, Row, RowError, RowSource};
@@ -95,7 +96,9 @@ impl Selection {
         }
         let of_drives = drives.iter().flat_map(|drive| [DriveRow::key(drive), DriveLedgerRow::key(drive)]);
         let mut copy = MapRows::default();
-        for key in of_drives.chain([NodeRow::key(&self.node), ProfileRow::key(&ProfileId::STANDARD)]) {
+        for key in
+            of_drives.chain([NodeRow::key(&self.node), ProfileRow::key(&ProfileId::STANDARD), CopyLedgerRow::key(&())])
+        {
             let value = rows.get(&key)?;
             copy.apply([(key, value)]);
         }

@@ -19,6 +19,7 @@ use cairn_repair::scan::drive_states;
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
 use cairn_storage_node::{
@@ -156,13 +157,17 @@ impl DriveAdder {
         })?;
         if let Some((old, row)) = old.filter(|(_, row)| row.state != DriveState::Lost) {
             let mut lost = 1;
-            for (drive, _) in rows.iter().filter(|(drive, row)| **drive != old && row.state == DriveState::Lost) {
+            for (drive, _) in
+                rows.iter().filter(|(drive, row)| **drive != old && row.state == DriveState::Lost && !row.is_former())
+            {
                 let ledger = DriveLedgerRow::get(&view, drive).map_err(|error| unavailable(&error))?;
                 lost += usize::from(ledger.is_some_and(|ledger| ledger.chunks > 0));
             }
             let standard = ProfileRow::get(&view, &ProfileId::STANDARD).map_err(|error| unavailable(&error))?;
             let tolerated = standard.map_or(0, |row| Geometry::tolerance(row.geometry));
-            if lost > tolerated {
+            // Only lost stripes are fetched from the backup. A lost drive that returns is still used for the newest data.
+            let copies = CopyLedgerRow::read(&view).map_err(|error| unavailable(&error))?;
+            if lost > tolerated && !(copies.is_enabled && copies.sweep.is_none()) {
                 return Err(AddDriveError::TooManyLost { lost, tolerated });
             }
             if self.drives.get(old).is_ok_and(|store| store.writable().is_ok()) {

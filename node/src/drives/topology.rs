@@ -35,7 +35,7 @@ pub(crate) const PATH_BYTES_MAX: usize = 512;
 /// The drives found do not match the metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum TopologyError {
-    #[error("{} drives are missing, but the data survives the loss of only {tolerated}: {}", missing.len(), missing.join(", "))]
+    #[error("{} drives are missing, but the data survives the loss of only {tolerated}: {}. If they are permanently lost, see \"Too many disks are missing\" in docs/how-to/one-machine.md", missing.len(), missing.join(", "))]
     TooManyMissing { missing: Vec<String>, tolerated: usize },
     #[error("cannot register the drive changes: {0}")]
     Rejected(String),

@@ -16,7 +16,7 @@ use super::stopped_node::{LocalCopy, StoppedNode};
 use super::survey::{Survey, Surveyor};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::key_files;
-use crate::drives::drill;
+use crate::drives::{drill, unfinished_restore};
 use crate::peers::recovery::request_consent;
 use crate::runtime::abandoned;
 use crate::runtime::new_generation::NewGeneration;
@@ -109,6 +109,9 @@ impl Prepared {
         }
         // The files stay after an error, because a record may have been written.
         attempt.new_generation(&node).commit(record)?;
+        if node.is_new {
+            node.locked.dirs().iter().try_for_each(|dir| unfinished_restore::unmark(&*node.env.files, dir.path()))?;
+        }
         Ok(without_consent)
     }
 }

@@ -5,11 +5,10 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::path::PathBuf;
 
 use cairn_admin_api::format::{bytes, counted};
 use cairn_backup::store::Location;
-use cairn_core::Geometry;
+use cairn_core::{Geometry, WallTime};
 use cairn_metadata::query::{self, StoredVersion, VERSION_TABLES};
 use cairn_metadata::restore::Restored;
 use cairn_objects::MasterKeys;
@@ -19,7 +18,6 @@ use cairn_state_machine::rows::backup::{BackupDestination, BackupFileRow, Backup
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::topology::{DriveState, FORMER_DRIVE_PREFIX};
 use cairn_state_machine::{Operation, Row, RowError, RowSource};
-use cairn_storage_node::{DirState, DriveDir, Formation};
 
 use super::Refusal;
 use super::plan::Findings;
@@ -30,6 +28,7 @@ use crate::config::node::NodeConfig;
 use crate::config::state_dir::{nodes_path, spare_nodes_path};
 use crate::drives::names::{Names, registered_nodes};
 use crate::drives::topology::{PATH_BYTES_MAX, new_drive};
+use crate::drives::unfinished_restore;
 use crate::environment::Environment;
 
 const OPERATIONS_PER_PROPOSAL: usize = 256;
@@ -43,26 +42,18 @@ pub struct NewNode {
     /// For STANDARD, and for the profiles that do not fit. It is the operator's consent to less redundancy.
     pub geometry: Option<Geometry>,
     pub master_keys: MasterKeys,
+    /// Read a locked backup as it was at this time.
+    pub as_of: Option<WallTime>,
 }
 
 impl NewNode {
-    /// Those that an interrupted restore has left count as empty.
-    pub fn has_empty_drives(env: &Environment, config: &NodeConfig) -> bool {
-        let is_new = |path: &PathBuf| match DriveDir::inspect(&*env.files, path) {
-            Ok(DirState::Missing | DirState::Empty) => true,
-            Ok(DirState::Drive { identity, .. }) => identity.state == Formation::Forming,
-            _ => false,
-        };
-        !config.drives.is_empty() && config.drives.iter().all(is_new)
-    }
-
     /// `None` unless the drives are empty.
     pub fn from_config(
         env: &Environment,
         config: &NodeConfig,
         geometry: Option<Geometry>,
     ) -> anyhow::Result<Option<Self>> {
-        if !Self::has_empty_drives(env, config) {
+        if !unfinished_restore::are_unused(&*env.files, &config.drives) {
             return Ok(None);
         }
         let state = &config.state;
@@ -73,7 +64,13 @@ impl NewNode {
         }
         let master_keys =
             master_keys::open(config.master_keys.as_deref(), config.vault.as_ref(), &config.all_drives())?;
-        Ok(Some(Self { is_cluster_node: config.is_cluster_node(), zone: config.zone.clone(), geometry, master_keys }))
+        Ok(Some(Self {
+            is_cluster_node: config.is_cluster_node(),
+            zone: config.zone.clone(),
+            geometry,
+            master_keys,
+            as_of: None,
+        }))
     }
 
     /// Makes the restored rows describe this node, and the backup as it reaches it.
@@ -88,12 +85,14 @@ impl NewNode {
         // First, because new drives change a STANDARD that is still adaptive.
         let mut operations = self.fit_profiles(&rows, node, findings)?;
         operations.extend(replace_drives(&rows, node)?);
+        operations.extend(findings.is_drill.then_some(Operation::Backup(BackupChange::SetDrives(false))));
         operations.push(Operation::SetZone(node.locked.node(), self.zone.clone()));
         BackupFileRow::scan(&rows, &[BackupFileRow::TABLE as u8], |name, _| {
             operations.push(Operation::Backup(BackupChange::RemoveFile(name)));
             ControlFlow::Continue(())
         })?;
-        operations.push(Operation::Backup(BackupChange::SetExternal(Some(destination(&rows, node, settings)?))));
+        operations
+            .push(Operation::Backup(BackupChange::SetExternal(Some(destination(&rows, node, settings, self.as_of)?))));
         operations.chunks(OPERATIONS_PER_PROPOSAL).for_each(|proposal| restored.amend(proposal.to_vec()));
 
         let missing = Vec::from_iter(missing_master_keys(&rows, &self.master_keys)?);
@@ -103,6 +102,9 @@ impl NewNode {
                  be read until the server is started with them, in --master-keys.",
                 missing.join(", ")
             ));
+        }
+        if self.as_of.is_some() && !findings.is_drill {
+            findings.warnings.push("After --as-of, the server only reads this location. It has no backup until you enable one at a new location.".to_owned());
         }
         if settings.s3.as_ref().is_some_and(|s3| s3.session_token.is_some()) {
             findings.warnings.push(
@@ -200,11 +202,13 @@ fn destination(
     rows: &impl RowSource,
     node: &StoppedNode,
     settings: &ExternalSettings,
+    as_of: Option<WallTime>,
 ) -> anyhow::Result<BackupDestination> {
     let restored = BackupRow::of(rows, BackupTarget::External)?.destination.zip(node.cluster_file.as_ref());
     let (before, cluster_file) =
         restored.ok_or_else(|| anyhow::anyhow!("the backup was disabled at this point: choose another with --to"))?;
     let mut options = before.options();
+    options.as_of = as_of;
     options.lock_seconds = options.lock_seconds.filter(|_| Location::is_s3(&settings.url));
     let (location, _) = settings.parse(options)?;
     let given = settings.destination(&location, &settings_key(cluster_file.secret.expose()), &*node.env.entropy);

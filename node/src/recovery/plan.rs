@@ -249,9 +249,11 @@ impl Plan {
                     .to_owned(),
             );
             if !self.standalone {
-                steps.push("Start the other new nodes with this one in their --peers, and the output of `cairn node token` as their cluster secret.");
+                steps.push("Start the other new nodes with this one in their --peers, and the output of `cairn node token` as their cluster secret. Writes fail until there are enough drives.");
             }
-            steps.push("Run `cairn recover finish`. It begins to fill the drives, and resumes the backup. Until then, new writes have none.");
+            steps.push(
+                "Run `cairn recover finish`. It begins to fill the drives. Before that, new writes are not backed up.",
+            );
             steps.push("`cairn status` shows how much data is still only in the backup.");
         }
         self.next_steps = steps.into_iter().map(str::to_owned).collect();

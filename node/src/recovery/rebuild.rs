@@ -16,7 +16,7 @@ use cairn_metadata::restore::{RestoreError, RestoreTarget, Restored};
 use cairn_offsite::PointData;
 use cairn_repair::FaultQueue;
 use cairn_state_machine::Row;
-use cairn_state_machine::rows::backup::BackupOptions;
+use cairn_state_machine::rows::backup::{BackupOptions, BackupRow, BackupTarget};
 use cairn_state_machine::rows::topology::NodeRow;
 use cairn_storage_node::Drive;
 
@@ -37,6 +37,9 @@ use crate::environment::Environment;
 use crate::peers::recovery::{self as rpc, LogState, PAGE_BYTES, RemoteExport};
 use crate::runtime::metadata_store::MetadataStore;
 use crate::runtime::new_generation::NewGeneration;
+
+/// If the log goes on for longer after the newest point, the upload was behind or `--data` was turned off.
+const USUAL_POINT_AGE_MS: u64 = 5 * 60_000;
 
 type Report<'a> = &'a (dyn Fn(RecoveryProgress) + Sync);
 
@@ -141,7 +144,9 @@ async fn begin_replacing(
     options: &RecoveryOptions,
     progress: Report<'_>,
 ) -> anyhow::Result<Attempt> {
-    progress(RecoveryProgress::OpeningLog);
+    if !node.is_new {
+        progress(RecoveryProgress::OpeningLog);
+    }
     let local = LocalCopy { can_vote: false, ..node.describe_copy().await };
     begin(node, options, local, progress).await
 }
@@ -276,9 +281,21 @@ async fn onto_new_drives(
     mut findings: Findings,
     progress: Report<'_>,
 ) -> anyhow::Result<Prepared> {
-    let (location, key) = settings.parse(BackupOptions::default())?;
+    let (location, key) = settings.parse(BackupOptions { as_of: new.as_of, ..BackupOptions::default() })?;
     findings.source = format!("the backup at {location}");
-    let repository = Repository::identify(location.open(&env.backup_context())?, key).await?;
+    let repository = Repository::identify(location.open(&env.backup_context())?, key).await.map_err(|error| match error {
+        BackupError::Empty => anyhow::anyhow!("{error} at {location}. If it was locked and has been deleted, give --as-of with a time at which it was intact"),
+        error => error.into(),
+    })?;
+    if let Some(as_of) = new.as_of {
+        let now = repository.time().await?;
+        // The location gives its time in whole seconds.
+        anyhow::ensure!(
+            as_of.0 <= now.0 + 2000,
+            "--as-of is in the future: the time at the location is {}",
+            timestamp(now)
+        );
+    }
     let catalog = repository.catalog().await?;
     let data_point = chosen(catalog.clone(), choice)?.select_point(choice.target, choice.force)?;
     let mut node =
@@ -326,6 +343,24 @@ async fn from_data_point(
         findings.warnings.push(format!(
             "The backup has a later point, from {}, that lacks some object data. `--force` restores that one.",
             timestamp(later.time)
+        ));
+    }
+    let end = catalog.ranges().into_iter().rfind(|range| range.timeline == data_point.timeline).map(|range| range.last);
+    if let Some(end) = end.filter(|end| end.index > data_point.index && !findings.has_target)
+        && (choice.force || end.time.0.saturating_sub(data_point.time.0) > USUAL_POINT_AGE_MS)
+    {
+        findings.warnings.push(format!(
+            "The metadata goes on until {}. `--to {} --force` restores it, with any later remote objects, but not all other data.",
+            timestamp(end.time),
+            end.index.0
+        ));
+    }
+    if let Some(destination) =
+        BackupRow::of(&restored.rows(), BackupTarget::External)?.destination.filter(|_| !node.is_new)
+    {
+        findings.warnings.push(format!(
+            "The server reads that data from {}. If the backup has moved or has other credentials, enable it again after the start.",
+            destination.url
         ));
     }
     findings.data =

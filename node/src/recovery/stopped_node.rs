@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use cairn_core::{ClusterId, LogIndex};
 use cairn_journal::FileSystem;
-use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, MemberRecord};
+use cairn_storage_node::{
+    DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, MemberRecord, RESTORE_MARKER,
+};
 
 use super::freed::Freed;
 use super::{RecoveryOptions, Refusal};
@@ -17,6 +19,7 @@ use crate::drives::dev_layout::error_chain;
 use crate::drives::generation;
 use crate::drives::locked::{LockedDrives, majority_node};
 use crate::drives::log_markers::LogMarker;
+use crate::drives::unfinished_restore;
 use crate::environment::Environment;
 use crate::peers::recovery::{self as rpc, LogState};
 use crate::runtime::metadata_store::{self, MetadataStore};
@@ -118,7 +121,11 @@ impl StoppedNode {
             );
         }
         let locked = LockedDrives::open_node(env, &options.dirs, cluster, &ClusterSecret::generate(&*env.entropy))?;
-        anyhow::ensure!(!locked.is_formed() && locked.moved().is_empty(), Refusal::NoDrives);
+        anyhow::ensure!(
+            unfinished_restore::are_unused(&*env.files, &options.dirs) && locked.moved().is_empty(),
+            Refusal::NoDrives
+        );
+        locked.dirs().iter().try_for_each(|dir| unfinished_restore::mark(dir))?;
         let record = MemberRecord { starts: is_cluster_node.into(), ..generation::enter(&locked)? };
         Ok(Self {
             env: env.clone(),
@@ -200,7 +207,7 @@ impl StoppedNode {
 fn unformat(files: &dyn FileSystem, dir: &Path) -> std::io::Result<()> {
     let mut entries = files.list(dir)?;
     entries.retain(|entry| entry.name != "lost+found" && !entry.name.starts_with('.'));
-    entries.sort_by_key(|entry| !entry.is_dir);
+    entries.sort_by_key(|entry| (!entry.is_dir, entry.name == RESTORE_MARKER));
     entries.iter().try_for_each(|entry| files.remove(&dir.join(&entry.name)))
 }
 

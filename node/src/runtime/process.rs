@@ -114,6 +114,7 @@ impl Process {
             listeners: Listeners::default(),
         };
         process.find_drives(Vec::new())?;
+        crate::drives::unfinished_restore::refuse_or_complete(&*process.env.files, &process.config.drives)?;
         Ok(process)
     }
 

@@ -16,7 +16,7 @@ use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::{Operation, Outcome, RowError};
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::{Offsite, TRANSFERS_MAX, by_pack, read_packed, row_in_pack, while_allowed};
+use super::{Offsite, TRANSFERS_MAX, by_pack, read_entries, read_packed, row_in_pack, while_allowed};
 use crate::copies::Copies;
 
 /// A larger extent gets a stripe of its own.
@@ -50,22 +50,22 @@ impl Offsite {
     /// Makes remote extents local again, in the profile that they had. Returns why that is not possible now.
     pub async fn fetch_remote(&self, cx: &Context, ids: &[ExtentId]) -> Result<Option<&'static str>, BackupError> {
         let Some(copies) = self.open()? else { return Ok(None) };
-        let packs = by_pack(&self.client().read_stale(), ids)?.into_keys().collect();
+        let packs = by_pack(&self.client().read_stale(), ids)?;
         let ids: BTreeSet<_> = ids.iter().collect();
         let is_wanted = |_: &View, id, row: &ExtentRow| Ok(row.place == ExtentPlace::Remote && ids.contains(&id));
         let fetched = while_allowed(cx, self.fetch(&copies, packs, &is_wanted, Urgency::Normal)).await?;
         Ok(fetched.map_or(Some(PAUSED), |fetched| fetched.wait_reason))
     }
 
-    /// Fetches the wanted extents of these packs, apart from damaged ones.
+    /// Fetches the wanted extents of these packs, apart from damaged ones. Each pack comes with those that are known to be in it.
     pub(crate) async fn fetch(
         &self,
         copies: &Copies,
-        packs: BTreeSet<PackFile>,
+        packs: BTreeMap<PackFile, BTreeSet<ExtentId>>,
         is_wanted: IsWanted<'_>,
         urgency: Urgency,
     ) -> Result<Fetched, BackupError> {
-        let fetch = |file| self.fetch_pack(copies, file, is_wanted, urgency);
+        let fetch = |(file, known)| self.fetch_pack(copies, file, known, is_wanted, urgency);
         let all: Vec<Fetched> =
             stream::iter(packs).map(fetch).buffer_unordered(TRANSFERS_MAX as usize).try_collect().await?;
         Ok(Fetched {
@@ -78,12 +78,13 @@ impl Offsite {
         &self,
         copies: &Copies,
         file: PackFile,
+        known: BTreeSet<ExtentId>,
         is_wanted: IsWanted<'_>,
         urgency: Urgency,
     ) -> Result<Fetched, BackupError> {
         let mut fetched = Fetched::default();
-        let Some(toc) = copies.read_toc(&file).await? else { return Ok(fetched) };
-        let batches = batches(&copies.view().await?, &file, toc.entries, is_wanted)?;
+        let entries = read_entries(copies, &file, &known).await?;
+        let batches = batches(&copies.view().await?, &file, entries, is_wanted)?;
         for batch in batches {
             let geometry = self.context.stripes.topology.layout()?.geometry(batch.profile);
             if self.context.lacks_space(batch.profile, geometry.positions())? {
@@ -120,7 +121,11 @@ impl Offsite {
         // An extent that was deleted or moved meanwhile is rejected.
         let outcomes = stripes.commit(&mut [stripe], moves).await.map_err(BackupError::metadata)?;
         let moved = pending.iter().zip(outcomes).filter(|(_, outcome)| *outcome == Outcome::Done);
-        Ok(moved.map(|(extent, _)| extent.data.len() as u64).sum())
+        let bytes = moved.map(|(extent, _)| extent.data.len() as u64).sum();
+        if !batch.sources.is_empty() {
+            self.context.status.record_fetched(bytes);
+        }
+        Ok(bytes)
     }
 }
 

@@ -25,7 +25,9 @@ use cairn_state_machine::{Row, RowError};
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Extents, Offsite, TRANSFERS_MAX, by_pack, lacks_copy, read_packed, runs, span, split, while_allowed};
+use super::{
+    Extents, Offsite, TRANSFERS_MAX, by_pack, lacks_copy, read_entries, read_packed, runs, span, split, while_allowed,
+};
 use crate::copies::{Copies, addition};
 
 const STRIPES_IN_FLIGHT: usize = 4;
@@ -44,7 +46,7 @@ const INTERRUPTED: &str = "the job was interrupted; see `cairn jobs`";
 
 impl Offsite {
     fn pack_bytes(&self, copies: &Copies) -> u64 {
-        let burst = copies.options().bytes_per_second.map(|rate| rate.saturating_mul(BURST_SECONDS));
+        let burst = copies.backup.options().bytes_per_second.map(|rate| rate.saturating_mul(BURST_SECONDS));
         burst.map_or(self.pack_bytes_max, |burst| burst.clamp(MIB, self.pack_bytes_max))
     }
 
@@ -85,7 +87,7 @@ impl Offsite {
     }
 
     fn bandwidth(&self, copies: &Copies) -> Bandwidth {
-        let rate = copies.options().bytes_per_second;
+        let rate = copies.backup.options().bytes_per_second;
         let mut bandwidth = self.bandwidth.lock();
         if bandwidth.0 != rate {
             *bandwidth = (rate, Bandwidth::new(rate));
@@ -101,9 +103,9 @@ impl Offsite {
             if packed.is_disjoint(&unread) {
                 continue;
             }
-            let Some(mut toc) = copies.read_toc(file).await? else { continue };
-            toc.entries.retain(|entry| packed.contains(&entry.extent) && unread.contains(&entry.extent));
-            for (entry, data) in read_packed(copies, file, &toc.entries).await? {
+            let mut entries = read_entries(copies, file, packed).await?;
+            entries.retain(|entry| packed.contains(&entry.extent) && unread.contains(&entry.extent));
+            for (entry, data) in read_packed(copies, file, &entries).await? {
                 extents.extend(unread.remove(&entry.extent).then_some((entry, data)));
             }
         }
@@ -193,7 +195,7 @@ impl Offsite {
         let work = async {
             let written = self.client().last_change();
             loop {
-                match self.open()?.filter(|copies| copies.backup.progress.failure.is_none()) {
+                match self.open()?.filter(Copies::is_being_written) {
                     None => return Ok(Some(NO_LOCATION)),
                     Some(copies) if copies.has_shipped(written) => {
                         return self.offload_to(&copies, ids).await.map(|()| None);

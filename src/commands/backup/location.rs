@@ -43,12 +43,7 @@ impl LocationArgs {
 
     /// What a restored node needs to reach the backup.
     pub fn settings(&self, url: &str) -> anyhow::Result<ExternalSettings> {
-        Ok(ExternalSettings {
-            url: url.to_owned(),
-            key: self.key()?.to_hex(),
-            s3: self.s3_access(url)?,
-            as_of_ms: None,
-        })
+        Ok(ExternalSettings { url: url.to_owned(), key: self.key()?.to_hex(), s3: self.s3_access(url)? })
     }
 
     pub(super) fn key_path(&self) -> anyhow::Result<&Path> {

@@ -96,7 +96,10 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
         );
         output::confirm(yes, "Stop backing up the object data?")?;
     }
-    create_key_if_missing(location.key_path()?)?;
+    // A backup keeps its key, so a missing file is a mistyped name.
+    if status.backups.iter().all(|it| it.location.as_ref() != Some(&new)) {
+        create_key_if_missing(location.key_path()?)?;
+    }
     let window_seconds =
         window.map(|window| window.as_secs()).or(status.backups.iter().find_map(|it| it.window_seconds));
     let request = EnableExternalRequest {
@@ -109,6 +112,13 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
         lock_seconds: lock.map(|lock| lock.as_secs()),
     };
     let enabled = client.call(endpoints::ENABLE_EXTERNAL_BACKUP, &request).await?;
+    if enabled.read_only {
+        text.line(format!(
+            "the server now reads {} with these settings. It does not write there: see `cairn backup status`",
+            enabled.location
+        ));
+        return Ok(output::print(connection.json, &enabled, text.into())?);
+    }
     let window = duration::elapsed(enabled.window_seconds);
     if enabled.data {
         text.line(format!("the metadata and the object data are now backed up to {}", enabled.location));

@@ -104,7 +104,7 @@ fn render(recovery: &Recovery) -> String {
     let mut text = Text::default();
     text.line(match (&recovery.finished, recovery.blockers.is_empty()) {
         (Some(_), _) => "FINISHED",
-        (None, _) if recovery.drill => "DRILL: it cannot be finished, and uses no external backup or target",
+        (None, _) if recovery.drill => "DRILL: it cannot be finished, and writes to no external backup or target",
         (None, true) => "READY TO FINISH: no space is freed until you run `cairn recover finish`",
         (None, false) => "NOT READY TO FINISH: no space is freed meanwhile",
     });

@@ -78,6 +78,9 @@ pub struct EnabledExternal {
     pub window_seconds: u64,
     /// The nodes that are down, and whose access to the directory could therefore not be checked.
     pub unchecked_nodes: Vec<String>,
+    /// Whether the location is only read, because of a restore.
+    #[serde(default)]
+    pub read_only: bool,
     /// Whether object data is backed up too.
     #[serde(default)]
     pub data: bool,
@@ -121,9 +124,11 @@ pub struct BackupStatus {
     pub failure: Option<BackupFailure>,
     /// The progress of a long upload.
     pub upload: Option<BackupProgress>,
-    /// Whether nothing is written because a recovery is unfinished.
+    /// Whether nothing is written because a recovery is unfinished, or because of `as_of_ms`.
     #[serde(default)]
     pub paused: bool,
+    /// After `cairn restore --as-of`: the time as of which the location is read, in milliseconds since the Unix epoch.
+    pub as_of_ms: Option<u64>,
     /// Whether nothing is written because another copy of the cluster has written to the location.
     #[serde(default)]
     pub displaced: bool,

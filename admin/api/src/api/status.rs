@@ -97,6 +97,9 @@ pub struct DataRedundancy {
     /// The stripes that the drives have lost, and whose data is read from the external backup. They are not counted as lost.
     #[serde(default)]
     pub stripes_in_backup: u64,
+    /// How much of their data has not been fetched yet.
+    #[serde(default)]
+    pub bytes_in_backup: u64,
     /// Stripes that cannot be read until unreachable drives return.
     pub stripes_unreachable: u64,
     /// Stripes that have fewer or more data chunks than their profile specifies, and at least its parity.

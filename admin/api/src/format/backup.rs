@@ -3,7 +3,7 @@
 use cairn_core::WallTime;
 
 use crate::api::backup::{BackupLock, BackupStatus, BackupTarget, DataBackupStatus};
-use crate::format::{bytes, counted, duration, timestamp};
+use crate::format::{bytes, duration, timestamp};
 
 /// An upload that takes longer to reach a restore point is reported.
 const BEHIND_SECONDS_MAX: u64 = 3600;
@@ -20,6 +20,7 @@ pub fn name(target: BackupTarget) -> &'static str {
 pub fn summary(backup: &BackupStatus) -> String {
     let state = match backup {
         BackupStatus { enabled: false, .. } => return "not enabled".to_owned(),
+        BackupStatus { as_of_ms: Some(_), .. } => return "only read, since a restore with --as-of".to_owned(),
         BackupStatus { paused: true, .. } => return "paused during the recovery".to_owned(),
         BackupStatus { displaced: true, .. } => "STOPPED by another copy of this cluster".to_owned(),
         BackupStatus { upload: Some(upload), .. } => {
@@ -45,7 +46,7 @@ pub fn data_summary(data: &DataBackupStatus) -> String {
     if data.backlog_bytes > 0 {
         parts.push(format!("{}{} to upload", if data.sweeping { "about " } else { "" }, bytes(data.backlog_bytes)));
     }
-    parts.push(format!("{} in {} at the location", bytes(data.stored_bytes), counted(data.packs, "file")));
+    parts.push(format!("{} at the location", bytes(data.stored_bytes)));
     parts.join("; ")
 }
 
@@ -67,7 +68,7 @@ fn data_advice(backup: &BackupStatus) -> Option<String> {
         };
         let lost = bytes(data.lost_bytes);
         return Some(format!(
-            "Files of the external backup with {lost} of object data are missing or damaged. {outlook} `cairn unreadable` lists the objects that are lost"
+            "Files of the external backup with {lost} of object data are missing or damaged. {outlook} `cairn unreadable` lists the objects that may be lost"
         ));
     }
     (data.behind_seconds > BEHIND_SECONDS_MAX).then(|| {
@@ -101,7 +102,13 @@ pub fn advice(backup: &BackupStatus) -> Option<String> {
         }),
     };
     let paused =
-        backup.paused.then(|| format!("Nothing is written to the {name} in a drill, or before `cairn recover finish`"));
+        backup.paused.then(|| match backup.as_of_ms {
+        Some(_) => format!(
+            "Nothing is written to the {name} after a restore with --as-of. Once the drives are filled, run `cairn backup enable URL \
+             --key-file FILE` (URL is a new location, and FILE is a new backup key)"
+        ),
+        None => format!("Nothing is written to the {name} in a drill, or before `cairn recover finish`"),
+    });
     let rival = backup.rival_index.filter(|_| !backup.displaced).map(|index| {
         format!(
             "Another copy of this cluster was refused at the location of the {name}, and has no backup after index {index}. No \

@@ -8,7 +8,7 @@ pub fn warning(status: &ClusterStatus) -> Option<String> {
     let recovery = status.unfinished_recovery()?;
     if recovery.drill {
         return Some(
-            "this cluster is a restore drill: it frees no space, and uses no external backup or target".to_owned(),
+            "this cluster is a restore drill: it frees no space, and writes to no external backup or target".to_owned(),
         );
     }
     Some(format!(
@@ -35,6 +35,7 @@ pub fn report(recovery: &Recovery) -> Vec<(&'static str, String)> {
     }
     let objects = match recovery.unreadable_versions {
         None => "not counted yet".to_owned(),
+        Some(0) if !recovery.blockers.is_empty() => "none is known to be lost".to_owned(),
         Some(0) => "all are readable".to_owned(),
         Some(count) => format!("{} cannot be read; `cairn unreadable` lists them", counted(count, "version")),
     };

@@ -26,7 +26,9 @@ impl Round<'_> {
         let timeline = self.assignment.timeline;
         let packs = packs_of(&self.shipper.client().read_stale(), &cut)?;
         // The log may have a gap there, or the cut may be from before a recovery.
-        if self.catalog.base_for(timeline, index).is_some() && packs.len() <= POINT_PACKS_MAX {
+        if self.catalog.base_for(timeline, index).is_some_and(|base| !self.has_other_secret(&base))
+            && packs.len() <= POINT_PACKS_MAX
+        {
             self.check_owner().await?;
             let name = FileName::Point(DataPoint { timeline, index, time, is_complete: cut.is_complete });
             self.write(name, &minicbor::to_vec(packs).expect("encoding to memory cannot fail")).await?;

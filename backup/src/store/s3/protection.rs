@@ -69,10 +69,7 @@ impl S3Store {
         if self.location.protection.as_of.is_none() {
             return Ok(());
         }
-        Err(self.unavailable(
-            "this cluster was restored with --as-of, so it only reads here. Once its drives are filled, run `cairn backup enable URL \
-             --key-file FILE` (URL is a new location, and FILE is a new backup key)",
-        ))
+        Err(self.unavailable("it is read as of an earlier time, and cannot be written"))
     }
 
     pub(super) async fn server_time(&self) -> Result<WallTime, StoreError> {

@@ -23,8 +23,8 @@ pub fn card(backups: &[BackupStatus]) -> Markup {
         }
     };
     let body = html! {
-        (ui::table("Metadata backups", &["Location", "State", "Last backup"], rows))
-        @for data in backups.iter().filter_map(|backup| backup.data.as_ref()) {
+        (ui::table("Backups", &["Location", "State", "Last backup"], rows))
+        @for data in backups.iter().filter(|backup| !backup.paused).filter_map(|backup| backup.data.as_ref()) {
             p { strong { "Object data: " } (backup::data_summary(data)) "." }
         }
         @for lock in backups.iter().filter_map(|backup| backup.lock.as_ref()) {

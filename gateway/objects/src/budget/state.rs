@@ -73,6 +73,10 @@ pub struct State {
 }
 
 impl State {
+    pub fn has_waiters(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     pub fn new(total: u64) -> Self {
         let (entries, waiting) = (BTreeMap::new(), BTreeMap::new());
         Self {

@@ -340,7 +340,8 @@ async fn scrub_has_a_drive_rewritten_whose_structure_is_damaged() {
     for pattern in [None, Some(b"CAIRNGRP"), Some(b"CAIRNEND")] {
         let (fixture, log, epoch) = long_mirror(13).await;
         corrupt_structure(fixture.disk(1), pattern.map_or((&epoch, 1), |magic| (magic, 0)));
-        sleep(Duration::from_millis(5500)).await;
+        // Just after the first pass has begun. The rewrite takes only a few tenths of a second.
+        sleep(Duration::from_millis(5050)).await;
         assert!(log.stats().under_replicated > 0, "{pattern:?}");
         sleep(Duration::from_secs(60)).await;
         assert_eq!(log.stats().under_replicated, 0);

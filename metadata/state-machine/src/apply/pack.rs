@@ -42,6 +42,7 @@ pub(crate) fn change(
         PackChange::Abandon => _ = ledger.cut.take_if(|cut| cut.pending_bytes > 0),
         PackChange::EndSweep(index) => _ = ledger.sweep.take_if(|cause| cause == index),
         PackChange::SetLockedUntil(time) => ledger.locked_until = Some(*time),
+        PackChange::MetadataLost => ledger.last_loss = Some(context.index),
         PackChange::Remove(id) => {
             let Some(pack) = rows.get::<PackRow>(id)? else { return Ok(()) };
             let due_until = garbage::due_in_transaction(rows)?;
@@ -78,7 +79,8 @@ pub(crate) fn configure(
         return Err(malformed("the external backup has the only copy of the data in a remote storage class"));
     }
     let is_enabled = destination.is_some_and(|to| to.options().copies_data);
-    let mut ledger = CopyLedgerRow { is_enabled, locked_until: None, ..before };
+    let stays_locked = is_same_place && destination.is_some_and(|to| to.options().lock_seconds.is_some());
+    let mut ledger = CopyLedgerRow { is_enabled, locked_until: before.locked_until.filter(|_| stays_locked), ..before };
     if is_enabled != before.is_enabled || !is_same_place {
         // The point file of a finished cut may be on its way. A restore gives the location of that point another name.
         let has_same_packs = is_same_place || recovery::is_unfinished(rows)?;

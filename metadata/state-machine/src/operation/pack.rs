@@ -56,17 +56,21 @@ pub enum PackChange {
     EndSweep(#[n(0)] LogIndex),
     #[n(9)]
     SetLockedUntil(#[n(0)] WallTime),
+    /// Damaged files of the metadata were deleted. The shipper lists the location again, and replaces them.
+    #[n(10)]
+    MetadataLost,
 }
 
 impl PackChange {
     /// Whether it needs neither a backup nor a new restore point.
     pub(super) fn is_routine(&self) -> bool {
-        matches!(self, Self::Add { timeline: None, .. } | Self::Remove(_) | Self::SetLockedUntil(_))
+        matches!(self, Self::Remove(_) | Self::SetLockedUntil(_))
     }
 
     pub(super) fn describe(&self) -> (&'static str, String) {
         match self {
             Self::Cut { kept_bytes_max } => ("CutBackup", format!("kept_bytes_max={kept_bytes_max}")),
+            Self::MetadataLost => ("ReportLostBackupFiles", String::new()),
             Self::Abandon => ("AbandonCut", String::new()),
             Self::Defer(extents) => ("DeferCopies", format!("extents={}", extents.len())),
             Self::Add { file, .. } => ("AddPack", format!("pack={} bytes={}", file.id, file.bytes)),

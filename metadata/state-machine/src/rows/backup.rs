@@ -90,6 +90,9 @@ pub struct BackupOptions {
     /// How long each file stays under Object Lock after it was last needed.
     #[n(2)]
     pub lock_seconds: Option<u64>,
+    /// Set by a restore after an attack: the location is read as it was at this time, and not written.
+    #[n(3)]
+    pub as_of: Option<WallTime>,
 }
 
 /// The restore points with object data that the location has.
@@ -197,7 +200,11 @@ impl BackupRow {
 
     /// Whether its files are kept under Object Lock.
     pub fn is_locked(&self) -> bool {
-        self.destination.as_ref().is_some_and(|to| to.options().lock_seconds.is_some())
+        self.options().lock_seconds.is_some()
+    }
+
+    pub fn options(&self) -> BackupOptions {
+        self.destination.as_ref().map(BackupDestination::options).unwrap_or_default()
     }
 
     pub fn of(rows: &(impl RowSource + ?Sized), target: BackupTarget) -> Result<Self, RowError> {

@@ -16,7 +16,7 @@ use crate::source::{RowError, RowSource};
 pub struct PackFile {
     #[n(0)]
     pub id: WriteId,
-    /// A keyed hash of the contents.
+    /// Identifies the backup key and the contents.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub salt: [u8; 16],
     /// The size of the file.
@@ -202,7 +202,7 @@ pub struct CopyLedgerRow {
     /// If extents may lack a copy without being queued, the index of the latest cause. A sweep of all extents finds them.
     #[n(5)]
     pub sweep: Option<LogIndex>,
-    /// When a pack was last found lost. Earlier restore points may need it.
+    /// When a file was last found lost. Earlier restore points may need it.
     #[n(6)]
     pub last_loss: Option<LogIndex>,
     /// When the work on the next complete restore point began.

@@ -11,8 +11,9 @@ use crate::source::{RowError, RowSource};
 pub const DRILL_PREFIX: &str = "a drill with ";
 
 /// Why a drill refuses a request.
-pub const DRILL_REFUSAL: &str = "this cluster is a restore drill, which cannot be finished and must not reach the external \
-    backup or the targets of production. To put it into service, stop it and repeat the recovery without --drill";
+pub const DRILL_REFUSAL: &str = "this cluster is a restore drill, which cannot be finished and must not write to the external \
+    backup or the targets of production. To put it into service, stop it and repeat the recovery without --drill, \
+    on empty directories if the drill began with those";
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]

@@ -4,7 +4,6 @@
 //! parse -> not inside a drive, not this cluster -> write the label and read it back -> other nodes see the same label -> commit
 //! ```
 
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +13,13 @@ use cairn_admin_api::api::backup::{BackupTarget, EnableExternalRequest, EnabledE
 use cairn_backup::store::{BackupStore as _, DirectoryStore, Location, S3Location, S3Store, StoreError};
 use cairn_backup::{BackupError, LABEL_NAME, Repository, pack_name, supports_claims};
 use cairn_core::LogIndex;
+use cairn_metadata::View;
 use cairn_state_machine::Row;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{
     self as rows, BACKUP_SECRETS_BYTES_MAX, BackupDestination, BackupOptions, BackupRow,
 };
-use cairn_state_machine::rows::pack::{CopyLedgerRow, PackRow};
+use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use futures::future::join_all;
@@ -48,7 +48,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 const RPC_TIMEOUT: Duration = Duration::from_secs(25);
 
 pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest) -> Result<EnabledExternal> {
-    let options = options(&service, &request).await?;
+    let view = service.nodes.client.read().await?.into_rows_only();
+    let before = BackupRow::of(&view, rows::BackupTarget::External)?;
+    let mut options = options(&view, before.options(), &request)?;
     let EnableExternalRequest { url, key, window_seconds, s3, .. } = request;
     if window_seconds > WINDOW_SECONDS_MAX {
         return Err(invalid("the restore window must be at most a year"));
@@ -56,8 +58,17 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
     if s3.as_ref().is_some_and(|s3| s3.session_token.is_some()) {
         return Err(invalid("temporary credentials expire: give the backup an access key without a session token"));
     }
-    require_no_recovery(&service).await?;
-    let (access, settings) = (&service.access, ExternalSettings { url, key, s3, as_of_ms: None });
+    // A restored server reads its objects from the location, and may need other credentials for that.
+    let is_restoring = RecoveryRow::unfinished(&view)?.is_some() && CopyLedgerRow::read(&view)?.totals.packs > 0;
+    refuse_in_drill(&view)?;
+    if !is_restoring {
+        require_no_recovery(&service).await?;
+    }
+    let (access, settings) = (&service.access, ExternalSettings { url, key, s3 });
+    let new_url = settings.parse(options).map_err(invalid)?.0.to_string();
+    let is_same_place = before.destination.as_ref().is_some_and(|to| to.url == new_url);
+    options.as_of = before.options().as_of.filter(|_| is_same_place);
+    let read_only = is_restoring || options.as_of.is_some();
     let (location, repository) = access.open(&settings, options).map_err(invalid)?;
     // Release 0.1.0 knows no options.
     let stored_options = Some(options).filter(|options| *options != BackupOptions::default());
@@ -72,15 +83,36 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
         Location::Directory(path) => within_timeout(path, require_outside(access, path)).await?,
         Location::S3(bucket) => require_other_cluster(&service, bucket).await?,
     }
-    repository.initialize(&*service.entropy).await.map_err(conflict)?;
+    // Another spelling of the URL, or a copy, has the forged files too.
+    if before.options().as_of.is_some()
+        && !is_same_place
+        && repository.catalog().await.map_err(conflict)?.file_count() > 1
+    {
+        return Err(conflict(
+            "after a restore with --as-of, a new location must have no files of the old backup, other than packs/",
+        ));
+    }
+    let tested = if read_only { repository.probe().await } else { repository.initialize(&*service.entropy).await };
+    tested.map_err(conflict)?;
     let unchecked_nodes = match &location {
         Location::Directory(path) => require_shared(&service, path).await?,
         Location::S3(_) => Vec::new(),
     };
-    require_packs(&service, &repository).await?;
+    require_packs(&service, &repository, is_same_place).await?;
     service.change(BackupChange::SetExternal(Some(destination))).await?;
-    let BackupOptions { copies_data: data, bytes_per_second, lock_seconds } = options;
+    // Until that change, a transition could still leave its only copy at the old location.
+    if !is_same_place
+        && before.destination.is_some()
+        && let Err(error) = require_packs(&service, &repository, false).await
+    {
+        return Err(conflict(format_args!(
+            "the backup has moved, but may lack recent files. Copy packs/ from the old location again, and keep that until `cairn backup \
+             verify --all` succeeds: {error}"
+        )));
+    }
+    let BackupOptions { copies_data: data, bytes_per_second, lock_seconds, .. } = options;
     Ok(EnabledExternal {
+        read_only,
         location: location.to_string(),
         window_seconds,
         unchecked_nodes,
@@ -91,11 +123,9 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
 }
 
 /// An option that the request omits keeps its value, so that a change of the credentials ends no protection.
-async fn options(service: &BackupService, request: &EnableExternalRequest) -> Result<BackupOptions> {
-    let view = service.nodes.client.read().await?;
-    let before =
-        BackupRow::of(&view, rows::BackupTarget::External)?.destination.map(|to| to.options()).unwrap_or_default();
+fn options(view: &View, before: BackupOptions, request: &EnableExternalRequest) -> Result<BackupOptions> {
     let options = BackupOptions {
+        as_of: None,
         copies_data: request.data.unwrap_or(before.copies_data),
         bytes_per_second: request.bytes_per_second.or(before.bytes_per_second).filter(|rate| *rate > 0),
         lock_seconds: request.lock_seconds.or(before.lock_seconds).filter(|seconds| *seconds > 0),
@@ -106,7 +136,7 @@ async fn options(service: &BackupService, request: &EnableExternalRequest) -> Re
     if options.bytes_per_second.is_some_and(|rate| rate < RATE_MIN) {
         return Err(invalid("the rate must be at least 16 KiB per second"));
     }
-    if options != BackupOptions::default() && !supports_claims(&view)? {
+    if options != BackupOptions::default() && !supports_claims(view)? {
         return Err(conflict(
             "--data, --rate and --lock need the new release on all nodes: run `cairn upgrade finalize` first",
         ));
@@ -114,7 +144,7 @@ async fn options(service: &BackupService, request: &EnableExternalRequest) -> Re
     // The rows do not say which remote data belongs to buckets with Object Lock.
     if before.lock_seconds.is_some()
         && options.lock_seconds.is_none()
-        && CopyLedgerRow::read(&view)?.totals.remote_bytes > 0
+        && CopyLedgerRow::read(view)?.totals.remote_bytes > 0
     {
         return Err(conflict(
             "the lock cannot be removed while remote storage classes have data: it may protect locked objects",
@@ -124,26 +154,18 @@ async fn options(service: &BackupService, request: &EnableExternalRequest) -> Re
 }
 
 /// While data is only in the backup, new settings must reach all its packs.
-async fn require_packs(service: &BackupService, repository: &Repository) -> Result<()> {
+async fn require_packs(service: &BackupService, repository: &Repository, is_same_place: bool) -> Result<()> {
     let Some(reason) = service.sole_copy().await? else { return Ok(()) };
     let view = service.nodes.client.read().await?.into_rows_only();
-    if let Some(missing) = cairn_offsite::missing_packs(repository, &view).await.map_err(conflict)?.first() {
+    let missing = cairn_offsite::missing_packs(repository, &view).await.map_err(conflict)?;
+    // Most of a lost pack may still be readable where it is.
+    if let Some(missing) = missing.iter().find(|pack| !(pack.is_lost && is_same_place)) {
         return Err(conflict(format_args!(
-            "this location lacks {}. Copy all files of the backup there first. It cannot start anew, because {reason}",
+            "this location lacks {}. Copy all files of the backup there first, and keep the key. It cannot start anew, because {reason}",
             pack_name(&missing.file)
         )));
     }
-    let mut sample = None;
-    PackRow::scan(&view, &[PackRow::TABLE as u8], |_, pack| {
-        sample = Some(pack.file).filter(|_| pack.live_bytes > 0 && !pack.is_lost);
-        if sample.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    })?;
-    let Some(file) = sample else { return Ok(()) };
-    repository
-        .read_toc(&file)
-        .await
-        .map(drop)
-        .map_err(|error| conflict(format_args!("{error}; check the key, and see `cairn backup verify --all`")))
+    Ok(())
 }
 
 pub async fn take_over(service: Arc<BackupService>, _: Empty) -> Result<TakenOver> {

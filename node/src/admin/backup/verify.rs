@@ -9,8 +9,8 @@ use cairn_admin_api::api::backup::{
     BackupProgress, BackupTarget, BackupVerification, StartVerificationRequest, VerificationRequest,
 };
 use cairn_backup::{BackupError, Repository, Verification};
-use cairn_core::LogIndex;
 use cairn_core::lock::Mutex;
+use cairn_core::{Entropy, LogIndex};
 use cairn_jobs::{OnDemand, catalog};
 use cairn_offsite::{Copies, PARTS_PER_MILLION_ALL, PackVerification};
 use cairn_state_machine::rows::backup::BackupRow;
@@ -30,10 +30,11 @@ pub struct VerificationRun {
     state: OnDemand<BackupVerification>,
 }
 
-struct DataCheck {
+struct ExternalCheck {
+    has_data: bool,
     copies: Copies,
     sample: u64,
-    seed: u64,
+    entropy: Arc<dyn Entropy>,
 }
 
 /// Starts a verification, or joins the running one.
@@ -49,11 +50,12 @@ pub async fn start(
     let BackupRow { configured, progress, .. } = backup.clone();
     let client = service.nodes.client.clone();
     let ledger = CopyLedgerRow::read(&client.read_stale())?;
-    let has_data = target == BackupTarget::External && (ledger.is_enabled || ledger.totals.packs > 0);
-    let data = has_data.then(|| DataCheck {
+    let has_data = ledger.is_enabled || ledger.totals.packs > 0;
+    let external = (target == BackupTarget::External).then(|| ExternalCheck {
+        has_data,
         copies: Copies { client, repository: repository.clone(), backup },
         sample,
-        seed: service.entropy.next_u64(),
+        entropy: service.entropy.clone(),
     });
     // The files may be intact, but they are not this cluster's backup.
     let displaced = progress.failure.as_ref().filter(|_| progress.is_displaced()).map(|failure| failure.reason.clone());
@@ -70,7 +72,7 @@ pub async fn start(
     let id = jobs.values().map(|job| job.state.poll().id).max().unwrap_or(0) + 1;
     let started = BackupVerification { id, target, ..BackupVerification::default() };
     let state = OnDemand::start(&service.jobs, catalog::BACKUP_VERIFICATION, started.clone(), |sender| {
-        run(repository, data, displaced, sender)
+        run(repository, external, displaced, sender)
     });
     jobs.insert(target, VerificationRun { configured, sample, state });
     Ok(started)
@@ -92,7 +94,7 @@ pub async fn get(
 
 async fn run(
     repository: Repository,
-    data: Option<DataCheck>,
+    external: Option<ExternalCheck>,
     displaced: Option<String>,
     sender: watch::Sender<BackupVerification>,
 ) -> Result<(), BackupError> {
@@ -100,10 +102,17 @@ async fn run(
         let progress = BackupProgress { done_bytes: found.bytes, total_bytes: found.total_bytes };
         sender.send_modify(|it| (it.files, it.progress, it.problems) = (found.files, progress, found.problems.clone()));
     };
-    let result = repository.verify(&report).await.map(|found| report(&found));
+    let result = repository.verify(&report).await.inspect(report);
     sender.send_modify(|it| it.problems.extend(displaced));
-    result?;
-    if let Some(DataCheck { copies, sample, seed }) = data {
+    let found = result?;
+    if let Some(external) = &external
+        && external.copies.replace_metadata(&found, &*external.entropy).await?
+    {
+        let outlook =
+            "the newest point is being made complete again: run `cairn backup status --wait`, and verify again";
+        sender.send_modify(|it| it.problems.push(outlook.to_owned()));
+    }
+    if let Some(ExternalCheck { copies, sample, entropy, has_data: true }) = external {
         let metadata = sender.borrow().clone();
         let report = |found: &PackVerification| {
             sender.send_modify(|it| {
@@ -113,7 +122,7 @@ async fn run(
                 it.progress.total_bytes = metadata.progress.total_bytes + found.total_bytes.max(found.bytes);
             });
         };
-        let found = copies.verify(sample, seed, &report).await?;
+        let found = copies.verify(sample, entropy.next_u64(), &report).await?;
         report(&found);
         sender.send_modify(|it| it.problems.extend(found.problems));
     }

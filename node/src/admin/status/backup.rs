@@ -21,6 +21,7 @@ pub fn read(rows: &impl RowSource, node: &MetadataNode, now: WallTime) -> Result
         let row = BackupRow::of(rows, target)?;
         let data = data(rows, &row, now)?;
         let lock = lock(rows, &row, now)?;
+        let as_of_ms = row.options().as_of.map(|time| time.0);
         let BackupRow { enabled, destination, progress, .. } = row;
         let (last, hold) = (progress.last, progress.hold);
         let displaced = progress.is_displaced();
@@ -43,7 +44,10 @@ pub fn read(rows: &impl RowSource, node: &MetadataNode, now: WallTime) -> Result
             hold_index: hold.map(|hold| hold.0),
             hold_released: last.is_some() && hold.is_none(),
             failure,
-            paused: enabled && target == BackupTarget::External && RecoveryRow::unfinished(rows)?.is_some(),
+            paused: enabled
+                && target == BackupTarget::External
+                && (as_of_ms.is_some() || RecoveryRow::unfinished(rows)?.is_some()),
+            as_of_ms,
             displaced,
             data,
             lock,
@@ -90,7 +94,7 @@ fn data(rows: &impl RowSource, backup: &BackupRow, now: WallTime) -> Result<Opti
 }
 
 fn lock(rows: &impl RowSource, backup: &BackupRow, now: WallTime) -> Result<Option<BackupLock>, RowError> {
-    let Some(seconds) = backup.destination.as_ref().and_then(|to| to.options().lock_seconds) else { return Ok(None) };
+    let Some(seconds) = backup.options().lock_seconds else { return Ok(None) };
     let until_ms = CopyLedgerRow::read(rows)?.locked_until.map(|until| until.0);
     Ok(Some(BackupLock {
         seconds,

@@ -7,6 +7,8 @@ use cairn_admin_api::format::shell::quote;
 use cairn_admin_api::format::{counted, timestamp};
 use cairn_core::{LogIndex, WriteId};
 use cairn_repair::recovery::{self, AdoptionReport, drives_in_use};
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
+use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 
@@ -51,7 +53,15 @@ pub(super) fn build(
             last_failure: report.last_failure.map(|failure| names.replace_ids(&failure)),
         };
     }
-    recovery.blockers = blockers(&recovery, status);
+    recovery.blockers = blockers(&recovery, status, CopyLedgerRow::read(rows)?.totals.lost_bytes > 0);
+    let failure = BackupRow::of(rows, BackupTarget::External)?.progress.failure;
+    if let Some(failure) = failure.filter(|_| status.data.stripes_in_backup > 0) {
+        recovery.blockers.push(format!(
+            "some objects are only in the backup, which cannot be read: {}. If it has moved or has other credentials, run `cairn backup \
+             enable URL --key-file FILE` (URL is its location, and FILE is your backup key)",
+            failure.reason
+        ));
+    }
     Ok(Some(recovery))
 }
 
@@ -76,7 +86,7 @@ fn unknown(found: &recovery::UnknownData) -> UnknownData {
     }
 }
 
-fn blockers(recovery: &Recovery, status: &ClusterStatus) -> Vec<String> {
+fn blockers(recovery: &Recovery, status: &ClusterStatus, has_lost_packs: bool) -> Vec<String> {
     if recovery.adoption.state != AdoptionState::Complete {
         let remedy = if status.repair.paused { "cairn repair resume" } else { "cairn recover status --wait" };
         return vec![format!("the adoption pass is not complete: run `{remedy}`")];
@@ -108,6 +118,11 @@ fn blockers(recovery: &Recovery, status: &ClusterStatus) -> Vec<String> {
             Some(format!("{} cannot be read", counted(status.data.stripes_lost, "stripe")))
         }
         Some(0) => None,
+        Some(count) if has_lost_packs => Some(format!(
+            "{} may be unreadable, because files of the backup are missing or damaged. Delete nothing: put the files back, or run \
+             `cairn recover finish --force`, which fetches whatever is intact",
+            counted(count, "object version")
+        )),
         Some(count) if !is_search_complete => Some(format!(
             "{} cannot be read yet: start all nodes, attach all drives, and run `cairn recover status --wait` again",
             counted(count, "object version")
@@ -158,11 +173,12 @@ mod tests {
     #[test]
     fn deletion_is_suggested_only_when_all_drives_were_searched() {
         let suggests_deletion =
-            |recovery: &Recovery, status: &ClusterStatus| blockers(recovery, status).concat().contains("delete");
+            |recovery: &Recovery, status: &ClusterStatus| blockers(recovery, status, false).concat().contains("delete");
         let mut recovery = Recovery { unreadable_versions: Some(3), ..Recovery::default() };
         let mut status = ClusterStatus::default();
         recovery.adoption.state = AdoptionState::Complete;
         assert!(suggests_deletion(&recovery, &status));
+        assert!(blockers(&recovery, &status, true).concat().contains("Delete nothing"));
         let unlisted = Recovery { unlisted_drives: vec!["/srv/disk-1".to_owned()], ..recovery.clone() };
         assert!(!suggests_deletion(&unlisted, &status));
         status.degraded.total.unreachable.versions = 3;

@@ -93,6 +93,7 @@ fn data(scan: &Redundancy) -> DataRedundancy {
         stripes_degraded: scan.stripes_degraded,
         stripes_lost: scan.stripes_lost,
         stripes_in_backup: scan.stripes_in_backup,
+        bytes_in_backup: scan.bytes_in_backup,
         stripes_unreachable: scan.stripes_unreachable,
         stripes_narrow: scan.stripes_reshaped,
         stripes_misplaced: scan.stripes_misplaced,
@@ -122,14 +123,14 @@ fn is_replaced(row: &DriveRow, all: &BTreeMap<DriveId, DriveRow>) -> bool {
             && other.node == row.node
             && (has_same_path || other.since == row.since)
     };
-    row.is_former() || row.state == topology::DriveState::Lost && all.values().any(is_successor)
+    row.state == topology::DriveState::Lost && all.values().any(is_successor)
 }
 
-/// Omits the drives that are removed, and those that are replaced and rebuilt. Only a standalone server removes the latter.
+/// Omits the drives that are removed or from before a restore, and those that are replaced and rebuilt. Only a standalone server removes the latter.
 pub(super) fn listed_drives(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>, RowError> {
     let all = cairn_repair::scan::drive_states(rows)?;
     let mut listed = BTreeMap::new();
-    for (id, row) in all.iter().filter(|(_, row)| row.state != topology::DriveState::Removed) {
+    for (id, row) in all.iter().filter(|(_, row)| row.state != topology::DriveState::Removed && !row.is_former()) {
         if !is_replaced(row, &all) || DriveLedgerRow::get(rows, id)?.is_some_and(|ledger| ledger.chunks > 0) {
             listed.insert(*id, row.clone());
         }

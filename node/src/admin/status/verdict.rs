@@ -292,7 +292,7 @@ fn check_drives(seen: &Observations<'_>, findings: &mut Findings) {
     let only_lost_remain = status.data.stripes_lost > 0 && status.data.stripes_degraded <= status.data.stripes_lost;
     let is_hopeless = only_lost_remain && seen.returning_drives.is_empty();
     let outlook = if is_hopeless { "cannot be rebuilt" } else { "must still be rebuilt" };
-    for drive in status.drives.iter().filter(|drive| !backup::is_former(drive)) {
+    for drive in &status.drives {
         let message = match (drive.state, &drive.problem) {
             (DriveState::Lost, _) if drive.chunks > 0 => {
                 format!("{} of {} {outlook}", counted(drive.chunks, "chunk"), drive.label)

@@ -1,0 +1,49 @@
+//! Keeps a server from starting on the drives of an interrupted restore. It would begin an empty store with the id of production.
+//!
+//! The drives are marked as soon as they are formatted. Removing the first marker commits the restore.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use cairn_journal::FileSystem;
+use cairn_storage_node::{DirState, DriveDir, Formation, RESTORE_MARKER};
+
+use crate::drives::drill::create_marker;
+
+pub fn mark(dir: &DriveDir) -> anyhow::Result<()> {
+    create_marker(dir, RESTORE_MARKER)
+}
+
+pub fn unmark(files: &dyn FileSystem, dir: &Path) -> anyhow::Result<()> {
+    let path = dir.join(RESTORE_MARKER);
+    let removed = files.remove(&path).and_then(|()| files.sync_dir(dir));
+    removed.with_context(|| format!("cannot remove {}", path.display()))
+}
+
+fn is_marked(files: &dyn FileSystem, dir: &Path) -> bool {
+    files.open_read_only(&dir.join(RESTORE_MARKER)).is_ok()
+}
+
+/// Whether there are directories, and no server has run on any of them.
+pub fn are_unused(files: &dyn FileSystem, dirs: &[PathBuf]) -> bool {
+    let is_unused = |dir: &PathBuf| match DriveDir::inspect(files, dir) {
+        Ok(DirState::Missing | DirState::Empty) => true,
+        Ok(DirState::Drive { identity, .. }) => identity.state == Formation::Forming || is_marked(files, dir),
+        _ => false,
+    };
+    !dirs.is_empty() && dirs.iter().all(is_unused)
+}
+
+/// Removes the markers that a committed restore has left, or the drives would count as unused whenever the others are absent.
+pub fn refuse_or_complete(files: &dyn FileSystem, dirs: &[PathBuf]) -> anyhow::Result<()> {
+    let is_committed = |dir: &PathBuf| {
+        matches!(DriveDir::inspect(files, dir), Ok(DirState::Drive { .. }))
+            && !are_unused(files, std::slice::from_ref(dir))
+    };
+    let is_unfinished = dirs.iter().any(|dir| is_marked(files, dir)) && !dirs.iter().any(is_committed);
+    anyhow::ensure!(
+        !is_unfinished,
+        "a restore onto these drives was interrupted: repeat that command, or empty the directories"
+    );
+    dirs.iter().filter(|dir| is_marked(files, dir)).try_for_each(|dir| unmark(files, dir))
+}
