@@ -138,6 +138,39 @@ groups:
           summary: "The {{ $labels.target }} backup of the metadata is failing, behind or still missing"
           runbook: docs/how-to/alerts.md#cairnbackupbehind
 
+      - alert: CairnBackupDataBehind
+        expr: max by (namespace, job) (cairn_backup_data_seconds_behind) > 3600
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup of object data has not reached a complete restore point for over an hour"
+          runbook: docs/how-to/alerts.md#cairnbackupdatabehind
+
+      # The new upload soon resets the gauge, but the cause remains.
+      - alert: CairnBackupDataLost
+        expr: max by (namespace, job) (max_over_time(cairn_backup_data_lost_bytes[1h])) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Files with object data are missing or damaged in the external backup"
+          runbook: docs/how-to/alerts.md#cairnbackupdatalost
+
+      - alert: CairnBackupLockOverdue
+        expr: max by (namespace, job) (cairn_backup_lock_overdue) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The Object Lock on the external backup was not renewed in time"
+          runbook: docs/how-to/alerts.md#cairnbackuplockoverdue
+
+      - alert: CairnDataOnlyInBackup
+        expr: max by (namespace, job) (cairn_stripes_in_backup) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} stripes are only in the external backup"
+          runbook: docs/how-to/alerts.md#cairndataonlyinbackup
+
       - alert: CairnBackupShared
         expr: >-
           max by (namespace, job, target) (cairn_backup_displaced) == 1

@@ -96,6 +96,26 @@ tests:
           - { labels: '{alertname="CairnBackupShared"}', value: 2 }
           - { labels: '{alertname="CairnBackupHoldReleased"}', value: 1 }
 
+  - name: problems of the backup of object data are reported, and a short delay or a finished fill is not
+    interval: 1m
+    input_series:
+      - { series: 'cairn_backup_data_seconds_behind{job="cairn-a"}', values: 0+120x70 }
+      - { series: 'cairn_backup_data_seconds_behind{job="cairn-b"}', values: 600x70 }
+      - { series: 'cairn_backup_data_lost_bytes{job="cairn-a"}', values: 0x30 4096 0x38 }
+      - { series: 'cairn_backup_data_lost_bytes{job="cairn-b"}', values: 0x70 }
+      - { series: 'cairn_backup_lock_overdue{job="cairn-a"}', values: 1x70 }
+      - { series: 'cairn_backup_lock_overdue{job="cairn-b"}', values: 0x65 1x4 }
+      - { series: 'cairn_stripes_in_backup{job="cairn-a"}', values: 9x70 }
+      - { series: 'cairn_stripes_in_backup{job="cairn-b"}', values: 9x30 0x39 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="CairnBackupDataBehind"}', value: 1 }
+          - { labels: '{alertname="CairnBackupDataLost"}', value: 1 }
+          - { labels: '{alertname="CairnBackupLockOverdue"}', value: 1 }
+          - { labels: '{alertname="CairnDataOnlyInBackup"}', value: 1 }
+
   - name: a target that is slow or down is reported, and one that is briefly behind is not
     interval: 1m
     input_series:
