@@ -1,6 +1,7 @@
 //! `cairn backup` with real servers: enabling, listing and verifying a backup, and locations that are wrong or down.
 
 mod copies;
+mod offsite;
 mod stores;
 
 use std::collections::BTreeSet;
@@ -90,7 +91,7 @@ async fn directory_backup_follows_changes_and_verify_finds_tampering() {
 
     server.s3().make_bucket("confidential").await.ok();
     let committed = serde_json::from_str::<Backups>(&server.cli(&["backup", "status", "--json"]).0).unwrap();
-    expect(run(&server, "status --wait"), 0, "contains everything up to index");
+    expect(run(&server, "status --wait"), 0, "contains the metadata up to index");
     let listed = contents(&server);
     assert_eq!(listed.len(), 2);
     for backup in listed {

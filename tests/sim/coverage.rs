@@ -21,7 +21,8 @@ use tracing_subscriber::prelude::*;
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The directories whose code runs in a simulation.
-const SIMULATED: [&str; 8] = ["backup", "events", "gateway", "lib", "metadata", "node/src", "repair", "storage-node"];
+const SIMULATED: [&str; 9] =
+    ["backup", "events", "gateway", "lib", "metadata", "node/src", "offsite", "repair", "storage-node"];
 
 const NO_FAULT: &str = "None";
 

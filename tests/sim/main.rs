@@ -230,6 +230,11 @@ fn clone_never_mixes_its_history_into_the_backup() {
 }
 
 #[test]
+fn every_offered_point_restores_onto_new_drives() {
+    Seeds { test: "every_offered_point", default_count: 1, long_count: 200 }.run(cluster::recovery::offsite::simulate);
+}
+
+#[test]
 fn backup_stays_incremental_under_a_new_repair_leader() {
     Seeds { test: "backup_stays", default_count: 1, long_count: 20 }.run(cluster::recovery::new_leader::simulate);
 }

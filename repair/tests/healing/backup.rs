@@ -1,5 +1,7 @@
 //! Metadata backups beside the repair daemon: what they can restore, what they cost, and how garbage collection waits for them.
 
+mod wrong_bytes;
+
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,7 +34,7 @@ use crate::cluster::{CLUSTER, TestCluster, attributes, metadata_drives, run, sta
 use crate::history;
 
 const SECRET: [u8; 32] = *b"the cluster secret, 32 bytes....";
-const DIR: &str = "/backup";
+pub const DIR: &str = "/backup";
 
 /// Small files and frequent bases.
 const CONFIG: BackupConfig = BackupConfig {
@@ -43,13 +45,13 @@ const CONFIG: BackupConfig = BackupConfig {
 };
 
 /// Long enough for a flush, and for garbage collection after it.
-const COLLECTION_TIME: Duration = Duration::from_secs(700);
+pub const COLLECTION_TIME: Duration = Duration::from_secs(700);
 
 /// A directory on a simulated filesystem.
-struct External {
-    files: FaultyFs,
+pub struct External {
+    pub files: FaultyFs,
     store: Arc<DirectoryStore>,
-    repository: Repository,
+    pub repository: Repository,
 }
 
 impl External {
@@ -60,7 +62,7 @@ impl External {
         Self { files, store, repository }
     }
 
-    async fn enable(cluster: &TestCluster, window_seconds: u64) -> Self {
+    pub async fn enable(cluster: &TestCluster, window_seconds: u64) -> Self {
         let external = Self::on(cluster, FaultyFs::new(3, FaultPlan::default()));
         external.files.shared().create_dir_all(Path::new(DIR)).unwrap();
         external.files.shared().sync_dir(Path::new("/")).unwrap();
@@ -72,7 +74,7 @@ impl External {
     }
 
     /// The backup as it is now, which no daemon writes to.
-    fn copy(&self, cluster: &TestCluster) -> Self {
+    pub fn copy(&self, cluster: &TestCluster) -> Self {
         Self::on(cluster, FaultyFs::from_snapshot(4, FaultPlan::default(), self.files.snapshot()))
     }
 
@@ -86,7 +88,7 @@ impl External {
 
 struct Daemons(BackupDaemon, RepairDaemon);
 
-fn backup_daemon(cluster: &TestCluster, client: Client, external: &External, config: BackupConfig) -> BackupDaemon {
+pub fn backup_daemon(cluster: &TestCluster, client: Client, external: &External, config: BackupConfig) -> BackupDaemon {
     let repository = external.repository.clone();
     let deps = BackupDeps {
         jobs: Default::default(),
@@ -114,16 +116,16 @@ impl Daemons {
     }
 }
 
-async fn change(cluster: &TestCluster, change: BackupChange) {
+pub async fn change(cluster: &TestCluster, change: BackupChange) {
     assert_eq!(cluster.client.propose(vec![Operation::Backup(change)]).await.unwrap(), [Outcome::Done]);
 }
 
-fn progress(cluster: &TestCluster, target: BackupTarget) -> BackupProgress {
+pub fn progress(cluster: &TestCluster, target: BackupTarget) -> BackupProgress {
     BackupRow::of(&cluster.client.read_stale(), target).unwrap().progress
 }
 
 /// Waits until a backup contains every change so far, which must take less than a minute.
-async fn shipped(cluster: &TestCluster, target: BackupTarget) {
+pub async fn shipped(cluster: &TestCluster, target: BackupTarget) {
     let change = cluster.node.applied_point().last_change;
     for _ in 0..60 {
         if progress(cluster, target).last.is_some_and(|last| last.index >= change) {
@@ -159,7 +161,7 @@ async fn try_restore(repository: &Repository, target: RestoreTarget) -> Result<R
     Ok(restore(&point, target, drives.config, drives.rows, &|_| ()).await?)
 }
 
-async fn recover(cluster: &mut TestCluster, repository: &Repository, target: RestoreTarget) {
+pub async fn recover(cluster: &mut TestCluster, repository: &Repository, target: RestoreTarget) {
     let point = repository.restore_point(repository.catalog().await.unwrap(), target).await.unwrap();
     cluster.recover(&point, target).await.unwrap();
 }

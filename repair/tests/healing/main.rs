@@ -21,6 +21,7 @@ mod lifecycle;
 mod local_groups;
 mod moving;
 mod network;
+mod offsite;
 mod passes;
 mod races;
 mod rebalancing;

@@ -169,7 +169,7 @@ async fn production_reports_a_clone_and_takes_the_location_back() {
     expect(run(&copy, "disable --yes"), 0, "is disabled");
     copy.kill();
     expect(run(&real, "take-over --yes"), 0, "owns the location");
-    expect(run(&real, "status --wait"), 0, "contains everything");
+    expect(run(&real, "status --wait"), 0, "contains the metadata");
     expect(run(&real, "verify"), 0, "INTACT: external backup");
     real.kill();
 

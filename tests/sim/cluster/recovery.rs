@@ -4,6 +4,7 @@
 
 pub mod cloned;
 pub mod new_leader;
+pub mod offsite;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

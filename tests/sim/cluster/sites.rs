@@ -144,7 +144,9 @@ pub fn preferred_zone_with_a_broken_link() {
         for machine in 0..3 {
             let status = world.status(&world.machines[machine].wait_until_running().await).await.unwrap();
             let verdict = &status["verdict"];
-            assert!(verdict["findings"].as_array().unwrap().iter().any(|it| it["kind"] == "broken_link"), "{verdict}");
+            // Unlike gossip, the simulation relays no heartbeats, so the two ends of a link declare each other dead.
+            let kind = if machine == 0 { "broken_link" } else { "node_down" };
+            assert!(verdict["findings"].as_array().unwrap().iter().any(|it| it["kind"] == kind), "{verdict}");
             assert_eq!(verdict["metadata"]["zones"], 0, "without the leader's zone, the others form no quorum");
         }
         world.env.network.heal();

@@ -16,6 +16,7 @@ mod migration;
 mod model;
 mod objects;
 mod overflow;
+mod packs;
 mod profiles;
 mod quarantine;
 mod quotas;

@@ -23,6 +23,7 @@ use cairn_state_machine::rows::object::{
     Attributes, Content, Etag, ExtentRange, ObjectRow, OlderVersionRow, VersionKind,
 };
 use cairn_state_machine::rows::owner::OwnerRow;
+use cairn_state_machine::rows::pack::CopyQueueRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileLedgerRow};
 use cairn_state_machine::rows::quarantine::EndedSessionRow;
 use cairn_state_machine::rows::session::{Lease, LeaseRow, SlotRow};
@@ -342,6 +343,14 @@ fn every_checker_can_fail() {
         ("consumer_ledgers_balance", Box::new(|rows| put(rows, &"site".to_owned(), target()))),
         ("consumers_match_configurations", Box::new(|rows| put(rows, &(BUCKET, "site".into()), consumer()))),
         ("consumers_hold_their_changes", Box::new(|rows| put(rows, &(BUCKET, "site".into()), consumer()))),
+        (
+            "packs_balance",
+            Box::new(move |rows| put(rows, &stripe, StripeLiveRow { extents: 1, bytes: 10, copied: Some(1) })),
+        ),
+        (
+            "copy_queue_balances",
+            Box::new(move |rows| put(rows, &(LogIndex(7), extent), CopyQueueRow { is_kept: false })),
+        ),
         ("changes_are_ordered", Box::new(|rows| put(rows, &BUCKET, HistoryRow { trimmed: version(3), ..history() }))),
     ];
     let mut covered = BTreeSet::new();

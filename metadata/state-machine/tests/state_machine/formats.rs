@@ -382,6 +382,7 @@ fn every_row(on: &mut impl Examples) {
     repair::rows(on);
     clock::rows(on);
     backup::rows(on);
+    backup::pack_rows(on);
     administration::rows(on);
     identity::rows(on);
     profiles::rows(on);
@@ -586,6 +587,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
     all.extend(history::operations());
     all.extend(consumers::operations());
     all.extend(migration::operations());
+    all.extend(backup::pack_operations());
     all
 }
 

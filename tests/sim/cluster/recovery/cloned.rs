@@ -28,7 +28,7 @@ use super::super::workload::BUCKET;
 use super::super::{POLL_INTERVAL, REPAIR_TIMEOUT, World, bootstrapped, run};
 use super::{BACKUP_DIR, KEY, admin, admin_status, mount, until};
 
-const MACHINES: usize = 5;
+pub(super) const MACHINES: usize = 5;
 
 /// The number of objects that each call of [`write`] adds.
 const OBJECTS: u64 = 4;
@@ -43,9 +43,7 @@ pub fn simulate(seed: u64) -> Vec<String> {
 async fn clone_and_restore(world: &World) {
     let (first, files) = (&world.machines[0], FaultyFs::new(world.env.seed, FaultPlan::default()));
     files.create_dir_all(Path::new(BACKUP_DIR)).unwrap();
-    let context = StoreContext::new(files.shared(), WriterMode::Task, first.clock.clone(), SeededEntropy::new(0));
-    let store = Arc::new(DirectoryStore::new(context, PathBuf::from(BACKUP_DIR)));
-    let repository = Repository::new(store, ClusterId(0xCA18), Some(BackupKey::from_bytes(KEY)));
+    let repository = open(world, &files);
     start(world, &files).await;
     let window = world.draw(|rng| if rng.random() { 0 } else { 3600 });
     admin(
@@ -59,10 +57,7 @@ async fn clone_and_restore(world: &World) {
     assert!(is_backed_up(world).await, "a change of the leader was taken for a clone");
     sleep(Duration::from_millis(world.draw(|rng| rng.random_range(0..2000)))).await;
 
-    let mut clone = World::new(!world.env.seed, MACHINES, false, None);
-    let copy =
-        |it: &Rc<Machine>| Machine::new(it.number, clone.env.clone(), it.clock.clone(), Some(it.disk().snapshot()));
-    clone.machines = world.machines.iter().map(copy).map(Rc::new).collect();
+    let clone = clone_of(world);
     let run_loops = join_all(clone.machines.iter().map(|machine| machine.run()));
     drop(select(Box::pin(compete(world, &clone, &files, &repository)), Box::pin(run_loops)).await);
 
@@ -89,6 +84,22 @@ async fn clone_and_restore(world: &World) {
             );
         }
     }
+}
+
+pub(super) fn open(world: &World, files: &FaultyFs) -> Repository {
+    let clock = world.machines[0].clock.clone();
+    let context = StoreContext::new(files.shared(), WriterMode::Task, clock, SeededEntropy::new(0));
+    let store = Arc::new(DirectoryStore::new(context, PathBuf::from(BACKUP_DIR)));
+    Repository::new(store, ClusterId(0xCA18), Some(BackupKey::from_bytes(KEY)))
+}
+
+/// Copies of the machines in another network. They are switched off.
+pub(super) fn clone_of(world: &World) -> World {
+    let mut clone = World::new(!world.env.seed, MACHINES, false, None);
+    let copy =
+        |it: &Rc<Machine>| Machine::new(it.number, clone.env.clone(), it.clock.clone(), Some(it.disk().snapshot()));
+    clone.machines = world.machines.iter().map(copy).map(Rc::new).collect();
+    clone
 }
 
 /// Ends with production as the owner, and with the clone switched off.
@@ -120,7 +131,7 @@ async fn compete(world: &World, clone: &World, files: &FaultyFs, repository: &Re
     sleep(POLL_INTERVAL).await;
 }
 
-async fn start(world: &World, files: &FaultyFs) {
+pub(super) async fn start(world: &World, files: &FaultyFs) {
     mount(world, files);
     let config = BackupConfig { interval: Duration::from_secs(1), base_after_segments: 4, ..BackupConfig::default() };
     sleep(POLL_INTERVAL).await;
@@ -149,13 +160,13 @@ async fn write(world: &World, prefix: &str) {
 }
 
 /// Waits until the external backup is current, or the cluster reports that it has lost the location.
-async fn is_backed_up(world: &World) -> bool {
+pub(super) async fn is_backed_up(world: &World) -> bool {
     let is_displaced = |status: &Value| status["backups"][1]["displaced"] == true;
     let is_settled = |status: &Value| is_displaced(status) || status["backups"][1]["pending"] == false;
     !is_displaced(&until(&world.machines[0], "backup", is_settled).await)
 }
 
-async fn take_over(world: &World) {
+pub(super) async fn take_over(world: &World) {
     while admin_status(&world.machines[0], "POST", "backup/take-over", json!({})).await.0 != 200 {
         sleep(POLL_INTERVAL).await;
     }

@@ -53,7 +53,7 @@ fn is_collectable(harness: &Harness) -> bool {
     predicted
 }
 
-fn begin_recovery(harness: &mut Harness, node: NodeId) -> LogIndex {
+pub(super) fn begin_recovery(harness: &mut Harness, node: NodeId) -> LogIndex {
     let recovered = LogPoint { index: harness.index, time: WallTime(1) };
     harness.index.0 += 1 << 36;
     let start = RecoveryStart { node, recovered, source: "a test".into(), began: WallTime(2) };
@@ -73,7 +73,12 @@ fn claim_and_take_over(harness: &mut Harness) {
     assert_eq!(harness.one(GATEWAY, take_over()), Outcome::Done);
     assert_eq!(harness.one(GATEWAY, take_over()), conflict);
     assert_eq!(harness.one(REPAIR, claim(20)), conflict);
-    set_external(harness, None);
+    let disabled = harness.one(GATEWAY, Operation::Backup(BackupChange::SetExternal(None)));
+    assert_eq!(
+        disabled == Outcome::Done,
+        harness.copy_ledger().totals.remote_bytes == 0,
+        "remote data needs the backup"
+    );
     let owner = BackupRow::of(&harness.rows, BackupTarget::External).unwrap().owner.unwrap();
     assert_eq!((owner.timeline, owner.tokens.len()), (LogIndex(1), OWNER_TOKENS_MAX));
     assert!(owner.tokens.contains(&0) && owner.tokens.contains(&19));

@@ -106,6 +106,7 @@ enum Background {
 enum Step {
     Clients(Vec<Client>),
     Background(Background),
+    Packs((packs::Action, u32)),
 }
 
 fn condition() -> impl Strategy<Value = Condition> {
@@ -158,6 +159,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         3 => prop::collection::vec(client(), 1..5).prop_map(Step::Clients),
         2 => background().prop_map(Step::Background),
+        2 => packs::step().prop_map(Step::Packs),
     ]
 }
 
@@ -323,7 +325,7 @@ impl Model {
             Client::Long(key, pages) => {
                 let (manifest, stripe) =
                     (ManifestId(self.harness.write(GATEWAY)), StripeId(self.harness.write(GATEWAY)));
-                let (mut between, bytes) = pages_of(manifest, stripe, *pages);
+                let (mut between, bytes) = uploads::pages_of(manifest, stripe, *pages);
                 let content = NewContent::Manifest(manifest);
                 between.push(put_with(bucket, KEYS[*key], length(&bytes), content, Conditions::default()));
                 let mut operations = packed(stripe, between);
@@ -627,6 +629,7 @@ impl Model {
         while waiting(&self.harness.rows) > 0 {
             self.background(&Background::Retire);
         }
+        packs::remove_all(&mut self.harness);
         self.harness.make_garbage_due();
         self.background(&Background::Collect);
         assert_eq!(self.harness.get::<BucketLedgerRow>(&self.bucket), Some(BucketLedgerRow::default()));
@@ -640,7 +643,9 @@ impl Model {
         assert_eq!(self.harness.one(GATEWAY, Operation::DeleteBucket { id: self.bucket }), Outcome::Done);
         let left: Vec<u8> = self.harness.rows.0.keys().map(|key| key[0]).filter(|&table| table >= 0x0A).collect();
         let permanent = [
+            Table::Backup,
             Table::Clock,
+            Table::CopyLedger,
             Table::DriveLedger,
             Table::NodeDrive,
             Table::EndedSession,
@@ -654,16 +659,6 @@ impl Model {
         .map(|table| table as u8);
         assert!(left.iter().all(|table| permanent.contains(table)), "rows remain in tables {left:?}");
     }
-}
-
-fn pages_of(manifest: ManifestId, stripe: StripeId, pages: u32) -> (Vec<Operation>, Vec<ExtentRange>) {
-    let of_page = |number: u32| (number as u16 * 4)..(number as u16 * 4 + 4);
-    let operation = |number| {
-        let extents = of_page(number).map(|ordinal| in_stripe(stripe, ordinal)).collect();
-        page(manifest, number, extents)
-    };
-    let ranges = (0..pages).flat_map(of_page).map(|ordinal| whole(stripe, ordinal));
-    ((0..pages).map(operation).collect(), ranges.collect())
 }
 
 fn marker_copy_rejection() -> Outcome {
@@ -684,12 +679,16 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn state_machine_matches_s3_model(steps in prop::collection::vec(step(), 1..30)) {
+    fn state_machine_matches_s3_model(steps in prop::collection::vec(step(), 1..40), copies_data: bool) {
         let mut model = Model::new();
+        if copies_data {
+            model.harness.set_copies_data(true);
+        }
         for step in &steps {
             match step {
                 Step::Clients(clients) => model.clients(clients),
                 Step::Background(background) => model.background(background),
+                Step::Packs((action, bits)) => packs::exercise(&mut model.harness, *action, *bits),
             }
             model.compare();
         }

@@ -1,13 +1,22 @@
 //! Examples of the rows and operations of backup and recovery.
 
-use cairn_core::{ExtentId, LogIndex, NodeId, StripeId, WallTime};
-use cairn_state_machine::operation::{BackupChange, NewExtent, NewPlace, Operation, RecoveryStart};
-use cairn_state_machine::rows::backup::{
-    BackupDestination, BackupFailure, BackupFileRow, BackupOwner, BackupProgress, BackupRow, BackupTarget, LogPoint,
+use cairn_core::{ExtentId, Geometry, LogIndex, NodeId, StripeId, WallTime};
+use cairn_state_machine::operation::{
+    BackupChange, NewExtent, NewPlace, Operation, PackChange, ProfileChange, RecoveryStart,
 };
+use cairn_state_machine::rows::backup::{
+    BackupDestination, BackupFailure, BackupFileRow, BackupOptions, BackupOwner, BackupProgress, BackupRow,
+    BackupTarget, KeptPoints, LogPoint,
+};
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::pack::{
+    CopyLedgerRow, CopyQueueRow, Cut, ExtentCopy, PackFile, PackPosition, PackRow, PackTotals,
+};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::stripe::StripeLiveRow;
 
-use super::{Examples, write};
+use super::{Examples, extent, write};
 
 const POINT: LogPoint = LogPoint { index: LogIndex(70), time: WallTime(1_700_000_000_000) };
 const GENERATION: LogIndex = LogIndex(1 << 36);
@@ -75,5 +84,106 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ),
         ("begin_recovery", Operation::BeginRecovery(start)),
         ("finish_recovery", Operation::FinishRecovery(GENERATION)),
+    ]
+}
+
+fn pack_file() -> PackFile {
+    PackFile { id: write(4), salt: [0x5A; 16], bytes: 70_000 }
+}
+
+fn destination_with_data() -> Option<BackupDestination> {
+    let options = BackupOptions {
+        copies_data: true,
+        bytes_per_second: Some(1 << 20),
+        lock_seconds: Some(3600),
+        as_of: Some(WallTime(7)),
+    };
+    Some(BackupDestination { options: Some(options), ..destination() })
+}
+
+fn progress_with_points() -> BackupProgress {
+    let points = KeptPoints {
+        timeline: LogIndex(1),
+        oldest: Some(LogIndex(40)),
+        newest_complete: Some(POINT),
+        published: LogIndex(71),
+        has_other_timeline: true,
+    };
+    BackupProgress { points: Some(points), ..progress() }
+}
+
+pub(super) fn pack_rows(on: &mut impl Examples) {
+    let backup =
+        BackupRow { destination: destination_with_data(), progress: progress_with_points(), ..BackupRow::default() };
+    on.row("backup_with_data", &BackupTarget::External, backup);
+    let pack = PackRow {
+        file: pack_file(),
+        created: POINT,
+        timeline: Some(LogIndex(1)),
+        live_bytes: 200,
+        remote_bytes: 100,
+        is_lost: true,
+        dead_since: Some(LogIndex(80)),
+    };
+    on.row("pack", &write(4), pack);
+    on.row("copy_queue", &(POINT.index, extent()), CopyQueueRow { is_kept: true });
+    let packs = Some((write(4), write(5)));
+    let ledger = CopyLedgerRow {
+        is_enabled: true,
+        totals: PackTotals {
+            packs: 1,
+            dead_packs: 2,
+            file_bytes: 3,
+            live_bytes: 4,
+            remote_bytes: 5,
+            lost_bytes: 6,
+            lost_remote_bytes: 7,
+        },
+        queued_bytes: 8,
+        kept_bytes: 9,
+        cut: Some(Cut { point: POINT, pending_bytes: 10, kept_bytes_max: 11, is_complete: true, packs }),
+        sweep: Some(LogIndex(12)),
+        last_loss: Some(LogIndex(13)),
+        behind_since: Some(POINT.time),
+        locked_until: Some(WallTime(1_800_000_000_000)),
+    };
+    on.row("copy_ledger", &(), ledger);
+    let stripe = StripeId(write(3));
+    for (name, place, copy) in [
+        ("extent_queued", ExtentPlace::Stripe { stripe, offset: 0 }, ExtentCopy::Queued(POINT.index)),
+        ("extent_remote", ExtentPlace::Remote, ExtentCopy::Packed(PackPosition { pack: write(4), offset: 300 })),
+    ] {
+        let row =
+            ExtentRow { place, length: 100, references: 1, profile: ProfileId(0), frames: None, copy: Some(copy) };
+        on.row(name, &extent(), row);
+    }
+    on.row("stripe_live_copied", &stripe, StripeLiveRow { extents: 3, bytes: 300, copied: Some(2) });
+    let geometry = Geometry::new(4, 2).unwrap();
+    let remote = ProfileRow { class: "CLOUD".into(), geometry, drive_class: None, remote: Some(true) };
+    on.row("profile_remote", &ProfileId(2), remote);
+}
+
+pub(super) fn pack_operations() -> Vec<(&'static str, Operation)> {
+    let configured = LogIndex(9);
+    let pack = |change| Operation::Backup(BackupChange::Pack { configured, change });
+    let report = BackupChange::Report { target: BackupTarget::External, configured, progress: progress_with_points() };
+    vec![
+        ("backup_external_with_data", Operation::Backup(BackupChange::SetExternal(destination_with_data()))),
+        ("backup_report_with_points", Operation::Backup(report)),
+        (
+            "profile_add_remote",
+            Operation::Profile(ProfileChange::AddRemote { id: ProfileId(2), class: "CLOUD".into() }),
+        ),
+        ("pack_cut", pack(PackChange::Cut { kept_bytes_max: 1 << 30 })),
+        ("pack_abandon", pack(PackChange::Abandon)),
+        ("pack_defer", pack(PackChange::Defer(vec![extent()]))),
+        ("pack_add", pack(PackChange::Add { file: pack_file(), timeline: Some(LogIndex(1)) })),
+        ("pack_copy", pack(PackChange::Copy { pack: write(4), extents: vec![(extent(), 300)], was_read_back: true })),
+        ("pack_offload", pack(PackChange::Offload(write(4), vec![extent()]))),
+        ("pack_set_lost", pack(PackChange::SetLost(write(4), true))),
+        ("pack_remove", pack(PackChange::Remove(write(4)))),
+        ("pack_end_sweep", pack(PackChange::EndSweep(LogIndex(12)))),
+        ("pack_set_locked_until", pack(PackChange::SetLockedUntil(POINT.time))),
+        ("pack_metadata_lost", pack(PackChange::MetadataLost)),
     ]
 }

@@ -443,3 +443,13 @@ impl Model {
         }
     }
 }
+
+pub(super) fn pages_of(manifest: ManifestId, stripe: StripeId, pages: u32) -> (Vec<Operation>, Vec<ExtentRange>) {
+    let of_page = |number: u32| (number as u16 * 4)..(number as u16 * 4 + 4);
+    let operation = |number| {
+        let extents = of_page(number).map(|ordinal| in_stripe(stripe, ordinal)).collect();
+        page(manifest, number, extents)
+    };
+    let ranges = (0..pages).flat_map(of_page).map(|ordinal| whole(stripe, ordinal));
+    ((0..pages).map(operation).collect(), ranges.collect())
+}
