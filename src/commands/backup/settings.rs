@@ -51,7 +51,7 @@ pub struct EnableArgs {
     /// Upload at most this much object data per second, or with 0 any amount [default: unchanged, at first 0]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     rate: Option<u64>,
-    /// Keep each file under Object Lock for this long after it was last needed, or with 0 not at all. Nobody can shorten a lock
+    /// Keep each file under Object Lock for this long after it was last needed, or with 0 not at all. A lock cannot be shortened
     /// [default: unchanged, at first 0]
     #[arg(long, value_name = "DURATION", value_parser = |text: &str| if text == "0" { Ok(Duration::ZERO) } else { parse_duration(text) })]
     lock: Option<Duration>,

@@ -161,7 +161,7 @@ async fn require_packs(service: &BackupService, repository: &Repository, is_same
     // Most of a lost pack may still be readable where it is.
     if let Some(missing) = missing.iter().find(|pack| !(pack.is_lost && is_same_place)) {
         return Err(conflict(format_args!(
-            "this location lacks {}. Copy all files of the backup there first, and keep the key. It cannot start anew, because {reason}",
+            "this location lacks {}. Copy all files of the backup there first, and keep the key. The backup cannot start empty, because {reason}",
             pack_name(&missing.file)
         )));
     }
