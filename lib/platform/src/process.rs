@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
@@ -46,6 +46,43 @@ pub fn has_path_argument(pid: u32, path: &Path) -> bool {
     let names_path = |argument| std::path::absolute(OsStr::from_bytes(argument)).is_ok_and(|named| named == path);
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     line.split(|&byte| byte == 0).any(names_path)
+}
+
+/// Another process. It may have its own mounts and root directory.
+#[expect(missing_debug_implementations, reason = "its environment may hold secrets")]
+pub struct Process {
+    pub pid: u32,
+    pub arguments: Vec<String>,
+    /// `NAME=VALUE`, as they were at its start.
+    pub environment: Vec<String>,
+}
+
+impl Process {
+    /// A path to its executable file.
+    pub fn program(&self) -> PathBuf {
+        format!("/proc/{}/exe", self.pid).into()
+    }
+
+    /// A path to the file that `path` names in that process.
+    pub fn resolve(&self, path: &Path) -> PathBuf {
+        let (base, relative) = path.strip_prefix("/").map_or(("cwd", path), |relative| ("root", relative));
+        Path::new(&format!("/proc/{}/{base}", self.pid)).join(relative)
+    }
+}
+
+/// The processes that this one may inspect, and whose program's name contains `text`. The fallback finds none.
+pub fn with_name_containing(text: &str) -> Vec<Process> {
+    if crate::is_portable() {
+        return Vec::new();
+    }
+    let inspect = |entry: fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let read = |name| Some(String::from_utf8_lossy(&fs::read(entry.path().join(name)).ok()?).into_owned());
+        let list = |name| Some(read(name)?.split_terminator('\0').map(str::to_owned).collect());
+        read("comm").filter(|name| name.contains(text))?;
+        Some(Process { pid, arguments: list("cmdline")?, environment: list("environ")? })
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(inspect).collect()
 }
 
 /// One column that `ps` prints for a process. It is empty if the process does not exist.

@@ -1,36 +1,16 @@
-//! The encryption of bodies with the caller's secret key.
+//! The encryption of bodies with the caller's secret key, in the format of [`cairn_minio_drives::encrypted_stream`].
 //!
-//! ```text
-//! body      = salt (32) | algorithm (1) | nonce prefix (8) | fragment...
-//! fragment  = AEAD of up to 16 KiB; nonce = prefix | its number from 1 (u32, little-endian); associated data = flag | tag
-//! flag      = 0x80 for the last fragment, otherwise 0
-//! tag       = AEAD of nothing, with the number 0
-//! ```
 //! The client chooses the salt, so each key costs 64 MiB and about 0.1 s of CPU and cannot be cached. A node derives one at a time.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use argon2::Argon2;
 use cairn_core::Entropy;
 use cairn_core::share::{FairSemaphore, Share};
 use cairn_gateway::SecretKey;
-use ring::aead::{AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, MAX_TAG_LEN, Nonce, UnboundKey};
-use ring::pbkdf2;
+use cairn_minio_drives::encrypted_stream::{ARGON2_AES, Encrypted, Key};
 use zeroize::Zeroizing;
 
 use crate::admin::error::{Result, invalid, unavailable};
-
-const ARGON2_AES: u8 = 0;
-const ARGON2_CHACHA: u8 = 1;
-/// Used by clients that are built for FIPS 140.
-const PBKDF2_AES: u8 = 2;
-
-const ARGON2_MEMORY_KIB: u32 = 64 * 1024;
-const ARGON2_LANES: u32 = 4;
-const PBKDF2_ROUNDS: NonZeroU32 = NonZeroU32::new(8192).expect("it is not zero");
-
-const FRAGMENT_BYTES: usize = 16 * 1024;
 
 /// Encrypted requests consist of a few names and secrets.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
@@ -44,12 +24,6 @@ pub(super) struct Cipher {
     entropy: Arc<dyn Entropy>,
 }
 
-pub(super) struct Key {
-    salt: [u8; 32],
-    algorithm: u8,
-    aead: LessSafeKey,
-}
-
 impl Cipher {
     pub fn new(entropy: Arc<dyn Entropy>) -> Self {
         Self { running: FairSemaphore::new(1).with_queue(QUEUE_MAX), entropy }
@@ -61,13 +35,9 @@ impl Cipher {
         if body.len() > REQUEST_BYTES_MAX {
             return Err(invalid(format_args!("an encrypted body has at most {REQUEST_BYTES_MAX} bytes")));
         }
-        let Some((salt, [algorithm @ ..=PBKDF2_AES, rest @ ..])) = body.split_first_chunk() else {
-            return Err(undecryptable());
-        };
-        let (prefix, fragments) =
-            rest.split_first_chunk().filter(|(_, rest)| rest.len() >= MAX_TAG_LEN).ok_or_else(undecryptable)?;
-        let key = self.derive(share, secret, *salt, *algorithm).await?;
-        let plaintext = key.open(*prefix, fragments).ok_or_else(undecryptable)?;
+        let body = Encrypted::parse(body).ok_or_else(undecryptable)?;
+        let key = self.derive(share, secret, body.salt, body.algorithm).await?;
+        let plaintext = key.open(body.prefix, body.fragments).ok_or_else(undecryptable)?;
         Ok((key, plaintext))
     }
 
@@ -81,11 +51,7 @@ impl Cipher {
     pub fn encrypt(&self, key: &Key, plaintext: &[u8]) -> Vec<u8> {
         let mut prefix = [0; 8];
         self.entropy.fill(&mut prefix);
-        let mut body = [&key.salt[..], &[key.algorithm], &prefix].concat();
-        for (fragment, nonce, associated) in key.fragments(prefix, plaintext, FRAGMENT_BYTES) {
-            body.extend(key.seal(nonce, &associated, fragment));
-        }
-        body
+        key.encrypt(prefix, plaintext)
     }
 
     async fn derive(&self, share: Share, secret: &SecretKey, salt: [u8; 32], algorithm: u8) -> Result<Key> {
@@ -104,61 +70,15 @@ impl Cipher {
     }
 }
 
-impl Key {
-    fn derive(secret: &[u8], salt: [u8; 32], algorithm: u8) -> Result<Self, argon2::Error> {
-        let mut key = Zeroizing::new([0; 32]);
-        if algorithm == PBKDF2_AES {
-            pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, PBKDF2_ROUNDS, &salt, secret, &mut *key);
-        } else {
-            let params = argon2::Params::new(ARGON2_MEMORY_KIB, 1, ARGON2_LANES, None)?;
-            Argon2::new(argon2::Algorithm::Argon2id, argon2::Version::V0x13, params)
-                .hash_password_into(secret, &salt, &mut *key)?;
-        }
-        let aead = if algorithm == ARGON2_CHACHA { &CHACHA20_POLY1305 } else { &AES_256_GCM };
-        let aead = LessSafeKey::new(UnboundKey::new(aead, &*key).expect("both ciphers have keys of 32 bytes"));
-        Ok(Self { salt, algorithm, aead })
-    }
-
-    /// Splits `bytes` into fragments, each with its nonce and its associated data.
-    fn fragments<'b>(
-        &self,
-        prefix: [u8; 8],
-        bytes: &'b [u8],
-        length: usize,
-    ) -> impl Iterator<Item = (&'b [u8], Nonce, Vec<u8>)> {
-        let nonce = move |number: u32| {
-            Nonce::try_assume_unique_for_key(&[&prefix[..], &number.to_le_bytes()].concat()).expect("it has 12 bytes")
-        };
-        let (tag, count) = (self.seal(nonce(0), &[], &[]), bytes.len().div_ceil(length));
-        bytes.chunks(length).zip(1..).map(move |(fragment, number)| {
-            let flag = if number as usize == count { 0x80 } else { 0 };
-            (fragment, nonce(number), [&[flag][..], &tag].concat())
-        })
-    }
-
-    fn seal(&self, nonce: Nonce, associated: &[u8], plaintext: &[u8]) -> Vec<u8> {
-        let mut sealed = plaintext.to_vec();
-        self.aead.seal_in_place_append_tag(nonce, Aad::from(associated), &mut sealed).expect("a fragment is short");
-        sealed
-    }
-
-    fn open(&self, prefix: [u8; 8], fragments: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-        let mut plaintext = Zeroizing::new(Vec::with_capacity(fragments.len()));
-        for (fragment, nonce, associated) in self.fragments(prefix, fragments, FRAGMENT_BYTES + MAX_TAG_LEN) {
-            let mut buffer = Zeroizing::new(fragment.to_vec());
-            plaintext.extend_from_slice(self.aead.open_in_place(nonce, Aad::from(associated), &mut buffer).ok()?);
-        }
-        Some(plaintext)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use cairn_core::entropy::SeededEntropy;
+    use cairn_minio_drives::encrypted_stream::{FRAGMENT_BYTES, PBKDF2_AES};
 
     use super::*;
 
     const HEADER_BYTES: usize = 41;
+    const TAG_BYTES: usize = 16;
 
     fn setup() -> (Cipher, SecretKey, Key) {
         (Cipher::new(SeededEntropy::new(1)), "secret".into(), Key::derive(b"secret", [7; 32], PBKDF2_AES).unwrap())
@@ -180,7 +100,7 @@ mod tests {
     async fn truncated_body_and_wrong_secret_are_rejected() {
         let (cipher, secret, key) = setup();
         let body = cipher.encrypt(&key, &[0; FRAGMENT_BYTES + 1]);
-        for length in [0, 32, HEADER_BYTES, HEADER_BYTES + FRAGMENT_BYTES + MAX_TAG_LEN, body.len() - 1] {
+        for length in [0, 32, HEADER_BYTES, HEADER_BYTES + FRAGMENT_BYTES + TAG_BYTES, body.len() - 1] {
             assert!(cipher.decrypt(Share::SERVER, &secret, &body[..length]).await.is_err(), "{length}");
         }
         assert!(cipher.decrypt(Share::SERVER, &"other".into(), &body).await.is_err());

@@ -1,0 +1,193 @@
+//! An opened source: its buckets, and the lookup of keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Mutex;
+
+use rustix::fs::FileType;
+
+use crate::directory::{Directory, is_name};
+use crate::drive::{Lookup, Set};
+use crate::erasure_key::{ErasureKey, FOLDER_SUFFIX};
+use crate::error::{Error, Result, unreadable};
+use crate::layout::{self, Kind, Layout};
+use crate::msgpack::Value;
+use crate::{CAIRN_DIRECTORY, Key, Reader, SYSTEM_DIRECTORY, Secrets, file_key};
+
+pub(crate) const KEY_BYTES_MAX: usize = 1024;
+
+/// MinIO's documented limit.
+const BUCKETS_MAX: usize = 500_000;
+
+/// Bounds the settings of one bucket, and one IAM file.
+const SYSTEM_OBJECT_BYTES_MAX: u64 = 16 << 20;
+
+#[derive(Debug)]
+pub struct Drives {
+    pub(crate) layout: Layout,
+    /// Those of all pools. There is at least one.
+    pub(crate) sets: Vec<Set>,
+    pub(crate) secrets: Secrets,
+    /// The buckets from which keys have been removed since the last sync.
+    pub(crate) unsynced: Mutex<BTreeSet<String>>,
+}
+
+/// No bucket's name begins with a dot, which excludes MinIO's and Cairn's own files.
+pub(crate) fn check_bucket_name(bucket: &str) -> Result<()> {
+    let is_valid = is_name(bucket) && !bucket.starts_with('.') && bucket != "lost+found";
+    if is_valid { Ok(()) } else { Err(Error::NoSuchBucket(bucket.to_owned())) }
+}
+
+/// The command-line arguments of the pools in `pool.bin`.
+pub(crate) fn parse_pools(content: &[u8]) -> Option<Vec<&str>> {
+    let [pools] = Value::first(content.strip_prefix(&[1, 0, 1, 0])?)?.fields(["pls"])?;
+    pools.items()?.map(|pool| pool.fields(["cl"])?[0].text()).collect()
+}
+
+impl Drives {
+    /// Takes the paths in any order. Absent and empty ones count as missing drives. A single directory without `.minio.sys` is a
+    /// plain tree, whose subdirectories are the buckets.
+    pub fn open(paths: &[PathBuf], secrets: Secrets) -> Result<Self> {
+        let mut unusable = Vec::new();
+        let opened = layout::arrange(paths, &mut unusable).and_then(|(layout, sets)| {
+            let drives = Self { layout, sets, secrets, unsynced: Mutex::default() };
+            match drives.layout.kind {
+                Kind::Plain => drives.check_no_nested_drives()?,
+                // MinIO cannot add a pool to a single drive.
+                _ if drives.layout.drives == 1 => {}
+                _ => drives.check_pools(paths.len())?,
+            }
+            Ok(drives)
+        });
+        opened.map_err(|error| match unusable.is_empty() {
+            true => Error::Unavailable(error.to_string()),
+            false => Error::Unavailable(format!("{error}. Not usable: {}", unusable.join(", "))),
+        })
+    }
+
+    /// Reading `pool.bin` also checks the quorum of every set.
+    fn check_pools(&self, paths: usize) -> Result<()> {
+        let Layout { pools, drives, .. } = self.layout;
+        let Some(content) = self.system_object("pool.bin")? else {
+            // Releases before 2022 do not record their pools.
+            let message = format!("a pool may be missing: {paths} paths are given, but the pools found have {drives}");
+            return if paths > drives { Err(Error::Unavailable(message)) } else { Ok(()) };
+        };
+        let expected =
+            parse_pools(&content).ok_or_else(|| unreadable("MinIO's list of pools (pool.bin) is malformed"))?;
+        if expected.len() > pools {
+            let count = expected.len();
+            return Err(Error::Unavailable(format!(
+                "a pool is missing: MinIO last ran with the {count} pools {expected:?}, but the drives belong to {pools}; \
+                 name the drives of all pools"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The parent directory of MinIO's drives would otherwise be copied as a tree of shards.
+    fn check_no_nested_drives(&self) -> Result<()> {
+        let drive = &self.sets[0].drives[0];
+        for bucket in self.buckets()? {
+            // A directory that cannot be read fails when it is used as a bucket.
+            if let Ok(Lookup::Found(())) = drive.look_up(&bucket, SYSTEM_DIRECTORY, |_| Ok(Some(()))) {
+                let message =
+                    format!("{}/{bucket} is a MinIO drive; name the drives instead of their parent", drive.name);
+                return Err(Error::Unavailable(message));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
+    /// The names are sorted.
+    pub fn buckets(&self) -> Result<Vec<String>> {
+        self.buckets_among(|root| {
+            let mut names = Vec::new();
+            root.list(|name, file_type| {
+                if file_type == FileType::Directory && names.len() <= BUCKETS_MAX {
+                    names.extend(
+                        str::from_utf8(name).ok().filter(|it| check_bucket_name(it).is_ok()).map(str::to_owned),
+                    );
+                }
+            })?;
+            if names.len() > BUCKETS_MAX { Err(std::io::Error::other("it has too many buckets")) } else { Ok(names) }
+        })
+    }
+
+    pub fn check_bucket(&self, bucket: &str) -> Result<()> {
+        check_bucket_name(bucket)?;
+        let found = self.buckets_among(|root| Ok(Vec::from_iter(root.child(bucket)?.map(|_| bucket.to_owned()))))?;
+        if found.is_empty() { Err(Error::NoSuchBucket(bucket.to_owned())) } else { Ok(()) }
+    }
+
+    /// A bucket counts as deleted if every set has a majority of drives that are known to lack it.
+    fn buckets_among(&self, list: impl Fn(&Directory) -> std::io::Result<Vec<String>>) -> Result<Vec<String>> {
+        let mut buckets = BTreeSet::new();
+        for set in &self.sets {
+            let lookups = set.look_up(|drive| drive.look_up_in_root(&list))?;
+            let unknown = lookups.iter().filter(|it| it.found().is_none()).count();
+            let mut copies = BTreeMap::new();
+            for name in lookups.iter().filter_map(Lookup::found).flatten() {
+                *copies.entry(name).or_insert(unknown) += 1;
+            }
+            copies.retain(|_, count| *count >= set.quorum());
+            buckets.extend(copies.into_keys().cloned());
+        }
+        Ok(Vec::from_iter(buckets))
+    }
+
+    /// A drive without the bucket counts as offline, so a bucket that does not exist first appears as a lost quorum.
+    pub(crate) fn explain(&self, bucket: &str, error: Error) -> Error {
+        let may_be_absent = matches!(error, Error::Unavailable(_)) && bucket != SYSTEM_DIRECTORY;
+        if may_be_absent { self.check_bucket(bucket).err().unwrap_or(error) } else { error }
+    }
+
+    /// A key that does not exist, or cannot exist, has no versions.
+    pub fn key(&self, bucket: &str, key: &str) -> Result<Key> {
+        check_bucket_name(bucket)?;
+        self.find(bucket, key).map_err(|error| self.explain(bucket, error))
+    }
+
+    /// Also accepts `.minio.sys` as the bucket.
+    pub(crate) fn find(&self, bucket: &str, key: &str) -> Result<Key> {
+        match self.layout.kind {
+            _ if !self.can_exist(key) => Ok(Key::default()),
+            Kind::Erasure => ErasureKey::read(&self.sets, bucket, key)?.resolve(&self.secrets),
+            Kind::Filesystem | Kind::Plain => file_key::read(&self.sets[0].drives[0], bucket, key, &self.secrets),
+        }
+    }
+
+    /// Whether the key has a path of its own.
+    pub(crate) fn can_exist(&self, key: &str) -> bool {
+        key.len() <= KEY_BYTES_MAX
+            && key.strip_suffix('/').unwrap_or(key).split('/').all(|name| is_name(name) && !self.is_hidden(name))
+            && !(self.layout.kind == Kind::Erasure && key.ends_with(FOLDER_SUFFIX))
+    }
+
+    /// A plain tree may contain a drive at any depth, and with it a server's secrets. Some filesystems ignore case.
+    pub(crate) fn is_hidden(&self, name: &str) -> bool {
+        self.layout.kind == Kind::Plain
+            && [CAIRN_DIRECTORY, SYSTEM_DIRECTORY].iter().any(|it| it.eq_ignore_ascii_case(name))
+    }
+
+    /// The content of one of MinIO's own objects.
+    pub(crate) fn system_object(&self, key: &str) -> Result<Option<Vec<u8>>> {
+        let read = || {
+            let found = self.find(SYSTEM_DIRECTORY, key)?;
+            let Some(version) = found.versions.first().filter(|it| !it.is_delete_marker) else { return Ok(None) };
+            if version.size > SYSTEM_OBJECT_BYTES_MAX {
+                return Err(unreadable(format_args!("it is longer than the limit of {SYSTEM_OBJECT_BYTES_MAX} bytes")));
+            }
+            let mut content = Vec::new();
+            for block in Reader::new(version, 0..version.size)? {
+                content.extend_from_slice(&block?);
+            }
+            Ok(Some(content))
+        };
+        read().map_err(|error| error.about(format_args!("{SYSTEM_DIRECTORY}/{key}")))
+    }
+}
