@@ -1,8 +1,9 @@
 //! Drives and erasure sets. A lookup distinguishes a file that does not exist from a drive that cannot show whether it does.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::directory::Directory;
 use crate::error::{Error, Result};
@@ -12,7 +13,7 @@ const FORMAT_PATH: &str = ".minio.sys/format.json";
 /// Exists while MinIO fills a replaced drive.
 const HEALING_PATH: &str = ".minio.sys/buckets/.healing.bin";
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Drive {
     /// Its path, or its position in the set if it is missing.
     pub name: String,
@@ -22,6 +23,8 @@ pub(crate) struct Drive {
     pub root: Option<Directory>,
     /// False for a plain tree.
     pub is_formatted: bool,
+    /// The buckets that only other sets had when the source was opened. A pool that is added does not get the existing ones at once.
+    pub uncreated_buckets: OnceLock<Arc<BTreeSet<String>>>,
 }
 
 /// Includes the missing drives. Filesystem mode and a plain tree have one set of one drive.
@@ -34,17 +37,13 @@ pub(crate) struct Set {
 pub(crate) enum Lookup<T> {
     Found(T),
     Absent,
-    /// The drive is missing, emptied or incomplete, or lacks the bucket.
+    /// The drive is missing, emptied or incomplete, or has lost the bucket.
     Offline,
     /// The reason names the file.
     Damaged(String),
 }
 
 impl Drive {
-    pub fn missing(name: String) -> Self {
-        Self { name, path: PathBuf::new(), id: None, root: None, is_formatted: true }
-    }
-
     /// Calls `find` in a directory of a bucket. The only error is [`Error::Unavailable`].
     pub fn look_up<T>(
         &self,
@@ -54,8 +53,12 @@ impl Drive {
     ) -> Result<Lookup<T>> {
         let Some(root) = &self.root else { return Ok(Lookup::Offline) };
         let attempt = || {
-            let Some(bucket) = root.child(bucket)? else { return Ok(Lookup::Offline) };
-            Ok(match bucket.descend(path)?.as_ref().map(find).transpose()?.flatten() {
+            let directory = match root.child(bucket)? {
+                Some(bucket) => bucket.descend(path)?,
+                None if self.uncreated_buckets.get().is_some_and(|buckets| buckets.contains(bucket)) => None,
+                None => return Ok(Lookup::Offline),
+            };
+            Ok(match directory.as_ref().map(find).transpose()?.flatten() {
                 Some(found) => Lookup::Found(found),
                 None if self.is_complete(root)? => Lookup::Absent,
                 None => Lookup::Offline,

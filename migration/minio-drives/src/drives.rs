@@ -1,8 +1,9 @@
 //! An opened source: its buckets, and the lookup of keys.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::PathBuf;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use rustix::fs::FileType;
 
@@ -44,6 +45,28 @@ pub(crate) fn parse_pools(content: &[u8]) -> Option<Vec<&str>> {
     pools.items()?.map(|pool| pool.fields(["cl"])?[0].text()).collect()
 }
 
+fn list_buckets(root: &Directory) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    root.list(|name, file_type| {
+        if file_type == FileType::Directory && names.len() <= BUCKETS_MAX {
+            names.extend(str::from_utf8(name).ok().filter(|it| check_bucket_name(it).is_ok()).map(str::to_owned));
+        }
+    })?;
+    if names.len() > BUCKETS_MAX { Err(io::Error::other("it has too many buckets")) } else { Ok(names) }
+}
+
+/// Omits a bucket that a majority of the drives is known to lack, which is what remains of a deletion.
+fn buckets_of_set(set: &Set, list: impl Fn(&Directory) -> io::Result<Vec<String>>) -> Result<BTreeSet<String>> {
+    let lookups = set.look_up(|drive| drive.look_up_in_root(&list))?;
+    let unknown = lookups.iter().filter(|it| it.found().is_none()).count();
+    let mut copies = BTreeMap::new();
+    for name in lookups.iter().filter_map(Lookup::found).flatten() {
+        *copies.entry(name).or_insert(unknown) += 1;
+    }
+    copies.retain(|_, count| *count >= set.quorum());
+    Ok(copies.into_keys().cloned().collect())
+}
+
 impl Drives {
     /// Takes the paths in any order. Absent and empty ones count as missing drives. A single directory without `.minio.sys` is a
     /// plain tree, whose subdirectories are the buckets.
@@ -56,6 +79,9 @@ impl Drives {
                 // MinIO cannot add a pool to a single drive.
                 _ if drives.layout.drives == 1 => {}
                 _ => drives.check_pools(paths.len())?,
+            }
+            if drives.layout.pools > 1 {
+                drives.record_uncreated_buckets()?;
             }
             Ok(drives)
         });
@@ -85,6 +111,17 @@ impl Drives {
         Ok(())
     }
 
+    fn record_uncreated_buckets(&self) -> Result<()> {
+        let all = BTreeSet::from_iter(self.buckets()?);
+        for set in &self.sets {
+            let uncreated = Arc::new(&all - &buckets_of_set(set, list_buckets)?);
+            for drive in &set.drives {
+                drive.uncreated_buckets.get_or_init(|| uncreated.clone());
+            }
+        }
+        Ok(())
+    }
+
     /// The parent directory of MinIO's drives would otherwise be copied as a tree of shards.
     fn check_no_nested_drives(&self) -> Result<()> {
         let drive = &self.sets[0].drives[0];
@@ -105,17 +142,7 @@ impl Drives {
 
     /// The names are sorted.
     pub fn buckets(&self) -> Result<Vec<String>> {
-        self.buckets_among(|root| {
-            let mut names = Vec::new();
-            root.list(|name, file_type| {
-                if file_type == FileType::Directory && names.len() <= BUCKETS_MAX {
-                    names.extend(
-                        str::from_utf8(name).ok().filter(|it| check_bucket_name(it).is_ok()).map(str::to_owned),
-                    );
-                }
-            })?;
-            if names.len() > BUCKETS_MAX { Err(std::io::Error::other("it has too many buckets")) } else { Ok(names) }
-        })
+        self.buckets_among(list_buckets)
     }
 
     pub fn check_bucket(&self, bucket: &str) -> Result<()> {
@@ -124,18 +151,10 @@ impl Drives {
         if found.is_empty() { Err(Error::NoSuchBucket(bucket.to_owned())) } else { Ok(()) }
     }
 
-    /// A bucket counts as deleted if every set has a majority of drives that are known to lack it.
-    fn buckets_among(&self, list: impl Fn(&Directory) -> std::io::Result<Vec<String>>) -> Result<Vec<String>> {
+    fn buckets_among(&self, list: impl Fn(&Directory) -> io::Result<Vec<String>>) -> Result<Vec<String>> {
         let mut buckets = BTreeSet::new();
         for set in &self.sets {
-            let lookups = set.look_up(|drive| drive.look_up_in_root(&list))?;
-            let unknown = lookups.iter().filter(|it| it.found().is_none()).count();
-            let mut copies = BTreeMap::new();
-            for name in lookups.iter().filter_map(Lookup::found).flatten() {
-                *copies.entry(name).or_insert(unknown) += 1;
-            }
-            copies.retain(|_, count| *count >= set.quorum());
-            buckets.extend(copies.into_keys().cloned());
+            buckets.extend(buckets_of_set(set, &list)?);
         }
         Ok(Vec::from_iter(buckets))
     }

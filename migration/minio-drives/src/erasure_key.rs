@@ -12,7 +12,7 @@ use crate::error::{Result, unreadable};
 use crate::quorum::{self, Copies};
 use crate::shards::{Shard, Shards};
 use crate::version::Location;
-use crate::xl_meta::{self, Content, Record};
+use crate::xl_meta::{self, Content, Geometry, Record};
 use crate::{Fingerprint, Key, Secrets, Version};
 
 pub(crate) const META_FILE: &str = "xl.meta";
@@ -115,13 +115,7 @@ impl<'a> ErasureKey<'a> {
             Content::DeleteMarker => Version { is_delete_marker: true, ..Version::default() },
             Content::Legacy => Version { unreadable: Some(LEGACY.into()), ..Version::default() },
             Content::Object { directory, geometry, parts } => {
-                let mut shards = Vec::from_iter(copies.0.iter().map(|(position, copy)| Shard {
-                    index: copy.shard,
-                    drive: set.drives[*position].clone(),
-                    inline: copy.inline.clone(),
-                    is_marked_inline: copy.metadata.internal("inline-data").is_some(),
-                }));
-                shards.sort_by_key(|shard| shard.index);
+                let shards = shards(set, copies, geometry);
                 let path = format!("{}/{}", self.path, directory.text());
                 let shards = Shards { bucket: self.bucket.to_owned(), path, geometry: *geometry, shards };
                 let location = Some(Location::Shards(shards.into()));
@@ -130,4 +124,24 @@ impl<'a> ErasureKey<'a> {
         };
         Version { id: record.id.version_id(), modified_ms: record.modified_ns.max(0) as u64 / 1_000_000, ..version }
     }
+}
+
+/// The position of a drive determines its shard. A shard's checksum does not cover its index, so files that were copied from
+/// another drive would yield wrong bytes. They are recognized by an `EcIndex` that a copy onto itself does not explain.
+fn shards(set: &Set, copies: &Copies<'_>, geometry: &Geometry) -> Vec<Shard> {
+    let expected = |position: usize| usize::from(geometry.distribution[position]);
+    let consistent = copies.0.iter().filter(|(position, copy)| copy.index == expected(*position)).count();
+    let usable = copies.0.iter().filter(|(position, copy)| {
+        copy.index == expected(*position) || consistent < geometry.data && copy.index == position + 1
+    });
+    let mut shards = Vec::from_iter(usable.filter_map(|(position, copy)| {
+        Some(Shard {
+            index: expected(*position).checked_sub(1)?,
+            drive: set.drives[*position].clone(),
+            inline: copy.inline.clone(),
+            is_marked_inline: copy.metadata.internal("inline-data").is_some(),
+        })
+    }));
+    shards.sort_by_key(|shard| shard.index);
+    shards
 }

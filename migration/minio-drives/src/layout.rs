@@ -106,7 +106,8 @@ fn open_drive(path: &Path, may_be_plain: bool) -> io::Result<(Drive, Format)> {
     };
     let name = path.display().to_string();
     let is_formatted = format.kind != Kind::Plain;
-    Ok((Drive { name, path: path.to_owned(), id: format.drive.clone(), root: Some(root), is_formatted }, format))
+    let id = format.drive.clone();
+    Ok((Drive { name, path: path.to_owned(), id, root: Some(root), is_formatted, ..Drive::default() }, format))
 }
 
 /// `unusable` receives the paths that hold no drive, each with the reason.
@@ -146,7 +147,7 @@ pub(crate) fn arrange(paths: &[PathBuf], unusable: &mut Vec<String>) -> Result<(
             by_id.remove(&Some(id.clone())).unwrap_or_else(|| {
                 let name = format!("drive {position} of set {set} ({})", id.escape_debug());
                 layout.missing.push(name.clone());
-                Arc::new(Drive::missing(name))
+                Arc::new(Drive { name, ..Drive::default() })
             })
         });
         sets.push(Set { drives: drives.collect() });

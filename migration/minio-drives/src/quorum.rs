@@ -84,7 +84,12 @@ mod tests {
     fn served(data: usize, drives: &str) -> Option<String> {
         let object = Content::Object {
             directory: Id::default(),
-            geometry: Geometry { data, parity: drives.split(' ').count() - data, block_bytes: 1 },
+            geometry: Geometry {
+                data,
+                parity: drives.split(' ').count() - data,
+                block_bytes: 1,
+                distribution: [0; 16],
+            },
             parts: vec![StoredPart { number: 1, size: 1, original_size: None }],
         };
         let record = |name: u8| Record {

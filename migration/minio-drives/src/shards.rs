@@ -107,7 +107,7 @@ impl OpenShard {
 impl PartReader {
     /// Data shards are read into their places in the result, so an intact block is not copied.
     fn block(&mut self, number: u64) -> Result<Bytes> {
-        let Geometry { data, parity, block_bytes } = self.location.geometry;
+        let Geometry { data, parity, block_bytes, .. } = self.location.geometry;
         let length = (self.part.size - number * block_bytes).min(block_bytes) as usize;
         let shard_bytes = length.div_ceil(data);
         let offset = number * (HASH_BYTES as u64 + block_bytes.div_ceil(data as u64));
@@ -117,8 +117,8 @@ impl PartReader {
         let mut intact = 0;
         let mut problems = String::new();
         for (shard, opened) in self.location.shards.iter().zip(&mut self.opened) {
-            if intact == data || is_intact[shard.index] {
-                continue;
+            if intact == data {
+                break;
             }
             let buffer = if shard.index < data {
                 &mut block[shard.index * shard_bytes..][..shard_bytes]

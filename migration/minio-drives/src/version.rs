@@ -187,12 +187,13 @@ impl Version {
 
     fn has_md5_etag(&self, metadata: &Metadata) -> bool {
         let Some((digest, suffix)) = self.etag.split_at_checked(32) else { return false };
-        digest.bytes().all(|byte| byte.is_ascii_hexdigit())
+        // In some releases, a compressed object that is copied onto itself gets an ETag that is not the MD5 of its plaintext.
+        !self.is_compressed
+            && digest.bytes().all(|byte| byte.is_ascii_hexdigit())
             && match suffix {
                 "" => self.parts.len() <= 1,
-                // With `--no-compat`, a PUT gets a random ETag of this form. Unlike a multipart upload, it records its size only
-                // if it is compressed.
-                "-1" => self.parts.len() == 1 && !self.is_compressed && metadata.internal("actual-size").is_some(),
+                // With `--no-compat`, a PUT gets a random ETag of this form. Unlike a multipart upload, it records no size.
+                "-1" => self.parts.len() == 1 && metadata.internal("actual-size").is_some(),
                 _ => suffix == format!("-{}", self.parts.len()),
             }
     }

@@ -37,6 +37,8 @@ pub(crate) struct Geometry {
     pub data: usize,
     pub parity: usize,
     pub block_bytes: u64,
+    /// The shard of each drive of the set, from 1. The rest is zero.
+    pub distribution: [u8; SET_DRIVES_MAX],
 }
 
 /// What all drives of a version must agree on.
@@ -60,8 +62,8 @@ pub(crate) struct Record {
     pub modified_ns: i64,
     pub content: Content,
     pub metadata: Metadata,
-    /// From 0. In an object, it is less than the number of shards.
-    pub shard: usize,
+    /// `EcIndex`, from 1. A copy of an object onto itself overwrites it with the position of the drive.
+    pub index: usize,
     pub inline: Option<Bytes>,
 }
 
@@ -180,12 +182,24 @@ fn common_fields(version: Value<'_>) -> Option<Record> {
     Some(Record { id: Id::parse(id)?, modified_ns: modified.integer()?, metadata, ..Record::default() })
 }
 
-fn object_record(object: Value<'_>) -> Option<Record> {
-    let [directory, data, parity, block, index] = object.fields(["DDir", "EcM", "EcN", "EcBSize", "EcIndex"])?;
-    let geometry = Geometry { data: data.integer()?, parity: parity.integer()?, block_bytes: block.integer()? };
-    let shards = geometry.data.checked_add(geometry.parity).filter(|shards| *shards <= SET_DRIVES_MAX)?;
-    let shard = index.integer::<usize>()?.checked_sub(1).filter(|shard| *shard < shards)?;
+fn geometry(object: Value<'_>) -> Option<Geometry> {
+    let [data, parity, block, order] = object.fields(["EcM", "EcN", "EcBSize", "EcDist"])?;
+    let mut distribution = [0; SET_DRIVES_MAX];
+    for (position, shard) in order.items()?.enumerate() {
+        *distribution.get_mut(position)? = shard.integer()?;
+    }
+    let geometry =
+        Geometry { data: data.integer()?, parity: parity.integer()?, block_bytes: block.integer()?, distribution };
+    let (used, rest) = distribution.split_at_checked(geometry.data.checked_add(geometry.parity)?)?;
+    let is_valid = geometry.data >= geometry.parity.max(1)
+        && (1..=BLOCK_BYTES_MAX).contains(&geometry.block_bytes)
+        && (1..=used.len() as u8).all(|shard| used.contains(&shard))
+        && rest.iter().all(|shard| *shard == 0);
+    is_valid.then_some(geometry)
+}
 
+fn object_record(object: Value<'_>) -> Option<Record> {
+    let [directory, index] = object.fields(["DDir", "EcIndex"])?;
     let [size, numbers, sizes, original_sizes] = object.fields(["Size", "PartNums", "PartSizes", "PartASizes"])?;
     let mut sizes = sizes.items()?;
     let mut original_sizes = original_sizes.items()?;
@@ -194,9 +208,7 @@ fn object_record(object: Value<'_>) -> Option<Record> {
         Some(StoredPart { number: number.integer()?, size: sizes.next()?.integer()?, original_size })
     });
     let parts = parts.collect::<Option<Vec<_>>>()?;
-    let is_valid = geometry.data >= geometry.parity
-        && (1..=BLOCK_BYTES_MAX).contains(&geometry.block_bytes)
-        && StoredPart::add_up_to(&parts, size.integer()?);
-    let content = Content::Object { directory: Id::parse(directory)?, geometry, parts };
-    is_valid.then_some(Record { content, shard, ..common_fields(object)? })
+    let is_valid = StoredPart::add_up_to(&parts, size.integer()?);
+    let content = Content::Object { directory: Id::parse(directory)?, geometry: geometry(object)?, parts };
+    is_valid.then_some(Record { content, index: index.integer()?, ..common_fields(object)? })
 }
