@@ -9,6 +9,7 @@
 //! - `copies`: the open location together with its rows; `listing` compares the two, and `verify` reads the packs
 //! - `transfer`: moves extents from stripes into packs, and back
 //! - `uploader`, `healer`, `maintenance`, `lock`: the jobs of the repair leader
+//! - `relocation`: reads the packs at a new location before the backup moves there
 //! - `adoption`: lets restored rows use the packs that were written after them
 
 mod adoption;
@@ -17,6 +18,7 @@ mod healer;
 mod listing;
 mod lock;
 mod maintenance;
+mod relocation;
 mod transfer;
 mod uploader;
 mod verify;
@@ -28,6 +30,7 @@ pub use cairn_backup::BackupError;
 use cairn_jobs::{Runner, catalog};
 pub use copies::Copies;
 pub use listing::missing_packs;
+pub use relocation::RelocationCheck;
 pub use transfer::{Offsite, OffsiteConfig};
 pub use verify::{PARTS_PER_MILLION_ALL, PackVerification};
 

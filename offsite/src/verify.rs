@@ -17,7 +17,7 @@ use crate::copies::{Copies, horizon, is_needed, unless_damaged};
 /// The sample that includes every pack.
 pub const PARTS_PER_MILLION_ALL: u64 = 1_000_000;
 
-const PACKS_IN_FLIGHT: usize = 4;
+pub(crate) const PACKS_IN_FLIGHT: usize = 4;
 const PROBLEMS_MAX: usize = 100;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

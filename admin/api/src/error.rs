@@ -32,6 +32,8 @@ pub enum ErrorCode {
     MethodNotAllowed,
     /// 409: the operation is unsafe in the current state, or conflicts with a concurrent change.
     Conflict,
+    /// 409: a long check is not complete, and nothing was changed. Repeat the request to continue it.
+    StillChecking,
     /// 410: the moment is older than the bucket's history. The message names the oldest readable one.
     HistoryExpired,
     /// 503: the request cannot be served now. Retry, or try another node. A change may still have taken effect.
@@ -54,7 +56,7 @@ impl ErrorCode {
             Self::AccessDenied => StatusCode::FORBIDDEN,
             Self::NotFound | Self::UnknownRoute => StatusCode::NOT_FOUND,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
-            Self::Conflict => StatusCode::CONFLICT,
+            Self::Conflict | Self::StillChecking => StatusCode::CONFLICT,
             Self::HistoryExpired => StatusCode::GONE,
             Self::Unavailable | Self::NoQuorum | Self::Restarting => StatusCode::SERVICE_UNAVAILABLE,
             Self::InsufficientStorage => StatusCode::INSUFFICIENT_STORAGE,

@@ -122,6 +122,7 @@ impl From<Rejection> for ObjectError {
             Rejection::IsDeleteMarker
             | Rejection::Locked
             | Rejection::ObjectLockNotEnabled
+            | Rejection::RemoteDataNotLocked
             | Rejection::VersioningRequired
             | Rejection::QuotaExceeded { .. }
             | Rejection::EntityQuotaExceeded { .. }

@@ -260,6 +260,10 @@ fn rejection_error(rejection: &Rejection) -> S3Error {
         Rejection::IsDeleteMarker => s3_error!(MethodNotAllowed),
         Rejection::Locked => s3_error!(AccessDenied, "Access Denied because object protected by object lock."),
         Rejection::ObjectLockNotEnabled => missing_lock_configuration(),
+        Rejection::RemoteDataNotLocked => s3_error!(
+            InvalidBucketState,
+            "The bucket has used a remote storage class, so Object Lock requires that an administrator first locks the external backup."
+        ),
         Rejection::VersioningRequired => s3_error!(
             InvalidBucketState,
             "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration"

@@ -66,7 +66,7 @@ impl Transition {
             drop(view);
             round.has_moves |= !batch.is_empty();
             for extents in batch.chunks(2 * BATCH_EXTENTS) {
-                if let Some(reason) = self.offsite.offload(cx, extents).await? {
+                if let Some(reason) = self.offsite.offload(cx, policy.bucket, extents).await? {
                     return Err(Interruption::Waiting(reason));
                 }
             }

@@ -102,6 +102,7 @@ fn buckets_are_found_and_listed_by_name() {
             quota: None,
             access_changed: None,
             rate_limit: None,
+            has_offloaded: None,
             filling: None,
             migration: None,
         };

@@ -11,6 +11,7 @@ use cairn_admin_api::format::backup::name;
 use cairn_backup::{BackupError, DataPoint, Repository};
 use cairn_core::{Clock, Entropy};
 use cairn_jobs::Jobs;
+use cairn_offsite::RelocationCheck;
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, LogPoint};
@@ -31,6 +32,7 @@ pub(super) struct BackupService {
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     verifications: verify::Verifications,
+    relocation: tokio::sync::Mutex<RelocationCheck>,
 }
 
 impl BackupService {
@@ -43,6 +45,7 @@ impl BackupService {
             clock: deps.clock.clone(),
             entropy: deps.entropy.clone(),
             verifications: verify::Verifications::default(),
+            relocation: tokio::sync::Mutex::default(),
         }
     }
 
@@ -72,8 +75,11 @@ impl BackupService {
         if totals.live_bytes == 0 {
             return Ok(None);
         }
-        let margin = self.status.cluster().await?.verdict().data.drives;
-        Ok((margin < Some(0)).then_some("it may have the only copy of some data: wait until `cairn status` shows that the drives have it all, and see `cairn unreadable`"))
+        Ok(self.drives_may_lack_data().await?.then_some("it may have the only copy of some data: wait until `cairn status` shows that the drives have it all, and see `cairn unreadable`"))
+    }
+
+    async fn drives_may_lack_data(&self) -> Result<bool> {
+        Ok(self.status.cluster().await?.verdict().data.drives < Some(0))
     }
 
     async fn change(&self, change: BackupChange) -> Result<Empty> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use cairn_backup::{BackupError, EncodedPack, PACK_EXTENTS_MAX, current_timeline};
 use cairn_core::units::MIB;
-use cairn_core::{Buffers, ExtentId, StripeId};
+use cairn_core::{BucketId, Buffers, ExtentId, StripeId};
 use cairn_erasure::ReadTocError;
 use cairn_jobs::Context;
 use cairn_placement::placement_of;
@@ -191,14 +191,19 @@ impl Offsite {
     }
 
     /// Makes extents remote, apart from those that are shared or cannot be read. Returns why that is not possible now.
-    pub async fn offload(&self, cx: &Context, ids: &[ExtentId]) -> Result<Option<&'static str>, BackupError> {
+    pub async fn offload(
+        &self,
+        cx: &Context,
+        bucket: BucketId,
+        ids: &[ExtentId],
+    ) -> Result<Option<&'static str>, BackupError> {
         let work = async {
             let written = self.client().last_change();
             loop {
                 match self.open()?.filter(Copies::is_being_written) {
                     None => return Ok(Some(NO_LOCATION)),
                     Some(copies) if copies.has_shipped(written) => {
-                        return self.offload_to(&copies, ids).await.map(|()| None);
+                        return self.offload_to(&copies, bucket, ids).await.map(|()| None);
                     }
                     Some(_) => self.poll().await,
                 }
@@ -207,7 +212,7 @@ impl Offsite {
         Ok(while_allowed(cx, work).await?.unwrap_or(Some(INTERRUPTED)))
     }
 
-    async fn offload_to(&self, copies: &Copies, ids: &[ExtentId]) -> Result<(), BackupError> {
+    async fn offload_to(&self, copies: &Copies, bucket: BucketId, ids: &[ExtentId]) -> Result<(), BackupError> {
         let mut uncopied = Vec::new();
         let view = copies.view().await?;
         for id in ids {
@@ -228,8 +233,9 @@ impl Offsite {
                 read_packed(copies, &file, &toc.entries).await?.into_iter().map(|(entry, _)| entry.extent).collect();
             // Otherwise the pack is now lost, and the next attempt uploads the extents again.
             if intact.len() == wanted.len() {
-                let changes =
-                    intact.chunks(PACK_CHANGE_EXTENTS_MAX).map(|ids| PackChange::Offload(file.id, ids.to_vec()));
+                let changes = intact
+                    .chunks(PACK_CHANGE_EXTENTS_MAX)
+                    .map(|ids| PackChange::Offload(file.id, ids.to_vec(), bucket));
                 copies.commit(changes.collect()).await?;
             }
         }

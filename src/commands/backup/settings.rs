@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use cairn_admin_api::api::backup::{BackupRequest, BackupTarget, EnableExternalRequest};
+use cairn_admin_api::client::ClientError;
 use cairn_admin_api::format::{backup, bytes, duration};
-use cairn_admin_api::{Empty, endpoints};
+use cairn_admin_api::{Empty, ErrorCode, endpoints};
 use cairn_backup::BackupKey;
 use cairn_backup::store::Location;
 use cairn_core::Entropy as _;
@@ -111,7 +112,14 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
         bytes_per_second: rate,
         lock_seconds: lock.map(|lock| lock.as_secs()),
     };
-    let enabled = client.call(endpoints::ENABLE_EXTERNAL_BACKUP, &request).await?;
+    let mut progress = output::Progress::new();
+    let enabled = loop {
+        match client.call(endpoints::ENABLE_EXTERNAL_BACKUP, &request).await {
+            Err(ClientError::Api(error)) if error.code == ErrorCode::StillChecking => progress.message(&error.message),
+            result => break result?,
+        }
+    };
+    drop(progress);
     if enabled.read_only {
         text.line(format!(
             "the server now reads {} with these settings. It does not write there: see `cairn backup status`",

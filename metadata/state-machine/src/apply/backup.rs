@@ -24,6 +24,10 @@ pub(crate) fn change(
         BackupChange::SetExternal(destination) => {
             configure(rows, context, BackupTarget::External, destination.is_some(), destination.as_ref())?;
         }
+        BackupChange::ReplaceExternal(destination, checked) => {
+            pack::require_no_offload_after(rows, *checked)?;
+            configure(rows, context, BackupTarget::External, true, Some(destination))?;
+        }
         BackupChange::Report { target, configured, progress } => report(rows, context, *target, *configured, progress)?,
         BackupChange::PutFile(name, new) => {
             remove_file(rows, context, name)?;

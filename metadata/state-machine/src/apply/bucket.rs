@@ -12,7 +12,7 @@ use cairn_core::{BucketId, BucketName};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{config, consumer, history, migration, quota};
+use crate::apply::{config, consumer, history, migration, pack, quota};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use crate::rows::acl::Acl;
@@ -47,6 +47,7 @@ pub(crate) fn create(
         quota: None,
         access_changed: None,
         rate_limit: None,
+        has_offloaded: None,
         filling: None,
         migration: None,
     };
@@ -199,6 +200,9 @@ pub(crate) fn lock(rows: &mut Transaction<'_>, id: BucketId, lock: BucketLock) -
     let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
     if row.versioning != Versioning::Enabled {
         return Err(Rejection::VersioningRequired.into());
+    }
+    if row.lock.is_none() && row.has_offloaded.is_some() {
+        pack::require_locked_remote_data(rows)?;
     }
     rows.put(&id, BucketRow { lock: Some(lock), ..(*row).clone() })?;
     Ok(Outcome::Done)

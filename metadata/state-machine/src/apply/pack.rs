@@ -15,7 +15,8 @@ use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{PACK_CHANGE_EXTENTS_MAX, PackChange};
 use crate::outcome::Rejection;
-use crate::rows::backup::{BackupDestination, BackupRow, LogPoint};
+use crate::rows::backup::{BackupDestination, BackupRow, BackupTarget, LogPoint};
+use crate::rows::bucket::BucketRow;
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::pack::{CopyLedgerRow, CopyQueueRow, Cut, ExtentCopy, PackFile, PackPosition, PackRow, PackTotals};
 
@@ -55,8 +56,12 @@ pub(crate) fn change(
         PackChange::Copy { pack, extents, was_read_back } => {
             return copy(rows, context, *pack, bounded(extents)?, *was_read_back);
         }
-        PackChange::Offload(pack, extents) => {
-            require(!backup.progress.is_displaced())?;
+        PackChange::Offload(pack, extents, id) => {
+            let bucket = rows.get::<BucketRow>(id)?.ok_or(Rejection::Conflict)?;
+            require(!backup.progress.is_displaced() && (bucket.lock.is_none() || backup.is_locked()))?;
+            if bucket.has_offloaded.is_none() {
+                rows.put(id, BucketRow { has_offloaded: Some(true), ..(*bucket).clone() })?;
+            }
             return offload(rows, context, *pack, bounded(extents)?);
         }
         PackChange::SetLost(pack, is_lost) => return set_lost(rows, context, *pack, *is_lost),
@@ -89,6 +94,21 @@ pub(crate) fn configure(
         ledger.behind_since = is_enabled.then_some(context.time);
     }
     if ledger == before { Ok(()) } else { put_ledger(rows, ledger) }
+}
+
+/// Rejects a check of a location that did not see all the packs with remote data.
+pub(crate) fn require_no_offload_after(rows: &mut Transaction<'_>, checked: LogIndex) -> Result<(), Stop> {
+    require(ledger(rows)?.last_offload <= Some(checked))
+}
+
+/// Object Lock would not protect data whose only copy can be deleted at the location.
+pub(crate) fn require_locked_remote_data(rows: &mut Transaction<'_>) -> Result<(), Stop> {
+    let is_locked = rows.get::<BackupRow>(&BackupTarget::External)?.is_some_and(|backup| backup.is_locked());
+    if is_locked || ledger(rows)?.totals.remote_bytes == 0 {
+        Ok(())
+    } else {
+        Err(Rejection::RemoteDataNotLocked.into())
+    }
 }
 
 /// Queues an extent that enters a stripe, if data is backed up. The caller stores the result in its row.
@@ -293,7 +313,11 @@ fn change_pack(
     let mut pack = *rows.require::<PackRow>(&id)?;
     let mut ledger = ledger(rows)?;
     ledger.totals.decrease(PackTotals::of(&pack))?;
+    let remote_bytes = pack.remote_bytes;
     change(&mut pack)?;
+    if pack.remote_bytes > remote_bytes {
+        ledger.last_offload = Some(context.index);
+    }
     pack.dead_since = (pack.live_bytes == 0).then_some(context.index);
     ledger.totals.increase(PackTotals::of(&pack))?;
     rows.put(&id, pack)?;

@@ -57,6 +57,9 @@ pub enum BackupChange {
         #[n(1)]
         change: PackChange,
     },
+    /// Like `SetExternal`, but rejected if data has become remote after the index at which the new settings were checked.
+    #[n(8)]
+    ReplaceExternal(#[n(0)] BackupDestination, #[n(1)] LogIndex),
 }
 
 /// Starts a new generation. It is applied offline, to metadata that was rebuilt from a backup or another node.
@@ -82,6 +85,7 @@ impl BackupChange {
             | Self::PutFile(..)
             | Self::RemoveFile(_) => 1,
             Self::SetExternal(_)
+            | Self::ReplaceExternal(..)
             | Self::Pack { .. }
             | Self::Report { .. }
             | Self::Claim { .. }
@@ -96,6 +100,7 @@ impl BackupChange {
             Self::SetExternal(destination) => {
                 ("SetExternalBackup", format!("url={}", destination.as_ref().map_or("none", |to| &to.url)))
             }
+            Self::ReplaceExternal(destination, _) => ("SetExternalBackup", format!("url={}", destination.url)),
             Self::Report { target, progress, .. } => {
                 let (last, hold) = (index(progress.last.map(|last| last.index)), index(progress.hold));
                 ("ReportBackup", format!("target={} last={last} hold={hold}", target.name()))

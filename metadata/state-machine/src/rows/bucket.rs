@@ -149,6 +149,9 @@ pub struct BucketRow {
     /// The id of the migration that may import versions into the bucket.
     #[n(10)]
     pub migration: Option<VersionId>,
+    /// Set once a transition has moved data of the bucket to a remote storage class.
+    #[n(12)]
+    pub has_offloaded: Option<bool>,
 }
 
 impl BucketRow {

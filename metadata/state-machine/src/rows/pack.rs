@@ -211,6 +211,9 @@ pub struct CopyLedgerRow {
     /// Every needed file is under Object Lock until then, by the clock of the location.
     #[n(8)]
     pub locked_until: Option<WallTime>,
+    /// When a pack last became the only copy of an extent.
+    #[n(9)]
+    pub last_offload: Option<LogIndex>,
 }
 
 impl CopyLedgerRow {
@@ -234,7 +237,7 @@ impl Row for CopyLedgerRow {
     type Key = ();
 
     fn weight(&self) -> usize {
-        224
+        240
     }
 
     cbor_row!();

@@ -87,6 +87,7 @@ pub(crate) fn consistent_rows() -> MapRows {
         quota: None,
         access_changed: None,
         rate_limit: None,
+        has_offloaded: None,
         filling: None,
         migration: None,
     };

@@ -264,6 +264,7 @@ fn every_row(on: &mut impl Examples) {
         quota: None,
         access_changed: None,
         rate_limit: None,
+        has_offloaded: None,
         filling: None,
         migration: None,
     };
@@ -363,6 +364,7 @@ fn every_row(on: &mut impl Examples) {
         quota: None,
         access_changed: None,
         rate_limit: None,
+        has_offloaded: None,
         filling: None,
         migration: None,
     };

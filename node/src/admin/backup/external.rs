@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_admin_api::Empty;
 use cairn_admin_api::api::backup::{BackupTarget, EnableExternalRequest, EnabledExternal, TakenOver};
+use cairn_admin_api::format::bytes;
+use cairn_admin_api::{ApiError, Empty, ErrorCode};
 use cairn_backup::store::{BackupStore as _, DirectoryStore, Location, S3Location, S3Store, StoreError};
 use cairn_backup::{BackupError, LABEL_NAME, Repository, pack_name, supports_claims};
 use cairn_core::LogIndex;
 use cairn_metadata::View;
-use cairn_state_machine::Row;
+use cairn_offsite::RelocationCheck;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{
     self as rows, BACKUP_SECRETS_BYTES_MAX, BackupDestination, BackupOptions, BackupRow,
@@ -22,10 +23,11 @@ use cairn_state_machine::rows::backup::{
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use futures::future::join_all;
 
 use super::super::consumer::verify_all;
-use super::super::error::{Result, conflict, invalid};
+use super::super::error::{AdminError, Result, conflict, invalid};
 use super::super::node::id_of;
 use super::super::recovery::refuse_in_drill;
 use super::super::rpc;
@@ -98,18 +100,35 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
         Location::Directory(path) => require_shared(&service, path).await?,
         Location::S3(_) => Vec::new(),
     };
-    require_packs(&service, &repository, is_same_place).await?;
-    service.change(BackupChange::SetExternal(Some(destination))).await?;
-    // Until that change, a transition could still leave its only copy at the old location.
-    if !is_same_place
-        && before.destination.is_some()
-        && let Err(error) = require_packs(&service, &repository, false).await
-    {
-        return Err(conflict(format_args!(
-            "the backup has moved, but may lack recent files. Copy packs/ from the old location again, and keep that until `cairn backup \
-             verify --all` succeeds: {error}"
-        )));
+    let mut relocation =
+        service.relocation.try_lock().map_err(|_| conflict("another request is changing the backup"))?;
+    let checked = service.nodes.client.read().await?.into_rows_only();
+    if let Some(reason) = service.sole_copy().await? {
+        require_packs(&repository, &checked, is_same_place, reason).await?;
+        if !is_same_place {
+            let reads_all = service.drives_may_lack_data().await?;
+            require_complete_check(relocation.step(&new_url, &repository, &checked, reads_all).await)?;
+        }
     }
+    let drops_lock = before.is_locked() && options.lock_seconds.is_none();
+    if supports_claims(&view)? && (!is_same_place || drops_lock) {
+        // `options` has checked the lock against the earlier view.
+        let change =
+            BackupChange::ReplaceExternal(destination, if drops_lock { view.index() } else { checked.index() });
+        match service.nodes.client.propose(vec![Operation::Backup(change)]).await?.pop() {
+            Some(Outcome::Rejected(Rejection::Conflict)) => {
+                return Err(conflict(
+                    "more data became remote during the check, so nothing was changed. Run `cairn jobs pause transition`, copy the new \
+                     files if the location changes, repeat the command, and resume the job",
+                ));
+            }
+            Some(Outcome::Rejected(rejection)) => return Err(rejection.into()),
+            _ => {}
+        }
+    } else {
+        service.change(BackupChange::SetExternal(Some(destination))).await?;
+    }
+    *relocation = RelocationCheck::default();
     let BackupOptions { copies_data: data, bytes_per_second, lock_seconds, .. } = options;
     Ok(EnabledExternal {
         read_only,
@@ -154,10 +173,8 @@ fn options(view: &View, before: BackupOptions, request: &EnableExternalRequest) 
 }
 
 /// While data is only in the backup, new settings must reach all its packs.
-async fn require_packs(service: &BackupService, repository: &Repository, is_same_place: bool) -> Result<()> {
-    let Some(reason) = service.sole_copy().await? else { return Ok(()) };
-    let view = service.nodes.client.read().await?.into_rows_only();
-    let missing = cairn_offsite::missing_packs(repository, &view).await.map_err(conflict)?;
+async fn require_packs(repository: &Repository, view: &View, is_same_place: bool, reason: &str) -> Result<()> {
+    let missing = cairn_offsite::missing_packs(repository, view).await.map_err(conflict)?;
     // Most of a lost pack may still be readable where it is.
     if let Some(missing) = missing.iter().find(|pack| !(pack.is_lost && is_same_place)) {
         return Err(conflict(format_args!(
@@ -166,6 +183,20 @@ async fn require_packs(service: &BackupService, repository: &Repository, is_same
         )));
     }
     Ok(())
+}
+
+fn require_complete_check(remaining_bytes: Result<u64, BackupError>) -> Result<()> {
+    match remaining_bytes {
+        Ok(0) => Ok(()),
+        Ok(remaining) => {
+            let message = format_args!("reading the data at the new location: {} left", bytes(remaining));
+            Err(AdminError(ApiError::new(ErrorCode::StillChecking, message)))
+        }
+        Err(error) => Err(conflict(format_args!(
+            "the new location would have the only copy of some data, but {error}. Nothing was changed. Check the present location with \
+             `cairn backup verify --all`, and copy its files again"
+        ))),
+    }
 }
 
 pub async fn take_over(service: Arc<BackupService>, _: Empty) -> Result<TakenOver> {

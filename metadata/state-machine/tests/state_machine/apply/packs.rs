@@ -4,7 +4,9 @@ use cairn_state_machine::operation::{BackupChange, PACK_CHANGE_EXTENTS_MAX, Pack
 use cairn_state_machine::rows::backup::{
     BackupDestination, BackupFailure, BackupOptions, BackupProgress, BackupRow, BackupTarget, DISPLACED, KeptPoints,
 };
+use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::lock::BucketLock;
 use cairn_state_machine::rows::pack::{CopyLedgerRow, CopyQueueRow, PackFile, PackRow};
 use cairn_state_machine::rows::session::Lease;
 use cairn_state_machine::rows::stripe::StripeLiveRow;
@@ -121,7 +123,10 @@ pub(super) fn exercise(harness: &mut Harness, action: Action, bits: u32) {
             harness.add_pack(&extents, flag);
             return;
         }
-        (Action::Offload, Some((id, pack))) => (PackChange::Offload(*id, extents), !pack.is_lost),
+        (Action::Offload, Some((id, pack))) => {
+            let Some((bucket, row)) = all::<BucketRow>(harness).pop() else { return };
+            (PackChange::Offload(*id, extents, bucket), !pack.is_lost && row.lock.is_none())
+        }
         (Action::SetLost, Some((id, pack))) => (PackChange::SetLost(*id, !pack.is_lost), true),
         (Action::Remove, Some((id, pack))) => {
             harness.make_garbage_due();
@@ -235,8 +240,10 @@ fn offload_keeps_the_local_copy_unless_it_is_safe() {
     let pack = harness.add_pack(&[extent], false);
     let is_offloaded_after = |event: &dyn Fn(&mut Harness)| {
         let mut harness = harness.clone();
-        let offload =
-            BackupChange::Pack { configured: harness.configured(), change: PackChange::Offload(pack, vec![extent]) };
+        let offload = BackupChange::Pack {
+            configured: harness.configured(),
+            change: PackChange::Offload(pack, vec![extent], bucket),
+        };
         event(&mut harness);
         harness.one(REPAIR, Operation::Backup(offload));
         harness.get::<ExtentRow>(&extent).unwrap().place == ExtentPlace::Remote
@@ -252,6 +259,27 @@ fn offload_keeps_the_local_copy_unless_it_is_safe() {
     assert!(!is_offloaded_after(&|harness| _ = backup::begin_recovery(harness, NODE)));
     assert!(!is_offloaded_after(&|harness| harness.report_external(displaced.clone())));
     assert!(!is_offloaded_after(&|harness| harness.set_copies_data(true)));
+    assert!(!is_offloaded_after(&|harness| assert_eq!(enable_object_lock(harness, bucket), Outcome::Done)));
+}
+
+fn enable_object_lock(harness: &mut Harness, id: BucketId) -> Outcome {
+    harness.one(GATEWAY, Operation::SetVersioning { id, versioning: Versioning::Enabled });
+    harness.one(GATEWAY, Operation::LockBucket { id, lock: BucketLock { default: None } })
+}
+
+#[test]
+fn remote_data_prevents_object_lock_and_outdates_a_check_of_the_location() {
+    let (mut harness, bucket, extent) = queued();
+    let pack = harness.add_pack(&[extent], false);
+    let checked = harness.index;
+    harness.change_packs([PackChange::Offload(pack, vec![extent], bucket)]);
+    assert_eq!(enable_object_lock(&mut harness, bucket), Outcome::Rejected(Rejection::RemoteDataNotLocked));
+    let mut locked = BackupRow::of(&harness.rows, BackupTarget::External).unwrap().destination.unwrap();
+    locked.options = Some(BackupOptions { lock_seconds: Some(60), ..BackupOptions::default() });
+    let replace = |checked| Operation::Backup(BackupChange::ReplaceExternal(locked.clone(), checked));
+    assert_eq!(harness.one(GATEWAY, replace(checked)), CONFLICT);
+    assert_eq!(harness.one(GATEWAY, replace(harness.index)), Outcome::Done);
+    assert_eq!(enable_object_lock(&mut harness, bucket), Outcome::Done);
 }
 
 #[test]
@@ -259,9 +287,9 @@ fn largest_change_can_drop_a_stripe_for_each_extent() {
     let (mut harness, bucket, one_more) = queued();
     let extents: Vec<_> = (0..PACK_CHANGE_EXTENTS_MAX).map(|nth| harness.put(bucket, &nth.to_string()).1).collect();
     let pack = harness.add_pack(&extents, false);
-    let too_many = PackChange::Offload(pack, [&extents[..], &[one_more]].concat());
+    let too_many = PackChange::Offload(pack, [&extents[..], &[one_more]].concat(), bucket);
     assert_eq!(harness.change_packs([too_many]), Outcome::Rejected(Rejection::TooLarge));
-    harness.change_packs([PackChange::Offload(pack, extents)]);
+    harness.change_packs([PackChange::Offload(pack, extents, bucket)]);
     assert_eq!(harness.garbage().len(), 3 * PACK_CHANGE_EXTENTS_MAX);
 }
 

@@ -145,6 +145,7 @@ pub(super) fn pack_rows(on: &mut impl Examples) {
         sweep: Some(LogIndex(12)),
         last_loss: Some(LogIndex(13)),
         behind_since: Some(POINT.time),
+        last_offload: Some(LogIndex(7)),
         locked_until: Some(WallTime(1_800_000_000_000)),
     };
     on.row("copy_ledger", &(), ledger);
@@ -179,7 +180,8 @@ pub(super) fn pack_operations() -> Vec<(&'static str, Operation)> {
         ("pack_defer", pack(PackChange::Defer(vec![extent()]))),
         ("pack_add", pack(PackChange::Add { file: pack_file(), timeline: Some(LogIndex(1)) })),
         ("pack_copy", pack(PackChange::Copy { pack: write(4), extents: vec![(extent(), 300)], was_read_back: true })),
-        ("pack_offload", pack(PackChange::Offload(write(4), vec![extent()]))),
+        ("pack_offload", pack(PackChange::Offload(write(4), vec![extent()], cairn_core::BucketId(9)))),
+        ("backup_replace", Operation::Backup(BackupChange::ReplaceExternal(destination(), LogIndex(7)))),
         ("pack_set_lost", pack(PackChange::SetLost(write(4), true))),
         ("pack_remove", pack(PackChange::Remove(write(4)))),
         ("pack_end_sweep", pack(PackChange::EndSweep(LogIndex(12)))),

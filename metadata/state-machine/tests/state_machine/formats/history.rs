@@ -115,6 +115,7 @@ pub(super) fn rows(on: &mut impl Examples) {
         quota: None,
         access_changed: None,
         rate_limit: None,
+        has_offloaded: None,
         filling: None,
         migration: None,
     };

@@ -47,6 +47,7 @@ pub(super) fn every_outcome() -> Vec<(&'static str, Outcome)> {
         ("member_added", Outcome::MemberAdded { member: 61 }),
         ("locked", rejected(Rejection::Locked)),
         ("object_lock_not_enabled", rejected(Rejection::ObjectLockNotEnabled)),
+        ("remote_data_not_locked", rejected(Rejection::RemoteDataNotLocked)),
         ("versioning_required", rejected(Rejection::VersioningRequired)),
         (
             "user_quota_exceeded",
