@@ -40,6 +40,7 @@ async fn start(dir: &Path) -> NodeRuntime {
         backup: cairn_backup::BackupConfig::default(),
         webhooks: None,
         s3_transport: None,
+        imports: Default::default(),
         coding_pool: None,
         is_temporary: false,
     };

@@ -10,9 +10,9 @@ use cairn_admin_api::{Empty, ErrorCode, endpoints};
 use cairn_core::clock::SystemClock;
 use cairn_node::config::credentials::{Credentials, CredentialsError};
 use cairn_node::config::node::DEFAULT_STATE_DIR;
-use cairn_node::config::peers_file;
 use cairn_node::config::sources::Settings;
 use cairn_node::config::state_dir::{CLUSTER_FILE, NODE_FILE, RunningNode, StateFileError, read_nodes};
+use cairn_node::config::{peers_file, takeover};
 use cairn_node::drives::user_state;
 use clap::Args;
 use serde::Serialize;
@@ -149,7 +149,7 @@ pub fn state_directory(given: Option<PathBuf>) -> PathBuf {
         // It may be a drive of one of this user's servers.
         let is_state = dir.join(CLUSTER_FILE).exists();
         let of_drive = if is_state { None } else { user_state::find(std::slice::from_ref(&dir)).ok().flatten() };
-        return of_drive.unwrap_or(dir);
+        return of_drive.or_else(|| takeover::find_state(&dir)).unwrap_or(dir);
     }
     let defaults = ["./cairn-data", NODE_DIR_DEFAULT, DEFAULT_STATE_DIR].map(PathBuf::from);
     let with = |file: &str| defaults.iter().find(|dir| dir.join(file).exists()).cloned();

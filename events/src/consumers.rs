@@ -24,11 +24,11 @@ pub(crate) enum Consumers {
 }
 
 impl Transfer for Consumers {
-    fn is_spread(self) -> bool {
-        self == Self::Replication
+    fn is_spread(&self) -> bool {
+        *self == Self::Replication
     }
 
-    fn find_work(self, rows: &View) -> Result<Work, RowError> {
+    fn find_work(&self, rows: &View) -> Result<Work, RowError> {
         // This may be a clone, which would overwrite the replicas of production.
         let is_displaced = BackupRow::of(rows, BackupTarget::External)?.progress.is_displaced();
         let mut work = Work::default();
@@ -43,7 +43,7 @@ impl Transfer for Consumers {
         Ok(work)
     }
 
-    async fn run(self, deps: &Deps, assignment: &Assignment) -> Result<(), WorkerError> {
+    async fn run(&self, deps: &Deps, assignment: &Assignment) -> Result<(), WorkerError> {
         let bucket = assignment.bucket;
         if self.is_spread() && !claim(deps, bucket, &assignment.target_name).await? {
             return Ok(());

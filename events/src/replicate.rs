@@ -95,7 +95,7 @@ pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Resul
         configured: row.configured,
         reporter: Reporter::new(row.cursor, row.error.map(|error| error.reason)),
         marker: Marker::new(row.marker.unwrap_or_default().witnesses),
-        window: Window::new(FIXED_PLACES, client.clone(), deps.window_pool.clone(), share),
+        window: Window::new(FIXED_PLACES, Some(client.clone()), deps.window_pool.clone(), share),
         uploads: row.uploads.unwrap_or_default().into(),
         busy_keys: Mutex::default(),
         key_released: Notify::new(),

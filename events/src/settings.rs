@@ -41,6 +41,11 @@ impl TargetSettings {
     /// Checks the settings, and returns the URL without its secret part.
     pub(crate) fn validate(&self, kind: TargetKind) -> Result<String, TargetError> {
         let require = |holds: bool, message: &str| if holds { Ok(()) } else { Err(TargetError::invalid(message)) };
+        if kind == TargetKind::Files {
+            let only_paths = Self { url: self.url.clone(), ..Self::default() };
+            require(*self == only_paths, "a target of files has no credentials: its keys are settings of the server")?;
+            return Ok(only_paths.url);
+        }
         let address = self.url.split('?').next().unwrap_or_default();
         let authority = address.split('/').nth(2).unwrap_or_default();
         require(self.url.len() <= URL_BYTES_MAX, "the URL is longer than 1024 bytes")?;
@@ -52,7 +57,7 @@ impl TargetSettings {
             TargetKind::Webhook => vec![("user", &self.user), ("region", &self.region), ("SASL mechanism", &self.sasl)],
             TargetKind::Nats => vec![("region", &self.region), ("SASL mechanism", &self.sasl)],
             TargetKind::Kafka => vec![("region", &self.region), ("token", &self.token)],
-            TargetKind::S3 => vec![("SASL mechanism", &self.sasl)],
+            TargetKind::S3 | TargetKind::Files => vec![("SASL mechanism", &self.sasl)],
         };
         if let Some((name, _)) = unused.iter().find(|(_, value)| value.is_some()) {
             return Err(TargetError::invalid(format!("a target of this kind has no {name}")));
@@ -63,6 +68,7 @@ impl TargetSettings {
             require(address == self.url, "the URL must not have a query string")?;
         }
         match kind {
+            TargetKind::Files => {}
             TargetKind::Nats => drop(BrokerUrl::nats(address)?),
             TargetKind::Kafka => drop(BrokerUrl::kafka(address)?),
             TargetKind::Webhook | TargetKind::S3 => {

@@ -31,13 +31,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// A kind of transfer between buckets and targets.
-pub trait Transfer: Copy + Send + Sync + 'static {
+pub trait Transfer: Clone + Send + Sync + 'static {
     /// Whether the buckets are spread over the gateways.
-    fn is_spread(self) -> bool;
+    fn is_spread(&self) -> bool;
 
-    fn find_work(self, rows: &View) -> Result<Work, RowError>;
+    fn find_work(&self, rows: &View) -> Result<Work, RowError>;
 
-    fn run(self, deps: &Deps, assignment: &Assignment) -> impl Future<Output = Result<(), WorkerError>> + Send;
+    fn run(&self, deps: &Deps, assignment: &Assignment) -> impl Future<Output = Result<(), WorkerError>> + Send;
 }
 
 #[derive(Debug, Default)]
@@ -145,7 +145,7 @@ impl<T: Transfer> Supervisor<T> {
                 running.workers.entry(bucket).or_insert_with(|| {
                     let assignment = Assignment { bucket, target_name: name.clone(), target: running.target.clone() };
                     let worker =
-                        Worker { transfer: self.transfer, deps: self.deps.clone(), cx: cx.clone(), assignment };
+                        Worker { transfer: self.transfer.clone(), deps: self.deps.clone(), cx: cx.clone(), assignment };
                     cx.spawn_worker(move || worker.clone().keep_running().boxed())
                 });
             }

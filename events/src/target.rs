@@ -68,6 +68,7 @@ cairn_core::opaque_debug!(Target, name);
 pub(crate) enum TargetClient {
     Events(Publisher),
     S3(S3Client),
+    Files(Bandwidth),
 }
 
 impl Target {
@@ -75,6 +76,11 @@ impl Target {
     pub fn s3(&self) -> Result<&S3Client, TargetError> {
         let TargetClient::S3(client) = &self.client else { return Err(self.wrong_kind()) };
         Ok(client)
+    }
+
+    /// The limit that all readers share, if the target consists of files. The migration opens those by the target's address.
+    pub fn files(&self) -> Option<&Bandwidth> {
+        if let TargetClient::Files(bandwidth) = &self.client { Some(bandwidth) } else { None }
     }
 
     pub(crate) fn publisher(&self) -> Result<&Publisher, TargetError> {
@@ -150,7 +156,8 @@ impl Targets {
 
     /// Does not connect.
     pub fn open(&self, name: &str, row: &TargetRow) -> Result<Target, TargetError> {
-        let settings = self.decrypt(name, row)?;
+        // Files have no credentials, and must stay readable if the cluster secret is lost.
+        let settings = if row.kind == TargetKind::Files { TargetSettings::default() } else { self.decrypt(name, row)? };
         let (clock, entropy) = (self.clock.clone(), self.entropy.clone());
         let client = match row.kind {
             TargetKind::Webhook => TargetClient::Events(match &self.webhooks {
@@ -159,6 +166,7 @@ impl Targets {
             }),
             TargetKind::Nats => TargetClient::Events(Publisher::nats(&settings, self.tls(&settings)?, entropy)?),
             TargetKind::Kafka => TargetClient::Events(Publisher::kafka(&settings, self.tls(&settings)?, clock)?),
+            TargetKind::Files => TargetClient::Files(Bandwidth::new(row.bandwidth)),
             TargetKind::S3 => {
                 let TargetSettings { url, user, secret, token, region, ca_pem, .. } = settings.clone();
                 let (access_key, secret_key) = (user.unwrap_or_default(), secret.unwrap_or_default().into());
@@ -191,6 +199,7 @@ impl Targets {
     pub async fn test(&self, name: &str, row: &TargetRow) -> Result<(), TargetError> {
         match self.open(name, row)?.client {
             TargetClient::Events(publisher) => publisher.test().await,
+            TargetClient::Files(_) => Err(TargetError::invalid(format!("target {name} is not a server"))),
             TargetClient::S3(client) => in_time(async { client.check().await.map_err(TargetError::unavailable) }).await,
         }
     }

@@ -41,7 +41,8 @@ pub fn permits(bytes: u64) -> u64 {
 #[derive(Debug)]
 pub struct Window {
     fixed: usize,
-    client: S3Client,
+    /// `None` for files, which have no latency to hide.
+    client: Option<S3Client>,
     pool: FairSemaphore,
     share: Share,
     state: Mutex<State>,
@@ -68,7 +69,7 @@ pub struct Place {
 }
 
 impl Window {
-    pub fn new(fixed: usize, client: S3Client, pool: FairSemaphore, share: Share) -> Arc<Self> {
+    pub fn new(fixed: usize, client: Option<S3Client>, pool: FairSemaphore, share: Share) -> Arc<Self> {
         let queue = tokio::sync::Mutex::default();
         Arc::new(Self { fixed, client, pool, share, state: Mutex::default(), queue, released: Notify::new() })
     }
@@ -109,7 +110,7 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let latency = self.window.client.latency();
+        let latency = self.window.client.as_ref().map(S3Client::latency).unwrap_or_default();
         let places = ((latency.as_micros() / LATENCY_PER_PLACE.as_micros()) as usize).min(PLACES_MAX);
         let is_saturated = self.has_failed || self.entered.elapsed() > QUEUEING_MAX + ROUND_TRIPS_PER_KEY * latency;
         let mut state = self.window.state.lock();

@@ -11,7 +11,7 @@ use cairn_s3_client::Listed;
 use cairn_state_machine::rows::migration::{Finding, MigrationKeyRow, MigrationRow, rank_of};
 use cairn_state_machine::rows::object::ObjectRow;
 
-use crate::source::parse_etag;
+use crate::object::parse_etag;
 
 /// A key in the destination.
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
 }
 
 /// Read-through imports a version with the time from an HTTP header, which has no milliseconds.
-fn is_same(row: &ObjectRow, is_ranked: bool, version: &Listed) -> bool {
+pub fn is_same(row: &ObjectRow, is_ranked: bool, version: &Listed) -> bool {
     let is_same_time = row.modified.displayed() == version.modified
         || (is_ranked && row.modified.displayed().0 == version.modified.0 / 1000 * 1000);
     is_same_time
@@ -124,6 +124,7 @@ mod tests {
                 all_versions: true,
                 read_through: true,
                 expected: None,
+                files: None,
                 unversioned: None,
             },
             state: MigrationState::Copying,

@@ -19,7 +19,7 @@ use cairn_objects::encryption::{EncryptionMode, WrappedDataKey};
 use cairn_objects::{
     BoxError, Destination, NewEntry, ObjectError, PendingManifest, Reauthorize, UploadBody, UploadRef,
 };
-use cairn_s3_client::{Download, ErrorKind, Listed, ObjectHead, ObjectRef, RANGE_BYTES};
+use cairn_s3_client::{ErrorKind, Listed, ObjectRef, RANGE_BYTES};
 use cairn_state_machine::operation::{CompletedPart, Conditions, Guard, Import, Operation};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::object::{Attributes, Checksum, Etag};
@@ -31,7 +31,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::failure::ImportError;
 use crate::import::Importer;
-use crate::source::{attributes, parse_etag};
+use crate::object::{SourceBody, SourceObject, attributes, parse_etag};
+use crate::source::Source;
 
 /// The parts of one object that are copied at a time.
 const PARTS_IN_FLIGHT: usize = 4;
@@ -55,14 +56,9 @@ impl Reauthorize for Authorized {
     }
 }
 
-/// The ETag of an object that the source stores encrypted need not be an MD5.
-fn is_encrypted(head: &ObjectHead) -> bool {
-    head.headers.contains_key("x-amz-server-side-encryption")
-}
-
-fn body(download: Download, length: u64, md5: Option<[u8; 16]>) -> Result<UploadBody, ObjectError> {
+fn body(download: SourceBody, length: u64, md5: Option<[u8; 16]>) -> Result<UploadBody, ObjectError> {
     // The store needs a stream that is `Sync`.
-    let mut body = Mutex::new(download.body.map_err(BoxError::from));
+    let mut body = Mutex::new(download.map_err(BoxError::from));
     let body = stream::poll_fn(move |cx| body.get_mut().poll_next_unpin(cx));
     UploadBody::new(Box::pin(body), length, ExpectedDigests { md5, checksum: None })
 }
@@ -74,13 +70,13 @@ impl Importer {
             return Box::pin(self.copy_parts(key, object, import)).await;
         }
         self.retry(|| async {
-            let (download, _permits) = self.download(object, 0..version.size).await?;
-            if download.head.size != version.size {
+            let (found, download, _permits) = self.download(object, 0..version.size).await?;
+            if found.head.size != version.size {
                 return Err(ImportError::Changed);
             }
-            let (to, attributes) = self.prepare(key, object, &download.head, version.size == 0).await?;
+            let (to, attributes) = self.prepare(key, object, &found, version.size == 0).await?;
             let etag = parse_etag(&version.etag);
-            let md5 = etag.filter(|_| !is_encrypted(&download.head)).map(|etag| etag.md5);
+            let md5 = etag.filter(|_| found.is_etag_md5).map(|etag| etag.md5);
             let digests = DigestView::new(attributes.encryption.as_ref(), to.cipher.as_ref());
             let stored = etag.map(|etag| digests.stored(etag, None).0);
             let entry = move |_, computed, checksum| {
@@ -91,10 +87,15 @@ impl Importer {
         .await
     }
 
-    async fn download(&self, object: ObjectRef<'_>, range: Range<u64>) -> Result<(Download, FairPermit), ImportError> {
+    async fn download(
+        &self,
+        object: ObjectRef<'_>,
+        range: Range<u64>,
+    ) -> Result<(SourceObject, SourceBody, FairPermit), ImportError> {
         let permits = window::permits((range.end - range.start).min(3 * RANGE_BYTES));
         let permits = self.target.downloads.acquire(self.share, permits).await;
-        Ok((self.source.get(object, Some(range)).await?, permits))
+        let (found, body) = self.source.get(object, range).await?;
+        Ok((found, body, permits))
     }
 
     /// Where and how a version is stored. The ETag of the attributes is not set yet.
@@ -102,7 +103,7 @@ impl Importer {
         &self,
         key: &ObjectKey,
         object: ObjectRef<'_>,
-        head: &ObjectHead,
+        SourceObject { head, encryption, .. }: &SourceObject,
         is_from_head: bool,
     ) -> Result<(Destination, Attributes), ImportError> {
         let mut attributes = attributes(head, Etag { md5: [0; 16], parts: None });
@@ -118,8 +119,13 @@ impl Importer {
             Some(BucketConfig::Profile(chosen)) => chosen.profile,
             _ => ProfileId::STANDARD,
         };
-        let mode =
-            EncryptionMode::bucket_default(&view, bucket)?.or(is_encrypted(head).then_some(EncryptionMode::Server));
+        let mode = match encryption {
+            Some(EncryptionMode::Customer(_)) => encryption.clone(),
+            Some(EncryptionMode::Named(Some(name))) if self.objects.keys().master_keys().named(name).is_some() => {
+                encryption.clone()
+            }
+            _ => EncryptionMode::bucket_default(&view, bucket)?.or(encryption.as_ref().map(|_| EncryptionMode::Server)),
+        };
         drop(view);
         let (cipher, encryption, _) = WrappedDataKey::split(match mode {
             Some(mode) => Some(self.objects.keys().generate(&mode).await?),
@@ -140,21 +146,30 @@ impl Importer {
 
     /// The sizes of the source's parts, if it reports them.
     async fn part_sizes(&self, object: ObjectRef<'_>, size: u64, parts: u16) -> Result<Option<Vec<u64>>, ImportError> {
-        let heads = stream::iter(1..=u32::from(parts.min(PARTS_MAX))).map(|part| self.source.head_part(object, part));
-        let sizes: Vec<u64> = match heads.buffered(PARTS_IN_FLIGHT).map_ok(|head| head.size).try_collect().await {
-            Err(error) if error.kind == ErrorKind::Permanent => return Ok(None),
-            sizes => sizes?,
+        let sizes: Vec<u64> = match &self.source {
+            Source::Files(files) => files.version(object).await?.part_sizes,
+            Source::S3(bucket) => {
+                let heads =
+                    stream::iter(1..=u32::from(parts.min(PARTS_MAX))).map(|part| bucket.head_part(object, part));
+                match heads.buffered(PARTS_IN_FLIGHT).map_ok(|head| head.size).try_collect().await {
+                    Err(error) if error.kind == ErrorKind::Permanent => return Ok(None),
+                    sizes => sizes?,
+                }
+            }
         };
         let is_valid = sizes.iter().all(|size| *size <= PUT_BYTES_MAX) && sizes.iter().sum::<u64>() == size;
-        Ok((is_valid && !sizes.is_empty()).then_some(sizes))
+        Ok((is_valid && (1..=usize::from(PARTS_MAX)).contains(&sizes.len())).then_some(sizes))
     }
 
     async fn copy_parts(&self, key: &ObjectKey, object: ObjectRef<'_>, import: Import) -> Result<Outcome, ImportError> {
         let describe = || async {
-            let head = self.source.head(object).await?;
-            let (etag, (to, attributes)) = (parse_etag(&head.etag), self.prepare(key, object, &head, true).await?);
+            let found = self.source.head(object).await?;
+            let head = &found.head;
+            let (etag, (to, attributes)) = (parse_etag(&head.etag), self.prepare(key, object, &found, true).await?);
             let sizes = self.part_sizes(object, head.size, etag.and_then(|etag| etag.parts).unwrap_or(0)).await?;
-            Ok((to, attributes, etag, sizes.is_some() && !is_encrypted(&head), sizes))
+            // The parts of an SSE-C object show no MD5.
+            let has_md5 = found.is_etag_md5 && !matches!(found.encryption, Some(EncryptionMode::Customer(_)));
+            Ok((to, attributes, etag, sizes.is_some() && has_md5, sizes))
         };
         let (mut to, mut attributes, etag, is_verifiable, sizes) = self.retry(describe).await?;
         let interrupted = if is_verifiable { self.take_interrupted(key, &attributes) } else { None };
@@ -260,7 +275,7 @@ impl Importer {
                 let etag = Etag { md5: row.md5, parts: None };
                 return Ok((CompletedPart { number, version: row.version }, etag, row.checksum));
             }
-            let (download, _permits) = self.download(object, range.clone()).await?;
+            let (_, download, _permits) = self.download(object, range.clone()).await?;
             let (body, to) =
                 (body(download, range.end - range.start, None)?, Destination { part: Some(number), ..to.clone() });
             let entry =

@@ -10,7 +10,7 @@ use cairn_events::backoff::Backoff;
 use cairn_events::{Deps, Target, TargetError};
 use cairn_metadata::{Client, View};
 use cairn_objects::{ObjectStore, UploadRef, last_or_first_rejection};
-use cairn_s3_client::{ErrorKind, Listed, ObjectRef, RemoteBucket};
+use cairn_s3_client::{ErrorKind, Listed, ObjectRef};
 use cairn_state_machine::operation::{Conditions, Import, ImportPlace, Operation, VersionChoice};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::migration::{MigrationKeyRow, MigrationRow, RANKS_MAX};
@@ -20,7 +20,9 @@ use cairn_state_machine::{Outcome, Rejection, Row};
 
 use crate::compare::{LocalKey, compare, is_null};
 use crate::failure::ImportError;
-use crate::source::SourceKeys;
+use crate::files::Files;
+use crate::object::SourceKey;
+use crate::source::{Source, SourceKeys};
 
 /// How often a key is compared, and how often a working source may fail to deliver a version, before the key counts as failed.
 const ATTEMPTS_MAX: usize = 5;
@@ -31,7 +33,7 @@ pub struct Importer {
     pub(crate) target: Arc<Target>,
     /// Is charged for the use of the target.
     pub(crate) share: Share,
-    pub(crate) source: RemoteBucket,
+    pub(crate) source: Source,
     pub(crate) bucket: BucketId,
     pub(crate) migration: MigrationRow,
     /// The uploads that an earlier worker has left, until they are resumed.
@@ -48,12 +50,16 @@ impl Importer {
     /// An importer that returns the first error.
     pub fn new(
         deps: &Deps,
+        files: &Files,
         target: Arc<Target>,
         share: Share,
         bucket: BucketId,
         migration: MigrationRow,
     ) -> Result<Self, TargetError> {
-        let source = target.s3()?.bucket(&migration.settings.source_bucket);
+        let mut source = Source::new(files, &target, &migration.settings.source_bucket)?;
+        if let Source::Files(files) = &mut source {
+            files.destination = Some((deps.client.clone(), bucket));
+        }
         let (client, objects, entropy) = (deps.client.clone(), deps.objects.clone(), deps.entropy.clone());
         Ok(Self {
             client,
@@ -77,7 +83,7 @@ impl Importer {
         self.outage.as_ref()?.lock().clone()
     }
 
-    fn set_outage(&self, reason: Option<&ImportError>) {
+    pub(crate) fn set_outage(&self, reason: Option<&ImportError>) {
         if let Some(outage) = &self.outage {
             *outage.lock() = reason.map(ToString::to_string);
         }
@@ -92,7 +98,7 @@ impl Importer {
             let head = match self.source.head(ObjectRef::current(key.as_str())).await {
                 // A response to HEAD does not say whether the key or the bucket is missing.
                 Err(error) if error.kind == ErrorKind::NotFound => return Ok(self.source.check().await?),
-                head => head?,
+                object => object?.head,
             };
             let (size, etag, modified) = (head.size, head.etag, head.modified);
             let version = self.migration.settings.all_versions.then(|| head.version.unwrap_or_else(|| "null".into()));
@@ -156,7 +162,7 @@ impl Importer {
     }
 
     async fn source_versions(&self, key: &ObjectKey) -> Result<Vec<Listed>, ImportError> {
-        Ok(SourceKeys::versions(self.source.clone(), &self.migration.settings, key.as_str()).await?)
+        Ok(self.source.versions(&self.migration.settings, key.as_str()).await?)
     }
 
     pub(crate) async fn local(&self, key: &ObjectKey, is_linearizable: bool) -> Result<LocalKey, ImportError> {
@@ -271,7 +277,7 @@ impl Importer {
     }
 
     /// The next key of a listing, which is retried however it fails.
-    pub(crate) async fn next_key(&self, keys: &mut SourceKeys) -> Option<Vec<Listed>> {
+    pub(crate) async fn next_key(&self, keys: &mut SourceKeys) -> Option<SourceKey> {
         let (mut backoff, mut has_failed) = (Backoff::new(self.entropy.clone()), false);
         loop {
             match keys.next().await {
@@ -288,7 +294,7 @@ impl Importer {
     }
 }
 
-fn read_key(view: &View, bucket: BucketId, key: &ObjectKey) -> Result<LocalKey, ImportError> {
+pub(crate) fn read_key(view: &View, bucket: BucketId, key: &ObjectKey) -> Result<LocalKey, ImportError> {
     let is_unversioned = BucketRow::get(view, &bucket)?.ok_or(Rejection::NoSuchBucket)?.versioning == Versioning::Off;
     let name = (bucket, key.clone());
     let mut versions = Vec::from_iter(ObjectRow::get(view, &name)?);

@@ -1,4 +1,4 @@
-//! The job that copies a bucket from another S3 server and verifies the copy (ADR 0095).
+//! The job that copies a bucket from its source and verifies the copy (ADR 0095).
 //!
 //! ```text
 //! source listing --+--> keys in order --> a task for each: compare, import --> results in order --> cursor, counters, report
@@ -18,16 +18,16 @@ use cairn_core::{BucketId, ObjectKey};
 use cairn_events::window::Window;
 use cairn_events::{Assignment, Deps, Target, TargetError, Transfer, Work, WorkerError};
 use cairn_metadata::View;
-use cairn_s3_client::Listed;
 use cairn_state_machine::operation::{MigrationChange, Operation};
 use cairn_state_machine::row::{Table, prefix_end};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::history::bucket_prefix;
 use cairn_state_machine::rows::migration::{
     FINDINGS_MAX, Finding, MESSAGE_BYTES_MAX, MigrationProgress, MigrationReportRow, MigrationRow, MigrationState,
-    Settled, Volume,
+    RANKS_MAX, Settled, Volume,
 };
 use cairn_state_machine::rows::object::ObjectRow;
+use cairn_state_machine::rows::takeover::PruneRow;
 use cairn_state_machine::{Outcome, Rejection, Row, RowError, RowSource};
 use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
 use tokio::task::JoinError;
@@ -35,8 +35,11 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::failure::ImportError;
+use crate::files::Files;
 use crate::import::Importer;
+use crate::object::SourceKey;
 use crate::source::SourceKeys;
+use crate::storage::{MEASURE_INTERVAL, Reservation, SpaceBudget};
 use crate::{compare, copy};
 
 /// The keys of one bucket that are copied or compared at a time, whatever their size and the latency.
@@ -52,15 +55,24 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the message of a lasting outage is updated.
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(60);
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Migrations;
+/// A copy from files that takes longer than this counts them, to show its progress.
+const COUNT_DELAY: Duration = Duration::from_secs(5);
+
+const NO_SPACE: &str = "the copy is paused, because the next object would leave the drives less free space than \
+    --import-reserve-percent. Clients are still served. Add space, lower that setting, or see `cairn migrate prune --help`";
+
+#[derive(Debug, Clone)]
+pub(crate) struct Migrations {
+    pub files: Files,
+    pub space: Arc<SpaceBudget>,
+}
 
 impl Transfer for Migrations {
-    fn is_spread(self) -> bool {
+    fn is_spread(&self) -> bool {
         true
     }
 
-    fn find_work(self, rows: &View) -> Result<Work, RowError> {
+    fn find_work(&self, rows: &View) -> Result<Work, RowError> {
         let mut work = Work::default();
         MigrationRow::scan(rows, &[Table::Migration as u8], |bucket, row| {
             if row.state != MigrationState::Verified && !row.state.has_ended() {
@@ -71,16 +83,16 @@ impl Transfer for Migrations {
         Ok(work)
     }
 
-    async fn run(self, deps: &Deps, assignment: &Assignment) -> Result<(), WorkerError> {
+    async fn run(&self, deps: &Deps, assignment: &Assignment) -> Result<(), WorkerError> {
         match &assignment.target {
-            Ok(target) => Box::pin(run(deps, target, assignment.bucket)).await,
+            Ok(target) => Box::pin(run(self, deps, target, assignment.bucket)).await,
             Err(error) => report_unusable(deps, assignment.bucket, error).await,
         }
     }
 }
 
 /// Runs the migration into `bucket` until it is verified or has ended.
-async fn run(deps: &Deps, target: &Arc<Target>, bucket: BucketId) -> Result<(), WorkerError> {
+async fn run(job: &Migrations, deps: &Deps, target: &Arc<Target>, bucket: BucketId) -> Result<(), WorkerError> {
     loop {
         let view = deps.client.read().await?;
         let row = MigrationRow::get(&view, &bucket)?;
@@ -88,15 +100,16 @@ async fn run(deps: &Deps, target: &Arc<Target>, bucket: BucketId) -> Result<(), 
         let share = BucketRow::get(&view, &bucket)?.map_or(Share::SERVER, |row| Share::of_account(row.account().0));
         drop(view);
         let Some(row) = row.filter(|row| row.settings.target == target.name) else { return Ok(()) };
-        let importer = Arc::new(Importer::new(deps, target.clone(), share, bucket, row.clone())?.retrying());
+        let importer =
+            Arc::new(Importer::new(deps, &job.files, target.clone(), share, bucket, row.clone())?.retrying());
         match row.state {
             MigrationState::Copying | MigrationState::Verifying => {
                 let report = report.unwrap_or_default();
                 let saved_at = Instant::now();
                 let last_key = row.progress.cursor.as_ref().map_or("", ObjectKey::as_str).to_owned();
-                let window = Window::new(FIXED_PLACES, target.s3()?.clone(), deps.window_pool.clone(), share);
+                let window = Window::new(FIXED_PLACES, target.s3().ok().cloned(), deps.window_pool.clone(), share);
                 Pass { importer, saved: (row.clone(), report.clone()), saved_at, last_key, row, report }
-                    .run(window)
+                    .run(window, job.space.clone())
                     .await?;
             }
             MigrationState::Finishing | MigrationState::Cancelling => clean(deps, bucket).await?,
@@ -149,7 +162,7 @@ struct Pass {
 
 impl Pass {
     /// Also returns if another operation has changed the row.
-    async fn run(mut self, window: Arc<Window>) -> Result<(), WorkerError> {
+    async fn run(mut self, window: Arc<Window>, space: Arc<SpaceBudget>) -> Result<(), WorkerError> {
         let importer = self.importer.clone();
         let start = async {
             let turn = importer.target.migrations.acquire(importer.share, 1).await;
@@ -160,21 +173,28 @@ impl Pass {
             Ok::<_, ImportError>(turn)
         };
         let stopped = |error: JoinError| ImportError::Unavailable(error.to_string());
-        let results = keys(&importer).and_then(|(key, versions)| {
+        let results = keys(&importer).and_then(|key| {
             let importer = importer.clone();
             let window = window.clone();
-            let bytes = versions.iter().map(|version| version.size).max().unwrap_or(0);
+            let space = space.clone();
+            let bytes = key.versions.iter().map(|version| version.size).max().unwrap_or(0);
             async move {
                 let place = window.enter(bytes).await;
+                let space = reserve(&importer, &space, &key).await?;
                 let task = tokio::spawn(async move {
-                    let _place = place;
-                    process(&importer, key, &versions).await
+                    let _held = (place, space);
+                    process(&importer, key).await
                 });
                 Ok(AbortOnDropHandle::new(task).map_err(stopped))
             }
         });
         let mut start = pin!(start);
         let mut turn = None;
+        let mut count = pin!(count(&importer));
+        let MigrationRow { settings, state, progress, .. } = &importer.migration;
+        let mut is_counting = settings.files.is_some()
+            && *state == MigrationState::Copying
+            && settings.expected.or(progress.counted).is_none();
         let mut results = pin!(results.try_buffered(AHEAD_KEYS_MAX));
         let mut checkpoints = tokio::time::interval(CHECKPOINT_INTERVAL);
         checkpoints.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -185,6 +205,10 @@ impl Pass {
                     return Ok(());
                 },
                 started = &mut start, if turn.is_none() => turn = Some(started.map_err(TargetError::unavailable)?),
+                counted = &mut count, if is_counting && turn.is_some() => {
+                    self.row.progress.counted = Some(counted);
+                    is_counting = false;
+                }
                 result = results.next(), if turn.is_some() => match result {
                     Some(result) => self.record(result.map_err(TargetError::unavailable)?),
                     None => return self.save(true).await.map(drop),
@@ -198,17 +222,18 @@ impl Pass {
         let findings = &mut self.report.findings;
         progress.cursor = ObjectKey::new(key.as_str()).ok().or(progress.cursor.take());
         let counts = &mut progress.verification;
+        let is_leftover = finding == Some(Finding::Leftover);
         match (self.row.state, &finding) {
             (MigrationState::Copying, _) => {
                 progress.done.versions += volume.versions;
                 progress.done.bytes = progress.done.bytes.saturating_add(volume.bytes);
-                progress.failed += u64::from(finding.is_some());
+                progress.failed += u64::from(finding.is_some() && !is_leftover);
                 if progress.failed == 0 && !progress.settled.covers(&key) {
                     progress.settled = progress.cursor.clone().map_or(Settled::Nothing, Settled::Through);
                 }
             }
-            (_, None) if is_changed => counts.changed += 1,
-            (_, None) => counts.equal += 1,
+            (_, None | Some(Finding::Leftover)) if is_changed => counts.changed += 1,
+            (_, None | Some(Finding::Leftover)) => counts.equal += 1,
             (_, Some(Finding::Missing)) => counts.missing += 1,
             (_, Some(Finding::Extra)) => counts.extra += 1,
             (_, Some(Finding::Different | Finding::Failed(_))) => counts.different += 1,
@@ -219,6 +244,9 @@ impl Pass {
         self.last_key.clone_from(&key);
         match (findings.binary_search_by(|(other, _)| other.cmp(&key)), finding) {
             (Ok(at), None) => drop(findings.remove(at)),
+            (Ok(at), Some(finding)) if is_leftover || findings[at].1 == Finding::Leftover => findings[at].1 = finding,
+            // They must leave room for the failures.
+            (Err(_), _) if is_leftover && findings.len() >= FINDINGS_MAX / 2 => {}
             (Err(at), Some(finding)) if findings.len() < FINDINGS_MAX => findings.insert(at, (key, finding)),
             _ => {}
         }
@@ -266,12 +294,57 @@ impl Pass {
     }
 }
 
-fn truncate(mut text: String, bytes: usize) -> String {
+pub(crate) fn truncate(mut text: String, bytes: usize) -> String {
     text.truncate(text.floor_char_boundary(bytes));
     text
 }
 
-async fn process(importer: &Importer, key: String, versions: &[Listed]) -> KeyResult {
+/// The size of the whole source. Keys that are pruned before they are counted make it too low.
+async fn count(importer: &Importer) -> Volume {
+    tokio::time::sleep(COUNT_DELAY).await;
+    let MigrationRow { settings, progress, .. } = &importer.migration;
+    let mut keys =
+        importer.source.keys(settings.all_versions, progress.cursor.as_ref().map(|key| key.as_str().to_owned()));
+    let mut volume = progress.done;
+    while let Some(key) = importer.next_key(&mut keys).await {
+        volume.versions += key.versions.len() as u64;
+        volume.bytes = volume.bytes.saturating_add(key.bytes());
+    }
+    volume
+}
+
+/// Waits until there is space for a key that is copied from files.
+async fn reserve(
+    importer: &Importer,
+    space: &SpaceBudget,
+    key: &SourceKey,
+) -> Result<Option<Reservation>, ImportError> {
+    let migration = &importer.migration;
+    if migration.settings.files.is_none() || migration.state != MigrationState::Copying {
+        return Ok(None);
+    }
+    let mut bytes = key.bytes();
+    loop {
+        match space.try_reserve(bytes).await.map_err(|error| ImportError::Unavailable(error.to_string()))? {
+            None => {}
+            reservation => return Ok(reservation),
+        }
+        // Versions may be here already, or have been replaced by a client.
+        let Ok(name) = ObjectKey::new(key.name.as_str()) else { return Ok(None) };
+        let difference = compare::compare(migration, &key.versions, &importer.local(&name, false).await?);
+        let missing = difference.beneath.iter().map(|(_, version)| version).chain(&difference.above);
+        bytes = missing.map(|version| version.size).fold(0, u64::saturating_add);
+        if bytes == 0 {
+            return Ok(None);
+        }
+        importer.set_outage(Some(&ImportError::Unavailable(NO_SPACE.to_owned())));
+        tokio::time::sleep(MEASURE_INTERVAL).await;
+    }
+}
+
+async fn process(importer: &Importer, source: SourceKey) -> KeyResult {
+    let bytes = source.bytes();
+    let SourceKey { name: key, ref versions, problem, has_leftovers } = source;
     let migration = &importer.migration;
     let is_copying = migration.state == MigrationState::Copying;
     let result = async {
@@ -280,15 +353,22 @@ async fn process(importer: &Importer, key: String, versions: &[Listed]) -> KeyRe
             Err(error) if is_copying => return Err(ImportError::Refused(error.to_string())),
             Err(_) => return Ok((false, Some(Finding::Missing))),
         };
+        if let Some(problem) = problem {
+            let is_replaced = importer.retry(|| importer.local(&key, false)).await?.state.next_rank == RANKS_MAX;
+            return if is_replaced { Ok((true, None)) } else { Err(ImportError::Refused(problem)) };
+        }
         if is_copying {
             return importer.synchronize(&key, Some(versions), migration.deletes).await.map(|()| (false, None));
         }
         let local = importer.retry(|| importer.local(&key, false)).await?;
+        if versions.is_empty() && PruneRow::get(&importer.client.read_stale(), &importer.bucket)?.is_some() {
+            return Ok((local.state.changed, None));
+        }
         Ok((local.state.changed, compare::compare(migration, versions, &local).finding(versions, &local)))
     };
     let failed = |error: ImportError| (false, Some(Finding::Failed(truncate(error.to_string(), MESSAGE_BYTES_MAX))));
     let (is_changed, finding) = result.await.unwrap_or_else(failed);
-    let bytes = versions.iter().map(|version| version.size).fold(0, u64::saturating_add);
+    let finding = finding.or(has_leftovers.then_some(Finding::Leftover));
     KeyResult { key, volume: Volume { versions: versions.len() as u64, bytes }, is_changed, finding }
 }
 
@@ -297,24 +377,24 @@ struct Keys<'a> {
     importer: &'a Importer,
     source: SourceKeys,
     /// The next key of the source, or `Some(None)` at its end.
-    ahead: Option<Option<Vec<Listed>>>,
+    ahead: Option<Option<SourceKey>>,
     local: VecDeque<ObjectKey>,
     /// The row key at which the next local page starts.
     local_from: Option<Vec<u8>>,
 }
 
-fn keys(importer: &Importer) -> impl Stream<Item = Result<(String, Vec<Listed>), ImportError>> {
+fn keys(importer: &Importer) -> impl Stream<Item = Result<SourceKey, ImportError>> {
     let MigrationRow { settings, progress, .. } = &importer.migration;
     let after = progress.cursor.as_ref().map(|key| key.as_str().to_owned());
     let start = bucket_prefix(Table::Object, importer.bucket);
     let local_from = Some(after.as_ref().map_or(start.clone(), |key| [&start, key.as_bytes(), &[0]].concat()));
-    let source = SourceKeys::new(importer.source.clone(), settings.all_versions, after);
+    let source = importer.source.keys(settings.all_versions, after);
     let keys = Keys { importer, source, ahead: None, local: VecDeque::new(), local_from };
     stream::try_unfold(keys, |mut keys| async move { Ok(keys.next().await?.map(|next| (next, keys))) })
 }
 
 impl Keys<'_> {
-    async fn next(&mut self) -> Result<Option<(String, Vec<Listed>)>, ImportError> {
+    async fn next(&mut self) -> Result<Option<SourceKey>, ImportError> {
         let source = match self.ahead.take() {
             Some(ahead) => ahead,
             None => self.importer.next_key(&mut self.source).await,
@@ -330,13 +410,13 @@ impl Keys<'_> {
             self.local_from = rows.get(LOCAL_PAGE_KEYS - 1).map(|last| [last, &[0][..]].concat());
             self.local = rows.iter().map(|key| ObjectRow::parse_key(key).map(|it| it.1)).collect::<Result<_, _>>()?;
         }
-        let name = source.as_ref().map(|versions| versions[0].key.clone());
+        let name = source.as_ref().map(|key| key.name.clone());
         match self.local.pop_front_if(|local| name.as_deref().is_none_or(|name| local.as_str() <= name)) {
             Some(local) if name.as_deref() != Some(local.as_str()) => {
                 self.ahead = Some(source);
-                Ok(Some((local.as_str().to_owned(), Vec::new())))
+                Ok(Some(SourceKey { name: local.as_str().to_owned(), ..SourceKey::default() }))
             }
-            _ => Ok(name.zip(source)),
+            _ => Ok(source),
         }
     }
 }

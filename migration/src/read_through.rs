@@ -7,13 +7,16 @@ use cairn_core::lock::Mutex;
 use cairn_core::share::FairSemaphore;
 use cairn_core::{BucketId, ObjectKey};
 use cairn_events::{Deps, Target};
+use cairn_metadata::View;
+use cairn_metadata::query::{VersionPage, VersionRequest};
+use cairn_objects::encryption::EncryptionMode;
 use cairn_objects::remote::{
     ImportScope, MigrationSource, RemoteBody, RemoteEntry, RemoteError, RemoteListing, RemoteObject, RemoteResult,
     RemoteSelection,
 };
 use cairn_objects::transfer;
 use cairn_s3_client::{
-    Download, ErrorKind, ListQuery, ObjectHead, ObjectPage, ObjectRef, RemoteBucket, S3Error, is_ambiguous,
+    ErrorKind, ListQuery, Listed, ObjectHead, ObjectPage, ObjectRef, RemoteBucket, S3Error, is_ambiguous,
 };
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::migration::MigrationRow;
@@ -21,12 +24,16 @@ use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::rows::recovery::{DRILL_REFUSAL, RecoveryRow};
 use cairn_state_machine::rows::target::TargetRow;
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, future};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::file_keys::{Entry, FileKeys};
+use crate::files::{FileBucket, Files};
 use crate::import::Importer;
-use crate::source::{attributes, parse_etag};
+use crate::object::{SourceObject, attributes, etag};
+use crate::source::Source;
+use crate::version_listing;
 
 /// How many keys a gateway imports at a time for its clients.
 const IMPORTS_MAX: usize = 64;
@@ -38,6 +45,7 @@ type RunningImport = watch::Receiver<Option<Result<(), RemoteError>>>;
 
 pub struct ReadThrough {
     deps: Deps,
+    files: Files,
     /// Each open target, with the row that it was opened from.
     targets: Mutex<BTreeMap<String, (TargetRow, Arc<Target>)>>,
     imports: Mutex<BTreeMap<(BucketId, ObjectKey, ImportScope), RunningImport>>,
@@ -49,14 +57,6 @@ cairn_core::opaque_debug!(ReadThrough);
 
 fn failed(error: impl ToString) -> RemoteError {
     RemoteError(error.to_string())
-}
-
-/// An ETag in a format that S3 does not use is replaced by its hash until the object is imported.
-fn etag(text: &str) -> Etag {
-    parse_etag(text).unwrap_or_else(|| {
-        let hash = blake3::hash(text.as_bytes());
-        Etag { md5: core::array::from_fn(|at| hash.as_bytes()[at]), parts: None }
-    })
 }
 
 /// `None` if the source cannot have a key with this prefix.
@@ -74,7 +74,37 @@ async fn is_listed(source: &RemoteBucket, key: &str) -> Result<Option<bool>, Rem
     Ok(page.map(|page| page.objects.iter().any(|listed| listed.key == key)))
 }
 
-async fn head(source: &RemoteBucket, key: &str) -> Result<Option<ObjectHead>, RemoteError> {
+async fn head(source: &Source, key: &str) -> Result<Option<SourceObject>, RemoteError> {
+    if let Source::S3(bucket) = source {
+        return Ok(s3_head(bucket, key).await?.map(SourceObject::from));
+    }
+    match source.head(ObjectRef::current(key)).await {
+        Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
+        object => object.map(Some).map_err(failed),
+    }
+}
+
+async fn cannot_have(source: &Source, key: &str) -> Result<bool, RemoteError> {
+    Ok(matches!(source, Source::S3(bucket) if is_ambiguous(key) && is_listed(bucket, key).await?.is_none()))
+}
+
+fn list_files(bucket: FileBucket, listing: RemoteListing) -> BoxStream<'static, Result<RemoteEntry, RemoteError>> {
+    let keys = FileKeys::new(bucket, false, listing.start_after).within(&listing.prefix, listing.delimiter.as_deref());
+    let entries =
+        stream::try_unfold(keys, |mut keys| async { Ok(keys.next().await.map_err(failed)?.map(|it| (it, keys))) });
+    let convert = |entry| match entry {
+        Entry::CommonPrefix(name) => Some(RemoteEntry { name, object: None }),
+        Entry::Key(key) => key.into_listed().pop().map(remote_entry),
+    };
+    entries.try_filter_map(move |entry| future::ok(convert(entry))).boxed()
+}
+
+fn remote_entry(listed: Listed) -> RemoteEntry {
+    let attributes = Attributes::new(listed.size, etag(&listed.etag));
+    RemoteEntry { name: listed.key, object: Some(RemoteObject { attributes, modified: listed.modified }) }
+}
+
+async fn s3_head(source: &RemoteBucket, key: &str) -> Result<Option<ObjectHead>, RemoteError> {
     let head = source.head(ObjectRef::current(key)).await;
     let is_doubtful = match &head {
         Ok(_) => is_ambiguous(key),
@@ -85,7 +115,15 @@ async fn head(source: &RemoteBucket, key: &str) -> Result<Option<ObjectHead>, Re
     if is_doubtful && is_listed(source, key).await? != Some(true) { Ok(None) } else { head.map(Some).map_err(failed) }
 }
 
-async fn part_range(source: &RemoteBucket, key: &str, number: u16) -> Result<core::ops::Range<u64>, RemoteError> {
+async fn part_range(source: &Source, key: &str, number: u16) -> Result<core::ops::Range<u64>, RemoteError> {
+    let source = match source {
+        Source::S3(bucket) => bucket,
+        Source::Files(bucket) => {
+            let sizes = bucket.version(ObjectRef::current(key)).await.map_err(failed)?.part_sizes;
+            let end_of = |parts: u16| sizes.iter().take(parts.into()).copied().fold(0, u64::saturating_add);
+            return Ok(end_of(number.saturating_sub(1))..end_of(number));
+        }
+    };
     let head = source.head_part(ObjectRef::current(key), number.into()).await.map_err(failed)?;
     let sent = head.headers.get("content-range").and_then(|range| range.to_str().ok()?.strip_prefix("bytes "));
     let start = sent.and_then(|range| range.split_once('-')?.0.parse().ok()).or((number == 1).then_some(0));
@@ -94,14 +132,14 @@ async fn part_range(source: &RemoteBucket, key: &str, number: u16) -> Result<cor
 }
 
 impl ReadThrough {
-    pub fn new(deps: Deps) -> Self {
+    pub fn new(deps: Deps, files: Files) -> Self {
         let permits = FairSemaphore::new(IMPORTS_MAX).with_reserve();
         let stop = CancellationToken::new().drop_guard();
-        Self { deps, targets: Mutex::default(), imports: Mutex::default(), permits, stop }
+        Self { deps, files, targets: Mutex::default(), imports: Mutex::default(), permits, stop }
     }
 
     /// The caller has seen the migration in a view of this node, so the local rows are recent enough.
-    fn open(&self, bucket: BucketId) -> Result<(MigrationRow, Arc<Target>, RemoteBucket), RemoteError> {
+    fn open(&self, bucket: BucketId) -> Result<Importer, RemoteError> {
         let (view, ended) = (self.deps.client.read_stale(), || failed("the migration has ended"));
         let migration = MigrationRow::get(&view, &bucket).map_err(failed)?.ok_or_else(ended)?;
         if RecoveryRow::is_drill(&view).map_err(failed)? {
@@ -122,16 +160,13 @@ impl ReadThrough {
                 target
             }
         };
-        let source = target.s3().map_err(failed)?.bucket(&migration.settings.source_bucket);
-        Ok((migration, target, source))
+        Importer::new(&self.deps, &self.files, target, transfer::share(), bucket, migration).map_err(failed)
     }
 
     /// Starts an import, unless it is running.
     async fn start(&self, bucket: BucketId, key: ObjectKey, scope: ImportScope) -> Result<RunningImport, RemoteError> {
-        let (migration, target, source) = self.open(bucket)?;
-        let share = transfer::share();
-        let importer = Importer::new(&self.deps, target, share, bucket, migration).map_err(failed)?;
-        let permit = self.permits.acquire(share, 1).await;
+        let importer = self.open(bucket)?;
+        let permit = self.permits.acquire(importer.share, 1).await;
         let mut imports = self.imports.lock();
         imports.retain(|_, running| running.has_changed().is_ok() && running.borrow().is_none());
         let spawn = || {
@@ -140,9 +175,9 @@ impl ReadThrough {
             let import = async move {
                 let name = key.as_str();
                 match scope {
-                    ImportScope::Newest if head(&source, name).await?.is_none() => Ok(()),
+                    ImportScope::Newest if head(&importer.source, name).await?.is_none() => Ok(()),
                     ImportScope::Newest => importer.import_newest(&key).await.map_err(failed),
-                    ImportScope::All if is_ambiguous(name) && is_listed(&source, name).await?.is_none() => Ok(()),
+                    ImportScope::All if cannot_have(&importer.source, name).await? => Ok(()),
                     ImportScope::All => importer.import_all(&key).await.map_err(failed),
                 }
             };
@@ -164,8 +199,14 @@ impl MigrationSource for ReadThrough {
         needs_tags: bool,
     ) -> RemoteResult<'a, Option<RemoteObject>> {
         Box::pin(async move {
-            let (.., source) = self.open(bucket)?;
-            let Some(head) = head(&source, key.as_str()).await? else { return Ok(None) };
+            let source = self.open(bucket)?.source;
+            let Some(SourceObject { head, encryption, .. }) = head(&source, key.as_str()).await? else {
+                return Ok(None);
+            };
+            // Only a read of the copy checks the client's key. The caller finds that the key is no longer pending.
+            if matches!(encryption, Some(EncryptionMode::Customer(_))) {
+                return self.import(bucket, key.clone(), ImportScope::Newest).await.map(|()| None);
+            }
             let mut attributes = attributes(&head, etag(&head.etag));
             if head.tag_count.map_or(needs_tags, |count| count > 0) {
                 attributes.tags = Some(source.tags(ObjectRef::current(key.as_str())).await.map_err(failed)?);
@@ -182,13 +223,13 @@ impl MigrationSource for ReadThrough {
         selection: RemoteSelection,
     ) -> RemoteResult<'a, RemoteBody> {
         Box::pin(async move {
-            let (.., source) = self.open(bucket)?;
+            let source = self.open(bucket)?.source;
             let range = match selection {
                 RemoteSelection::Range(range) => range,
                 RemoteSelection::Part(number) => part_range(&source, key.as_str(), number).await?,
             };
-            let download = source.get(ObjectRef::current(key.as_str()), Some(range.clone())).await;
-            let Download { head, body } = download.map_err(failed)?;
+            let download = source.get(ObjectRef::current(key.as_str()), range.clone()).await;
+            let (SourceObject { head, .. }, body) = download.map_err(failed)?;
             if etag(&head.etag) != expected || head.size < range.end {
                 return Err(failed("the object changed while it was read"));
             }
@@ -199,9 +240,15 @@ impl MigrationSource for ReadThrough {
     }
 
     fn list(&self, bucket: BucketId, listing: RemoteListing) -> BoxStream<'_, Result<RemoteEntry, RemoteError>> {
+        let source = match self.open(bucket).map(|importer| importer.source) {
+            Ok(Source::S3(source)) => source,
+            Ok(Source::Files(source)) => return list_files(source, listing),
+            Err(error) => return stream::iter([Err(error)]).boxed(),
+        };
         // The state is `None` after the last page, and otherwise the token of the next one.
         let pages = stream::try_unfold(Some(None), move |state: Option<Option<String>>| {
             let RemoteListing { prefix, delimiter, start_after, first_page } = listing.clone();
+            let source = source.clone();
             async move {
                 let Some(token) = state else { return Ok(None) };
                 let query = ListQuery {
@@ -211,14 +258,8 @@ impl MigrationSource for ReadThrough {
                     token: token.as_deref(),
                     max_keys: token.is_none().then_some(first_page.min(PAGE_KEYS_MAX)),
                 };
-                let page = list(&self.open(bucket)?.2, query).await?.unwrap_or_default();
-                let objects = page.objects.into_iter().map(|listed| {
-                    let attributes = Attributes::new(listed.size, etag(&listed.etag));
-                    RemoteEntry {
-                        name: listed.key,
-                        object: Some(RemoteObject { attributes, modified: listed.modified }),
-                    }
-                });
+                let page = list(&source, query).await?.unwrap_or_default();
+                let objects = page.objects.into_iter().map(remote_entry);
                 let prefixes = page.prefixes.into_iter().map(|name| RemoteEntry { name, object: None });
                 let mut entries = Vec::from_iter(objects.chain(prefixes));
                 entries.sort_by(|left, right| left.name.cmp(&right.name));
@@ -226,6 +267,17 @@ impl MigrationSource for ReadThrough {
             }
         });
         pages.try_flatten().boxed()
+    }
+
+    fn extend_versions<'a>(
+        &'a self,
+        view: &'a View,
+        request: &'a VersionRequest<'a>,
+        page: VersionPage,
+    ) -> RemoteResult<'a, VersionPage> {
+        Box::pin(async move {
+            version_listing::extend(&self.open(request.bucket)?, view, request, page).await.map_err(failed)
+        })
     }
 
     fn import(&self, bucket: BucketId, key: ObjectKey, scope: ImportScope) -> RemoteResult<'_, ()> {

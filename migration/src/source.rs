@@ -1,96 +1,98 @@
-//! The source of a migration, read one key at a time.
+//! The bucket that a migration copies. Both kinds report their failures as an [`S3Error`], which says what the caller should do.
 
-use std::collections::VecDeque;
+use core::ops::Range;
 
-use cairn_events::Properties;
-use cairn_s3_client::{ErrorKind, ListQuery, Listed, ObjectHead, RemoteBucket, S3Error, VersionMarker};
-use cairn_state_machine::rows::migration::{MigrationSettings, RANKS_MAX};
-use cairn_state_machine::rows::object::{Attributes, Etag};
+use cairn_events::{Target, TargetError};
+use cairn_s3_client::{Listed, ObjectRef, RemoteBucket, S3Error};
+use cairn_state_machine::rows::migration::MigrationSettings;
 
-/// The ETag as it is stored, unless the source uses a format that S3 does not.
-pub fn parse_etag(text: &str) -> Option<Etag> {
-    let (digits, parts) = match text.split_once('-') {
-        Some((digits, parts)) => (digits, Some(parts.parse().ok()?)),
-        None => (text, None),
-    };
-    let mut md5 = [0; 16];
-    hex::decode_to_slice(digits, &mut md5).ok()?;
-    Some(Etag { md5, parts })
+use crate::file_keys::{Entry, FileKeys};
+use crate::files::{FileBucket, Files};
+use crate::object::{SourceBody, SourceKey, SourceObject};
+use crate::s3_keys::S3Keys;
+
+#[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "there is one for each pass or request")]
+pub enum Source {
+    S3(RemoteBucket),
+    Files(FileBucket),
 }
 
-/// The attributes of a source object, without its tags. The source's storage class has no meaning here.
-pub fn attributes(head: &ObjectHead, etag: Etag) -> Attributes {
-    let mut attributes = Attributes::new(head.size, etag);
-    let properties = Properties::of(head);
-    (attributes.headers, attributes.metadata) = (properties.headers, properties.metadata);
-    attributes.headers.class = None;
-    attributes.lock = Some(properties.lock).filter(|lock| lock.retention.is_some() || lock.legal_hold.is_some());
-    attributes
-}
+impl Source {
+    pub fn new(files: &Files, target: &Target, bucket: &str) -> Result<Self, TargetError> {
+        Ok(match target.files() {
+            Some(bandwidth) => Self::Files(files.bucket(&target.row.address, bucket).with_bandwidth(bandwidth.clone())),
+            None => Self::S3(target.s3()?.bucket(bucket)),
+        })
+    }
 
-/// A listing that yields the versions of each key together, newest first.
-#[derive(Debug)]
-pub struct SourceKeys {
-    bucket: RemoteBucket,
-    all_versions: bool,
-    prefix: String,
-    page_size: Option<usize>,
-    /// Where the next page starts. For current versions, `version` holds the continuation token.
-    marker: Option<VersionMarker>,
-    entries: VecDeque<Listed>,
-    last_key: Option<String>,
-    has_ended: bool,
-}
+    /// Checks that the bucket exists and can be listed.
+    pub async fn check(&self) -> Result<(), S3Error> {
+        match self {
+            Self::S3(bucket) => bucket.check().await,
+            Self::Files(bucket) => bucket.run(|drives, name| drives.check_bucket(name)).await,
+        }
+    }
 
-impl SourceKeys {
-    pub fn new(bucket: RemoteBucket, all_versions: bool, after: Option<String>) -> Self {
-        let marker = after.clone().map(|key| VersionMarker { key, version: None });
-        let (prefix, entries) = (String::new(), VecDeque::new());
-        Self { bucket, all_versions, prefix, page_size: None, marker, entries, last_key: after, has_ended: false }
+    pub fn keys(&self, all_versions: bool, after: Option<String>) -> SourceKeys {
+        match self {
+            Self::S3(bucket) => SourceKeys::S3(Box::new(S3Keys::new(bucket.clone(), all_versions, after))),
+            Self::Files(bucket) => SourceKeys::Files(Box::new(FileKeys::new(bucket.clone(), all_versions, after))),
+        }
     }
 
     /// The versions that one key has now.
-    pub async fn versions(
-        bucket: RemoteBucket,
-        settings: &MigrationSettings,
-        key: &str,
-    ) -> Result<Vec<Listed>, S3Error> {
-        let mut keys =
-            Self { prefix: key.into(), page_size: Some(100), ..Self::new(bucket, settings.all_versions, None) };
-        Ok(keys.next().await?.filter(|versions| versions[0].key == key).unwrap_or_default())
+    pub(crate) async fn versions(&self, settings: &MigrationSettings, key: &str) -> Result<Vec<Listed>, S3Error> {
+        match self {
+            Self::S3(bucket) => S3Keys::versions(bucket.clone(), settings, key).await,
+            Self::Files(bucket) => bucket.versions(key, settings.all_versions).await,
+        }
     }
 
-    /// At most [`RANKS_MAX`] versions and one more. After an error, the call can be repeated.
-    pub async fn next(&mut self) -> Result<Option<Vec<Listed>>, S3Error> {
-        // The first key is complete once another one follows it.
-        while !self.has_ended && self.entries.front().map(|it| &it.key) == self.entries.back().map(|it| &it.key) {
-            self.entries.truncate(usize::from(RANKS_MAX) + 1);
-            self.read_page().await?;
+    pub(crate) async fn head(&self, object: ObjectRef<'_>) -> Result<SourceObject, S3Error> {
+        match self {
+            Self::S3(bucket) => bucket.head(object).await.map(SourceObject::from),
+            Self::Files(bucket) => Ok(bucket.get(object, 0..0).await?.0),
         }
-        let Some(first) = self.entries.front() else { return Ok(None) };
-        // The cursor and the comparison depend on the order.
-        if self.last_key.as_ref().is_some_and(|last| *last >= first.key) {
-            return Err(S3Error::new(ErrorKind::Configuration, "the source does not list its keys in ascending order"));
-        }
-        let count = self.entries.iter().take_while(|entry| entry.key == first.key).count();
-        self.last_key = Some(first.key.clone());
-        Ok(Some(self.entries.drain(..count).collect()))
     }
 
-    async fn read_page(&mut self) -> Result<(), S3Error> {
-        let (prefix, max_keys, marker) = (self.prefix.as_str(), self.page_size, self.marker.as_ref());
-        let (entries, next) = if self.all_versions {
-            let page = self.bucket.list_versions(prefix, marker, max_keys).await?;
-            (page.versions, page.next)
-        } else {
-            let token = marker.and_then(|marker| marker.version.as_deref());
-            let start_after = marker.filter(|_| token.is_none()).map(|marker| marker.key.as_str());
-            let page = self.bucket.list(ListQuery { prefix, delimiter: None, start_after, token, max_keys }).await?;
-            (page.objects, page.next.map(|token| VersionMarker { key: String::new(), version: Some(token) }))
-        };
-        // Some servers repeat the key that a listing should start after.
-        self.entries.extend(entries.into_iter().filter(|entry| Some(&entry.key) != self.last_key.as_ref()));
-        (self.has_ended, self.marker) = (next.is_none(), next);
-        Ok(())
+    pub(crate) async fn get(
+        &self,
+        object: ObjectRef<'_>,
+        range: Range<u64>,
+    ) -> Result<(SourceObject, SourceBody), S3Error> {
+        match self {
+            Self::S3(bucket) => bucket.get(object, Some(range)).await.map(|it| (it.head.into(), it.body)),
+            Self::Files(bucket) => bucket.get(object, range).await,
+        }
+    }
+
+    pub(crate) async fn tags(&self, object: ObjectRef<'_>) -> Result<Vec<(String, String)>, S3Error> {
+        match self {
+            Self::S3(bucket) => bucket.tags(object).await,
+            Self::Files(bucket) => Ok(bucket.version(object).await?.tags),
+        }
+    }
+}
+
+/// The keys of a source, in ascending order.
+#[derive(Debug)]
+pub enum SourceKeys {
+    S3(Box<S3Keys>),
+    Files(Box<FileKeys>),
+}
+
+impl SourceKeys {
+    /// After an error, the call can be repeated.
+    pub async fn next(&mut self) -> Result<Option<SourceKey>, S3Error> {
+        let of_versions =
+            |versions: Vec<Listed>| SourceKey { name: versions[0].key.clone(), versions, ..SourceKey::default() };
+        match self {
+            Self::S3(keys) => Ok(keys.next().await?.map(of_versions)),
+            Self::Files(keys) => Ok(keys.next().await?.map(|entry| match entry {
+                Entry::Key(key) => key,
+                Entry::CommonPrefix(_) => unreachable!("this listing has no delimiter"),
+            })),
+        }
     }
 }

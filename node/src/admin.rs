@@ -66,6 +66,7 @@ use self::unreadable::UnreadableScanner;
 use crate::backup::BackupAccess;
 use crate::drives::local::LocalDrives;
 use crate::drives::replacement::DriveAdder;
+use crate::imports::Imports;
 use crate::memory_monitor::MemoryMonitor;
 use crate::metrics_history::History;
 use crate::peers::certificates::Certificates;
@@ -102,6 +103,7 @@ pub struct AdminDeps {
     pub memory: Arc<MemoryMonitor>,
     pub backups: Arc<BackupAccess>,
     pub targets: Arc<Targets>,
+    pub imports: Arc<Imports>,
     pub jobs: Jobs,
     /// `None` if this node serves no console.
     pub console: Option<ConsoleAddress>,

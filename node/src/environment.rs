@@ -17,6 +17,7 @@ use cairn_journal::{FileSystem, WriterMode};
 
 use crate::config::log_retention::LogRetention;
 use crate::config::node::NodeConfig;
+use crate::imports::Imports;
 use crate::memory::MemoryPlan;
 
 /// Assumed if the machine's memory is unknown.
@@ -47,6 +48,7 @@ pub struct Environment {
     pub s3_transport: Option<Arc<dyn cairn_s3_client::S3Transport>>,
     /// `None` gives the gateway and repair a pool each, with a thread for each core unless this is a simulation.
     pub coding_pool: Option<CodingPool>,
+    pub imports: Arc<Imports>,
     /// A temporary server keeps no metadata reserve, and preallocates little.
     pub is_temporary: bool,
 }
@@ -69,6 +71,7 @@ impl Environment {
             log_retention: config.log_retention,
             backup: config.backup.config(),
             jobs: Jobs::default(),
+            imports: Arc::new(Imports::new(config)?),
             webhooks: None,
             s3_transport: None,
             coding_pool: None,

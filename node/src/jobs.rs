@@ -1,7 +1,10 @@
 //! Starts the background jobs of each lease.
 
+use std::sync::Arc;
+
 use cairn_backup::OpenExternal;
-use cairn_jobs::{Jobs, Runner};
+use cairn_jobs::Runner;
+use cairn_migration::{Files, Storage};
 use cairn_offsite::{Offsite, OffsiteConfig};
 use cairn_repair::daemon::RepairDeps;
 use cairn_repair::{RepairConfig, RepairDaemon};
@@ -25,9 +28,9 @@ pub(crate) fn start_repair(
 }
 
 /// Starts the jobs that run with the gateway's session.
-pub(crate) fn start_transfers(jobs: &Jobs, deps: &cairn_events::Deps) -> Runner {
-    let runner = cairn_metadata_jobs::runner(jobs, &deps.client);
+pub(crate) fn start_transfers(env: &Environment, deps: &cairn_events::Deps, storage: Arc<dyn Storage>) -> Runner {
+    let runner = cairn_metadata_jobs::runner(&env.jobs, &deps.client);
     cairn_events::start(&runner, deps);
-    cairn_migration::start(&runner, deps);
+    cairn_migration::start(&runner, deps, Files::new(env.imports.clone()), storage);
     runner
 }

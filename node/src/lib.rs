@@ -8,6 +8,7 @@ pub mod drives;
 pub mod environment;
 pub mod fault_injection;
 pub mod file_limit;
+pub mod imports;
 mod jobs;
 pub mod memory;
 mod memory_monitor;

@@ -43,6 +43,7 @@ mod standalone;
 pub mod startup;
 pub mod startup_setup;
 pub mod storage_node;
+mod takeover;
 pub mod temporary;
 
 use std::path::{Path, PathBuf};

@@ -1,13 +1,14 @@
-//! `cairn migrate`: copies buckets from another S3 server.
+//! `cairn migrate`: copies buckets from another S3 server or from files.
 
 mod iam;
 mod plan;
+mod prune;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use cairn_admin_api::api::migration::{
-    ControlMigrationRequest, Migration, MigrationAction, MigrationReport, MigrationRequest, MigrationState,
+    ControlMigrationRequest, LEFTOVER, Migration, MigrationAction, MigrationReport, MigrationRequest, MigrationState,
 };
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::{bytes, counted};
@@ -103,8 +104,18 @@ pub enum MigrateCommand {
     /// Stop a migration for good. What has been copied remains
     #[command(after_help = "Example:\n  cairn migrate cancel photos")]
     Cancel(ControlArgs),
+    /// Delete the source files of copied keys, to free their space. This cannot be undone
+    ///
+    /// For MinIO's drives and other files. The server compares the bytes of each key, and deletes nothing unless its own data is fully
+    /// redundant. It can prune while it copies, and continues after restarts.
+    ///
+    /// Exit code: 0 on success, 3 if --wait ends with keys that were kept, 1 on failure.
+    #[command(after_help = "Examples:\n  cairn migrate prune photos --dry-run\n  cairn migrate prune --all --wait")]
+    Prune(prune::PruneArgs),
     /// Import users, groups, policies and keys from MinIO
-    #[command(after_help = "Example:\n  cairn migrate iam old-iam-info.zip --dry-run")]
+    #[command(
+        after_help = "Examples:\n  cairn migrate iam old-iam-info.zip --dry-run\n  cairn migrate iam /old/disk1 /old/disk2"
+    )]
     Iam(iam::IamArgs),
 }
 
@@ -140,6 +151,7 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<ExitCode> {
         MigrateCommand::Finish { control, force: false } => change(control, MigrationAction::Finish).await,
         MigrateCommand::Finish { control, .. } => change(control, MigrationAction::ForceFinish).await,
         MigrateCommand::Cancel(control) => change(control, MigrationAction::Cancel).await,
+        MigrateCommand::Prune(args) => prune::run(args).await,
         MigrateCommand::Iam(args) => iam::run(args).await,
     }
 }
@@ -233,7 +245,9 @@ async fn follow(connection: &ConnectionArgs, buckets: &[String], wait: bool) -> 
     let client = connection.client()?;
     let mut progress = Progress::new();
     let mut migrations = list(&client, buckets).await?;
-    while let Some(running) = migrations.iter().find(|it| wait && matches!(it.state, Copying | Verifying | Ending)) {
+    while let Some(running) =
+        migrations.iter().find(|it| wait && (matches!(it.state, Copying | Verifying | Ending) || it.is_pruning()))
+    {
         match running.expected.filter(|_| running.state == Copying && running.last_error.is_none()) {
             Some(all) => progress.remaining(all.bytes.saturating_sub(running.done.bytes), &describe(running)),
             None => progress.message(&describe(running)),
@@ -252,7 +266,9 @@ async fn follow(connection: &ConnectionArgs, buckets: &[String], wait: bool) -> 
     }
     output::print(connection.json, &migrations, text.into())?;
     let is_healthy = |it: &Migration| it.last_error.is_none() && it.failed + it.differences() == 0;
-    Ok(migrations.iter().all(|it| matches!(it.state, Finished | Cancelled) || is_healthy(it)))
+    let mut prunings = migrations.iter().filter_map(|it| it.pruning.as_ref());
+    Ok(prunings.all(|it| it.kept_keys == 0 && it.last_error.is_none())
+        && migrations.iter().all(|it| matches!(it.state, Finished | Cancelled) || is_healthy(it)))
 }
 
 fn describe(migration: &Migration) -> String {
@@ -268,6 +284,7 @@ fn describe(migration: &Migration) -> String {
     let keys: Vec<_> = keys.map(|(count, what)| format!("{count} {what}")).collect();
     text.extend((!keys.is_empty()).then(|| format!("; keys: {}", keys.join(", "))));
     text.extend(migration.last_error.as_ref().map(|error| format!("; retrying: {}", output::escape(error))));
+    text.extend(migration.pruning.as_ref().map(|pruning| output::escape(&format!("; pruning: {pruning}"))));
     text
 }
 
@@ -286,6 +303,9 @@ fn advice(migration: &Migration) -> Vec<String> {
         }
         MigrationState::Verifying if migration.finishes => vec!["It ends if no difference is found".to_owned()],
         MigrationState::Copying => vec![format!("To follow it: cairn migrate status {bucket} --wait")],
+        _ if migration.pruning.as_ref().is_some_and(|pruning| pruning.kept_keys > 0) => {
+            vec![format!("To list the keys that were kept: cairn migrate report {bucket}")]
+        }
         _ => Vec::new(),
     }
 }
@@ -295,13 +315,14 @@ async fn report(bucket: String, connection: &ConnectionArgs) -> anyhow::Result<E
     let MigrationReport { migration, findings } = &report;
     let mut text = Text::default();
     text.line(describe(migration));
-    for finding in findings {
+    for finding in findings.iter().chain(migration.pruning.iter().flat_map(|pruning| &pruning.kept)) {
         let reason = finding.reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
         text.line(output::escape(&format!("  {:<9} {}{reason}", finding.kind, finding.key)));
     }
-    if let more @ 1.. = migration.differences().max(migration.failed).saturating_sub(findings.len() as u64) {
+    let differences = findings.iter().filter(|finding| finding.kind != LEFTOVER).count() as u64;
+    if let more @ 1.. = migration.differences().max(migration.failed).saturating_sub(differences) {
         text.line(format!("  and {more} more"));
     }
     output::print(connection.json, &report, text.into())?;
-    Ok(output::exit_code(findings.is_empty() && migration.differences() == 0))
+    Ok(output::exit_code(differences == 0 && migration.differences() == 0))
 }

@@ -13,6 +13,7 @@ use cairn_core::{Geometry, LogIndex, WallTime};
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::ranges;
 use cairn_node::config::sources::Settings;
+use cairn_node::config::takeover;
 use cairn_node::drives::{unfinished_restore, user_state};
 use cairn_node::environment::Environment;
 use cairn_node::recovery::{
@@ -154,7 +155,10 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
 
 pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let (mut config, mut env) = args.offline.load(&[])?;
-    if unfinished_restore::are_unused(&*env.files, &config.drives) && args.offline.settings.allows_user_state() {
+    if unfinished_restore::are_unused(&*env.files, &config.drives)
+        && config.taken_over.is_empty()
+        && args.offline.settings.allows_user_state()
+    {
         // A user's state directories are found by the cluster id, which a drill shares with production.
         anyhow::ensure!(!args.drill, "a drill needs a state directory of its own: add --state, with a new directory");
         config.state = user_state::choose(&config.drives, false)?;
@@ -187,7 +191,8 @@ fn point_choice(to: Option<RestoreTarget>, timeline: Option<u64>) -> PointChoice
 impl OfflineArgs {
     fn load(&self, scanned: &[PathBuf]) -> anyhow::Result<(NodeConfig, Environment)> {
         let mut config = self.settings.resolve()?;
-        if self.settings.allows_user_state()
+        if !takeover::locate(&mut config, self.settings.names_state())?
+            && self.settings.allows_user_state()
             && let Some(state) = user_state::find(&[&config.drives[..], scanned].concat())?
         {
             config.state = state;

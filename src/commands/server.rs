@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use cairn_core::DriveId;
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::sources::Settings;
+use cairn_node::config::takeover;
 use cairn_node::drives::user_state;
 use cairn_node::runtime::node_process::{self, NodeOptions};
 use cairn_node::runtime::server_process::{self, ServerOptions};
@@ -60,7 +61,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     } = args;
     let mut config = settings.resolve()?;
     config.require_complete()?;
-    if settings.allows_user_state() {
+    if !takeover::locate(&mut config, settings.names_state())? && settings.allows_user_state() {
         config.state = user_state::choose(&config.drives, form)?;
     }
     if config.is_cluster_node() {

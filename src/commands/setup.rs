@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::join_token::JoinToken;
 use cairn_node::config::sources::{Scope, Settings};
+use cairn_node::config::takeover;
 use cairn_node::drives::user_state;
 use cairn_node::runtime::node_process::NodeOptions;
 use cairn_node::setup::{self, NodeSetup, SetupOptions};
@@ -93,7 +94,8 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let node = if args.recover {
         setup::recover::run(&options)?
     } else if args.from_server {
-        if args.setup.settings.allows_user_state()
+        if !takeover::locate(&mut options.config, args.setup.settings.names_state())?
+            && args.setup.settings.allows_user_state()
             && let Some(state) = user_state::find(&options.config.drives)?
         {
             options.config.state = state;

@@ -25,11 +25,11 @@ use crate::output::{self, Table, Text};
 
 #[derive(Debug, Subcommand)]
 pub enum TargetCommand {
-    /// Add a webhook, a NATS subject, a Kafka topic or an S3 server
+    /// Add a webhook, a NATS subject, a Kafka topic, an S3 server, or files to migrate
     ///
     /// The server first connects to the target and checks the credentials. It stores them encrypted, and never shows them again.
     #[command(
-        after_help = "Examples:\n  cairn target add hooks webhook https://app.example.org/events --secret-file signing.key\n  cairn target add bus nats nats://10.0.0.5:4222/s3.events --token-file nats.token\n  cairn target add log kafka kafka://10.0.0.6:9092,10.0.0.7:9092/s3-events\n  cairn target add site-b s3 https://b.example.org/photos --user ACCESS_KEY --secret-file - --bandwidth 50MiB"
+        after_help = "Examples:\n  cairn target add hooks webhook https://app.example.org/events --secret-file signing.key\n  cairn target add bus nats nats://10.0.0.5:4222/s3.events --token-file nats.token\n  cairn target add log kafka kafka://10.0.0.6:9092,10.0.0.7:9092/s3-events\n  cairn target add site-b s3 https://b.example.org/photos --user ACCESS_KEY --secret-file - --bandwidth 50MiB\n  cairn target add old files '/old/disk{1..4}'"
     )]
     Add(Box<AddArgs>),
     /// List the targets
@@ -76,9 +76,10 @@ pub struct AddArgs {
     /// The name by which buckets refer to it
     name: String,
     /// Its protocol
-    #[arg(value_parser = PossibleValuesParser::new(["webhook", "nats", "kafka", "s3"]).try_map(|kind| serde_json::from_value::<TargetKind>(kind.into())))]
+    #[arg(value_parser = PossibleValuesParser::new(["webhook", "nats", "kafka", "s3", "files"]).try_map(|kind| serde_json::from_value::<TargetKind>(kind.into())))]
     kind: TargetKind,
-    /// https://HOST/PATH, nats[+tls]://HOST[:PORT]/SUBJECT, kafka[+tls]://HOST:PORT[,...]/TOPIC, or https://HOST[/BUCKET[/PREFIX]]
+    /// https://HOST/PATH, nats[+tls]://HOST[:PORT]/SUBJECT, kafka[+tls]://HOST:PORT[,...]/TOPIC, or https://HOST[/BUCKET[/PREFIX]].
+    /// For files, all of MinIO's drives, separated by commas, or one directory whose subdirectories are the buckets
     url: String,
     /// The access key for S3, or the user name for NATS or Kafka [default: CAIRN_TARGET_USER]
     #[arg(long)]
@@ -108,7 +109,7 @@ pub struct AddArgs {
     /// The most events that are sent at a time [default: 100]
     #[arg(long, value_name = "COUNT")]
     batch_size: Option<u16>,
-    /// The most bytes per second for an S3 server, such as 50MiB
+    /// The most bytes per second for an S3 server or files, such as 50MiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     bandwidth: Option<u64>,
     /// Replace the settings of an existing target, for example to rotate its credentials. Only --account and --bucket are kept
@@ -210,7 +211,7 @@ fn advice(target: &Target) -> String {
     let name = &target.name;
     let mut text = Text::default();
     match target.kind {
-        TargetKind::S3 => {
+        TargetKind::S3 | TargetKind::Files => {
             // Replication requires a bucket in the URL.
             if S3Url::parse(&target.url).is_ok_and(|url| url.bucket.is_some()) {
                 text.line(format!("to replicate to it, run `cairn replication add BUCKET {name}` (BUCKET is your choice from `cairn bucket ls`)"));

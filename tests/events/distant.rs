@@ -337,7 +337,7 @@ async fn window_follows_the_latency_the_pool_and_saturation() {
         std::iter::from_fn(|| tokio::task::unconstrained(window.enter(bytes)).now_or_never()).collect()
     };
     let far = sites.data.client().clone().with_transport(Some(sites.link.clone()));
-    let window = Window::new(16, far.clone(), FairSemaphore::new(400), Share::SERVER);
+    let window = Window::new(16, Some(far.clone()), FairSemaphore::new(400), Share::SERVER);
     assert_eq!([0; 2].map(|bytes| fill(&window, bytes).len()), [16, 16]);
     // The latency of the direct requests expires.
     sleep(Duration::from_secs(61)).await;

@@ -43,6 +43,7 @@ pub fn environment() -> Environment {
         backup: Default::default(),
         webhooks: None,
         s3_transport: None,
+        imports: Default::default(),
         coding_pool: None,
         is_temporary: false,
     }

@@ -118,6 +118,7 @@ impl World {
             backup: crate::rare_backups(),
             webhooks: None,
             s3_transport: None,
+            imports: Default::default(),
             coding_pool: None,
             is_temporary: false,
         }

@@ -224,6 +224,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "cairn-jobs",
             "cairn-md5",
             "cairn-metadata",
+            "cairn-minio-drives",
             "cairn-objects",
             "cairn-s3-client",
             "cairn-state-machine",

@@ -289,6 +289,8 @@ endpoints! {
     MIGRATION_REPORT: GET "migrations/report", migration::MigrationRequest => OK migration::MigrationReport, SHORT, "cairn:ListMigrations";
     /// Verifies, repairs, finishes or cancels a migration.
     CONTROL_MIGRATION: POST "migrations/control", migration::ControlMigrationRequest => ACCEPTED migration::Migration, LONG, "cairn:ControlMigration";
+    /// Starts or stops deleting the source files of keys that were copied and compared.
+    PRUNE_SOURCE: POST "migrations/prune", migration::PruneRequest => ACCEPTED migration::Migration, LONG, "cairn:PruneMigrationSource";
 
     /// Returns a page of the users, roles, accounts and buckets that have a limit.
     LIST_LIMITS: GET "limits", limit::ListLimitsRequest => OK limit::LimitsPage, SHORT, "cairn:ListLimits";

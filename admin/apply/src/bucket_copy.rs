@@ -2,6 +2,7 @@
 
 use cairn_admin_api::api::migration::StartMigrationRequest;
 use cairn_admin_api::endpoints;
+use cairn_admin_api::format::bytes;
 use cairn_core::BucketName;
 use cairn_gateway::{BucketSetting, OnMigration};
 use cairn_iam::policy::{Policy, PolicyKind, S3_ARN_PREFIX};
@@ -57,12 +58,34 @@ impl BucketCopy {
                     return Err(ServerError::Impossible(message).into());
                 }
             };
-            match converted {
-                Ok(document) => copy.documents.extend(document.map(|document| (subresource, document))),
-                Err(reason) => copy.omitted.push(format!("{subresource}: {reason}")),
+            copy.add(subresource, converted);
+        }
+        Ok(copy)
+    }
+
+    /// `get` returns the document that MinIO has stored for a subresource.
+    pub fn from_minio_files(bucket: &str, get: impl Fn(&'static str) -> Option<String>) -> Result<Self> {
+        let mut copy = Self { source: bucket.to_owned(), is_minio: true, ..Self::default() };
+        for &setting in BucketSetting::ALL {
+            let subresource = setting.subresource();
+            match get(subresource).map_or(Ok(None), |document| copy.convert(setting, &document)) {
+                // Without these, older versions or their locks would be left behind.
+                Err(reason) if matches!(subresource, "versioning" | "object-lock") => {
+                    return Err(ServerError::Impossible(format!(
+                        "cannot copy {subresource} of bucket {bucket}: {reason}"
+                    )));
+                }
+                converted => copy.add(subresource, converted),
             }
         }
         Ok(copy)
+    }
+
+    fn add(&mut self, subresource: &'static str, converted: Result<Option<String>, String>) {
+        match converted {
+            Ok(document) => self.documents.extend(document.map(|document| (subresource, document))),
+            Err(reason) => self.omitted.push(format!("{subresource}: {reason}")),
+        }
     }
 
     /// The subresources that [`Self::start`] sets.
@@ -173,4 +196,20 @@ impl BucketCopy {
         }
         Ok(())
     }
+}
+
+/// MinIO enforces a quota with a delay, so a bucket can exceed it, and a copied quota could stop the migration.
+pub fn omitted_quota(document: &str, bucket: &str) -> Option<String> {
+    let Ok(quota) = serde_json::from_str::<serde_json::Value>(document) else {
+        return Some(
+            "the quota, if there is one: reading it needs admin:GetBucketQuota and access to MinIO's admin API"
+                .to_owned(),
+        );
+    };
+    // `quota` is the former name of `size`.
+    let size = ["size", "quota"].into_iter().find_map(|field| quota[field].as_u64().filter(|size| *size > 0))?;
+    Some(format!(
+        "the quota of {}; after the migration, run `cairn limit set --bucket {bucket} --bytes {size}`",
+        bytes(size)
+    ))
 }

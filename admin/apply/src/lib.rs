@@ -28,9 +28,9 @@ mod source;
 mod text;
 mod transport;
 
-pub use self::bucket_copy::{BucketCopy, is_minio_acl};
+pub use self::bucket_copy::{BucketCopy, is_minio_acl, omitted_quota};
 pub use self::export::export;
 pub use self::minio::MinioImport;
 pub use self::plan::{Action, Change, FieldChange, Report};
 pub use self::setup::{ApplyError, InvalidFile, Setup};
-pub use self::transport::{ServerError, Transport};
+pub use self::transport::{ServerError, Transport, admin};

@@ -22,6 +22,9 @@ pub(crate) use self::policy::translate_bucket_policy;
 use crate::identity::{Inline, WantedIdentity};
 use crate::setup::{InvalidFile, Setup};
 
+const TABLES: [&str; 7] =
+    ["policies", "groups", "group_mappings", "users", "user_mappings", "svcaccts", "stsuser_mappings"];
+
 /// One file of the archive, by name. It is not parsed into types, because an error of serde could quote a secret.
 type Table = BTreeMap<String, Value>;
 
@@ -92,14 +95,21 @@ impl MinioImport {
             let parsed = serde_json::from_slice::<Option<Table>>(&content.ok_or_else(missing)?);
             parsed.map(Option::unwrap_or_default).map_err(|_| invalid(&format!("{name} is malformed")))
         };
+        let tables = TABLES.into_iter().map(|name| Ok((name, table(name)?))).collect::<Result<_, InvalidFile>>()?;
+        Ok(Self::from_tables(tables, root_user, now))
+    }
+
+    /// Like [`Self::read`], from the files of an archive by their names.
+    pub fn from_tables(mut tables: BTreeMap<&str, Table>, root_user: Option<&str>, now: WallTime) -> Self {
+        let mut table = |name: &str| tables.remove(name).unwrap_or_default();
         let mut importer = Importer::default();
-        for (name, document) in table("policies")? {
+        for (name, document) in table("policies") {
             let added = importer.add_policy(&name, &document);
             let added = importer.report("policy", &name, added);
             importer.policies.insert(name, added);
         }
-        let (groups, group_policies) = (table("groups")?, table("group_mappings")?);
-        let (mut users, user_policies) = (table("users")?, table("user_mappings")?);
+        let (groups, group_policies) = (table("groups"), table("group_mappings"));
+        let (mut users, user_policies) = (table("users"), table("user_mappings"));
         let mut memberships = BTreeMap::<_, Vec<_>>::new();
         for (name, group) in &groups {
             let added = importer.add_group(name, group, group_policies.get(name));
@@ -120,16 +130,16 @@ impl MinioImport {
         }
         let everything = json!({"Effect": "Allow", "Action": "s3:*", "Resource": "*"});
         importer.statements.extend(root_user.map(|name| (name.to_owned(), vec![everything])));
-        for (id, account) in table("svcaccts")? {
+        for (id, account) in table("svcaccts") {
             let added = importer.add_service_account(&id, &account, users.get(text(&account, "parent")), now);
             importer.report("service account", &id, added);
         }
         let external = (group_policies.keys().filter(|name| !groups.contains_key(*name)).cloned())
             .chain(user_policies.keys().filter(|name| !users.contains_key(*name)).cloned())
-            .chain(table("stsuser_mappings")?.into_keys());
+            .chain(table("stsuser_mappings").into_keys());
         let reason = "it belongs to an identity provider; set up single sign-on instead";
         importer.omitted.extend(external.map(|name| format!("the attachment of policies to {name}: {reason}")));
-        Ok(Self { setup: Setup::of_identities(importer.identities.into_values()), omitted: importer.omitted })
+        Self { setup: Setup::of_identities(importer.identities.into_values()), omitted: importer.omitted }
     }
 }
 

@@ -60,7 +60,8 @@ pub(crate) fn optional<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
-pub(crate) async fn admin<Q: Serialize, R: DeserializeOwned>(
+/// Calls an endpoint of the admin API.
+pub async fn admin<Q: Serialize, R: DeserializeOwned>(
     server: &dyn Transport,
     endpoint: Endpoint<Q, R>,
     request: &Q,

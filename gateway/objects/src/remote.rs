@@ -4,6 +4,8 @@ use core::fmt::Debug;
 use core::ops::Range;
 
 use cairn_core::{BucketId, ObjectKey, WallTime};
+use cairn_metadata::View;
+use cairn_metadata::query::{VersionPage, VersionRequest};
 use cairn_state_machine::rows::object::{Attributes, Etag};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -86,6 +88,14 @@ pub trait MigrationSource: Debug + Send + Sync {
 
     /// The current versions and common prefixes, in ascending order. Pages are requested as the stream is read.
     fn list(&self, bucket: BucketId, listing: RemoteListing) -> BoxStream<'_, Result<RemoteEntry, RemoteError>>;
+
+    /// Adds the versions that are not copied yet to a page from `view`. Only a source of files can do that.
+    fn extend_versions<'a>(
+        &'a self,
+        view: &'a View,
+        request: &'a VersionRequest<'a>,
+        page: VersionPage,
+    ) -> RemoteResult<'a, VersionPage>;
 
     /// Copies a key ahead of the job, if the source has it. The copy continues if the future is dropped.
     fn import(&self, bucket: BucketId, key: ObjectKey, scope: ImportScope) -> RemoteResult<'_, ()>;

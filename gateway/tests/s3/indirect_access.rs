@@ -3,6 +3,8 @@
 use std::sync::{Arc, Mutex};
 
 use cairn_core::{BucketId, ObjectKey};
+use cairn_metadata::View;
+use cairn_metadata::query::{VersionPage, VersionRequest};
 use cairn_objects::remote::{
     ImportScope, MigrationSource, RemoteBody, RemoteEntry, RemoteError, RemoteListing, RemoteObject, RemoteResult,
     RemoteSelection,
@@ -161,6 +163,15 @@ async fn condition_that_names_an_etag_needs_read_permission() {
 struct ImportLog(Mutex<Vec<String>>);
 
 impl MigrationSource for ImportLog {
+    fn extend_versions<'a>(
+        &'a self,
+        _: &'a View,
+        _: &'a VersionRequest<'a>,
+        page: VersionPage,
+    ) -> RemoteResult<'a, VersionPage> {
+        Box::pin(async { Ok(page) })
+    }
+
     fn head<'a>(&'a self, _: BucketId, _: &'a ObjectKey, _: bool) -> RemoteResult<'a, Option<RemoteObject>> {
         Box::pin(async { Ok(None) })
     }
@@ -192,6 +203,7 @@ async fn denied_keys_are_not_imported_from_the_source_of_a_migration() {
         all_versions: false,
         read_through: true,
         expected: None,
+        files: None,
         unversioned: None,
     };
     apply(&server, Operation::Migration(server.id_of("bucket"), MigrationChange::Start(settings))).await;

@@ -118,7 +118,10 @@ jobs! {
     REPLICATION: "replication", "Replicates buckets to other S3 servers" {
         runs_on: RunsOn::EveryNode, waits_for_recovery: true, protects_data: true
     }
-    MIGRATION: "migration", "Copies buckets from other S3 servers" {
+    MIGRATION: "migration", "Copies buckets from other S3 servers or from files" {
+        runs_on: RunsOn::EveryNode, waits_for_recovery: true
+    }
+    PRUNE: "prune", "Deletes the source files of migrated keys, for `cairn migrate prune`" {
         runs_on: RunsOn::EveryNode, waits_for_recovery: true
     }
     AUDIT: "audit", "Recounts the metadata, for `cairn audit`" {

@@ -56,7 +56,8 @@ pub struct ObjectHead {
 }
 
 impl ObjectHead {
-    pub(crate) fn parse(headers: HeaderMap, size: Option<u64>) -> Result<Self, S3Error> {
+    /// Without `size`, that is the Content-Length.
+    pub fn parse(headers: HeaderMap, size: Option<u64>) -> Result<Self, S3Error> {
         let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
         let mut metadata = Vec::new();
         for name in headers.keys() {

@@ -50,7 +50,7 @@ pub enum VersionEntry {
 }
 
 impl VersionEntry {
-    fn start_after(&self) -> VersionStart {
+    pub fn start_after(&self) -> VersionStart {
         match self {
             Self::Version { key, row, .. } => {
                 VersionStart::Version { key: key.as_str().to_owned(), version: row.version }

@@ -45,6 +45,7 @@ mod session;
 mod slice;
 mod stripe;
 mod table;
+mod takeover;
 mod target;
 mod topology;
 #[doc(hidden)]
@@ -198,6 +199,7 @@ fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &O
         Operation::PromoteToVoter { voter } => member::promote(rows, *voter),
         Operation::RemoveMember { member } => member::remove_member(rows, *member),
         Operation::RemoveNode(node) => member::remove_node(rows, context, *node),
+        Operation::RecordTakeover(stamps) => takeover::record(rows, stamps),
         Operation::SetLeaderZone(zone) => member::set_leader_zone(rows, zone.clone()),
         Operation::SetZone(node, zone) => member::set_zone(rows, *node, zone),
         Operation::SetLocation(location) => topology::set_location(rows, location),

@@ -61,7 +61,7 @@ pub use drive::{DriveMove, Location, NewDrive};
 pub use guard::{Guard, ObjectGuard};
 pub use history::{Atomic, GROUP_MEMBERS_MAX, HistoryChange};
 pub use identity_change::IdentityChange;
-pub use migration::{Import, ImportPlace, MigrationChange};
+pub use migration::{Import, ImportPlace, MigrationChange, PruneChange};
 pub use pack::{PACK_CHANGE_EXTENTS_MAX, PackChange};
 pub use profile_change::ProfileChange;
 pub use repair_command::RepairCommand;
@@ -665,4 +665,7 @@ pub enum Operation {
     /// Sets or clears the zone in which the Raft leader should be.
     #[n(280)]
     SetLeaderZone(#[n(0)] Option<String>),
+    /// Records that a start need not import MinIO's identities and buckets again.
+    #[n(290)]
+    RecordTakeover(#[n(0)] crate::rows::takeover::UsageStamps),
 }

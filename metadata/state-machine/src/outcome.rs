@@ -207,7 +207,7 @@ pub enum Rejection {
     #[n(32)]
     #[error("Object Lock requires versioning to be enabled on the bucket")]
     VersioningRequired,
-    #[n(90)]
+    #[n(290)]
     #[error("the bucket may have data in a remote storage class, and the external backup is not locked")]
     RemoteDataNotLocked,
     /// A credential, policy, bucket configuration or object that authorized the request has changed. Authorize it again.

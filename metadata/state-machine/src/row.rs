@@ -121,6 +121,9 @@ pub enum Table {
     /// The keys that were changed during a migration.
     MigrationKey = 0x91,
     MigrationReport = 0x92,
+    /// The deletion of a migration's source files.
+    Prune = 0x94,
+    Takeover = 0x95,
     /// Usage counters.
     ProfileLedger = 0x98,
     PausedJobs = 0xA0,

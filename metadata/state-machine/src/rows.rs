@@ -39,6 +39,7 @@ pub mod replication;
 pub mod session;
 pub mod spent;
 pub mod stripe;
+pub mod takeover;
 pub mod target;
 pub mod topology;
 pub mod upload;

@@ -1,4 +1,4 @@
-//! Handlers that plan, start, list and end migrations.
+//! Handlers that plan, start, list, prune and end migrations.
 
 use core::ops::ControlFlow;
 use std::sync::Arc;
@@ -7,31 +7,39 @@ use std::time::Duration;
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::migration::{
     self as api, ControlMigrationRequest, Migration, MigrationAction, MigrationFinding, MigrationPlan, MigrationReport,
-    MigrationRequest, MigrationVolume, PlanMigrationRequest, SourceDocument, StartMigrationRequest,
+    MigrationRequest, MigrationVolume, PlanMigrationRequest, PruneRequest, Pruning, SourceDocument,
+    StartMigrationRequest,
 };
 use cairn_admin_api::api::repair::StalledJob;
 use cairn_admin_api::api::target::TargetRequest;
 use cairn_apply::{BucketCopy, is_minio_acl};
 use cairn_core::{BucketId, BucketName};
-use cairn_events::Targets;
+use cairn_events::Target;
 use cairn_gateway::MINIO_ADMIN_PREFIX;
 use cairn_jobs::catalog;
 use cairn_metadata::{Client, View, query};
-use cairn_migration::SourceKeys;
+use cairn_migration::Source;
 use cairn_s3_client::xml::Element;
 use cairn_s3_client::{RemoteBucket, Request, S3Client, S3Error};
-use cairn_state_machine::operation::MigrationChange;
+use cairn_state_machine::operation::{MigrationChange, PruneChange};
 use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::migration::{
-    Finding, MigrationReportRow, MigrationRow, MigrationSettings, MigrationState, Settled, Verification, Volume,
+    FileSource, Finding, MigrationReportRow, MigrationRow, MigrationSettings, MigrationState, Settled, Verification,
+    Volume,
 };
+use cairn_state_machine::rows::takeover::{PruneRow, PruneState};
 use cairn_state_machine::{Operation, Outcome, Rejection, Row, Table};
 use http::Method;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::error::{Result, conflict, invalid, not_found};
-use super::target;
+use super::status::StatusService;
+use super::target::{self, Deps};
+use crate::imports::TAKEOVER_ADDRESS;
+
+const LEFTOVER_REASON: &str =
+    "some of its files are on too few drives, as after an interrupted write or delete. They are not copied";
 
 /// How long a plan counts the source's objects.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,23 +50,21 @@ const QUOTA_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a handler waits for everything else that it needs from the source.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(15);
 
-type Deps = (Client, Arc<Targets>);
-
-async fn open((client, targets): &Deps, name: &String) -> Result<S3Client> {
+async fn open((client, targets, _): &Deps, name: &String) -> Result<Target> {
     super::recovery::refuse_in_drill(&client.read().await?)?;
     let row = target::find(&client.read().await?, name)?;
-    targets.open(name, &row).and_then(|target| target.s3().cloned()).map_err(invalid)
+    targets.open(name, &row).map_err(invalid)
 }
 
-async fn open_bucket(deps: &Deps, target: &String, name: &str) -> Result<RemoteBucket> {
+async fn open_bucket(deps: &Deps, target: &String, name: &str) -> Result<Source> {
     let source = open(deps, target).await?;
     if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
         return Err(invalid(format_args!("{name:?} is not a bucket name")));
     }
-    if let Some(only) = source.url().bucket.as_ref().filter(|only| *only != name) {
+    if let Some(only) = source.s3().ok().and_then(|client| client.url().bucket.as_ref()).filter(|only| *only != name) {
         return Err(invalid(format_args!("the URL of target {target} is limited to bucket {only}")));
     }
-    let bucket = source.bucket(name);
+    let bucket = Source::new(&deps.2, &source, name).map_err(invalid)?;
     let exists = async {
         match bucket.check().await {
             Err(error) if error.code == "NoSuchBucket" => Ok(false),
@@ -74,13 +80,17 @@ async fn open_bucket(deps: &Deps, target: &String, name: &str) -> Result<RemoteB
 }
 
 /// Never a server error, or the client would repeat the request on every node.
-async fn from_source<T>(request: impl Future<Output = Result<T, S3Error>>) -> Result<T> {
+pub(super) async fn from_source<T>(request: impl Future<Output = Result<T, S3Error>>) -> Result<T> {
     let result = timeout(SOURCE_TIMEOUT, request).await.map_err(|_| conflict("the source does not respond"))?;
     result.map_err(|error| conflict(format_args!("the source cannot be read: {error}")))
 }
 
 pub(super) async fn source_buckets(deps: Deps, TargetRequest { name }: TargetRequest) -> Result<Vec<String>> {
     let source = open(&deps, &name).await?;
+    if source.files().is_some() {
+        return from_source(deps.2.run(&source.row.address, |drives| drives.buckets())).await;
+    }
+    let source = source.s3().map_err(invalid)?;
     match &source.url().bucket {
         Some(only) => Ok(vec![only.clone()]),
         None => from_source(source.list_buckets()).await,
@@ -89,6 +99,27 @@ pub(super) async fn source_buckets(deps: Deps, TargetRequest { name }: TargetReq
 
 pub(super) async fn plan(deps: Deps, request: PlanMigrationRequest) -> Result<MigrationPlan> {
     let source = open_bucket(&deps, &request.target, &request.source_bucket).await?;
+    let mut plan = match &source {
+        Source::S3(bucket) => s3_configuration(bucket, &request.source_bucket).await?,
+        Source::Files(bucket) => {
+            let settings = from_source(bucket.run(|drives, name| drives.bucket_settings(name))).await?;
+            let documents =
+                settings.into_iter().map(|(name, body)| (name.to_owned(), SourceDocument { status: 200, body }));
+            MigrationPlan { configuration: documents.collect(), is_from_files: true, ..MigrationPlan::default() }
+        }
+    };
+    let versioning = plan.configuration.get("versioning").and_then(|it| Element::parse(it.body.as_bytes()));
+    let all_versions = !request.current_only && versioning.is_some_and(|it| it.text("Status").is_some());
+    let (mut keys, deadline) = (source.keys(all_versions, None), Instant::now() + COUNT_TIMEOUT);
+    while let Ok(next) = timeout_at(deadline, from_source(keys.next())).await {
+        let Some(key) = next? else { return Ok(MigrationPlan { is_complete: true, ..plan }) };
+        plan.volume.versions += key.versions.len() as u64;
+        plan.volume.bytes = plan.volume.bytes.saturating_add(key.bytes());
+    }
+    Ok(plan)
+}
+
+async fn s3_configuration(source: &RemoteBucket, name: &str) -> Result<MigrationPlan> {
     let read = async |subresource: &'static str| {
         let document = match source.client().send(source.request(Method::GET).query(subresource, "")).await {
             Ok(response) => SourceDocument { status: 200, body: String::from_utf8_lossy(response.body()).into_owned() },
@@ -101,15 +132,7 @@ pub(super) async fn plan(deps: Deps, request: PlanMigrationRequest) -> Result<Mi
     let configuration = from_source(futures::future::try_join_all(documents)).await?.into_iter().collect();
     let mut plan = MigrationPlan { configuration, ..MigrationPlan::default() };
     if plan.configuration.get("acl").is_some_and(|acl| is_minio_acl(&acl.body)) {
-        plan.quota = Some(minio_quota(source.client(), &request.source_bucket).await);
-    }
-    let versioning = plan.configuration.get("versioning").and_then(|it| Element::parse(it.body.as_bytes()));
-    let all_versions = !request.current_only && versioning.is_some_and(|it| it.text("Status").is_some());
-    let (mut keys, deadline) = (SourceKeys::new(source, all_versions, None), Instant::now() + COUNT_TIMEOUT);
-    while let Ok(next) = timeout_at(deadline, from_source(keys.next())).await {
-        let Some(versions) = next? else { return Ok(MigrationPlan { is_complete: true, ..plan }) };
-        plan.volume.versions += versions.len() as u64;
-        plan.volume.bytes = versions.iter().map(|version| version.size).fold(plan.volume.bytes, u64::saturating_add);
+        plan.quota = Some(minio_quota(source.client(), name).await);
     }
     Ok(plan)
 }
@@ -126,12 +149,19 @@ async fn minio_quota(source: &S3Client, bucket: &str) -> SourceDocument {
 
 pub(super) async fn start(deps: Deps, request: StartMigrationRequest) -> Result<Migration> {
     let StartMigrationRequest { bucket, target, source_bucket, current_only, no_read_through, expected } = request;
-    open_bucket(&deps, &target, &source_bucket).await?;
+    let files = match open_bucket(&deps, &target, &source_bucket).await? {
+        Source::S3(_) => None,
+        Source::Files(source) => {
+            let is_takeover = target::find(&deps.0.read().await?, &target)?.address == TAKEOVER_ADDRESS;
+            Some(FileSource { stamps: from_source(source.usage_stamps()).await?, is_takeover })
+        }
+    };
     let (id, row) = find_bucket(&deps.0.read().await?, &bucket)?;
     let settings = MigrationSettings {
         target,
         source_bucket,
         all_versions: !current_only && row.versioning != Versioning::Off,
+        files,
         read_through: !no_read_through,
         unversioned: (row.versioning == Versioning::Off).then_some(true),
         expected: expected.map(|MigrationVolume { versions, bytes }| Volume { versions, bytes }),
@@ -150,6 +180,24 @@ pub(super) async fn control(client: Client, request: ControlMigrationRequest) ->
     };
     let (id, _) = find_bucket(&client.read().await?, &request.bucket)?;
     apply(&client, (id, request.bucket), change).await
+}
+
+pub(super) async fn prune((deps, status): (Deps, Arc<StatusService>), request: PruneRequest) -> Result<Migration> {
+    let PruneRequest { bucket, stop, dry_run } = request;
+    let (id, _) = find_bucket(&deps.0.read().await?, &bucket)?;
+    let migration = find(&deps.0.read().await?, id, &bucket)?;
+    if !migration.is_from_files {
+        return Err(invalid(format_args!("the source of {bucket} is an S3 server, and only files can be pruned")));
+    }
+    if !stop {
+        status.require_prunable().await?;
+        open_bucket(&deps, &migration.target, &migration.source_bucket).await?;
+    }
+    if dry_run {
+        return Ok(migration);
+    }
+    apply(&deps.0, (id, bucket), MigrationChange::Prune(if stop { PruneChange::Stop } else { PruneChange::Start }))
+        .await
 }
 
 async fn apply(client: &Client, (id, name): (BucketId, String), change: MigrationChange) -> Result<Migration> {
@@ -174,7 +222,10 @@ pub(super) async fn list(client: Client, _: Empty) -> Result<Vec<Migration>> {
     let paused_jobs = PausedJobsRow::read(&view)?;
     let mut migrations = Vec::new();
     for (id, row) in rows {
-        migrations.extend(BucketRow::get(&view, &id)?.map(|bucket| describe(bucket.name.as_str(), row, &paused_jobs)));
+        let pruning = PruneRow::get(&view, &id)?;
+        migrations.extend(
+            BucketRow::get(&view, &id)?.map(|bucket| describe(bucket.name.as_str(), row, pruning, &paused_jobs)),
+        );
     }
     migrations.sort_by(|a, b| a.bucket.cmp(&b.bucket));
     Ok(migrations)
@@ -187,6 +238,7 @@ pub(super) async fn report(client: Client, MigrationRequest { bucket }: Migratio
         MigrationReportRow::get(&view, &id)?.unwrap_or_default().findings.into_iter().map(|(key, finding)| {
             let (kind, reason) = match finding {
                 Finding::Missing => ("missing", None),
+                Finding::Leftover => (api::LEFTOVER, Some(LEFTOVER_REASON.to_owned())),
                 Finding::Extra => ("extra", None),
                 Finding::Different => ("different", None),
                 Finding::Failed(reason) => ("failed", Some(reason)),
@@ -203,12 +255,13 @@ fn find_bucket(view: &View, name: &str) -> Result<(BucketId, BucketRow)> {
 
 fn find(view: &View, id: BucketId, name: &str) -> Result<Migration> {
     let row = MigrationRow::get(view, &id)?.ok_or_else(|| not_found(format_args!("bucket {name} has no migration")))?;
-    Ok(describe(name, row, &PausedJobsRow::read(view)?))
+    Ok(describe(name, row, PruneRow::get(view, &id)?, &PausedJobsRow::read(view)?))
 }
 
 fn describe(
     bucket: &str,
     MigrationRow { settings, state, pass, started, updated, progress, finishes, .. }: MigrationRow,
+    pruning: Option<PruneRow>,
     paused_jobs: &PausedJobsRow,
 ) -> Migration {
     let job = catalog::MIGRATION.name;
@@ -235,7 +288,9 @@ fn describe(
         started_ms: started.as_millis(),
         updated_ms: updated.as_millis(),
         done: volume(progress.done),
-        expected: settings.expected.map(volume),
+        expected: settings.expected.or(progress.counted).map(volume),
+        is_from_files: settings.files.is_some(),
+        pruning: pruning.map(|row| describe_pruning(row, paused_jobs)),
         failed: progress.failed,
         equal,
         changed,
@@ -243,5 +298,21 @@ fn describe(
         extra,
         different,
         last_error: pause.or(progress.error),
+    }
+}
+
+fn describe_pruning(row: PruneRow, paused_jobs: &PausedJobsRow) -> Pruning {
+    let job = catalog::PRUNE.name;
+    let is_running = row.has_work();
+    let pause = (is_running && paused_jobs.contains(job)).then(|| StalledJob::paused(job).message);
+    let finding = |(key, reason)| MigrationFinding { key, kind: "kept".to_owned(), reason: Some(reason) };
+    Pruning {
+        is_running,
+        is_complete: row.state == PruneState::Complete,
+        pruned_keys: row.progress.pruned_keys,
+        freed_bytes: row.progress.freed_bytes,
+        kept_keys: row.progress.kept_keys,
+        kept: row.progress.kept.into_iter().map(finding).collect(),
+        last_error: pause.or(row.progress.error),
     }
 }

@@ -53,7 +53,10 @@ pub(super) fn build(
     let backups = Arc::new(backup::BackupService::new(deps, status.clone()));
     let salvager = Arc::new(Salvager::new(client.clone(), deps.drives.clone(), CodingPool::inline()));
     let buckets = history::scope::Deps { client: client.clone(), clock: deps.clock.clone() };
-    let (targets, consumers) = ((client.clone(), deps.targets.clone()), (client.clone(), deps.clock.clone()));
+    let (targets, consumers) = (
+        (client.clone(), deps.targets.clone(), cairn_migration::Files::new(deps.imports.clone())),
+        (client.clone(), deps.clock.clone()),
+    );
 
     let mut routes = Routes::default();
     routes.add(api::GET_STATUS, status, status::get);
@@ -139,6 +142,7 @@ pub(super) fn build(
     routes.add(api::LIST_MIGRATIONS, client, migration::list);
     routes.add(api::MIGRATION_REPORT, client, migration::report);
     routes.add(api::CONTROL_MIGRATION, client, migration::control);
+    routes.add(api::PRUNE_SOURCE, &(targets.clone(), status.clone()), migration::prune);
     routes.add(api::LIST_CONSUMERS, &consumers, consumer::list);
     routes.add(api::LIST_FAILURES, client, consumer::failures);
     routes.add(api::CLEAR_FAILURES, &consumers, consumer::clear);

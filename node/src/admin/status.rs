@@ -10,6 +10,7 @@ pub(super) mod classes;
 mod degraded;
 mod durability;
 pub mod engine;
+mod imports;
 pub(super) mod nodes;
 mod observe;
 pub(super) mod probe;
@@ -45,6 +46,7 @@ use super::AdminDeps;
 use super::error::{AdminError, Result};
 use super::rpc;
 use crate::drives::local::{LOG_HANG_TIMEOUT, LocalDrives};
+use crate::imports::Imports;
 use crate::memory_monitor::MemoryMonitor;
 use crate::peers::certificates::Certificates;
 use crate::peers::view::ClusterView;
@@ -64,6 +66,7 @@ pub struct StatusService {
     pub clock: Arc<dyn Clock>,
     pub certificates: Certificates,
     pub jobs: Jobs,
+    pub imports: Arc<Imports>,
     pub memory: Arc<MemoryMonitor>,
     /// The other nodes; `None` on a standalone server.
     pub cluster_view: Option<ClusterView>,
@@ -133,6 +136,7 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
     status.advice.extend(cairn_admin_api::format::tiers::advice(&status));
     status.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
     status.advice.extend(status.backups.iter().filter_map(cairn_admin_api::format::backup::advice));
+    status.transfers.takeover_warnings = service.takeover_warnings()?;
     status.clock = super::clock::status(&service.node);
     status.advice.extend(status.clock.findings());
     status.upgrade = super::upgrade::describe(&service, &service.client.read_stale(), &status.nodes, &probes)?;
@@ -148,6 +152,7 @@ impl StatusService {
             clock: deps.clock.clone(),
             certificates: deps.certificates.clone(),
             jobs: deps.jobs.clone(),
+            imports: deps.imports.clone(),
             memory: deps.memory.clone(),
             cluster_view: deps.cluster_view.clone(),
             client: deps.client.clone(),

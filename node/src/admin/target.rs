@@ -9,6 +9,7 @@ use cairn_core::BucketName;
 use cairn_events::{TargetError, TargetSettings, Targets};
 use cairn_iam::entity;
 use cairn_metadata::{Client, View, query};
+use cairn_migration::Files;
 use cairn_s3_client::S3Url;
 use cairn_state_machine::operation::TargetChange;
 use cairn_state_machine::rows::target::{TargetKind, TargetRow, validate_target_name};
@@ -16,9 +17,10 @@ use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 
 use super::bucket::find_account;
 use super::error::{AdminError, Result, conflict, invalid, not_found};
+use super::migration::from_source;
 use super::recovery::refuse_in_drill;
 
-type Deps = (Client, Arc<Targets>);
+pub(super) type Deps = (Client, Arc<Targets>, Files);
 
 pub(super) fn find(view: &View, name: &String) -> Result<TargetRow> {
     TargetRow::get(view, name)?.ok_or_else(|| not_found(format_args!("there is no target {name}")))
@@ -29,7 +31,7 @@ pub(super) async fn list(client: Client, _: Empty) -> Result<Vec<Target>> {
     query::targets(&view)?.into_iter().map(|(name, row)| describe(&view, name, row)).collect()
 }
 
-pub(super) async fn put((client, targets): Deps, request: PutTargetRequest) -> Result<Target> {
+pub(super) async fn put((client, targets, files): Deps, request: PutTargetRequest) -> Result<Target> {
     let PutTargetRequest { name, url, user, secret, token, region, ca_pem, sasl, batch_size, .. } = request;
     validate_target_name(&name).map_err(invalid)?;
     let kind = match request.kind {
@@ -37,6 +39,7 @@ pub(super) async fn put((client, targets): Deps, request: PutTargetRequest) -> R
         api::TargetKind::Nats => TargetKind::Nats,
         api::TargetKind::Kafka => TargetKind::Kafka,
         api::TargetKind::S3 => TargetKind::S3,
+        api::TargetKind::Files => TargetKind::Files,
     };
     let settings = TargetSettings { url, user, secret, token, region, ca_pem, sasl, batch_size };
     let (address, encrypted) = targets.encrypt(&name, kind, &settings).map_err(invalid)?;
@@ -64,13 +67,24 @@ pub(super) async fn put((client, targets): Deps, request: PutTargetRequest) -> R
     let target = describe(&view, name.clone(), row.clone())?;
     drop(view);
 
-    let tested = if request.skip_test { targets.open(&name, &row).map(drop) } else { targets.test(&name, &row).await };
+    let tested = if request.skip_test {
+        targets.open(&name, &row).map(drop)
+    } else {
+        check(&targets, &files, &name, &row).await
+    };
     tested.map_err(|error| unusable(&name, &error))?;
     let change = match before {
         Some(before) => TargetChange::Replace(before.changed, row),
         None => TargetChange::Add(row),
     };
     apply(&client, name, change).await.map(|()| target)
+}
+
+async fn check(targets: &Targets, files: &Files, name: &str, row: &TargetRow) -> Result<(), TargetError> {
+    if row.kind != TargetKind::Files {
+        return targets.test(name, row).await;
+    }
+    from_source(files.run(&row.address, |drives| drives.buckets())).await.map(drop).map_err(TargetError::unavailable)
 }
 
 /// The repair of one replica would delete the objects of another one in the same place.
@@ -90,10 +104,10 @@ fn check_overlap(view: &View, name: &str, row: &TargetRow) -> Result<()> {
     }
 }
 
-pub(super) async fn test((client, targets): Deps, TargetRequest { name }: TargetRequest) -> Result<Target> {
+pub(super) async fn test((client, targets, files): Deps, TargetRequest { name }: TargetRequest) -> Result<Target> {
     refuse_in_drill(&client.read().await?)?;
     let row = find(&client.read().await?, &name)?;
-    targets.test(&name, &row).await.map_err(|error| unusable(&name, &error))?;
+    check(&targets, &files, &name, &row).await.map_err(|error| unusable(&name, &error))?;
     describe(&client.read().await?, name, row)
 }
 
@@ -104,6 +118,11 @@ pub(super) async fn remove(client: Client, TargetRequest { name }: TargetRequest
     if let Some(Migration { bucket, .. }) = migrations.iter().find(|it| it.target == name && is_running(it.state)) {
         return Err(conflict(format_args!(
             "the target {name} is used by the migration of {bucket}; finish or cancel it first, see `cairn migrate status {bucket}`"
+        )));
+    }
+    if let Some(Migration { bucket, .. }) = migrations.iter().find(|it| it.target == name && it.is_pruning()) {
+        return Err(conflict(format_args!(
+            "the target {name} is being pruned; wait, or run `cairn migrate prune {bucket} --stop`"
         )));
     }
     apply(&client, name, TargetChange::Remove).await.map(|()| Empty {})
@@ -135,10 +154,11 @@ fn describe(view: &View, name: String, row: TargetRow) -> Result<Target> {
         TargetKind::Nats => api::TargetKind::Nats,
         TargetKind::Kafka => api::TargetKind::Kafka,
         TargetKind::S3 => api::TargetKind::S3,
+        TargetKind::Files => api::TargetKind::Files,
     };
     Ok(Target {
         arn: match kind {
-            api::TargetKind::S3 => format!("arn:aws:s3:::{name}"),
+            api::TargetKind::S3 | api::TargetKind::Files => format!("arn:aws:s3:::{name}"),
             _ => api::notification_arn(&name),
         },
         name,

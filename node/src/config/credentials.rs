@@ -45,7 +45,7 @@ pub enum CredentialsError {
 const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
 /// The value of an environment variable, or the content of the file that is named by the variable with `_FILE` appended.
-fn variable(name: &str) -> Result<Option<String>, CredentialsError> {
+pub(super) fn variable(name: &str) -> Result<Option<String>, CredentialsError> {
     let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     match (set(name), set(&format!("{name}_FILE")).map(PathBuf::from)) {
         (None, Some(path)) => match Secret::read(&path) {

@@ -10,6 +10,7 @@ use cairn_core::clock::SystemClock;
 use cairn_objects::{MasterKeys, MasterKeysError};
 use zeroize::Zeroizing;
 
+use crate::config::import;
 use crate::config::key_files::{self, InsideDrive};
 use crate::config::vault::{VaultConfig, VaultConfigError};
 
@@ -26,8 +27,6 @@ pub enum KeyFileError {
     Malformed { path: PathBuf, source: MasterKeysError },
     #[error(transparent)]
     OnDrive(#[from] InsideDrive),
-    #[error(transparent)]
-    Vault(#[from] VaultConfigError),
 }
 
 /// The path that `cairn dev` uses in its state directory.
@@ -35,9 +34,12 @@ pub fn path_in(dir: &Path) -> PathBuf {
     dir.join("master.keys")
 }
 
-/// Combines the keys in the file with those in Vault.
-pub fn open(path: Option<&Path>, vault: Option<&VaultConfig>, drives: &[PathBuf]) -> Result<MasterKeys, KeyFileError> {
+/// Combines the keys in the file with MinIO's KMS key and those in Vault.
+pub fn open(path: Option<&Path>, vault: Option<&VaultConfig>, drives: &[PathBuf]) -> anyhow::Result<MasterKeys> {
     let mut keys = read(path, drives)?;
+    if let Some(minio) = import::master_key()? {
+        keys.add(minio.name, &minio.key);
+    }
     let Some(vault) = vault else { return Ok(keys) };
     if let Some(token_file) = &vault.token_file {
         key_files::require_outside_drives(token_file, drives)?;

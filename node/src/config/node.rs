@@ -16,6 +16,7 @@ use crate::config::address::{self, Address, deserialize_listen};
 use crate::config::backup::BackupSettings;
 use crate::config::console::ConsoleSettings;
 use crate::config::credentials::{Credentials, CredentialsError};
+use crate::config::import::ImportSettings;
 use crate::config::join_token::SharedSecret;
 use crate::config::key_files::{self, InsideDrive};
 use crate::config::log_retention::LogRetention;
@@ -29,6 +30,9 @@ use crate::config::vault::VaultConfig;
 use crate::memory::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/cairn";
+
+/// The value of `CAIRN_STATE` in the container image.
+pub const IMAGE_STATE_DIR: &str = "/data/state";
 
 const DEFAULT_S3_PORT: u16 = 9000;
 
@@ -163,6 +167,11 @@ pub struct NodeConfig {
     #[serde(skip_serializing_if = "is_default")]
     pub console: ConsoleSettings,
     pub timeouts: Timeouts,
+    #[serde(skip_serializing_if = "is_default")]
+    pub import: ImportSettings,
+    /// In a takeover, the directories as they were listed. `drives` then has those inside them.
+    #[serde(skip)]
+    pub taken_over: Vec<PathBuf>,
     /// Set only by `cairn dev --temp`.
     #[serde(skip)]
     pub is_temporary: bool,
@@ -215,6 +224,8 @@ impl Default for NodeConfig {
             cluster_file: None,
             master_keys: None,
             vault: None,
+            import: ImportSettings::default(),
+            taken_over: Vec::new(),
             tls: None,
             node_tls: None,
             log_retention: LogRetention::default(),
@@ -311,6 +322,7 @@ impl NodeConfig {
             ),
             (self.connections_max.is_some_and(|count| count < 16), "connections_max", "must be at least 16"),
             (self.roles.is_empty(), "roles", "at least one role is required"),
+            (self.import.reserve_percent > Some(100), "import.reserve_percent", "must be at most 100"),
             (self.zone.len() > 64, "zone", "at most 64 bytes"),
             (!(1..=YEAR).contains(&grace_seconds), "timeouts.grace_seconds", "must be at least 1, and at most a year"),
             (!(4..=86_400).contains(&session_seconds), "timeouts.session_seconds", "must be between 4 and 86400"),

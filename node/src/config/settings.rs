@@ -111,6 +111,14 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
         row("default_buckets", "default-buckets", List, "NAME,...", "Create these buckets at startup, unless they exist"),
         row("apply", "apply", Path, "FILE", "Apply this file at startup, like `cairn apply`"),
     ]),
+    ("Migration from files", &[
+        row("import.dirs", "import-dir", Kind::Paths, "DIR,...",
+            "Directories in which an administrator may add targets of the kind files, and so read and prune them. Give every gateway the same [default: none]"),
+        row("import.customer_keys", "customer-keys", Path, "FILE",
+            "Keys for reading the SSE-C objects on MinIO's drives: one per line, as 32 bytes in Base64. The copies keep their keys"),
+        row("import.reserve_percent", "import-reserve-percent", Number, "PERCENT",
+            "The share of each drive that a copy from files leaves free. It pauses there [default: 10]"),
+    ]),
     ("Cluster", &[
         row("peers", "peers", List, "HOST:PORT,...",
             "Run as a node of the cluster with these peer addresses, such as `cairn-{0..5}:7000`. Give every node the same list, including itself [default: a standalone server]"),

@@ -11,7 +11,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use toml::{Table, Value};
 
-use crate::config::node::NodeConfig;
+use crate::config::node::{IMAGE_STATE_DIR, NodeConfig};
 use crate::config::ranges;
 use crate::config::secret::Secret;
 use crate::config::settings::{self, Kind, SECTIONS, Setting};
@@ -85,6 +85,13 @@ impl<S: Scope> Settings<S> {
     /// Whether the state directory may be the user's own: there is no `--state`, no `--peers` and no configuration file.
     pub fn allows_user_state(&self) -> bool {
         self.file.is_none() && !self.values.contains_key("state") && !self.values.contains_key("peers")
+    }
+
+    /// Whether a state directory was chosen, other than by the container image. That one would be a bucket of MinIO's, or on no volume.
+    pub fn names_state(&self) -> bool {
+        let is_from_image =
+            |given: &Given| given.origin == "CAIRN_STATE" && given.value.as_str() == Some(IMAGE_STATE_DIR);
+        self.values.get("state").map_or(self.file.is_some(), |given| !is_from_image(given))
     }
 
     pub fn resolve(&self) -> Result<NodeConfig, ConfigError> {

@@ -14,9 +14,9 @@ use cairn_storage_node::{DriveIdentity, Formation};
 use rustix::process::geteuid;
 
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
-use crate::config::key_files;
 use crate::config::node::DEFAULT_STATE_DIR;
 use crate::config::state_dir::{CLUSTER_FILE, RunningNode, StateFileError, read_nodes};
+use crate::config::{key_files, takeover};
 use crate::drives::remembered;
 
 /// A JSON array with the paths of the drives at the last start.
@@ -182,4 +182,14 @@ pub fn record_paths(state: &Path, drives: &[PathBuf]) -> Result<(), StateFileErr
         key_files::sync_parent(&path)
     };
     write().map_err(|source| StateFileError { path, source })
+}
+
+/// Lets commands find the state directory of a takeover among those of this user.
+pub fn link(state: &Path) -> io::Result<()> {
+    // In the container image, the home directory can be MinIO's.
+    let Some(root) = root().filter(|root| !root.ancestors().any(takeover::has_minio)) else { return Ok(()) };
+    let state = key_files::resolve(state);
+    let link = root.join(format!("takeover-{}", &blake3::hash(state.as_os_str().as_encoded_bytes()).to_hex()[..12]));
+    key_files::create_directory(&root, 0o700)?;
+    if link.is_symlink() { Ok(()) } else { std::os::unix::fs::symlink(state, link) }
 }

@@ -20,6 +20,7 @@ pub fn register(registry: &mut Registry, transfers: &Transfers) {
         ("migrations_failing", "Migrations whose latest attempt failed", transfers.migrations_failing),
         ("migration_done_versions", "Versions that migrations have completed", transfers.migrated_versions),
         ("migration_done_bytes", "Bytes that migrations have completed", transfers.migrated_bytes),
+        ("migration_pruned_bytes", "Bytes of source files that were deleted after their copy", transfers.pruned_bytes),
         ("migration_findings", "Keys that could not be copied, or that differ", transfers.migration_findings),
     ] {
         gauge(registry, name, help, value);

@@ -152,5 +152,6 @@ fn inspect(env: &Environment, config: &NodeConfig) -> anyhow::Result<Drives> {
 /// Refuses directories that could not be formatted.
 fn require_usable(files: &dyn FileSystem, config: &NodeConfig) -> anyhow::Result<()> {
     let blank = discovery::discover(files, &config.drives, true)?.to_format;
+    crate::config::takeover::refuse_beside_minio(config, &blank)?;
     Ok(blank.iter().try_for_each(|path| key_files::require_writable(path))?)
 }

@@ -193,8 +193,14 @@ impl Process {
 
     /// See [`startup_setup::apply`].
     pub async fn apply_setup(&mut self, runtime: NodeRuntime) -> anyhow::Result<Option<Box<NodeRuntime>>> {
-        let applying =
-            startup_setup::apply(runtime, &mut self.gateway.setup, self.gateway.seed.take(), self.interrupt.signal());
+        let is_takeover = !self.config.taken_over.is_empty() && !self.config.is_cluster_node();
+        let applying = startup_setup::apply(
+            runtime,
+            &mut self.gateway.setup,
+            self.gateway.seed.take(),
+            is_takeover,
+            self.interrupt.signal(),
+        );
         Ok(Box::pin(applying).await?.map(Box::new))
     }
 

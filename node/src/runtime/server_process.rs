@@ -6,9 +6,11 @@ use cairn_core::DriveId;
 use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
 
 use crate::config::cluster_file::ClusterFile;
+use crate::config::credentials::Credentials;
 use crate::config::key_files;
 use crate::config::node::NodeConfig;
 use crate::config::state_dir::CLUSTER_FILE;
+use crate::config::takeover::{KeyMove, refuse_beside_minio};
 use crate::drives::discovery::{self, Discovery, DiscoveryError, SkippedDir};
 use crate::drives::hold::id_list;
 use crate::drives::locked::LockedDrives;
@@ -16,13 +18,14 @@ use crate::drives::topology::{MissingDrivePolicy, PreviousRun, StartPolicy};
 use crate::drives::user_state;
 use crate::drives::witness::WitnessFile;
 use crate::runtime::NodeRuntime;
-use crate::runtime::halted;
 use crate::runtime::main_loop::{self, Components, Mode};
 use crate::runtime::metadata_store;
 use crate::runtime::process::Process;
 use crate::runtime::restart::{self, StopReason};
 use crate::runtime::root_key::{RootKeySources, WrongSecret};
 use crate::runtime::standalone::{self, Banner, NodesFileGuard};
+use crate::runtime::{halted, takeover};
+use crate::terminal;
 
 /// The options of `cairn server` that have no key in the configuration file.
 #[derive(Debug)]
@@ -45,9 +48,16 @@ pub struct ServerOptions {
 pub async fn run(config: NodeConfig, options: ServerOptions) -> anyhow::Result<()> {
     config.require_standalone()?;
     let listed = config.drives.clone();
+    config.require_keys_outside_drives()?;
+    let key_move = KeyMove::begin(&config)?;
     let mut process = Process::new(config)?;
     // Validate the directories before anything is created.
     let discovery = discover(&process, options.form)?;
+    process.env.imports.require_minio_stopped()?;
+    if !discovery.bootstrapped && !process.config.taken_over.is_empty() {
+        takeover::Plan::read(&process.env.imports, process.env.clock.wall())
+            .context("cannot take over MinIO's drives")?;
+    }
     process.open().await?;
     let Process { config, env, .. } = &process;
     let _nodes_file = NodesFileGuard { state: config.state.clone() };
@@ -58,6 +68,17 @@ pub async fn run(config: NodeConfig, options: ServerOptions) -> anyhow::Result<(
     let cluster = key_files::load_or_create_cluster_file(&config.state, identities, secret.as_ref(), &*env.entropy)?;
     let locked = lock(&process, &discovery, &cluster)?;
     user_state::record_paths(&config.state, &[listed, config.drives.clone()].concat())?;
+    if key_move.map(KeyMove::finish).transpose()? == Some(true) {
+        terminal::notice(format_args!(
+            "moved the keys to {}; every start needs this --state now",
+            config.state.display()
+        ));
+    }
+    if env.imports.has_keys_on_drive
+        && let Err(error) = user_state::link(&config.state)
+    {
+        tracing::info!(%error, "cannot record the state directory, so commands may need --dir");
+    }
     let node = locked.node();
     let mut server = Server {
         cluster,
@@ -136,7 +157,10 @@ impl Mode for Server {
 
 fn discover(process: &Process, form: bool) -> anyhow::Result<Discovery> {
     let Process { config, env, .. } = process;
+    // These keys are on a drive, so that one is mounted, and they are from a first start that was interrupted.
+    let may_format = || env.imports.has_keys_on_drive && !Credentials::path_in(&config.state).exists();
     let discovery = match discovery::discover(&*env.files, &config.drives, form) {
+        Err(DiscoveryError::NoDrives(_)) if may_format() => discovery::discover(&*env.files, &config.drives, true),
         // Empty directories are unmounted disks only if this server has had drives before.
         Err(DiscoveryError::NoDrives(_)) if config.state.join(CLUSTER_FILE).symlink_metadata().is_err() => {
             discovery::discover(&*env.files, &config.drives, true)
@@ -145,6 +169,7 @@ fn discover(process: &Process, form: bool) -> anyhow::Result<Discovery> {
         discovered => discovered,
     }?;
     if !discovery.bootstrapped {
+        refuse_beside_minio(config, &discovery.to_format)?;
         discovery.to_format.iter().chain([&config.state]).try_for_each(|dir| key_files::require_writable(dir))?;
     }
     Ok(discovery)

@@ -10,7 +10,7 @@ use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
 use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
 use cairn_metadata::Client;
-use cairn_migration::ReadThrough;
+use cairn_migration::{Files, ReadThrough};
 use cairn_placement::StripePlacer;
 use cairn_repair::daemon::RepairDeps;
 use cairn_repair::scan::damage::DamageSet;
@@ -83,8 +83,8 @@ impl NodeRuntime {
             backups.start_daemon(env, locked, core.store.node.clone(), placer, shared.repair_status.clone(), peers)
         });
         let events = shared.events_deps(&gateway, region);
-        gateway.set_migration_source(Arc::new(ReadThrough::new(events.clone())));
-        let events = writable.then(|| jobs::start_transfers(&env.jobs, &events));
+        gateway.set_migration_source(Arc::new(ReadThrough::new(events.clone(), Files::new(env.imports.clone()))));
+        let events = writable.then(|| jobs::start_transfers(env, &events, admin.status().clone()));
 
         let Shared { core, directory, repair_status, secret_cipher, .. } = shared;
         Ok(Self {
@@ -162,6 +162,7 @@ impl<'a> Shared<'a> {
         let undecryptable = self.secret_cipher.count_undecryptable(&self.core.client.read_stale())?;
         notices.extend(undecryptable_keys_advice(undecryptable));
         notices.extend(self.memory.warning().map(|warning| format!("this node {warning}")));
+        notices.extend(self.env.imports.keys_advice());
         Ok(notices)
     }
 
@@ -227,6 +228,7 @@ impl<'a> Shared<'a> {
         let Self { env, core, .. } = self;
         Arc::new(Admin::new(AdminDeps {
             jobs: env.jobs.clone(),
+            imports: env.imports.clone(),
             targets: self.targets.clone(),
             memory: self.memory.clone(),
             backups,

@@ -21,8 +21,8 @@ use http::header;
 use http_body_util::Full;
 
 use crate::config::node::NodeConfig;
-use crate::runtime::NodeRuntime;
 use crate::runtime::temporary::Seed;
+use crate::runtime::{NodeRuntime, takeover};
 use crate::terminal;
 
 /// How often a setup is tried while the cluster is unavailable, for example during an election.
@@ -49,9 +49,13 @@ pub async fn apply(
     runtime: NodeRuntime,
     setup: &mut Setup,
     seed: Option<Seed>,
+    is_takeover: bool,
     interrupt: impl Future<Output = ()>,
 ) -> anyhow::Result<Option<NodeRuntime>> {
     let applying = async {
+        if is_takeover {
+            takeover::complete(&runtime).await?;
+        }
         apply_with_retries(&runtime, setup).await?;
         match seed {
             Some(seed) => seed.upload(&root_client(&runtime)?).await,

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use cairn_apply::{MinioImport, Report};
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
+use cairn_node::imports;
 use clap::Args;
 use serde::Serialize;
 
@@ -14,8 +15,10 @@ use crate::output::{self, confirm};
 
 #[derive(Debug, Args)]
 pub struct IamArgs {
-    /// The archive that `mc admin cluster iam export ALIAS` wrote
-    file: PathBuf,
+    /// The archive that `mc admin cluster iam export ALIAS` wrote, or all drives of a stopped MinIO. For encrypted drives, set MinIO's
+    /// variables with its root key and its KMS key
+    #[arg(required = true, value_name = "FILE")]
+    file: Vec<PathBuf>,
     /// MinIO's root user. Its service accounts become users with access to all buckets [default: they are left out]
     #[arg(long, value_name = "NAME")]
     root_user: Option<String>,
@@ -44,7 +47,11 @@ impl Outcome<'_> {
 }
 
 pub async fn run(IamArgs { file, root_user, dry_run, yes, connection }: IamArgs) -> anyhow::Result<ExitCode> {
-    let MinioImport { setup, omitted } = MinioImport::read(&file, root_user.as_deref(), SystemClock::start().wall())?;
+    let now = SystemClock::start().wall();
+    let MinioImport { setup, omitted } = match &file[..] {
+        [archive] if !archive.is_dir() => MinioImport::read(archive, root_user.as_deref(), now)?,
+        drives => imports::read_identities(drives, root_user.as_deref(), now)?,
+    };
     let client = connection.client()?;
     let mut outcome = Outcome { report: setup.apply(&client, dry_run || !yes).await?, omitted: &omitted };
     if !dry_run && !yes && !outcome.report.changes.is_empty() {

@@ -4,14 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use cairn_admin_api::api::migration::{
-    MigrationState, MigrationVolume, PlanMigrationRequest, SourceDocument, StartMigrationRequest,
-};
+use cairn_admin_api::api::migration::{MigrationState, MigrationVolume, PlanMigrationRequest, StartMigrationRequest};
 use cairn_admin_api::api::target::TargetRequest;
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::{bytes, counted};
 use cairn_admin_api::{Empty, endpoints};
-use cairn_apply::BucketCopy;
+use cairn_apply::{BucketCopy, omitted_quota};
 use cairn_core::BucketName;
 use clap::Args;
 use serde::Serialize;
@@ -21,7 +19,7 @@ use crate::output::{self, Progress, Text};
 
 #[derive(Debug, Args)]
 pub struct PlanArgs {
-    /// The source: an S3 target that was added with `cairn target add`
+    /// The source: a target of the kind s3 or files that was added with `cairn target add`
     target: String,
     /// Buckets of the source, each optionally with another name for the destination [default: all]
     #[arg(value_name = "BUCKET[=NEW]")]
@@ -76,12 +74,19 @@ async fn plan(
             let document = plan.configuration.get(subresource).context("the server is older than this command")?;
             anyhow::Ok((document.status, document.body.clone()))
         };
-        let copy = BucketCopy::read(source, get).await?;
+        let copy = match plan.is_from_files {
+            true => BucketCopy::from_minio_files(source, |name| Some(plan.configuration.get(name)?.body.clone()))?,
+            false => BucketCopy::read(source, get).await?,
+        };
         let existing = migrations.iter().find(|it| {
             (&it.target, &*it.source_bucket, &*it.bucket) == (&request.target, source, bucket)
                 && it.state != MigrationState::Cancelled
         });
-        let quota = plan.quota.as_ref().and_then(|quota| omitted_quota(quota, bucket));
+        let quota = plan
+            .quota
+            .as_ref()
+            .or(plan.configuration.get("quota"))
+            .and_then(|quota| omitted_quota(&quota.body, bucket));
         plans.push(BucketPlan {
             source_bucket: source.into(),
             bucket: bucket.into(),
@@ -95,22 +100,6 @@ async fn plan(
         });
     }
     Ok(plans)
-}
-
-/// MinIO enforces a quota with a delay, so a bucket can exceed it, and a copied quota could stop the migration.
-fn omitted_quota(response: &SourceDocument, bucket: &str) -> Option<String> {
-    let Ok(quota) = serde_json::from_str::<serde_json::Value>(&response.body) else {
-        return Some(
-            "the quota, if there is one: reading it needs admin:GetBucketQuota and access to MinIO's admin API"
-                .to_owned(),
-        );
-    };
-    // `quota` is the former name of `size`.
-    let size = ["size", "quota"].into_iter().find_map(|field| quota[field].as_u64().filter(|size| *size > 0))?;
-    Some(format!(
-        "the quota of {}; after the migration, run `cairn limit set --bucket {bucket} --bytes {size}`",
-        bytes(size)
-    ))
 }
 
 fn render(plans: &[BucketPlan]) -> String {

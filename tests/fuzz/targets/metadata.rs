@@ -202,6 +202,7 @@ pub fn rows(input: &[u8]) -> bool {
         identity: EntityRow EntityNameRow LinkRow, inline: InlineExtentRow InlineLedgerRow, job: JobRow,
         limit: LimitRow HistoryUsageRow, login: RevokedLoginRow,
         manifest: ManifestRow ManifestPageRow ManifestPartsRow RetirementRow,
+        takeover: PruneRow TakeoverRow,
         migration: MigrationRow MigrationKeyRow MigrationReportRow, object: ObjectRow OlderVersionRow,
         owner: OwnerRow, profile: ProfileRow ProfileLedgerRow,
         clock: ClockRow, background: PausedJobsRow JobCursorRow,

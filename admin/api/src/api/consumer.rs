@@ -222,4 +222,13 @@ pub struct Transfers {
     pub migrated_bytes: u64,
     /// The keys that could not be copied, or that differ from the source.
     pub migration_findings: u64,
+    /// The buckets with objects that are still only in the files of a source.
+    #[serde(default)]
+    pub buckets_in_files: u64,
+    /// The size of the source files that were pruned, also after their migrations had ended.
+    #[serde(default)]
+    pub pruned_bytes: u64,
+    /// What remains to be done after the reporting node has taken over MinIO's drives.
+    #[serde(default)]
+    pub takeover_warnings: Vec<String>,
 }

@@ -1,15 +1,20 @@
-//! Migrations, which copy buckets from another S3 server.
+//! Migrations, which copy buckets from another S3 server or from files.
 
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::format::{bytes, counted};
+
+/// The kind of finding that is not a difference: files that MinIO would not serve either.
+pub const LEFTOVER: &str = "leftover";
+
 /// Names a bucket of a source.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PlanMigrationRequest {
-    /// The S3 target that is the source.
+    /// The target that is the source.
     pub target: String,
     /// The bucket's name at the source.
     pub source_bucket: String,
@@ -38,6 +43,9 @@ pub struct MigrationPlan {
     pub configuration: BTreeMap<String, SourceDocument>,
     /// MinIO's response to a request for the bucket's quota, with the status 0 if there was none. Null for other sources.
     pub quota: Option<SourceDocument>,
+    /// Whether the source consists of files. `configuration` then has only what is set, and that may include `quota`.
+    #[serde(default)]
+    pub is_from_files: bool,
 }
 
 /// A response of the source.
@@ -55,7 +63,7 @@ pub struct SourceDocument {
 pub struct StartMigrationRequest {
     /// The destination, which must exist and be empty. It receives noncurrent versions only if it is versioned.
     pub bucket: String,
-    /// The S3 target that is the source.
+    /// The target that is the source.
     pub target: String,
     /// The bucket's name at the source.
     pub source_bucket: String,
@@ -131,7 +139,7 @@ display_as_json!(MigrationState);
 pub struct Migration {
     /// The destination.
     pub bucket: String,
-    /// The S3 target that is the source.
+    /// The target that is the source.
     pub target: String,
     /// The bucket's name at the source.
     pub source_bucket: String,
@@ -168,9 +176,70 @@ pub struct Migration {
     pub different: u64,
     /// Why it is not making progress; null if it is.
     pub last_error: Option<String>,
+    /// Whether the source consists of files, which can be pruned.
+    #[serde(default)]
+    pub is_from_files: bool,
+    /// Null unless the source has been pruned.
+    pub pruning: Option<Pruning>,
+}
+
+/// Starts or stops pruning the source of a migration.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PruneRequest {
+    /// The destination.
+    pub bucket: String,
+    /// Stop after the present batch.
+    #[serde(default)]
+    pub stop: bool,
+    /// Only check that it is allowed.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// The deletion of source files.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Pruning {
+    /// Whether it is in progress. It follows the copy until that is complete.
+    pub is_running: bool,
+    /// Whether the latest run has examined every key.
+    pub is_complete: bool,
+    /// The keys whose files were deleted, in all runs.
+    pub pruned_keys: u64,
+    /// The size of those files, including parity.
+    pub freed_bytes: u64,
+    /// The keys whose files the latest run has kept.
+    pub kept_keys: u64,
+    /// The first 20 of those.
+    pub kept: Vec<MigrationFinding>,
+    /// What it waits for; null if it is making progress.
+    pub last_error: Option<String>,
+}
+
+impl core::fmt::Display for Pruning {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        let state = match (self.is_running, self.is_complete) {
+            (true, _) => "running",
+            (_, true) => "complete",
+            _ => "stopped",
+        };
+        write!(
+            f,
+            "{state}, {} deleted, {} freed, {} kept",
+            counted(self.pruned_keys, "key"),
+            bytes(self.freed_bytes),
+            self.kept_keys
+        )?;
+        self.last_error.iter().try_for_each(|error| write!(f, "; waiting: {error}"))
+    }
 }
 
 impl Migration {
+    /// Whether source files are being deleted.
+    pub fn is_pruning(&self) -> bool {
+        self.pruning.as_ref().is_some_and(|pruning| pruning.is_running)
+    }
+
     /// The keys that the verification has found to differ.
     pub fn differences(&self) -> u64 {
         self.missing + self.extra + self.different
@@ -191,7 +260,7 @@ pub struct MigrationReport {
 pub struct MigrationFinding {
     /// The key.
     pub key: String,
-    /// `missing`, `extra`, `different` or `failed`.
+    /// `missing`, `extra`, `different`, `failed` or `leftover`; `kept` in pruning.
     pub kind: String,
     /// Why the key could not be copied.
     pub reason: Option<String>,

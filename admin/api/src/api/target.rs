@@ -17,6 +17,8 @@ pub enum TargetKind {
     Kafka,
     /// An S3 server: `https://HOST[/BUCKET[/PREFIX]]`. Replication requires the bucket.
     S3,
+    /// MinIO's drives or a directory tree, as the source of migrations: `/PATH[,/PATH...]`, under each gateway's `--import-dir`.
+    Files,
 }
 
 display_as_json!(TargetKind);

@@ -95,6 +95,8 @@ pub enum FindingKind {
     OnlyInBackup,
     /// Data in a remote storage class has its only copy in the external backup.
     RemoteData,
+    /// Objects are served from the files of a source, and have not been copied yet.
+    NotCopied,
     /// Stripes have less parity than their profile.
     BelowProfile,
     /// The metadata lacks copies.

@@ -83,7 +83,7 @@ pub fn summary(transfers: &Transfers) -> Option<String> {
     targets.into_iter().chain(migrations).reduce(|targets, migrations| format!("{targets}; {migrations}"))
 }
 
-/// At most one warning for each target, and one for all migrations.
+/// At most one warning for each target and one for all migrations, followed by those of a takeover.
 pub fn warnings(transfers: &Transfers) -> Vec<String> {
     let join = |parts: &[Option<String>]| parts.iter().flatten().cloned().reduce(|all, part| format!("{all}; {part}"));
     let count = |count: u64, noun, rest| (count > 0).then(|| format!("{} {rest}", counted(count, noun)));
@@ -101,5 +101,6 @@ pub fn warnings(transfers: &Transfers) -> Vec<String> {
         count(transfers.migrations_failing, "migration", "failing"),
         count(transfers.migration_findings, "migrated key", "failed or different"),
     ]);
-    targets.chain(migrations.map(|problems| format!("{problems}. See `cairn migrate status`"))).collect()
+    let migrations = migrations.map(|problems| format!("{problems}. See `cairn migrate status`"));
+    targets.chain(migrations).chain(transfers.takeover_warnings.clone()).collect()
 }

@@ -27,6 +27,7 @@ fn limitation(verdict: &Verdict) -> &'static str {
         Some(FindingKind::NoParity) => "without redundancy: the data has no parity",
         Some(FindingKind::SharedDisk) => "not protected against a disk failure",
         Some(FindingKind::WeakMetadata) => "the metadata has less redundancy than the data",
+        Some(FindingKind::NotCopied) => "some objects have not been copied from their source yet",
         Some(FindingKind::RemoteData) => "remote data has only one copy",
         _ => "not fully checked",
     }

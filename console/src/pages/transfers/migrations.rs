@@ -14,7 +14,7 @@ use crate::url::url;
 
 pub fn table(migrations: &[Migration]) -> Markup {
     if migrations.is_empty() {
-        return html! { p.muted { "No migrations. " code { "cairn migrate start" } " copies buckets from an S3 target." } };
+        return html! { p.muted { "No migrations. " code { "cairn migrate start" } " copies buckets from an S3 server or from files." } };
     }
     let rows = html! {
         @for it in migrations {
@@ -39,6 +39,7 @@ pub fn table(migrations: &[Migration]) -> Markup {
 pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     let request = MigrationRequest { bucket: cx.required("bucket")?.to_owned() };
     let MigrationReport { migration: it, findings } = cx.admin(endpoints::MIGRATION_REPORT, &request).await?;
+    let findings = Vec::from_iter(findings.iter().chain(it.pruning.iter().flat_map(|pruning| &pruning.kept)));
     let findings = findings.iter().map(|it| (it.key.as_str(), it.reason.as_ref().unwrap_or(&it.kind).clone()));
     let body = html! {
         @if let Some(error) = &it.last_error { (ui::notice(Tone::Warning, text(error))) }
@@ -46,9 +47,14 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
             dt { "Started" } dd { (ui::time(it.started_ms)) }
             dt { "Copied" } dd { (counted(it.done.versions, "version")) ", " (counted(it.failed, "failed key")) }
             dt { "Verified" } dd { (it.equal) " equal, " (it.changed) " changed here, " (counted(it.differences(), "difference")) }
+            @if let Some(pruning) = &it.pruning { dt { "Pruning" } dd { (text(&pruning.to_string())) } }
         }
         (key_table("Findings", findings))
         (Command::new("cairn migrate report").arg(&it.bucket))
+        @if it.is_from_files && it.pruning.is_none() {
+            p.muted { "The source files still take space. This command shows its plan, and then deletes them:" }
+            (Command::new("cairn migrate prune").arg(&it.bucket))
+        }
     };
     Ok(Reply::dialog(format!("Migration to {}", it.bucket), body))
 }

@@ -17,6 +17,7 @@ fn label(kind: TargetKind) -> &'static str {
         TargetKind::Nats => "NATS JetStream",
         TargetKind::Kafka => "Kafka",
         TargetKind::S3 => "S3",
+        TargetKind::Files => "Files",
     }
 }
 
@@ -26,6 +27,7 @@ fn url_help(kind: TargetKind) -> &'static str {
         TargetKind::Nats => "nats://HOST/SUBJECT or nats+tls://HOST/SUBJECT. The stream must exist.",
         TargetKind::Kafka => "kafka://HOST/TOPIC or kafka+tls://HOST/TOPIC. The topic must exist.",
         TargetKind::S3 => "https://HOST/BUCKET or https://HOST/BUCKET/PREFIX. The bucket must exist.",
+        TargetKind::Files => "MinIO's drives, separated by commas, or one directory. They must be under --import-dir.",
     }
 }
 
@@ -47,6 +49,7 @@ fn credentials(kind: TargetKind) -> Markup {
                         (Field::select("sasl", "SASL mechanism", mechanisms))
                     }
                 }
+                TargetKind::Files => {}
                 TargetKind::S3 => {
                     (Field::text("user", "Access key").required())
                     (Field::secret("secret", "Secret key").required())

@@ -34,7 +34,7 @@ pub fn table(targets: &[Target]) -> Markup {
 }
 
 pub async fn add_dialog(_: &Context<'_>) -> Result<Reply> {
-    let kinds = [TargetKind::Webhook, TargetKind::Nats, TargetKind::Kafka, TargetKind::S3];
+    let kinds = [TargetKind::Webhook, TargetKind::Nats, TargetKind::Kafka, TargetKind::S3, TargetKind::Files];
     Ok(Reply::dialog("Add a target", target_form::form(url!("target-add"), &kinds, "")))
 }
 

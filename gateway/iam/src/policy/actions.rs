@@ -33,7 +33,7 @@ const CAIRN_ACTIONS: &str = "AddDrive ApplyProfile ChangeRaft CheckNodeStop Chec
     ListBuckets ListLimits ListProfiles ListUnreadable ManageAccount ManageSso PlanDrain PlanProfile PlanRebalance PlanRewrap \
     PurgeQuarantine PutProfile ReadLog ReloadMasterKeys RemoveNode RevokeAccountSessions RotateSecret SalvageObjects \
     SetBucketLimit SetBucketQuota SetLimits SetZone StartAudit StartRewrap StartScrub StopRewrap VerifyBackup \
-    ControlMigration FinalizeUpgrade ListMigrations ReadMigrationSource SetDriveClass StartMigration ControlJobs ListJobs \
+    ControlMigration FinalizeUpgrade ListMigrations PruneMigrationSource ReadMigrationSource SetDriveClass StartMigration ControlJobs ListJobs \
     ClearFailures ListConsumers ListFailures ListTargets PutTarget RemoveTarget RetryFailures TestTarget VerifyReplica \
     SetBucketCompression";
 

@@ -66,6 +66,8 @@ pub struct MasterKey {
 #[derive(Clone, Default)]
 pub struct MasterKeys {
     local: Arc<RwLock<Arc<[MasterKey]>>>,
+    /// The last of the local keys, if it is not from the file.
+    added: Option<MasterKey>,
     /// The key file, for reloading it.
     pub path: Option<PathBuf>,
     /// Holds every key that is not in the file.
@@ -117,12 +119,24 @@ impl MasterKeys {
         if keys.is_empty() {
             return Err(MasterKeysError::Empty);
         }
-        Ok(Self { local: Arc::new(RwLock::new(keys.into())), path: None, external: None })
+        Ok(Self { local: Arc::new(RwLock::new(keys.into())), ..Self::default() })
+    }
+
+    /// Adds a key that a reload keeps. A key of that name in the file takes precedence.
+    pub fn add(&mut self, name: String, key: &[u8; 32]) {
+        self.added = Some(MasterKey { name, wrapping: WrappingKey::from_master_key(key) });
+        let keys = self.with_added(&self.local());
+        *self.local.write() = keys;
+    }
+
+    fn with_added(&self, keys: &[MasterKey]) -> Arc<[MasterKey]> {
+        let added = self.added.iter().filter(|added| keys.iter().all(|key| key.name != added.name));
+        keys.iter().chain(added).cloned().collect()
     }
 
     /// Replaces the keys from the key file with those of `reloaded`.
     pub fn replace(&self, reloaded: &Self) -> Result<(), KeyChanged> {
-        let new = reloaded.local();
+        let new = self.with_added(&reloaded.local());
         let mut loaded = self.local.write();
         for key in new.iter() {
             if loaded.iter().any(|old| old.name == key.name && old.wrapping.0 != key.wrapping.0) {

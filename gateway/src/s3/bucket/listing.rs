@@ -65,6 +65,7 @@ impl ListParams<'_> {
         {
             let merge = |source| Merge { source, view: &view, migration, request, scanned: 0 }.extend(page);
             page = Box::pin(context.sources.with(merge)).await?;
+            merge::require_unpruned(&context.client.read_stale(), bucket, migration)?;
         }
         let ListPage { mut entries, next } = page;
         let mut rows: Vec<&mut ObjectRow> = Vec::with_capacity(entries.len());

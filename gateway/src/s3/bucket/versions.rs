@@ -36,12 +36,19 @@ pub async fn list(
     let marker =
         Marker { key: non_empty_parameter(input.key_marker.as_deref()), version: input.version_id_marker.as_deref() };
     let start_after = marker.start(view, bucket, prefix, delimiter)?;
-    let mut page = query::list_versions(view, &VersionRequest { bucket, prefix, delimiter, start_after, limit })?;
+    let request = &VersionRequest { bucket, prefix, delimiter, start_after, limit };
+    let mut page = query::list_versions(view, request)?;
     if let Some(migration) = decision.target().migration(view)? {
         let end = page.next.as_ref().and(page.entries.last()).map(name_of);
         if limit > 0 && !listing::merge::is_settled(&migration, prefix, end) {
-            let message = "The bucket is being migrated. Versions can be listed once their keys have been copied.";
-            return Err(s3_error!(ServiceUnavailable, "{message}").into());
+            if migration.settings.files.is_none() {
+                let message = "The bucket is being migrated. Versions can be listed once their keys have been copied.";
+                return Err(s3_error!(ServiceUnavailable, "{message}").into());
+            }
+            let extended =
+                context.sources.with(|source| async { Ok(source.extend_versions(view, request, page).await?) });
+            page = Box::pin(extended).await?;
+            listing::merge::require_unpruned(&context.client.read_stale(), bucket, &migration)?;
         }
     }
     let mut rows: Vec<&mut ObjectRow> = Vec::with_capacity(page.entries.len());

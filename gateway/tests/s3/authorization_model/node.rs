@@ -36,6 +36,7 @@ pub struct Node {
 impl Node {
     pub async fn start(s3_transport: Arc<dyn S3Transport>) -> Self {
         let env = Environment {
+            imports: Default::default(),
             state_dir: None,
             files: FaultyFs::new(0, FaultPlan::default()).shared(),
             index_cache_mib: None,

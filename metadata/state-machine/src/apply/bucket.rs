@@ -12,7 +12,7 @@ use cairn_core::{BucketId, BucketName};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{config, consumer, history, migration, pack, quota};
+use crate::apply::{config, consumer, history, migration, pack, quota, takeover};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use crate::rows::acl::Acl;
@@ -170,6 +170,7 @@ pub(crate) fn delete(rows: &mut Transaction<'_>, context: &Context<'_>, id: Buck
         quota::remove_bucket(rows, &row.owner)?;
     }
     rows.remove::<JobRow>(&id)?;
+    takeover::forget_pruning(rows, id)?;
     rows.remove::<MigrationRow>(&id)?;
     rows.remove::<MigrationReportRow>(&id)?;
     rows.remove::<BucketNameRow>(&row.name)?;

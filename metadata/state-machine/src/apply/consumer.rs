@@ -29,6 +29,7 @@ use crate::rows::history::{HistoryRow, bucket_prefix};
 use crate::rows::quarantine::QuarantineRow;
 use crate::rows::replica_marker::{ReplicaMarker, WITNESSES_MAX};
 use crate::rows::session::Lease;
+use crate::rows::target::TargetKind;
 use crate::rows::target::{TargetRow, validate_target_name};
 
 type Id = (BucketId, String);
@@ -92,7 +93,7 @@ pub(crate) fn configure(
     }
     for (name, rules) in wanted {
         validate_target_name(&name).map_err(malformed)?;
-        target::acquire(rows, &name, &bucket_row, is_replication)?;
+        target::acquire(rows, &name, &bucket_row, TargetKind::of_consumer(is_replication))?;
         if is_replication {
             target::reserve(rows, &name, &bucket_row)?;
         }

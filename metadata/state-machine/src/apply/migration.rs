@@ -5,7 +5,7 @@ use cairn_core::{BucketId, LogIndex};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{bucket, capacity, history, target};
+use crate::apply::{bucket, capacity, history, takeover, target};
 use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::MigrationChange;
 use crate::outcome::{Outcome, Rejection};
@@ -16,6 +16,8 @@ use crate::rows::migration::{
     FINDINGS_MAX, Finding, MESSAGE_BYTES_MAX, MigrationKeyRow, MigrationPeriod, MigrationProgress, MigrationReportRow,
     MigrationRow, MigrationSettings, MigrationState, Verification, Volume,
 };
+use crate::rows::takeover::PruneRow;
+use crate::rows::target::TargetKind;
 
 /// How many per-key rows one operation removes. With the longest keys, that is half of its budget.
 const CLEANED_KEYS_MAX: usize = 400;
@@ -37,6 +39,7 @@ pub(crate) fn change(
     };
     match (change, row.state) {
         (MigrationChange::Start(_), _) => {}
+        (MigrationChange::Prune(change), _) => return takeover::prune(rows, context, id, &row, change),
         (MigrationChange::Advance { step, progress, report, is_complete }, Copying | Verifying)
             if *step == row.step =>
         {
@@ -44,7 +47,9 @@ pub(crate) fn change(
             row.progress = progress.clone();
             report.iter().try_for_each(|report| put_report(rows, id, report.clone()))?;
             if *is_complete {
-                let finishes = row.finishes.take() == Some(true) && progress.verification.differences() == 0;
+                let is_takeover = row.settings.files.as_ref().is_some_and(|files| files.is_takeover);
+                let finishes =
+                    (row.finishes.take() == Some(true) || is_takeover) && progress.verification.differences() == 0;
                 row.progress.cursor = None;
                 row.state = match row.state {
                     Copying => Verifying,
@@ -54,6 +59,9 @@ pub(crate) fn change(
             }
         }
         (MigrationChange::Repeat { copy, delete }, Verified) => {
+            if *delete && row.settings.files.is_some() && rows.get::<PruneRow>(&id)?.is_some() {
+                return Err(malformed("the source was pruned, so the keys that it lacks must not be deleted"));
+            }
             restart_verification(rows, id, &mut row, !copy)?;
             if *copy {
                 (row.state, row.pass, row.deletes) = (Copying, row.pass.saturating_add(1), *delete);
@@ -76,7 +84,10 @@ pub(crate) fn change(
         _ => return Err(Rejection::Conflict.into()),
     }
     match change {
-        MigrationChange::Start(settings) => target::acquire(rows, &settings.target, &bucket, true)?,
+        MigrationChange::Start(settings) => {
+            let kind = if settings.files.is_some() { TargetKind::Files } else { TargetKind::S3 };
+            target::acquire(rows, &settings.target, &bucket, &[kind])?;
+        }
         _ if row.state.has_ended() => target::release(rows, &row.settings.target)?,
         _ => {}
     }
@@ -106,7 +117,9 @@ fn start(
     if rows.require::<BucketLedgerRow>(&bucket)?.versions > 0 {
         return Err(Rejection::BucketNotEmpty.into());
     }
+    settings.files.iter().try_for_each(|files| takeover::validate_stamps(&files.stamps))?;
     keep_period(rows, context, bucket)?;
+    takeover::forget_pruning(rows, bucket)?;
     rows.remove::<MigrationReportRow>(&bucket)?;
     Ok(MigrationRow {
         id: context.version(),

@@ -48,7 +48,8 @@ pub(crate) fn change(
     if row.buckets.len() > TARGET_BUCKETS_MAX {
         return Err(malformed("a target can be restricted to at most 100 buckets"));
     }
-    if row.bandwidth.is_some_and(|bandwidth| bandwidth == 0 || row.kind != TargetKind::S3) {
+    if row.bandwidth.is_some_and(|bandwidth| bandwidth == 0 || !matches!(row.kind, TargetKind::S3 | TargetKind::Files))
+    {
         return Err(malformed("only an S3 target can have a bandwidth limit, and it must not be zero"));
     }
     if replica_of.is_some() && !row.has_path() {
@@ -63,8 +64,13 @@ pub(crate) fn change(
 }
 
 /// Counts a bucket as a user of a target. The rejection does not reveal whether the target exists.
-pub(crate) fn acquire(rows: &mut Transaction<'_>, name: &String, bucket: &BucketRow, is_s3: bool) -> Result<(), Stop> {
-    let is_usable = |row: &TargetRow| (row.kind == TargetKind::S3) == is_s3 && row.admits_bucket(bucket);
+pub(crate) fn acquire(
+    rows: &mut Transaction<'_>,
+    name: &String,
+    bucket: &BucketRow,
+    kinds: &[TargetKind],
+) -> Result<(), Stop> {
+    let is_usable = |row: &TargetRow| kinds.contains(&row.kind) && row.admits_bucket(bucket);
     let Some(row) = rows.get::<TargetRow>(name)?.filter(|row| is_usable(row)) else {
         return Err(Rejection::TargetUnavailable { name: name.clone() }.into());
     };

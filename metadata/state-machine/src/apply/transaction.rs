@@ -51,6 +51,7 @@ use crate::rows::repair::RepairSettingsRow;
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
+use crate::rows::takeover::{PruneRow, TakeoverRow};
 use crate::rows::target::TargetRow;
 use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeDriveRow, NodeRow, VoterRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadLedgerRow, UploadRetirementRow, UploadRow};
@@ -205,6 +206,8 @@ tables! {
     migrations: MigrationRow,
     migration_keys: MigrationKeyRow,
     migration_reports: MigrationReportRow,
+    prunes: PruneRow,
+    takeover: TakeoverRow,
     profile_ledgers: ProfileLedgerRow,
     paused_jobs: PausedJobsRow,
     job_cursors: JobCursorRow,

@@ -44,7 +44,11 @@ pub(super) fn consumers_match_configurations(rows: &Loaded, violations: &mut Vec
     let open = open.map(|((bucket, target), row)| (*bucket, target, row.is_replication())).collect();
     violations.extend(named.symmetric_difference(&open).map(|it| format!("{it:?} has only rules, or only a consumer")));
     for (id, row) in &rows.consumers {
-        if rows.targets.get(&id.1).is_none_or(|target| (target.kind == TargetKind::S3) != row.is_replication()) {
+        if rows
+            .targets
+            .get(&id.1)
+            .is_none_or(|target| !TargetKind::of_consumer(row.is_replication()).contains(&target.kind))
+        {
             violations.push(format!("the target of {id:?} is missing or of the wrong kind"));
         }
         if row.marker.as_ref().is_some_and(|marker| !row.is_replication() || marker.pending.len() > PENDING_TOKENS_MAX)

@@ -34,6 +34,7 @@ use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow};
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
+use crate::rows::takeover::PruneRow;
 use crate::rows::target::TargetRow;
 use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeDriveRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId, UploadLedgerRow, UploadRetirementRow, UploadRow};
@@ -70,6 +71,7 @@ pub struct Loaded {
     pub(super) migrations: BTreeMap<BucketId, MigrationRow>,
     pub(super) migration_keys: BTreeMap<(BucketId, ObjectKey), MigrationKeyRow>,
     pub(super) migration_reports: BTreeMap<BucketId, MigrationReportRow>,
+    pub(super) prunes: BTreeMap<BucketId, PruneRow>,
     pub(super) manifests: BTreeMap<ManifestId, ManifestRow>,
     pub(super) pages: BTreeMap<(ManifestId, u32), ManifestPageRow>,
     pub(super) parts_pages: BTreeMap<(ManifestId, u32), ManifestPartsRow>,
@@ -148,6 +150,7 @@ impl Loaded {
             migrations: table(rows)?,
             migration_keys: table(rows)?,
             migration_reports: table(rows)?,
+            prunes: table(rows)?,
             manifests: table(rows)?,
             pages: table(rows)?,
             parts_pages: table(rows)?,

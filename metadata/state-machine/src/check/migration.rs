@@ -1,7 +1,7 @@
 //! Checks the rows of migrations (invariant 3).
 
 use super::Loaded;
-use crate::rows::migration::MigrationPeriod;
+use crate::rows::migration::{MigrationPeriod, MigrationState};
 
 /// A bucket is marked exactly while its migration is open, and per-key rows exist only until the migration has ended.
 pub(super) fn migrations_mark_their_buckets(rows: &Loaded, violations: &mut Vec<String>) {
@@ -14,6 +14,12 @@ pub(super) fn migrations_mark_their_buckets(rows: &Loaded, violations: &mut Vec<
     for id in rows.migrations.keys().chain(rows.migration_reports.keys()) {
         if !rows.buckets.contains_key(id) || !rows.migrations.contains_key(id) {
             violations.push(format!("{id:?} has a migration but does not exist, or a report but no migration"));
+        }
+    }
+    for id in rows.prunes.keys() {
+        let migration = rows.migrations.get(id).filter(|migration| migration.settings.files.is_some());
+        if migration.is_none_or(|migration| migration.deletes && migration.state == MigrationState::Copying) {
+            violations.push(format!("{id:?} is pruned, but has no source of files, or deletes what that lacks"));
         }
     }
     for (id, history) in &rows.histories {

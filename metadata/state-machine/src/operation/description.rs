@@ -82,6 +82,7 @@ impl Operation {
             }
             Self::AddMember { node } => plain("AddMember", format!("node={node}")),
             Self::PromoteToVoter { voter } => plain("PromoteToVoter", format!("member={voter}")),
+            Self::RecordTakeover(_) => plain("RecordTakeover", String::new()),
             Self::SetLeaderZone(zone) => {
                 plain("SetLeaderZone", format!("zone={:?}", zone.as_deref().unwrap_or_default()))
             }

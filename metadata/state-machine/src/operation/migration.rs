@@ -5,6 +5,7 @@ use minicbor::{Decode, Encode};
 
 use super::Operation;
 use crate::rows::migration::{MigrationProgress, MigrationReportRow, MigrationSettings};
+use crate::rows::takeover::PruneProgress;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum MigrationChange {
@@ -46,6 +47,28 @@ pub enum MigrationChange {
     /// Removes the next per-key rows of a migration that is ending. The outcome is `Unfinished` while some remain.
     #[n(5)]
     Clean,
+    /// Possible in every state, if the source consists of files.
+    #[n(6)]
+    Prune(#[n(0)] PruneChange),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum PruneChange {
+    /// Begins at the first key, unless it is running.
+    #[n(0)]
+    Start,
+    #[n(1)]
+    Stop,
+    /// Records the job's progress. Compare-and-set. After a stop, it cannot add pending keys.
+    #[n(2)]
+    Advance {
+        #[n(0)]
+        step: VersionId,
+        #[n(1)]
+        progress: PruneProgress,
+        #[n(2)]
+        is_complete: bool,
+    },
 }
 
 impl core::fmt::Display for MigrationChange {
@@ -57,6 +80,9 @@ impl core::fmt::Display for MigrationChange {
             Self::Finish { force } => write!(f, "finish force={force}"),
             Self::Cancel => f.write_str("cancel"),
             Self::Clean => f.write_str("clean"),
+            Self::Prune(PruneChange::Start) => f.write_str("start pruning"),
+            Self::Prune(PruneChange::Stop) => f.write_str("stop pruning"),
+            Self::Prune(PruneChange::Advance { progress, .. }) => write!(f, "prune keys={}", progress.pending.len()),
         }
     }
 }

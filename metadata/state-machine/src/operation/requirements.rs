@@ -1,11 +1,12 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
-use super::{Conditions, IdentityChange, NewContent, Operation, ProfileChange};
+use super::{Conditions, IdentityChange, MigrationChange, NewContent, Operation, ProfileChange, TargetChange};
 use crate::batch::{HISTORY_VERSION, LOCAL_GROUPS_VERSION, RELEASE_0_2_VERSION, TIERS_VERSION, ZONES_VERSION};
 use crate::rows::config::BucketConfig;
 use crate::rows::identity::Detail;
 use crate::rows::identity::provider::Provider;
 use crate::rows::session::Lease;
+use crate::rows::target::TargetKind;
 
 fn records_who_named_an_issuer(change: &IdentityChange) -> bool {
     let (IdentityChange::Create(_, entity, _) | IdentityChange::Update(_, entity)) = change else { return false };
@@ -29,7 +30,15 @@ impl Operation {
             | Self::PauseJob(..)
             | Self::SaveJobCursor(..)
             | Self::PutReplicaMarker(..)
+            | Self::RecordTakeover(_)
+            | Self::Migration(_, MigrationChange::Prune(_))
             | Self::SetLeaderZone(_) => RELEASE_0_2_VERSION,
+            Self::Migration(_, MigrationChange::Start(settings)) if settings.files.is_some() => RELEASE_0_2_VERSION,
+            Self::Target(_, TargetChange::Add(row) | TargetChange::Replace(_, row))
+                if row.kind == TargetKind::Files =>
+            {
+                RELEASE_0_2_VERSION
+            }
             Self::PutObject { content: NewContent::Extents(extents), .. }
             | Self::PutPart { content: NewContent::Extents(extents), .. }
             | Self::AddManifestPage { extents, .. }

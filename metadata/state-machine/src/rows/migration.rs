@@ -15,6 +15,7 @@ use crate::row::{Row, Table, cbor_row};
 use crate::rows::bucket::BucketRow;
 use crate::rows::history::HistoryRow;
 use crate::rows::object::ObjectRow;
+use crate::rows::takeover::UsageStamps;
 use crate::source::{RowError, RowSource};
 
 /// The maximum number of versions of one key that can be imported beneath its other versions.
@@ -81,7 +82,7 @@ pub struct Volume {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct MigrationSettings {
-    /// The name of the S3 target that is the source.
+    /// The name of the target that is the source.
     #[n(0)]
     pub target: String,
     #[n(1)]
@@ -99,6 +100,19 @@ pub struct MigrationSettings {
     /// versioning was enabled.
     #[n(5)]
     pub unversioned: Option<bool>,
+    /// Set exactly if the target consists of files.
+    #[n(7)]
+    pub files: Option<FileSource>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct FileSource {
+    /// The state of the source at the start.
+    #[n(0)]
+    pub stamps: UsageStamps,
+    /// If so, any verification that finds no difference finishes the migration.
+    #[n(1)]
+    pub is_takeover: bool,
 }
 
 /// The keys of the source that have been copied without a failure.
@@ -166,6 +180,9 @@ pub struct MigrationProgress {
     /// Why the job is not making progress.
     #[n(5)]
     pub error: Option<String>,
+    /// The size of a source of files, once the job has counted it.
+    #[n(6)]
+    pub counted: Option<Volume>,
 }
 
 /// The latest migration into a bucket.
@@ -236,7 +253,7 @@ impl Row for MigrationRow {
     type Key = BucketId;
 
     fn weight(&self) -> usize {
-        2560 + 2 * MESSAGE_BYTES_MAX
+        2560 + 2 * MESSAGE_BYTES_MAX + self.settings.files.as_ref().map_or(0, |_| 192)
     }
 
     cbor_row!();
@@ -280,6 +297,9 @@ pub enum Finding {
     /// The key could not be copied, for this reason.
     #[n(3)]
     Failed(#[n(0)] String),
+    /// Too few of MinIO's drives have some files of the key, so MinIO would not serve them. That is not a difference.
+    #[n(4)]
+    Leftover,
 }
 
 /// The first [`FINDINGS_MAX`] keys that failed or differ. It is absent if there are none.

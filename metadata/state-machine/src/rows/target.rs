@@ -30,10 +30,18 @@ pub enum TargetKind {
     Kafka,
     #[n(3)]
     S3,
+    /// Directories of the servers, from which buckets are migrated.
+    #[n(4)]
+    Files,
 }
 
 impl TargetKind {
-    pub const ALL: [Self; 4] = [Self::Webhook, Self::Nats, Self::Kafka, Self::S3];
+    pub const ALL: [Self; 5] = [Self::Webhook, Self::Nats, Self::Kafka, Self::S3, Self::Files];
+
+    /// The kinds to which a consumer can send.
+    pub const fn of_consumer(is_replication: bool) -> &'static [Self] {
+        if is_replication { &[Self::S3] } else { &[Self::Webhook, Self::Nats, Self::Kafka] }
+    }
 
     pub const fn name(self) -> &'static str {
         match self {
@@ -41,6 +49,7 @@ impl TargetKind {
             Self::Nats => "nats",
             Self::Kafka => "kafka",
             Self::S3 => "s3",
+            Self::Files => "files",
         }
     }
 }

@@ -18,6 +18,7 @@ mod objects;
 mod overflow;
 mod packs;
 mod profiles;
+mod pruning;
 mod quarantine;
 mod quotas;
 mod repair;

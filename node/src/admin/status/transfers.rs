@@ -13,7 +13,8 @@ use cairn_metadata::query::{self, ConsumerId};
 use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::consumer::{Comparison, ComparisonCause, ConsumerRow, Difference, DifferenceKind};
-use cairn_state_machine::rows::migration::MigrationRow;
+use cairn_state_machine::rows::migration::{MigrationRow, Settled};
+use cairn_state_machine::rows::takeover::PruneRow;
 use cairn_state_machine::{Row, RowError, RowSource, Table};
 
 const PAUSED: &str = "paused, because another copy of this cluster uses the external backup; see `cairn backup status`";
@@ -102,8 +103,9 @@ pub fn summarize(rows: &impl RowSource, now: WallTime) -> Result<Transfers, RowE
         totals.failures += it.failures + it.failures_unlisted;
     }
     let mut transfers = Transfers { targets: targets.into_values().collect(), ..Transfers::default() };
-    MigrationRow::scan(rows, &[Table::Migration as u8], |_, MigrationRow { state, progress, .. }| {
+    MigrationRow::scan(rows, &[Table::Migration as u8], |_, MigrationRow { state, progress, settings, .. }| {
         if state.is_open() {
+            transfers.buckets_in_files += u64::from(settings.files.is_some() && progress.settled != Settled::All);
             transfers.migrations += 1;
             transfers.migrations_failing += u64::from(progress.error.is_some());
             transfers.migrated_versions += progress.done.versions;
@@ -111,6 +113,11 @@ pub fn summarize(rows: &impl RowSource, now: WallTime) -> Result<Transfers, RowE
             // The verification counts a key that could not be copied again.
             transfers.migration_findings += progress.failed.max(progress.verification.differences());
         }
+        ControlFlow::Continue(())
+    })?;
+    PruneRow::scan(rows, &[Table::Prune as u8], |_, row| {
+        transfers.pruned_bytes = transfers.pruned_bytes.saturating_add(row.progress.freed_bytes);
+        transfers.migrations_failing += u64::from(row.has_work() && row.progress.error.is_some());
         ControlFlow::Continue(())
     })?;
     Ok(transfers)

@@ -91,6 +91,17 @@ impl Findings {
     }
 }
 
+/// Nothing repairs or backs up the files of a source, which may be on the same disks and have less parity.
+fn check_imports(status: &ClusterStatus, findings: &mut Findings) {
+    if let buckets @ 1.. = status.transfers.buckets_in_files {
+        let message = format!(
+            "objects of {} are still only in the source files, which this verdict does not cover",
+            counted(buckets, "bucket")
+        );
+        findings.add_with_remedy(FindingKind::NotCopied, Unprotected, message, "See `cairn migrate status`.");
+    }
+}
+
 pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
     let (status, mut findings) = (seen.status, Findings::default());
     let metadata = metadata::margin(seen);
@@ -101,6 +112,7 @@ pub(super) fn assess(seen: &Observations<'_>) -> Verdict {
         data.drives.filter(|_| !backup::covers_all_losses(status)).into_iter().chain(metadata.drives),
         &mut findings,
     );
+    check_imports(status, &mut findings);
     standalone::check(seen, &mut findings);
     links::check(seen, &mut findings);
     check_nodes(seen, &mut findings);

@@ -1,13 +1,14 @@
 //! Adds the keys that are still at the source of a migration to a page of the local listing.
 
-use cairn_core::ObjectKey;
+use cairn_core::{BucketId, ObjectKey};
 use cairn_metadata::View;
 use cairn_metadata::query::{ListEntry, ListPage, ListRequest, ListStart};
 use cairn_objects::remote::{MigrationSource, RemoteEntry, RemoteError, RemoteListing, RemoteObject};
 use cairn_state_machine::Cursor;
 use cairn_state_machine::row::{Row, Table};
-use cairn_state_machine::rows::migration::{MigrationKeyRow, MigrationRow, Settled};
+use cairn_state_machine::rows::migration::{MigrationKeyRow, MigrationRow, MigrationState, Settled};
 use cairn_state_machine::rows::object::{Content, ObjectRow, VersionKind};
+use cairn_state_machine::rows::takeover::PruneRow;
 use futures::TryStreamExt as _;
 
 use crate::protocol::error::GatewayError;
@@ -111,4 +112,13 @@ impl Merge<'_> {
         }
         Ok(true)
     }
+}
+
+/// Fails if keys that a listing's view has not seen copied may have been pruned since, so that neither side has shown them.
+pub fn require_unpruned(current: &View, bucket: BucketId, seen: &MigrationRow) -> Result<(), GatewayError> {
+    let pruned = PruneRow::get(current, &bucket)?.and_then(|row| row.progress.cursor);
+    if seen.state == MigrationState::Copying && seen.pass == 1 && pruned > seen.progress.cursor {
+        return Err(RemoteError("it was pruned during a listing".to_owned()).into());
+    }
+    Ok(())
 }

@@ -4,7 +4,7 @@ use cairn_state_machine::operation::{BackupChange, PACK_CHANGE_EXTENTS_MAX, Pack
 use cairn_state_machine::rows::backup::{
     BackupDestination, BackupFailure, BackupOptions, BackupProgress, BackupRow, BackupTarget, DISPLACED, KeptPoints,
 };
-use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::lock::BucketLock;
 use cairn_state_machine::rows::pack::{CopyLedgerRow, CopyQueueRow, PackFile, PackRow};
@@ -124,7 +124,7 @@ pub(super) fn exercise(harness: &mut Harness, action: Action, bits: u32) {
             return;
         }
         (Action::Offload, Some((id, pack))) => {
-            let Some((bucket, row)) = all::<BucketRow>(harness).pop() else { return };
+            let Some((bucket, row)) = all::<BucketRow>(&harness.rows).pop() else { return };
             (PackChange::Offload(*id, extents, bucket), !pack.is_lost && row.lock.is_none())
         }
         (Action::SetLost, Some((id, pack))) => (PackChange::SetLost(*id, !pack.is_lost), true),

@@ -2,13 +2,14 @@
 
 use cairn_core::{BucketId, WallTime};
 use cairn_state_machine::Conditions;
-use cairn_state_machine::operation::{Import, ImportPlace, MigrationChange, Operation, VersionChoice};
+use cairn_state_machine::operation::{Import, ImportPlace, MigrationChange, Operation, PruneChange, VersionChoice};
 use cairn_state_machine::rows::change::ChangeRow;
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::migration::{
-    Finding, MigrationKeyRow, MigrationPeriod, MigrationProgress, MigrationReportRow, MigrationRow, MigrationSettings,
-    MigrationState, Settled, Verification, Volume,
+    FileSource, Finding, MigrationKeyRow, MigrationPeriod, MigrationProgress, MigrationReportRow, MigrationRow,
+    MigrationSettings, MigrationState, Settled, Verification, Volume,
 };
+use cairn_state_machine::rows::takeover::{PruneProgress, PruneRow, PruneState, TakeoverRow, UsageStamps};
 
 use super::{Examples, key, version};
 
@@ -24,12 +25,14 @@ pub(crate) fn migration() -> MigrationRow {
         all_versions: true,
         read_through: false,
         expected,
+        files: None,
         unversioned: None,
     };
     let progress = MigrationProgress {
         cursor: Some(key()),
         settled: Settled::Through(key()),
         done: volume,
+        counted: None,
         failed: 6,
         verification: Verification { equal: 1, changed: 2, missing: 3, extra: 4, different: 5 },
         error: Some("down".into()),
@@ -44,7 +47,27 @@ fn report() -> MigrationReportRow {
     MigrationReportRow { findings: findings.map(|finding| ("a".into(), finding)).into() }
 }
 
+pub(crate) fn prune_progress() -> PruneProgress {
+    PruneProgress {
+        cursor: Some(key()),
+        pending: vec![key()],
+        stamps: UsageStamps(vec![1, 2]),
+        pruned_keys: 3,
+        freed_bytes: 4,
+        kept_keys: 5,
+        kept: vec![("a".into(), "why".into())],
+        error: Some("degraded".into()),
+    }
+}
+
 pub(super) fn rows(on: &mut impl Examples) {
+    let mut from_files = migration();
+    from_files.settings.files = Some(FileSource { stamps: UsageStamps(vec![1, 2]), is_takeover: true });
+    from_files.progress.counted = from_files.settings.expected;
+    on.row("migration_from_files", &BUCKET, from_files);
+    on.row("migration_leftover", &BUCKET, MigrationReportRow { findings: vec![("a".into(), Finding::Leftover)] });
+    on.row("prune", &BUCKET, PruneRow { state: PruneState::Stopped, step: version(), progress: prune_progress() });
+    on.row("takeover", &(), TakeoverRow { stamps: UsageStamps(vec![1, 2]) });
     on.row("migration", &BUCKET, migration());
     let changed = MigrationKeyRow { changed: true, null_replaced: false, next_rank: 3, changed_at: None };
     on.row("migration_key", &(BUCKET, key()), changed);
@@ -67,6 +90,12 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("finish_migration", MigrationChange::Finish { force: true }),
         ("cancel_migration", MigrationChange::Cancel),
         ("clean_migration", MigrationChange::Clean),
+        ("start_pruning", MigrationChange::Prune(PruneChange::Start)),
+        ("stop_pruning", MigrationChange::Prune(PruneChange::Stop)),
+        (
+            "advance_pruning",
+            MigrationChange::Prune(PruneChange::Advance { step, progress: prune_progress(), is_complete: true }),
+        ),
     ];
     let import = |(name, place)| {
         let (version, conditions) = (VersionChoice::Newest, Conditions::default());

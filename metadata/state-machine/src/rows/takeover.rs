@@ -1,0 +1,121 @@
+//! The takeover of MinIO's drives, and the deletion of source files that a migration has copied (ADR 0132).
+
+use cairn_core::{BucketId, ObjectKey, VersionId};
+use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row};
+use crate::rows::migration::MESSAGE_BYTES_MAX;
+
+pub const USAGE_STAMPS_MAX: usize = 16;
+
+/// How many keys are deleted from the source at a time.
+pub const PRUNE_BATCH_KEYS_MAX: usize = 256;
+
+/// How many of the keys that were kept a row names.
+pub const KEPT_KEYS_MAX: usize = 20;
+
+/// A value for each of MinIO's drives, which changes whenever MinIO runs there. Unlike a date, it depends on no clock being right.
+/// Empty for other files.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub struct UsageStamps(#[n(0)] pub Vec<u64>);
+
+impl UsageStamps {
+    /// Whether it is certain that MinIO has not run in between.
+    pub fn is_unused_since(&self, earlier: &Self) -> bool {
+        !self.0.is_empty() && self == earlier
+    }
+
+    /// Whether it is certain that it has. If only some stamps differ, a drive may have failed or returned.
+    pub fn is_used_since(&self, earlier: &Self) -> bool {
+        !self.0.is_empty() && self.0.iter().all(|stamp| !earlier.0.contains(stamp))
+    }
+}
+
+/// Exists once MinIO's identities have been imported, and each of its buckets has a migration.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct TakeoverRow {
+    #[n(0)]
+    pub stamps: UsageStamps,
+}
+
+impl Row for TakeoverRow {
+    const TABLE: Table = Table::Takeover;
+    type Key = ();
+
+    fn weight(&self) -> usize {
+        16 + 9 * self.stamps.0.len()
+    }
+
+    cbor_row!();
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum PruneState {
+    #[n(0)]
+    Running,
+    #[n(1)]
+    Stopped,
+    #[n(2)]
+    Complete,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct PruneProgress {
+    /// The last key that was examined.
+    #[n(0)]
+    pub cursor: Option<ObjectKey>,
+    /// The keys whose files may be partly deleted. They count as absent from the source.
+    #[n(1)]
+    pub pending: Vec<ObjectKey>,
+    /// The state of the source in which they were compared.
+    #[n(2)]
+    pub stamps: UsageStamps,
+    /// This and `freed_bytes` include earlier runs.
+    #[n(3)]
+    pub pruned_keys: u64,
+    #[n(4)]
+    pub freed_bytes: u64,
+    #[n(5)]
+    pub kept_keys: u64,
+    /// The first keys that were kept, each with the reason.
+    #[n(6)]
+    pub kept: Vec<(String, String)>,
+    /// What the job waits for.
+    #[n(7)]
+    pub error: Option<String>,
+}
+
+/// Exists once the source of a bucket's latest migration may lack keys because they were pruned.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct PruneRow {
+    #[n(0)]
+    pub state: PruneState,
+    /// The position of the last change.
+    #[n(1)]
+    pub step: VersionId,
+    #[n(2)]
+    pub progress: PruneProgress,
+}
+
+impl PruneRow {
+    /// The pending keys are deleted even after a stop.
+    pub fn has_work(&self) -> bool {
+        self.state == PruneState::Running || !self.progress.pending.is_empty()
+    }
+}
+
+impl Row for PruneRow {
+    const TABLE: Table = Table::Prune;
+    type Key = BucketId;
+
+    fn weight(&self) -> usize {
+        let pending = self.progress.pending.iter().map(|key| 4 + key.as_str().len());
+        let kept = self.progress.kept.iter().map(|(key, reason)| 8 + key.len() + reason.len());
+        1280 + MESSAGE_BYTES_MAX + pending.chain(kept).sum::<usize>()
+    }
+
+    cbor_row!();
+}

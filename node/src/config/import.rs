@@ -1,0 +1,59 @@
+//! The settings for reading MinIO's drives and other files, and the keys that MinIO has encrypted them with.
+
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use cairn_minio_drives::{KmsKey, Secrets};
+use cairn_objects::encryption::keys::{decode_key, is_valid_name};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use crate::config::credentials::variable;
+use crate::config::secret::Secret;
+
+const KMS_VARIABLE: &str = "MINIO_KMS_SECRET_KEY";
+
+/// MinIO's root user and its password, unless others are set.
+const MINIO_DEFAULT_ROOT: &str = "minioadmin";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ImportSettings {
+    pub dirs: Vec<PathBuf>,
+    pub customer_keys: Option<PathBuf>,
+    pub reserve_percent: Option<u8>,
+}
+
+impl ImportSettings {
+    /// Reads MinIO's variables, and the file of SSE-C keys.
+    pub fn secrets(&self) -> anyhow::Result<Secrets> {
+        let root = format!("{}:{}", minio_root_user()?, or_default_root("MINIO_ROOT_PASSWORD")?);
+        let mut secrets = Secrets { root: Some(Zeroizing::new(root)), kms: kms_key()?, customer_keys: Vec::new() };
+        if let Some(path) = &self.customer_keys {
+            let text = Secret::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+            let lines = text.expose().lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+            let keys: Option<_> = lines.map(decode_key).collect();
+            secrets.customer_keys =
+                keys.with_context(|| format!("each line of {} must be 32 bytes in Base64", path.display()))?;
+        }
+        Ok(secrets)
+    }
+}
+
+pub fn minio_root_user() -> anyhow::Result<String> {
+    or_default_root("MINIO_ROOT_USER")
+}
+
+fn or_default_root(name: &str) -> anyhow::Result<String> {
+    Ok(variable(name)?.unwrap_or_else(|| MINIO_DEFAULT_ROOT.to_owned()))
+}
+
+fn kms_key() -> anyhow::Result<Option<KmsKey>> {
+    let text = variable(KMS_VARIABLE)?.map(Zeroizing::new);
+    text.map(|text| text.parse()).transpose().map_err(|error| anyhow::anyhow!("{KMS_VARIABLE}: {error}"))
+}
+
+/// MinIO's KMS key, under a name that a master key can have.
+pub fn master_key() -> anyhow::Result<Option<KmsKey>> {
+    Ok(kms_key()?.map(|key| if is_valid_name(&key.name) { key } else { KmsKey { name: "minio".to_owned(), ..key } }))
+}

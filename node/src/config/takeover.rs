@@ -1,0 +1,265 @@
+//! Where a server keeps its files if it is started on MinIO's directories (ADR 0132).
+//!
+//! ```text
+//! DIR/.minio.sys, DIR/BUCKET    MinIO's files, which only pruning changes
+//! DIR/.cairn/drive              a drive
+//! DIR/.cairn/state              on one drive, unless the settings name a state directory
+//! ```
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use cairn_admin_api::format::shell::quote;
+use cairn_minio_drives::{CAIRN_DIRECTORY, SYSTEM_DIRECTORY};
+use cairn_storage_node::DriveDir;
+
+use crate::config::key_files;
+use crate::config::node::{IMAGE_STATE_DIR, NodeConfig};
+use crate::config::state_dir::{CLUSTER_FILE, nodes_path};
+
+/// A disk that hangs must not keep a server from starting with the others.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The drive in the default command of the container image.
+const IMAGE_DRIVE: &str = "/data/drive";
+
+/// The images of MinIO commonly have their volumes directly below one of these.
+const IMAGE_VOLUME_PARENTS: [&str; 5] = ["/data", "/", "/mnt", "/export", "/bitnami/minio"];
+
+#[derive(Debug, thiserror::Error)]
+pub enum TakeoverError {
+    #[error(
+        "{0} holds MinIO's data, and an empty store is not created beside it. To take the data over, run `cairn server {dir}`, with \
+         all of MinIO's directories and without --peers. For an empty store, choose a directory elsewhere",
+        dir = quote(&.0.to_string_lossy())
+    )]
+    BesideMinio(PathBuf),
+    #[error(
+        "{0} is inside MinIO's directory, where it would be a bucket: choose a place on another disk, or omit --state"
+    )]
+    StateInside(PathBuf),
+    #[error(
+        "the keys of this server are on none of these drives. If you have moved them, name their directory with --state. Otherwise mount \
+         the drive that has .cairn/state. If that is lost, name a new directory: objects are kept, but access keys are not"
+    )]
+    NoKeys,
+    #[error(
+        "user {user} may not write to {0}, which holds MinIO's data. Run Cairn as the owner of those files. That is usually root: in a \
+         compose file, add user: \"0:0\"",
+        user = rustix::process::geteuid().as_raw()
+    )]
+    NotWritable(PathBuf),
+    #[error("cannot move the keys from {from} to {to}: {source}")]
+    Move { from: PathBuf, to: PathBuf, source: io::Error },
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Contents {
+    has_minio: bool,
+    has_inner_drive: bool,
+    has_keys: bool,
+    is_drive: bool,
+    has_files: bool,
+    hangs: bool,
+}
+
+fn drive_in(dir: &Path) -> PathBuf {
+    dir.join(CAIRN_DIRECTORY).join("drive")
+}
+
+fn state_in(dir: &Path) -> PathBuf {
+    dir.join(CAIRN_DIRECTORY).join("state")
+}
+
+/// The inverse of [`drive_in`].
+fn outer(drive: &Path) -> Option<&Path> {
+    drive.ancestors().nth(2).filter(|dir| drive_in(dir) == drive)
+}
+
+pub(crate) fn has_minio(dir: &Path) -> bool {
+    dir.join(SYSTEM_DIRECTORY).is_dir()
+}
+
+fn inspect(dir: &Path) -> Contents {
+    Contents {
+        has_minio: has_minio(dir),
+        has_inner_drive: drive_in(dir).is_dir(),
+        has_keys: state_in(dir).join(CLUSTER_FILE).exists(),
+        is_drive: DriveDir::identity_path(dir).exists(),
+        has_files: dir.read_dir().is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != "lost+found")),
+        hangs: false,
+    }
+}
+
+/// A directory that does not respond is left to the start.
+fn inspect_all(dirs: &[PathBuf]) -> Vec<Contents> {
+    let (sender, receiver) = mpsc::channel();
+    for (position, dir) in dirs.iter().cloned().enumerate() {
+        let sender = sender.clone();
+        std::thread::spawn(move || sender.send((position, inspect(&dir))));
+    }
+    drop(sender);
+    let deadline = Instant::now() + PROBE_TIMEOUT;
+    let mut all = vec![Contents { has_files: true, hangs: true, ..Contents::default() }; dirs.len()];
+    while let Ok((position, contents)) = receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+        all[position] = contents;
+    }
+    all
+}
+
+/// If the listed directories are or were MinIO's, replaces them with the drives inside, and returns true. Changes no file.
+pub fn locate(config: &mut NodeConfig, names_state: bool) -> Result<bool, TakeoverError> {
+    let dirs: Vec<PathBuf> = config.drives.iter().map(|drive| outer(drive).unwrap_or(drive).to_owned()).collect();
+    let found: Vec<_> = dirs.iter().zip(inspect_all(&dirs)).collect();
+    let first = |holds: fn(&Contents) -> bool| found.iter().find(|(_, contents)| holds(contents)).map(|(dir, _)| *dir);
+    let has_begun = first(|it| it.has_inner_drive).is_some();
+    let can_begin =
+        first(|it| it.has_minio).is_some() && first(|it| it.is_drive).is_none() && !config.is_cluster_node();
+    if !has_begun && !can_begin {
+        // MinIO's command must work in the image with a new volume too, which has the state directory in it.
+        if let [(dir, contents)] = &found[..]
+            && !names_state
+            && config.state == Path::new(IMAGE_STATE_DIR)
+            && config.state.parent() == Some(dir)
+            && (!contents.has_files || config.state.is_dir())
+        {
+            config.drives = vec![IMAGE_DRIVE.into()];
+        }
+        return Ok(false);
+    }
+    if let Some((dir, _)) =
+        found.iter().find(|(dir, it)| !has_begun && it.has_minio && key_files::require_writable(dir).is_err())
+    {
+        return Err(TakeoverError::NotWritable(dir.to_path_buf()));
+    }
+    if !names_state && !config.is_cluster_node() {
+        let new = first(|it| it.has_minio).filter(|_| !has_begun);
+        config.state = state_in(first(|it| it.has_keys).or(new).ok_or(TakeoverError::NoKeys)?);
+    }
+    let state = key_files::resolve(&config.state);
+    if state.ancestors().any(|dir| has_minio(dir) && !state.starts_with(dir.join(CAIRN_DIRECTORY))) {
+        return Err(TakeoverError::StateInside(config.state.clone()));
+    }
+    let drive = |(dir, contents): &(&PathBuf, Contents)| match contents {
+        Contents { has_minio: true, .. } | Contents { has_inner_drive: true, .. } => Some(drive_in(dir)),
+        // It may be the mount point of one of MinIO's drives, and must not be formatted.
+        Contents { has_files: false, .. } if !has_begun => None,
+        _ => Some(dir.to_path_buf()),
+    };
+    config.drives = found.iter().filter_map(drive).collect();
+    config.taken_over =
+        found.iter().filter(|(_, contents)| !contents.hangs).map(|(dir, _)| dir.to_path_buf()).collect();
+    Ok(true)
+}
+
+/// Call it before a new store is formatted. It would look as if the old data were lost.
+pub fn refuse_beside_minio(config: &NodeConfig, new_drives: &[PathBuf]) -> Result<(), TakeoverError> {
+    let others = new_drives.iter().filter(|drive| config.taken_over.is_empty() || outer(drive).is_none());
+    let mut nearby: Vec<PathBuf> = Vec::new();
+    for drive in others {
+        nearby.extend(key_files::resolve(drive).ancestors().map(Path::to_owned));
+    }
+    if new_drives == [Path::new(IMAGE_DRIVE)]
+        && std::env::var_os("CAIRN_COMMAND").is_some()
+        && config.import.dirs.is_empty()
+    {
+        nearby.extend(image_volumes());
+    }
+    nearby
+        .into_iter()
+        .find(|dir| has_minio(dir) || drive_in(dir).is_dir())
+        .map_or(Ok(()), |dir| Err(TakeoverError::BesideMinio(dir)))
+}
+
+fn image_volumes() -> impl Iterator<Item = PathBuf> {
+    IMAGE_VOLUME_PARENTS.iter().flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path())
+}
+
+/// The state directory of a takeover, for a command that was given one of its directories or runs in the image.
+pub fn find_state(dir: &Path) -> Option<PathBuf> {
+    let in_image = (dir == Path::new(IMAGE_STATE_DIR)).then(image_volumes).into_iter().flatten();
+    in_image.chain([dir.to_owned()]).map(|dir| state_in(&dir)).find(|state| state.join(CLUSTER_FILE).exists())
+}
+
+pub fn has_keys_on_drive(config: &NodeConfig) -> bool {
+    let is_inside = |dir: &PathBuf| key_files::resolve(&config.state).starts_with(key_files::resolve(dir));
+    config.taken_over.iter().any(is_inside)
+}
+
+/// Moves the keys from a drive to the state directory that the settings name now. The container image has no program that could.
+#[derive(Debug)]
+pub struct KeyMove {
+    from: PathBuf,
+    to: PathBuf,
+}
+
+impl KeyMove {
+    /// Copies the files, unless the state directory has keys. The cluster file comes last, so an interrupted copy is repeated.
+    pub fn begin(config: &NodeConfig) -> Result<Option<Self>, TakeoverError> {
+        let from = config.taken_over.iter().map(|dir| state_in(dir)).find(|state| state.join(CLUSTER_FILE).exists());
+        let Some(from) = from.filter(|from| !is_same_file(&from.join(CLUSTER_FILE), &config.state.join(CLUSTER_FILE)))
+        else {
+            return Ok(None);
+        };
+        let moved = Self { from, to: config.state.clone() };
+        if !moved.to.join(CLUSTER_FILE).exists() {
+            moved.copy().map_err(|source| moved.failed(source))?;
+        }
+        Ok(Some(moved))
+    }
+
+    /// Its regular files, with the cluster file last.
+    fn files(&self) -> io::Result<Vec<PathBuf>> {
+        let mut files: Vec<PathBuf> =
+            self.from.read_dir()?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
+        files.retain(|file| file.is_file() && *file != nodes_path(&self.from));
+        files.sort_by_key(|file| file.ends_with(CLUSTER_FILE));
+        Ok(files)
+    }
+
+    fn copy_of(&self, file: &Path) -> PathBuf {
+        self.to.join(file.file_name().unwrap_or_default())
+    }
+
+    fn copy(&self) -> io::Result<()> {
+        key_files::create_directory(&self.to, 0o700)?;
+        let temporary = self.to.join(".moved");
+        for file in self.files()?.iter().filter(|file| !self.copy_of(file).exists()) {
+            key_files::write_temporary(&temporary, &fs::read(file)?)?;
+            fs::rename(&temporary, self.copy_of(file))?;
+            key_files::sync_parent(&temporary)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the files that have a copy. Call it once the drives are locked. Returns whether the keys have left the drive.
+    pub fn finish(self) -> Result<bool, TakeoverError> {
+        let remove = || {
+            for file in self.files()? {
+                let content = fs::read(&file)?;
+                let has_copy = || fs::read(self.copy_of(&file)).is_ok_and(|copy| copy == content);
+                if has_copy() {
+                    // Two mounts can show one file under different device numbers.
+                    let aside = file.with_extension("moved");
+                    fs::rename(&file, &aside)?;
+                    if has_copy() { fs::remove_file(&aside)? } else { fs::rename(&aside, &file)? }
+                }
+            }
+            Ok(!self.from.join(CLUSTER_FILE).exists())
+        };
+        remove().map_err(|source| self.failed(source))
+    }
+
+    fn failed(&self, source: io::Error) -> TakeoverError {
+        TakeoverError::Move { from: self.from.clone(), to: self.to.clone(), source }
+    }
+}
+
+/// Also true through a bind mount.
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
+    identity(one).is_some_and(|one| Some(one) == identity(other))
+}

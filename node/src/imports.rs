@@ -1,0 +1,147 @@
+//! The directories from which this process may migrate: those that it has taken over, and those under `--import-dir`.
+//!
+//! An administrator of the store need not be one of the machine, so the address of a target alone opens nothing.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use cairn_apply::MinioImport;
+use cairn_core::WallTime;
+use cairn_core::lock::Mutex;
+use cairn_migration::OpenDrives;
+use cairn_minio_drives::{CAIRN_DIRECTORY, Drives, Error, Kind, Secrets};
+
+use crate::config::import::ImportSettings;
+use crate::config::key_files::{self, resolve};
+use crate::config::node::NodeConfig;
+use crate::config::{ranges, takeover};
+
+/// The target of a takeover.
+pub const TAKEOVER_TARGET: &str = "minio";
+
+/// Stands for the directories on which the server was started, so that they can be mounted elsewhere.
+pub const TAKEOVER_ADDRESS: &str = "takeover";
+
+const RESERVE_PERCENT_DEFAULT: u8 = 10;
+
+/// Directories are opened again after this time, to notice a drive that has returned or a MinIO that was started.
+const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub struct Imports {
+    config: NodeConfig,
+    secrets: Secrets,
+    open: Mutex<BTreeMap<String, (Instant, Arc<Drives>)>>,
+    /// Whether the state directory is on a drive.
+    pub(crate) has_keys_on_drive: bool,
+    /// What the start has found on MinIO's drives that this server lacks.
+    pub(crate) warnings: OnceLock<Vec<String>>,
+}
+
+impl Imports {
+    pub fn new(config: &NodeConfig) -> anyhow::Result<Self> {
+        if config.taken_over.is_empty() && config.import.dirs.is_empty() {
+            return Ok(Self::default());
+        }
+        let has_keys_on_drive = takeover::has_keys_on_drive(config);
+        Ok(Self { config: config.clone(), secrets: config.import.secrets()?, has_keys_on_drive, ..Self::default() })
+    }
+
+    pub(crate) fn reserve_percent(&self) -> u8 {
+        self.config.import.reserve_percent.unwrap_or(RESERVE_PERCENT_DEFAULT)
+    }
+
+    pub(crate) fn keys_advice(&self) -> Option<String> {
+        self.has_keys_on_drive.then(|| {
+            format!(
+                "the keys in {} are on a data drive, and are lost or stolen with it. To move them, restart the server with --state and a \
+                 directory on another disk or volume",
+                self.config.state.display()
+            )
+        })
+    }
+
+    /// Whether nothing but a data drive has the cluster secret, as far as the settings show.
+    pub(crate) fn has_keys_only_on_drive(&self) -> bool {
+        self.has_keys_on_drive && self.config.cluster_secret.is_none()
+    }
+
+    /// Clients would write to two servers. Drives that cannot be opened do not prevent a start, because they may no longer be needed.
+    pub(crate) fn require_minio_stopped(&self) -> Result<(), Error> {
+        let drives =
+            self.paths(TAKEOVER_ADDRESS).ok().and_then(|paths| Drives::open(&paths, self.secrets.clone()).ok());
+        drives.as_ref().map_or(Ok(()), require_stopped)
+    }
+
+    fn paths(&self, address: &str) -> Result<Vec<PathBuf>, String> {
+        if address == TAKEOVER_ADDRESS {
+            let present: Vec<_> =
+                self.config.taken_over.iter().filter(|dir| takeover::has_minio(dir)).cloned().collect();
+            return if present.is_empty() {
+                Err("none of this server's directories has MinIO's files".to_owned())
+            } else {
+                Ok(present)
+            };
+        }
+        let mut paths = Vec::new();
+        for pattern in address.split(',') {
+            for text in ranges::expand(pattern)? {
+                let path = resolve(Path::new(&text));
+                if !text.starts_with('/') || !self.config.import.dirs.iter().any(|dir| path.starts_with(resolve(dir))) {
+                    return Err(format!("{text} is not an absolute path under the server's --import-dir"));
+                }
+                paths.push(path);
+            }
+        }
+        Ok(paths)
+    }
+
+    /// Otherwise keys could be read as objects, and drives could be pruned.
+    fn require_no_own_files(&self, path: &Path) -> Result<(), String> {
+        let config = &self.config;
+        let key_files = [&config.master_keys, &config.cluster_file, &config.import.customer_keys].into_iter().flatten();
+        let tls_keys = config.tls.iter().map(|tls| &tls.key).chain(config.node_tls.iter().map(|tls| &tls.key));
+        let drives = config.all_drives();
+        let mut own = key_files.chain(tls_keys).chain(&drives).chain([&config.state]).map(|own| resolve(own));
+        let overlaps = |own: &PathBuf| {
+            path.starts_with(own) || (own.starts_with(path) && !own.starts_with(path.join(CAIRN_DIRECTORY)))
+        };
+        match own.find(overlaps).or(key_files::require_outside_drives(path, &[]).err().map(|inside| inside.drive)) {
+            Some(own) => Err(format!("{} overlaps with {}, which belongs to Cairn", path.display(), own.display())),
+            None => Ok(()),
+        }
+    }
+}
+
+fn require_stopped(drives: &Drives) -> Result<(), Error> {
+    let running = |server| Error::Unavailable(format!("{server}: stop it first"));
+    drives.running_server().map(running).map_or(Ok(()), Err)
+}
+
+/// For a command, which has the permissions of its user.
+pub fn read_identities(drives: &[PathBuf], root_user: Option<&str>, now: WallTime) -> anyhow::Result<MinioImport> {
+    let drives = Drives::open(drives, ImportSettings::default().secrets()?)?;
+    anyhow::ensure!(drives.layout().kind != Kind::Plain, "this directory is not a drive of MinIO");
+    Ok(MinioImport::from_tables(drives.identities()?, root_user, now))
+}
+
+impl OpenDrives for Imports {
+    fn open(&self, address: &str) -> Result<Arc<Drives>, Error> {
+        let mut open = self.open.lock();
+        open.retain(|_, (opened, _)| opened.elapsed() < REOPEN_INTERVAL);
+        if let Some((_, drives)) = open.get(address) {
+            return Ok(drives.clone());
+        }
+        drop(open);
+        let paths = self.paths(address).map_err(Error::Unavailable)?;
+        let drives = Arc::new(Drives::open(&paths, self.secrets.clone())?);
+        if drives.layout().kind != Kind::Erasure {
+            paths.iter().try_for_each(|path| self.require_no_own_files(&resolve(path))).map_err(Error::Unavailable)?;
+        }
+        require_stopped(&drives)?;
+        self.open.lock().insert(address.to_owned(), (Instant::now(), drives.clone()));
+        Ok(drives)
+    }
+}
