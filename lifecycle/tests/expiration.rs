@@ -44,6 +44,7 @@ fn versions(indexes: &[u64]) -> MapRows {
             writer: None,
             since: None,
             origin: None,
+            foreign_id: None,
         };
         if Some(index) == indexes.last() {
             (ObjectRow::key(&(BUCKET, key.clone())), row.encode())

@@ -46,7 +46,7 @@ pub use diff::{DiffEntry, DiffPage, DiffRequest, DiffStart, diff};
 pub use listing::{ListEntry, ListPage, ListRequest, ListStart, list};
 pub use locate::{LocatedPlace, LocatedRange, locate};
 pub use moment::{InvalidMoment, Moment, MomentError, history_has_work, resolve_moment, snapshots};
-pub use objects::{newest, version};
+pub use objects::{newest, resolve_version, version};
 pub use parts::{ObjectPart, ObjectParts, parts};
 pub use profiles::{profiles, storage_classes};
 pub use removed::last_row;

@@ -57,7 +57,10 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
     // `rest` is the first source version after the last match, and `rest_rank` is the rank that it would have got.
     let (mut rest, mut rest_rank) = (0, 0);
     for row in local.versions.iter().filter(|row| changed_at.is_none_or(|at| row.version < at)) {
-        let is_match = |version: &Listed| is_same(row, rank(row).is_some(), version);
+        let kept_id = row.foreign_id.as_ref().filter(|_| migration.keeps_ids.is_some());
+        let has_id =
+            |version: &Listed| kept_id.zip(version.version.as_ref()).is_none_or(|(kept, id)| kept.as_str() == id);
+        let is_match = |version: &Listed| has_id(version) && is_same(row, rank(row).is_some(), version);
         // Versions with the same time can look alike. If a client has removed one of them, only the rank tells which.
         let by_rank = rank(row).filter(|_| changed).and_then(|rank| rank.checked_sub(rest_rank));
         let by_rank = by_rank.filter(|skipped| source.get(rest + skipped).is_some_and(is_match));
@@ -134,6 +137,7 @@ mod tests {
             progress: Default::default(),
             deletes: false,
             finishes: None,
+            keeps_ids: None,
         };
         let source = [false, true].map(|is_delete_marker| Listed {
             key: text(),
@@ -155,6 +159,7 @@ mod tests {
             writer: None,
             since: None,
             origin: None,
+            foreign_id: None,
         };
         let state = MigrationKeyRow { changed: true, changed_at: Some(version), ..MigrationKeyRow::default() };
         let difference = compare(&migration, &source, &LocalKey { versions: vec![marker], state });

@@ -22,6 +22,7 @@ use cairn_objects::{
 use cairn_s3_client::{Download, ErrorKind, Listed, ObjectHead, ObjectRef, RANGE_BYTES};
 use cairn_state_machine::operation::{CompletedPart, Conditions, Guard, Import, Operation};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::foreign_id::ForeignId;
 use cairn_state_machine::rows::object::{Attributes, Checksum, Etag};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::upload::UploadRow;
@@ -78,11 +79,13 @@ impl Importer {
             if download.head.size != version.size {
                 return Err(ImportError::Changed);
             }
-            let (to, attributes) = self.prepare(key, object, &download.head, version.size == 0).await?;
+            let (mut to, attributes) = self.prepare(key, object, &download.head, version.size == 0).await?;
+            to.weight += ForeignId::weight(import.foreign_id.as_ref());
             let etag = parse_etag(&version.etag);
             let md5 = etag.filter(|_| !is_encrypted(&download.head)).map(|etag| etag.md5);
             let digests = DigestView::new(attributes.encryption.as_ref(), to.cipher.as_ref());
             let stored = etag.map(|etag| digests.stored(etag, None).0);
+            let import = import.clone();
             let entry = move |_, computed, checksum| {
                 NewEntry::Imported(import, Attributes { etag: stored.unwrap_or(computed), checksum, ..attributes })
             };

@@ -13,6 +13,7 @@ use cairn_objects::{ObjectStore, UploadRef, last_or_first_rejection};
 use cairn_s3_client::{ErrorKind, Listed, ObjectRef, RemoteBucket};
 use cairn_state_machine::operation::{Conditions, Import, ImportPlace, Operation, VersionChoice};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
+use cairn_state_machine::rows::foreign_id::ForeignId;
 use cairn_state_machine::rows::migration::{MigrationKeyRow, MigrationRow, RANKS_MAX};
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
 use cairn_state_machine::rows::upload::UploadRow;
@@ -167,7 +168,7 @@ impl Importer {
         Ok(local)
     }
 
-    /// Returns the id of the new version.
+    /// Returns the position of the new version.
     async fn import(
         &self,
         key: &ObjectKey,
@@ -175,7 +176,10 @@ impl Importer {
         place: ImportPlace,
     ) -> Result<Option<VersionId>, ImportError> {
         let null = is_null(version) || self.migration.settings.unversioned == Some(true);
-        let import = Import { migration: self.migration.id, place, null, modified: version.modified };
+        let kept = version.version.as_deref().filter(|_| !null && self.migration.keeps_ids.is_some());
+        let foreign_id =
+            kept.map(ForeignId::new).transpose().map_err(|error| ImportError::Refused(error.to_string()))?;
+        let import = Import { migration: self.migration.id, place, null, modified: version.modified, foreign_id };
         let outcome = match version.is_delete_marker {
             true => self.propose(import.of(self.deletion(key, VersionChoice::Newest))).await?,
             false => self.copy(key, version, import).await?,
@@ -206,7 +210,7 @@ impl Importer {
             return Err(ImportError::Refused("the source has the object, but does not list it".into()));
         }
         let (place, modified) = (ImportPlace::After(newest), self.migration.started);
-        let import = Import { migration: self.migration.id, place, null: false, modified };
+        let import = Import { migration: self.migration.id, place, null: false, modified, foreign_id: None };
         for version in extra.iter().rev() {
             self.propose(import.of(self.deletion(key, VersionChoice::Exactly(*version)))).await?;
         }

@@ -164,13 +164,14 @@ impl MigrationSource for ReadThrough {
         needs_tags: bool,
     ) -> RemoteResult<'a, Option<RemoteObject>> {
         Box::pin(async move {
-            let (.., source) = self.open(bucket)?;
+            let (migration, _, source) = self.open(bucket)?;
             let Some(head) = head(&source, key.as_str()).await? else { return Ok(None) };
             let mut attributes = attributes(&head, etag(&head.etag));
             if head.tag_count.map_or(needs_tags, |count| count > 0) {
                 attributes.tags = Some(source.tags(ObjectRef::current(key.as_str())).await.map_err(failed)?);
             }
-            Ok(Some(RemoteObject { attributes, modified: head.modified }))
+            let version_id = migration.keeps_ids.map(|_| head.version.unwrap_or_else(|| "null".into()));
+            Ok(Some(RemoteObject { attributes, modified: head.modified, version_id }))
         })
     }
 
@@ -216,7 +217,7 @@ impl MigrationSource for ReadThrough {
                     let attributes = Attributes::new(listed.size, etag(&listed.etag));
                     RemoteEntry {
                         name: listed.key,
-                        object: Some(RemoteObject { attributes, modified: listed.modified }),
+                        object: Some(RemoteObject { attributes, modified: listed.modified, version_id: None }),
                     }
                 });
                 let prefixes = page.prefixes.into_iter().map(|name| RemoteEntry { name, object: None });

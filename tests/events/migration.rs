@@ -13,6 +13,15 @@ use serde_json::{Value, json};
 
 use crate::{CAIRN, eventually};
 
+const VERSIONING: &str = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+
+/// A migration cannot read an object that was written with these headers.
+const CUSTOMER_KEY: [(&str, &str); 3] = [
+    ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
+    ("x-amz-server-side-encryption-customer-key", "pO3upElrwuEXSoFwCfnZPdSsmt/xWeFa0N9KgDijwVs="),
+    ("x-amz-server-side-encryption-customer-key-md5", "DWygnHRtgiJ77HCm+1rvHw=="),
+];
+
 async fn cli(server: &Server, command: &str) -> (Value, i32) {
     let (text, code) = server.cli_async(&Vec::from_iter(command.split(' ').chain(["--json"]))).await;
     (serde_json::from_str(&text).unwrap_or_default(), code)
@@ -42,11 +51,12 @@ async fn send(s3: &S3, method: &str, path: &str, query: &str, body: impl Into<By
     Element::parse(&s3.request(method, path, query, &[], body.into()).await.ok()).unwrap_or_default()
 }
 
-/// Every version with its date, ETag and the digest of its bytes, newest first.
+/// Every version with its id, date, ETag and the digest of its bytes, newest first.
 async fn versions(s3: &S3, bucket: &str) -> Vec<Vec<String>> {
     let (listing, mut versions) = (send(s3, "GET", &format!("/{bucket}"), "versions=", "").await, Vec::new());
     for entry in listing.children.iter().filter(|it| matches!(&*it.name, "Version" | "DeleteMarker")) {
-        let mut facts = Vec::from_iter(["Key", "LastModified"].map(|it| entry.text(it).unwrap().to_owned()));
+        let mut facts =
+            Vec::from_iter(["Key", "VersionId", "LastModified"].map(|it| entry.text(it).unwrap().to_owned()));
         if entry.name == "Version" {
             let (path, query) =
                 (format!("/{bucket}/{}", facts[0]), format!("versionId={}", entry.text("VersionId").unwrap()));
@@ -141,8 +151,7 @@ async fn verification_finds_changes_of_the_source_and_repair_keeps_those_of_clie
     let (source, s3) = (old.s3(), server.s3());
     source.make_bucket("data").await.ok();
     source.put("data", "versions", "null".into()).await.ok();
-    let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
-    send(&source, "PUT", "/data", "versioning=", enabled).await;
+    send(&source, "PUT", "/data", "versioning=", VERSIONING).await;
     let rule = "<Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule>";
     let encryption = format!("<ServerSideEncryptionConfiguration>{rule}</ServerSideEncryptionConfiguration>");
     send(&source, "PUT", "/data", "encryption=", encryption).await;
@@ -150,12 +159,7 @@ async fn verification_finds_changes_of_the_source_and_repair_keeps_those_of_clie
         source.put("data", key, key.into()).await.ok();
     }
     put_multipart(&source, "/data/parts").await;
-    let customer_key = [
-        ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
-        ("x-amz-server-side-encryption-customer-key", "pO3upElrwuEXSoFwCfnZPdSsmt/xWeFa0N9KgDijwVs="),
-        ("x-amz-server-side-encryption-customer-key-md5", "DWygnHRtgiJ77HCm+1rvHw=="),
-    ];
-    source.request("PUT", "/data/customer", "", &customer_key, "unreadable".into()).await.ok();
+    source.request("PUT", "/data/customer", "", &CUSTOMER_KEY, "unreadable".into()).await.ok();
     set_source(&server, old.endpoint(), old.credentials(), None).await;
     let findings = async || {
         let (report, _) = cli(&server, "migrate report copy").await;
@@ -196,6 +200,41 @@ async fn verification_finds_changes_of_the_source_and_repair_keeps_those_of_clie
     copied.remove(copied.iter().position(|version| version[0] == "mine").unwrap());
     assert_eq!(copied, versions(&source, "data").await);
     assert_eq!(migrate(&server, "cancel copy --yes --wait", 0).await["state"], "cancelled");
+}
+
+#[tokio::test]
+async fn request_with_a_version_id_imports_its_key_or_gets_503() {
+    let home = tempfile::tempdir().unwrap();
+    let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
+    let (source, s3) = (old.s3(), server.s3());
+    source.make_bucket("data").await.ok();
+    send(&source, "PUT", "/data", "versioning=", VERSIONING).await;
+    let put = async |path, headers: &[(&str, &str)], body: &'static str| {
+        let response = source.exchange("PUT", path, "", headers, body.into()).await.unwrap();
+        format!("versionId={}", response.headers()["x-amz-version-id"].to_str().unwrap())
+    };
+    put("/data/whole", &[], "first").await;
+    put("/data/whole", &[], "second").await;
+    let third = put("/data/whole", &[], "third").await;
+    put("/data/broken", &[], "oldest").await;
+    let unreadable = put("/data/broken", &CUSTOMER_KEY, "unreadable").await;
+    let newest = put("/data/broken", &[], "newest").await;
+    set_source(&server, old.endpoint(), old.credentials(), None).await;
+    assert_eq!(cli(&server, "jobs pause migration").await.1, 0);
+    cli(&server, "migrate start old --yes").await;
+    let request = async |method, path, query| s3.request(method, path, query, &[], Bytes::new()).await;
+
+    request("DELETE", "/data/whole", &third).await.ok();
+    assert_eq!(request("GET", "/data/whole", &third).await.status(), Some(404));
+    assert_eq!(s3.get("data", "whole").await.ok(), "second");
+
+    assert_eq!(request("GET", "/data/broken", &newest).await.ok(), "newest");
+    assert_eq!(request("GET", "/data/broken", &unreadable).await.status(), Some(503));
+    assert_eq!(request("DELETE", "/data/broken", &newest).await.status(), Some(503));
+    old.kill();
+    assert_eq!(request("GET", "/data/broken", &newest).await.ok(), "newest");
+    let id = newest.trim_start_matches("versionId=");
+    assert_eq!(cli(&server, &format!("placement explain data/broken --version {id}")).await.0["object"]["version"], id);
 }
 
 #[tokio::test]

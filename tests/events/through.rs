@@ -88,12 +88,13 @@ async fn check_objects(s3: &S3, model: &Model) {
     }
 }
 
-/// Every version of the locked bucket: what a listing shows, apart from the id, and its content, tags and lock.
+/// Every version of the locked bucket: what a listing shows, and its content, tags and lock.
 async fn history(s3: &S3) -> Vec<Vec<String>> {
     let (listing, mut versions) = (document(s3, "GET /locked encoding-type=url&versions=").await, Vec::new());
     for entry in listing.children.iter().filter(|it| matches!(&*it.name, "Version" | "DeleteMarker")) {
         let (key, id) = (name(entry, "Key"), entry.text("VersionId").unwrap());
-        let mut facts = vec![key.clone(), entry.text("LastModified").unwrap().to_owned(), entry.name.clone()];
+        let mut facts =
+            vec![key.clone(), entry.text("LastModified").unwrap().to_owned(), entry.name.clone(), id.to_owned()];
         if entry.name == "Version" {
             facts.extend(["IsLatest", "ETag", "Size"].map(|field| entry.text(field).unwrap().to_owned()));
             let get = async |query| {
@@ -186,6 +187,16 @@ async fn check_reads(alice: &S3, large: &Bytes) {
     }
 }
 
+/// The ids that an application has stored work before the job has reached their key.
+async fn check_version_ids(alice: &S3, source: &S3) {
+    let listing = document(source, "GET /locked prefix=versions&versions=").await;
+    let ids = Vec::from_iter(listing.all("Version").map(|entry| entry.text("VersionId").unwrap()));
+    let head = alice.exchange("HEAD", "/locked/versions", "", &[], Bytes::new()).await.unwrap();
+    assert_eq!(head.headers()["x-amz-version-id"], ids[0]);
+    assert_eq!(send(alice, &format!("GET /locked/versions versionId={}", ids[2]), &[], "").await.ok(), "versions 0");
+    assert_eq!(status(alice, &format!("GET /locked/deleted versionId={}", ids[2]), &[]).await, 404);
+}
+
 async fn check_authorization(endpoint: &str) {
     for (user, request, expected) in [
         ("bob", "GET /plain/zeta", 200),
@@ -256,6 +267,7 @@ async fn minio_is_migrated_while_its_clients_use_cairn() {
     check_listings(&alice, &model, 1000).await;
     check_reads(&alice, &large).await;
     check_authorization(server.endpoint()).await;
+    check_version_ids(&alice, &minio.s3()).await;
     change_pending_keys(&alice, &server.s3(), &mut model).await;
     check_listings(&alice, &model, 2).await;
 
@@ -263,7 +275,7 @@ async fn minio_is_migrated_while_its_clients_use_cairn() {
     let unavailable =
         ["GET /plain/zeta", "GET /plain/zzz", "GET /plain", "GET /plain versions="].map(|it| status(&alice, it, &[]));
     assert_eq!(futures::future::join_all(unavailable).await, [503; 4]);
-    assert_eq!(status(&client(server.endpoint(), "carol"), "GET /locked/versions", &[]).await, 403);
+    assert_eq!(status(&client(server.endpoint(), "carol"), "GET /locked/multipart", &[]).await, 403);
     assert_eq!(status(&alice, "GET /plain/copy", &[]).await, 200);
     assert_eq!(status(&alice, "DELETE /plain/a//fresh", &[]).await, 204);
     model.remove("a//fresh");

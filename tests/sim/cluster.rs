@@ -262,7 +262,7 @@ impl World {
 
     async fn run_random_faults(&self) {
         let mix = self.draw_mix();
-        let upgrades = self.env.seed % 20 == 10;
+        let upgrades = upgrade::is_planned(self);
         if upgrades {
             upgrade::install_previous_release(self);
         }

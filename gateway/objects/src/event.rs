@@ -43,7 +43,7 @@ impl EventFormat {
             Some(format!(r#""key":{}"#, json!(key))),
             subject.size.map(|size| format!(r#""size":{size}"#)),
             subject.etag.map(|etag| format!(r#""eTag":"{etag}""#)),
-            (!subject.null).then(|| format!(r#""versionId":"{}""#, subject.version)),
+            (!subject.null).then(|| format!(r#""versionId":{}"#, json!(subject.id()))),
         ];
         let object = object.into_iter().flatten().collect::<Vec<_>>().join(",");
         let author = match change.author.as_deref() {

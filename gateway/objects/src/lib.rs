@@ -35,7 +35,7 @@ mod write;
 pub use destination::{Destination, NewEntry, Reauthorize, WritePlan};
 pub use encryption::keys::{MasterKeys, MasterKeysError};
 pub use error::{BoxError, ObjectError, UploadError};
-pub use lookup::{ObjectVersion, format_version_id};
+pub use lookup::ObjectVersion;
 pub use manifest::{PendingManifest, UploadRef};
 pub use outcome::last_or_first_rejection;
 pub use packer::PACKED_BYTES_MAX;

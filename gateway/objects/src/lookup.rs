@@ -75,23 +75,18 @@ pub fn find(
     let row = query::version(view, bucket, &key, version)?;
     let row = row.ok_or(if named { ObjectError::NoSuchVersion } else { ObjectError::NoSuchKey })?;
     let (revision, is_replica) = (row.revision(), row.is_replica());
-    let ObjectRow { version, null, modified, kind, .. } = row;
-    let version_id = || format_version_id(version, null);
+    // A bucket that was never versioned reports no version ids, and has no delete markers.
+    let version_id = (is_versioned || named).then(|| row.id());
+    let ObjectRow { version, modified, kind, .. } = row;
     let VersionKind::Object { mut attributes, content } = kind else {
         return Err(ObjectError::DeleteMarker {
-            version_id: version_id(),
+            version_id: version_id.unwrap_or_default(),
             named: named.then_some(modified.displayed()),
         });
     };
     if let Some(lock) = &mut attributes.lock {
         *lock = lock.corrected(modified, ClockRow::read(view)?.corrected(modified, version.index));
     }
-    // A bucket that was never versioned reports no version ids.
-    let version_id = (is_versioned || named).then(version_id);
     let view = view.clone();
     Ok(ObjectVersion { view, bucket, key, version, revision, is_replica, version_id, modified, attributes, content })
-}
-
-pub fn format_version_id(version: VersionId, null: bool) -> String {
-    if null { "null".to_owned() } else { version.to_string() }
 }

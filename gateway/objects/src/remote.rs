@@ -23,6 +23,8 @@ pub struct RemoteError(pub String);
 pub struct RemoteObject {
     pub attributes: Attributes,
     pub modified: WallTime,
+    /// The id that it will have here. `None` if the import assigns one, and in a listing.
+    pub version_id: Option<String>,
 }
 
 #[derive(Debug, Clone)]

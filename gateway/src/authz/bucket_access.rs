@@ -8,13 +8,14 @@ use cairn_core::{BucketId, LogIndex};
 use cairn_iam::policy::{Caller, Policy, PolicyKind, S3_ARN_PREFIX};
 use cairn_iam::{ANONYMOUS, Denial, Principal, PrincipalKind, Reason, Request, ResourceGrant, Verdict, acl};
 use cairn_metadata::{View, query};
-use cairn_objects::{format_version_id, transfer};
+use cairn_objects::transfer;
 use cairn_state_machine::RowError;
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::acl::{Acl, Grant, Grantee, Permission};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind, Ownership, PublicAccessBlock};
+use cairn_state_machine::rows::foreign_id::IdPrefix;
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
 use cairn_state_machine::rows::upload::UploadId;
@@ -77,7 +78,14 @@ impl AccessConfigCache {
                 config
             }
         };
-        Ok(BucketAccess { view: view.clone(), present: None, id, versioning: row.versioning, config })
+        Ok(BucketAccess {
+            view: view.clone(),
+            present: None,
+            id,
+            versioning: row.versioning,
+            id_prefix: row.id_prefix,
+            config,
+        })
     }
 }
 
@@ -89,6 +97,7 @@ pub struct BucketAccess {
     present: Option<View>,
     id: BucketId,
     versioning: Versioning,
+    id_prefix: Option<IdPrefix>,
     config: Arc<AccessConfig>,
 }
 
@@ -192,6 +201,7 @@ impl BucketAccess {
             present: None,
             id,
             versioning: row.versioning,
+            id_prefix: row.id_prefix,
             config: Arc::new(AccessConfig::read(view, id, row)?),
         })
     }
@@ -203,7 +213,8 @@ impl BucketAccess {
 
     /// The version that a request reaches. `None` also if the key or version id is malformed.
     fn row(&self, view: &View, object_ref: ObjectRef<'_>) -> Result<Option<ObjectRow>, GatewayError> {
-        let (Ok(key), Ok(choice)) = (names::key(object_ref.key.to_owned()), names::version(object_ref.version)) else {
+        let Ok(key) = names::key(object_ref.key.to_owned()) else { return Ok(None) };
+        let Some(choice) = query::resolve_version(view, (self.id, self.id_prefix), &key, object_ref.version)? else {
             return Ok(None);
         };
         Ok(query::version(view, self.id, &key, choice)?)
@@ -225,7 +236,7 @@ impl BucketAccess {
                 self.row(&self.view, object_ref)?.filter(|row| row.object().is_some() && current != Some(row.version))
             }
         };
-        let id = row.map(|row| format_version_id(row.version, row.null));
+        let id = row.map(|row| row.id());
         Ok(id.filter(|id| object_ref.version != Some(id.as_str())))
     }
 

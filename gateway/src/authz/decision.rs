@@ -134,7 +134,7 @@ impl Target {
 
     /// Whether the target is a version that the view has.
     fn exists_in(&self, view: &View) -> Result<bool, GatewayError> {
-        Ok(self.key.is_some() && query::version(view, self.bucket, &self.key()?, self.version()?)?.is_some())
+        Ok(self.key.is_some() && query::version(view, self.bucket, &self.key()?, self.version(view)?)?.is_some())
     }
 
     /// The rate limits of a request for this target, with the source of a copy.
@@ -192,8 +192,10 @@ impl Target {
         self.version.as_deref()
     }
 
-    pub fn version(&self) -> Result<VersionChoice, GatewayError> {
-        Ok(names::version(self.version_id())?)
+    pub(super) fn version(&self, view: &View) -> Result<VersionChoice, GatewayError> {
+        let Some(id) = self.version_id() else { return Ok(VersionChoice::Newest) };
+        let version = query::resolve_version(view, (self.bucket, self.row.id_prefix), &self.key()?, Some(id))?;
+        Ok(version.ok_or_else(names::invalid_version_id)?)
     }
 
     pub fn upload_id(&self) -> &str {
@@ -427,7 +429,8 @@ impl Decision {
     fn guard_of(&self, object_ref: Option<ObjectRef<'_>>, inputs: ObjectInputs) -> Result<Guard, GatewayError> {
         let object = match object_ref.filter(|_| inputs != ObjectInputs::None) {
             Some(object_ref) => {
-                let (key, version) = (names::key(object_ref.key.to_owned())?, names::version(object_ref.version)?);
+                let key = names::key(object_ref.key.to_owned())?;
+                let version = self.resolve_version(&key, object_ref.version)?.ok_or_else(names::invalid_version_id)?;
                 let row = query::version(&self.view, self.bucket(), &key, version)?;
                 Some(Box::new(ObjectGuard::new(key, version, inputs == ObjectInputs::AclAndTags, row.as_ref())))
             }
@@ -467,6 +470,16 @@ impl Decision {
         self.target.bucket
     }
 
+    /// The version that the request names.
+    pub fn version(&self) -> Result<VersionChoice, GatewayError> {
+        self.target.version(self.view())
+    }
+
+    /// The version of any key in the bucket that an id names. `None` if the id is malformed.
+    pub fn resolve_version(&self, key: &ObjectKey, id: Option<&str>) -> Result<Option<VersionChoice>, GatewayError> {
+        Ok(query::resolve_version(self.view(), (self.bucket(), self.target.row.id_prefix), key, id)?)
+    }
+
     pub fn config(&self, kind: ConfigKind) -> Result<Option<BucketConfig>, GatewayError> {
         Ok(BucketConfigRow::get(&self.view, &(self.bucket(), kind))?.map(|row| row.config))
     }
@@ -489,7 +502,7 @@ impl Decision {
     /// Looks up the object of a target that this decision has authorized.
     pub fn find(&self, target: &Target) -> Result<ObjectVersion, GatewayError> {
         let view = target.past_view().unwrap_or(&self.view);
-        Ok(lookup::find(view, (target.bucket, &target.row), target.key()?, target.version()?)?)
+        Ok(lookup::find(view, (target.bucket, &target.row), target.key()?, target.version(view)?)?)
     }
 
     pub fn object(&self) -> Result<ObjectVersion, GatewayError> {

@@ -102,8 +102,15 @@ impl Sources {
         let ("GetObject" | "HeadObject", [Import { bucket, key, scope: ImportScope::Newest, reads_tags }]) =
             (request.operation, &imports[..])
         else {
-            self.import(imports).await?;
-            return Decision::make(configs, client.read().await?, path, request);
+            let imported = self.import(imports).await;
+            let view = client.read().await?;
+            // An import that fails at an older version has still brought the newer ones.
+            if let Err(error) = imported
+                && !needed(configs, &view, path, request)?.is_empty()
+            {
+                return Err(error);
+            }
+            return Decision::make(configs, view, path, request);
         };
         let remote = self.with(|source| async move { Ok(source.head(*bucket, key, *reads_tags).await?) }).await?;
         let view = client.read().await?;
@@ -133,9 +140,9 @@ fn missing(
         _ if migration.progress.settled.covers(key.as_str()) => None,
         // The delete may uncover an older version.
         _ if deletes => Some(ImportScope::All),
-        VersionChoice::Null => query::version(view, bucket, key, version)?.is_none().then_some(ImportScope::All),
-        // A version gets its id when it is imported.
-        VersionChoice::Exactly(_) => None,
+        // The version gets its id when it is imported.
+        VersionChoice::Exactly(_) if migration.keeps_ids.is_none() => None,
+        _ => query::version(view, bucket, key, version)?.is_none().then_some(ImportScope::All),
     };
     Ok(scope.map(|scope| Import { bucket, key: key.clone(), scope, reads_tags: false }))
 }
@@ -202,7 +209,8 @@ fn import_if_admitted(
     if is_blind && !reads_tags && target.version_id().is_none() {
         return Ok(None);
     }
-    let import = missing(view, target, &target.key()?, target.version()?, required.contains(&requirements::DELETE))?;
+    let import =
+        missing(view, target, &target.key()?, target.version(view)?, required.contains(&requirements::DELETE))?;
     Ok(import.map(|import| Import { reads_tags, ..import }))
 }
 

@@ -2,7 +2,6 @@
 
 use cairn_core::names::InvalidName;
 use cairn_core::{BucketName, ObjectKey, WallTime};
-use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::rows::object::{Checksum, ChecksumKind, Etag};
 use s3s::dto::{
     ChecksumType, CompleteMultipartUploadOutput, CopyObjectResult, CopyPartResult, ETag, Part, Timestamp,
@@ -31,15 +30,8 @@ pub fn key(key: String) -> Result<ObjectKey, S3Error> {
     })
 }
 
-pub fn version(id: Option<&str>) -> Result<VersionChoice, S3Error> {
-    match id {
-        None => Ok(VersionChoice::Newest),
-        Some("null") => Ok(VersionChoice::Null),
-        Some(id) => match id.parse() {
-            Ok(version) => Ok(VersionChoice::Exactly(version)),
-            Err(_) => Err(s3_error!(InvalidArgument, "Invalid version id specified")),
-        },
-    }
+pub fn invalid_version_id() -> S3Error {
+    s3_error!(InvalidArgument, "Invalid version id specified")
 }
 
 pub fn etag(etag: &Etag) -> ETag {

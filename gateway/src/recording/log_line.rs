@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_state_machine::rows::foreign_id::FOREIGN_ID_BYTES_MAX;
 use http::{Uri, Version};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use time::macros::format_description;
@@ -11,7 +12,7 @@ use crate::http::query_string::{self, Pair};
 use crate::http::request_notes::{LoggedBucket, Notes};
 use crate::http::{metrics, url_encoding};
 use crate::operations;
-use crate::recording::record::{KEY_BYTES_MAX, NAME_BYTES_MAX, RequestRecord, bounded};
+use crate::recording::record::{KEY_BYTES_MAX, RequestRecord, bounded};
 use crate::s3::bucket::logging::format_time;
 
 /// What is percent-encoded in a quoted field, so that a client can neither end the field nor forge a line.
@@ -148,7 +149,7 @@ fn line(
         // The referring page may have been opened with a presigned URL.
         quoted(details.referer.as_deref().and_then(|referer| referer.split('?').next())),
         quoted(record.user_agent.as_deref()),
-        plain(parameter("versionId").map(|id| bounded(id, NAME_BYTES_MAX)).as_deref()),
+        plain(parameter("versionId").map(|id| bounded(id, FOREIGN_ID_BYTES_MAX)).as_deref()),
         record.id.extended(),
         plain(details.header_signature.or(in_query)),
         // The cipher suite.

@@ -181,7 +181,7 @@ pub async fn put_object_acl(
         let found = decision.object()?;
         let owner = found.attributes.acl.as_ref().and_then(|acl| acl.owner.as_deref());
         let acl = requested(decision, headers, input.access_control_policy.as_ref(), owner)?;
-        Ok(Operation::SetObjectAcl { bucket: found.bucket, key: found.key, version: decision.target().version()?, acl })
+        Ok(Operation::SetObjectAcl { bucket: found.bucket, key: found.key, version: decision.version()?, acl })
     };
     match authorized.commit(change).await? {
         Outcome::AttributesUpdated { .. } => Ok(()),

@@ -20,17 +20,17 @@ use crate::support::client::{HttpClient, TestResponse};
 use crate::support::{Server, md5};
 
 const PAST: &str = "/bucket--old-s3alias/k";
-const VERSIONING: &str = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+pub const VERSIONING: &str = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
 
 /// A bucket with history, and a user whose own policy allows everything.
-async fn start() -> (Server, HttpClient) {
+pub async fn start() -> (Server, HttpClient) {
     let server = Server::start().await.with_bucket().await;
     server.enable_history("bucket").await;
     let user = server.user_allowed(&["*"], "*").await;
     (server, user)
 }
 
-async fn deny(server: &Server, action: &str, condition: Value) {
+pub async fn deny(server: &Server, action: &str, condition: Value) {
     let statement =
         json!({"Effect": "Deny", "Principal": "*", "Action": action, "Resource": "*", "Condition": condition});
     server.http.put("/bucket?policy=", json!({ "Statement": statement }).to_string()).await.ok();
@@ -41,11 +41,11 @@ async fn tag(server: &Server, level: &str) {
     server.http.put("/bucket/k?tagging=", tags).await.ok();
 }
 
-async fn copy(user: &HttpClient, source: &str) -> TestResponse {
+pub async fn copy(user: &HttpClient, source: &str) -> TestResponse {
     user.request("PUT", "/bucket/copy").header("x-amz-copy-source", source).send().await
 }
 
-async fn commit(user: &HttpClient, members: Value) -> TestResponse {
+pub async fn commit(user: &HttpClient, members: Value) -> TestResponse {
     user.request("POST", "/bucket?cairn-commit=").body(json!({ "members": members }).to_string()).send().await
 }
 
@@ -179,22 +179,26 @@ impl MigrationSource for ImportLog {
     }
 }
 
+pub async fn start_migration(server: &Server, all_versions: bool) {
+    let target = TargetChange::Add(TargetRow::new(TargetKind::S3, "http://site".into(), vec![1]));
+    apply(server, Operation::Target("site".into(), target)).await;
+    let settings = MigrationSettings {
+        target: "site".into(),
+        source_bucket: "bucket".into(),
+        all_versions,
+        read_through: true,
+        expected: None,
+        unversioned: None,
+    };
+    apply(server, Operation::Migration(server.id_of("bucket"), MigrationChange::Start(settings))).await;
+}
+
 #[tokio::test]
 async fn denied_keys_are_not_imported_from_the_source_of_a_migration() {
     let (server, user) = start().await;
     let imports = Arc::new(ImportLog::default());
     server.gateway.set_migration_source(imports.clone());
-    let target = TargetChange::Add(TargetRow::new(TargetKind::S3, "http://site".into(), vec![1]));
-    apply(&server, Operation::Target("site".into(), target)).await;
-    let settings = MigrationSettings {
-        target: "site".into(),
-        source_bucket: "bucket".into(),
-        all_versions: false,
-        read_through: true,
-        expected: None,
-        unversioned: None,
-    };
-    apply(&server, Operation::Migration(server.id_of("bucket"), MigrationChange::Start(settings))).await;
+    start_migration(&server, false).await;
     crate::commit::deny(&server.http, "s3:*", json!({})).await;
 
     for (source, destination) in [("denied/renamed", "k"), ("renamed", "denied/k")] {

@@ -18,6 +18,7 @@ mod copy_object;
 mod cors;
 mod encrypted_digests;
 mod encryption;
+mod foreign_ids;
 mod indirect_access;
 mod lifecycle;
 mod limits;

@@ -207,7 +207,18 @@ async fn listing_resumes_after_null_version() {
     }
     http.delete("/bucket/a?versionId=null").await.ok();
     let gone = http.get("/bucket?key-marker=a&version-id-marker=null&versions=").await.ok();
-    assert_eq!(versions(&gone, "Version"), expected[2..], "no version is skipped when the marker's version is gone");
+    let remaining = [&expected[..1], &expected[2..]].concat();
+    assert_eq!(versions(&gone, "Version"), remaining, "no version is skipped when the marker's version is gone");
+}
+
+#[tokio::test]
+async fn listing_resumes_at_a_version_that_has_become_the_newest() {
+    let server = versioned().await;
+    let http = &server.http;
+    let [older, newer] = [put(http, "a", "older").await, put(http, "a", "newer").await];
+    http.delete(&format!("/bucket/a?versionId={newer}")).await.ok();
+    let rest = http.get(&format!("/bucket?key-marker=a&version-id-marker={newer}&versions=")).await.ok();
+    assert_eq!(versions(&rest, "Version"), [("a".into(), older, true)]);
 }
 
 #[tokio::test]

@@ -1,10 +1,14 @@
 //! Looks up one version of an object.
 
-use cairn_core::{BucketId, ObjectKey};
+use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::foreign_id::{ForeignId, ForeignIdRow, IdPrefix};
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
-use cairn_state_machine::{RowError, RowSource};
+use cairn_state_machine::{Cursor, RowError, RowSource, Table};
+
+/// No version has this position.
+const NO_VERSION: VersionId = VersionId { index: LogIndex(0), ordinal: 0 };
 
 /// The newest version of a key, which may be a delete marker.
 pub fn newest<S: RowSource + ?Sized>(
@@ -35,4 +39,39 @@ pub fn version<S: RowSource + ?Sized>(
     };
     let older = OlderVersionRow::get(rows, &(bucket, key.clone(), wanted))?;
     Ok(older.map(|row| row.0))
+}
+
+/// Translates the version id in a request, given the `id_prefix` of the bucket's row. `None` if the id is malformed.
+///
+/// In a bucket with foreign ids, only the id that a version shows selects it. An unknown id selects a version that never exists.
+pub fn resolve_version<S: RowSource + ?Sized>(
+    rows: &S,
+    (bucket, id_prefix): (BucketId, Option<IdPrefix>),
+    key: &ObjectKey,
+    id: Option<&str>,
+) -> Result<Option<VersionChoice>, RowError> {
+    let text = match id {
+        None => return Ok(Some(VersionChoice::Newest)),
+        Some("null") => return Ok(Some(VersionChoice::Null)),
+        Some(text) if id_prefix.is_none() => return Ok(text.parse().ok().map(VersionChoice::Exactly)),
+        Some(text) => text,
+    };
+    let Ok(id) = ForeignId::new(text) else { return Ok(None) };
+    let has_id = |position| -> Result<bool, RowError> {
+        Ok(version(rows, bucket, key, VersionChoice::Exactly(position))?.is_some_and(|row| row.id() == text))
+    };
+    // History, and a fork of it, can have versions from before the bucket got its prefix.
+    if let Some(position) = id.position().or_else(|| text.parse().ok())
+        && has_id(position)?
+    {
+        return Ok(Some(VersionChoice::Exactly(position)));
+    }
+    let mut candidates = Cursor::new(rows, Table::ForeignId, &ForeignIdRow::prefix(bucket, key, &id));
+    while let Some((row_key, _)) = candidates.advance()? {
+        let (_, _, (_, position)) = ForeignIdRow::parse_key(&row_key)?;
+        if has_id(position)? {
+            return Ok(Some(VersionChoice::Exactly(position)));
+        }
+    }
+    Ok(Some(VersionChoice::Exactly(NO_VERSION)))
 }

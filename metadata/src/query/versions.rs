@@ -23,6 +23,8 @@ pub struct VersionRequest<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VersionStart {
+    /// Before all versions of this key. No page ends with it.
+    Before(String),
     /// After all versions of this key.
     Key(String),
     /// After this version of this key.
@@ -110,6 +112,10 @@ impl<'a, S: RowSource + ?Sized> Merged<'a, S> {
         match &request.start_after {
             None => {}
             Some(VersionStart::CommonPrefix(prefix)) => merged.skip_prefix(prefix),
+            Some(VersionStart::Before(key)) => {
+                merged.newest.seek(Some(&newest_key(key)));
+                merged.older.seek(Some(&older_key(bucket, key)));
+            }
             Some(VersionStart::Key(key)) => {
                 merged.newest.seek(Some(&after(&newest_key(key))));
                 merged.older.seek(prefix_end(&older_key(bucket, key)).as_deref());

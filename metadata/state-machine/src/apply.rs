@@ -310,7 +310,7 @@ fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &O
         Operation::Migration(bucket, change) => migration::change(rows, context, *bucket, change),
         Operation::Import(import, operation) => {
             object::import::check(rows, import, operation)?;
-            context.import = Some(*import);
+            context.import = Some(import.clone());
             let result = dispatch(rows, context, operation);
             context.import = None;
             result

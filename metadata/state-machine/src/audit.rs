@@ -17,12 +17,15 @@
 //!
 //! [`crate::check`] is an independent implementation that checks more, but loads all rows into memory.
 
+mod item;
+
 use core::fmt;
 use core::ops::ControlFlow;
 use std::collections::BTreeMap;
 
-use cairn_core::{BucketId, BucketName, DriveId, ExtentId, StripeId, WriteId};
+use cairn_core::{BucketId, BucketName, DriveId, ExtentId, ObjectKey};
 
+use self::item::Item;
 use crate::arithmetic::Arithmetic;
 use crate::row::{Row, Table};
 use crate::rows::backup::BackupFileRow;
@@ -31,12 +34,13 @@ use crate::rows::change::ChangeRow;
 use crate::rows::commit_token::CommitTokenRow;
 use crate::rows::consumer::{ConsumerRow, FailureRow};
 use crate::rows::extent::{CompressionLedgerRow, ExtentPlace, ExtentRow};
+use crate::rows::foreign_id::ForeignIdRow;
 use crate::rows::garbage::GarbageRow;
 use crate::rows::history::{DeletedBucketRow, HistoryRow, PastRow, SnapshotRow, is_pin};
 use crate::rows::identity::{EntityId, EntityRow};
 use crate::rows::inline::InlineLedgerRow;
 use crate::rows::limit::{HistoryPayers, HistoryUsageRow};
-use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState};
+use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState};
 use crate::rows::migration::MigrationRow;
 use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
@@ -81,55 +85,6 @@ pub struct Mismatch {
 impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: the ledger says {}, but the audit counted {}", self.subject, self.recorded, self.counted)
-    }
-}
-
-/// A count that is stored in the row of the counted entity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Item {
-    Extent(ExtentId),
-    Manifest(ManifestId),
-    Extents(StripeId),
-    Bytes(StripeId),
-    Copied(StripeId),
-    Queued(ExtentId),
-    PackBytes(WriteId),
-    RemoteBytes(WriteId),
-}
-
-impl Item {
-    fn hash(self) -> u128 {
-        let mut bytes = [0; 3 + WriteId::BYTES];
-        let (tag, write, ordinal) = match self {
-            Self::Extent(extent) => (0, extent.write, extent.ordinal),
-            Self::Manifest(ManifestId(write)) => (1, write, 0),
-            Self::Extents(StripeId(write)) => (2, write, 0),
-            Self::Bytes(StripeId(write)) => (3, write, 0),
-            Self::Copied(StripeId(write)) => (4, write, 0),
-            Self::Queued(extent) => (5, extent.write, extent.ordinal),
-            Self::PackBytes(pack) => (6, pack, 0),
-            Self::RemoteBytes(pack) => (7, pack, 0),
-        };
-        bytes[0] = tag;
-        bytes[1..3].copy_from_slice(&u16::to_be_bytes(ordinal));
-        bytes[3..].copy_from_slice(&write.to_bytes());
-        let hash = blake3::hash(&bytes);
-        u128::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
-    }
-}
-
-impl fmt::Display for Item {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Extent(extent) => write!(f, "references to extent {extent}"),
-            Self::Manifest(ManifestId(manifest)) => write!(f, "references to manifest {manifest}"),
-            Self::Extents(stripe) => write!(f, "extents in stripe {stripe}"),
-            Self::Bytes(stripe) => write!(f, "live bytes in stripe {stripe}"),
-            Self::Copied(stripe) => write!(f, "copied extents in stripe {stripe}"),
-            Self::Queued(extent) => write!(f, "queue rows of extent {extent}"),
-            Self::PackBytes(pack) => write!(f, "live bytes in pack {pack}"),
-            Self::RemoteBytes(pack) => write!(f, "remote bytes in pack {pack}"),
-        }
     }
 }
 
@@ -288,17 +243,27 @@ impl Audit {
         let is = |table: Table| key.first() == Some(&(table as u8));
         if is(Table::Object) {
             let row = ObjectRow::decode(key, value)?;
-            self.version(rows, ObjectRow::parse_key(key)?.0, &row, true)
+            let (bucket, name) = ObjectRow::parse_key(key)?;
+            self.foreign_id(bucket, &name, &row);
+            self.version(rows, bucket, &row, true)
         } else if is(Table::OlderVersion) {
             let OlderVersionRow(row) = OlderVersionRow::decode(key, value)?;
-            self.version(rows, OlderVersionRow::parse_key(key)?.0, &row, false)
+            let (bucket, name, _) = OlderVersionRow::parse_key(key)?;
+            self.foreign_id(bucket, &name, &row);
+            self.version(rows, bucket, &row, false)
         } else if is(Table::Past) {
             let ((bucket, name, _), past) = (PastRow::parse_key(key)?, PastRow::decode(key, value)?);
             if self.is_summing() {
                 self.count_history(past.payers, past.bytes(&name));
                 self.counted.histories.entry(bucket).or_default().past_bytes.accumulate(past.bytes(&name));
             }
+            if past.removed {
+                self.foreign_id(bucket, &name, &past.row);
+            }
             self.version_content(rows, bucket, &past.row)
+        } else if is(Table::ForeignId) {
+            self.tally(Item::foreign_id(&ForeignIdRow::parse_key(key)?), 1, 0);
+            Ok(())
         } else if is(Table::Extent) {
             let row = ExtentRow::decode(key, value)?;
             self.extent(ExtentRow::parse_key(key)?, &row);
@@ -514,6 +479,12 @@ impl Audit {
             ledger.bytes.accumulate(object.map_or(0, |(attributes, _)| attributes.size));
         }
         self.version_content(rows, bucket, row)
+    }
+
+    fn foreign_id(&mut self, bucket: BucketId, key: &ObjectKey, row: &ObjectRow) {
+        if let Some(key) = ForeignIdRow::key_of(bucket, key, row) {
+            self.tally(Item::foreign_id(&key), 0, 1);
+        }
     }
 
     fn version_content(&mut self, rows: &dyn RowSource, bucket: BucketId, row: &ObjectRow) -> Result<(), RowError> {

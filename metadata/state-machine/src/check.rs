@@ -88,6 +88,8 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "changes_are_ordered", invariant: 24, run: history::changes_are_ordered },
     Checker { name: "consumers_match_configurations", invariant: 26, run: consumers::consumers_match_configurations },
     Checker { name: "consumers_hold_their_changes", invariant: 26, run: consumers::consumers_hold_their_changes },
+    Checker { name: "version_ids_are_unique", invariant: 33, run: versions::version_ids_are_unique },
+    Checker { name: "foreign_ids_are_indexed", invariant: 33, run: versions::foreign_ids_are_indexed },
 ];
 
 pub fn check(rows: &dyn RowSource) -> Result<Vec<Violation>, RowError> {

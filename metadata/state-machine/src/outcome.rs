@@ -3,6 +3,7 @@
 use cairn_core::{BucketId, LogIndex, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
+use crate::rows::foreign_id::{ForeignId, format_version_id};
 use crate::rows::limit::LimitScope;
 use crate::rows::upload::UploadId;
 
@@ -22,6 +23,9 @@ pub enum Outcome {
         null: bool,
         #[n(2)]
         modified: WallTime,
+        /// `None` also for an import, whose proposer knows the id.
+        #[n(3)]
+        foreign_id: Option<ForeignId>,
     },
     /// Deleting a nonexistent key or version also succeeds.
     #[n(3)]
@@ -34,6 +38,9 @@ pub enum Outcome {
         null: bool,
         #[n(2)]
         marker: bool,
+        /// `None` also for an import and for a removed version, whose id the proposer knows.
+        #[n(3)]
+        foreign_id: Option<ForeignId>,
     },
     /// The operation had no effect.
     #[n(4)]
@@ -53,6 +60,8 @@ pub enum Outcome {
         /// Whether this is the S3 null version.
         #[n(1)]
         null: bool,
+        #[n(2)]
+        foreign_id: Option<ForeignId>,
     },
     /// The node was assigned this Raft member id.
     #[n(8)]
@@ -82,6 +91,29 @@ pub enum Outcome {
         #[n(1)]
         repeated: bool,
     },
+}
+
+impl Outcome {
+    /// The id that clients see for the version that was added or changed. For a removal, use the id in the request instead.
+    pub fn version_id(&self) -> Option<String> {
+        match *self {
+            Self::Put { version, null, .. }
+            | Self::Deleted { version: Some(version), null, .. }
+            | Self::AttributesUpdated { version, null, .. } => {
+                Some(format_version_id(version, null, self.foreign_id()))
+            }
+            _ => None,
+        }
+    }
+
+    pub(crate) fn foreign_id(&self) -> Option<&ForeignId> {
+        match self {
+            Self::Put { foreign_id, .. }
+            | Self::Deleted { foreign_id, .. }
+            | Self::AttributesUpdated { foreign_id, .. } => foreign_id.as_ref(),
+            _ => None,
+        }
+    }
 }
 
 /// Why an operation had no effect.

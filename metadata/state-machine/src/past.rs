@@ -38,6 +38,7 @@ static PLACEHOLDER_VALUE: LazyLock<Bytes> = LazyLock::new(|| {
         writer: None,
         since: None,
         origin: None,
+        foreign_id: None,
     }
     .encode()
 });

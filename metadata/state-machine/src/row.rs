@@ -121,6 +121,8 @@ pub enum Table {
     /// The keys that were changed during a migration.
     MigrationKey = 0x91,
     MigrationReport = 0x92,
+    /// An index of the version ids that migrations have kept.
+    ForeignId = 0x93,
     /// Usage counters.
     ProfileLedger = 0x98,
     PausedJobs = 0xA0,

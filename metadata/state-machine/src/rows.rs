@@ -14,6 +14,7 @@ pub mod consumer;
 pub mod cors;
 pub mod encryption;
 pub mod extent;
+pub mod foreign_id;
 pub mod garbage;
 pub mod history;
 pub mod identity;

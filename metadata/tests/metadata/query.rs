@@ -55,6 +55,7 @@ pub(super) fn object(index: u64, marker: bool) -> ObjectRow {
         writer: None,
         since: None,
         origin: None,
+        foreign_id: None,
     }
 }
 
@@ -104,6 +105,7 @@ fn buckets_are_found_and_listed_by_name() {
             rate_limit: None,
             filling: None,
             migration: None,
+            id_prefix: None,
         };
         put(&mut rows, &id, &row);
     }

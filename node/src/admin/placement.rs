@@ -11,12 +11,11 @@ use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::placement::{Chunk, Extent, PlacedObject, Placement, PlacementRequest, Presence, Stripe};
 use cairn_core::{
     BucketName, ChunkError, ChunkName, DriveId, Drives, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, StripeId,
-    VersionId, WriteId,
+    WriteId,
 };
 use cairn_metadata::Client;
 use cairn_metadata::query::{self, LocatedPlace};
 use cairn_placement::{Layout, Topology};
-use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
@@ -110,7 +109,7 @@ fn locate(
             object = Some(PlacedObject {
                 bucket: bucket.to_string(),
                 key: key.as_str().to_owned(),
-                version: cairn_objects::format_version_id(version.version, version.null),
+                version: version.id(),
                 bytes: attributes.size,
                 profile: if profile.is_remote() { "remote".to_owned() } else { profile.geometry.to_string() },
                 class: profile.class,
@@ -121,16 +120,10 @@ fn locate(
 }
 
 fn version(rows: &impl RowSource, bucket: &BucketName, key: &ObjectKey, version: Option<&str>) -> Result<ObjectRow> {
-    let choice = match version {
-        None => VersionChoice::Newest,
-        Some("null") => VersionChoice::Null,
-        Some(id) => {
-            let id: VersionId = id.parse().map_err(|_| invalid(format!("{id} is not a version id")))?;
-            VersionChoice::Exactly(id)
-        }
-    };
     let found = query::bucket_by_name(rows, bucket)?;
-    let (id, _) = found.ok_or_else(|| not_found(format!("there is no bucket {bucket}")))?;
+    let (id, row) = found.ok_or_else(|| not_found(format!("there is no bucket {bucket}")))?;
+    let choice = query::resolve_version(rows, (id, row.id_prefix), key, version)?;
+    let choice = choice.ok_or_else(|| invalid(format!("{} is not a version id", version.unwrap_or_default())))?;
     let found = query::version(rows, id, key, choice)?;
     found.ok_or_else(|| not_found(format!("there is no {bucket}/{}", key.as_str())))
 }

@@ -133,7 +133,7 @@ fn describe(entry: &VisitedVersion<'_>, bucket: String) -> UnreadableVersion {
     UnreadableVersion {
         bucket,
         key: entry.key.as_str().to_owned(),
-        version: cairn_objects::format_version_id(entry.version.version, entry.version.null),
+        version: entry.version.id(),
         latest: entry.stored_as == StoredAs::Newest,
         in_history: matches!(entry.stored_as, StoredAs::Removed(_)),
         bytes: entry.bytes,

@@ -197,7 +197,7 @@ pub fn rows(input: &[u8]) -> bool {
         access_key: AccessKeyRow, backup: BackupRow BackupFileRow, bucket: BucketRow BucketNameRow BucketLedgerRow Usage,
         change: ChangeRow, cluster: ClusterRow, commit_token: CommitTokenRow, config: BucketConfigRow,
         consumer: ConsumerRow FailureRow, extent: ExtentRow CompressionLedgerRow, garbage: GarbageRow,
-        pack: PackRow CopyQueueRow CopyLedgerRow,
+        pack: PackRow CopyQueueRow CopyLedgerRow, foreign_id: ForeignIdRow,
         history: HistoryRow PastRow SnapshotRow SnapshotNameRow DeletedBucketRow,
         identity: EntityRow EntityNameRow LinkRow, inline: InlineExtentRow InlineLedgerRow, job: JobRow,
         limit: LimitRow HistoryUsageRow, login: RevokedLoginRow,

@@ -10,6 +10,10 @@ use super::workload::REQUEST_TIMEOUT;
 use super::{POLL_INTERVAL, World};
 use crate::coverage;
 
+pub fn is_planned(world: &World) -> bool {
+    world.env.seed % 20 == 10
+}
+
 /// Call it before the cluster is formed.
 pub fn install_previous_release(world: &World) {
     world.machines[0].state_machine_version.set(STATE_MACHINE_VERSION - 1);

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use cairn_metadata::query;
+use cairn_objects::ObjectError;
 use cairn_objects::checksum::{BodyHasher, Digests, ExpectedDigests};
 use cairn_objects::encryption::WrappedDataKey;
 use cairn_objects::encryption::digests::DigestView;
-use cairn_objects::{ObjectError, format_version_id};
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::rows::object::{Attributes, Checksum, Etag, ObjectRow};
 use cairn_state_machine::{Operation, Outcome};
@@ -129,7 +129,7 @@ async fn add(
             Ok(Some(etag))
         }
         Action::Delete => {
-            let version = decision.target().version()?;
+            let version = decision.version()?;
             let delete = |conditions| Operation::DeleteObject { bucket, key, version, conditions, bypass: None };
             group.add(decision, conditions, delete).await?;
             Ok(None)
@@ -179,12 +179,13 @@ fn response(
     for (&position, outcome) in order.iter().zip(committed.of_members(order.len())) {
         let result = &mut results[position];
         match *outcome {
-            Outcome::Put { version, null, .. } => {
-                result["version"] = format_version_id(version, null).into();
+            Outcome::Put { version, .. } => {
+                result["version"] = outcome.version_id().into();
                 result["revision"] = version.to_string().into();
             }
-            Outcome::Deleted { version: Some(version), null, marker } => {
-                result["version"] = format_version_id(version, null).into();
+            Outcome::Deleted { version: Some(_), null, marker, .. } => {
+                let named = members[position].version.clone().filter(|_| !null);
+                result["version"] = named.or_else(|| outcome.version_id()).into();
                 result["delete_marker"] = marker.into();
             }
             _ => {}

@@ -155,7 +155,6 @@ impl RawMember {
             return Err(s3_error!(InvalidBucketName));
         }
         let source = self.source.clone().map(names::key).transpose()?.filter(|_| source_bucket == bucket);
-        names::version(self.version.as_deref())?;
         let object_headers = self.object_headers()?;
         Ok(Member {
             action: self.op,

@@ -186,7 +186,7 @@ impl<'a> Group<'a> {
         requested: &Conditions,
         encrypts: bool,
     ) -> Result<Conditions, GatewayError> {
-        let (key, version) = (decision.target().key()?, decision.target().version()?);
+        let (key, version) = (decision.target().key()?, decision.version()?);
         let is_conditional = !requested.is_empty();
         let row = is_conditional.then(|| query::version(decision.view(), decision.bucket(), &key, version));
         let row = row.transpose()?.flatten();

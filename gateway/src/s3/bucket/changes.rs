@@ -13,7 +13,7 @@ use cairn_core::share::{FairPermit, FairSemaphore};
 use cairn_core::{BucketId, VersionId};
 use cairn_iam::Principal;
 use cairn_metadata::query::{self, ChangesError, ChangesPage, ChangesRequest, Moment, MomentError};
-use cairn_objects::{ObjectError, format_version_id, transfer};
+use cairn_objects::{ObjectError, transfer};
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::change::{ChangeRow, Event, VersionSummary, end_of};
 use cairn_state_machine::rows::history::HistoryRow;
@@ -230,7 +230,7 @@ fn change_to_json(bucket: BucketId, position: VersionId, change: &ChangeRow) -> 
         Event::LegalHold => "legal_hold",
     };
     let version = |it: &VersionSummary| {
-        let (id, etag) = (format_version_id(it.version, it.null), it.etag.map(|etag| etag.to_string()));
+        let (id, etag) = (it.id(), it.etag.map(|etag| etag.to_string()));
         json!({ "id": id, "size": it.size, "etag": etag })
     };
     Ok(json!({

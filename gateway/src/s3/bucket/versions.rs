@@ -1,14 +1,13 @@
 //! ListObjectVersions.
 
-use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
+use cairn_core::{ObjectKey, VersionId};
 use cairn_metadata::View;
 use cairn_metadata::query::{self, VersionEntry, VersionPage, VersionRequest, VersionStart};
 use cairn_state_machine::RowError;
-use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::foreign_id::{ForeignId, IdPrefix};
 use cairn_state_machine::rows::object::ObjectRow;
-use s3s::dto::{
-    CommonPrefix, DeleteMarkerEntry, ListObjectVersionsInput, ListObjectVersionsOutput, ObjectVersion, Owner,
-};
+use s3s::dto::{CommonPrefix, DeleteMarkerEntry, ListObjectVersionsInput, ListObjectVersionsOutput, ObjectVersion};
 use s3s::s3_error;
 
 use crate::authz::decision::Decision;
@@ -18,9 +17,6 @@ use crate::protocol::grants;
 use crate::protocol::names;
 use crate::s3::bucket::listing::{self, encoded, non_empty, non_empty_parameter};
 use crate::s3::object::storage_class;
-
-/// Sorts before every real version of a key.
-const NEWER_THAN_ANY: VersionId = VersionId { index: LogIndex(u64::MAX), ordinal: u16::MAX };
 
 pub async fn list(
     context: &Context,
@@ -35,7 +31,7 @@ pub async fn list(
     let (view, bucket) = (decision.view(), decision.bucket());
     let marker =
         Marker { key: non_empty_parameter(input.key_marker.as_deref()), version: input.version_id_marker.as_deref() };
-    let start_after = marker.start(view, bucket, prefix, delimiter)?;
+    let start_after = marker.start(decision, prefix, delimiter)?;
     let mut page = query::list_versions(view, &VersionRequest { bucket, prefix, delimiter, start_after, limit })?;
     if let Some(migration) = decision.target().migration(view)? {
         let end = page.next.as_ref().and(page.entries.last()).map(name_of);
@@ -52,7 +48,7 @@ pub async fn list(
     }
     context.objects.keys().reveal_etags(rows).await?;
     let url = url || !page.entries.iter().all(|entry| names::fits_xml(name_of(entry)));
-    let mut output = to_s3(&grants::owner_to_s3(&decision.target().row.owner), view, page, url)?;
+    let mut output = to_s3(&decision.target().row, view, page, url)?;
     output.prefix = Some(encoded(prefix, url));
     output.delimiter = delimiter.map(|delimiter| encoded(delimiter, url));
     output.key_marker = Some(encoded(input.key_marker.as_deref().unwrap_or_default(), url));
@@ -72,8 +68,7 @@ struct Marker<'a> {
 impl Marker<'_> {
     fn start(
         &self,
-        view: &View,
-        bucket: BucketId,
+        decision: &Decision,
         prefix: &str,
         delimiter: Option<&str>,
     ) -> Result<Option<VersionStart>, GatewayError> {
@@ -96,20 +91,34 @@ impl Marker<'_> {
             Some("") => return Err(s3_error!(InvalidArgument, "A version-id marker cannot be empty.").into()),
             Some(version) => version,
         };
-        let version = match names::version(Some(version))? {
-            VersionChoice::Exactly(version) => version,
-            // `NextVersionIdMarker` is always a real id, so the client took `null` from an entry. If that version has
-            // been deleted, its position is unknown. Restart at the newest version, which may repeat entries but skips
-            // none.
-            _ => {
-                let named = ObjectKey::new(key)
-                    .map_err(|_| s3_error!(InvalidArgument, "The key marker is not a valid object key."))?;
-                let null = query::version(view, bucket, &named, VersionChoice::Null)?;
-                null.map_or(NEWER_THAN_ANY, |row| row.version)
+        let (view, bucket) = (decision.view(), decision.bucket());
+        let named =
+            ObjectKey::new(key).map_err(|_| s3_error!(InvalidArgument, "The key marker is not a valid object key."))?;
+        let position = match parse_marker(decision.target().row.id_prefix, version) {
+            Some(position) => Some(position),
+            // The client took the id from an entry. If that version has been deleted, its position is unknown.
+            None => {
+                let choice = decision.resolve_version(&named, Some(version))?.ok_or_else(names::invalid_version_id)?;
+                query::version(view, bucket, &named, choice)?.map(|row| row.version)
             }
         };
-        Ok(Some(VersionStart::Version { key: key.to_owned(), version }))
+        // If the client has deleted the versions that it has seen, the newest one is now beyond the marker. Without a position,
+        // starting there may repeat entries, but skips none.
+        let newest = query::newest(view, bucket, &named)?;
+        Ok(Some(match position.filter(|position| newest.is_none_or(|newest| newest.version >= *position)) {
+            Some(version) => VersionStart::Version { key: key.to_owned(), version },
+            None => VersionStart::Before(key.to_owned()),
+        }))
     }
+}
+
+/// `NextVersionIdMarker` has the position, because clients delete versions between pages. The prefix tells it from an imported id.
+fn format_marker(id_prefix: Option<IdPrefix>, position: VersionId) -> String {
+    id_prefix.map_or_else(|| position.to_string(), |prefix| prefix.id_at(position).as_str().to_owned())
+}
+
+fn parse_marker(id_prefix: Option<IdPrefix>, marker: &str) -> Option<VersionId> {
+    id_prefix.map_or_else(|| marker.parse().ok(), |prefix| prefix.position_of(&ForeignId::new(marker).ok()?))
 }
 
 fn name_of(entry: &VersionEntry) -> &str {
@@ -119,12 +128,8 @@ fn name_of(entry: &VersionEntry) -> &str {
     }
 }
 
-fn to_s3(
-    bucket_owner: &Owner,
-    view: &View,
-    page: VersionPage,
-    url: bool,
-) -> Result<ListObjectVersionsOutput, RowError> {
+fn to_s3(bucket: &BucketRow, view: &View, page: VersionPage, url: bool) -> Result<ListObjectVersionsOutput, RowError> {
+    let bucket_owner = &grants::owner_to_s3(&bucket.owner);
     let (mut versions, mut markers, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
     for entry in page.entries {
         let (key, row, latest) = match entry {
@@ -135,7 +140,7 @@ fn to_s3(
             VersionEntry::Version { key, row, latest } => (key, row, latest),
         };
         let key = Some(encoded(key.as_str(), url));
-        let version_id = Some(cairn_objects::format_version_id(row.version, row.null));
+        let version_id = Some(row.id());
         let last_modified = Some(names::timestamp(row.modified.displayed()));
         let is_latest = Some(latest);
         match row.object() {
@@ -165,8 +170,12 @@ fn to_s3(
     }
     let (next_key_marker, next_version_id_marker) = match &page.next {
         None => (None, None),
-        Some(VersionStart::Version { key, version }) => (Some(encoded(key, url)), Some(version.to_string())),
-        Some(VersionStart::Key(text) | VersionStart::CommonPrefix(text)) => (Some(encoded(text, url)), None),
+        Some(VersionStart::Version { key, version }) => {
+            (Some(encoded(key, url)), Some(format_marker(bucket.id_prefix, *version)))
+        }
+        Some(VersionStart::Before(text) | VersionStart::Key(text) | VersionStart::CommonPrefix(text)) => {
+            (Some(encoded(text, url)), None)
+        }
     };
     Ok(ListObjectVersionsOutput {
         is_truncated: Some(page.next.is_some()),

@@ -13,7 +13,6 @@
 
 use std::sync::Arc;
 
-use cairn_core::VersionId;
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, OBJECT_BYTES_MAX, PARTS_MAX};
 use cairn_md5::Md5;
 use cairn_metadata::{View, query};
@@ -23,7 +22,7 @@ use cairn_objects::transfer::spawn_for_request;
 use cairn_objects::{ObjectError, PendingManifest, UploadRef, last_or_first_rejection};
 use cairn_state_machine::operation::{CompletedPart, Conditions, Guard, Operation, VersionChoice};
 use cairn_state_machine::rows::encryption::Encryption;
-use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, Etag, ObjectRow};
+use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, Etag};
 use cairn_state_machine::rows::upload::UploadRow;
 use cairn_state_machine::{Outcome, Rejection};
 use http::{HeaderMap, header};
@@ -202,9 +201,9 @@ impl Completion {
             context.objects.stored_conditions(self.conditions.clone(), target, row.encryption.is_some()).await?;
         let key = reference.key.clone();
         match self.commit(context, guard, reference, validated, &conditions).await? {
-            Outcome::Put { version, null, .. } => Ok(CompleteMultipartUploadOutput {
+            ref outcome @ Outcome::Put { version, null, .. } => Ok(CompleteMultipartUploadOutput {
                 expiration: context.new_object_expiration(bucket, &key, version).await,
-                ..self.output((version, null), &etag, checksum.as_ref(), row.encryption.as_ref())
+                ..self.output(outcome.version_id().filter(|_| !null), &etag, checksum.as_ref(), row.encryption.as_ref())
             }),
             Outcome::Rejected(rejection @ (Rejection::PartChanged { .. } | Rejection::NoSuchUpload)) => {
                 Err(GatewayError::Object(ObjectError::UnexpectedRejection(rejection)))
@@ -228,11 +227,11 @@ impl Completion {
         let newest = query::newest(view, upload_ref.bucket, &upload_ref.key)?;
         let completed = newest.as_ref().and_then(|row| Some((row, row.object()?.0)));
         match completed {
-            Some((ObjectRow { version, null, .. }, attributes)) if attributes.upload == Some(upload_ref.upload) => {
+            Some((row, attributes)) if attributes.upload == Some(upload_ref.upload) => {
                 let Attributes { etag, checksum, encryption, .. } = attributes;
                 let digests = context.objects.keys().digest_view(encryption.as_ref(), self.customer.as_ref()).await?;
                 let (etag, checksum) = (digests.etag(*etag), digests.checksum(checksum.clone()));
-                Ok(self.output((*version, *null), &etag, checksum.as_ref(), encryption.as_ref()))
+                Ok(self.output((!row.null).then(|| row.id()), &etag, checksum.as_ref(), encryption.as_ref()))
             }
             _ => Err(no_such_upload()),
         }
@@ -369,7 +368,7 @@ impl Completion {
 
     fn output(
         &self,
-        (version, null): (VersionId, bool),
+        version_id: Option<String>,
         etag: &Etag,
         checksum: Option<&Checksum>,
         encryption: Option<&Encryption>,
@@ -380,7 +379,7 @@ impl Completion {
             key: Some(names::xml_text(self.key.clone())),
             location: Some(self.location.clone()),
             e_tag: Some(names::etag(etag)),
-            version_id: (!null).then(|| version.to_string()),
+            version_id,
             server_side_encryption: status.method.map(ServerSideEncryption::from_static),
             ssekms_key_id: status.key,
             ..CompleteMultipartUploadOutput::default()

@@ -274,7 +274,7 @@ impl Copy {
             error => error,
         })?;
         let (version, null, modified) = match outcome {
-            Outcome::Put { version, null, modified } => (version, null, modified),
+            Outcome::Put { version, null, modified, .. } => (version, null, modified),
             other => return Err(unexpected("a COPY", &other)),
         };
         let mut result = CopyObjectResult {
@@ -289,7 +289,7 @@ impl Copy {
             expiration: context.new_object_expiration(bucket, &key, version).await,
             copy_object_result: Some(result),
             copy_source_version_id,
-            version_id: (!null).then(|| version.to_string()),
+            version_id: outcome.version_id().filter(|_| !null),
             ..CopyObjectOutput::default()
         };
         output.set_encryption(status);

@@ -14,6 +14,7 @@ use s3s::{S3Error, s3_error};
 
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::bucket_access::ObjectRef;
+use crate::authz::decision::Decision;
 use crate::authz::read_through::Dependency;
 use crate::context::Context;
 use crate::http::headers::text;
@@ -55,14 +56,13 @@ impl Deletion {
 
     async fn interpret(&self, context: &Context, outcome: Outcome) -> Result<DeleteResult, GatewayError> {
         match outcome {
-            Outcome::Deleted { version, null, marker } => {
+            Outcome::Deleted { null, marker, .. } => {
                 // Deleting a missing version succeeds, and its id is echoed.
-                let version_id = match (&self.requested_version_id, version) {
-                    (Some(_), Some(version)) => Some(cairn_objects::format_version_id(version, null)),
-                    (Some(requested_version_id), None) => Some(requested_version_id.clone()),
-                    (None, version) => {
-                        version.filter(|_| marker).map(|version| cairn_objects::format_version_id(version, null))
-                    }
+                let version_id = match &self.requested_version_id {
+                    Some(_) if null => Some("null".to_owned()),
+                    Some(requested) => Some(requested.clone()),
+                    None if marker => outcome.version_id(),
+                    None => None,
                 };
                 Ok(DeleteResult { version_id, marker })
             }
@@ -97,8 +97,8 @@ pub async fn delete(
     mut authorized: AuthorizedWrite,
     input: DeleteObjectInput,
 ) -> Result<DeleteObjectOutput, GatewayError> {
-    let target = authorized.peek().await?.target();
-    let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
+    let decision = authorized.peek().await?;
+    let (bucket, key, version) = (decision.bucket(), decision.target().key()?, decision.version()?);
     let modified = input.if_match_last_modified_time.as_ref();
     let mut conditions = preconditions::for_delete(input.if_match.as_ref(), input.if_match_size, modified)?;
     let revision = text(authorized.headers(), "x-cairn-if-revision").map(str::parse).transpose();
@@ -148,7 +148,7 @@ pub async fn delete_many(
     Ok(report.output())
 }
 
-/// Imports what the deletions need from the source of a migration. Reports the keys that are denied, and returns the others.
+/// Imports what the deletions need from the source of a migration. Reports the keys that are malformed or denied, and returns the others.
 async fn import_each(
     context: &Context,
     authorized: &mut AuthorizedWrite,
@@ -158,18 +158,22 @@ async fn import_each(
     let mut admitted = Vec::new();
     let mut imports = Vec::new();
     for object in objects {
-        // `authorize_each` reports a malformed one.
-        if let Ok((_, _, conditions)) = parse_identifier(&object) {
-            let version = object.version_id.as_deref();
-            let required = &[requirements::DELETE];
-            let dependency = Dependency::Key { key: &object.key, version, required, is_blind: conditions.is_empty() };
-            match authorized.import_for(dependency).await {
-                Err(denied @ GatewayError::Denied(_)) => {
-                    report.record_error(&object, &denied.into());
-                    continue;
-                }
-                import => imports.extend(import?),
+        let conditions = match parse_identifier(authorized.peek().await?, &object) {
+            Ok((_, _, conditions)) => conditions,
+            Err(error) => {
+                report.record_error(&object, &error);
+                continue;
             }
+        };
+        let version = object.version_id.as_deref();
+        let required = &[requirements::DELETE];
+        let dependency = Dependency::Key { key: &object.key, version, required, is_blind: conditions.is_empty() };
+        match authorized.import_for(dependency).await {
+            Err(denied @ GatewayError::Denied(_)) => {
+                report.record_error(&object, &denied.into());
+                continue;
+            }
+            import => imports.extend(import?),
         }
         admitted.push(object);
     }
@@ -193,7 +197,7 @@ async fn authorize_each(
         (decision.bucket(), decision.bucket_access()?, authorized.request_context());
     let (mut batches, mut batch, mut bytes) = (Vec::new(), Batch::new(), 0);
     for object in objects {
-        let (key, version, conditions) = match parse_identifier(&object) {
+        let (key, version, conditions) = match parse_identifier(&decision, &object) {
             Ok(parsed) => parsed,
             Err(error) => {
                 report.record_error(&object, &error);
@@ -239,10 +243,14 @@ async fn authorize_each(
     Ok(batches)
 }
 
-fn parse_identifier(object: &ObjectIdentifier) -> Result<(ObjectKey, VersionChoice, Conditions), S3Error> {
+fn parse_identifier(
+    decision: &Decision,
+    object: &ObjectIdentifier,
+) -> Result<(ObjectKey, VersionChoice, Conditions), S3Error> {
     let key = names::key(object.key.clone())?;
     // Unlike in DeleteObject, a malformed version id means NoSuchVersion.
-    let version = names::version(object.version_id.as_deref()).map_err(|_| s3_error!(NoSuchVersion))?;
+    let version =
+        decision.resolve_version(&key, object.version_id.as_deref())?.ok_or_else(|| s3_error!(NoSuchVersion))?;
     let tag = object.e_tag.as_ref().map(preconditions::from_etag).transpose()?;
     let conditions = preconditions::for_delete(tag.as_ref(), object.size, object.last_modified_time.as_ref())?;
     Ok((key, version, conditions))

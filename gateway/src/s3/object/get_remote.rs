@@ -12,11 +12,11 @@ use crate::s3::object::preconditions::{self, ReadConditions};
 use crate::s3::object::response_headers::ResponseHeaders;
 use crate::s3::object::{part, range};
 
-/// Returns the response headers and, `with_bytes`, the body. There is no version id, because the import assigns it.
+/// Returns the response headers and, `with_bytes`, the body.
 pub async fn read(
     context: &Context,
     (bucket, key): (BucketId, &ObjectKey),
-    RemoteObject { attributes, modified }: RemoteObject,
+    RemoteObject { attributes, modified, version_id }: RemoteObject,
     (headers, number, with_bytes): (&HeaderMap, Option<u16>, bool),
 ) -> Result<(HeaderMap, Option<StreamingBlob>), GatewayError> {
     let (size, etag) = (attributes.size, attributes.etag);
@@ -49,6 +49,7 @@ pub async fn read(
         response.text(header::CONTENT_RANGE, Some(&range::content_range(&range, size)))?;
     }
     response.0.extend(part.and(etag.parts).map(|count| (s3s::header::X_AMZ_MP_PARTS_COUNT, count.into())));
+    response.text(s3s::header::X_AMZ_VERSION_ID, version_id.as_deref())?;
     response.0.insert(header::LAST_MODIFIED, http_date(modified));
     Ok((response.0, body))
 }

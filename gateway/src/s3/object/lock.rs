@@ -1,7 +1,7 @@
 //! Retention and legal holds of object versions. This module translates requests, and the state machine enforces the
 //! locks.
 
-use cairn_core::{VersionId, WallTime};
+use cairn_core::WallTime;
 use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::Operation;
 use cairn_state_machine::rows::lock::{Bypass, Retention, RetentionMode, VersionLock};
@@ -135,7 +135,7 @@ pub async fn put_retention(
     mut authorized: AuthorizedWrite,
     input: PutObjectRetentionInput,
 ) -> Result<Option<String>, GatewayError> {
-    let target = authorized.peek().await?.target().clone();
+    let decision = authorized.peek().await?;
     let retention = match input.retention {
         None => return Err(s3_error!(MissingRequestBodyError).into()),
         Some(ObjectLockRetention { mode: None, retain_until_date: None }) => None,
@@ -146,7 +146,7 @@ pub async fn put_retention(
         Some(_) => return Err(s3_error!(MalformedXML).into()),
     };
     require_future_date(Some(&VersionLock { retention, legal_hold: None }), context.clock.wall())?;
-    let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
+    let (bucket, key, version) = (decision.bucket(), decision.target().key()?, decision.version()?);
     let bypass = bypass(input.bypass_governance_retention);
     commit_lock_change(authorized, Operation::SetRetention { bucket, key, version, retention, bypass }).await
 }
@@ -156,11 +156,11 @@ pub async fn put_hold(
     mut authorized: AuthorizedWrite,
     input: PutObjectLegalHoldInput,
 ) -> Result<Option<String>, GatewayError> {
-    let target = authorized.peek().await?.target().clone();
+    let decision = authorized.peek().await?;
     let status = input.legal_hold.ok_or_else(|| s3_error!(MissingRequestBodyError))?.status;
     let held = parse_hold(status.as_ref().map(ObjectLockLegalHoldStatus::as_str));
     let held = held.ok_or_else(|| s3_error!(MalformedXML))?;
-    let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
+    let (bucket, key, version) = (decision.bucket(), decision.target().key()?, decision.version()?);
     commit_lock_change(authorized, Operation::SetLegalHold { bucket, key, version, held }).await
 }
 
@@ -169,7 +169,7 @@ async fn commit_lock_change(
     operation: Operation,
 ) -> Result<Option<String>, GatewayError> {
     match authorized.commit(|_| Ok(operation.clone())).await? {
-        Outcome::AttributesUpdated { version, null } => Ok((!null).then(|| VersionId::to_string(&version))),
+        outcome @ Outcome::AttributesUpdated { null, .. } => Ok(outcome.version_id().filter(|_| !null)),
         other => Err(unexpected("an Object Lock change", &other)),
     }
 }

@@ -76,11 +76,11 @@ pub async fn put(
         }
         stored => stored,
     }?;
-    let (version, null) = version_of(outcome)?;
+    let (version, version_id) = version_of(outcome)?;
     let mut response_headers = ResponseHeaders::with_etag(&digests.etag(etag))?;
     response_headers
         .text(header::X_AMZ_EXPIRATION, context.new_object_expiration(bucket, &object_key, version).await.as_deref())?;
-    response_headers.text(header::X_AMZ_VERSION_ID, (!null).then(|| version.to_string()).as_deref())?;
+    response_headers.text(header::X_AMZ_VERSION_ID, version_id.as_deref())?;
     if let Some(size) = size {
         // AWS sends this only for some buckets, but some clients rely on it.
         response_headers.0.insert(header::X_AMZ_OBJECT_SIZE, size.into());
@@ -149,10 +149,10 @@ impl Reauthorize for PutRequest<'_> {
     }
 }
 
-/// Returns the new version, and whether it is the `null` version.
-fn version_of(outcome: Outcome) -> Result<(VersionId, bool), GatewayError> {
+/// Returns the new version, and its id unless it is the `null` version.
+fn version_of(outcome: Outcome) -> Result<(VersionId, Option<String>), GatewayError> {
     match outcome {
-        Outcome::Put { version, null, .. } => Ok((version, null)),
+        Outcome::Put { version, null, .. } => Ok((version, if null { None } else { outcome.version_id() })),
         other => Err(unexpected("a PUT", &other)),
     }
 }

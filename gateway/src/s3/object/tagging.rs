@@ -1,6 +1,5 @@
 //! GetObjectTagging, PutObjectTagging and DeleteObjectTagging.
 
-use cairn_core::VersionId;
 use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::Operation;
 use s3s::dto::{DeleteObjectTaggingOutput, GetObjectTaggingOutput, PutObjectTaggingInput, PutObjectTaggingOutput};
@@ -32,12 +31,13 @@ pub async fn delete(authorized: AuthorizedWrite) -> Result<DeleteObjectTaggingOu
 }
 
 async fn set(mut authorized: AuthorizedWrite, tags: Tags) -> Result<Option<String>, GatewayError> {
-    let target = authorized.peek().await?.target().clone();
-    let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
+    let decision = authorized.peek().await?;
+    let target = decision.target().clone();
+    let (bucket, key, version) = (target.bucket, target.key()?, decision.version()?);
     let operation = Operation::SetObjectTags { bucket, key, version, tags: (!tags.is_empty()).then_some(tags) };
     match authorized.commit(|_| Ok(operation.clone())).await? {
         // The null version's id is returned only if the request named it.
-        Outcome::AttributesUpdated { version, null: false } => Ok(Some(VersionId::to_string(&version))),
+        outcome @ Outcome::AttributesUpdated { null: false, .. } => Ok(outcome.version_id()),
         Outcome::AttributesUpdated { null: true, .. } => Ok(target.version_id().map(str::to_owned)),
         other => Err(unexpected("SetObjectTags", &other)),
     }

@@ -49,6 +49,7 @@ pub(crate) fn create(
         rate_limit: None,
         filling: None,
         migration: None,
+        id_prefix: None,
     };
     let id = add(rows, context, row, Vec::new())?;
     if let Some(acl) = acl {

@@ -11,6 +11,8 @@ use crate::operation::MigrationChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::bucket::{BucketLedgerRow, BucketRow};
+use crate::rows::cluster::ClusterRow;
+use crate::rows::foreign_id::IdPrefix;
 use crate::rows::history::{HistoryRow, bucket_prefix};
 use crate::rows::migration::{
     FINDINGS_MAX, Finding, MESSAGE_BYTES_MAX, MigrationKeyRow, MigrationPeriod, MigrationProgress, MigrationReportRow,
@@ -85,7 +87,11 @@ pub(crate) fn change(
         // A write that has not seen the migration has not looked for its key at the source.
         let invalidates_guards = migration.is_some() && context.machine_version >= RELEASE_0_2_VERSION;
         let access_changed = if invalidates_guards { Some(context.index) } else { bucket.access_changed };
-        rows.put(&id, BucketRow { migration, access_changed, ..(*bucket).clone() })?;
+        let id_prefix = match migration.filter(|_| row.keeps_ids == Some(true)) {
+            Some(migration) => Some(IdPrefix::new(rows.require::<ClusterRow>(&())?.id, migration)),
+            None => bucket.id_prefix,
+        };
+        rows.put(&id, BucketRow { migration, access_changed, id_prefix, ..(*bucket).clone() })?;
     }
     let is_unfinished = *change == MigrationChange::Clean && !row.state.has_ended();
     rows.put(&id, MigrationRow { step: context.version(), updated: context.time, ..row })?;
@@ -115,6 +121,7 @@ fn start(
         pass: 1,
         deletes: false,
         finishes: None,
+        keeps_ids: (settings.all_versions && context.machine_version >= RELEASE_0_2_VERSION).then_some(true),
         step: context.version(),
         started: context.time,
         updated: context.time,

@@ -15,6 +15,7 @@
 //! Every removal of a version goes through [`ObjectUpdate::release_version`], which enforces Object Lock (invariant
 //! 12). Every row that is overwritten or removed goes through [`Recorder::save`], which keeps history (invariant 23).
 
+mod foreign_id;
 pub(crate) mod import;
 mod stamp;
 
@@ -34,7 +35,7 @@ use crate::apply::quota;
 use crate::apply::session::check_alive;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{bucket, capacity, clock, content};
-use crate::arithmetic::{Arithmetic, OutOfRange};
+use crate::arithmetic::Arithmetic;
 use crate::operation::{Conditions, ImportPlace, NewContent, VersionChoice};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -42,6 +43,7 @@ use crate::rows::acl::Acl;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};
 use crate::rows::change::{Event, VersionSummary};
 use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use crate::rows::foreign_id::{ForeignIdRow, IdPrefix};
 use crate::rows::identity::EntityId;
 use crate::rows::lock::{BucketLock, Bypass, Retention, VersionLock};
 use crate::rows::migration::ranked_version;
@@ -94,9 +96,10 @@ pub(crate) fn put(
     let totals = object.totals(rows, context, upload.is_some() || context.group.is_some())?;
     let added = object.add(rows, context, kind, writer)?;
     object.check_quotas(rows, context, upload)?;
-    object.close(rows, context, event, added)?;
+    object.close(rows, context, event, added.clone())?;
     totals.check(rows)?;
-    Ok(Outcome::Put { version: added.version, null: added.null, modified: context.time })
+    let foreign_id = added.foreign_id.filter(|_| context.import.is_none());
+    Ok(Outcome::Put { version: added.version, null: added.null, modified: context.time, foreign_id })
 }
 
 pub(crate) fn check(
@@ -255,13 +258,16 @@ pub(crate) fn delete(
                     capacity::admit_row(rows)?;
                     changes.close(rows, context, (bucket, key), true)?;
                 }
-                return Ok(Outcome::Deleted { version: None, null: choice == VersionChoice::Null, marker: false });
+                let null = choice == VersionChoice::Null;
+                return Ok(Outcome::Deleted { version: None, null, marker: false, foreign_id: None });
             };
             (Event::Delete, object.remove(rows, context, &row, bypass)?)
         }
     };
-    object.close(rows, context, event, subject)?;
-    Ok(Outcome::Deleted { version: Some(subject.version), null: subject.null, marker: subject.size.is_none() })
+    object.close(rows, context, event, subject.clone())?;
+    let VersionSummary { version, null, size, foreign_id, .. } = subject;
+    let foreign_id = foreign_id.filter(|_| event == Event::DeleteMarker && context.import.is_none());
+    Ok(Outcome::Deleted { version: Some(version), null, marker: size.is_none(), foreign_id })
 }
 
 pub(crate) fn validate_attributes(attributes: &Attributes) -> Result<(), Stop> {
@@ -318,7 +324,7 @@ fn update_attributes(
         let subject = object.amend(rows, context, &before, row)?;
         object.close(rows, context, event, subject)?;
     }
-    Ok(Outcome::AttributesUpdated { version: before.version, null: before.null })
+    Ok(Outcome::AttributesUpdated { version: before.version, null: before.null, foreign_id: before.foreign_id.clone() })
 }
 
 pub(crate) fn set_tags(
@@ -391,6 +397,7 @@ struct ObjectUpdate<'k> {
     versioning: Versioning,
     lock: Option<BucketLock>,
     quota: Option<Quota>,
+    id_prefix: Option<IdPrefix>,
     before: BucketLedgerRow,
     ledger: BucketLedgerRow,
     account: Option<EntityId>,
@@ -422,6 +429,7 @@ impl<'k> ObjectUpdate<'k> {
             versioning,
             lock,
             quota,
+            id_prefix: row.id_prefix,
             before: ledger,
             ledger,
             account,
@@ -474,11 +482,12 @@ impl<'k> ObjectUpdate<'k> {
         event: Event,
         subject: VersionSummary,
     ) -> Result<(), Stop> {
+        let is_null = subject.null;
         self.recorder.close(rows, context, (event, subject, self.by_rewind), &self.newest_key)?;
         if let Some(changes) = self.key_changes {
             let is_amendment =
                 matches!(event, Event::Tags | Event::TagsRemoved | Event::Acl | Event::Retention | Event::LegalHold);
-            changes.close(rows, context, (self.bucket, self.key), subject.null && !is_amendment)?;
+            changes.close(rows, context, (self.bucket, self.key), is_null && !is_amendment)?;
         }
         self.charges.record(rows)?;
         if self.ledger == self.before { Ok(()) } else { rows.put(&self.bucket, self.ledger) }
@@ -493,12 +502,22 @@ impl<'k> ObjectUpdate<'k> {
     ) -> Result<VersionSummary, Stop> {
         let (version, mut null, mut modified) =
             (context.version(), self.versioning != Versioning::Enabled, context.time.into());
-        if let Some(import) = context.import {
+        if let Some(import) = &context.import {
             (null, modified) = (import.null || self.versioning == Versioning::Off, import.modified.into());
             if let ImportPlace::Rank(rank) = import.place {
                 let version = ranked_version(import.migration, rank);
-                let row =
-                    ObjectRow { version, null, modified, kind, older_null: None, writer, since: None, origin: None };
+                let foreign_id = self.new_foreign_id(context, version, null);
+                let row = ObjectRow {
+                    version,
+                    null,
+                    modified,
+                    kind,
+                    older_null: None,
+                    writer,
+                    since: None,
+                    origin: None,
+                    foreign_id,
+                };
                 return self.add_beneath(rows, context, row);
             }
         }
@@ -526,17 +545,20 @@ impl<'k> ObjectUpdate<'k> {
         }
         let is_ahead = |origin: &Origin| *origin != Origin::Changed(context.time);
         let origin = self.recorder.replica.map(Origin::Replica).or(self.changed_now(rows, context)?.filter(is_ahead));
-        let row = ObjectRow { version, null, modified, kind, older_null, writer, since: None, origin };
+        let foreign_id = self.new_foreign_id(context, version, null);
+        let row = ObjectRow { version, null, modified, kind, older_null, writer, since: None, origin, foreign_id };
         self.ledger.objects.increase(u64::from(row.object().is_some()))?;
-        self.count(&row)?;
+        self.register(rows, &row)?;
         let summary = VersionSummary::of(&row);
         rows.put_at(&self.newest_key, row).map(|()| summary)
     }
 
-    fn count(&mut self, row: &ObjectRow) -> Result<(), OutOfRange> {
+    /// Counts a new version, and indexes its id.
+    fn register(&mut self, rows: &mut Transaction<'_>, row: &ObjectRow) -> Result<(), Stop> {
         self.ledger.versions.increase(1)?;
         self.ledger.bytes.increase(row.usage().bytes)?;
-        self.charges.add([self.account, row.writer], row.usage())
+        self.charges.add([self.account, row.writer], row.usage())?;
+        ForeignIdRow::key_of(self.bucket, self.key, row).map_or(Ok(()), |key| rows.put(&key, ForeignIdRow {}))
     }
 
     /// The table that a version was in when the operation began.

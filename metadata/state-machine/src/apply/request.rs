@@ -114,8 +114,13 @@ pub fn store(rows: &mut Transaction<'_>, request: RequestId, outcomes: &mut [Out
     let mut bytes = Vec::with_capacity(32 * outcomes.len());
     write_cbor(&&*outcomes, &mut bytes);
     if bytes.len() >= OPERATION_BYTES_MAX - 64 {
-        for outcome in outcomes.iter_mut().filter(|outcome| matches!(outcome, Outcome::Rejected(_))) {
-            *outcome = Outcome::Rejected(Rejection::TooLarge);
+        for outcome in outcomes.iter_mut() {
+            match outcome {
+                Outcome::Rejected(rejection) => *rejection = Rejection::TooLarge,
+                // Only this outcome can have an imported id, which may be long. A gateway proposes such changes one at a time.
+                Outcome::AttributesUpdated { foreign_id, .. } => *foreign_id = None,
+                _ => {}
+            }
         }
         bytes.clear();
         write_cbor(&&*outcomes, &mut bytes);

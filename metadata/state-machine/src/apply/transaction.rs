@@ -32,6 +32,7 @@ use crate::rows::commit_token::CommitTokenRow;
 use crate::rows::config::BucketConfigRow;
 use crate::rows::consumer::{ConsumerRow, FailureRow};
 use crate::rows::extent::{CompressionLedgerRow, ExtentRow};
+use crate::rows::foreign_id::ForeignIdRow;
 use crate::rows::garbage::GarbageRow;
 use crate::rows::history::{DeletedBucketRow, HistoryRow, PastRow, SnapshotNameRow, SnapshotRow};
 use crate::rows::identity::{EntityNameRow, EntityRow, LinkRow};
@@ -205,6 +206,7 @@ tables! {
     migrations: MigrationRow,
     migration_keys: MigrationKeyRow,
     migration_reports: MigrationReportRow,
+    foreign_ids: ForeignIdRow,
     profile_ledgers: ProfileLedgerRow,
     paused_jobs: PausedJobsRow,
     job_cursors: JobCursorRow,

@@ -18,6 +18,7 @@ use crate::rows::commit_token::{CommitTokenKey, CommitTokenRow};
 use crate::rows::config::{BucketConfigRow, ConfigKind};
 use crate::rows::consumer::{ConsumerRow, FailureRow};
 use crate::rows::extent::{CompressionLedgerRow, ExtentRow};
+use crate::rows::foreign_id::{ForeignIdKey, ForeignIdRow};
 use crate::rows::garbage::{GarbageKey, GarbageRow};
 use crate::rows::history::{DeletedBucketRow, HistoryRow, PastId, PastRow, SnapshotNameRow, SnapshotRow};
 use crate::rows::identity::{EntityId, EntityName, EntityNameRow, EntityRow, Link, LinkRow};
@@ -57,6 +58,7 @@ pub struct Loaded {
     pub(super) commit_tokens: BTreeMap<CommitTokenKey, CommitTokenRow>,
     pub(super) newest: BTreeMap<(BucketId, ObjectKey), ObjectRow>,
     pub(super) older: BTreeMap<(BucketId, ObjectKey, VersionId), OlderVersionRow>,
+    pub(super) foreign_ids: BTreeMap<ForeignIdKey, ForeignIdRow>,
     pub(super) histories: BTreeMap<BucketId, HistoryRow>,
     pub(super) past: BTreeMap<(BucketId, ObjectKey, PastId), PastRow>,
     pub(super) changes: BTreeMap<(BucketId, VersionId), ChangeRow>,
@@ -135,6 +137,7 @@ impl Loaded {
             commit_tokens: table(rows)?,
             newest: table(rows)?,
             older: table(rows)?,
+            foreign_ids: table(rows)?,
             histories: table(rows)?,
             past: table(rows)?,
             changes: table(rows)?,

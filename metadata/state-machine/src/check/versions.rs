@@ -1,9 +1,13 @@
-//! Checks buckets and version ordering (invariant 3), and the static part of Object Lock (invariant 12).
+//! Checks buckets and version ordering (invariant 3), version ids (invariant 33), and the static part of Object Lock (invariant 12).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_core::{BucketId, ObjectKey};
 
 use super::Loaded;
 use crate::rows::bucket::Versioning;
+use crate::rows::foreign_id::ForeignIdRow;
+use crate::rows::object::ObjectRow;
 
 pub(super) fn buckets_have_one_name(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
@@ -78,12 +82,41 @@ pub(super) fn locks_require_versioning(rows: &Loaded, violations: &mut Vec<Strin
             violations.push(format!("{id:?} has Object Lock, but versioning is {:?}", bucket.versioning));
         }
     }
-    let newest = rows.newest.iter().map(|((bucket, key), row)| (bucket, key, row));
-    let older = rows.older.iter().map(|((bucket, key, _), row)| (bucket, key, &row.0));
-    for (bucket, key, row) in newest.chain(older) {
+    for (bucket, key, row) in live_versions(rows) {
         let locked = row.object().is_some_and(|(attributes, _)| attributes.lock.is_some());
         if locked && rows.buckets.get(bucket).is_none_or(|bucket| bucket.lock.is_none()) {
             violations.push(format!("version {} of {key:?} is locked, but {bucket:?} has no Object Lock", row.version));
         }
     }
+}
+
+/// No two versions of a key have the same id. Only a bucket with an id prefix has foreign ids, and no null version has one.
+pub(super) fn version_ids_are_unique(rows: &Loaded, violations: &mut Vec<String>) {
+    let mut seen = BTreeSet::new();
+    for (bucket, key, row) in live_versions(rows) {
+        let has_prefix = rows.buckets.get(bucket).is_some_and(|bucket| bucket.id_prefix.is_some());
+        if row.foreign_id.is_some() && (row.null || !has_prefix) {
+            violations.push(format!("version {} of {key:?} in {bucket:?} must not have a foreign id", row.version));
+        }
+        if has_prefix && !seen.insert((bucket, key, row.id())) {
+            violations.push(format!("{key:?} in {bucket:?} has two versions with the id {}", row.id()));
+        }
+    }
+}
+
+/// The index has exactly the ids of the versions that exist or that history keeps.
+pub(super) fn foreign_ids_are_indexed(rows: &Loaded, violations: &mut Vec<String>) {
+    let removed = rows.past.iter().filter(|(_, past)| past.removed);
+    let versions = live_versions(rows).chain(removed.map(|((bucket, key, _), past)| (bucket, key, &past.row)));
+    let expected: BTreeSet<_> =
+        versions.filter_map(|(bucket, key, row)| ForeignIdRow::key_of(*bucket, key, row)).collect();
+    for (bucket, key, (_, version)) in expected.symmetric_difference(&rows.foreign_ids.keys().cloned().collect()) {
+        violations.push(format!("the index of ids does not match version {version} of {key:?} in {bucket:?}"));
+    }
+}
+
+fn live_versions(rows: &Loaded) -> impl Iterator<Item = (&BucketId, &ObjectKey, &ObjectRow)> {
+    let newest = rows.newest.iter().map(|((bucket, key), row)| (bucket, key, row));
+    let older = rows.older.iter().map(|((bucket, key, _), row)| (bucket, key, &row.0));
+    newest.chain(older)
 }

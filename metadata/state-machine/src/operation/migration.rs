@@ -4,6 +4,7 @@ use cairn_core::{VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
 use super::Operation;
+use crate::rows::foreign_id::ForeignId;
 use crate::rows::migration::{MigrationProgress, MigrationReportRow, MigrationSettings};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -65,7 +66,7 @@ impl core::fmt::Display for MigrationChange {
 ///
 /// The version gets no default retention. The operation is rejected with `Conflict` if its place is taken or a client's change
 /// takes precedence, so that any number of importers may race.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Import {
     /// The id of the bucket's migration.
     #[n(0)]
@@ -77,6 +78,9 @@ pub struct Import {
     pub null: bool,
     #[n(3)]
     pub modified: WallTime,
+    /// The source's id, if the migration keeps ids.
+    #[n(4)]
+    pub foreign_id: Option<ForeignId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -90,7 +94,7 @@ pub enum ImportPlace {
 }
 
 impl Import {
-    pub fn of(self, operation: Operation) -> Operation {
-        Operation::Import(self, Box::new(operation))
+    pub fn of(&self, operation: Operation) -> Operation {
+        Operation::Import(self.clone(), Box::new(operation))
     }
 }

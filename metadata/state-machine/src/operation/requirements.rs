@@ -37,6 +37,7 @@ impl Operation {
             {
                 RELEASE_0_2_VERSION
             }
+            Self::Import(import, _) if import.foreign_id.is_some() => RELEASE_0_2_VERSION,
             Self::Identity(changes) if changes.iter().any(records_who_named_an_issuer) => RELEASE_0_2_VERSION,
             // Every stripe takes its geometry from a profile.
             Self::Profile(ProfileChange::Put { geometry, .. }) if geometry.local_groups() > 0 => LOCAL_GROUPS_VERSION,

@@ -6,6 +6,7 @@ use minicbor::{Decode, Encode};
 use crate::arithmetic::{Arithmetic, OutOfRange, total};
 use crate::outcome::QuotaUnit;
 use crate::row::{Row, Table, cbor_row};
+use crate::rows::foreign_id::IdPrefix;
 use crate::rows::identity::EntityId;
 use crate::rows::limit::RateLimit;
 use crate::rows::lock::BucketLock;
@@ -149,6 +150,9 @@ pub struct BucketRow {
     /// The id of the migration that may import versions into the bucket.
     #[n(10)]
     pub migration: Option<VersionId>,
+    /// Set if its versions have foreign ids. A migration of all versions sets it, and it is never removed.
+    #[n(11)]
+    pub id_prefix: Option<IdPrefix>,
 }
 
 impl BucketRow {
@@ -167,7 +171,7 @@ impl Row for BucketRow {
     type Key = BucketId;
 
     fn weight(&self) -> usize {
-        152 + self.name.as_str().len() + self.owner.len()
+        152 + self.name.as_str().len() + self.owner.len() + self.id_prefix.map_or(0, |_| 10)
     }
 
     cbor_row!();

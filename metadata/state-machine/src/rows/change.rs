@@ -7,6 +7,7 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::clock::StoredDate;
+use crate::rows::foreign_id::{ForeignId, format_version_id};
 use crate::rows::history::PastId;
 use crate::rows::limit::HistoryPayers;
 use crate::rows::object::{Etag, ObjectRow};
@@ -40,7 +41,7 @@ pub enum Event {
     TagsRemoved,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct VersionSummary {
     #[n(0)]
     pub version: VersionId,
@@ -52,18 +53,26 @@ pub struct VersionSummary {
     /// `None` also for an encrypted object, whose ETag cannot be derived without its data key.
     #[n(3)]
     pub etag: Option<Etag>,
+    #[n(4)]
+    pub foreign_id: Option<ForeignId>,
 }
 
 impl VersionSummary {
     pub fn of(row: &ObjectRow) -> Self {
         let attributes = row.object().map(|(attributes, _)| attributes);
         let etag = attributes.filter(|it| it.encryption.is_none()).map(|it| it.etag);
-        Self { version: row.version, null: row.null, size: attributes.map(|it| it.size), etag }
+        let size = attributes.map(|it| it.size);
+        Self { version: row.version, null: row.null, size, etag, foreign_id: row.foreign_id.clone() }
+    }
+
+    /// The version id that clients see.
+    pub fn id(&self) -> String {
+        format_version_id(self.version, self.null, self.foreign_id.as_ref())
     }
 }
 
 /// The object that a listing shows for the key after the change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Current {
     #[n(0)]
     Absent,
@@ -153,7 +162,9 @@ impl Row for ChangeRow {
 
     fn weight(&self) -> usize {
         let optional = self.author.as_ref().map_or(0, String::len) + self.replica.map_or(0, |_| 24);
-        128 + 28 * self.past.len() + self.key.as_str().len() + optional + HistoryPayers::weight(self.payers)
+        let other = if let Current::Other(other) = &self.current { other.foreign_id.as_ref() } else { None };
+        let ids = ForeignId::weight(self.subject.foreign_id.as_ref()) + ForeignId::weight(other);
+        128 + 28 * self.past.len() + self.key.as_str().len() + optional + ids + HistoryPayers::weight(self.payers)
     }
 
     cbor_row!();

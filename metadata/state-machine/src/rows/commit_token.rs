@@ -12,6 +12,7 @@ use minicbor::{Decode, Encode};
 use crate::outcome::Outcome;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::clock::ClockRow;
+use crate::rows::foreign_id::ForeignId;
 use crate::rows::limit::HistoryPayers;
 use crate::source::{RowError, RowSource};
 
@@ -84,7 +85,8 @@ impl Row for CommitTokenRow {
     type Key = CommitTokenKey;
 
     fn weight(&self) -> usize {
-        64 + 32 * self.outcomes.len() + HistoryPayers::weight(self.payers)
+        let ids: usize = self.outcomes.iter().map(|outcome| ForeignId::weight(outcome.foreign_id())).sum();
+        64 + 32 * self.outcomes.len() + ids + HistoryPayers::weight(self.payers)
     }
 
     cbor_row!();

@@ -198,6 +198,9 @@ pub struct MigrationRow {
     /// `Some(true)` while a verification runs that finishes the migration if it finds no difference.
     #[n(9)]
     pub finishes: Option<bool>,
+    /// `Some(true)` if versions keep the source's ids: all versions are copied, and it started under version 11 or later.
+    #[n(10)]
+    pub keeps_ids: Option<bool>,
 }
 
 /// The moments at which a bucket may have lacked objects that were still at the source of a migration.

@@ -12,6 +12,7 @@ use crate::rows::acl::Acl;
 use crate::rows::bucket::Usage;
 use crate::rows::clock::{ClockRow, StoredDate};
 use crate::rows::encryption::Encryption;
+use crate::rows::foreign_id::{ForeignId, format_version_id};
 use crate::rows::identity::EntityId;
 use crate::rows::lock::VersionLock;
 use crate::rows::manifest::ManifestId;
@@ -269,9 +270,17 @@ pub struct ObjectRow {
     pub since: Option<VersionId>,
     #[n(7)]
     pub origin: Option<Origin>,
+    /// The id that clients use instead of the position. A null version has none.
+    #[n(8)]
+    pub foreign_id: Option<ForeignId>,
 }
 
 impl ObjectRow {
+    /// The version id that clients see.
+    pub fn id(&self) -> String {
+        format_version_id(self.version, self.null, self.foreign_id.as_ref())
+    }
+
     pub fn is_replica(&self) -> bool {
         matches!(self.origin, Some(Origin::Replica(_)))
     }
@@ -357,7 +366,8 @@ impl Row for ObjectRow {
     type Key = (BucketId, ObjectKey);
 
     fn weight(&self) -> usize {
-        112 + self.object().map_or(0, |(attributes, content)| attributes.weight() + content.weight())
+        112 + ForeignId::weight(self.foreign_id.as_ref())
+            + self.object().map_or(0, |(attributes, content)| attributes.weight() + content.weight())
     }
 
     cbor_row!();

@@ -6,6 +6,7 @@ mod backup;
 mod capacity;
 mod cold_rows;
 mod consumers;
+mod foreign_ids;
 mod guards;
 mod history;
 mod identity;

@@ -106,6 +106,7 @@ fn each_wrong_count_is_reported() {
             "uploads to bucket bucket",
             Box::new(|rows| put(rows, &BUCKET, BucketUploadsRow { uploads: 1, bytes: 0, parts: 0 })),
         ),
+        ("indexed ids", Box::new(|rows| put(rows, &key("b"), crate::formats::foreign_ids::marker()))),
         ("users of target site", Box::new(|rows| put(rows, &"site".to_owned(), crate::formats::consumers::target()))),
         (
             "failures of bucket bucket",

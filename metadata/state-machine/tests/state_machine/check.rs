@@ -64,6 +64,7 @@ pub(crate) fn object(index: u64, size: u64, content: Content) -> ObjectRow {
         writer: None,
         since: None,
         origin: None,
+        foreign_id: None,
     }
 }
 
@@ -89,6 +90,7 @@ pub(crate) fn consistent_rows() -> MapRows {
         rate_limit: None,
         filling: None,
         migration: None,
+        id_prefix: None,
     };
     put(&mut rows, &BUCKET, row);
     put(&mut rows, &"me".to_owned(), OwnerRow { buckets: 1, bucket_limit: None });
@@ -351,6 +353,8 @@ fn every_checker_can_fail() {
             "copy_queue_balances",
             Box::new(move |rows| put(rows, &(LogIndex(7), extent), CopyQueueRow { is_kept: false })),
         ),
+        ("version_ids_are_unique", Box::new(|rows| put(rows, &key("b"), crate::formats::foreign_ids::marker()))),
+        ("foreign_ids_are_indexed", Box::new(|rows| put(rows, &key("b"), crate::formats::foreign_ids::marker()))),
         ("changes_are_ordered", Box::new(|rows| put(rows, &BUCKET, HistoryRow { trimmed: version(3), ..history() }))),
     ];
     let mut covered = BTreeSet::new();

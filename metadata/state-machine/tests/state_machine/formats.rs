@@ -9,6 +9,7 @@ mod backup;
 mod clock;
 pub(crate) mod consumers;
 mod encryption;
+pub(crate) mod foreign_ids;
 pub(crate) mod history;
 mod identity;
 mod keys;
@@ -150,6 +151,7 @@ fn object() -> ObjectRow {
         writer: None,
         since: None,
         origin: None,
+        foreign_id: None,
     }
 }
 
@@ -266,6 +268,7 @@ fn every_row(on: &mut impl Examples) {
         rate_limit: None,
         filling: None,
         migration: None,
+        id_prefix: None,
     };
     on.row("bucket", &BucketId(9 << 16), bucket);
     on.row("bucket_ledger", &BucketId(9 << 16), BucketLedgerRow { objects: 1, versions: 2, bytes: 1 << 40 });
@@ -365,6 +368,7 @@ fn every_row(on: &mut impl Examples) {
         rate_limit: None,
         filling: None,
         migration: None,
+        id_prefix: None,
     };
     on.row("bucket_locked", &BucketId(9 << 16), bucket);
     for (name, config) in [
@@ -390,6 +394,7 @@ fn every_row(on: &mut impl Examples) {
     history::rows(on);
     consumers::rows(on);
     migration::rows(on);
+    foreign_ids::rows(on);
 }
 
 /// One example of every operation, each with its name.
@@ -587,6 +592,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
     all.extend(history::operations());
     all.extend(consumers::operations());
     all.extend(migration::operations());
+    all.push(("import_with_foreign_id", foreign_ids::import()));
     all.extend(backup::pack_operations());
     all
 }

@@ -45,9 +45,9 @@ impl Checker {
         self.possibilities.iter().map(|it| it.open.len()).max().unwrap()
     }
 
-    pub fn import(&mut self, source: &State) {
+    pub fn import(&mut self, source: &State, keeps_ids: bool) {
         let mut all = Vec::from_iter(std::mem::take(&mut self.possibilities));
-        all.iter_mut().for_each(|it| it.state.import(source));
+        all.iter_mut().for_each(|it| it.state.import(source, keeps_ids));
         self.possibilities.extend(all);
     }
 

@@ -404,12 +404,12 @@ impl State {
         Ok(fields)
     }
 
-    /// Takes over the versions of a migration's source. They get new ids.
-    pub fn import(&mut self, source: &Self) {
+    /// Takes over the versions of a migration's source. Without `keeps_ids`, they may get new ids.
+    pub fn import(&mut self, source: &Self, keeps_ids: bool) {
         self.versions.extend(source.versions.iter().map(|(key, Version { id, object })| {
             let object =
                 object.as_deref().map(|object| Rc::new(Object { upload: None, is_public: false, ..object.clone() }));
-            (*key, Version { id: id.clone().filter(|id| &**id == "null"), object })
+            (*key, Version { id: id.clone().filter(|id| keeps_ids || &**id == "null"), object })
         }));
     }
 }

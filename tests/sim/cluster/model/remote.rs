@@ -21,6 +21,7 @@ use super::checker::Checker;
 use super::request::{KEYS, Outcome, Request};
 use super::wire::{self, Call, Response};
 use super::{Deadline, ModelClient, admin, bucket_name, describe, send};
+use crate::cluster::upgrade;
 use crate::cluster::workload::REQUEST_TIMEOUT;
 use crate::cluster::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
 use crate::coverage;
@@ -171,7 +172,8 @@ impl ModelClient<'_> {
                 sleep(POLL_INTERVAL).await;
             }
         }
-        self.checkers[source + 1].import(&state);
+        // A migration that starts before the upgrade is final assigns new ids.
+        self.checkers[source + 1].import(&state, !upgrade::is_planned(self.world));
         self.migrated = Some(source + 1);
     }
 

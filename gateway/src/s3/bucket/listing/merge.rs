@@ -79,13 +79,22 @@ impl Merge<'_> {
 
     /// Converts an entry that the local page lacks, unless it has been deleted here.
     async fn visible(&mut self, RemoteEntry { name, object }: RemoteEntry) -> Result<Option<ListEntry>, GatewayError> {
-        let Some(RemoteObject { attributes, modified }) = object else {
+        let Some(RemoteObject { attributes, modified, .. }) = object else {
             return Ok(self.has_pending_keys(&name).await?.then_some(ListEntry::CommonPrefix(name)));
         };
         let kind = VersionKind::Object { attributes, content: Content::Ranges(Vec::new()) };
         let (version, older_null, writer, since, origin) = (self.migration.id, None, None, None, None);
-        let row =
-            ObjectRow { version, null: false, modified: modified.into(), kind, older_null, writer, since, origin };
+        let row = ObjectRow {
+            version,
+            null: false,
+            modified: modified.into(),
+            kind,
+            older_null,
+            writer,
+            since,
+            origin,
+            foreign_id: None,
+        };
         Ok(self.pending(name)?.map(|key| ListEntry::Object { key, row }))
     }
 

@@ -1,22 +1,12 @@
 //! Tests of `protocol::names`.
 
 use cairn_core::WallTime;
-use cairn_gateway::protocol::names::{bucket, fits_xml, key, timestamp, version, xml_text};
-use cairn_state_machine::operation::VersionChoice;
+use cairn_gateway::protocol::names::{bucket, fits_xml, key, timestamp, xml_text};
 
 #[test]
 fn time_beyond_year_9999_is_clamped() {
     assert_eq!(timestamp(WallTime(u64::MAX)), timestamp(WallTime::LATEST));
     assert_eq!(cairn_gateway::protocol::error::http_date(WallTime(u64::MAX)), "Fri, 31 Dec 9999 23:59:59 GMT");
-}
-
-#[test]
-fn version_ids_are_parsed() {
-    let id = cairn_core::VersionId { index: cairn_core::LogIndex(7), ordinal: 1 };
-    assert_eq!(version(Some(&cairn_objects::format_version_id(id, false))).unwrap(), VersionChoice::Exactly(id));
-    assert_eq!(version(Some("null")).unwrap(), VersionChoice::Null);
-    assert_eq!(version(None).unwrap(), VersionChoice::Newest);
-    assert_eq!(version(Some("made up")).unwrap_err().code().as_str(), "InvalidArgument");
 }
 
 #[test]

@@ -17,10 +17,12 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
 use crate::apply::{clock, content, extent};
 use crate::arithmetic::Arithmetic;
+use crate::batch::RELEASE_0_2_VERSION;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::change::ChangeRow;
 use crate::rows::cluster::ClusterRow;
+use crate::rows::foreign_id::ForeignIdRow;
 use crate::rows::history::{HistoryRow, PastRow, Sweep, bucket_prefix};
 
 /// Rows are read in pages, because each scan has to open every level of the tree.
@@ -30,6 +32,9 @@ const PAST_ROWS_PER_PAGE: usize = 4;
 /// Enough for a page of either kind, or for the change rows of an atomic group, and for the final write.
 const SPARE_ROWS: usize = 512;
 const SPARE_BYTES: usize = 256 * 1024;
+
+/// Enough for the change rows of an atomic group and one more page, if each has the longest key and two of the longest foreign ids.
+const GROUP_BYTES_MAX: usize = 800 * 1024;
 
 /// The most changes that one operation expires, and the most that it trims. Other requests wait while it is applied.
 pub(crate) const CHANGES_MAX: usize = 512;
@@ -80,6 +85,10 @@ impl Expiry<'_, '_, '_> {
 
     fn can_release(&self) -> bool {
         extent::can_release_version(self.rows, SPARE_ROWS, SPARE_BYTES)
+    }
+
+    fn can_trim_group(&self) -> bool {
+        self.context.machine_version < RELEASE_0_2_VERSION || self.rows.has_budget(0, GROUP_BYTES_MAX)
     }
 
     fn changes_after(&mut self, position: VersionId) -> Result<Vec<(VersionId, Rc<ChangeRow>)>, Stop> {
@@ -138,7 +147,8 @@ impl Expiry<'_, '_, '_> {
                     if is_left || !self.history.may_trim((*position, change), &clock, self.context.lock_time, is_full) {
                         return Ok(true);
                     }
-                    if count >= CHANGES_MAX || !self.can_release() {
+                    if count >= CHANGES_MAX || !self.can_release() || (change.group.is_some() && !self.can_trim_group())
+                    {
                         return Ok(false);
                     }
                 }
@@ -196,7 +206,13 @@ impl Expiry<'_, '_, '_> {
 
     fn release(&mut self, at: &Bytes, past: &PastRow) -> Result<(), Stop> {
         self.rows.remove_at::<PastRow>(at)?;
-        let bytes = past.bytes(&PastRow::parse_key(at)?.1);
+        let (_, key, _) = PastRow::parse_key(at)?;
+        if past.removed
+            && let Some(id) = ForeignIdRow::key_of(self.bucket, &key, &past.row)
+        {
+            self.rows.remove::<ForeignIdRow>(&id)?;
+        }
+        let bytes = past.bytes(&key);
         usage::refund(self.rows, past.payers, bytes)?;
         self.history.past_bytes.decrease(bytes)?;
         past.row.object().map_or(Ok(()), |(_, content)| content::release(self.rows, self.context, content))

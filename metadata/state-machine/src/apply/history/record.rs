@@ -10,6 +10,7 @@ use crate::arithmetic::Arithmetic;
 use crate::outcome::Rejection;
 use crate::rows::bucket::USAGE_BYTES_MAX;
 use crate::rows::change::{ChangeRow, Current, Event, VersionSummary};
+use crate::rows::foreign_id::ForeignIdRow;
 use crate::rows::history::{HistoryRow, PastId, PastRow};
 use crate::rows::identity::EntityId;
 use crate::rows::object::ObjectRow;
@@ -70,7 +71,7 @@ impl<'k> Recorder<'k> {
         }
     }
 
-    /// Must be called for each row that is overwritten or removed. Keeps it as a past row, or releases a removed version's content.
+    /// Must be called for each row that is overwritten or removed. Keeps it as a past row, or releases a removed version's content and id.
     pub(crate) fn save(
         &mut self,
         rows: &mut Transaction<'_>,
@@ -94,6 +95,9 @@ impl<'k> Recorder<'k> {
                 self.past.push(id);
                 return rows.put(&(self.bucket, self.key.clone(), id), past);
             }
+        }
+        if removed && let Some(key) = ForeignIdRow::key_of(self.bucket, self.key, row) {
+            rows.remove::<ForeignIdRow>(&key)?;
         }
         content.filter(|_| removed).map_or(Ok(()), |content| content::release(rows, context, content))
     }
@@ -124,7 +128,7 @@ impl<'k> Recorder<'k> {
             author: context.proposal.author(context.position).map(str::to_owned),
             group: context.group,
             replica: self.replica,
-            imported: context.import.map(|_| true),
+            imported: context.import.as_ref().map(|_| true),
             payers: usage::payers(context, self.account, context.writer),
         };
         usage::charge(rows, change.payers, change.bytes())?;

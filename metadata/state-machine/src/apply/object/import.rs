@@ -48,7 +48,10 @@ pub(crate) fn check(rows: &mut Transaction<'_>, import: &Import, operation: &Ope
                 && object.version(rows, version)?.is_none()
         }
     };
-    if is_free { Ok(()) } else { Err(Rejection::Conflict.into()) }
+    if !is_free {
+        return Err(Rejection::Conflict.into());
+    }
+    import.foreign_id.as_ref().map_or(Ok(()), |id| object.check_imported_id(rows, id))
 }
 
 impl ObjectUpdate<'_> {
@@ -60,7 +63,7 @@ impl ObjectUpdate<'_> {
         row: ObjectRow,
     ) -> Result<VersionSummary, Stop> {
         let (summary, row) = (VersionSummary::of(&row), ObjectRow { since: context.since(), ..row });
-        self.count(&row)?;
+        self.register(rows, &row)?;
         let Some(newest) = self.newest.clone() else {
             self.ledger.objects.increase(u64::from(row.object().is_some()))?;
             return rows.put_at(&self.newest_key, row).map(|()| summary);

@@ -10,7 +10,7 @@ use super::history::{put_empty, tag, with_history};
 use super::model::all;
 use super::*;
 
-fn group(bucket: BucketId, token: Option<CommitToken>, members: Vec<Operation>) -> Vec<Operation> {
+pub(super) fn group(bucket: BucketId, token: Option<CommitToken>, members: Vec<Operation>) -> Vec<Operation> {
     [vec![Operation::Atomic(Atomic { bucket, members: members.len() as u16, token })], members].concat()
 }
 

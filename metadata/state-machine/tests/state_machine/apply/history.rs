@@ -36,11 +36,11 @@ fn snapshot(name: &str, index: Option<LogIndex>) -> HistoryChange {
     HistoryChange::CreateSnapshot { name: name.into(), index, protected: false, administrator: false, scheduled: false }
 }
 
-fn fork(name: &str, index: Option<LogIndex>, administrator: bool) -> HistoryChange {
+pub(super) fn fork(name: &str, index: Option<LogIndex>, administrator: bool) -> HistoryChange {
     HistoryChange::Fork { name: BucketName::new(name).unwrap(), index, administrator }
 }
 
-fn rewind(index: LogIndex, administrator: bool) -> HistoryChange {
+pub(super) fn rewind(index: LogIndex, administrator: bool) -> HistoryChange {
     HistoryChange::StartRewind { index, prefix: String::new(), administrator }
 }
 
@@ -62,7 +62,7 @@ impl Harness {
     }
 
     #[track_caller]
-    fn accept(&mut self, bucket: BucketId, change: HistoryChange) {
+    pub(super) fn accept(&mut self, bucket: BucketId, change: HistoryChange) {
         assert_eq!(rejection(&self.change(bucket, change)), None);
     }
 
@@ -75,7 +75,7 @@ impl Harness {
         self.change(bucket, HistoryChange::Configure { from, to, administrator })
     }
 
-    fn expire(&mut self, bucket: BucketId, low_on_space: bool) {
+    pub(super) fn expire(&mut self, bucket: BucketId, low_on_space: bool) {
         let last = (0..100)
             .map(|_| self.change(bucket, HistoryChange::Expire { low_on_space }))
             .find(|it| *it != Outcome::Unfinished);
@@ -86,12 +86,12 @@ impl Harness {
         ObjectRow::get(&PastRows(&self.rows, AsOf { bucket, index, administrator }), &(bucket, key(name))).unwrap()
     }
 
-    fn newest(&self, bucket: BucketId, name: &str) -> Option<ObjectRow> {
+    pub(super) fn newest(&self, bucket: BucketId, name: &str) -> Option<ObjectRow> {
         self.get(&(bucket, key(name)))
     }
 
     /// Reverts the keys and finishes the rewind.
-    fn revert(&mut self, bucket: BucketId, names: &[&str]) -> JobRow {
+    pub(super) fn revert(&mut self, bucket: BucketId, names: &[&str]) -> JobRow {
         let step = self.get::<JobRow>(&bucket).unwrap().step;
         names.iter().for_each(|name| self.accept(bucket, HistoryChange::RevertKey { step, key: key(name) }));
         self.accept(bucket, HistoryChange::AdvanceJob { step, cursor: None });

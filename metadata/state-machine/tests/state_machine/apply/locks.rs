@@ -72,7 +72,7 @@ fn locked_version_cannot_be_removed() {
     for mode in [RetentionMode::Governance, RetentionMode::Compliance] {
         let until = later(&harness, 1_000_000);
         let outcome = harness.one(GATEWAY, retain(bucket, version, Some(Retention { mode, until }), BYPASS));
-        assert_eq!(outcome, Outcome::AttributesUpdated { version, null: false });
+        assert_eq!(outcome, Outcome::AttributesUpdated { version, null: false, foreign_id: None });
         assert_eq!(harness.one(GATEWAY, delete_exactly(bucket, "k", version, None)), LOCKED);
     }
     // Compliance retention cannot be bypassed, shortened or removed.
@@ -103,7 +103,7 @@ fn legal_hold_is_independent_of_retention() {
     let (mut harness, _) = Harness::bootstrapped();
     let bucket = locked_bucket(&mut harness, None);
     let version = put_locked(&mut harness, bucket, "k", None);
-    let updated = Outcome::AttributesUpdated { version, null: false };
+    let updated = Outcome::AttributesUpdated { version, null: false, foreign_id: None };
     assert_eq!(harness.one(GATEWAY, hold(bucket, version, true)), updated);
     assert_eq!(harness.one(GATEWAY, delete_exactly(bucket, "k", version, BYPASS)), LOCKED);
     let retention = Retention { mode: RetentionMode::Governance, until: later(&harness, 60_000) };
@@ -180,7 +180,10 @@ fn object_lock_requires_versioning() {
     }
     assert_eq!(harness.one(GATEWAY, lock(None)), Outcome::Done);
     assert_eq!(harness.get::<BucketRow>(&bucket).unwrap().lock, Some(BucketLock::default()));
-    assert_eq!(harness.one(GATEWAY, hold(bucket, version, true)), Outcome::AttributesUpdated { version, null: false });
+    assert_eq!(
+        harness.one(GATEWAY, hold(bucket, version, true)),
+        Outcome::AttributesUpdated { version, null: false, foreign_id: None }
+    );
     assert_eq!(harness.one(GATEWAY, delete_exactly(bucket, "k", version, BYPASS)), LOCKED);
 }
 

@@ -3,6 +3,7 @@
 use cairn_state_machine::operation::{HistoryChange, Import, ImportPlace, MigrationChange, TargetChange};
 use cairn_state_machine::past::{AsOf, PastRows};
 use cairn_state_machine::rows::bucket::{Quota, Versioning};
+use cairn_state_machine::rows::foreign_id::ForeignId;
 use cairn_state_machine::rows::lock::{BucketLock, DefaultRetention, Period, RetentionMode};
 use cairn_state_machine::rows::migration::{MigrationKeyRow, MigrationRow, MigrationState, ranked_version};
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
@@ -13,18 +14,24 @@ use super::history::{put_empty, with_history};
 use super::model::all;
 use super::*;
 
-fn start(harness: &mut Harness, bucket: BucketId) -> Outcome {
+pub(super) fn start(harness: &mut Harness, bucket: BucketId) -> Outcome {
     let target = TargetRow::new(TargetKind::S3, "https://old".into(), vec![1]);
     harness.one(GATEWAY, Operation::Target("old".into(), TargetChange::Add(target)));
     change(harness, bucket, MigrationChange::Start(crate::formats::migration::migration().settings))
 }
 
-fn change(harness: &mut Harness, bucket: BucketId, change: MigrationChange) -> Outcome {
+pub(super) fn change(harness: &mut Harness, bucket: BucketId, change: MigrationChange) -> Outcome {
     harness.one(GATEWAY, Operation::Migration(bucket, change))
 }
 
-fn import(harness: &Harness, bucket: BucketId, place: ImportPlace) -> Import {
-    Import { migration: harness.get::<MigrationRow>(&bucket).unwrap().id, place, null: false, modified: WallTime(5) }
+pub(super) fn import(harness: &Harness, bucket: BucketId, place: ImportPlace) -> Import {
+    Import {
+        migration: harness.get::<MigrationRow>(&bucket).unwrap().id,
+        place,
+        null: false,
+        modified: WallTime(5),
+        foreign_id: None,
+    }
 }
 
 fn versions(harness: &Harness, bucket: BucketId) -> Vec<ObjectRow> {
@@ -70,7 +77,8 @@ fn run(versioning: Versioning, markers: &[bool], null: usize, steps: &[Step]) {
                 next = next.max(rank + 1);
                 let ((modified, null, marker), place) = (source[rank], ImportPlace::Rank(rank.try_into().unwrap()));
                 let operation = if marker { delete(bucket, "a") } else { put_empty(bucket, "a") };
-                Import { modified, null, ..import(&harness, bucket, place) }.of(operation)
+                let foreign_id = ForeignId::new(&format!("v{rank}")).ok();
+                Import { modified, null, foreign_id, ..import(&harness, bucket, place) }.of(operation)
             }
             Step::Put | Step::Delete => {
                 let marker = matches!(step, Step::Delete);
@@ -120,8 +128,11 @@ fn later_source_version_is_imported_only_over_an_unchanged_key() {
     let (mut harness, bucket) = Harness::bootstrapped();
     assert_eq!(start(&mut harness, bucket), Outcome::Done);
     let first = import(&harness, bucket, ImportPlace::Rank(0));
-    let after =
-        Import { place: ImportPlace::After(ranked_version(first.migration, 0)), modified: WallTime(6), ..first };
+    let after = Import {
+        place: ImportPlace::After(ranked_version(first.migration, 0)),
+        modified: WallTime(6),
+        ..first.clone()
+    };
     for name in ["a", "b"] {
         assert_eq!(rejection(&harness.one(GATEWAY, first.of(put_empty(bucket, name)))), None);
     }
@@ -229,7 +240,7 @@ fn moment_in_a_migration_stays_refused_when_its_row_is_gone() {
 }
 
 #[test]
-fn start_invalidates_the_guards_of_writes() {
+pub(super) fn start_invalidates_the_guards_of_writes() {
     let (mut harness, bucket) = Harness::bootstrapped();
     let before = guards::guard(&harness, bucket);
     assert_eq!(start(&mut harness, bucket), Outcome::Done);

@@ -257,17 +257,20 @@ impl Model {
     fn put(&mut self, key: usize, id: VersionId, object: Object) -> Outcome {
         let null = self.versioning != Versioning::Enabled;
         self.add(key, Version { id, null, object: Some(object) });
-        Outcome::Put { version: id, null, modified: WallTime(1_700_000_000_000 + id.index.0 * 1000) }
+        Outcome::Put { version: id, null, modified: WallTime(1_700_000_000_000 + id.index.0 * 1000), foreign_id: None }
     }
 
     fn remove(&mut self, key: usize, which: Option<usize>, null_requested: bool) -> Outcome {
-        let Some(which) = which else { return Outcome::Deleted { version: None, null: null_requested, marker: false } };
+        let Some(which) = which else {
+            return Outcome::Deleted { version: None, null: null_requested, marker: false, foreign_id: None };
+        };
         let versions = self.keys.get_mut(&key).unwrap();
         let removed = versions.remove(which);
         if versions.is_empty() {
             self.keys.remove(&key);
         }
-        Outcome::Deleted { version: Some(removed.id), null: removed.null, marker: removed.object.is_none() }
+        let marker = removed.object.is_none();
+        Outcome::Deleted { version: Some(removed.id), null: removed.null, marker, foreign_id: None }
     }
 
     /// Returns a client's operations and their expected outcomes. `ordinal` is the position of the first one in the
@@ -358,7 +361,7 @@ impl Model {
                     versioning => {
                         let (id, null) = (id(0), versioning == Versioning::Suspended);
                         self.add(*key, Version { id, null, object: None });
-                        Outcome::Deleted { version: Some(id), null, marker: true }
+                        Outcome::Deleted { version: Some(id), null, marker: true, foreign_id: None }
                     }
                 };
                 (vec![delete(bucket, KEYS[*key])], vec![outcome])

@@ -85,7 +85,10 @@ fn completed_object_has_upload_attributes() {
     );
     let outcome = harness.one(GATEWAY, complete(bucket, "a", upload, manifest, Conditions::default()));
     let row = newest(&harness, bucket, "a");
-    assert_eq!(outcome, Outcome::Put { version: row.version, null: true, modified: row.modified.displayed() });
+    assert_eq!(
+        outcome,
+        Outcome::Put { version: row.version, null: true, modified: row.modified.displayed(), foreign_id: None }
+    );
     let (attributes, _) = row.object().unwrap();
     assert_eq!((attributes.size, attributes.upload, &attributes.tags), (300, Some(upload), &upload_tags()));
     assert_eq!(attributes.headers.content_type.as_deref(), Some("text/plain"));
@@ -468,7 +471,7 @@ fn tags_belong_to_a_version() {
         Operation::SetObjectTags { bucket, key: key("a"), version, tags }
     };
     let outcome = harness.one(GATEWAY, set(VersionChoice::Exactly(old.version), Some("old")));
-    assert_eq!(outcome, Outcome::AttributesUpdated { version: old.version, null: false });
+    assert_eq!(outcome, Outcome::AttributesUpdated { version: old.version, null: false, foreign_id: None });
     assert!(newest(&harness, bucket, "a").object().unwrap().0.tags.is_none());
     let oversized = "v".repeat(40_000);
     assert!(is_malformed(&harness.one(GATEWAY, set(VersionChoice::Newest, Some(&oversized)))));

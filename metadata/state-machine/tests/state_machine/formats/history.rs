@@ -37,7 +37,7 @@ const PAYERS: Option<HistoryPayers> =
 
 pub(crate) fn change() -> ChangeRow {
     let (subject, past) = (VersionSummary::of(&object()), vec![PastId { older: Some(version()), since: LATER }]);
-    let (current, author) = (Current::Other(VersionSummary { version: LATER, ..subject }), Some("AKIA".into()));
+    let (current, author) = (Current::Other(VersionSummary { version: LATER, ..subject.clone() }), Some("AKIA".into()));
     ChangeRow {
         time: TIME.into(),
         event: Event::Delete,
@@ -106,25 +106,14 @@ pub(super) fn rows(on: &mut impl Examples) {
         SnapshotRow { created: TIME.into(), protected: true, payers: None },
     );
     on.row("snapshot_name", &(BUCKET, "daily".into()), SnapshotNameRow { index: INDEX });
-    let row = BucketRow {
-        name: BucketName::new("photos").unwrap(),
-        created: TIME,
-        owner: "AKIA".into(),
-        versioning: Versioning::Off,
-        lock: None,
-        quota: None,
-        access_changed: None,
-        rate_limit: None,
-        filling: None,
-        migration: None,
-    };
+    let row = bucket();
     on.row("bucket_filling", &BUCKET, BucketRow { filling: Some(true), ..row.clone() });
     let configs = vec![BucketConfig::Ownership(Ownership::OwnerPreferred)];
     on.row("deleted_bucket", &BUCKET, DeletedBucketRow { row, deleted: TIME, configs });
     on.row("job_rewind", &BUCKET, job());
     let (kind, state) = (JobKind::Fork { source: BucketId(8 << 16) }, JobState::Cancelled);
     on.row("job_fork", &BUCKET, JobRow { kind, state, ended: Some(TIME), ..job() });
-    let outcomes = vec![Outcome::Put { version: LATER, null: true, modified: TIME }];
+    let outcomes = vec![Outcome::Put { version: LATER, null: true, modified: TIME, foreign_id: None }];
     on.row(
         "commit_token",
         &(472_222, [1; 32].into()),
@@ -196,4 +185,20 @@ fn sizes_of_history_rows_are_stable() {
         [ChangeRow { payers: PAYERS, ..change() }.bytes(), paid_token().bytes(), SnapshotRow::BYTES],
         [190, 120, 192]
     );
+}
+
+pub(super) fn bucket() -> BucketRow {
+    BucketRow {
+        name: BucketName::new("photos").unwrap(),
+        created: TIME,
+        owner: "AKIA".into(),
+        versioning: Versioning::Off,
+        lock: None,
+        quota: None,
+        access_changed: None,
+        rate_limit: None,
+        filling: None,
+        migration: None,
+        id_prefix: None,
+    }
 }

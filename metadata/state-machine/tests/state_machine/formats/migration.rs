@@ -36,7 +36,19 @@ pub(crate) fn migration() -> MigrationRow {
     };
     let (id, state, step) = (version(), MigrationState::Verifying, version());
     let (deletes, finishes) = (true, None);
-    MigrationRow { id, settings, state, pass: 2, step, started: TIME, updated: TIME, progress, deletes, finishes }
+    MigrationRow {
+        id,
+        settings,
+        state,
+        pass: 2,
+        step,
+        started: TIME,
+        updated: TIME,
+        progress,
+        deletes,
+        finishes,
+        keeps_ids: None,
+    }
 }
 
 fn report() -> MigrationReportRow {
@@ -71,7 +83,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     let import = |(name, place)| {
         let (version, conditions) = (VersionChoice::Newest, Conditions::default());
         let delete = Operation::DeleteObject { bucket: BUCKET, key: key(), version, conditions, bypass: None };
-        (name, Import { migration: step, place, null: true, modified: TIME }.of(delete))
+        (name, Import { migration: step, place, null: true, modified: TIME, foreign_id: None }.of(delete))
     };
     let imports = [("import_at_rank", ImportPlace::Rank(2)), ("import_after", ImportPlace::After(step))].map(import);
     changes.map(|(name, change)| (name, Operation::Migration(BUCKET, change))).into_iter().chain(imports).collect()

@@ -7,11 +7,14 @@ use super::{upload, version};
 
 pub(super) fn every_outcome() -> Vec<(&'static str, Outcome)> {
     let rejected = Outcome::Rejected;
-    vec![
+    let mut all = vec![
         ("done", Outcome::Done),
         ("bucket_created", Outcome::BucketCreated(BucketId(9 << 16))),
-        ("put", Outcome::Put { version: version(), null: true, modified: WallTime(1_700_000_000_123) }),
-        ("deleted", Outcome::Deleted { version: Some(version()), null: false, marker: true }),
+        (
+            "put",
+            Outcome::Put { version: version(), null: true, modified: WallTime(1_700_000_000_123), foreign_id: None },
+        ),
+        ("deleted", Outcome::Deleted { version: Some(version()), null: false, marker: true, foreign_id: None }),
         ("already_bootstrapped", rejected(Rejection::AlreadyBootstrapped)),
         ("not_bootstrapped", rejected(Rejection::NotBootstrapped)),
         ("no_such_bucket", rejected(Rejection::NoSuchBucket)),
@@ -38,7 +41,7 @@ pub(super) fn every_outcome() -> Vec<(&'static str, Outcome)> {
         ("dependency_rejected", rejected(Rejection::DependencyRejected)),
         ("upload_created", Outcome::UploadCreated(upload())),
         ("part_put", Outcome::PartPut { modified: WallTime(1_700_000_000_123) }),
-        ("attributes_updated", Outcome::AttributesUpdated { version: version(), null: true }),
+        ("attributes_updated", Outcome::AttributesUpdated { version: version(), null: true, foreign_id: None }),
         ("no_such_upload", rejected(Rejection::NoSuchUpload)),
         ("part_changed", rejected(Rejection::PartChanged { number: 10_000 })),
         ("quarantined", rejected(Rejection::Quarantined)),
@@ -77,5 +80,7 @@ pub(super) fn every_outcome() -> Vec<(&'static str, Outcome)> {
         ("target_unsuitable", rejected(Rejection::TargetUnsuitable { name: "site".into(), reason: "so".into() })),
         ("superseded", rejected(Rejection::Superseded)),
         ("comparison_running", rejected(Rejection::ComparisonRunning)),
-    ]
+    ];
+    all.extend(super::foreign_ids::outcomes());
+    all
 }

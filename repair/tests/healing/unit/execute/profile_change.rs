@@ -64,6 +64,7 @@ fn object(rows: &mut MapRows, key: &str, counter: u64, stripe: Option<StripeId>,
         writer: None,
         since: None,
         origin: None,
+        foreign_id: None,
     };
     put(rows, &(BUCKET, ObjectKey::new(key).unwrap()), &row);
 }

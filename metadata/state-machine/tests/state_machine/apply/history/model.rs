@@ -291,7 +291,7 @@ impl Model {
             assert!(change.is_some() || !is_put, "{operation:?} has no change row");
             if let Some(change) = change {
                 replayed[KEYS.iter().position(|name| *name == change.key.as_str()).unwrap()] =
-                    change.current().copied();
+                    change.current().cloned();
             }
         }
         assert_eq!(replayed, objects(&self.harness.rows));

@@ -399,7 +399,7 @@ impl Model {
             None => Outcome::Rejected(absent),
             Some(Version { id, null, object: Some(object) }) => {
                 object.tags.clone_from(tags);
-                Outcome::AttributesUpdated { version: *id, null: *null }
+                Outcome::AttributesUpdated { version: *id, null: *null, foreign_id: None }
             }
             Some(_) if matches!(choice, Choice::Newest) => Outcome::Rejected(Rejection::NoSuchKey),
             Some(_) => Outcome::Rejected(Rejection::IsDeleteMarker),

@@ -56,6 +56,7 @@ fn version(index: u64, content: Option<(u64, Content)>) -> ObjectRow {
         writer: None,
         since: None,
         origin: None,
+        foreign_id: None,
     }
 }
 

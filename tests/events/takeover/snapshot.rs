@@ -1,0 +1,163 @@
+//! All that a server lists and serves, in a form that can be compared between MinIO and Cairn.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use cairn_harness::{S3, Server};
+use cairn_s3_client::encode_path;
+use cairn_s3_client::xml::Element;
+
+use super::content::customer_key;
+use crate::migration::send;
+
+/// The beginnings of the names of the headers that are compared.
+const HEADERS: &str = "cache-control content- etag expires last-modified x-amz-meta- x-amz-mp-parts-count x-amz-object-lock- \
+    x-amz-server-side-encryption x-amz-tagging-count x-amz-version-id";
+
+const VERSIONS: (&str, &str) = ("versions", "");
+const OBJECTS: (&str, &str) = ("list-type", "2");
+
+const FULL_PAGE: usize = 1000;
+
+/// From the description of a request to a part of its response.
+type Facts = BTreeMap<String, String>;
+
+#[derive(PartialEq)]
+pub struct Snapshot {
+    listings: Facts,
+    objects: Facts,
+    versions: Facts,
+}
+
+impl Snapshot {
+    pub async fn take(s3: &S3) -> Self {
+        Self { listings: listings(s3, FULL_PAGE).await, objects: objects(s3).await, versions: versions(s3).await }
+    }
+
+    /// Sends only requests that copy nothing.
+    pub async fn assert_current(&self, server: &Server, when: &str) {
+        for page in [FULL_PAGE, 2] {
+            assert_same(&self.listings, &listings(&server.s3(), page).await, &format!("{when}, pages of {page}"));
+        }
+        assert_same(&self.objects, &objects(&server.s3()).await, when);
+    }
+
+    pub async fn assert_all(&self, server: &Server, when: &str) {
+        self.assert_current(server, when).await;
+        assert_same(&self.versions, &versions(&server.s3()).await, when);
+    }
+}
+
+pub fn assert_same(expected: &Facts, found: &Facts, what: &str) {
+    assert!(!expected.is_empty(), "{what}: nothing to compare");
+    let names = BTreeSet::from_iter(expected.keys().chain(found.keys()));
+    let different = names.into_iter().filter(|name| expected.get(*name) != found.get(*name));
+    let lines =
+        Vec::from_iter(different.map(|name| format!("{name}: {:?} became {:?}", expected.get(name), found.get(name))));
+    assert!(lines.is_empty(), "{what}:\n{}", lines.join("\n"));
+}
+
+async fn buckets(s3: &S3) -> Vec<String> {
+    let listing = send(s3, "GET", "/", "", "").await;
+    listing.get("Buckets").unwrap().all("Bucket").map(|it| format!("/{}", it.text("Name").unwrap())).collect()
+}
+
+/// Joins all pages.
+async fn list(s3: &S3, bucket: &str, parameters: &[(&str, &str)], page_keys: usize) -> Element {
+    let mut query = BTreeMap::from_iter(parameters.iter().map(|&(name, value)| (name, value.to_owned())));
+    query.insert("max-keys", page_keys.to_string());
+    let mut all = Element::default();
+    for _ in 0..1000 {
+        let pairs = query.iter().map(|(name, value)| format!("{name}={}", encode_path(value).replace('/', "%2F")));
+        let page = send(s3, "GET", bucket, &Vec::from_iter(pairs).join("&"), "").await;
+        all.children.extend(page.children.clone());
+        if page.text("IsTruncated") == Some("false") {
+            return all;
+        }
+        let markers = ["NextContinuationToken", "NextKeyMarker", "NextVersionIdMarker"];
+        for (name, marker) in ["continuation-token", "key-marker", "version-id-marker"].into_iter().zip(markers) {
+            query.remove(name);
+            query.extend(page.text(marker).map(|value| (name, value.to_owned())));
+        }
+    }
+    panic!("the listing of {bucket} does not end: {query:?}")
+}
+
+async fn listings(s3: &S3, page_keys: usize) -> Facts {
+    let mut facts = Facts::new();
+    for bucket in buckets(s3).await {
+        for filter in [&[][..], &[("delimiter", "/")], &[("delimiter", "/"), ("prefix", "dir/")], &[("prefix", "di")]] {
+            for kind in [OBJECTS, VERSIONS] {
+                let parameters = [filter, &[kind]].concat();
+                let listing = list(s3, &bucket, &parameters, page_keys).await;
+                for (name, fields) in [
+                    ("Contents", "Key LastModified ETag Size"),
+                    ("Version", "Key VersionId IsLatest LastModified ETag Size"),
+                    ("DeleteMarker", "Key VersionId IsLatest LastModified"),
+                    ("CommonPrefixes", "Prefix"),
+                ] {
+                    for (position, entry) in listing.all(name).enumerate() {
+                        let values = Vec::from_iter(fields.split(' ').map(|field| entry.text(field).unwrap()));
+                        facts.insert(format!("{bucket} {parameters:?} {name} {position}"), values.join(" "));
+                    }
+                }
+            }
+        }
+    }
+    facts
+}
+
+async fn read(s3: &S3, method: &str, path: &str, query: &str, range: Option<&str>) -> Facts {
+    let headers = [customer_key(path), range.map(|range| ("range", range)).as_slice()].concat();
+    let response = s3.exchange(method, path, query, &headers, Bytes::new()).await.unwrap();
+    let request = format!("{method} {path}?{query} {}", range.unwrap_or_default());
+    let mut facts = Facts::from([(format!("{request} status"), response.status().to_string())]);
+    if response.status().is_success() {
+        facts.insert(format!("{request} body"), blake3::hash(response.body()).to_string());
+        for (name, value) in response.headers() {
+            if HEADERS.split(' ').any(|start| name.as_str().starts_with(start)) {
+                facts.insert(format!("{request} {name}"), value.to_str().unwrap().to_owned());
+            }
+        }
+    }
+    facts
+}
+
+/// Reads each key without a version id, also those that are deleted.
+async fn objects(s3: &S3) -> Facts {
+    let mut facts = Facts::new();
+    for bucket in buckets(s3).await {
+        let listing = list(s3, &bucket, &[VERSIONS], FULL_PAGE).await;
+        for entry in listing.children.iter().filter(|entry| entry.text("IsLatest") == Some("true")) {
+            let path = format!("{bucket}/{}", entry.text("Key").unwrap());
+            facts.extend(read(s3, "HEAD", &path, "", None).await);
+            facts.extend(read(s3, "GET", &path, "", None).await);
+            if let size @ 3.. = entry.text("Size").map_or(0, |size| size.parse::<u64>().unwrap()) {
+                facts.extend(
+                    read(s3, "GET", &path, "", Some(&format!("bytes={}-{}", size / 3 * 2 - 1, size - 2))).await,
+                );
+            }
+            if entry.text("ETag").is_some_and(|etag| etag.contains("-2")) {
+                facts.extend(read(s3, "GET", &path, "partNumber=2", None).await);
+            }
+        }
+    }
+    facts
+}
+
+/// During a migration, these requests copy their keys.
+async fn versions(s3: &S3) -> Facts {
+    let mut facts = Facts::new();
+    for bucket in buckets(s3).await {
+        for entry in list(s3, &bucket, &[VERSIONS], FULL_PAGE).await.all("Version") {
+            let path = format!("{bucket}/{}", entry.text("Key").unwrap());
+            let query = format!("versionId={}", entry.text("VersionId").unwrap());
+            facts.extend(read(s3, "GET", &path, &query, None).await);
+            let tagging = send(s3, "GET", &path, &format!("tagging=&{query}"), "").await;
+            for tag in tagging.get("TagSet").unwrap().all("Tag") {
+                facts.insert(format!("{path}?{query} tag {:?}", tag.text("Key")), format!("{:?}", tag.text("Value")));
+            }
+        }
+    }
+    facts
+}
