@@ -11,8 +11,8 @@ use cairn_metadata::View;
 use cairn_metadata::query::{VersionPage, VersionRequest};
 use cairn_objects::encryption::EncryptionMode;
 use cairn_objects::remote::{
-    ImportScope, MigrationSource, RemoteBody, RemoteEntry, RemoteError, RemoteListing, RemoteObject, RemoteResult,
-    RemoteSelection,
+    ImportScope, MigrationSource, RemoteBody, RemoteEntry, RemoteError, RemoteListing, RemoteObject, RemoteRef,
+    RemoteResult, RemoteSelection,
 };
 use cairn_objects::transfer;
 use cairn_s3_client::{
@@ -74,11 +74,16 @@ async fn is_listed(source: &RemoteBucket, key: &str) -> Result<Option<bool>, Rem
     Ok(page.map(|page| page.objects.iter().any(|listed| listed.key == key)))
 }
 
-async fn head(source: &Source, key: &str) -> Result<Option<SourceObject>, RemoteError> {
+/// At an S3 server, reading by version id would need another permission.
+fn object_ref<'a>(source: &Source, RemoteRef { key, version }: RemoteRef<'a>) -> ObjectRef<'a> {
+    ObjectRef { key: key.as_str(), version: version.filter(|_| matches!(source, Source::Files(_))), etag: None }
+}
+
+async fn head(source: &Source, object: ObjectRef<'_>) -> Result<Option<SourceObject>, RemoteError> {
     if let Source::S3(bucket) = source {
-        return Ok(s3_head(bucket, key).await?.map(SourceObject::from));
+        return Ok(s3_head(bucket, object.key).await?.map(SourceObject::from));
     }
-    match source.head(ObjectRef::current(key)).await {
+    match source.head(object).await {
         Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
         object => object.map(Some).map_err(failed),
     }
@@ -101,7 +106,10 @@ fn list_files(bucket: FileBucket, listing: RemoteListing) -> BoxStream<'static, 
 
 fn remote_entry(listed: Listed) -> RemoteEntry {
     let attributes = Attributes::new(listed.size, etag(&listed.etag));
-    RemoteEntry { name: listed.key, object: Some(RemoteObject { attributes, modified: listed.modified }) }
+    RemoteEntry {
+        name: listed.key,
+        object: Some(RemoteObject { attributes, modified: listed.modified, version_id: None }),
+    }
 }
 
 async fn s3_head(source: &RemoteBucket, key: &str) -> Result<Option<ObjectHead>, RemoteError> {
@@ -115,16 +123,16 @@ async fn s3_head(source: &RemoteBucket, key: &str) -> Result<Option<ObjectHead>,
     if is_doubtful && is_listed(source, key).await? != Some(true) { Ok(None) } else { head.map(Some).map_err(failed) }
 }
 
-async fn part_range(source: &Source, key: &str, number: u16) -> Result<core::ops::Range<u64>, RemoteError> {
+async fn part_range(source: &Source, object: ObjectRef<'_>, number: u16) -> Result<core::ops::Range<u64>, RemoteError> {
     let source = match source {
         Source::S3(bucket) => bucket,
         Source::Files(bucket) => {
-            let sizes = bucket.version(ObjectRef::current(key)).await.map_err(failed)?.part_sizes;
+            let sizes = bucket.version(object).await.map_err(failed)?.part_sizes;
             let end_of = |parts: u16| sizes.iter().take(parts.into()).copied().fold(0, u64::saturating_add);
             return Ok(end_of(number.saturating_sub(1))..end_of(number));
         }
     };
-    let head = source.head_part(ObjectRef::current(key), number.into()).await.map_err(failed)?;
+    let head = source.head_part(object, number.into()).await.map_err(failed)?;
     let sent = head.headers.get("content-range").and_then(|range| range.to_str().ok()?.strip_prefix("bytes "));
     let start = sent.and_then(|range| range.split_once('-')?.0.parse().ok()).or((number == 1).then_some(0));
     let start: u64 = start.ok_or_else(|| failed("the source does not report where a part begins"))?;
@@ -175,7 +183,7 @@ impl ReadThrough {
             let import = async move {
                 let name = key.as_str();
                 match scope {
-                    ImportScope::Newest if head(&importer.source, name).await?.is_none() => Ok(()),
+                    ImportScope::Newest if head(&importer.source, ObjectRef::current(name)).await?.is_none() => Ok(()),
                     ImportScope::Newest => importer.import_newest(&key).await.map_err(failed),
                     ImportScope::All if cannot_have(&importer.source, name).await? => Ok(()),
                     ImportScope::All => importer.import_all(&key).await.map_err(failed),
@@ -195,40 +203,41 @@ impl MigrationSource for ReadThrough {
     fn head<'a>(
         &'a self,
         bucket: BucketId,
-        key: &'a ObjectKey,
+        wanted: RemoteRef<'a>,
         needs_tags: bool,
     ) -> RemoteResult<'a, Option<RemoteObject>> {
         Box::pin(async move {
-            let source = self.open(bucket)?.source;
-            let Some(SourceObject { head, encryption, .. }) = head(&source, key.as_str()).await? else {
-                return Ok(None);
-            };
+            let Importer { source, migration, .. } = self.open(bucket)?;
+            let object = object_ref(&source, wanted);
+            let Some(SourceObject { head, encryption, .. }) = head(&source, object).await? else { return Ok(None) };
             // Only a read of the copy checks the client's key. The caller finds that the key is no longer pending.
             if matches!(encryption, Some(EncryptionMode::Customer(_))) {
-                return self.import(bucket, key.clone(), ImportScope::Newest).await.map(|()| None);
+                return self.import(bucket, wanted.key.clone(), ImportScope::Newest).await.map(|()| None);
             }
             let mut attributes = attributes(&head, etag(&head.etag));
             if head.tag_count.map_or(needs_tags, |count| count > 0) {
-                attributes.tags = Some(source.tags(ObjectRef::current(key.as_str())).await.map_err(failed)?);
+                attributes.tags = Some(source.tags(object).await.map_err(failed)?);
             }
-            Ok(Some(RemoteObject { attributes, modified: head.modified }))
+            let version_id = migration.keeps_ids.map(|_| head.version.unwrap_or_else(|| "null".into()));
+            Ok(Some(RemoteObject { attributes, modified: head.modified, version_id }))
         })
     }
 
     fn read<'a>(
         &'a self,
         bucket: BucketId,
-        key: &'a ObjectKey,
+        wanted: RemoteRef<'a>,
         expected: Etag,
         selection: RemoteSelection,
     ) -> RemoteResult<'a, RemoteBody> {
         Box::pin(async move {
             let source = self.open(bucket)?.source;
+            let object = object_ref(&source, wanted);
             let range = match selection {
                 RemoteSelection::Range(range) => range,
-                RemoteSelection::Part(number) => part_range(&source, key.as_str(), number).await?,
+                RemoteSelection::Part(number) => part_range(&source, object, number).await?,
             };
-            let download = source.get(ObjectRef::current(key.as_str()), range.clone()).await;
+            let download = source.get(object, range.clone()).await;
             let (SourceObject { head, .. }, body) = download.map_err(failed)?;
             if etag(&head.etag) != expected || head.size < range.end {
                 return Err(failed("the object changed while it was read"));

@@ -8,6 +8,8 @@ use cairn_core::{ObjectKey, VersionId};
 use cairn_metadata::View;
 use cairn_metadata::query::{VersionEntry, VersionPage, VersionRequest, VersionStart};
 use cairn_s3_client::{ErrorKind, Listed};
+use cairn_state_machine::rows::foreign_id::ForeignId;
+use cairn_state_machine::rows::history::NEWEST;
 use cairn_state_machine::rows::migration::{RANKS_MAX, ranked_version};
 use cairn_state_machine::rows::object::{Attributes, Content, ObjectRow, VersionKind};
 
@@ -33,6 +35,7 @@ fn of_entry(entry: &VersionEntry) -> Position<'_> {
 
 fn of_marker(marker: &VersionStart) -> Position<'_> {
     match marker {
+        VersionStart::Before(key) => (key, Reverse(Some(NEWEST))),
         VersionStart::Version { key, version } => (key, Reverse(Some(*version))),
         VersionStart::Key(name) | VersionStart::CommonPrefix(name) => (name, Reverse(None)),
     }
@@ -51,7 +54,7 @@ pub(crate) async fn extend(
     let start = request.start_after.as_ref().map(of_marker);
     let mut added = Vec::new();
     // The client chooses the marker, and was authorized only for the prefix and the delimiter.
-    if let Some(VersionStart::Version { key, .. }) = &request.start_after
+    if let Some(VersionStart::Version { key, .. } | VersionStart::Before(key)) = &request.start_after
         && key.strip_prefix(request.prefix).is_some_and(|rest| request.delimiter.is_none_or(|it| !rest.contains(it)))
     {
         match source.versions(key, settings.all_versions).await {
@@ -120,6 +123,7 @@ async fn uncopied(importer: &Importer, view: &View, versions: &[Listed]) -> Resu
             writer: None,
             since: None,
             origin: None,
+            foreign_id: version.version.as_deref().and_then(|id| ForeignId::new(id).ok()),
         };
         let latest = local.versions.is_empty() && entries.is_empty();
         entries.push(VersionEntry::Version { key: key.clone(), row, latest });

@@ -20,11 +20,20 @@ pub const BODY_BUFFER_BYTES: u64 = 12 << 20;
 #[error("{0}")]
 pub struct RemoteError(pub String);
 
-/// The current version of a key at the source.
+#[derive(Debug, Clone, Copy)]
+pub struct RemoteRef<'a> {
+    pub key: &'a ObjectKey,
+    /// Only a source of files reads other versions than the current one.
+    pub version: Option<&'a str>,
+}
+
+/// A version at the source.
 #[derive(Debug, Clone)]
 pub struct RemoteObject {
     pub attributes: Attributes,
     pub modified: WallTime,
+    /// The id that it will have here. `None` if the import assigns one, and in a listing.
+    pub version_id: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -73,7 +82,7 @@ pub trait MigrationSource: Debug + Send + Sync {
     fn head<'a>(
         &'a self,
         bucket: BucketId,
-        key: &'a ObjectKey,
+        wanted: RemoteRef<'a>,
         needs_tags: bool,
     ) -> RemoteResult<'a, Option<RemoteObject>>;
 
@@ -81,7 +90,7 @@ pub trait MigrationSource: Debug + Send + Sync {
     fn read<'a>(
         &'a self,
         bucket: BucketId,
-        key: &'a ObjectKey,
+        wanted: RemoteRef<'a>,
         etag: Etag,
         selection: RemoteSelection,
     ) -> RemoteResult<'a, RemoteBody>;

@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use cairn_core::{BucketId, ObjectKey};
 use cairn_metadata::{View, query};
-use cairn_objects::remote::{ImportScope, MigrationSource, RemoteError};
+use cairn_objects::remote::{ImportScope, MigrationSource, RemoteError, RemoteRef};
 use cairn_objects::{ObjectError, transfer};
+use cairn_state_machine::Row as _;
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
+use cairn_state_machine::rows::migration::{MigrationKeyRow, MigrationRow};
 use cairn_state_machine::rows::object::{Attributes, Etag};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use s3s::s3_error;
@@ -98,24 +100,40 @@ impl Sources {
         };
         let (target, source) = (Target::resolve(&view, path.0)?, Target::of_copy_source(&view, request).ok().flatten());
         throttle(target.rate_limits(source.as_ref(), &request.principal.refresh((&view, view.index()))?))?;
+        let has_ids = |it: &MigrationRow| it.keeps_ids.or(it.settings.unversioned).is_some();
+        let reads_versions = target.migration(&view)?.is_some_and(|it| it.settings.files.is_some() && has_ids(&it));
+        let version = Target::of_request(&view, path, request)?.version_id().map(str::to_owned);
         drop((first, view));
-        let ("GetObject" | "HeadObject", [Import { bucket, key, scope: ImportScope::Newest, reads_tags }]) =
+        if let ("GetObject" | "HeadObject", [Import { bucket, key, reads_tags, .. }]) =
             (request.operation, &imports[..])
-        else {
-            self.import(imports).await?;
-            return Decision::make(configs, client.read().await?, path, request);
-        };
-        let remote = self.with(|source| async move { Ok(source.head(*bucket, key, *reads_tags).await?) }).await?;
+            && (version.is_none() || reads_versions)
+        {
+            let wanted = RemoteRef { key, version: version.as_deref() };
+            let remote =
+                self.with(|source| async move { Ok(source.head(*bucket, wanted, *reads_tags).await?) }).await?;
+            let view = client.read().await?;
+            // The job or a client may have written the key meanwhile, and a client may have removed the version.
+            let target = Target::of_request(&view, path, request)?;
+            let is_pending = target.bucket == *bucket
+                && missing(&view, &target, key, target.version(&view)?, false)?.is_some()
+                && (version.is_none() || MigrationKeyRow::get(&view, &(*bucket, key.clone()))?.is_none());
+            let remote = remote.filter(|_| is_pending);
+            if version.is_none() || remote.is_some() {
+                let request = RequestContext { remote: remote.as_ref().map(|it| &it.attributes), ..request.clone() };
+                let mut decision = Decision::make(configs, view, path, &request)?;
+                decision.remote = remote.map(Box::new);
+                return Ok(decision);
+            }
+        }
+        let imported = self.import(imports).await;
         let view = client.read().await?;
-        // The job or a client may have written the key meanwhile.
-        let target = Target::resolve(&view, path.0)?;
-        let is_pending =
-            target.bucket == *bucket && missing(&view, &target, key, VersionChoice::Newest, false)?.is_some();
-        let remote = remote.filter(|_| is_pending);
-        let request = RequestContext { remote: remote.as_ref().map(|it| &it.attributes), ..request.clone() };
-        let mut decision = Decision::make(configs, view, path, &request)?;
-        decision.remote = remote.map(Box::new);
-        Ok(decision)
+        // An import that fails at an older version has still brought the newer ones.
+        if let Err(error) = imported
+            && !needed(configs, &view, path, request)?.is_empty()
+        {
+            return Err(error);
+        }
+        Decision::make(configs, view, path, request)
     }
 }
 
@@ -133,9 +151,9 @@ fn missing(
         _ if migration.progress.settled.covers(key.as_str()) => None,
         // The delete may uncover an older version.
         _ if deletes => Some(ImportScope::All),
-        VersionChoice::Null => query::version(view, bucket, key, version)?.is_none().then_some(ImportScope::All),
-        // A version gets its id when it is imported.
-        VersionChoice::Exactly(_) => None,
+        // The version gets its id when it is imported.
+        VersionChoice::Exactly(_) if migration.keeps_ids.is_none() => None,
+        _ => query::version(view, bucket, key, version)?.is_none().then_some(ImportScope::All),
     };
     Ok(scope.map(|scope| Import { bucket, key: key.clone(), scope, reads_tags: false }))
 }
@@ -202,7 +220,8 @@ fn import_if_admitted(
     if is_blind && !reads_tags && target.version_id().is_none() {
         return Ok(None);
     }
-    let import = missing(view, target, &target.key()?, target.version()?, required.contains(&requirements::DELETE))?;
+    let import =
+        missing(view, target, &target.key()?, target.version(view)?, required.contains(&requirements::DELETE))?;
     Ok(import.map(|import| Import { reads_tags, ..import }))
 }
 

@@ -109,8 +109,13 @@ impl Checker<'_> {
         }
         let mut stripes = BTreeSet::new();
         for (version, listed) in source.versions.iter().zip(listed(name, &source.versions, true)) {
+            let has_id = |row: &ObjectRow| self.migration.keeps_ids.is_none() || row.id() == version_id(version);
             let rows = by_time.entry(listed.modified).or_default();
-            match rows.iter().position(|row| is_same(row, false, &listed)).map(|position| rows.remove(position)) {
+            match rows
+                .iter()
+                .position(|row| has_id(row) && is_same(row, false, &listed))
+                .map(|position| rows.remove(position))
+            {
                 Some(row) => self.compare_version(key, version, row, &mut stripes).await?,
                 None if self.was_copied(key, &source, &local) => {}
                 None => return Err(keep(format_args!("its version {} is not in the bucket", version_id(version)))),

@@ -138,6 +138,7 @@ impl Server {
         let (network, entropy) = (SimulatedNetwork::new(0), SeededEntropy::new(form.into()));
         let clock: Arc<dyn Clock> = SimulatedClock::at(SystemClock::start().wall());
         let env = Environment {
+            imports: Default::default(),
             state_dir: None,
             files: disk.shared(),
             index_cache_mib: None,

@@ -457,6 +457,7 @@ impl Machine {
             log_retention.mib = Some(0);
         }
         Environment {
+            imports: Default::default(),
             jobs: Default::default(),
             state_dir: None,
             files: Arc::new(PoweredFiles {

@@ -1,7 +1,7 @@
 //! GetObject and HeadObject for an object that is still at the source of a migration.
 
 use cairn_core::{BucketId, ObjectKey};
-use cairn_objects::remote::{BODY_BUFFER_BYTES, RemoteObject, RemoteSelection};
+use cairn_objects::remote::{BODY_BUFFER_BYTES, RemoteObject, RemoteRef, RemoteSelection};
 use futures::TryStreamExt as _;
 use http::{HeaderMap, header};
 use s3s::dto::StreamingBlob;
@@ -12,11 +12,11 @@ use crate::s3::object::preconditions::{self, ReadConditions};
 use crate::s3::object::response_headers::ResponseHeaders;
 use crate::s3::object::{part, range};
 
-/// Returns the response headers and, `with_bytes`, the body. There is no version id, because the import assigns it.
+/// Returns the response headers and, `with_bytes`, the body.
 pub async fn read(
     context: &Context,
     (bucket, key): (BucketId, &ObjectKey),
-    RemoteObject { attributes, modified }: RemoteObject,
+    RemoteObject { attributes, modified, version_id }: RemoteObject,
     (headers, number, with_bytes): (&HeaderMap, Option<u16>, bool),
 ) -> Result<(HeaderMap, Option<StreamingBlob>), GatewayError> {
     let (size, etag) = (attributes.size, attributes.etag);
@@ -35,7 +35,9 @@ pub async fn read(
     if (with_bytes || part.is_some()) && !range.is_empty() {
         let memory = context.objects.read_budget().reserve((range.end - range.start).min(BODY_BUFFER_BYTES)).await?;
         let selection = part.map_or(RemoteSelection::Range(range), RemoteSelection::Part);
-        let read = context.sources.with(|source| async move { Ok(source.read(bucket, key, etag, selection).await?) });
+        let wanted = RemoteRef { key, version: version_id.as_deref() };
+        let read =
+            context.sources.with(|source| async move { Ok(source.read(bucket, wanted, etag, selection).await?) });
         let read = read.await?;
         let bytes = read.bytes.map_err(move |error| {
             // The stream holds the reservation until the client has consumed it or disconnected.
@@ -49,6 +51,7 @@ pub async fn read(
         response.text(header::CONTENT_RANGE, Some(&range::content_range(&range, size)))?;
     }
     response.0.extend(part.and(etag.parts).map(|count| (s3s::header::X_AMZ_MP_PARTS_COUNT, count.into())));
+    response.text(s3s::header::X_AMZ_VERSION_ID, version_id.as_deref())?;
     response.0.insert(header::LAST_MODIFIED, http_date(modified));
     Ok((response.0, body))
 }

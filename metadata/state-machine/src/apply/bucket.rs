@@ -50,6 +50,7 @@ pub(crate) fn create(
         has_offloaded: None,
         filling: None,
         migration: None,
+        id_prefix: None,
     };
     let id = add(rows, context, row, Vec::new())?;
     if let Some(acl) = acl {

@@ -32,6 +32,7 @@ use crate::rows::commit_token::CommitTokenRow;
 use crate::rows::config::BucketConfigRow;
 use crate::rows::consumer::{ConsumerRow, FailureRow};
 use crate::rows::extent::{CompressionLedgerRow, ExtentRow};
+use crate::rows::foreign_id::ForeignIdRow;
 use crate::rows::garbage::GarbageRow;
 use crate::rows::history::{DeletedBucketRow, HistoryRow, PastRow, SnapshotNameRow, SnapshotRow};
 use crate::rows::identity::{EntityNameRow, EntityRow, LinkRow};
@@ -206,6 +207,7 @@ tables! {
     migrations: MigrationRow,
     migration_keys: MigrationKeyRow,
     migration_reports: MigrationReportRow,
+    foreign_ids: ForeignIdRow,
     prunes: PruneRow,
     takeover: TakeoverRow,
     profile_ledgers: ProfileLedgerRow,
