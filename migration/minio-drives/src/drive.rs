@@ -5,13 +5,18 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use crate::SYSTEM_DIRECTORY;
 use crate::directory::Directory;
 use crate::error::{Error, Result};
+use crate::msgpack::Value;
 
 const FORMAT_PATH: &str = ".minio.sys/format.json";
 
-/// Exists while MinIO fills a replaced drive.
+/// Records the progress of MinIO in filling a replaced drive. Newer releases keep it afterwards.
 const HEALING_PATH: &str = ".minio.sys/buckets/.healing.bin";
+
+/// It lists the names of all buckets.
+const HEALING_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Drive {
@@ -41,6 +46,17 @@ pub(crate) enum Lookup<T> {
     Offline,
     /// The reason names the file.
     Damaged(String),
+}
+
+fn is_healing(root: &Directory) -> io::Result<bool> {
+    // Few drives have the file, and this test takes one call.
+    if !root.has_file(HEALING_PATH)? {
+        return Ok(false);
+    }
+    let Some(system) = root.child(SYSTEM_DIRECTORY)? else { return Ok(true) };
+    let Some(buckets) = system.child("buckets")? else { return Ok(true) };
+    let progress = buckets.read(".healing.bin", HEALING_BYTES_MAX)?.unwrap_or_default();
+    Ok(!Value::first(&progress).and_then(|it| it.fields(["Finished"])).is_some_and(|[finished]| finished.is_true()))
 }
 
 impl Drive {
@@ -93,7 +109,7 @@ impl Drive {
     }
 
     fn is_complete(&self, root: &Directory) -> io::Result<bool> {
-        Ok(!self.is_formatted || root.has_file(FORMAT_PATH)? && !root.has_file(HEALING_PATH)?)
+        Ok(!self.is_formatted || root.has_file(FORMAT_PATH)? && !is_healing(root)?)
     }
 
     fn failure<T>(&self, path: &str, error: &io::Error) -> Result<Lookup<T>> {

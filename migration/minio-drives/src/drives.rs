@@ -73,7 +73,7 @@ impl Drives {
     pub fn open(paths: &[PathBuf], secrets: Secrets) -> Result<Self> {
         let mut unusable = Vec::new();
         let opened = layout::arrange(paths, &mut unusable).and_then(|(layout, sets)| {
-            let drives = Self { layout, sets, secrets, unsynced: Mutex::default() };
+            let mut drives = Self { layout, sets, secrets, unsynced: Mutex::default() };
             match drives.layout.kind {
                 Kind::Plain => drives.check_no_nested_drives()?,
                 // MinIO cannot add a pool to a single drive.
@@ -92,10 +92,15 @@ impl Drives {
     }
 
     /// Reading `pool.bin` also checks the quorum of every set.
-    fn check_pools(&self, paths: usize) -> Result<()> {
+    fn check_pools(&mut self, paths: usize) -> Result<()> {
         let Layout { pools, drives, .. } = self.layout;
-        let Some(content) = self.system_object("pool.bin")? else {
-            // Releases before 2022 do not record their pools.
+        // Releases before 2022 do not record their pools, and MinIO does not restore the record on a replaced drive.
+        let content = match self.system_object("pool.bin") {
+            Err(Error::Unreadable(_)) => None,
+            result => result?,
+        };
+        let Some(content) = content else {
+            self.layout.may_lack_pools = true;
             let message = format!("a pool may be missing: {paths} paths are given, but the pools found have {drives}");
             return if paths > drives { Err(Error::Unavailable(message)) } else { Ok(()) };
         };

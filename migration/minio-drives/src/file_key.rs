@@ -68,7 +68,12 @@ pub(crate) fn read(drive: &Arc<Drive>, bucket: &str, key: &str, secrets: &Secret
     let stamp = stamp(&stat);
     found.fingerprint.add(stamp.as_bytes());
     let mut version = match FileType::from_raw_mode(stat.st_mode) {
-        FileType::Directory => Version { etag: EMPTY_MD5.into(), part_sizes: vec![0], ..Version::default() },
+        FileType::Directory => Version {
+            etag: EMPTY_MD5.into(),
+            part_sizes: vec![0],
+            headers: vec![("content-type".into(), "application/octet-stream".into())],
+            ..Version::default()
+        },
         FileType::RegularFile => {
             let mut meta = Vec::new();
             if drive.is_formatted && bucket != SYSTEM_DIRECTORY {

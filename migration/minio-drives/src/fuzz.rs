@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::blocks::Blocks;
-use crate::drive::{Drive, Lookup, Set};
+use crate::drive::{Lookup, Set};
 use crate::erasure_key::ErasureKey;
 use crate::error::Result;
 use crate::layout::Format;
@@ -33,7 +33,7 @@ fn is_read(range: Range<u64>, blocks: impl Iterator<Item = Result<Bytes>>) -> bo
 /// Reads the input as the file of `bucket/key` on one drive of two, and ignores its checksum.
 pub fn xl_meta(input: &[u8]) -> bool {
     let Some(records) = XlMeta::split(&Bytes::copy_from_slice(input)).and_then(|it| it.records()) else { return false };
-    let set = Set { drives: vec![Arc::new(Drive::default()); 2] };
+    let set = Set { drives: vec![Arc::default(), Arc::default()] };
     let sets = vec![(&set, vec![Lookup::Found(records), Lookup::Offline])];
     let key = ErasureKey { bucket: "bucket", key: "key", sets, ..ErasureKey::default() };
     key.resolve(&secrets()).is_ok_and(|key| {

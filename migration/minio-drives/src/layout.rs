@@ -39,6 +39,8 @@ pub struct Layout {
     pub drives: usize,
     /// One name for each missing drive.
     pub missing: Vec<String>,
+    /// MinIO's list of pools is absent or unreadable, so a pool whose paths were not given cannot be detected.
+    pub may_lack_pools: bool,
 }
 
 impl fmt::Display for Layout {
@@ -57,6 +59,9 @@ impl fmt::Display for Layout {
         }
         if !self.missing.is_empty() {
             write!(f, "; missing: {}", self.missing.join(", "))?;
+        }
+        if self.may_lack_pools {
+            write!(f, "; MinIO's list of pools is not available, so check that these are all of its drives")?;
         }
         Ok(())
     }
@@ -123,7 +128,15 @@ pub(crate) fn arrange(paths: &[PathBuf], unusable: &mut Vec<String>) -> Result<(
     let (first, format) = opened.first().ok_or_else(|| Error::Unavailable("no source drive was found".into()))?;
     let first = first.name.clone();
     let deployment = format.deployment.clone();
-    let mut layout = Layout { kind: format.kind, deployment, pools: 1, sets: 1, drives: 1, missing: Vec::new() };
+    let mut layout = Layout {
+        kind: format.kind,
+        deployment,
+        pools: 1,
+        sets: 1,
+        drives: 1,
+        missing: Vec::new(),
+        may_lack_pools: false,
+    };
     let mut pools = BTreeSet::new();
     let mut by_id = BTreeMap::new();
     for (drive, format) in opened {
