@@ -5,6 +5,7 @@
 mod data;
 mod identity;
 mod metadata;
+mod minio_drives;
 mod peers;
 mod remote;
 mod requests;
@@ -42,7 +43,7 @@ pub struct Target {
 }
 
 macro_rules! targets {
-    ($($name:literal, $format:expr, $run:path, $samples:path;)*) => {
+    ($($name:literal, $format:expr, $run:path, $samples:expr;)*) => {
         &[$(Target { name: $name, format: $format, run: $run, samples: $samples }),*]
     };
 }
@@ -68,6 +69,10 @@ pub const TARGETS: &[Target] = targets! {
     "policy", None, identity::policy, identity::policy_samples;
     "jwt", None, identity::jwt, identity::jwt_samples;
     "minio-export", None, identity::minio_export, identity::minio_export_samples;
+    "minio-xl-meta", None, minio_drives::xl_meta, || minio_drives::samples("xl-meta");
+    "minio-s2", None, minio_drives::s2, || minio_drives::samples("s2");
+    "minio-dare", None, minio_drives::dare, || minio_drives::samples("dare");
+    "minio-settings", None, minio_drives::settings, || minio_drives::samples("settings");
     "s3-response", None, remote::s3, remote::s3_samples;
     "migration", None, remote::migration, remote::s3_samples;
     "nats-response", None, remote::nats, remote::nats_samples;
