@@ -12,6 +12,7 @@ use cairn_core::WallTime;
 use cairn_core::lock::Mutex;
 use cairn_migration::OpenDrives;
 use cairn_minio_drives::{CAIRN_DIRECTORY, Drives, Error, Kind, Secrets};
+use cairn_storage_node::DriveDir;
 
 use crate::config::import::ImportSettings;
 use crate::config::key_files::{self, resolve};
@@ -77,13 +78,12 @@ impl Imports {
 
     fn paths(&self, address: &str) -> Result<Vec<PathBuf>, String> {
         if address == TAKEOVER_ADDRESS {
-            let present: Vec<_> =
-                self.config.taken_over.iter().filter(|dir| takeover::has_minio(dir)).cloned().collect();
-            return if present.is_empty() {
-                Err("none of this server's directories has MinIO's files".to_owned())
-            } else {
-                Ok(present)
-            };
+            if !self.config.taken_over.iter().any(|dir| takeover::has_minio(dir)) {
+                return Err("none of this server's directories has MinIO's files".to_owned());
+            }
+            // The empty ones are missing drives. Others may have been added to this server.
+            let is_added = |dir: &Path| DriveDir::identity_path(dir).exists();
+            return Ok(self.config.taken_over.iter().filter(|dir| !is_added(dir)).cloned().collect());
         }
         let mut paths = Vec::new();
         for pattern in address.split(',') {
