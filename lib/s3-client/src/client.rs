@@ -164,7 +164,7 @@ impl S3Client {
 
     /// Like [`Self::send`], but returns the last response whatever its status.
     pub async fn exchange(&self, request: Request) -> Result<Response<Bytes>, S3Error> {
-        let request = write::with_digest(request).await;
+        let request = write::with_digest(request).await?;
         let bytes = request.download + request.body.len() as u64;
         let timeout = request.timeout.unwrap_or(REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN));
         let document_bytes_max = if request.names_object { OBJECT_DOCUMENT_BYTES_MAX } else { DOCUMENT_BYTES_MAX };

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use cairn_core::units::PARTS_MAX;
 use cairn_md5::Md5;
 use http::Method;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::xml::{Element, escape};
 use crate::{ErrorKind, RemoteBucket, RemoteRetention, Request, S3Error};
@@ -21,12 +22,20 @@ const ETAG_BYTES_MAX: usize = 128;
 const PARTS_PAGE_BYTES_MAX: u64 = 4 << 20;
 
 /// Adds Content-MD5, which protects the body and which buckets with Object Lock require.
-pub(crate) async fn with_digest(request: Request) -> Request {
+pub(crate) async fn with_digest(request: Request) -> Result<Request, S3Error> {
     if request.signs_body || (request.body.is_empty() && request.method != Method::PUT) {
-        return request;
+        return Ok(request);
     }
-    let digest = STANDARD.encode(md5_of(&request.body).await);
-    request.headers([("content-md5", digest)])
+    let body = request.body.clone();
+    let hash = async move { md5_of(&body).await };
+    // Without a task for each, the concurrent uploads of one caller would share a core.
+    let digest = match request.body.len() > HASH_STEP_BYTES {
+        true => AbortOnDropHandle::new(tokio::spawn(hash))
+            .await
+            .map_err(|error| S3Error::new(ErrorKind::Transient, error))?,
+        false => hash.await,
+    };
+    Ok(request.headers([("content-md5", STANDARD.encode(digest))]))
 }
 
 async fn md5_of(body: &[u8]) -> [u8; 16] {
