@@ -75,7 +75,7 @@ table! {
         .serves_alias()
     => {
         fn list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput;
-        |context, Read(decision), request| ok(bucket::versions::list(context, &decision, request.input).await?)
+        |context, Read(decision), request| Ok(bucket::versions::list(context, &decision, request.input).await?.into_response())
     }
     GetBucketPolicyStatus: requires(bucket("s3:GetBucketPolicyStatus", Owner))
         .subresource("policyStatus").logged_as("POLICY_STATUS")

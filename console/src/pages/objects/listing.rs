@@ -1,7 +1,5 @@
 //! Reads one page of the objects or the versions of a bucket.
 
-use core::cmp::Reverse;
-
 use http::Method;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use time::OffsetDateTime;
@@ -94,10 +92,8 @@ impl Query<'_> {
 impl Listing {
     fn parse(root: &Element) -> Self {
         let folders: Vec<_> = root.all("CommonPrefixes").filter_map(|it| it.text("Prefix")).map(decode).collect();
-        let elements = root.all("Contents").chain(root.all("DeleteMarker")).chain(root.all("Version"));
-        let mut entries: Vec<_> = elements.map(Entry::parse).collect();
-        // The response has all delete markers before all versions.
-        entries.sort_by_cached_key(|it| (it.key.clone(), !it.is_latest, Reverse((it.modified_ms, it.version.clone()))));
+        let elements = root.children.iter().filter(|it| matches!(&*it.name, "Contents" | "Version" | "DeleteMarker"));
+        let entries: Vec<_> = elements.map(Entry::parse).collect();
         let last = || folders.last().max(entries.last().map(|entry| &entry.key)).cloned();
         let next = (root.text("IsTruncated") == Some("true")).then(|| Position {
             key: root.text("NextKeyMarker").map(decode).or_else(last),
@@ -149,13 +145,13 @@ mod tests {
     }
 
     #[test]
-    fn delete_markers_are_ordered_among_the_versions() {
+    fn versions_and_delete_markers_keep_the_order_of_the_response() {
         let entry = |name, key, second| {
             format!("<{name}><Key>{key}</Key><LastModified>1970-01-01T00:00:0{second}Z</LastModified></{name}>")
         };
-        let entries = [entry("DeleteMarker", "b%0A", 2), entry("Version", "a", 1), entry("Version", "b%0A", 3)];
+        let entries = [entry("Version", "a", 1), entry("DeleteMarker", "b%0A", 2), entry("Version", "b%0A", 3)];
         let listing = Listing::parse(&Element::parse(format!("<R>{}</R>", entries.concat()).as_bytes()).unwrap());
         let order: Vec<_> = listing.entries.iter().map(|entry| (entry.key.as_str(), entry.modified_ms)).collect();
-        assert_eq!(order, [("a", 1000), ("b\n", 3000), ("b\n", 2000)]);
+        assert_eq!(order, [("a", 1000), ("b\n", 2000), ("b\n", 3000)]);
     }
 }

@@ -9,20 +9,29 @@ use cairn_state_machine::rows::foreign_id::{ForeignId, IdPrefix};
 use cairn_state_machine::rows::object::ObjectRow;
 use s3s::dto::{CommonPrefix, DeleteMarkerEntry, ListObjectVersionsInput, ListObjectVersionsOutput, ObjectVersion};
 use s3s::s3_error;
+use s3s::xml::{SerResult, SerializeContent as _, Serializer};
 
 use crate::authz::decision::Decision;
 use crate::context::Context;
 use crate::protocol::error::GatewayError;
 use crate::protocol::grants;
 use crate::protocol::names;
+use crate::protocol::response::PrebuiltBody;
 use crate::s3::bucket::listing::{self, encoded, non_empty, non_empty_parameter};
 use crate::s3::object::storage_class;
+
+const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
+
+enum Element {
+    Version(ObjectVersion),
+    DeleteMarker(DeleteMarkerEntry),
+}
 
 pub async fn list(
     context: &Context,
     decision: &Decision,
     input: ListObjectVersionsInput,
-) -> Result<ListObjectVersionsOutput, GatewayError> {
+) -> Result<PrebuiltBody, GatewayError> {
     let (prefix, delimiter) =
         (input.prefix.as_deref().unwrap_or_default(), non_empty_parameter(input.delimiter.as_deref()));
     let sent = [input.prefix.as_deref(), input.delimiter.as_deref(), input.key_marker.as_deref()];
@@ -55,7 +64,7 @@ pub async fn list(
     }
     context.objects.keys().reveal_etags(rows).await?;
     let url = url || !page.entries.iter().all(|entry| names::fits_xml(name_of(entry)));
-    let mut output = to_s3(&decision.target().row, view, page, url)?;
+    let (mut output, elements) = to_s3(&decision.target().row, view, page, url)?;
     output.prefix = Some(encoded(prefix, url));
     output.delimiter = delimiter.map(|delimiter| encoded(delimiter, url));
     output.key_marker = Some(encoded(input.key_marker.as_deref().unwrap_or_default(), url));
@@ -63,7 +72,22 @@ pub async fn list(
     output.max_keys = Some(i32::try_from(limit).expect("at most 1,000"));
     output.encoding_type = listing::encoding(url);
     output.name = Some(input.bucket);
-    Ok(output)
+    Ok(serialize(&output, &elements).map_err(|error| s3_error!(InternalError, "{error}"))?)
+}
+
+/// s3s would write all delete markers first. Clients such as `mc` take the order of a key's versions from the document.
+fn serialize(output: &ListObjectVersionsOutput, elements: &[Element]) -> SerResult<PrebuiltBody> {
+    let mut body = Vec::new();
+    let mut xml = Serializer::new(&mut body);
+    xml.decl()?;
+    xml.element_with_ns("ListVersionsResult", NAMESPACE, |xml| {
+        output.serialize_content(xml)?;
+        elements.iter().try_for_each(|element| match element {
+            Element::Version(version) => xml.content("Version", version),
+            Element::DeleteMarker(marker) => xml.content("DeleteMarker", marker),
+        })
+    })?;
+    Ok(PrebuiltBody(body.into()))
 }
 
 /// The position at which the previous page ended.
@@ -135,9 +159,14 @@ fn name_of(entry: &VersionEntry) -> &str {
     }
 }
 
-fn to_s3(bucket: &BucketRow, view: &View, page: VersionPage, url: bool) -> Result<ListObjectVersionsOutput, RowError> {
+fn to_s3(
+    bucket: &BucketRow,
+    view: &View,
+    page: VersionPage,
+    url: bool,
+) -> Result<(ListObjectVersionsOutput, Vec<Element>), RowError> {
     let bucket_owner = &grants::owner_to_s3(&bucket.owner);
-    let (mut versions, mut markers, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut elements, mut prefixes) = (Vec::new(), Vec::new());
     for entry in page.entries {
         let (key, row, latest) = match entry {
             VersionEntry::CommonPrefix(prefix) => {
@@ -153,11 +182,17 @@ fn to_s3(bucket: &BucketRow, view: &View, page: VersionPage, url: bool) -> Resul
         match row.object() {
             None => {
                 let owner = Some(bucket_owner.clone());
-                markers.push(DeleteMarkerEntry { is_latest, key, last_modified, owner, version_id });
+                elements.push(Element::DeleteMarker(DeleteMarkerEntry {
+                    is_latest,
+                    key,
+                    last_modified,
+                    owner,
+                    version_id,
+                }));
             }
             Some((attributes, _)) => {
                 let (checksum_algorithm, checksum_type) = listing::checksum(attributes);
-                versions.push(ObjectVersion {
+                elements.push(Element::Version(ObjectVersion {
                     checksum_algorithm,
                     checksum_type,
                     e_tag: Some(names::etag(&attributes.etag)),
@@ -171,7 +206,7 @@ fn to_s3(bucket: &BucketRow, view: &View, page: VersionPage, url: bool) -> Resul
                     ),
                     version_id,
                     ..ObjectVersion::default()
-                });
+                }));
             }
         }
     }
@@ -184,13 +219,12 @@ fn to_s3(bucket: &BucketRow, view: &View, page: VersionPage, url: bool) -> Resul
             (Some(encoded(text, url)), None)
         }
     };
-    Ok(ListObjectVersionsOutput {
+    let output = ListObjectVersionsOutput {
         is_truncated: Some(page.next.is_some()),
         next_key_marker,
         next_version_id_marker,
-        versions: non_empty(versions),
-        delete_markers: non_empty(markers),
         common_prefixes: non_empty(prefixes),
         ..ListObjectVersionsOutput::default()
-    })
+    };
+    Ok((output, elements))
 }
