@@ -227,7 +227,11 @@ impl Repository {
     ) -> Result<(), BackupError> {
         let text = name.to_string();
         let read = async || match within(CALL_TIMEOUT, self.store.get(&text)).await {
-            Err(StoreError::NotFound(_) | StoreError::Unreadable(_)) => Ok(None),
+            Err(StoreError::NotFound(_)) => Ok(None),
+            // An I/O error may pass, and the new file may be read from a cache.
+            Err(StoreError::Unreadable(reason)) => Err(StoreError::Unavailable(format!(
+                "{reason}. If that is permanent, delete the file, so that it is replaced"
+            ))),
             file => file.map(Some),
         };
         let before = read().await?;

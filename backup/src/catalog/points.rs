@@ -30,9 +30,15 @@ impl Catalog {
 
     /// The last point at or before the target. If its metadata is gone, an earlier one is restored only on request.
     pub fn select_point(&self, target: RestoreTarget, accepts_incomplete: bool) -> Result<DataPoint, BackupError> {
-        self.newest_timeline().ok_or(BackupError::Empty)?;
+        let newest = self.newest_timeline().ok_or(BackupError::Empty)?;
         self.require_one_history(target)?;
         let points = self.points();
+        // Neither an abandoned timeline nor the log up to a gap may pass for the latest state.
+        if self.newest_base(newest).is_none() && !matches!(target, RestoreTarget::Index(_))
+            || (target == RestoreTarget::Latest && accepts_incomplete && points.is_empty())
+        {
+            self.select(RestoreTarget::Latest)?;
+        }
         // Without `--data`, the log goes on after the last point, and the backup still has the data of remote storage classes.
         if let Some(range) = self.ranges().last().filter(|_| accepts_incomplete) {
             let LogPoint { index, time } = range.last;

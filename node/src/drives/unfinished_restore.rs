@@ -9,6 +9,7 @@ use cairn_journal::FileSystem;
 use cairn_storage_node::{DirState, DriveDir, Formation, RESTORE_MARKER};
 
 use crate::drives::drill::create_marker;
+use crate::drives::remembered;
 
 pub fn mark(dir: &DriveDir) -> anyhow::Result<()> {
     create_marker(dir, RESTORE_MARKER)
@@ -36,11 +37,13 @@ pub fn are_unused(files: &dyn FileSystem, dirs: &[PathBuf]) -> bool {
 
 /// Removes the markers that a committed restore has left, or the drives would count as unused whenever the others are absent.
 pub fn refuse_or_complete(files: &dyn FileSystem, dirs: &[PathBuf]) -> anyhow::Result<()> {
-    let is_committed = |dir: &PathBuf| {
-        matches!(DriveDir::inspect(files, dir), Ok(DirState::Drive { .. }))
-            && !are_unused(files, std::slice::from_ref(dir))
+    let owner = |dir: &Path| remembered::identity(files, dir).map(|drive| (drive.cluster, drive.node));
+    // A drive that has survived from the old server belongs to another node.
+    let is_committed = |marked: &PathBuf| {
+        let is_sibling = |dir: &PathBuf| owner(dir).is_some_and(|own| owner(marked).is_none_or(|marked| marked == own));
+        dirs.iter().any(|dir| is_sibling(dir) && !are_unused(files, std::slice::from_ref(dir)))
     };
-    let is_unfinished = dirs.iter().any(|dir| is_marked(files, dir)) && !dirs.iter().any(is_committed);
+    let is_unfinished = dirs.iter().any(|dir| is_marked(files, dir) && !is_committed(dir));
     anyhow::ensure!(
         !is_unfinished,
         "a restore onto these drives was interrupted: repeat that command, or empty the directories"

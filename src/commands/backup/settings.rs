@@ -127,6 +127,11 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
         ));
         return Ok(output::print(connection.json, &enabled, text.into())?);
     }
+    if enabled.needs_takeover {
+        text.line(format!("the backup is now in {}, but nothing is written there yet", enabled.location));
+        text.line("its files are an outdated copy, or another copy of this cluster writes them. If you have copied them there, run `cairn backup take-over`");
+        return Ok(output::print(connection.json, &enabled, text.into())?);
+    }
     let window = duration::elapsed(enabled.window_seconds);
     if enabled.data {
         text.line(format!("the metadata and the object data are now backed up to {}", enabled.location));

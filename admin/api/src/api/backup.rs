@@ -81,6 +81,9 @@ pub struct EnabledExternal {
     /// Whether the location is only read, because of a restore.
     #[serde(default)]
     pub read_only: bool,
+    /// Whether nothing is written until a takeover, because the location is an outdated copy or has another writer.
+    #[serde(default)]
+    pub needs_takeover: bool,
     /// Whether object data is backed up too.
     #[serde(default)]
     pub data: bool,

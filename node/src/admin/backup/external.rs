@@ -110,6 +110,8 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
             require_complete_check(relocation.step(&new_url, &repository, &checked, reads_all).await)?;
         }
     }
+    let generation = RecoveryRow::get(&checked, &())?.map_or(LogIndex(0), |recovery| recovery.generation);
+    let needs_takeover = !is_same_place && !repository.ownership().await.map_err(conflict)?.admits(&before, generation);
     let drops_lock = before.is_locked() && options.lock_seconds.is_none();
     if supports_claims(&view)? && (!is_same_place || drops_lock) {
         // `options` has checked the lock against the earlier view.
@@ -132,6 +134,7 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
     let BackupOptions { copies_data: data, bytes_per_second, lock_seconds, .. } = options;
     Ok(EnabledExternal {
         read_only,
+        needs_takeover,
         location: location.to_string(),
         window_seconds,
         unchecked_nodes,
