@@ -11,6 +11,7 @@ use cairn_objects::encryption::keys::WrappingKey;
 use cairn_objects::encryption::{CustomerKey, EncryptionMode};
 use cairn_s3_client::{Bandwidth, ErrorKind, Listed, ObjectHead, ObjectRef, S3Error};
 use cairn_state_machine::Row;
+use cairn_state_machine::rows::migration::MigrationSettings;
 use cairn_state_machine::rows::takeover::{PruneRow, UsageStamps};
 use futures::{StreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
@@ -112,6 +113,18 @@ impl FileBucket {
 
     pub async fn usage_stamps(&self) -> Result<UsageStamps, S3Error> {
         self.run(|drives, _| drives.usage_stamps().map(UsageStamps)).await
+    }
+
+    /// Fails unless these are the files that a migration has copied, rather than a backup of them at another path.
+    pub fn require_source_of(&self, settings: &MigrationSettings) -> Result<(), S3Error> {
+        let copied = settings.files.as_ref().map_or("", |files| &files.address);
+        if *copied == *self.address {
+            return Ok(());
+        }
+        Err(S3Error::new(
+            ErrorKind::Configuration,
+            format_args!("the bucket was copied from {copied}, but the target is now {}", self.address),
+        ))
     }
 
     /// Blocks. `None` for a key that is being pruned, whose remaining files could look damaged or like an older state.

@@ -130,6 +130,7 @@ impl Importer {
             let is_stale = listed.is_some();
             let current = if is_stale { Vec::new() } else { self.retry(|| self.source_versions(key)).await? };
             let source = listed.take().unwrap_or(&current);
+            self.require_one_writer(source, &local).await?;
             let difference = compare(&self.migration, source, &local);
             let extra = if deletes { &difference.extra[..] } else { &[] };
             // Read-through may have imported a version that is newer than the listing.
@@ -160,6 +161,20 @@ impl Importer {
             }
         }
         Err(ImportError::Changed)
+    }
+
+    /// If MinIO has run again and written a key that a client has changed here, the ranks no longer show which versions that removed.
+    pub(crate) async fn require_one_writer(&self, source: &[Listed], local: &LocalKey) -> Result<(), ImportError> {
+        if let (Source::Files(bucket), Some(files)) = (&self.source, &self.migration.settings.files)
+            && local.state.changed
+            && source.first().is_some_and(|newest| newest.modified > self.migration.started)
+            && bucket.usage_stamps().await?.is_used_since(&files.stamps)
+        {
+            return Err(ImportError::Refused(
+                "both a client here and MinIO have changed it since the migration began".into(),
+            ));
+        }
+        Ok(())
     }
 
     async fn source_versions(&self, key: &ObjectKey) -> Result<Vec<Listed>, ImportError> {

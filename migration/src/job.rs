@@ -364,6 +364,7 @@ async fn process(importer: &Importer, source: SourceKey) -> KeyResult {
         if versions.is_empty() && PruneRow::get(&importer.client.read_stale(), &importer.bucket)?.is_some() {
             return Ok((local.state.changed, None));
         }
+        importer.require_one_writer(versions, &local).await?;
         Ok((local.state.changed, compare::compare(migration, versions, &local).finding(versions, &local)))
     };
     let failed = |error: ImportError| (false, Some(Finding::Failed(truncate(error.to_string(), MESSAGE_BYTES_MAX))));

@@ -114,6 +114,7 @@ impl Round<'_> {
         if is_copying && copied <= cursor && pending.is_empty() {
             return Ok(());
         }
+        self.source.require_source_of(&self.migration.settings).map_err(unavailable)?;
         self.storage.require_redundancy(BTreeSet::new()).await?;
         self.wait_for_backups(self.deps.client.last_change()).await?;
         if !pending.is_empty() {
@@ -170,6 +171,7 @@ impl Round<'_> {
             source: &self.source,
             migration: &self.migration,
             stamps: &stamps,
+            includes_removed: self.row.includes_removed,
         };
         let checks = stream::iter(keys).map(|key| async move { checker.check(&key).await.map(|it| (key, it)) });
         let mut removals = Vec::new();

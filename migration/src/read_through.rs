@@ -9,7 +9,7 @@ use cairn_core::{BucketId, ObjectKey};
 use cairn_events::{Deps, Target};
 use cairn_metadata::View;
 use cairn_metadata::query::{VersionPage, VersionRequest};
-use cairn_objects::encryption::EncryptionMode;
+use cairn_objects::encryption::{AES256, EncryptionMode, EncryptionStatus, KMS};
 use cairn_objects::remote::{
     ImportScope, MigrationSource, RemoteBody, RemoteEntry, RemoteError, RemoteListing, RemoteObject, RemoteRef,
     RemoteResult, RemoteSelection,
@@ -108,7 +108,12 @@ fn remote_entry(listed: Listed) -> RemoteEntry {
     let attributes = Attributes::new(listed.size, etag(&listed.etag));
     RemoteEntry {
         name: listed.key,
-        object: Some(RemoteObject { attributes, modified: listed.modified, version_id: None }),
+        object: Some(RemoteObject {
+            attributes,
+            modified: listed.modified,
+            version_id: None,
+            encryption: EncryptionStatus::default(),
+        }),
     }
 }
 
@@ -219,7 +224,11 @@ impl MigrationSource for ReadThrough {
                 attributes.tags = Some(source.tags(object).await.map_err(failed)?);
             }
             let version_id = migration.keeps_ids.map(|_| head.version.unwrap_or_else(|| "null".into()));
-            Ok(Some(RemoteObject { attributes, modified: head.modified, version_id }))
+            let encryption = match encryption {
+                Some(EncryptionMode::Named(key)) => EncryptionStatus { method: Some(KMS), key, customer: None },
+                other => EncryptionStatus { method: other.map(|_| AES256), ..EncryptionStatus::default() },
+            };
+            Ok(Some(RemoteObject { attributes, modified: head.modified, version_id, encryption }))
         })
     }
 

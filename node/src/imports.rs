@@ -2,7 +2,7 @@
 //!
 //! An administrator of the store need not be one of the machine, so the address of a target alone opens nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use cairn_migration::OpenDrives;
 use cairn_minio_drives::{CAIRN_DIRECTORY, Drives, Error, Kind, Secrets};
 use cairn_storage_node::DriveDir;
 
-use crate::config::import::ImportSettings;
+use crate::config::import::{self, ImportSettings};
 use crate::config::key_files::{self, resolve};
 use crate::config::node::NodeConfig;
 use crate::config::{ranges, takeover};
@@ -35,6 +35,7 @@ pub struct Imports {
     config: NodeConfig,
     secrets: Secrets,
     open: Mutex<BTreeMap<String, (Instant, Arc<Drives>)>>,
+    protected: Mutex<BTreeSet<PathBuf>>,
     /// Whether the state directory is on a drive.
     pub(crate) has_keys_on_drive: bool,
     /// What the start has found on MinIO's drives that this server lacks.
@@ -47,7 +48,11 @@ impl Imports {
             return Ok(Self::default());
         }
         let has_keys_on_drive = takeover::has_keys_on_drive(config);
-        Ok(Self { config: config.clone(), secrets: config.import.secrets()?, has_keys_on_drive, ..Self::default() })
+        let imports =
+            Self { config: config.clone(), secrets: config.import.secrets()?, has_keys_on_drive, ..Self::default() };
+        imports.protect([config.all_drives(), config.named_files.clone(), vec![config.state.clone()]].concat());
+        imports.protect(import::minio_secret_files());
+        Ok(imports)
     }
 
     pub(crate) fn reserve_percent(&self) -> u8 {
@@ -98,13 +103,22 @@ impl Imports {
         Ok(paths)
     }
 
-    /// Otherwise keys could be read as objects, and drives could be pruned.
-    fn require_no_own_files(&self, path: &Path) -> Result<(), String> {
-        let config = &self.config;
-        let key_files = [&config.master_keys, &config.cluster_file, &config.import.customer_keys].into_iter().flatten();
-        let tls_keys = config.tls.iter().map(|tls| &tls.key).chain(config.node_tls.iter().map(|tls| &tls.key));
-        let drives = config.all_drives();
-        let mut own = key_files.chain(tls_keys).chain(&drives).chain([&config.state]).map(|own| resolve(own));
+    pub(crate) fn state_dir(&self) -> &Path {
+        &self.config.state
+    }
+
+    /// Keeps these files and directories from being read as objects, and from being pruned.
+    pub(crate) fn protect(&self, paths: impl IntoIterator<Item = PathBuf>) {
+        for path in paths {
+            if self.protected.lock().insert(path) {
+                self.open.lock().clear();
+            }
+        }
+    }
+
+    /// Refuses an overlap that the paths show. The reader also recognizes one through another mount or a hard link.
+    fn require_no_own_files(path: &Path, own: &BTreeSet<PathBuf>) -> Result<(), String> {
+        let mut own = own.iter().map(|own| resolve(own));
         let overlaps = |own: &PathBuf| {
             path.starts_with(own) || (own.starts_with(path) && !own.starts_with(path.join(CAIRN_DIRECTORY)))
         };
@@ -136,10 +150,15 @@ impl OpenDrives for Imports {
         }
         drop(open);
         let paths = self.paths(address).map_err(Error::Unavailable)?;
-        let drives = Arc::new(Drives::open(&paths, self.secrets.clone())?);
+        let mut drives = Drives::open(&paths, self.secrets.clone())?;
         if drives.layout().kind != Kind::Erasure {
-            paths.iter().try_for_each(|path| self.require_no_own_files(&resolve(path))).map_err(Error::Unavailable)?;
+            let own = self.protected.lock().clone();
+            if drives.layout().kind == Kind::Plain {
+                paths.iter().try_for_each(|path| Self::require_no_own_files(path, &own)).map_err(Error::Unavailable)?;
+            }
+            drives.protect(&own);
         }
+        let drives = Arc::new(drives);
         require_stopped(&drives)?;
         self.open.lock().insert(address.to_owned(), (Instant::now(), drives.clone()));
         Ok(drives)

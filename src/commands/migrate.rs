@@ -267,7 +267,7 @@ async fn follow(connection: &ConnectionArgs, buckets: &[String], wait: bool) -> 
     output::print(connection.json, &migrations, text.into())?;
     let is_healthy = |it: &Migration| it.last_error.is_none() && it.failed + it.differences() == 0;
     let mut prunings = migrations.iter().filter_map(|it| it.pruning.as_ref());
-    Ok(prunings.all(|it| it.kept_keys == 0 && it.last_error.is_none())
+    Ok(prunings.all(|it| it.last_error.is_none())
         && migrations.iter().all(|it| matches!(it.state, Finished | Cancelled) || is_healthy(it)))
 }
 

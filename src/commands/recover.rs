@@ -137,7 +137,7 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
             let mut dirs = Vec::new();
             for pattern in patterns {
                 for dir in ranges::expand(&pattern).map_err(|reason| anyhow::anyhow!("--scan: {reason}"))? {
-                    dirs.push(std::path::absolute(PathBuf::from(dir))?);
+                    dirs.push(takeover::drive_at(std::path::absolute(dir)?));
                 }
             }
             Some(dirs)

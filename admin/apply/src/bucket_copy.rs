@@ -136,7 +136,7 @@ impl BucketCopy {
             BucketSetting::Encryption
                 if root.text("Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm") != Some("AES256") =>
             {
-                self.omitted.push("encryption: KMS keys stay at the source, so the default becomes SSE-S3".to_owned());
+                self.omitted.push("encryption: the default becomes SSE-S3 instead of SSE-KMS".to_owned());
                 let rule =
                     serde_json::json!({"Rule": {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}});
                 root = cairn_s3_client::xml::to_xml(&root.name, &rule);

@@ -232,7 +232,8 @@ impl Importer {
     /// A service account becomes a key of its parent. Cairn has no policies for single keys, so one with a policy becomes a user.
     fn add_service_account(&mut self, id: &str, account: &Value, user: Option<&Value>, now: WallTime) -> Imported {
         let (parent, mut key) = (text(account, "parent"), key(id, account)?);
-        let hint = if user.is_none() { "; if that is MinIO's root user, pass --root-user" } else { "" };
+        let hint =
+            if user.is_none() { "; if that is MinIO's root user, see --root-user of `cairn migrate iam`" } else { "" };
         let inherited = self.statements.get(parent).ok_or_else(|| format!("its parent {parent} is not imported{hint}"));
         let mut statements = inherited?.clone();
         key.disabled |= user.is_some_and(|user| !is_enabled(user));

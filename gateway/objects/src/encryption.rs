@@ -186,9 +186,9 @@ pub enum EncryptionMode {
     Named(Option<String>),
 }
 
-/// Extracts the master key name from a KMS key id, which may be a name, an alias or an ARN.
+/// Extracts the master key name from a KMS key id, which may be a name, an alias or an ARN. MinIO's ARNs have no slash.
 pub fn master_key_name(id: &str) -> &str {
-    id.rsplit_once('/').map_or(id, |(_, name)| name)
+    id.rsplit_once('/').map_or(id.trim_start_matches("arn:aws:kms:"), |(_, name)| name)
 }
 
 impl EncryptionMode {

@@ -10,6 +10,7 @@ use cairn_state_machine::rows::object::{Attributes, Etag};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
+use crate::encryption::EncryptionStatus;
 use crate::upload::ByteStream;
 
 /// The most memory that a [`RemoteBody`] buffers.
@@ -34,6 +35,7 @@ pub struct RemoteObject {
     pub modified: WallTime,
     /// The id that it will have here. `None` if the import assigns one, and in a listing.
     pub version_id: Option<String>,
+    pub encryption: EncryptionStatus,
 }
 
 #[derive(Debug, Clone)]

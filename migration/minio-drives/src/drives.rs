@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use rustix::fs::FileType;
+use rustix::fs::{FileType, Stat};
 
 use crate::directory::{Directory, is_name};
 use crate::drive::{Lookup, Set};
@@ -31,6 +31,8 @@ pub struct Drives {
     pub(crate) secrets: Secrets,
     /// The buckets from which keys have been removed since the last sync.
     pub(crate) unsynced: Mutex<BTreeSet<String>>,
+    /// The files and directories that are not part of the source, by device and inode.
+    protected: Vec<Stat>,
 }
 
 /// No bucket's name begins with a dot, which excludes MinIO's and Cairn's own files.
@@ -47,8 +49,12 @@ pub(crate) fn parse_pools(content: &[u8]) -> Option<Vec<&str>> {
 
 fn list_buckets(root: &Directory) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
+    // MinIO follows a link. Such a bucket cannot be read, but must not be omitted.
+    let lists_links = root.child(SYSTEM_DIRECTORY)?.is_some();
     root.list(|name, file_type| {
-        if file_type == FileType::Directory && names.len() <= BUCKETS_MAX {
+        if (file_type == FileType::Directory || (lists_links && file_type == FileType::Symlink))
+            && names.len() <= BUCKETS_MAX
+        {
             names.extend(str::from_utf8(name).ok().filter(|it| check_bucket_name(it).is_ok()).map(str::to_owned));
         }
     })?;
@@ -73,7 +79,7 @@ impl Drives {
     pub fn open(paths: &[PathBuf], secrets: Secrets) -> Result<Self> {
         let mut unusable = Vec::new();
         let opened = layout::arrange(paths, &mut unusable).and_then(|(layout, sets)| {
-            let mut drives = Self { layout, sets, secrets, unsynced: Mutex::default() };
+            let mut drives = Self { layout, sets, secrets, unsynced: Mutex::default(), protected: Vec::new() };
             match drives.layout.kind {
                 Kind::Plain => drives.check_no_nested_drives()?,
                 // MinIO cannot add a pool to a single drive.
@@ -141,6 +147,37 @@ impl Drives {
         Ok(())
     }
 
+    /// In filesystem mode and in a plain tree, makes the keys unreadable that are among or below these paths, under any name.
+    pub fn protect(&mut self, paths: &BTreeSet<PathBuf>) {
+        self.protected.extend(paths.iter().filter_map(|path| rustix::fs::stat(path).ok()));
+    }
+
+    fn require_unprotected(&self, bucket: &str, key: &str) -> Result<()> {
+        let is_protected =
+            |found: Stat| self.protected.iter().any(|it| (it.st_dev, it.st_ino) == (found.st_dev, found.st_ino));
+        let found = self.sets[0].drives[0].require(bucket, "", |top| {
+            let mut passed = vec![top.stat("..")?, top.stat(".")?];
+            let mut inner = None;
+            for name in key.split_terminator('/') {
+                let directory = inner.as_ref().unwrap_or(top);
+                if directory.stat(SYSTEM_DIRECTORY)?.is_some() {
+                    return Ok(Some(true));
+                }
+                passed.push(directory.stat(name)?);
+                if directory.file_type(name)? != Some(FileType::Directory) {
+                    break;
+                }
+                inner = directory.child(name)?;
+            }
+            Ok(Some(passed.into_iter().flatten().any(is_protected)))
+        })?;
+        if found == Some(true) {
+            Err(unreadable("it is a file of this server or on a drive of MinIO, and no object"))
+        } else {
+            Ok(())
+        }
+    }
+
     pub fn layout(&self) -> &Layout {
         &self.layout
     }
@@ -181,7 +218,10 @@ impl Drives {
         match self.layout.kind {
             _ if !self.can_exist(key) => Ok(Key::default()),
             Kind::Erasure => ErasureKey::read(&self.sets, bucket, key)?.resolve(&self.secrets),
-            Kind::Filesystem | Kind::Plain => file_key::read(&self.sets[0].drives[0], bucket, key, &self.secrets),
+            Kind::Filesystem | Kind::Plain => {
+                self.require_unprotected(bucket, key)?;
+                file_key::read(&self.sets[0].drives[0], bucket, key, &self.secrets)
+            }
         }
     }
 

@@ -89,7 +89,11 @@ pub(crate) fn read(drive: &Arc<Drive>, bucket: &str, key: &str, secrets: &Secret
         }
     };
     if version.etag.is_empty() || version.etag == PLACEHOLDER_ETAG {
-        version.etag = format!("{:032x}-1", XxHash3_128::oneshot(stamp.as_bytes()));
+        version.etag = format!("{:032x}-1", XxHash3_128::oneshot(format!("{stamp} {key}").as_bytes()));
+    }
+    if version.headers.is_empty() {
+        let guessed = mime_guess::from_path(name).first_raw();
+        version.headers.extend(guessed.map(|guessed| ("content-type".to_owned(), guessed.to_owned())));
     }
     version.modified_ms = milliseconds(stat.st_mtime, stat.st_mtime_nsec as u32);
     found.changed_ms = milliseconds(stat.st_ctime, stat.st_ctime_nsec as u32);

@@ -106,6 +106,9 @@ fn open_drive(path: &Path, may_be_plain: bool) -> io::Result<(Drive, Format)> {
         None if path.canonicalize()?.iter().any(|name| name == CAIRN_DIRECTORY || name == SYSTEM_DIRECTORY) => {
             return Err(io::Error::other("it holds a server's own files"));
         }
+        None if path.canonicalize()?.ancestors().any(|outer| outer.join(SYSTEM_DIRECTORY).exists()) => {
+            return Err(io::Error::other("it is inside a drive of MinIO"));
+        }
         None if may_be_plain => Format { kind: Kind::Plain, deployment: None, drive: None, pool: Vec::new() },
         None => return Err(io::Error::other(format!("it has no {SYSTEM_DIRECTORY}"))),
     };

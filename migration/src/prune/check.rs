@@ -1,7 +1,7 @@
 //! Decides whether the source files of one key may be deleted.
 //!
-//! Each version at the source must be here with the same bytes, or must have been here and been removed by a client. There is no record
-//! of the latter after a migration has ended. It follows only if the key was copied, and the source cannot have gained a version since.
+//! Each version at the source must be here with the same bytes. On request, it may instead have been removed by a client. There is no
+//! record of that after a migration has ended, so it is inferred: the key was copied, and nothing shows that the source has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,6 +79,7 @@ pub struct Checker<'a> {
     pub migration: &'a MigrationRow,
     /// The present state of the source.
     pub stamps: &'a UsageStamps,
+    pub includes_removed: bool,
 }
 
 impl Checker<'_> {
@@ -107,6 +108,7 @@ impl Checker<'_> {
         for row in &local.versions {
             by_time.entry(row.modified.displayed()).or_default().push(row);
         }
+        let was_copied = self.was_copied(key, &source, &local);
         let mut stripes = BTreeSet::new();
         for (version, listed) in source.versions.iter().zip(listed(name, &source.versions, true)) {
             let has_id = |row: &ObjectRow| self.migration.keeps_ids.is_none() || row.id() == version_id(version);
@@ -117,7 +119,10 @@ impl Checker<'_> {
                 .map(|position| rows.remove(position))
             {
                 Some(row) => self.compare_version(key, version, row, &mut stripes).await?,
-                None if self.was_copied(key, &source, &local) => {}
+                None if was_copied && self.includes_removed => {}
+                None if was_copied => {
+                    return Err(keep("a version of it is not in the bucket; if clients have removed it, add --removed"));
+                }
                 None => return Err(keep(format_args!("its version {} is not in the bucket", version_id(version)))),
             }
         }

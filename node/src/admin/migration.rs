@@ -152,8 +152,9 @@ pub(super) async fn start(deps: Deps, request: StartMigrationRequest) -> Result<
     let files = match open_bucket(&deps, &target, &source_bucket).await? {
         Source::S3(_) => None,
         Source::Files(source) => {
-            let is_takeover = target::find(&deps.0.read().await?, &target)?.address == TAKEOVER_ADDRESS;
-            Some(FileSource { stamps: from_source(source.usage_stamps()).await?, is_takeover })
+            let address = target::find(&deps.0.read().await?, &target)?.address;
+            let is_takeover = address == TAKEOVER_ADDRESS;
+            Some(FileSource { stamps: from_source(source.usage_stamps()).await?, is_takeover, address })
         }
     };
     let (id, row) = find_bucket(&deps.0.read().await?, &bucket)?;
@@ -183,21 +184,31 @@ pub(super) async fn control(client: Client, request: ControlMigrationRequest) ->
 }
 
 pub(super) async fn prune((deps, status): (Deps, Arc<StatusService>), request: PruneRequest) -> Result<Migration> {
-    let PruneRequest { bucket, stop, dry_run } = request;
+    let PruneRequest { bucket, removed, stop, dry_run } = request;
     let (id, _) = find_bucket(&deps.0.read().await?, &bucket)?;
     let migration = find(&deps.0.read().await?, id, &bucket)?;
     if !migration.is_from_files {
         return Err(invalid(format_args!("the source of {bucket} is an S3 server, and only files can be pruned")));
     }
     if !stop {
+        let row = MigrationRow::get(&deps.0.read().await?, &id)?.filter(|row| row.state != MigrationState::Cancelled);
+        let row = row
+            .ok_or_else(|| conflict(format_args!("the migration of {bucket} was cancelled, so its source is kept")))?;
         status.require_prunable().await?;
-        open_bucket(&deps, &migration.target, &migration.source_bucket).await?;
+        let Source::Files(source) = open_bucket(&deps, &migration.target, &migration.source_bucket).await? else {
+            return Err(conflict(format_args!("the target {} no longer consists of files", migration.target)));
+        };
+        source.require_source_of(&row.settings).map_err(conflict)?;
     }
     if dry_run {
         return Ok(migration);
     }
-    apply(&deps.0, (id, bucket), MigrationChange::Prune(if stop { PruneChange::Stop } else { PruneChange::Start }))
-        .await
+    apply(
+        &deps.0,
+        (id, bucket),
+        MigrationChange::Prune(if stop { PruneChange::Stop } else { PruneChange::Start { includes_removed: removed } }),
+    )
+    .await
 }
 
 async fn apply(client: &Client, (id, name): (BucketId, String), change: MigrationChange) -> Result<Migration> {

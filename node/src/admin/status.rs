@@ -136,7 +136,7 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
     status.advice.extend(cairn_admin_api::format::tiers::advice(&status));
     status.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
     status.advice.extend(status.backups.iter().filter_map(cairn_admin_api::format::backup::advice));
-    status.transfers.takeover_warnings = service.takeover_warnings()?;
+    status.transfers.takeover_warnings = service.takeover_warnings(&status)?;
     status.clock = super::clock::status(&service.node);
     status.advice.extend(status.clock.findings());
     status.upgrade = super::upgrade::describe(&service, &service.client.read_stale(), &status.nodes, &probes)?;

@@ -8,10 +8,14 @@ use cairn_objects::encryption::keys::{decode_key, is_valid_name};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::config::credentials::variable;
+use crate::config::credentials::{CredentialsError, variable};
 use crate::config::secret::Secret;
 
 const KMS_VARIABLE: &str = "MINIO_KMS_SECRET_KEY";
+
+/// The variables of MinIO's root key, each with its former name.
+pub(super) const ROOT_USER: [&str; 2] = ["MINIO_ROOT_USER", "MINIO_ACCESS_KEY"];
+pub(super) const ROOT_PASSWORD: [&str; 2] = ["MINIO_ROOT_PASSWORD", "MINIO_SECRET_KEY"];
 
 /// MinIO's root user and its password, unless others are set.
 const MINIO_DEFAULT_ROOT: &str = "minioadmin";
@@ -27,7 +31,7 @@ pub struct ImportSettings {
 impl ImportSettings {
     /// Reads MinIO's variables, and the file of SSE-C keys.
     pub fn secrets(&self) -> anyhow::Result<Secrets> {
-        let root = format!("{}:{}", minio_root_user()?, or_default_root("MINIO_ROOT_PASSWORD")?);
+        let root = format!("{}:{}", minio_root_user()?, or_default_root(ROOT_PASSWORD)?);
         let mut secrets = Secrets { root: Some(Zeroizing::new(root)), kms: kms_key()?, customer_keys: Vec::new() };
         if let Some(path) = &self.customer_keys {
             let text = Secret::read(path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -41,11 +45,21 @@ impl ImportSettings {
 }
 
 pub fn minio_root_user() -> anyhow::Result<String> {
-    or_default_root("MINIO_ROOT_USER")
+    or_default_root(ROOT_USER)
 }
 
-fn or_default_root(name: &str) -> anyhow::Result<String> {
-    Ok(variable(name)?.unwrap_or_else(|| MINIO_DEFAULT_ROOT.to_owned()))
+pub(super) fn minio_root([name, former_name]: [&str; 2]) -> Result<Option<String>, CredentialsError> {
+    variable(name)?.map_or_else(|| variable(former_name), |value| Ok(Some(value)))
+}
+
+/// The files that MinIO's variables name.
+pub fn minio_secret_files() -> impl Iterator<Item = PathBuf> {
+    let names = ROOT_USER.into_iter().chain(ROOT_PASSWORD).chain([KMS_VARIABLE]);
+    names.filter_map(|name| std::env::var_os(format!("{name}_FILE"))).map(PathBuf::from).filter(|path| path.is_file())
+}
+
+fn or_default_root(names: [&str; 2]) -> anyhow::Result<String> {
+    Ok(minio_root(names)?.unwrap_or_else(|| MINIO_DEFAULT_ROOT.to_owned()))
 }
 
 fn kms_key() -> anyhow::Result<Option<KmsKey>> {

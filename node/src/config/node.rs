@@ -16,7 +16,7 @@ use crate::config::address::{self, Address, deserialize_listen};
 use crate::config::backup::BackupSettings;
 use crate::config::console::ConsoleSettings;
 use crate::config::credentials::{Credentials, CredentialsError};
-use crate::config::import::ImportSettings;
+use crate::config::import::{ImportSettings, ROOT_PASSWORD, ROOT_USER, minio_root};
 use crate::config::join_token::SharedSecret;
 use crate::config::key_files::{self, InsideDrive};
 use crate::config::log_retention::LogRetention;
@@ -172,6 +172,9 @@ pub struct NodeConfig {
     /// In a takeover, the directories as they were listed. `drives` then has those inside them.
     #[serde(skip)]
     pub taken_over: Vec<PathBuf>,
+    /// With `import.dirs`, all files that the settings name.
+    #[serde(skip)]
+    pub named_files: Vec<PathBuf>,
     /// Set only by `cairn dev --temp`.
     #[serde(skip)]
     pub is_temporary: bool,
@@ -226,6 +229,7 @@ impl Default for NodeConfig {
             vault: None,
             import: ImportSettings::default(),
             taken_over: Vec::new(),
+            named_files: Vec::new(),
             tls: None,
             node_tls: None,
             log_retention: LogRetention::default(),
@@ -475,6 +479,9 @@ impl NodeConfig {
     pub fn root_key(&self) -> Result<Option<Credentials>, CredentialsError> {
         let text = |secret: &Option<Secret>| secret.as_ref().map(|secret| secret.expose().to_owned());
         match Credentials::from_pair(text(&self.root_access_key), text(&self.root_secret_key))? {
+            None if !self.taken_over.is_empty() => {
+                Credentials::from_pair(minio_root(ROOT_USER)?, minio_root(ROOT_PASSWORD)?)
+            }
             None => Credentials::from_minio_environment(),
             key => Ok(key),
         }

@@ -105,6 +105,9 @@ impl<S: Scope> Settings<S> {
         for (key, given) in &self.values {
             values.insert(key.clone(), normalize(key, given.clone(), Path::new(""))?);
         }
+        let paths = settings::all().filter(|setting| matches!(setting.kind, Kind::Path | Kind::SecretFile));
+        let paths = paths.filter_map(|setting| values.get(setting.key)?.value.as_str().filter(|it| *it != STDOUT));
+        let named_files = paths.map(PathBuf::from).chain(self.file.clone()).collect();
         read_secret_files(&mut values)?;
         let mut root = Table::new();
         for (key, Given { value, .. }) in values.clone() {
@@ -118,7 +121,7 @@ impl<S: Scope> Settings<S> {
         }
         let config: NodeConfig = root.try_into().map_err(|error| describe(&error, &values))?;
         config.validate().map_err(|(key, reason)| invalid(key, reason, &values))?;
-        Ok(config)
+        Ok(if config.import.dirs.is_empty() { config } else { NodeConfig { named_files, ..config } })
     }
 }
 

@@ -10,6 +10,8 @@ use crate::config::credentials::Credentials;
 
 pub const CLUSTER_FILE: &str = "cluster.json";
 
+pub const WITNESS_FILE: &str = "log-witness.json";
+
 pub const NODE_FILE: &str = "node.toml";
 
 #[derive(Debug, thiserror::Error)]

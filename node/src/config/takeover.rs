@@ -18,10 +18,12 @@ use cairn_storage_node::DriveDir;
 
 use crate::config::key_files;
 use crate::config::node::{IMAGE_STATE_DIR, NodeConfig};
-use crate::config::state_dir::{CLUSTER_FILE, nodes_path};
+use crate::config::state_dir::{CLUSTER_FILE, WITNESS_FILE, nodes_path};
 
 /// A disk that hangs must not keep a server from starting with the others.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+const TEMPORARY_FILE: &str = ".moved";
 
 /// The drive in the default command of the container image.
 const IMAGE_DRIVE: &str = "/data/drive";
@@ -70,12 +72,17 @@ fn drive_in(dir: &Path) -> PathBuf {
     dir.join(CAIRN_DIRECTORY).join("drive")
 }
 
+/// The drive in a directory that was taken over, or else the directory itself.
+pub fn drive_at(dir: PathBuf) -> PathBuf {
+    Some(drive_in(&dir)).filter(|drive| drive.is_dir()).unwrap_or(dir)
+}
+
 fn state_in(dir: &Path) -> PathBuf {
     dir.join(CAIRN_DIRECTORY).join("state")
 }
 
 /// The inverse of [`drive_in`].
-fn outer(drive: &Path) -> Option<&Path> {
+pub(crate) fn outer(drive: &Path) -> Option<&Path> {
     drive.ancestors().nth(2).filter(|dir| drive_in(dir) == drive)
 }
 
@@ -215,7 +222,8 @@ impl KeyMove {
     fn files(&self) -> io::Result<Vec<PathBuf>> {
         let mut files: Vec<PathBuf> =
             self.from.read_dir()?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
-        files.retain(|file| file.is_file() && *file != nodes_path(&self.from));
+        // A copy of the witness is not valid.
+        files.retain(|file| file.is_file() && *file != nodes_path(&self.from) && !file.ends_with(WITNESS_FILE));
         files.sort_by_key(|file| file.ends_with(CLUSTER_FILE));
         Ok(files)
     }
@@ -226,7 +234,7 @@ impl KeyMove {
 
     fn copy(&self) -> io::Result<()> {
         key_files::create_directory(&self.to, 0o700)?;
-        let temporary = self.to.join(".moved");
+        let temporary = self.to.join(TEMPORARY_FILE);
         for file in self.files()?.iter().filter(|file| !self.copy_of(file).exists()) {
             key_files::write_temporary(&temporary, &fs::read(file)?)?;
             fs::rename(&temporary, self.copy_of(file))?;
@@ -238,14 +246,15 @@ impl KeyMove {
     /// Removes the files that have a copy. Call it once the drives are locked. Returns whether the keys have left the drive.
     pub fn finish(self) -> Result<bool, TakeoverError> {
         let remove = || {
-            for file in self.files()? {
-                let content = fs::read(&file)?;
-                let has_copy = || fs::read(self.copy_of(&file)).is_ok_and(|copy| copy == content);
-                if has_copy() {
-                    // Two mounts can show one file under different device numbers.
-                    let aside = file.with_extension("moved");
-                    fs::rename(&file, &aside)?;
-                    if has_copy() { fs::remove_file(&aside)? } else { fs::rename(&aside, &file)? }
+            // Two mounts can show one directory under different device numbers.
+            key_files::write_temporary(&self.to.join(TEMPORARY_FILE), &[])?;
+            let is_same_directory = self.from.join(TEMPORARY_FILE).exists();
+            fs::remove_file(self.to.join(TEMPORARY_FILE))?;
+            for file in
+                self.files()?.iter().filter(|file| !is_same_directory && !is_same_file(file, &self.copy_of(file)))
+            {
+                if fs::read(self.copy_of(file)).ok() == Some(fs::read(file)?) {
+                    fs::remove_file(file)?;
                 }
             }
             Ok(!self.from.join(CLUSTER_FILE).exists())

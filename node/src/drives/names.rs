@@ -75,7 +75,10 @@ impl Names {
         let is_match = |drive: &DriveId, row: &DriveRow| {
             let on_node = self.address(row.node).and_then(|address| name.strip_prefix(address)?.strip_prefix(':'));
             let path = on_node.unwrap_or(name).trim_start_matches("./");
-            drive.to_string() == name || (!path.is_empty() && Path::new(&row.label).ends_with(path))
+            let label = Path::new(&row.label);
+            let is_named =
+                label.ends_with(path) || crate::config::takeover::outer(label).is_some_and(|dir| dir.ends_with(path));
+            drive.to_string() == name || (!path.is_empty() && is_named)
         };
         let is_candidate =
             |row: &DriveRow| row.state != DriveState::Removed && node.is_none_or(|node| node == row.node);

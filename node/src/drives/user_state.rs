@@ -69,7 +69,7 @@ fn list() -> Result<Vec<PathBuf>, StateFileError> {
 /// Those whose server is running. A killed server leaves its `nodes.json`.
 pub fn running() -> Vec<PathBuf> {
     let is_alive = |node: &RunningNode| !has_exited(node.pid);
-    let states = list().into_iter().flatten();
+    let states = list().into_iter().flatten().map(|state| state.read_link().unwrap_or(state));
     states.filter(|state| read_nodes(state).is_ok_and(|nodes| nodes.iter().any(is_alive))).collect()
 }
 

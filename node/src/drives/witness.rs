@@ -15,10 +15,10 @@ use cairn_oplog::{GroupNumber, LogIdentity, LogState, VoterId, Witness, WitnessR
 use cairn_storage_node::{DriveDir, device};
 use serde::{Deserialize, Serialize};
 
+use crate::config::state_dir::WITNESS_FILE;
 use crate::drives::report::{UNKNOWN_DISK, local_disk_names};
 use crate::drives::watchdog::Watchdog;
 
-const FILE: &str = "log-witness.json";
 const TEMPORARY_FILE: &str = "log-witness.json.new";
 const VERSION: u8 = 1;
 const FILE_BYTES_MAX: u64 = 64 << 10;
@@ -128,7 +128,7 @@ impl WitnessFile {
     }
 
     pub fn path(&self) -> PathBuf {
-        self.dir.join(FILE)
+        self.dir.join(WITNESS_FILE)
     }
 
     /// Call it before the drive can join the log.

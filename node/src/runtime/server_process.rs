@@ -74,7 +74,7 @@ pub async fn run(config: NodeConfig, options: ServerOptions) -> anyhow::Result<(
             config.state.display()
         ));
     }
-    if env.imports.has_keys_on_drive
+    if !config.taken_over.is_empty()
         && let Err(error) = user_state::link(&config.state)
     {
         tracing::info!(%error, "cannot record the state directory, so commands may need --dir");

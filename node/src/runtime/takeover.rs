@@ -121,7 +121,7 @@ fn warnings(drives: &Drives, recorded: Option<TakeoverRow>) -> Result<Vec<String
     let stamps = UsageStamps(drives.usage_stamps()?);
     let has_run = recorded.is_some_and(|recorded| stamps.is_used_since(&recorded.stamps));
     let later_writes = has_run.then(|| {
-        "MinIO has run on these drives since the takeover, and its changes since then are not served".to_owned()
+        "MinIO has run on these drives since the takeover, and its changes since then may not be served".to_owned()
     });
     let invalid = drives.buckets()?.into_iter().filter(|name| BucketName::new(name).is_err());
     let invalid =

@@ -20,6 +20,9 @@ pub struct PruneArgs {
     /// All buckets that were migrated from files
     #[arg(long, conflicts_with = "buckets")]
     all: bool,
+    /// Also delete the versions that clients have deleted or replaced since the copy, of which the source has the only copy
+    #[arg(long)]
+    removed: bool,
     /// Stop pruning. A later run continues
     #[arg(long, conflicts_with = "dry_run")]
     stop: bool,
@@ -37,22 +40,22 @@ pub struct PruneArgs {
 }
 
 pub async fn run(
-    PruneArgs { buckets, all, stop, dry_run, yes, wait, connection }: PruneArgs,
+    PruneArgs { buckets, all, removed, stop, dry_run, yes, wait, connection }: PruneArgs,
 ) -> anyhow::Result<ExitCode> {
     let client = connection.client()?;
     let mut migrations = list(&client, &buckets).await?;
-    migrations.retain(|migration| !all || migration.is_from_files);
+    migrations.retain(|migration| !all || (migration.is_from_files && migration.state != MigrationState::Cancelled));
     anyhow::ensure!(!migrations.is_empty(), "no bucket was migrated from files");
     let buckets: Vec<String> = migrations.iter().map(|migration| migration.bucket.clone()).collect();
     let request = async |dry_run| {
         for bucket in buckets.iter().cloned() {
-            client.call(endpoints::PRUNE_SOURCE, &PruneRequest { bucket, stop, dry_run }).await?;
+            client.call(endpoints::PRUNE_SOURCE, &PruneRequest { bucket, removed, stop, dry_run }).await?;
         }
         anyhow::Ok(())
     };
     if !stop {
         request(true).await?;
-        let plan = plan(&client, &migrations).await?;
+        let plan = plan(&client, &migrations, removed).await?;
         if dry_run {
             output::print(connection.json, &migrations, plan)?;
             return Ok(ExitCode::SUCCESS);
@@ -61,23 +64,30 @@ pub async fn run(
         output::confirm(yes, "Delete these files?")?;
     }
     request(false).await?;
-    Ok(output::exit_code(follow(&connection, &buckets, wait && !stop).await? || !wait))
+    let is_healthy = follow(&connection, &buckets, wait && !stop).await?;
+    let has_kept = list(&client, &buckets).await?.into_iter().filter_map(|it| it.pruning).any(|it| it.kept_keys > 0);
+    Ok(output::exit_code(!wait || (is_healthy && !has_kept)))
 }
 
-async fn plan(client: &Client, migrations: &[Migration]) -> anyhow::Result<String> {
+async fn plan(client: &Client, migrations: &[Migration], removed: bool) -> anyhow::Result<String> {
     let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
+    let targets = client.call(endpoints::LIST_TARGETS, &Empty {}).await?;
     let mut text = Text::default();
     text.line("This deletes the source files of:");
     for Migration { target, source_bucket, bucket, done, state, .. } in migrations {
         let more = if *state == MigrationState::Copying { ", and the rest as it is copied" } else { "" };
+        let paths = targets.iter().find(|it| it.name == *target).map_or("", |it| &it.url);
         let versions = counted(done.versions, "version");
         text.line(format!(
-            "  {target}/{source_bucket}, copied to {bucket}: up to {versions}, {}{more}",
+            "  {target}/{source_bucket} ({paths}), copied to {bucket}: up to {versions}, {}{more}",
             bytes(done.bytes)
         ));
     }
     text.line("Each key is first compared byte by byte, and kept if it differs or was not copied.");
-    text.line("Objects that clients have replaced or deleted here are deleted from MinIO's drives too.");
+    text.line(match removed {
+        true => "Versions that are not in the bucket are deleted too, without a copy, unless MinIO has run or their files have changed.",
+        false => "A key is also kept if clients have since deleted or replaced a version of it; see --removed.",
+    });
     text.line(format!("This cannot be undone. Cairn then has the only copy, coded as {}:", status.standard));
     safety::banner_lines(&status.verdict()).for_each(|line| text.line(line));
     Ok(text.into())

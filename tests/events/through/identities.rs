@@ -147,6 +147,7 @@ async fn translated_policies_deny_what_minio_denied() {
     let users = [
         ("dora", denied(&["s3:GetObject", "s3:DeleteObject", "s3:GetObjectTagging"], "plain/hr/*")),
         ("vera", denied(&["s3:GetObjectVersion"], "plain/hr/*")),
+        ("rita", vec![statement("Allow", &["s3:GetObject", "s3:DeleteObject", "s3:ListBucket"], "plain/*")]),
         ("yuri", denied(&["s3:PutBucketPolicy"], "plain")),
         ("xena", vec![statement("Allow", &["s3:*"], "plain/hr/*")]),
         ("nina", vec![statement("Allow", &["s3:*"], "other/*")]),
@@ -181,6 +182,10 @@ async fn translated_policies_deny_what_minio_denied() {
             ("dora", "GET /plain/hr/a tagging=&versionId=null", 403),
             ("dora", "DELETE /plain/hr/a versionId=null", 403),
             ("dora", "PUT /plain/top acl=", 200),
+            ("rita", "GET /plain/top versionId=null", 200),
+            ("rita", "GET /plain versions=", 200),
+            ("rita", "DELETE /plain/none versionId=null", 204),
+            ("rita", "PUT /plain/top acl=", 403),
             ("vera", "GET /plain/hr/a", 403),
             ("yuri", "PUT /plain/top acl=", 403),
             ("yuri", "PUT /plain acl=", 403),

@@ -1,4 +1,4 @@
-//! Translates MinIO's policies. The result never allows more than the original.
+//! Translates MinIO's policies. The result gives no more access to objects than the original.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,8 @@ const PREDEFINED: [(&str, &[&str]); 4] = [
 ];
 
 /// An action, and another one whose requests MinIO also refuses if the first is denied.
-const DENIED_TOGETHER: [(&str, &str); 9] = [
+const DENIED_TOGETHER: [(&str, &str); 10] = [
+    ("s3:ListBucket", "s3:ListBucketVersions"),
     ("s3:GetObject", "s3:GetObjectVersion"),
     ("s3:GetObject", "s3:GetObjectAttributes"),
     ("s3:GetObjectVersion", "s3:GetObject"),
@@ -26,6 +27,18 @@ const DENIED_TOGETHER: [(&str, &str); 9] = [
     ("s3:GetObjectTagging", "s3:GetObjectVersionTagging"),
     ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
     ("s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging"),
+];
+
+/// An action, and another one whose requests MinIO also accepts if the first is allowed.
+const ALLOWED_TOGETHER: [(&str, &str); 7] = [
+    ("s3:GetObject", "s3:GetObjectVersion"),
+    ("s3:DeleteObject", "s3:DeleteObjectVersion"),
+    ("s3:GetObjectTagging", "s3:GetObjectVersionTagging"),
+    ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
+    ("s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging"),
+    ("s3:ListBucket", "s3:ListBucketVersions"),
+    // For a bucket as the resource, that shows only this bucket.
+    ("s3:ListBucket", "s3:ListAllMyBuckets"),
 ];
 
 /// These can publish data. In MinIO, that takes `s3:PutBucketPolicy` on the bucket.
@@ -175,7 +188,9 @@ pub fn translate(original: &Value, notes: &mut Vec<String>) -> Result<Vec<Value>
             if known.is_empty() {
                 continue;
             }
-            statement["Action"] = json!(known);
+            let implied = ALLOWED_TOGETHER.iter().filter(|(allowed, _)| allows && covers_action(&statement, allowed));
+            let implied = implied.map(|it| it.1).filter(|action| !covers_action(&statement, action));
+            statement["Action"] = json!(BTreeSet::from_iter(known.into_iter().chain(implied)));
         } else if allows {
             notes.push(format!("statement {number} allows with NotAction"));
             continue;

@@ -16,7 +16,7 @@ use crate::s3::object::{part, range};
 pub async fn read(
     context: &Context,
     (bucket, key): (BucketId, &ObjectKey),
-    RemoteObject { attributes, modified, version_id }: RemoteObject,
+    RemoteObject { attributes, modified, version_id, encryption }: RemoteObject,
     (headers, number, with_bytes): (&HeaderMap, Option<u16>, bool),
 ) -> Result<(HeaderMap, Option<StreamingBlob>), GatewayError> {
     let (size, etag) = (attributes.size, attributes.etag);
@@ -52,6 +52,7 @@ pub async fn read(
     }
     response.0.extend(part.and(etag.parts).map(|count| (s3s::header::X_AMZ_MP_PARTS_COUNT, count.into())));
     response.text(s3s::header::X_AMZ_VERSION_ID, version_id.as_deref())?;
+    response.encryption(&encryption)?;
     response.0.insert(header::LAST_MODIFIED, http_date(modified));
     Ok((response.0, body))
 }

@@ -7,7 +7,7 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{bucket, capacity, history, takeover, target};
 use crate::batch::RELEASE_0_2_VERSION;
-use crate::operation::MigrationChange;
+use crate::operation::{MigrationChange, PruneChange};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::bucket::{BucketLedgerRow, BucketRow};
@@ -81,6 +81,9 @@ pub(crate) fn change(
         }
         (MigrationChange::Cancel, Copying | Verifying | Verified) => {
             (row.state, row.progress.cursor, row.progress.error, row.finishes) = (Cancelling, None, None, None);
+            if row.settings.files.is_some() {
+                takeover::prune(rows, context, id, &row, &PruneChange::Stop)?;
+            }
         }
         (MigrationChange::Clean, Finishing | Cancelling) => clean(rows, id, &mut row)?,
         _ => return Err(Rejection::Conflict.into()),
@@ -123,7 +126,7 @@ fn start(
     if rows.require::<BucketLedgerRow>(&bucket)?.versions > 0 {
         return Err(Rejection::BucketNotEmpty.into());
     }
-    settings.files.iter().try_for_each(|files| takeover::validate_stamps(&files.stamps))?;
+    settings.files.iter().try_for_each(takeover::validate_source)?;
     keep_period(rows, context, bucket)?;
     takeover::forget_pruning(rows, bucket)?;
     rows.remove::<MigrationReportRow>(&bucket)?;

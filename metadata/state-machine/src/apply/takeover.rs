@@ -7,11 +7,12 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::operation::PruneChange;
 use crate::outcome::{Outcome, Rejection};
-use crate::rows::migration::{MESSAGE_BYTES_MAX, MigrationRow, MigrationState};
+use crate::rows::migration::{FileSource, MESSAGE_BYTES_MAX, MigrationRow, MigrationState};
 use crate::rows::takeover::{
     KEPT_KEYS_MAX, PRUNE_BATCH_KEYS_MAX, PruneProgress, PruneRow, PruneState, TakeoverRow, USAGE_STAMPS_MAX,
     UsageStamps,
 };
+use crate::rows::target::TARGET_ADDRESS_BYTES_MAX;
 
 pub(crate) fn record(rows: &mut Transaction<'_>, stamps: &UsageStamps) -> Result<Outcome, Stop> {
     validate_stamps(stamps)?;
@@ -32,9 +33,13 @@ pub(crate) fn prune(
     let is_running = before.as_ref().is_some_and(|row| row.state == PruneState::Running);
     // Such a pass would delete the copies of the keys that are pruned.
     let is_deleting = migration.deletes && migration.state == MigrationState::Copying;
+    let is_cancelled = matches!(migration.state, MigrationState::Cancelling | MigrationState::Cancelled);
+    let included = before.as_ref().is_some_and(|row| row.includes_removed);
+    let includes_removed =
+        if let PruneChange::Start { includes_removed } = change { *includes_removed } else { included };
     let (state, progress) = match (change, before) {
-        (PruneChange::Start, _) if is_running => return Ok(Outcome::Done),
-        (PruneChange::Start, before) if !is_deleting => {
+        (PruneChange::Start { .. }, _) if is_running && includes_removed == included => return Ok(Outcome::Done),
+        (PruneChange::Start { .. }, before) if !is_deleting && !is_cancelled => {
             let earlier = before.map(|row| row.progress).unwrap_or_default();
             (
                 PruneState::Running,
@@ -54,7 +59,7 @@ pub(crate) fn prune(
         }
         _ => return Err(Rejection::Conflict.into()),
     };
-    rows.put(&bucket, PruneRow { state, step: context.version(), progress }).map(|()| Outcome::Done)
+    rows.put(&bucket, PruneRow { state, step: context.version(), progress, includes_removed }).map(|()| Outcome::Done)
 }
 
 /// Must be called before the row of a migration is replaced or removed.
@@ -63,7 +68,15 @@ pub(crate) fn forget_pruning(rows: &mut Transaction<'_>, bucket: BucketId) -> Re
     if has_files { rows.remove::<PruneRow>(&bucket) } else { Ok(()) }
 }
 
-pub(crate) fn validate_stamps(stamps: &UsageStamps) -> Result<(), Stop> {
+pub(crate) fn validate_source(source: &FileSource) -> Result<(), Stop> {
+    if source.address.len() > TARGET_ADDRESS_BYTES_MAX {
+        Err(malformed("the address is too long"))
+    } else {
+        validate_stamps(&source.stamps)
+    }
+}
+
+fn validate_stamps(stamps: &UsageStamps) -> Result<(), Stop> {
     if stamps.0.len() > USAGE_STAMPS_MAX { Err(malformed("there are too many usage stamps")) } else { Ok(()) }
 }
 

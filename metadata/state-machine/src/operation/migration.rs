@@ -48,16 +48,19 @@ pub enum MigrationChange {
     /// Removes the next per-key rows of a migration that is ending. The outcome is `Unfinished` while some remain.
     #[n(5)]
     Clean,
-    /// Possible in every state, if the source consists of files.
+    /// Requires a source of files, and a migration that was not cancelled.
     #[n(6)]
     Prune(#[n(0)] PruneChange),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum PruneChange {
-    /// Begins at the first key, unless it is running.
+    /// Begins at the first key, unless it is running with the same choice.
     #[n(0)]
-    Start,
+    Start {
+        #[n(0)]
+        includes_removed: bool,
+    },
     #[n(1)]
     Stop,
     /// Records the job's progress. Compare-and-set. After a stop, it cannot add pending keys.
@@ -81,7 +84,9 @@ impl core::fmt::Display for MigrationChange {
             Self::Finish { force } => write!(f, "finish force={force}"),
             Self::Cancel => f.write_str("cancel"),
             Self::Clean => f.write_str("clean"),
-            Self::Prune(PruneChange::Start) => f.write_str("start pruning"),
+            Self::Prune(PruneChange::Start { includes_removed }) => {
+                write!(f, "start pruning removed={includes_removed}")
+            }
             Self::Prune(PruneChange::Stop) => f.write_str("stop pruning"),
             Self::Prune(PruneChange::Advance { progress, .. }) => write!(f, "prune keys={}", progress.pending.len()),
         }

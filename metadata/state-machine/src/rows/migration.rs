@@ -113,6 +113,9 @@ pub struct FileSource {
     /// If so, any verification that finds no difference finishes the migration.
     #[n(1)]
     pub is_takeover: bool,
+    /// Of the target at the start. Its name can later be given to other files.
+    #[n(2)]
+    pub address: String,
 }
 
 /// The keys of the source that have been copied without a failure.
@@ -256,7 +259,7 @@ impl Row for MigrationRow {
     type Key = BucketId;
 
     fn weight(&self) -> usize {
-        2560 + 2 * MESSAGE_BYTES_MAX + self.settings.files.as_ref().map_or(0, |_| 192)
+        2560 + 2 * MESSAGE_BYTES_MAX + self.settings.files.as_ref().map_or(0, |files| 192 + files.address.len())
     }
 
     cbor_row!();

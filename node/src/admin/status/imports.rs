@@ -1,9 +1,12 @@
 //! The status as it concerns a migration from files: the space for the copy, and whether the source may be pruned.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
+use cairn_admin_api::api::status::ClusterStatus;
 use cairn_core::{ChunkName, DriveId, StripeId};
+use cairn_erasure::FaultReporter as _;
 use cairn_events::TargetError;
 use cairn_migration::Storage;
 use cairn_state_machine::Row;
@@ -17,9 +20,10 @@ use futures::{FutureExt, TryFutureExt};
 
 use super::StatusService;
 use crate::admin::error::{Result, conflict};
-use crate::imports::TAKEOVER_TARGET;
+use crate::drives::remembered;
+use crate::imports::{TAKEOVER_ADDRESS, TAKEOVER_TARGET};
 
-const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Storage for StatusService {
     fn spare_bytes(&self) -> BoxFuture<'_, Result<u64, TargetError>> {
@@ -44,16 +48,30 @@ impl Storage for StatusService {
 
 impl StatusService {
     /// Removing the target ends those about MinIO's files.
-    pub(super) fn takeover_warnings(&self) -> Result<Vec<String>> {
+    pub(super) fn takeover_warnings(&self, status: &ClusterStatus) -> Result<Vec<String>> {
         let mut warnings = self.imports.warnings.get().cloned().unwrap_or_default();
-        if !warnings.is_empty() && TargetRow::get(&self.client.read_stale(), &TAKEOVER_TARGET.to_owned())?.is_none() {
+        let target = || TargetRow::get(&self.client.read_stale(), &TAKEOVER_TARGET.to_owned());
+        let has_target = || target().map(|row| row.is_some_and(|row| row.address == TAKEOVER_ADDRESS));
+        if !warnings.is_empty() && !has_target()? {
             warnings.clear();
+        }
+        if status.data.stripes_lost > 0 && has_target()? {
+            warnings.push("MinIO's files may have intact copies of the lost objects. To copy a bucket again under a new name, see `cairn migrate start --help`".to_owned());
         }
         warnings.extend(self.imports.keys_advice());
         Ok(warnings)
     }
 
+    /// Drives and a backup can be added to a running server, also inside a tree that is being migrated.
+    fn protect_own_directories(&self) -> Result<()> {
+        let external = BackupRow::of(&self.client.read_stale(), BackupTarget::External)?;
+        let backup = external.destination.map(|to| PathBuf::from(to.url)).filter(|path| path.is_absolute());
+        self.imports.protect(remembered::paths(self.imports.state_dir()).into_iter().chain(backup));
+        Ok(())
+    }
+
     async fn capacity_above_reserve(&self) -> Result<u64> {
+        self.protect_own_directories()?;
         let mut space = self.drive_space().await?;
         for (drive, space) in &mut space {
             let total_bytes = self.drives.get(*drive).map_err(conflict)?.health().total_bytes;
@@ -69,6 +87,7 @@ impl StatusService {
     /// Fails for the reasons against pruning that only an operator can remove.
     pub(in crate::admin) async fn require_prunable(&self) -> Result<()> {
         let view = self.client.read().await?;
+        self.protect_own_directories()?;
         let external = BackupRow::of(&view, BackupTarget::External)?;
         if RecoveryRow::unfinished(&view)?.is_some()
             || external.progress.is_displaced()
@@ -87,17 +106,20 @@ impl StatusService {
         Ok(())
     }
 
-    /// The verdict knows of a missing chunk only after the next scan.
+    /// The verdict knows of a missing chunk only after the next scan, and of damaged parity only after the next scrub.
     async fn require_chunks(&self, stripe: StripeId) -> Result<()> {
         // Without a row, its data was deleted or has just been rewritten.
         let Some(row) = StripeRow::get(&self.client.read_stale(), &stripe)? else { return Ok(()) };
-        let head = |drive: DriveId, chunk: ChunkName| async move { self.drives.get(drive)?.header(chunk).await };
-        let heads = (0..)
+        let verify = |drive: DriveId, chunk: ChunkName| async move {
+            let read = self.drives.get(drive)?.read_back(chunk).await;
+            read.inspect_err(|error| self.faults.report(stripe, chunk.position, drive, error))
+        };
+        let reads = (0..)
             .zip(&row.positions)
-            .map(|(position, placed)| head(placed.drive, ChunkName { stripe, position, write: placed.write }));
-        let heads = tokio::time::timeout(HEAD_TIMEOUT, try_join_all(heads))
+            .map(|(position, placed)| verify(placed.drive, ChunkName { stripe, position, write: placed.write }));
+        let reads = tokio::time::timeout(READ_TIMEOUT, try_join_all(reads))
             .await
             .map_err(|_| conflict("a drive does not respond"))?;
-        heads.map(drop).map_err(|error| conflict(format_args!("the data is not fully redundant: {error}")))
+        reads.map(drop).map_err(|error| conflict(format_args!("the data is not fully redundant: {error}")))
     }
 }

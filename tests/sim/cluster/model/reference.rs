@@ -359,17 +359,12 @@ impl State {
                 let objects = super::request::KEYS.into_iter().filter_map(|key| Some((key, self.current(key)?)));
                 entries.extend(objects.map(|(key, object)| format!("{key}{};", describe(object))));
             }
-            // Delete markers are listed first.
             Request::ListVersions => {
-                for is_marker in [true, false] {
-                    let mut previous = "";
-                    for (key, Version { id, object }) in &mut self.versions {
-                        let is_latest = std::mem::replace(&mut previous, key) != *key;
-                        if object.is_none() == is_marker {
-                            let (id, object) = (learn(id, ids.next()), text(object.as_deref().map(describe)));
-                            entries += &format!("{key} {id} {is_latest}{object};");
-                        }
-                    }
+                let mut previous = "";
+                for (key, Version { id, object }) in &mut self.versions {
+                    let is_latest = std::mem::replace(&mut previous, key) != *key;
+                    let (id, object) = (learn(id, ids.next()), text(object.as_deref().map(describe)));
+                    entries += &format!("{key} {id} {is_latest}{object};");
                 }
             }
             Request::ListUploads => {

@@ -284,7 +284,7 @@ fn outcome(request: &Request, (status, head, body): &Response) -> Outcome {
     reply.fields.insert("versioned", version.as_ref().is_some_and(|id| id != "null").to_string());
     reply.ids.extend(version.or(root.text("UploadId").map(Into::into)));
     let mut list = |kinds: &[&str], names: &[&str]| -> String {
-        let entries = Vec::from_iter(kinds.iter().flat_map(|kind| root.all(kind)));
+        let entries = Vec::from_iter(root.children.iter().filter(|child| kinds.contains(&&*child.name)));
         reply.ids =
             entries.iter().filter_map(|it| Some(it.text("VersionId").or(it.text("UploadId"))?.into())).collect();
         let entry = |entry: &Element| Vec::from_iter(names.iter().filter_map(|name| entry.text(name))).join(" ") + ";";

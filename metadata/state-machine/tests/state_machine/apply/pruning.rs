@@ -25,10 +25,11 @@ fn start() -> MigrationChange {
 fn step() -> impl Strategy<Value = Step> {
     let changes = vec![
         start(),
-        MigrationChange::Prune(PruneChange::Start),
+        MigrationChange::Prune(PruneChange::Start { includes_removed: false }),
         MigrationChange::Prune(PruneChange::Stop),
         MigrationChange::Repeat { copy: true, delete: true },
         MigrationChange::Finish { force: true },
+        MigrationChange::Cancel,
         MigrationChange::Clean,
     ];
     prop_oneof![6 => proptest::sample::select(changes).prop_map(|it| Step::Change(it.into())), 3 => Just(Step::EndPass), 1 => Just(Step::Batch)]
@@ -59,11 +60,12 @@ proptest! {
             let is_done = harness.one(GATEWAY, Operation::Migration(bucket, change.clone())) == Outcome::Done;
             match change {
                 MigrationChange::Start(_) if is_done => is_running = None,
-                MigrationChange::Prune(PruneChange::Start) => {
-                    assert_eq!(is_done, !(row.deletes && row.state == MigrationState::Copying));
-                    is_running = is_done.then_some(true);
+                MigrationChange::Prune(PruneChange::Start { .. }) => {
+                    let is_cancelled = matches!(row.state, MigrationState::Cancelling | MigrationState::Cancelled);
+                    assert_eq!(is_done, !(is_cancelled || row.deletes && row.state == MigrationState::Copying));
+                    is_running = is_done.then_some(true).or(is_running);
                 }
-                MigrationChange::Prune(PruneChange::Stop) => is_running = is_running.and(Some(false)),
+                MigrationChange::Prune(PruneChange::Stop) | MigrationChange::Cancel if is_done => is_running = is_running.and(Some(false)),
                 MigrationChange::Prune(_) => assert_eq!(is_done, is_running == Some(true)),
                 MigrationChange::Repeat { .. } => assert_eq!(is_done, row.state == MigrationState::Verified && is_running.is_none()),
                 _ => {}
