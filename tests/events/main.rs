@@ -9,6 +9,7 @@ mod job_runtime;
 mod migration;
 mod notify;
 mod replication;
+mod takeover;
 mod through;
 mod tiers;
 

@@ -13,16 +13,16 @@ use serde_json::{Value, json};
 
 use crate::{CAIRN, eventually};
 
-const VERSIONING: &str = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+pub const VERSIONING: &str = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
 
 /// A migration cannot read an object that was written with these headers.
-const CUSTOMER_KEY: [(&str, &str); 3] = [
+pub const CUSTOMER_KEY: [(&str, &str); 3] = [
     ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
     ("x-amz-server-side-encryption-customer-key", "pO3upElrwuEXSoFwCfnZPdSsmt/xWeFa0N9KgDijwVs="),
     ("x-amz-server-side-encryption-customer-key-md5", "DWygnHRtgiJ77HCm+1rvHw=="),
 ];
 
-async fn cli(server: &Server, command: &str) -> (Value, i32) {
+pub async fn cli(server: &Server, command: &str) -> (Value, i32) {
     let (text, code) = server.cli_async(&Vec::from_iter(command.split(' ').chain(["--json"]))).await;
     (serde_json::from_str(&text).unwrap_or_default(), code)
 }
@@ -35,7 +35,7 @@ async fn migrate(server: &Server, command: &str, expected_code: i32) -> Value {
 }
 
 /// Runs a command that must fail with this text in its error.
-fn assert_refused(server: &Server, command: &str, expected: &str) {
+pub fn assert_refused(server: &Server, command: &str, expected: &str) {
     let output = Command::new(CAIRN).args(command.split(' ')).env("CAIRN_DIR", server.dir()).output().unwrap();
     let is_expected = output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(expected);
     assert!(is_expected, "{command}: {output:?}");
@@ -47,7 +47,7 @@ async fn set_source(server: &Server, url: &str, key: Credentials, bandwidth: Opt
     server.s3().post_admin("targets", &target).await;
 }
 
-async fn send(s3: &S3, method: &str, path: &str, query: &str, body: impl Into<Bytes>) -> Element {
+pub async fn send(s3: &S3, method: &str, path: &str, query: &str, body: impl Into<Bytes>) -> Element {
     Element::parse(&s3.request(method, path, query, &[], body.into()).await.ok()).unwrap_or_default()
 }
 

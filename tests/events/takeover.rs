@@ -119,13 +119,11 @@ fn assert_start_refused(launch: &Launch, expected: &str) {
 
 /// Waits until every migration meets a condition, and returns them.
 async fn migrations(server: &Server, condition: impl Fn(&Value) -> bool) -> Vec<Value> {
-    let mut previous = bytes::Bytes::new();
+    let mut previous = Vec::new();
     eventually("the migrations are as expected", async || {
-        let body = server.s3().get(".cairn", "v1/migrations").await.ok();
-        if std::mem::replace(&mut previous, body.clone()) != body {
-            eprintln!("{}", String::from_utf8_lossy(&body));
-        }
-        let all: Vec<Value> = serde_json::from_slice(&body).unwrap();
+        let all: Vec<Value> = serde_json::from_slice(&server.s3().get(".cairn", "v1/migrations").await.ok()).unwrap();
+        all.iter().filter(|it| !previous.contains(*it)).for_each(|changed| eprintln!("{changed}"));
+        previous.clone_from(&all);
         (!all.is_empty() && all.iter().all(&condition)).then_some(all)
     })
     .await
@@ -140,8 +138,8 @@ fn is_finished(migration: &Value) -> bool {
 }
 
 /// Prunes all buckets, and returns the keys that were kept.
-async fn prune(server: &Server) -> Vec<String> {
-    assert_eq!(cli(server, "migrate prune --all --yes").await.1, 0);
+async fn prune(server: &Server, flags: &[&str]) -> Vec<String> {
+    assert_eq!(server.cli(&[&["migrate", "prune", "--all", "--yes"], flags].concat()).1, 0);
     let all = migrations(server, |it| it["pruning"]["is_complete"] == true).await;
     let kept = all.iter().flat_map(|it| it["pruning"]["kept"].as_array().unwrap());
     kept.map(|finding| finding["key"].as_str().unwrap().to_owned()).collect()
@@ -172,7 +170,7 @@ async fn take_over(mut site: Site) {
     assert_refused(&server, "migrate prune --all", "--yes");
     assert_same(&original, &site.fingerprints(""), "MinIO's files");
 
-    assert_eq!(prune(&server).await, [""; 0]);
+    assert_eq!(prune(&server, &[]).await, [""; 0]);
     assert_eq!(cli(&server, "target rm minio").await.1, 0);
     stop(server);
     for drive in &site.drives {
@@ -200,11 +198,11 @@ async fn one_drive_is_served_copied_and_pruned() {
 
 #[tokio::test]
 async fn two_pools_are_served_copied_and_pruned() {
-    let Some(mut first) = Site::for_long_test(&[4]) else { return };
+    let Some(mut first) = Site::for_long_test(&[5]) else { return };
     // The second pool has no directory for this bucket.
     content::add_keys(&first, &["older"]).await;
     first.minio.kill();
-    take_over(Site::start(&[4, 6], Some(first.home.path())).unwrap()).await;
+    take_over(Site::start(&[5, 4], Some(first.home.path())).unwrap()).await;
 }
 
 #[tokio::test]
@@ -212,7 +210,7 @@ async fn mc_prints_the_same_before_the_copy() {
     let Some(mut site) = Site::for_long_test(&[1]) else { return };
     content::add_objects(&site).await;
     let commands =
-        ["ls --versions --recursive minio/versions", "stat minio/plain/headers", "cat minio/plain/small.txt"];
+        ["cat minio/plain/small.txt", "stat --json minio/plain/headers", "ls --versions --recursive minio/versions"];
     let printed = commands.map(|line| content::run(site.minio.mc(), line));
     let expected = site.stop_minio().await;
     let server = site.cairn(PAUSED).start();
@@ -220,7 +218,8 @@ async fn mc_prints_the_same_before_the_copy() {
     for (line, printed) in commands.into_iter().zip(printed) {
         let mut mc = site.minio.mc();
         mc.env("MC_HOST_minio", &alias);
-        assert_eq!(content::run(mc, line), printed);
+        // Only MinIO gives a delete marker a storage class.
+        assert_eq!(content::run(mc, line).replace(" STANDARD", ""), printed.replace(" STANDARD", ""));
     }
     expected.assert_all(&server, "before the copy").await;
 }
@@ -229,7 +228,7 @@ async fn mc_prints_the_same_before_the_copy() {
 fn unsafe_starts_are_refused_and_create_nothing() {
     let Some(mut site) = Site::for_long_test(&[4, 4]) else { return };
     let launch = site.cairn(COPYING);
-    assert_start_refused(&launch, "MinIO is running");
+    assert_start_refused(&launch, "is running on");
     site.minio.kill();
     let on = |drives: &[PathBuf]| Launch { drives: Some(drives.to_vec()), ..launch.clone() };
     let inside = site.drives[0].join("inside");

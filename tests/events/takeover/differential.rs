@@ -95,13 +95,14 @@ async fn cairn_serves_what_minio_serves_after_random_operations_and_kills() {
         (Snapshot::take(&s3).await == Snapshot::take(&s3).await).then_some(())
     })
     .await;
-    let expected = site.stop_minio().await;
+    let mut expected = site.stop_minio().await;
+    expected.exempt_unserved_keys();
 
     let server = site.cairn(PAUSED).start();
     expected.assert_current(&server, "before the copy").await;
     stop(server);
     let server = site.cairn(COPYING).start();
     migrations(&server, is_finished).await;
-    assert!(prune(&server).await.len() <= KILLS * BUCKETS.len(), "only interrupted operations leave files");
+    assert!(prune(&server, &[]).await.len() <= KILLS * BUCKETS.len(), "only interrupted operations leave files");
     expected.assert_all(&server, "after pruning").await;
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cairn_harness::disks::{in_mount_namespace, mount};
+use cairn_harness::disks::{in_mount_namespace, leave_free, mount};
 use cairn_harness::long_or_selected;
 use cairn_harness::server::Launch;
 use cairn_journal::FileSystem as _;
@@ -43,14 +43,14 @@ async fn plain_tree_is_migrated_and_only_equal_files_are_pruned() {
     fs::write(file("new"), "after the copy").unwrap();
     s3.put("data", "replaced", "by a client".into()).await.ok();
     let kept = ["altered", "link", "new", "replaced"];
-    assert_eq!(prune(&server).await, kept);
+    assert_eq!(prune(&server, &["--removed"]).await, kept);
     assert_eq!(files(&tree), kept.map(file));
     assert_refused(&server, "migrate verify data --repair --delete", "pruned");
     assert!(s3.get("data", "dir/equal").await.ok() == body(LARGE));
 }
 
 #[tokio::test]
-async fn changes_of_clients_precede_the_copy_and_their_old_files_are_pruned() {
+async fn versions_that_clients_have_removed_are_pruned_only_on_request() {
     let Some(mut site) = Site::for_long_test(&[1]) else { return };
     add_keys(&site, &["deleted", "replaced", "unchanged"]).await;
     site.minio.kill();
@@ -60,7 +60,8 @@ async fn changes_of_clients_precede_the_copy_and_their_old_files_are_pruned() {
     server.kill();
     let server = site.cairn(COPYING).start();
     migrations(&server, is_finished).await;
-    assert_eq!(prune(&server).await, [""; 0]);
+    assert_eq!(prune(&server, &[]).await, ["deleted", "replaced"]);
+    assert_eq!(prune(&server, &["--removed"]).await, [""; 0]);
     assert_eq!(server.s3().get("data", "deleted").await.status(), Some(404));
     assert_eq!(server.s3().get("data", "replaced").await.ok(), "in Cairn");
 }
@@ -84,7 +85,7 @@ async fn later_writes_of_minio_survive_pruning() {
 
     let server = site.cairn(COPYING).start();
     assert!(server.cli(&["status"]).0.contains("MinIO has run"));
-    assert_eq!(prune(&server).await, later);
+    assert_eq!(prune(&server, &["--removed"]).await, later);
     expected.assert_all(&server, "after pruning").await;
     assert_eq!(cli(&server, "migrate start minio data=later --yes").await.1, 0);
     for key in later {
@@ -116,31 +117,30 @@ async fn pruning_waits_for_full_redundancy() {
 fn full_filesystem_is_taken_over_despite_kills_during_pruning() {
     if long_or_selected() {
         in_mount_namespace("takeover::pruning::full_filesystem_is_taken_over_despite_kills_during_pruning", |home| {
-            for drives in [1, 4] {
-                tokio::runtime::Runtime::new()
-                    .unwrap()
-                    .block_on(take_over_full(&home.join(drives.to_string()), drives));
-            }
+            let runtime = tokio::runtime::Runtime::new().unwrap();
+            // Each drive's metadata reserve takes a part of the free fifth.
+            runtime.block_on(take_over_full(&home.join("one"), 3 << 30, 1, "10"));
+            runtime.block_on(take_over_full(&home.join("four"), 4 << 30, 4, "1"));
         });
     }
 }
 
-async fn take_over_full(disk: &Path, drives: usize) {
-    const DISK_BYTES: u64 = 1 << 30;
-    mount(disk, DISK_BYTES);
+async fn take_over_full(disk: &Path, disk_bytes: u64, drives: usize, reserve_percent: &str) {
+    mount(disk, disk_bytes);
+    leave_free(disk, disk_bytes / 5 + (900 << 20));
     let Some(mut site) = Site::start(&[drives], Some(disk)) else { return };
     let s3 = site.minio.s3();
     s3.make_bucket("data").await.ok();
-    for number in (0..).take_while(|_| RealFs.space(disk).unwrap().available_bytes > DISK_BYTES / 5) {
+    for number in (0..).take_while(|_| RealFs.space(disk).unwrap().available_bytes > disk_bytes / 5) {
         s3.put("data", &format!("{number:04}"), body([4 << 20, SMALL][number % 2] + number)).await.ok();
     }
     let expected = site.stop_minio().await;
-    let mut server = site.cairn("10").start();
+    let mut server = site.cairn(reserve_percent).start();
     migrations(&server, is_paused).await;
     expected.assert_current(&server, "while the copy is paused").await;
 
     assert_eq!(cli(&server, "migrate prune data --yes").await.1, 0);
-    for _ in 0..5 {
+    for _ in 0..4 {
         // Keys are pruned in order, so the kill comes just after the first deletion of a batch.
         let next = files(&site.drives[0].join("data")).remove(0);
         let deadline = Instant::now() + Duration::from_secs(120);

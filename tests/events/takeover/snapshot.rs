@@ -26,25 +26,52 @@ type Facts = BTreeMap<String, String>;
 pub struct Snapshot {
     listings: Facts,
     objects: Facts,
-    versions: Facts,
+    tags: Facts,
+    /// The paths whose reads are not compared, each followed by `?`.
+    exempt: BTreeSet<String>,
 }
 
 impl Snapshot {
     pub async fn take(s3: &S3) -> Self {
-        Self { listings: listings(s3, FULL_PAGE).await, objects: objects(s3).await, versions: versions(s3).await }
+        Self {
+            listings: listings(s3, FULL_PAGE, true).await,
+            objects: objects(s3).await,
+            tags: tags(s3).await,
+            exempt: BTreeSet::new(),
+        }
+    }
+
+    /// If a kill leaves a version on exactly half of the drives, MinIO may list it but not serve it. Cairn does both.
+    pub fn exempt_unserved_keys(&mut self) {
+        for (request, value) in &self.objects {
+            if let Some((start, _)) = request.split_once("versionId=").filter(|_| value == "404 Not Found") {
+                self.exempt.insert(start.trim_start_matches("GET ").to_owned());
+            }
+        }
+    }
+
+    fn assert_reads(&self, mut expected: Facts, mut found: Facts, when: &str) {
+        for facts in [&mut expected, &mut found] {
+            facts.retain(|request, _| !self.exempt.iter().any(|path| request.contains(path)));
+        }
+        assert_same(&expected, &found, when);
     }
 
     /// Sends only requests that copy nothing.
     pub async fn assert_current(&self, server: &Server, when: &str) {
         for page in [FULL_PAGE, 2] {
-            assert_same(&self.listings, &listings(&server.s3(), page).await, &format!("{when}, pages of {page}"));
+            assert_same(
+                &self.listings,
+                &listings(&server.s3(), page, false).await,
+                &format!("{when}, pages of {page}"),
+            );
         }
-        assert_same(&self.objects, &objects(&server.s3()).await, when);
+        self.assert_reads(self.objects.clone(), objects(&server.s3()).await, when);
     }
 
     pub async fn assert_all(&self, server: &Server, when: &str) {
         self.assert_current(server, when).await;
-        assert_same(&self.versions, &versions(&server.s3()).await, when);
+        self.assert_reads(self.tags.clone(), tags(&server.s3()).await, when);
     }
 }
 
@@ -83,13 +110,19 @@ async fn list(s3: &S3, bucket: &str, parameters: &[(&str, &str)], page_keys: usi
     panic!("the listing of {bucket} does not end: {query:?}")
 }
 
-async fn listings(s3: &S3, page_keys: usize) -> Facts {
+async fn listings(s3: &S3, page_keys: usize, is_minio: bool) -> Facts {
     let mut facts = Facts::new();
     for bucket in buckets(s3).await {
+        let objects = list(s3, &bucket, &[OBJECTS], FULL_PAGE).await;
+        let has_objects = |prefix: &str| objects.all("Contents").any(|it| it.text("Key").unwrap().starts_with(prefix));
         for filter in [&[][..], &[("delimiter", "/")], &[("delimiter", "/"), ("prefix", "dir/")], &[("prefix", "di")]] {
             for kind in [OBJECTS, VERSIONS] {
                 let parameters = [filter, &[kind]].concat();
-                let listing = list(s3, &bucket, &parameters, page_keys).await;
+                let mut listing = list(s3, &bucket, &parameters, page_keys).await;
+                // Unlike AWS and Cairn, MinIO lists a prefix whose keys are all deleted.
+                if is_minio && kind == OBJECTS {
+                    listing.children.retain(|entry| entry.text("Prefix").is_none_or(has_objects));
+                }
                 for (name, fields) in [
                     ("Contents", "Key LastModified ETag Size"),
                     ("Version", "Key VersionId IsLatest LastModified ETag Size"),
@@ -107,6 +140,11 @@ async fn listings(s3: &S3, page_keys: usize) -> Facts {
     facts
 }
 
+/// The path and the query of a listed version.
+fn address(bucket: &str, entry: &Element) -> (String, String) {
+    (format!("{bucket}/{}", entry.text("Key").unwrap()), format!("versionId={}", entry.text("VersionId").unwrap()))
+}
+
 async fn read(s3: &S3, method: &str, path: &str, query: &str, range: Option<&str>) -> Facts {
     let headers = [customer_key(path), range.map(|range| ("range", range)).as_slice()].concat();
     let response = s3.exchange(method, path, query, &headers, Bytes::new()).await.unwrap();
@@ -115,21 +153,26 @@ async fn read(s3: &S3, method: &str, path: &str, query: &str, range: Option<&str
     if response.status().is_success() {
         facts.insert(format!("{request} body"), blake3::hash(response.body()).to_string());
         for (name, value) in response.headers() {
-            if HEADERS.split(' ').any(|start| name.as_str().starts_with(start)) {
-                facts.insert(format!("{request} {name}"), value.to_str().unwrap().to_owned());
+            // MinIO omits the version id `null`, and puts a prefix before the name of a key.
+            if value != "null" && HEADERS.split(' ').any(|start| name.as_str().starts_with(start)) {
+                facts.insert(format!("{request} {name}"), value.to_str().unwrap().replace("arn:aws:kms:", ""));
             }
         }
     }
     facts
 }
 
-/// Reads each key without a version id, also those that are deleted.
+/// Reads each version by its id, and each key without one, also those that are deleted.
 async fn objects(s3: &S3) -> Facts {
     let mut facts = Facts::new();
     for bucket in buckets(s3).await {
         let listing = list(s3, &bucket, &[VERSIONS], FULL_PAGE).await;
+        for entry in listing.all("Version") {
+            let (path, query) = address(&bucket, entry);
+            facts.extend(read(s3, "GET", &path, &query, None).await);
+        }
         for entry in listing.children.iter().filter(|entry| entry.text("IsLatest") == Some("true")) {
-            let path = format!("{bucket}/{}", entry.text("Key").unwrap());
+            let (path, _) = address(&bucket, entry);
             facts.extend(read(s3, "HEAD", &path, "", None).await);
             facts.extend(read(s3, "GET", &path, "", None).await);
             if let size @ 3.. = entry.text("Size").map_or(0, |size| size.parse::<u64>().unwrap()) {
@@ -146,15 +189,14 @@ async fn objects(s3: &S3) -> Facts {
 }
 
 /// During a migration, these requests copy their keys.
-async fn versions(s3: &S3) -> Facts {
+async fn tags(s3: &S3) -> Facts {
     let mut facts = Facts::new();
     for bucket in buckets(s3).await {
         for entry in list(s3, &bucket, &[VERSIONS], FULL_PAGE).await.all("Version") {
-            let path = format!("{bucket}/{}", entry.text("Key").unwrap());
-            let query = format!("versionId={}", entry.text("VersionId").unwrap());
-            facts.extend(read(s3, "GET", &path, &query, None).await);
-            let tagging = send(s3, "GET", &path, &format!("tagging=&{query}"), "").await;
-            for tag in tagging.get("TagSet").unwrap().all("Tag") {
+            let (path, query) = address(&bucket, entry);
+            let response = s3.exchange("GET", &path, &format!("tagging=&{query}"), &[], Bytes::new()).await.unwrap();
+            facts.insert(format!("{path}?{query} tagging"), response.status().to_string());
+            for tag in Element::parse(response.body()).unwrap().all("TagSet").flat_map(|set| set.all("Tag")) {
                 facts.insert(format!("{path}?{query} tag {:?}", tag.text("Key")), format!("{:?}", tag.text("Value")));
             }
         }

@@ -73,6 +73,10 @@ impl S3 {
         Self { session_token: Some(token.to_owned()), ..self }
     }
 
+    pub(crate) fn trusting(self, ca_pem: &str) -> Self {
+        Self { http: HttpClient::new(Some(ca_pem), Reach::Any).expect("a valid certificate"), ..self }
+    }
+
     /// Signs by a clock that is this many seconds ahead.
     pub fn with_clock_offset(self, clock_offset_seconds: i64) -> Self {
         Self { clock_offset_seconds, ..self }
@@ -111,7 +115,7 @@ impl S3 {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<hyper::Response<Bytes>, String> {
-        let host = self.endpoint.trim_start_matches("http://");
+        let host = self.endpoint.trim_start_matches("http://").trim_start_matches("https://");
         let path = encode_path(path);
         let signs_body = body.is_empty() || path.starts_with("/minio/admin/") || path.starts_with("/.cairn/");
         let to_sign = Request { method, host, path: &path, query, body: signs_body.then_some(&body[..]) };
@@ -140,6 +144,11 @@ impl S3 {
 
     pub async fn get(&self, bucket: &str, key: &str) -> Response {
         self.request("GET", &format!("/{bucket}/{key}"), "", &[], Bytes::new()).await
+    }
+
+    pub async fn get_unsigned(&self, path: &str) -> Response {
+        let request = hyper::Request::get(format!("{}{path}", self.endpoint)).body(Bytes::new());
+        send(&self.http, request.expect("a well-formed request")).await.into()
     }
 
     pub async fn delete(&self, bucket: &str, key: &str) -> Response {

@@ -29,6 +29,8 @@ pub struct Launch {
     pub dir: PathBuf,
     /// The drives of `cairn server`; none for `cairn dev`.
     pub drives: Option<Vec<PathBuf>>,
+    /// If false, `cairn server` gets no `--state`, and is expected to choose `dir`.
+    pub names_state: bool,
     pub args: Vec<String>,
     pub env: Vec<(String, String)>,
 }
@@ -36,7 +38,7 @@ pub struct Launch {
 impl Launch {
     pub fn dev(program: &str, dir: &Path) -> Self {
         let (program, dir, args, env) = (program.into(), dir.to_owned(), Vec::new(), Vec::new());
-        Self { program, dir, drives: None, args, env }
+        Self { program, dir, drives: None, names_state: true, args, env }
     }
 
     pub fn server(program: &str, state: &Path, drives: &[PathBuf]) -> Self {
@@ -57,6 +59,7 @@ impl Launch {
         let mut command = Command::new(&self.program);
         match &self.drives {
             None => command.arg("dev").arg("--dir").arg(&self.dir),
+            Some(drives) if !self.names_state => command.arg("server").args(drives),
             Some(drives) => command.arg("server").args(drives).arg("--state").arg(&self.dir),
         };
         command.args(["--listen", "127.0.0.1:0"]).args(&self.args);
