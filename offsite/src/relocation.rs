@@ -18,8 +18,8 @@ const ROWS_PER_PAGE: usize = 4096;
 /// A step starts no read after this time, so that it ends within the timeout of its request.
 const STEP_TIME: Duration = Duration::from_secs(10);
 
-/// A check that is not continued within this time starts again. It allows for copying the packs that were written meanwhile.
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// A check that is not continued within this time starts again. It allows for steps that a load balancer sends to other nodes.
+const PAUSE_MAX: Duration = Duration::from_secs(120);
 
 /// The packs that were found intact at a location.
 #[derive(Debug, Default)]
@@ -38,16 +38,14 @@ impl RelocationCheck {
         rows: &(impl RowSource + Sync),
         reads_all: bool,
     ) -> Result<u64, BackupError> {
-        // After a failure, the operator may replace any file.
-        if self.last_step.take().is_none_or(|time| time.elapsed() > PAUSE_MAX) || self.location != location {
+        if self.last_step.is_none_or(|time| time.elapsed() > PAUSE_MAX) || self.location != location {
             *self = Self { location: location.to_owned(), ..Self::default() };
         }
         let mut deadline = None;
         let mut remaining_bytes = 0;
         let mut packs = pack_rows(rows, None, None, ROWS_PER_PAGE)?;
         while let Some(last) = packs.last().map(|pack| pack.file.id) {
-            // A lost pack is damaged at the old location too.
-            packs.retain(|pack| !pack.is_lost && (if reads_all { pack.live_bytes } else { pack.remote_bytes }) > 0);
+            packs.retain(|pack| (if reads_all { pack.live_bytes } else { pack.remote_bytes }) > 0);
             let unread: Vec<_> =
                 packs.iter().map(|it| it.file).filter(|file| !self.intact.contains(&file.id)).collect();
             remaining_bytes += unread.iter().map(|file| u64::from(file.bytes)).sum::<u64>();

@@ -12,10 +12,9 @@ use cairn_admin_api::api::backup::{BackupTarget, EnableExternalRequest, EnabledE
 use cairn_admin_api::format::bytes;
 use cairn_admin_api::{ApiError, Empty, ErrorCode};
 use cairn_backup::store::{BackupStore as _, DirectoryStore, Location, S3Location, S3Store, StoreError};
-use cairn_backup::{BackupError, LABEL_NAME, Repository, pack_name, supports_claims};
+use cairn_backup::{BackupError, LABEL_NAME, pack_name, supports_claims};
 use cairn_core::LogIndex;
 use cairn_metadata::View;
-use cairn_offsite::RelocationCheck;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{
     self as rows, BACKUP_SECRETS_BYTES_MAX, BackupDestination, BackupOptions, BackupRow,
@@ -104,10 +103,24 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
         service.relocation.try_lock().map_err(|_| conflict("another request is changing the backup"))?;
     let checked = service.nodes.client.read().await?.into_rows_only();
     if let Some(reason) = service.sole_copy().await? {
-        require_packs(&repository, &checked, is_same_place, reason).await?;
+        // Only a check that the same command continues is kept. After a refusal, the operator may replace any file.
+        let mut check = std::mem::take(&mut *relocation);
+        let needs_all = is_same_place || service.drives_may_lack_data().await?;
+        let mut missing = cairn_offsite::missing_packs(&repository, &checked).await.map_err(conflict)?;
+        // What the drives have is uploaded again. Most of a lost pack may still be readable where it is.
+        missing.retain(|pack| (needs_all || pack.remote_bytes > 0) && !(pack.is_lost && is_same_place));
+        if let Some(missing) = missing.first() {
+            return Err(conflict(format_args!(
+                "this location lacks {}. Copy all files of the backup there first, and keep the key. The backup cannot start empty, because {reason}",
+                pack_name(&missing.file)
+            )));
+        }
         if !is_same_place {
-            let reads_all = service.drives_may_lack_data().await?;
-            require_complete_check(relocation.step(&new_url, &repository, &checked, reads_all).await)?;
+            let remaining_bytes = check.step(&new_url, &repository, &checked, needs_all).await;
+            if matches!(remaining_bytes, Ok(1..)) {
+                *relocation = check;
+            }
+            require_complete_check(remaining_bytes)?;
         }
     }
     let generation = RecoveryRow::get(&checked, &())?.map_or(LogIndex(0), |recovery| recovery.generation);
@@ -130,7 +143,6 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
     } else {
         service.change(BackupChange::SetExternal(Some(destination))).await?;
     }
-    *relocation = RelocationCheck::default();
     let BackupOptions { copies_data: data, bytes_per_second, lock_seconds, .. } = options;
     Ok(EnabledExternal {
         read_only,
@@ -175,19 +187,6 @@ fn options(view: &View, before: BackupOptions, request: &EnableExternalRequest) 
     Ok(options)
 }
 
-/// While data is only in the backup, new settings must reach all its packs.
-async fn require_packs(repository: &Repository, view: &View, is_same_place: bool, reason: &str) -> Result<()> {
-    let missing = cairn_offsite::missing_packs(repository, view).await.map_err(conflict)?;
-    // Most of a lost pack may still be readable where it is.
-    if let Some(missing) = missing.iter().find(|pack| !(pack.is_lost && is_same_place)) {
-        return Err(conflict(format_args!(
-            "this location lacks {}. Copy all files of the backup there first, and keep the key. The backup cannot start empty, because {reason}",
-            pack_name(&missing.file)
-        )));
-    }
-    Ok(())
-}
-
 fn require_complete_check(remaining_bytes: Result<u64, BackupError>) -> Result<()> {
     match remaining_bytes {
         Ok(0) => Ok(()),
@@ -197,7 +196,7 @@ fn require_complete_check(remaining_bytes: Result<u64, BackupError>) -> Result<(
         }
         Err(error) => Err(conflict(format_args!(
             "the new location would have the only copy of some data, but {error}. Nothing was changed. Check the present location with \
-             `cairn backup verify --all`, and copy its files again"
+             `cairn backup verify --all`, and copy its files again. If the file is damaged there too, first resolve what `cairn unreadable` lists"
         ))),
     }
 }
