@@ -82,6 +82,7 @@ enum Command {
     /// Run a server on this machine's drives, alone or as a node of a cluster
     ///
     /// Drives are identified by their contents, so their order and mount points may change. The first start formats empty drives.
+    /// On the drives of a stopped MinIO, it takes over the buckets and users, and leaves MinIO's files unchanged.
     ///
     /// For a cluster, run the same command with --peers and the same secret on every node, in any order. The cluster forms once all
     /// listed peers are running and empty. A node that is started later joins it.
@@ -244,7 +245,7 @@ enum Command {
     /// Replicate a bucket to another S3 server, and verify the replica
     #[command(subcommand)]
     Replication(target::ReplicationCommand),
-    /// Copy buckets and users from another S3 server
+    /// Copy buckets and users from another S3 server, or from MinIO's drives
     #[command(subcommand)]
     Migrate(migrate::MigrateCommand),
     /// Show and set rate limits, storage quotas and the number of buckets

@@ -27,6 +27,9 @@ pub const TAKEOVER_ADDRESS: &str = "takeover";
 
 const RESERVE_PERCENT_DEFAULT: u8 = 10;
 
+/// Pruning frees only what was copied, so on a disk that is nearly full the copy must go first.
+const RESERVE_PERCENT_PRUNING: u8 = 2;
+
 /// Directories are opened again after this time, to notice a drive that has returned or a MinIO that was started.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -55,8 +58,12 @@ impl Imports {
         Ok(imports)
     }
 
-    pub(crate) fn reserve_percent(&self) -> u8 {
-        self.config.import.reserve_percent.unwrap_or(RESERVE_PERCENT_DEFAULT)
+    pub(crate) fn reserve_percent(&self, is_pruning: bool) -> u8 {
+        self.config.import.reserve_percent.unwrap_or(if is_pruning {
+            RESERVE_PERCENT_PRUNING
+        } else {
+            RESERVE_PERCENT_DEFAULT
+        })
     }
 
     pub(crate) fn keys_advice(&self) -> Option<String> {
@@ -136,7 +143,9 @@ fn require_stopped(drives: &Drives) -> Result<(), Error> {
 
 /// For a command, which has the permissions of its user.
 pub fn read_identities(drives: &[PathBuf], root_user: Option<&str>, now: WallTime) -> anyhow::Result<MinioImport> {
-    let drives = Drives::open(drives, ImportSettings::default().secrets()?)?;
+    let expanded: Result<Vec<_>, _> = drives.iter().map(|drive| ranges::expand(&drive.to_string_lossy())).collect();
+    let drives = Vec::from_iter(expanded.map_err(anyhow::Error::msg)?.concat().into_iter().map(PathBuf::from));
+    let drives = Drives::open(&drives, ImportSettings::default().secrets()?)?;
     anyhow::ensure!(drives.layout().kind != Kind::Plain, "this directory is not a drive of MinIO");
     Ok(MinioImport::from_tables(drives.identities()?, root_user, now))
 }

@@ -180,7 +180,7 @@ pub fn usage_problems(status: &KmsStatus, usage: &[KeyUsage]) -> Vec<String> {
     let missing = missing_keys(status, usage).into_iter().map(|name| {
         format!(
             "the master key {name} is in use, but MISSING from a key file. Restore it to the file that `--master-keys` \
-             names, and run `cairn kms reload`"
+             names, and run `cairn kms reload`. If it was MinIO's, restart with MINIO_KMS_SECRET_KEY"
         )
     });
     let replaced = usage.iter().filter(|key| key.undecryptable > 0).map(|KeyUsage { name, undecryptable, .. }| {

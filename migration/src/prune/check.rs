@@ -121,7 +121,9 @@ impl Checker<'_> {
                 Some(row) => self.compare_version(key, version, row, &mut stripes).await?,
                 None if was_copied && self.includes_removed => {}
                 None if was_copied => {
-                    return Err(keep("a version of it is not in the bucket; if clients have removed it, add --removed"));
+                    return Err(keep(
+                        "a version of it is not in the bucket; if clients have removed it, add --removed",
+                    ));
                 }
                 None => return Err(keep(format_args!("its version {} is not in the bucket", version_id(version)))),
             }

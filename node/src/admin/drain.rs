@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::Arc;
 
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_core::{ChunkStore as _, Clock, DriveId, Drives, Geometry, NodeId};
+use cairn_metadata::View;
 use cairn_repair::StatusTracker;
 use cairn_repair::plan::drain::{self, Devices, DrainPlanError};
 use cairn_repair::scan::drive_states;
@@ -16,8 +18,12 @@ use cairn_state_machine::{Operation, Row as _};
 use super::AdminDeps;
 use super::error::{Result, commit, conflict, invalid, not_found};
 use super::node::NodeDirectory;
+use super::status::transfers;
+use crate::config::key_files::resolve;
+use crate::config::takeover;
 use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
+use crate::imports::Imports;
 
 pub(super) struct Drainer {
     nodes: Arc<NodeDirectory>,
@@ -25,6 +31,7 @@ pub(super) struct Drainer {
     local: Arc<LocalDrives>,
     repair_status: StatusTracker,
     clock: Arc<dyn Clock>,
+    imports: Arc<Imports>,
 }
 
 pub(super) async fn plan(drainer: Arc<Drainer>, request: DrainRequest) -> Result<DrainPlan> {
@@ -48,6 +55,7 @@ impl Drainer {
             local: local_drives.clone(),
             repair_status: repair_status.clone(),
             clock: clock.clone(),
+            imports: deps.imports.clone(),
         }
     }
 
@@ -80,6 +88,9 @@ impl Drainer {
         } else if is_rebuilt {
             drain::describe(&view, &selected)?
         } else {
+            for dir in selected.iter().filter_map(|drive| takeover::outer(Path::new(&states[drive].label))) {
+                self.require_complete_takeover(&view, dir)?;
+            }
             let standard = ProfileRow::get(&view, &ProfileId::STANDARD)?.map(|row| row.geometry);
             let plan = drain::plan(&view, &self.drives, &self.devices(), &selected).await?;
             plan.map_err(|error| conflict(refusal(&error, standard)))?
@@ -110,6 +121,18 @@ impl Drainer {
             survives_nodes_after: plan.survives_nodes_after,
         };
         Ok((plan, operations))
+    }
+
+    /// A drain ends with the advice to unplug the disk, but moves neither MinIO's files nor the keys.
+    fn require_complete_takeover(&self, view: &View, dir: &Path) -> Result<()> {
+        if transfers::summarize(view, self.clock.wall())?.buckets_in_files > 0 {
+            return Err(conflict(format_args!(
+                "{} may have objects that are not copied yet; see `cairn migrate status`",
+                dir.display()
+            )));
+        }
+        let advice = self.imports.keys_advice().filter(|_| resolve(self.imports.state_dir()).starts_with(resolve(dir)));
+        advice.map_or(Ok(()), |advice| Err(conflict(advice)))
     }
 
     /// The device numbers of the local drives. Drives on one device share their free space.

@@ -125,7 +125,8 @@ fn version(rows: &impl RowSource, bucket: &BucketName, key: &ObjectKey, version:
     let choice = query::resolve_version(rows, (id, row.id_prefix), key, version)?;
     let choice = choice.ok_or_else(|| invalid(format!("{} is not a version id", version.unwrap_or_default())))?;
     let found = query::version(rows, id, key, choice)?;
-    found.ok_or_else(|| not_found(format!("there is no {bucket}/{}", key.as_str())))
+    let note = row.migration.map_or("", |_| " on the drives, but the bucket's migration may not have copied it yet");
+    found.ok_or_else(|| not_found(format!("there is no {bucket}/{}{note}", key.as_str())))
 }
 
 fn profile(rows: &impl RowSource, id: ProfileId) -> Result<ProfileRow, RowError> {

@@ -117,7 +117,7 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
         row("import.customer_keys", "customer-keys", Path, "FILE",
             "Keys for reading the SSE-C objects on MinIO's drives: one per line, as 32 bytes in Base64. The copies keep their keys"),
         row("import.reserve_percent", "import-reserve-percent", Number, "PERCENT",
-            "The share of each drive that a copy from files leaves free. It pauses there [default: 10]"),
+            "The share of each drive that a copy from files leaves free. It pauses there [default: 10, and 2 while the source is being pruned]"),
     ]),
     ("Cluster", &[
         row("peers", "peers", List, "HOST:PORT,...",

@@ -49,7 +49,9 @@ impl Outcome<'_> {
 pub async fn run(IamArgs { file, root_user, dry_run, yes, connection }: IamArgs) -> anyhow::Result<ExitCode> {
     let now = SystemClock::start().wall();
     let MinioImport { setup, omitted } = match &file[..] {
-        [archive] if !archive.is_dir() => MinioImport::read(archive, root_user.as_deref(), now)?,
+        [archive] if !archive.is_dir() && !archive.to_string_lossy().contains('{') => {
+            MinioImport::read(archive, root_user.as_deref(), now)?
+        }
         drives => imports::read_identities(drives, root_user.as_deref(), now)?,
     };
     let client = connection.client()?;

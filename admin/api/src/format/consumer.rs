@@ -98,7 +98,7 @@ pub fn warnings(transfers: &Transfers) -> Vec<String> {
         Some(format!("target {0}: {problems}. See `cairn target status {0}`", it.target))
     });
     let migrations = join(&[
-        count(transfers.migrations_failing, "migration", "failing"),
+        count(transfers.migrations_failing, "migration", "paused or failing"),
         count(transfers.migration_findings, "migrated key", "failed or different"),
     ]);
     let migrations = migrations.map(|problems| format!("{problems}. See `cairn migrate status`"));

@@ -22,7 +22,7 @@ pub fn table(migrations: &[Migration]) -> Markup {
             tr {
                 td { strong { (text(&it.bucket)) } }
                 td.wide { (text(&it.target)) "/" (text(&it.source_bucket)) }
-                td { (ui::badge(if has_problem { Tone::Warning } else { Tone::Good }, it.state.to_string())) }
+                td { (ui::badge(if has_problem { Tone::Warning } else { Tone::Good }, if it.last_error.is_some() { "waiting".to_owned() } else { it.state.to_string() })) }
                 td.wide {
                     (counted(it.done.versions, "version")) ", " (bytes(it.done.bytes))
                     @if let Some(expected) = it.expected.filter(|_| it.state == MigrationState::Copying) {

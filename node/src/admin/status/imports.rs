@@ -1,6 +1,7 @@
 //! The status as it concerns a migration from files: the space for the copy, and whether the source may be pruned.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,12 +10,13 @@ use cairn_core::{ChunkName, DriveId, StripeId};
 use cairn_erasure::FaultReporter as _;
 use cairn_events::TargetError;
 use cairn_migration::Storage;
-use cairn_state_machine::Row;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::takeover::PruneRow;
 use cairn_state_machine::rows::target::TargetRow;
+use cairn_state_machine::{Row, Table};
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, TryFutureExt};
 
@@ -72,11 +74,17 @@ impl StatusService {
 
     async fn capacity_above_reserve(&self) -> Result<u64> {
         self.protect_own_directories()?;
+        let mut is_pruning = false;
+        PruneRow::scan(&self.client.read_stale(), &[Table::Prune as u8], |_, row| {
+            is_pruning |= row.has_work() && row.progress.error.is_none();
+            ControlFlow::Continue(())
+        })?;
         let mut space = self.drive_space().await?;
         for (drive, space) in &mut space {
             let total_bytes = self.drives.get(*drive).map_err(conflict)?.health().total_bytes;
-            space.free_bytes =
-                space.free_bytes.saturating_sub(total_bytes / 100 * u64::from(self.imports.reserve_percent()));
+            space.free_bytes = space
+                .free_bytes
+                .saturating_sub(total_bytes / 100 * u64::from(self.imports.reserve_percent(is_pruning)));
         }
         let layout = self.topology.layout()?;
         let standard = layout.geometry(ProfileId::STANDARD);
