@@ -61,6 +61,10 @@ pub struct Verification {
 }
 
 impl Verification {
+    pub fn first_damaged(&self) -> Option<String> {
+        self.damaged.first().map(|(name, _)| name.to_string())
+    }
+
     pub fn has_files_to_replace(&self) -> bool {
         self.is_incomplete || !self.damaged.is_empty()
     }

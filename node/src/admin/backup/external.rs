@@ -44,11 +44,16 @@ const RATE_MIN: u64 = 16 * 1024;
 /// A recovery begins above every timeline, and log indexes have 48 bits.
 const TIMELINE_MAX: LogIndex = LogIndex(3 << 46);
 
+/// Below the timeout of the client.
+const METADATA_CHECK_TIMEOUT: Duration = Duration::from_secs(180);
+
 /// For one node's check of a directory.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 const RPC_TIMEOUT: Duration = Duration::from_secs(25);
 
 pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest) -> Result<EnabledExternal> {
+    let mut relocation =
+        service.relocation.try_lock().map_err(|_| conflict("another request is changing the backup"))?;
     let view = service.nodes.client.read().await?.into_rows_only();
     let before = BackupRow::of(&view, rows::BackupTarget::External)?;
     let mut options = options(&view, before.options(), &request)?;
@@ -99,8 +104,6 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
         Location::Directory(path) => require_shared(&service, path).await?,
         Location::S3(_) => Vec::new(),
     };
-    let mut relocation =
-        service.relocation.try_lock().map_err(|_| conflict("another request is changing the backup"))?;
     let checked = service.nodes.client.read().await?.into_rows_only();
     if let Some(reason) = service.sole_copy().await? {
         // Only a check that the same command continues is kept. After a refusal, the operator may replace any file.
@@ -111,7 +114,7 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
         missing.retain(|pack| (needs_all || pack.remote_bytes > 0) && !(pack.is_lost && is_same_place));
         if let Some(missing) = missing.first() {
             return Err(conflict(format_args!(
-                "this location lacks {}. Copy all files of the backup there first, and keep the key. The backup cannot start empty, because {reason}",
+                "this location lacks {}. Copy the files in packs/ there first, and keep the key. The backup cannot start empty, because {reason}",
                 pack_name(&missing.file)
             )));
         }
@@ -122,6 +125,9 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
             }
             require_complete_check(remaining_bytes)?;
         }
+    }
+    if !is_same_place && !read_only && before.destination.is_some() {
+        require_intact_metadata(&repository).await?;
     }
     let generation = RecoveryRow::get(&checked, &())?.map_or(LogIndex(0), |recovery| recovery.generation);
     let needs_takeover = !is_same_place && !repository.ownership().await.map_err(conflict)?.admits(&before, generation);
@@ -185,6 +191,19 @@ fn options(view: &View, before: BackupOptions, request: &EnableExternalRequest) 
         ));
     }
     Ok(options)
+}
+
+/// The shipper builds on the files that it finds, without reading them.
+async fn require_intact_metadata(repository: &Repository) -> Result<()> {
+    let problem = match tokio::time::timeout(METADATA_CHECK_TIMEOUT, repository.verify(&|_| ())).await {
+        Ok(found) => found.map_err(conflict)?.first_damaged().map(|name| format!("{name} is damaged")),
+        Err(_) => Some("reading it takes too long".to_owned()),
+    };
+    problem.map_or(Ok(()), |problem| {
+        Err(conflict(format_args!(
+            "the new location has a copy of the metadata, but {problem}. Nothing was changed. Use a location with only the files in packs/"
+        )))
+    })
 }
 
 fn require_complete_check(remaining_bytes: Result<u64, BackupError>) -> Result<()> {
