@@ -12,7 +12,7 @@ use cairn_admin_api::api::backup::{BackupTarget, EnableExternalRequest, EnabledE
 use cairn_admin_api::format::bytes;
 use cairn_admin_api::{ApiError, Empty, ErrorCode};
 use cairn_backup::store::{BackupStore as _, DirectoryStore, Location, S3Location, S3Store, StoreError};
-use cairn_backup::{BackupError, LABEL_NAME, pack_name, supports_claims};
+use cairn_backup::{BackupError, LABEL_NAME, Repository, pack_name, supports_claims};
 use cairn_core::LogIndex;
 use cairn_metadata::View;
 use cairn_state_machine::operation::BackupChange;
