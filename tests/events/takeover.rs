@@ -77,7 +77,8 @@ impl Site {
     fn cairn(&self, reserve_percent: &str) -> Launch {
         let home = self.home.path();
         Launch::server(CAIRN, &home.join("state"), &self.pools)
-            .args(&["--import-reserve-percent", reserve_percent, "--backup-interval-seconds", "1"])
+            .env("CAIRN_IMPORT_RESERVE_PERCENT", reserve_percent)
+            .args(&["--backup-interval-seconds", "1"])
             .env("CAIRN_CUSTOMER_KEYS", home.join("customer.keys").to_str().unwrap())
             .env("XDG_STATE_HOME", home.join("user").to_str().unwrap())
             .env("MINIO_ROOT_USER", Minio::ACCESS_KEY)

@@ -21,7 +21,8 @@ async fn plain_tree_is_migrated_and_only_equal_files_are_pruned() {
     let tree = home.path().join("tree");
     let file = |key: &str| tree.join("data").join(key);
     fs::create_dir_all(file("dir")).unwrap();
-    for key in ["altered", "dir/equal", "replaced"] {
+    fs::create_dir_all(file("nested/.minio.sys")).unwrap();
+    for key in ["altered", "dir/equal", "nested/xl.meta", "replaced"] {
         fs::write(file(key), body(LARGE)).unwrap();
     }
     std::os::unix::fs::symlink(home.path().join("state/cluster.json"), file("link")).unwrap();
@@ -30,11 +31,14 @@ async fn plain_tree_is_migrated_and_only_equal_files_are_pruned() {
         .args(&["--backup-interval-seconds", "1"])
         .start();
     let s3 = server.s3();
+    fs::hard_link(server.dir().join("cluster.json"), file("hard-link")).unwrap();
     assert_refused(&server, &format!("target add old files {}/..", tree.display()), "--import-dir");
     assert_eq!(cli(&server, &format!("target add old files {}", tree.display())).await.1, 0);
     assert_eq!(cli(&server, "migrate start old --yes").await.1, 0);
-    assert_eq!(migrations(&server, |it| it["state"] == "verified").await[0]["failed"], 1);
-    assert_eq!(s3.get("data", "link").await.status(), Some(503));
+    assert_eq!(migrations(&server, |it| it["state"] == "verified").await[0]["failed"], 3);
+    for key in ["hard-link", "link", "nested/xl.meta"] {
+        assert_eq!(s3.get("data", key).await.status(), Some(503), "{key}");
+    }
 
     // With the same size and time, only the bytes show this change.
     let modified = file("altered").metadata().unwrap().modified().unwrap();
@@ -42,7 +46,7 @@ async fn plain_tree_is_migrated_and_only_equal_files_are_pruned() {
     fs::File::open(file("altered")).unwrap().set_modified(modified).unwrap();
     fs::write(file("new"), "after the copy").unwrap();
     s3.put("data", "replaced", "by a client".into()).await.ok();
-    let kept = ["altered", "link", "new", "replaced"];
+    let kept = ["altered", "hard-link", "link", "nested/xl.meta", "new", "replaced"];
     assert_eq!(prune(&server, &["--removed"]).await, kept);
     assert_eq!(files(&tree), kept.map(file));
     assert_refused(&server, "migrate verify data --repair --delete", "pruned");
@@ -119,13 +123,13 @@ fn full_filesystem_is_taken_over_despite_kills_during_pruning() {
         in_mount_namespace("takeover::pruning::full_filesystem_is_taken_over_despite_kills_during_pruning", |home| {
             let runtime = tokio::runtime::Runtime::new().unwrap();
             // Each drive's metadata reserve takes a part of the free fifth.
-            runtime.block_on(take_over_full(&home.join("one"), 3 << 30, 1, "10"));
-            runtime.block_on(take_over_full(&home.join("four"), 4 << 30, 4, "1"));
+            runtime.block_on(take_over_full(&home.join("one"), 2 << 30, 1));
+            runtime.block_on(take_over_full(&home.join("four"), 4 << 30, 4));
         });
     }
 }
 
-async fn take_over_full(disk: &Path, disk_bytes: u64, drives: usize, reserve_percent: &str) {
+async fn take_over_full(disk: &Path, disk_bytes: u64, drives: usize) {
     mount(disk, disk_bytes);
     leave_free(disk, disk_bytes / 5 + (900 << 20));
     let Some(mut site) = Site::start(&[drives], Some(disk)) else { return };
@@ -135,7 +139,9 @@ async fn take_over_full(disk: &Path, disk_bytes: u64, drives: usize, reserve_per
         s3.put("data", &format!("{number:04}"), body([4 << 20, SMALL][number % 2] + number)).await.ok();
     }
     let expected = site.stop_minio().await;
-    let mut server = site.cairn(reserve_percent).start();
+    let mut launch = site.cairn(COPYING);
+    launch.env.retain(|(name, _)| name != "CAIRN_IMPORT_RESERVE_PERCENT");
+    let mut server = launch.start();
     migrations(&server, is_paused).await;
     expected.assert_current(&server, "while the copy is paused").await;
 

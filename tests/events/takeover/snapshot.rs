@@ -113,15 +113,18 @@ async fn list(s3: &S3, bucket: &str, parameters: &[(&str, &str)], page_keys: usi
 async fn listings(s3: &S3, page_keys: usize, is_minio: bool) -> Facts {
     let mut facts = Facts::new();
     for bucket in buckets(s3).await {
-        let objects = list(s3, &bucket, &[OBJECTS], FULL_PAGE).await;
-        let has_objects = |prefix: &str| objects.all("Contents").any(|it| it.text("Key").unwrap().starts_with(prefix));
-        for filter in [&[][..], &[("delimiter", "/")], &[("delimiter", "/"), ("prefix", "dir/")], &[("prefix", "di")]] {
-            for kind in [OBJECTS, VERSIONS] {
+        for kind in [OBJECTS, VERSIONS] {
+            let all = list(s3, &bucket, &[kind], FULL_PAGE).await;
+            let has_keys =
+                |prefix: &str| all.children.iter().filter_map(|it| it.text("Key")).any(|key| key.starts_with(prefix));
+            for filter in
+                [&[][..], &[("delimiter", "/")], &[("delimiter", "/"), ("prefix", "dir/")], &[("prefix", "di")]]
+            {
                 let parameters = [filter, &[kind]].concat();
                 let mut listing = list(s3, &bucket, &parameters, page_keys).await;
-                // Unlike AWS and Cairn, MinIO lists a prefix whose keys are all deleted.
-                if is_minio && kind == OBJECTS {
-                    listing.children.retain(|entry| entry.text("Prefix").is_none_or(has_objects));
+                // Unlike AWS and Cairn, MinIO lists a prefix that has only deleted keys or the remains of a write.
+                if is_minio {
+                    listing.children.retain(|entry| entry.text("Prefix").is_none_or(has_keys));
                 }
                 for (name, fields) in [
                     ("Contents", "Key LastModified ETag Size"),
