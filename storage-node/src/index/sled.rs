@@ -8,11 +8,15 @@
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::time::Duration;
 
 use cairn_core::ChunkName;
 use cairn_journal::RecordLocation;
 
 use super::{ChunkIndex, IndexError};
+
+const LOCK_RETRIES: u32 = 100;
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct SledIndex {
     db: ::sled::Db,
@@ -25,8 +29,16 @@ impl SledIndex {
     /// Opens or creates a database. A panic during recovery is returned as an error.
     pub fn open(directory: &Path, cache_bytes: u64) -> Result<Self, IndexError> {
         let config = ::sled::Config::new().path(directory).cache_capacity(cache_bytes).flush_every_ms(None);
-        let db = catch_failures(|| config.open())?;
-        Ok(Self { db })
+        let mut opened = catch_failures(|| config.open());
+        // After a database is dropped, sled's own threads may hold its lock for a moment. sled reports that only as text.
+        for _ in 0..LOCK_RETRIES {
+            if !opened.as_ref().is_err_and(|error| error.reason.contains("could not acquire lock")) {
+                break;
+            }
+            std::thread::sleep(LOCK_RETRY_INTERVAL);
+            opened = catch_failures(|| config.open());
+        }
+        Ok(Self { db: opened? })
     }
 }
 
