@@ -149,7 +149,10 @@ impl Drives {
 
     /// In filesystem mode and in a plain tree, makes the keys unreadable that are among or below these paths, under any name.
     pub fn protect(&mut self, paths: &BTreeSet<PathBuf>) {
-        self.protected.extend(paths.iter().filter_map(|path| rustix::fs::stat(path).ok()));
+        // A hard link to a file does not pass through the file's directory.
+        let entries = paths.iter().flat_map(std::fs::read_dir).flatten().flatten().map(|entry| entry.path());
+        let paths = entries.filter(|path| path.is_file()).chain(paths.iter().cloned());
+        self.protected.extend(paths.filter_map(|path| rustix::fs::stat(path).ok()));
     }
 
     fn require_unprotected(&self, bucket: &str, key: &str) -> Result<()> {
@@ -219,7 +222,9 @@ impl Drives {
             _ if !self.can_exist(key) => Ok(Key::default()),
             Kind::Erasure => ErasureKey::read(&self.sets, bucket, key)?.resolve(&self.secrets),
             Kind::Filesystem | Kind::Plain => {
-                self.require_unprotected(bucket, key)?;
+                if bucket != SYSTEM_DIRECTORY {
+                    self.require_unprotected(bucket, key)?;
+                }
                 file_key::read(&self.sets[0].drives[0], bucket, key, &self.secrets)
             }
         }

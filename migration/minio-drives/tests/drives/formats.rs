@@ -74,6 +74,13 @@ fn settings_and_identities_are_read() {
 }
 
 #[test]
+fn filesystem_mode_may_have_metadata_for_its_system_directory() {
+    let source = Source::fixture("fs");
+    source.write("d1/.minio.sys/buckets/.minio.sys/buckets/.usage.json/fs.json", b"{}");
+    source.open().bucket_settings("bucket").unwrap();
+}
+
+#[test]
 fn missing_secret_is_named() {
     let source = Source::fixture("single");
     let drives = source.open_with(Secrets::default()).unwrap();
