@@ -85,7 +85,7 @@ impl Row for CommitTokenRow {
     type Key = CommitTokenKey;
 
     fn weight(&self) -> usize {
-        let ids: usize = self.outcomes.iter().map(|outcome| ForeignId::weight(outcome.foreign_id())).sum();
+        let ids = self.outcomes.iter().map(|outcome| ForeignId::weight(outcome.foreign_id())).sum::<usize>();
         64 + 32 * self.outcomes.len() + ids + HistoryPayers::weight(self.payers)
     }
 
