@@ -17,7 +17,7 @@ pub(super) mod probe;
 pub mod quorum;
 pub(super) mod recovery;
 mod report;
-pub(super) mod transfers;
+pub(crate) mod transfers;
 mod verdict;
 
 use std::sync::Arc;

@@ -16,6 +16,7 @@ use serde::Serialize;
 use super::commit::Attempt;
 use super::dropped::Dropped;
 use super::stopped_node::StoppedNode;
+use crate::admin::status::transfers;
 use crate::drives::names::registered_nodes;
 use crate::peers::recovery::LogState;
 
@@ -177,6 +178,13 @@ impl Findings {
         plan.warnings = losses(&plan, self.has_target, RecoveryRow::get(&restored.rows(), &())?.as_ref());
         plan.warnings.extend(self.freed.iter().map(|reason| format!("Objects may be unreadable: {reason}.")));
         plan.warnings.extend(self.warnings.iter().cloned());
+        if transfers::summarize(&restored.rows(), point.time)?.buckets_in_files > 0 {
+            plan.warnings.push(
+                "Some objects were still only in the source files of a migration at this point. If you have pruned the source \
+                 since, they will be missing: choose a later point."
+                    .to_owned(),
+            );
+        }
         if self.has_later_timeline {
             plan.warnings.push(
                 "The backup has a later timeline. If the cluster on these drives wrote it, the data of this one may have been \

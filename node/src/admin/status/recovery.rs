@@ -54,6 +54,13 @@ pub(super) fn build(
         };
     }
     recovery.blockers = blockers(&recovery, status, CopyLedgerRow::read(rows)?.totals.lost_bytes > 0);
+    if status.transfers.buckets_in_files > 0 {
+        recovery.blockers.push(
+            "some objects were still only in the source files of a migration at this point. If you have pruned the source since, \
+             finishing deletes their only copies: recover to a later point instead"
+                .to_owned(),
+        );
+    }
     let failure = BackupRow::of(rows, BackupTarget::External)?.progress.failure;
     if let Some(failure) = failure.filter(|_| status.data.stripes_in_backup > 0) {
         recovery.blockers.push(format!(
