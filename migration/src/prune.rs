@@ -171,7 +171,6 @@ impl Round<'_> {
             source: &self.source,
             migration: &self.migration,
             stamps: &stamps,
-            includes_removed: self.row.includes_removed,
         };
         let checks = stream::iter(keys).map(|key| async move { checker.check(&key).await.map(|it| (key, it)) });
         let mut removals = Vec::new();

@@ -139,8 +139,8 @@ fn is_finished(migration: &Value) -> bool {
 }
 
 /// Prunes all buckets, and returns the keys that were kept.
-async fn prune(server: &Server, flags: &[&str]) -> Vec<String> {
-    assert_eq!(server.cli(&[&["migrate", "prune", "--all", "--yes"], flags].concat()).1, 0);
+async fn prune(server: &Server) -> Vec<String> {
+    assert_eq!(server.cli(&["migrate", "prune", "--all", "--yes"]).1, 0);
     let all = migrations(server, |it| it["pruning"]["is_complete"] == true).await;
     let kept = all.iter().flat_map(|it| it["pruning"]["kept"].as_array().unwrap());
     kept.map(|finding| finding["key"].as_str().unwrap().to_owned()).collect()
@@ -171,7 +171,7 @@ async fn take_over(mut site: Site) {
     assert_refused(&server, "migrate prune --all", "--yes");
     assert_same(&original, &site.fingerprints(""), "MinIO's files");
 
-    assert_eq!(prune(&server, &[]).await, [""; 0]);
+    assert_eq!(prune(&server).await, [""; 0]);
     assert_eq!(cli(&server, "target rm minio").await.1, 0);
     stop(server);
     for drive in &site.drives {

@@ -6,7 +6,6 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::directory::milliseconds;
 use crate::drive::{Lookup, Set};
 use crate::error::{Result, unreadable};
 use crate::quorum::{self, Copies};
@@ -34,7 +33,6 @@ pub(crate) struct ErasureKey<'a> {
     pub path: String,
     pub sets: Vec<(&'a Set, Vec<Lookup<Vec<Record>>>)>,
     pub fingerprint: Fingerprint,
-    pub changed_ms: u64,
 }
 
 pub(crate) fn key_path(key: &str) -> String {
@@ -52,9 +50,6 @@ impl<'a> ErasureKey<'a> {
                         return Ok(directory.has_file(LEGACY_META_FILE)?.then(legacy));
                     };
                     this.fingerprint.add(&file);
-                    for stat in [directory.stat(META_FILE)?, directory.stat(".")?].into_iter().flatten() {
-                        this.changed_ms = this.changed_ms.max(milliseconds(stat.st_ctime, stat.st_ctime_nsec as u32));
-                    }
                     let damaged = || io::Error::other(format!("{META_FILE} is damaged or of an unknown version"));
                     xl_meta::parse(&Bytes::from(file)).map(Some).ok_or_else(damaged)
                 })
@@ -65,7 +60,7 @@ impl<'a> ErasureKey<'a> {
     }
 
     pub fn resolve(&self, secrets: &Secrets) -> Result<Key> {
-        let mut key = Key { fingerprint: self.fingerprint, changed_ms: self.changed_ms, ..Key::default() };
+        let mut key = Key { fingerprint: self.fingerprint, ..Key::default() };
         let mut found = Vec::new();
         for (set, lookups) in &self.sets {
             let undecided = || {

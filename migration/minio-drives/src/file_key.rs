@@ -96,7 +96,6 @@ pub(crate) fn read(drive: &Arc<Drive>, bucket: &str, key: &str, secrets: &Secret
         version.headers.extend(guessed.map(|guessed| ("content-type".to_owned(), guessed.to_owned())));
     }
     version.modified_ms = milliseconds(stat.st_mtime, stat.st_mtime_nsec as u32);
-    found.changed_ms = milliseconds(stat.st_ctime, stat.st_ctime_nsec as u32);
     let file = SourceFile { drive: drive.clone(), bucket: bucket.to_owned(), key: key.to_owned(), stamp };
     found.versions.push(Version { location: Some(Location::File(file.into())), ..version });
     Ok(found)

@@ -29,8 +29,6 @@ pub struct Key {
     /// Whether some drive records a version that MinIO would not serve.
     pub has_leftovers: bool,
     pub fingerprint: Fingerprint,
-    /// The latest ctime of its `xl.meta` files and their directories, or of its ordinary file.
-    pub changed_ms: u64,
 }
 
 /// A hash of the files that describe a key.

@@ -1,7 +1,7 @@
 //! Decides whether the source files of one key may be deleted.
 //!
-//! Each version at the source must be here with the same bytes. On request, it may instead have been removed by a client. There is no
-//! record of that after a migration has ended, so it is inferred: the key was copied, and nothing shows that the source has changed.
+//! Each version at the source must be here with the same bytes. One that a client has removed is no exception, because it cannot
+//! be distinguished from one that was never copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use cairn_core::units::MIB;
 use cairn_core::{BucketId, ObjectKey, StripeId};
 use cairn_events::{Deps, TargetError, WorkerError};
 use cairn_metadata::query::{self, LocatedPlace};
-use cairn_minio_drives::{Fingerprint, Key, Version};
+use cairn_minio_drives::{Fingerprint, Version};
 use cairn_objects::encryption::EncryptionMode;
 use cairn_objects::{ObjectError, ReadSource};
 use cairn_s3_client::{ErrorKind, ObjectRef, S3Error};
@@ -19,7 +19,7 @@ use cairn_state_machine::rows::object::{Attributes, ObjectRow};
 use cairn_state_machine::rows::takeover::UsageStamps;
 use futures::TryStreamExt;
 
-use crate::compare::{LocalKey, is_same};
+use crate::compare::is_same;
 use crate::files::{FileBucket, listed, version_id};
 use crate::import::read_key;
 use crate::object::{SourceObject, attributes};
@@ -79,7 +79,6 @@ pub struct Checker<'a> {
     pub migration: &'a MigrationRow,
     /// The present state of the source.
     pub stamps: &'a UsageStamps,
-    pub includes_removed: bool,
 }
 
 impl Checker<'_> {
@@ -108,7 +107,6 @@ impl Checker<'_> {
         for row in &local.versions {
             by_time.entry(row.modified.displayed()).or_default().push(row);
         }
-        let was_copied = self.was_copied(key, &source, &local);
         let mut stripes = BTreeSet::new();
         for (version, listed) in source.versions.iter().zip(listed(name, &source.versions, true)) {
             let has_id = |row: &ObjectRow| self.migration.keeps_ids.is_none() || row.id() == version_id(version);
@@ -119,27 +117,15 @@ impl Checker<'_> {
                 .map(|position| rows.remove(position))
             {
                 Some(row) => self.compare_version(key, version, row, &mut stripes).await?,
-                None if was_copied && self.includes_removed => {}
-                None if was_copied => {
-                    return Err(keep(
-                        "a version of it is not in the bucket; if clients have removed it, add --removed",
-                    ));
+                None => {
+                    return Err(keep(format_args!(
+                        "its version {} was removed by a client, or never copied",
+                        version_id(version)
+                    )));
                 }
-                None => return Err(keep(format_args!("its version {} is not in the bucket", version_id(version)))),
             }
         }
         Ok(Decision::Remove { fingerprint: source.fingerprint, stripes })
-    }
-
-    /// Whether every version that the source has now was copied, or replaced by a client before that.
-    fn was_copied(&self, key: &ObjectKey, source: &Key, local: &LocalKey) -> bool {
-        let MigrationRow { settings, state, progress, started, .. } = self.migration;
-        progress.settled.covers(key.as_str())
-            && (settings.all_versions || source.versions.len() == 1)
-            && if state.is_open() { local.state.changed } else { progress.verification.differences() == 0 }
-            && settings.files.as_ref().is_some_and(|files| self.stamps.is_unused_since(&files.stamps))
-            // Files can also be put there without MinIO.
-            && source.changed_ms < started.as_millis()
     }
 
     async fn compare_version(

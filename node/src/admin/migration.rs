@@ -184,7 +184,7 @@ pub(super) async fn control(client: Client, request: ControlMigrationRequest) ->
 }
 
 pub(super) async fn prune((deps, status): (Deps, Arc<StatusService>), request: PruneRequest) -> Result<Migration> {
-    let PruneRequest { bucket, removed, stop, dry_run } = request;
+    let PruneRequest { bucket, stop, dry_run } = request;
     let (id, _) = find_bucket(&deps.0.read().await?, &bucket)?;
     let migration = find(&deps.0.read().await?, id, &bucket)?;
     if !migration.is_from_files {
@@ -203,12 +203,8 @@ pub(super) async fn prune((deps, status): (Deps, Arc<StatusService>), request: P
     if dry_run {
         return Ok(migration);
     }
-    apply(
-        &deps.0,
-        (id, bucket),
-        MigrationChange::Prune(if stop { PruneChange::Stop } else { PruneChange::Start { includes_removed: removed } }),
-    )
-    .await
+    apply(&deps.0, (id, bucket), MigrationChange::Prune(if stop { PruneChange::Stop } else { PruneChange::Start }))
+        .await
 }
 
 async fn apply(client: &Client, (id, name): (BucketId, String), change: MigrationChange) -> Result<Migration> {

@@ -20,9 +20,6 @@ pub struct PruneArgs {
     /// All buckets that were migrated from files
     #[arg(long, conflicts_with = "buckets")]
     all: bool,
-    /// Also delete the versions that clients have deleted or replaced since the copy, of which the source has the only copy
-    #[arg(long)]
-    removed: bool,
     /// Stop pruning. A later run continues
     #[arg(long, conflicts_with = "dry_run")]
     stop: bool,
@@ -40,7 +37,7 @@ pub struct PruneArgs {
 }
 
 pub async fn run(
-    PruneArgs { buckets, all, removed, stop, dry_run, yes, wait, connection }: PruneArgs,
+    PruneArgs { buckets, all, stop, dry_run, yes, wait, connection }: PruneArgs,
 ) -> anyhow::Result<ExitCode> {
     let client = connection.client()?;
     let mut migrations = list(&client, &buckets).await?;
@@ -49,13 +46,13 @@ pub async fn run(
     let buckets: Vec<String> = migrations.iter().map(|migration| migration.bucket.clone()).collect();
     let request = async |dry_run| {
         for bucket in buckets.iter().cloned() {
-            client.call(endpoints::PRUNE_SOURCE, &PruneRequest { bucket, removed, stop, dry_run }).await?;
+            client.call(endpoints::PRUNE_SOURCE, &PruneRequest { bucket, stop, dry_run }).await?;
         }
         anyhow::Ok(())
     };
     if !stop {
         request(true).await?;
-        let plan = plan(&client, &migrations, removed).await?;
+        let plan = plan(&client, &migrations).await?;
         if dry_run {
             output::print(connection.json, &migrations, plan)?;
             return Ok(ExitCode::SUCCESS);
@@ -69,7 +66,7 @@ pub async fn run(
     Ok(output::exit_code(!wait || (is_healthy && !has_kept)))
 }
 
-async fn plan(client: &Client, migrations: &[Migration], removed: bool) -> anyhow::Result<String> {
+async fn plan(client: &Client, migrations: &[Migration]) -> anyhow::Result<String> {
     let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
     let targets = client.call(endpoints::LIST_TARGETS, &Empty {}).await?;
     let mut text = Text::default();
@@ -84,10 +81,7 @@ async fn plan(client: &Client, migrations: &[Migration], removed: bool) -> anyho
         ));
     }
     text.line("Each key is first compared byte by byte, and kept if it differs or was not copied.");
-    text.line(match removed {
-        true => "Versions that are not in the bucket are deleted too, without a copy, unless MinIO has run or their files have changed.",
-        false => "A key is also kept if clients have since deleted or replaced a version of it; see --removed.",
-    });
+    text.line("A key is also kept if clients have since deleted or replaced a version of it.");
     text.line(format!("This cannot be undone. Cairn then has the only copy, coded as {}:", status.standard));
     safety::banner_lines(&status.verdict()).for_each(|line| text.line(line));
     Ok(text.into())

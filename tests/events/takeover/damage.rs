@@ -27,7 +27,7 @@ async fn take_over_with_two_damaged_drives(damage: impl Fn(&Path)) {
     stop(server);
     let server = site.cairn(COPYING).start();
     migrations(&server, is_finished).await;
-    assert_eq!(prune(&server, &[]).await, [""; 0]);
+    assert_eq!(prune(&server).await, [""; 0]);
     expected.assert_all(&server, "after pruning").await;
 }
 
@@ -69,7 +69,7 @@ async fn unreadable_keys_answer_503_and_are_reported_and_kept() {
     migrations(&server, |it| it["state"] == "verified").await;
     let (report, code) = server.cli(&["migrate", "report", "data"]);
     assert!(code == 3 && report.contains("--customer-keys"), "{report}");
-    assert_eq!(prune(&server, &["--removed"]).await, UNREADABLE);
+    assert_eq!(prune(&server).await, UNREADABLE);
     assert_same(&damaged, &site.fingerprints("data"), "the files of unreadable keys");
     for key in UNREADABLE {
         assert!(report.contains(&format!("failed    {key}: ")), "{report}");
@@ -82,6 +82,6 @@ async fn unreadable_keys_answer_503_and_are_reported_and_kept() {
     let server = site.cairn(COPYING).start();
     assert_eq!(cli(&server, "migrate verify data --repair").await.1, 0);
     migrations(&server, is_finished).await;
-    assert_eq!(prune(&server, &[]).await, [""; 0]);
+    assert_eq!(prune(&server).await, [""; 0]);
     expected.assert_all(&server, "after the repair").await;
 }

@@ -103,6 +103,6 @@ async fn cairn_serves_what_minio_serves_after_random_operations_and_kills() {
     stop(server);
     let server = site.cairn(COPYING).start();
     migrations(&server, is_finished).await;
-    assert!(prune(&server, &[]).await.len() <= KILLS * BUCKETS.len(), "only interrupted operations leave files");
+    assert!(prune(&server).await.len() <= KILLS * BUCKETS.len(), "only interrupted operations leave files");
     expected.assert_all(&server, "after pruning").await;
 }

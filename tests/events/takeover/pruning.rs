@@ -47,14 +47,14 @@ async fn plain_tree_is_migrated_and_only_equal_files_are_pruned() {
     fs::write(file("new"), "after the copy").unwrap();
     s3.put("data", "replaced", "by a client".into()).await.ok();
     let kept = ["altered", "hard-link", "link", "nested/xl.meta", "new", "replaced"];
-    assert_eq!(prune(&server, &["--removed"]).await, kept);
+    assert_eq!(prune(&server).await, kept);
     assert_eq!(files(&tree), kept.map(file));
     assert_refused(&server, "migrate verify data --repair --delete", "pruned");
     assert!(s3.get("data", "dir/equal").await.ok() == body(LARGE));
 }
 
 #[tokio::test]
-async fn versions_that_clients_have_removed_are_pruned_only_on_request() {
+async fn versions_that_clients_have_removed_are_not_pruned() {
     let Some(mut site) = Site::for_long_test(&[1]) else { return };
     add_keys(&site, &["deleted", "replaced", "unchanged"]).await;
     site.minio.kill();
@@ -64,8 +64,7 @@ async fn versions_that_clients_have_removed_are_pruned_only_on_request() {
     server.kill();
     let server = site.cairn(COPYING).start();
     migrations(&server, is_finished).await;
-    assert_eq!(prune(&server, &[]).await, ["deleted", "replaced"]);
-    assert_eq!(prune(&server, &["--removed"]).await, [""; 0]);
+    assert_eq!(prune(&server).await, ["deleted", "replaced"]);
     assert_eq!(server.s3().get("data", "deleted").await.status(), Some(404));
     assert_eq!(server.s3().get("data", "replaced").await.ok(), "in Cairn");
 }
@@ -89,7 +88,7 @@ async fn later_writes_of_minio_survive_pruning() {
 
     let server = site.cairn(COPYING).start();
     assert!(server.cli(&["status"]).0.contains("MinIO has run"));
-    assert_eq!(prune(&server, &["--removed"]).await, later);
+    assert_eq!(prune(&server).await, later);
     expected.assert_all(&server, "after pruning").await;
     assert_eq!(cli(&server, "migrate start minio data=later --yes").await.1, 0);
     for key in later {

@@ -189,9 +189,6 @@ pub struct Migration {
 pub struct PruneRequest {
     /// The destination.
     pub bucket: String,
-    /// Also delete the versions that clients have removed from the bucket since the copy.
-    #[serde(default)]
-    pub removed: bool,
     /// Stop after the present batch.
     #[serde(default)]
     pub stop: bool,

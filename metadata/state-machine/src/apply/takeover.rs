@@ -34,12 +34,9 @@ pub(crate) fn prune(
     // Such a pass would delete the copies of the keys that are pruned.
     let is_deleting = migration.deletes && migration.state == MigrationState::Copying;
     let is_cancelled = matches!(migration.state, MigrationState::Cancelling | MigrationState::Cancelled);
-    let included = before.as_ref().is_some_and(|row| row.includes_removed);
-    let includes_removed =
-        if let PruneChange::Start { includes_removed } = change { *includes_removed } else { included };
     let (state, progress) = match (change, before) {
-        (PruneChange::Start { .. }, _) if is_running && includes_removed == included => return Ok(Outcome::Done),
-        (PruneChange::Start { .. }, before) if !is_deleting && !is_cancelled => {
+        (PruneChange::Start, _) if is_running => return Ok(Outcome::Done),
+        (PruneChange::Start, before) if !is_deleting && !is_cancelled => {
             let earlier = before.map(|row| row.progress).unwrap_or_default();
             (
                 PruneState::Running,
@@ -59,7 +56,7 @@ pub(crate) fn prune(
         }
         _ => return Err(Rejection::Conflict.into()),
     };
-    rows.put(&bucket, PruneRow { state, step: context.version(), progress, includes_removed }).map(|()| Outcome::Done)
+    rows.put(&bucket, PruneRow { state, step: context.version(), progress }).map(|()| Outcome::Done)
 }
 
 /// Must be called before the row of a migration is replaced or removed.

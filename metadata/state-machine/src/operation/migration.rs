@@ -57,10 +57,7 @@ pub enum MigrationChange {
 pub enum PruneChange {
     /// Begins at the first key, unless it is running with the same choice.
     #[n(0)]
-    Start {
-        #[n(0)]
-        includes_removed: bool,
-    },
+    Start,
     #[n(1)]
     Stop,
     /// Records the job's progress. Compare-and-set. After a stop, it cannot add pending keys.
@@ -84,9 +81,7 @@ impl core::fmt::Display for MigrationChange {
             Self::Finish { force } => write!(f, "finish force={force}"),
             Self::Cancel => f.write_str("cancel"),
             Self::Clean => f.write_str("clean"),
-            Self::Prune(PruneChange::Start { includes_removed }) => {
-                write!(f, "start pruning removed={includes_removed}")
-            }
+            Self::Prune(PruneChange::Start) => f.write_str("start pruning"),
             Self::Prune(PruneChange::Stop) => f.write_str("stop pruning"),
             Self::Prune(PruneChange::Advance { progress, .. }) => write!(f, "prune keys={}", progress.pending.len()),
         }

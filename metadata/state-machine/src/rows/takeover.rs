@@ -98,9 +98,6 @@ pub struct PruneRow {
     pub step: VersionId,
     #[n(2)]
     pub progress: PruneProgress,
-    /// Whether versions that clients have since removed from the bucket are deleted too. The source has their only copy.
-    #[n(3)]
-    pub includes_removed: bool,
 }
 
 impl PruneRow {

@@ -25,7 +25,7 @@ fn start() -> MigrationChange {
 fn step() -> impl Strategy<Value = Step> {
     let changes = vec![
         start(),
-        MigrationChange::Prune(PruneChange::Start { includes_removed: false }),
+        MigrationChange::Prune(PruneChange::Start),
         MigrationChange::Prune(PruneChange::Stop),
         MigrationChange::Repeat { copy: true, delete: true },
         MigrationChange::Finish { force: true },
@@ -60,7 +60,7 @@ proptest! {
             let is_done = harness.one(GATEWAY, Operation::Migration(bucket, change.clone())) == Outcome::Done;
             match change {
                 MigrationChange::Start(_) if is_done => is_running = None,
-                MigrationChange::Prune(PruneChange::Start { .. }) => {
+                MigrationChange::Prune(PruneChange::Start) => {
                     let is_cancelled = matches!(row.state, MigrationState::Cancelling | MigrationState::Cancelled);
                     assert_eq!(is_done, !(is_cancelled || row.deletes && row.state == MigrationState::Copying));
                     is_running = is_done.then_some(true).or(is_running);

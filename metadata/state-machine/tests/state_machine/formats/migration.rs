@@ -79,11 +79,7 @@ pub(super) fn rows(on: &mut impl Examples) {
     from_files.progress.counted = from_files.settings.expected;
     on.row("migration_from_files", &BUCKET, from_files);
     on.row("migration_leftover", &BUCKET, MigrationReportRow { findings: vec![("a".into(), Finding::Leftover)] });
-    on.row(
-        "prune",
-        &BUCKET,
-        PruneRow { state: PruneState::Stopped, step: version(), progress: prune_progress(), includes_removed: true },
-    );
+    on.row("prune", &BUCKET, PruneRow { state: PruneState::Stopped, step: version(), progress: prune_progress() });
     on.row("takeover", &(), TakeoverRow { stamps: UsageStamps(vec![1, 2]) });
     on.row("migration", &BUCKET, migration());
     let changed = MigrationKeyRow { changed: true, null_replaced: false, next_rank: 3, changed_at: None };
@@ -107,7 +103,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("finish_migration", MigrationChange::Finish { force: true }),
         ("cancel_migration", MigrationChange::Cancel),
         ("clean_migration", MigrationChange::Clean),
-        ("start_pruning", MigrationChange::Prune(PruneChange::Start { includes_removed: true })),
+        ("start_pruning", MigrationChange::Prune(PruneChange::Start)),
         ("stop_pruning", MigrationChange::Prune(PruneChange::Stop)),
         (
             "advance_pruning",
