@@ -186,6 +186,13 @@ impl BackupAccess {
         settings.destination(location, &self.settings_key, &*self.entropy)
     }
 
+    /// `None` if they were encrypted with another cluster secret.
+    pub(crate) fn settings(&self, destination: &BackupDestination) -> Option<ExternalSettings> {
+        let plaintext =
+            secrets::decrypt(&self.settings_key, destination.url.as_bytes(), &destination.encrypted_secrets);
+        serde_json::from_slice(&plaintext.ok()?).ok()
+    }
+
     pub fn external(&self, destination: &BackupDestination) -> Result<Repository, BackupError> {
         let mut opened = self.opened.lock();
         if let Some((_, repository)) = opened.as_ref().filter(|(known, _)| known == destination) {
@@ -201,9 +208,7 @@ impl BackupAccess {
                 }
             ))
         };
-        let plaintext =
-            secrets::decrypt(&self.settings_key, destination.url.as_bytes(), &destination.encrypted_secrets);
-        let settings = plaintext.ok().and_then(|plaintext| serde_json::from_slice(&plaintext).ok());
+        let settings = self.settings(destination);
         let settings = settings.ok_or_else(|| unusable(&"its key cannot be decrypted with this cluster secret"))?;
         let (_, repository) = self.open(&settings, destination.options()).map_err(|error| unusable(&error))?;
         Ok(opened.insert((destination.clone(), repository)).1.clone())

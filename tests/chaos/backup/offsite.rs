@@ -355,6 +355,7 @@ async fn remote_class_is_read_from_the_location_and_deletion_leaves_no_pack() {
     s3.request("PUT", "/photos", "lifecycle=", &[], RULES.into()).await.ok();
     site.wait_until("the object is remote", |status| data(status).remote_bytes == body(1).len() as u64);
     expect(site.run("backup disable --yes"), 1, "the only copy");
+    expect(site.run("backup enable /mnt/other --key-file /etc/cairn/other.key --yes"), 1, "present key file");
     site.back_up("--data");
     assert_eq!(target.keys("packs/").len(), 2);
 

@@ -98,6 +98,14 @@ pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest)
             "after a restore with --as-of, a new location must have no files of the old backup, other than packs/",
         ));
     }
+    // Otherwise a location with only packs would get a label that refuses their key.
+    let previous = before.destination.as_ref().and_then(|destination| access.settings(destination));
+    let changes_key = previous.is_some_and(|it| !it.key.eq_ignore_ascii_case(&settings.key));
+    if changes_key && CopyLedgerRow::read(&view)?.totals.remote_bytes > 0 {
+        return Err(conflict(
+            "the data of remote storage classes is encrypted with another key: name the backup's present key file",
+        ));
+    }
     let tested = if read_only { repository.probe().await } else { repository.initialize(&*service.entropy).await };
     tested.map_err(conflict)?;
     let unchecked_nodes = match &location {
