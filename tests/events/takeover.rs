@@ -176,7 +176,7 @@ async fn take_over(mut site: Site) {
     stop(server);
     for drive in &site.drives {
         fs::remove_dir_all(drive.join(".minio.sys")).unwrap();
-        assert_eq!(files(drive), [Path::new(""); 0]);
+        assert_eq!(files(drive), Vec::<PathBuf>::new());
     }
     assert_start_refused(&site.cairn_without_state(COPYING), "--state");
     let server = site.cairn(COPYING).start();

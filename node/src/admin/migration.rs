@@ -191,7 +191,8 @@ pub(super) async fn prune((deps, status): (Deps, Arc<StatusService>), request: P
         return Err(invalid(format_args!("the source of {bucket} is an S3 server, and only files can be pruned")));
     }
     if !stop {
-        let row = MigrationRow::get(&deps.0.read().await?, &id)?.filter(|row| row.state != MigrationState::Cancelled);
+        let row = MigrationRow::get(&deps.0.read().await?, &id)?
+            .filter(|row| !matches!(row.state, MigrationState::Cancelling | MigrationState::Cancelled));
         let row = row
             .ok_or_else(|| conflict(format_args!("the migration of {bucket} was cancelled, so its source is kept")))?;
         status.require_prunable().await?;
