@@ -61,7 +61,7 @@ def measure(args, home, objects, size):
         client = Client("127.0.0.1", KEY, port=port)
         client.request("PUT", "/bucket")
         client.request("PUT", "/bucket/~last", b"x")
-        cairn(port, f"bench put --bucket bucket --objects {objects} --size {size} --keep")
+        cairn(port, f"bench put --bucket bucket --objects {objects} --size {size} --duration 30m --keep")
     rounds = []
     for _ in range(args.rounds):
         remove_store()
