@@ -4,8 +4,8 @@
 //! page through a bucket's versions and uploads -> expired by the quorum-confirmed time -> DeleteObject, AbortUpload
 //! ```
 //!
-//! Expiry is decided on slightly stale rows, so each deletion names an exact version or has conditions on the current
-//! one. It is rejected if the object has changed in the meantime or is locked.
+//! Expiry is decided on slightly stale rows, so the deletion of an object is conditional on its revision. It is rejected if the
+//! version has been replaced, has become current or has had its tags changed in the meantime, or if it is locked.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use cairn_metadata::query::{
 };
 use cairn_metadata_jobs::{BucketVisitor, Due, Visited};
 use cairn_repair::RewriteContext;
-use cairn_state_machine::operation::{Conditions, EtagCondition, VersionChoice};
+use cairn_state_machine::operation::{Conditions, VersionChoice};
 use cairn_state_machine::rows::bucket::Versioning;
 use cairn_state_machine::rows::lifecycle::{self, LifecycleRule, upload_expiration};
 use cairn_state_machine::rows::migration::Volume;
@@ -144,20 +144,14 @@ impl ExpirationCursor {
 fn deletion(rows: &impl RowSource, policy: &Policy, expired: Version) -> Result<Option<Operation>, RowError> {
     let Version { key, row, newer, .. } = expired;
     let is_current = newer.is_none();
-    let (version, conditions) = match row.object() {
+    let version = match row.object() {
         None if is_current && !is_only_version(rows, policy.bucket, &key, row.version)? => return Ok(None),
         // In a versioned bucket this adds a delete marker, provided that the version is still current.
-        Some((attributes, _)) if is_current && policy.versioning != Versioning::Off => {
-            let conditions = Conditions {
-                if_match: Some(EtagCondition::OneOf(vec![attributes.etag])),
-                size: Some(attributes.size),
-                modified: Some(row.modified.displayed()),
-                ..Conditions::default()
-            };
-            (VersionChoice::Newest, conditions)
-        }
-        _ => (VersionChoice::Exactly(row.version), Conditions::default()),
+        Some(_) if is_current && policy.versioning != Versioning::Off => VersionChoice::Newest,
+        _ => VersionChoice::Exactly(row.version),
     };
+    // A delete marker would fail the condition.
+    let conditions = Conditions { revision: row.object().map(|_| row.revision()), ..Conditions::default() };
     Ok(Some(Operation::DeleteObject { bucket: policy.bucket, key, version, conditions, bypass: None }))
 }
 
