@@ -10,6 +10,7 @@ pub mod join;
 pub mod recover;
 pub mod renew;
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use cairn_admin_api::format::shell::quote;
@@ -171,10 +172,19 @@ impl NodeDir {
         // Commands on this machine find the node's endpoint and the root key in the same directory.
         let config = NodeConfig { state: ".".into(), ..config.clone() };
         let text = config.to_toml().map_err(|error| failed(std::io::Error::other(error)))?;
-        let temporary = path.with_extension("new");
-        std::fs::write(&temporary, text).and_then(|()| std::fs::rename(&temporary, &path)).map_err(failed)?;
+        write_node_file(&path, &text).map_err(failed)?;
         Ok(path)
     }
+}
+
+/// Replaces `node.toml` atomically and durably. With an empty one, the node could neither start nor be set up again.
+fn write_node_file(path: &Path, text: &str) -> std::io::Result<()> {
+    let temporary = path.with_extension("new");
+    let mut file = std::fs::File::create(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    std::fs::rename(&temporary, path)?;
+    key_files::sync_parent(path)
 }
 
 fn absolute(path: &Path) -> Result<PathBuf, SetupError> {

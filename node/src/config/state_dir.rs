@@ -43,7 +43,8 @@ pub fn nodes_path(dir: &Path) -> PathBuf {
     dir.join("nodes.json")
 }
 
-/// Reads `nodes.json`. A missing file counts as empty.
+/// Reads `nodes.json`. A missing file counts as empty. So does a malformed one: the file is not synced, so a power failure can
+/// lose its contents, together with the processes that it lists.
 pub fn read_nodes(dir: &Path) -> Result<Vec<RunningNode>, StateFileError> {
     let path = nodes_path(dir);
     let text = match std::fs::read(&path) {
@@ -51,7 +52,7 @@ pub fn read_nodes(dir: &Path) -> Result<Vec<RunningNode>, StateFileError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(StateFileError { path, source: error }),
     };
-    serde_json::from_slice(&text).map_err(|error| StateFileError { path, source: error.into() })
+    Ok(serde_json::from_slice(&text).unwrap_or_default())
 }
 
 /// Adds or replaces a node's entry, and saves the root key if the node knows it. A lock serializes nodes that start at the same time.
@@ -114,5 +115,21 @@ pub fn ignore_disk_full(dir: &Path, recorded: io::Result<()>) -> io::Result<()> 
             Ok(())
         }
         recorded => recorded,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_is_recorded_after_a_power_failure_has_damaged_the_list() {
+        let dir = tempfile::tempdir().unwrap();
+        let node: RunningNode = serde_json::from_str(r#"{"id": "a", "pid": 1, "s3": ""}"#).unwrap();
+        for contents in ["", "\0\0\0", "[{"] {
+            std::fs::write(nodes_path(dir.path()), contents).unwrap();
+            record_node(dir.path(), node.clone(), None).unwrap();
+            assert_eq!(read_nodes(dir.path()).unwrap(), std::slice::from_ref(&node));
+        }
     }
 }

@@ -21,7 +21,7 @@ use crate::drives::discovery::{self, DiscoveryError};
 use crate::drives::raft_identity::first_voter;
 use crate::drives::remembered::{self, RememberedError};
 use crate::drives::witness::WitnessFile;
-use crate::setup::{CreatedFile, NodeSetup, SetupOptions};
+use crate::setup::{CreatedFile, NodeSetup, SetupOptions, write_node_file};
 use cairn_admin_api::format::counted;
 
 #[derive(Debug, thiserror::Error)]
@@ -101,7 +101,7 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
         None => file.write(&cluster)?,
     }
     let text = config.to_toml().map_err(|error| failed(&node)(std::io::Error::other(error)))?;
-    std::fs::write(&node, text).map_err(failed(&node))?;
+    write_node_file(&node, &text).map_err(failed(&node))?;
     // Validate the configuration before the irreversible step.
     Settings::from_file(&node).resolve()?;
     // From here on, the drives cannot be started as a standalone server.
