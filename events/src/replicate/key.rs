@@ -41,6 +41,9 @@ const NEWER_THAN_ROLLBACK: &str = "the replica has a later change, which this cl
 const CHANGED_BY_COPY: &str = "a clone or a lost history of this cluster has changed the replica. Stop the clone, copy back what \
                                you need, and run";
 
+const REPLICA_IS_AHEAD: &str = "its replica is dated ahead of this cluster's time, and is replaced once that date has passed; \
+                                check the clocks of both sites";
+
 const DATE_IS_AHEAD: &str = "its retention was extended while the clocks were ahead; run `cairn raft confirm-clock`";
 
 #[derive(Debug, Clone, Copy)]
@@ -106,6 +109,7 @@ impl Worker<'_> {
             has_object = size.is_some();
             let place = self.window.enter(size.filter(|_| !is_read_only).unwrap_or(0)).await;
             task.permit = Some(self.target.breaker.admit().await);
+            let is_override = task.overrides;
             let mut result = Box::pin(self.attempt(&mut task)).await;
             if let Err(AttemptError::Suspect(reason)) = &result {
                 suspicions += 1;
@@ -136,6 +140,9 @@ impl Worker<'_> {
                 }
                 Err(AttemptError::Permanent(reason)) => break (Some(reason), false),
                 Err(AttemptError::Superseded) if !task.overrides => break (None, false),
+                Err(AttemptError::Superseded) if is_override => {
+                    self.reporter.failed(format!("{}: {REPLICA_IS_AHEAD}", key.as_str()));
+                }
                 Err(AttemptError::Superseded | AttemptError::Raced) => {}
                 Err(AttemptError::InTransit) if waits < IN_TRANSIT_ATTEMPTS_MAX => waits += 1,
                 Err(AttemptError::InTransit) => break (Some(STILL_IN_TRANSIT.to_owned()), false),
