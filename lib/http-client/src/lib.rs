@@ -21,6 +21,9 @@ pub use self::trust::{Trust, TrustError, tls_config};
 /// Shorter than the idle timeout of common load balancers, which may drop a connection without closing it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Each field of an object's metadata is a header, and Cairn accepts about 500. The default of 100 would make such objects unreadable.
+const HEADERS_MAX: usize = 2048;
+
 /// The largest window of replication, which would otherwise reconnect after each pause.
 const IDLE_CONNECTIONS_PER_HOST_MAX: usize = 256;
 
@@ -58,6 +61,7 @@ impl HttpClient {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(IDLE_CONNECTIONS_PER_HOST_MAX)
+            .http1_max_headers(HEADERS_MAX)
             .build(connector.wrap_connector(tcp));
         Self { client, reach }
     }
