@@ -24,12 +24,16 @@ const READ_PARAMETERS: &[&str] = &[
     "versionId",
 ];
 
-/// `mc` sends the tagging directive with its downloads. As on AWS, it has no effect there.
+/// `mc` sends the tagging directive with its downloads, and the AWS SDK for Java a checksum of the empty request body. As on AWS,
+/// they have no effect there. With `x-amz-te`, that SDK offers to accept an MD5 after the body, which a server need not send.
 const READ_HEADERS: &[&str] = &[
+    "x-amz-checksum-crc32",
     "x-amz-checksum-mode",
     "x-amz-request-payer",
+    "x-amz-sdk-checksum-algorithm",
     "x-amz-server-side-encryption-customer-*",
     "x-amz-tagging-directive",
+    "x-amz-te",
 ];
 
 const KEY_LIST: BodyKind = BodyKind::Document(DocumentLimits {

@@ -36,7 +36,7 @@ fn unsupported_headers_are_rejected() {
         ("CopyObject", "x-amz-copy-source-range", "bytes=0-1"),
         ("CopyObject", "x-amz-object-annotation-directive", "REPLACE"),
         ("PutObject", "x-amz-object-annotation-directive", "COPY"),
-        ("GetObject", "x-amz-checksum-crc32", "AAAAAA=="),
+        ("DeleteObject", "x-amz-checksum-crc32", "AAAAAA=="),
         ("ListObjectsV2", "x-amz-optional-object-attributes", "Colour"),
     ] {
         assert_eq!(code(operation, name, value).as_deref(), Some("NotImplemented"), "{operation} {name}: {value}");
@@ -78,6 +78,8 @@ fn supported_headers_and_default_values_pass() {
         ("PutObject", "x-amz-metadata-directive", "REPLACE"),
         ("CreateMultipartUpload", "x-amz-metadata-directive", "REPLACE"),
         ("GetObject", "x-amz-cf-id", "made-up=="),
+        ("GetObject", "x-amz-checksum-crc32", "AAAAAA=="),
+        ("GetObject", "x-amz-te", "append-md5"),
         ("PutObject", "x-amz-checksum-crc32", "AAAAAA=="),
         ("PutObject", "x-amz-checksum-type", "FULL_OBJECT"),
         ("UploadPart", "x-amz-checksum-type", "FULL_OBJECT"),
