@@ -72,6 +72,19 @@ pub struct Authorizer {
     pub sources: Sources,
 }
 
+/// The warehouse that serves a request, if its key was vended for a table of a fork or an alias (ADR 0133).
+fn redirect(principal: &Principal, operation: &str) -> Result<Option<String>, GatewayError> {
+    let Some(warehouse) = principal.session().and_then(|session| session.redirect.as_ref()) else { return Ok(None) };
+    match operation {
+        "GetObject" | "HeadObject" => Ok(Some(warehouse.clone())),
+        // The key's policy denies these too, but that message would suggest granting access to the source.
+        "PutObject" | "CreateMultipartUpload" => {
+            Err(s3_error!(AccessDenied, "This key is for a table that is read-only in {warehouse}.").into())
+        }
+        _ => Ok(None),
+    }
+}
+
 impl Authorizer {
     /// Authorizes `principal` for a request whose operation has been validated. If its body is a document, it is authorized
     /// again after its body has arrived. `throttle` gets its rate limits before the source of a migration is contacted.
@@ -97,6 +110,9 @@ impl Authorizer {
             return Ok(Authorization::Account(access));
         }
         let path = (path.get_bucket_name().ok_or_else(|| s3_error!(AccessDenied))?, path.get_object_key());
+        // The name is replaced before the decision, so a redirect grants nothing.
+        let redirect = redirect(&principal, operation)?;
+        let path = (redirect.as_deref().unwrap_or(path.0), path.1);
         let mut request_context = RequestContext::new(operation, uri, headers, &principal, peer, received);
         request_context.provisional = has_document && operation == "PutObjectTagging";
         let provisional = self.decide_provisionally(path, &request_context);

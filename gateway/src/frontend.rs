@@ -134,6 +134,13 @@ impl Client {
         self.service.budgets.request.try_reserve_optional(bytes)
     }
 
+    /// Waits for memory for the metadata of Iceberg tables. The request must not already hold any.
+    pub async fn reserve_for_tables(&self, bytes: u64) -> Result<Reservation, BodyError> {
+        let reservation = self.service.budgets.tables.reserve(bytes).await.map_err(|_| BodyError::OutOfMemory)?;
+        transfer::take_turn().await;
+        Ok(reservation)
+    }
+
     async fn respond(&self, mut request: Request<Body>, transfer: Arc<Transfer>) -> Response<Body> {
         request.extensions_mut().insert(self.peer);
         self.service.respond_to(request.map(with_sized_error), transfer).await

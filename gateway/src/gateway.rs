@@ -10,6 +10,7 @@ use cairn_core::{Clock, ClusterId, Drives, Entropy, NodeId};
 use cairn_erasure::{CodingPool, FaultReporter};
 use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
+use cairn_identity::login::Logins;
 use cairn_identity::query::QueryApi;
 use cairn_identity::sso::Sso;
 use cairn_metadata::Client;
@@ -50,6 +51,7 @@ use crate::recording::sampler::TraceSampler;
 use crate::request::admin_route::diagnostics::Diagnostics;
 use crate::request::admin_route::{AdminApi, AdminRoute};
 use crate::request::admission::Admission;
+use crate::request::catalog_route::CatalogRoute;
 use crate::request::dispatch::Dispatcher;
 use crate::request::fast_path::FastPath;
 use crate::request::query_route::QueryRoute;
@@ -78,7 +80,7 @@ pub struct GatewayConfig {
     /// The size of each memory budget: for writes, for reads, for parsing documents and for buffered responses. That for
     /// writes is divided into one for large bodies and one for the others. No budget is below [`BUDGET_BYTES_MIN`].
     pub memory_bytes_max: u64,
-    /// A further limit on the budgets for parsing, for buffered responses and for the state of requests.
+    /// A further limit on the budgets for parsing, for buffered responses, for tables and for the state of requests.
     pub document_bytes_max: u64,
     /// The size at which objects are split into extents, at most [`EXTENT_BYTES_MAX`].
     pub extent_bytes_max: u64,
@@ -101,6 +103,8 @@ pub struct GatewayConfig {
     pub tls: Option<Arc<Tls>>,
     /// Where a browser that opens `/` is sent.
     pub console: Option<ConsoleAddress>,
+    /// The public URL of this endpoint, without a path, if the host of a request does not give it.
+    pub s3_url: Option<String>,
     /// They receive the record of each request.
     pub observers: Vec<Arc<dyn RequestObserver>>,
     /// `None` traces no request.
@@ -135,6 +139,7 @@ impl Default for GatewayConfig {
             shutdown_grace: Duration::from_secs(20),
             tls: None,
             console: None,
+            s3_url: None,
             observers: Vec::new(),
             sampler: None,
             bucket_logging_interval: Duration::from_secs(60),
@@ -193,10 +198,10 @@ impl Gateway {
         let s3_config = s3s_config::build(signed_region.as_deref()).ok_or_else(invalid_region)?;
         let (transfers, documents) = (config.memory_bytes_max, config.memory_bytes_max.min(config.document_bytes_max));
         let small = (transfers / 8).max(BUDGET_BYTES_MIN);
-        let [request, read, stream, write, parse, reply] =
-            [documents, transfers, transfers.saturating_sub(small), small, documents, documents]
+        let [request, tables, read, stream, write, parse, reply] =
+            [documents, documents, transfers, transfers.saturating_sub(small), small, documents, documents]
                 .map(|bytes| MemoryBudget::new(bytes, config.memory_timeout));
-        let budgets = Arc::new(Budgets { request, read, stream, write, parse, reply });
+        let budgets = Arc::new(Budgets { request, tables, read, stream, write, parse, reply });
         let hosts = Hosts::new(&config.domains);
         let store = StoreConfig {
             read_budget: budgets.read.clone(),
@@ -270,6 +275,12 @@ impl Gateway {
         signed.set_route(Routes { admin, subresources, verified: verified.clone() });
         let s3 = signed.build();
         let sso = Sso::new(Arc::clone(&directory), Arc::clone(&clock));
+        let catalog = CatalogRoute {
+            logins: Logins::new(Arc::clone(&directory)),
+            directory: Arc::clone(&directory),
+            entropy: Arc::clone(&entropy),
+            s3_url: config.s3_url,
+        };
         let query = QueryRoute {
             api: QueryApi::new(directory, sso),
             authenticator: Arc::clone(&authenticator),
@@ -281,6 +292,7 @@ impl Gateway {
             verified,
             diagnostics,
             query,
+            catalog,
             fast_path: FastPath { admission, context: dispatcher.0 },
             authenticator,
             ids: RequestIds::new(node, &*entropy),

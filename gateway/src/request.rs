@@ -4,6 +4,7 @@
 
 pub mod admin_route;
 pub mod admission;
+pub mod catalog_route;
 pub mod dispatch;
 pub mod fast_path;
 pub mod health;

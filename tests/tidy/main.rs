@@ -19,6 +19,7 @@ const FOLDER_ORDER: &[&str] = &[
     "storage-node",
     "metadata",
     "placement",
+    "tables",
     "gateway",
     "admin",
     "backup",
@@ -53,6 +54,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("base2histogram", &[]),
     ("cairn-http-client", &[]),
     ("cairn-s3-client", &["cairn-core", "cairn-http-client", "cairn-md5"]),
+    ("cairn-tables", &["cairn-core", "cairn-s3-client"]),
     ("cairn-iam", &["cairn-core", "cairn-state-machine"]),
     ("cairn-identity", &["cairn-core", "cairn-state-machine", "cairn-metadata", "cairn-iam", "cairn-http-client"]),
     (
@@ -79,6 +81,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "cairn-identity",
             "cairn-objects",
             "cairn-platform",
+            "cairn-s3-client",
+            "cairn-tables",
         ],
     ),
     (
@@ -146,6 +150,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "cairn-iam",
             "cairn-identity",
             "cairn-s3-client",
+            "cairn-tables",
         ],
     ),
     (

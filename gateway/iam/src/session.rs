@@ -54,9 +54,12 @@ pub struct Session {
     /// Condition keys and values that an identity provider asserted, such as `jwt:sub` and `ldap:username`.
     #[n(9)]
     pub claims: Vec<(String, String)>,
-    /// Whether it was created with temporary credentials.
+    /// Whether it was created with temporary credentials, or by the catalog. No bucket policy then widens its policies.
     #[n(10)]
     pub chained: bool,
+    /// The bucket or alias that serves its GetObject and HeadObject requests, whichever bucket they name (ADR 0133).
+    #[n(11)]
+    pub redirect: Option<String>,
 }
 
 /// Whose permissions a session has.

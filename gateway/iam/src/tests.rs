@@ -93,6 +93,7 @@ fn session(policies: &[Value]) -> Session {
         transitive_tag_keys: Vec::new(),
         claims: Vec::new(),
         chained: policies.len() > 1,
+        redirect: None,
     }
 }
 

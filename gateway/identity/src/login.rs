@@ -1,4 +1,4 @@
-//! Logins to the console (ADR 0067).
+//! Logins to the console (ADR 0067), and the OAuth tokens of the Iceberg catalog.
 //!
 //! ```text
 //! access key and secret --+
@@ -38,6 +38,8 @@ pub const LOGIN_LIFETIME: Duration = Duration::from_secs(SESSION_SECONDS_MAX as 
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub const LINK_LIFETIME: Duration = Duration::from_secs(3600);
+
+pub const CATALOG_TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// How long a person has to log in at an identity provider.
 pub const CODE_FLOW_LIFETIME: Duration = Duration::from_secs(600);
@@ -98,6 +100,7 @@ enum Purpose {
     Cookie = 0,
     Link = 1,
     CodeFlow = 2,
+    CatalogToken = 3,
 }
 
 /// The key for everything that a browser holds on behalf of the cluster.
@@ -201,20 +204,41 @@ impl Logins {
     }
 
     pub async fn with_key(&self, source: IpAddr, access_key: &str, secret_key: &str) -> Result<Login, LoginError> {
-        self.throttled(source, async {
-            let view = self.read().await?;
-            let is_id = (1..=ACCESS_KEY_ID_BYTES_MAX).contains(&access_key.len());
-            let row = if is_id { AccessKeyRow::get(&view, &access_key.to_owned())? } else { None };
-            let row = row.filter(|row| {
-                let secret = self.directory.secrets.decrypt(access_key, &row.encrypted_secret);
-                // Hashes are compared in constant time.
-                secret.is_ok_and(|secret| blake3::hash(secret.as_bytes()) == blake3::hash(secret_key.as_bytes()))
-            });
-            let generation = Some(row.ok_or(LoginError::WrongKey)?.generation);
-            let id = self.directory.login_id(LOGIN_LIFETIME);
-            self.load(&view, Ticket { id, access_key: access_key.to_owned(), session_token: None, generation })
-        })
-        .await
+        self.throttled(source, async { self.check_key(&self.read().await?, access_key, secret_key) }).await
+    }
+
+    /// Returns a bearer token for the catalog. It leaves no row behind, so only failures are limited.
+    pub async fn catalog_token(
+        &self,
+        source: IpAddr,
+        access_key: &str,
+        secret_key: &str,
+    ) -> Result<String, LoginError> {
+        // An attempt counts as a failure while it lasts, and an engine starts many clients at once. So the wait comes first.
+        let view = self.read().await?;
+        // Also by key, so that one job with an old secret does not stop all engines behind its address.
+        // One byte of its hash, so that invented keys cannot push other addresses out of the throttle.
+        let client = format!("{:?} {}", Source::from(source), blake3::hash(access_key.as_bytes()).as_bytes()[0]);
+        let login = self.limit_failures(&client, async { self.check_key(&view, access_key, secret_key) }).await?;
+        Ok(self.directory.seal(Purpose::CatalogToken, &login.ticket, CATALOG_TOKEN_LIFETIME))
+    }
+
+    pub async fn with_catalog_token(&self, token: &str) -> Result<Login, LoginError> {
+        let ticket = self.directory.open(Purpose::CatalogToken, token).ok_or(LoginError::Expired)?;
+        self.load(&self.read().await?, ticket)
+    }
+
+    fn check_key(&self, view: &View, access_key: &str, secret_key: &str) -> Result<Login, LoginError> {
+        let is_id = (1..=ACCESS_KEY_ID_BYTES_MAX).contains(&access_key.len());
+        let row = if is_id { AccessKeyRow::get(view, &access_key.to_owned())? } else { None };
+        let row = row.filter(|row| {
+            let secret = self.directory.secrets.decrypt(access_key, &row.encrypted_secret);
+            // Hashes are compared in constant time.
+            secret.is_ok_and(|secret| blake3::hash(secret.as_bytes()) == blake3::hash(secret_key.as_bytes()))
+        });
+        let generation = Some(row.ok_or(LoginError::WrongKey)?.generation);
+        let id = self.directory.login_id(LOGIN_LIFETIME);
+        self.load(view, Ticket { id, access_key: access_key.to_owned(), session_token: None, generation })
     }
 
     /// Uses up a link from [`Directory::login_link`].
@@ -315,15 +339,23 @@ impl Logins {
         source: IpAddr,
         attempt: impl Future<Output = Result<Login, LoginError>>,
     ) -> Result<Login, LoginError> {
-        let source = format!("{:?}", Source::from(source));
-        if !self.failures.charge(&source, self.directory.clock.elapsed()) {
+        let login = self.limit_failures(&format!("{:?}", Source::from(source)), attempt).await?;
+        self.count(&login).map(|()| login)
+    }
+
+    async fn limit_failures(
+        &self,
+        client: &str,
+        attempt: impl Future<Output = Result<Login, LoginError>>,
+    ) -> Result<Login, LoginError> {
+        if !self.failures.charge(client, self.directory.clock.elapsed()) {
             return Err(LoginError::Throttled);
         }
         let result = Box::pin(attempt).await;
         if result.as_ref().err().is_none_or(|error| error.status() != 401) {
-            self.failures.refund(&source);
+            self.failures.refund(client);
         }
-        result.and_then(|login| self.count(&login).map(|()| login))
+        result
     }
 
     fn count(&self, login: &Login) -> Result<(), LoginError> {

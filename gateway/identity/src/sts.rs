@@ -86,6 +86,17 @@ impl Access<'_> {
         self.issue(session)
     }
 
+    /// Issues credentials for the caller itself, which `policy` restricts further. They end no later than the caller's own.
+    pub fn vend(&mut self, policy: String, redirect: Option<String>) -> Result<Issued> {
+        let mut session = match self.principal().session() {
+            Some(session) => session.clone(),
+            None => self.new_session(Subject::KeyOwner, self.account(), SESSION_SECONDS_MAX, &Default::default())?,
+        };
+        session.policies.push(SessionPolicy { inline: Some(policy), ..SessionPolicy::default() });
+        let expires = session.expires.min(WallTime(self.now().as_millis() + 1000 * u64::from(SESSION_SECONDS_MAX)));
+        self.issue(Session { expires, chained: true, redirect, ..session })
+    }
+
     /// Issues credentials for a role whose trust policy accepts the caller.
     pub fn assume_role(&mut self, role: RoleRequest<'_>, request: &SessionRequest) -> Result<Issued> {
         names::tags(&request.tags)?;
@@ -195,6 +206,7 @@ impl Access<'_> {
             transitive_tag_keys: request.transitive_tag_keys.clone(),
             claims: Vec::new(),
             chained: false,
+            redirect: None,
         };
         let Some(parent) = self.principal().session() else { return Ok(session) };
         if parent.transitive_tag_keys.iter().any(|key| has_key(&request.tags, key)) {

@@ -1,11 +1,11 @@
-//! SigV4 signatures of IAM and STS requests, in the `Authorization` header or in the query.
+//! SigV4 signatures of requests to IAM, STS and the Iceberg catalog, in the `Authorization` header or in the query.
 //!
 //! Unlike a signature for S3, such a signature always covers the hash of the body, which holds the parameters. IAM is a global
 //! service for which clients sign with various regions, including the empty one, so any region is accepted.
 
 use cairn_core::WallTime;
 use cairn_identity::query::{QueryError, Service};
-use http::{header, request};
+use http::{Method, header, request};
 use s3s_sigv4::{AmzDate, AuthorizationV4, CredentialV4, Payload, PresignedUrlV4};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
@@ -18,7 +18,6 @@ const SIGNATURE: &str = "X-Amz-Signature";
 /// A well-formed signature whose time is valid. It has not been verified yet.
 #[derive(Debug)]
 pub struct QuerySignature<'r> {
-    pub service: Service,
     credential: CredentialV4<'r>,
     date: AmzDate,
     headers: Vec<(&'r str, &'r str)>,
@@ -64,10 +63,11 @@ fn signed_headers<'r>(head: &'r request::Parts, names: &[&'r str]) -> Result<Vec
 }
 
 impl<'r> QuerySignature<'r> {
-    /// Returns `None` for an unsigned request. `query` is its decoded query.
+    /// Returns `None` for an unsigned request. `query` is its decoded query. Its scope must name one of `services`.
     pub fn from_request(
         head: &'r request::Parts,
         query: &'r [(&'r str, &'r str)],
+        services: [&str; 2],
         now: WallTime,
     ) -> Result<Option<Self>, QueryError> {
         let (skew, in_query) = (i64::from(SKEW_SECONDS_MAX), query.iter().any(|(name, _)| *name == SIGNATURE));
@@ -93,8 +93,9 @@ impl<'r> QuerySignature<'r> {
         if algorithm != ALGORITHM {
             return Err(incomplete("the algorithm must be AWS4-HMAC-SHA256"));
         }
-        let service = Service::ALL.into_iter().find(|service| service.name() == credential.aws_service);
-        let service = service.ok_or_else(|| mismatch("the credential must be scoped to the service iam or sts"))?;
+        if !services.contains(&credential.aws_service) {
+            return Err(mismatch(&format!("the credential must be scoped to the service {}", services.join(" or "))));
+        }
         let signed_at = date.to_time().filter(|_| date.fmt_date().as_str() == credential.date);
         let signed_at =
             signed_at.ok_or_else(|| mismatch("X-Amz-Date is invalid or differs from the credential's date"))?;
@@ -103,25 +104,31 @@ impl<'r> QuerySignature<'r> {
             // The SDKs recognize these words and correct their clock.
             return Err(mismatch(if age < 0 { "Signature not yet current" } else { "Signature expired" }));
         }
-        Ok(Some(Self { service, credential, date, headers: signed_headers(head, &names)?, signature }))
+        Ok(Some(Self { credential, date, headers: signed_headers(head, &names)?, signature }))
     }
 
     pub fn access_key(&self) -> &'r str {
         self.credential.access_key_id
     }
 
+    pub fn service(&self) -> Option<Service> {
+        Service::ALL.into_iter().find(|service| service.name() == self.credential.aws_service)
+    }
+
+    /// `path` is percent-encoded once more for the canonical request.
     pub fn verify(
         &self,
-        head: &request::Parts,
+        method: &Method,
+        path: &str,
         query: &[(&str, &str)],
         body: &[u8],
         secret: &str,
     ) -> Result<(), QueryError> {
         let query: Vec<_> = query.iter().copied().filter(|(name, _)| *name != SIGNATURE).collect();
         let (hash, region, service) =
-            (hex::encode(Sha256::digest(body)), self.credential.aws_region, self.service.name());
-        let (method, payload) = (head.method.as_str(), Payload::SingleChunk(&hash));
-        let canonical = s3s_sigv4::create_canonical_request(method, head.uri.path(), &query, &self.headers, payload);
+            (hex::encode(Sha256::digest(body)), self.credential.aws_region, self.credential.aws_service);
+        let (method, payload) = (method.as_str(), Payload::SingleChunk(&hash));
+        let canonical = s3s_sigv4::create_canonical_request(method, path, &query, &self.headers, payload);
         let signed = s3s_sigv4::create_string_to_sign(&canonical, &self.date, region, service);
         let expected = s3s_sigv4::calculate_signature(&signed, secret, &self.date, region, service);
         let valid = bool::from(expected.as_bytes().ct_eq(self.signature.as_bytes()));

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cairn_core::{BucketId, ObjectKey};
+use cairn_core::{BucketId, BucketName, ObjectKey};
 use cairn_iam::{Principal, history};
 use cairn_metadata::query::Moment;
 use cairn_metadata::{View, query};
@@ -231,6 +231,11 @@ pub(super) enum ObjectInputs {
 /// Whether a name is in use, which every client may learn.
 pub fn bucket_exists(view: &View, name: &str) -> Result<bool, GatewayError> {
     Ok(query::bucket_by_name(view, &names::bucket(name)?)?.is_some())
+}
+
+/// The name of the bucket that a name or an alias stands for. This grants no access to it.
+pub fn bucket_of(view: &View, name: &str) -> Result<BucketName, GatewayError> {
+    Ok(Target::resolve(view, name)?.row.name)
 }
 
 fn denied() -> GatewayError {

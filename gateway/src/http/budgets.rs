@@ -9,6 +9,8 @@ pub struct Budgets {
     /// For what a request keeps while it uses the other budgets: large policies of its caller, a large signed chunk, or the form
     /// and the internal responses of a page of the console, or the directory of a ZIP archive.
     pub request: MemoryBudget,
+    /// For the metadata of Iceberg tables. It is held while subrequests use the following budgets.
+    pub tables: MemoryBudget,
     /// For object data in response bodies.
     pub read: MemoryBudget,
     /// For the bodies of large objects and parts.
@@ -22,9 +24,9 @@ pub struct Budgets {
 }
 
 impl Budgets {
-    pub fn all(&self) -> [&MemoryBudget; 6] {
-        let Self { request, read, stream, write, parse, reply } = self;
-        [request, read, stream, write, parse, reply]
+    pub fn all(&self) -> [&MemoryBudget; 7] {
+        let Self { request, tables, read, stream, write, parse, reply } = self;
+        [request, tables, read, stream, write, parse, reply]
     }
 }
 

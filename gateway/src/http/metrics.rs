@@ -42,6 +42,9 @@ pub const ADMINISTRATION: &str = "Administration";
 pub const IAM: &str = "IAM";
 pub const STS: &str = "STS";
 
+/// Operation label for all routes of the Iceberg catalog. Their S3 subrequests are counted too.
+pub const ICEBERG: &str = "Iceberg";
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Operation {
     operation: &'static str,
@@ -53,7 +56,7 @@ struct Outcome {
     status: u16,
 }
 
-/// Counts S3 and website requests, but not those of the admin, health, IAM and STS APIs. It must not block.
+/// Counts S3 and website requests, but not those of the admin, health, IAM, STS and Iceberg APIs. It must not block.
 pub trait TrafficCounter: core::fmt::Debug + Send + Sync {
     fn count(&self, request: &CompletedRequest);
 }
@@ -120,7 +123,9 @@ impl RequestMetrics {
         self.seconds.get_or_create(&Operation { operation }).observe(completed.latency.as_secs_f64());
         self.received_bytes.inc_by(completed.received_bytes);
         self.sent_bytes.inc_by(completed.sent_bytes);
-        if let Some(traffic) = self.traffic.get().filter(|_| ![HEALTH, ADMINISTRATION, IAM, STS].contains(&operation)) {
+        if let Some(traffic) =
+            self.traffic.get().filter(|_| ![HEALTH, ADMINISTRATION, IAM, STS, ICEBERG].contains(&operation))
+        {
             traffic.count(&completed);
         }
         match completed.operation {

@@ -122,7 +122,7 @@ impl QueryRoute {
         let Authenticator { keys, clock, budgets, .. } = &*self.authenticator;
         let pairs = query_string::pairs(head.uri.query().unwrap_or_default()).map_err(|_| malformed())?;
         let query: Vec<(&str, &str)> = pairs.iter().map(|pair| (&*pair.name, &*pair.value)).collect();
-        let signature = QuerySignature::from_request(head, &query, clock.wall())?;
+        let signature = QuerySignature::from_request(head, &query, Service::ALL.map(Service::name), clock.wall())?;
         if let Some(signature) = &signature {
             keys.secret(signature.access_key()).await.map_err(query_error)?;
         }
@@ -132,7 +132,7 @@ impl QueryRoute {
             Some(signature) => {
                 // The key may have got a new secret while the body arrived.
                 let secret = keys.secret(signature.access_key()).await.map_err(query_error)?;
-                signature.verify(head, &query, &body, secret.expose())?;
+                signature.verify(&head.method, head.uri.path(), &query, &body, secret.expose())?;
                 let key = VerifiedKey { access_key: signature.access_key().to_owned() };
                 self.authenticator.authenticate(Some(&key), SessionToken::from_request(head).as_ref()).await
             }
@@ -145,7 +145,7 @@ impl QueryRoute {
             let parsed_bytes = body.len() as u64 * PARSE_MEMORY_PER_BYTE;
             document::reserve_parse(monitor, &budgets.parse, parsed_bytes).await.map_err(query_error)?;
         }
-        let call = Call::new(parameters(&query, &body)?, signature.map(|signature| signature.service))?;
+        let call = Call::new(parameters(&query, &body)?, signature.and_then(|signature| signature.service()))?;
         monitor.set_query_call(if call.is_iam_read() { QueryCall::Read(body) } else { QueryCall::Write });
         request_notes::operation(&call.action);
         let context = connection_keys(&head.headers, head.extensions.get().copied(), clock.wall());

@@ -1,7 +1,7 @@
 //! Handles one HTTP request: routing, panic recovery, memory accounting and metrics.
 //!
 //! ```text
-//! health, CORS preflight, website, IAM and STS
+//! health, CORS preflight, website, IAM and STS, the Iceberg catalog
 //! anything else -> verify the signature -+-> fast path ------------+-> admission -> operation -> finish the response
 //!                                        +-> s3s (route, dispatch) +
 //!                                        +-> POST form -> s3s -----+
@@ -44,6 +44,7 @@ use crate::protocol::names::DEFAULT_REGION;
 use crate::protocol::response::{self, call};
 use crate::recording::recorder::{Recorder, Recording};
 use crate::request::admin_route::diagnostics::{self, Diagnostics};
+use crate::request::catalog_route::{self, CatalogRoute};
 use crate::request::fast_path::{FastPath, SimpleRead};
 use crate::request::health::HealthCheck;
 use crate::request::query_route::{self, QueryRoute};
@@ -68,6 +69,7 @@ pub struct Service {
     pub diagnostics: Diagnostics,
     pub fast_path: FastPath,
     pub query: QueryRoute,
+    pub catalog: CatalogRoute,
     pub authenticator: Arc<Authenticator>,
     pub web: WebContext,
     pub ids: RequestIds,
@@ -295,7 +297,7 @@ impl Service {
         self.default_cors.as_ref().filter(|_| !admin_route::is_match(&self.hosts, uri, headers))
     }
 
-    fn region(&self) -> &str {
+    pub fn region(&self) -> &str {
         self.fast_path.context.region.as_deref().unwrap_or(DEFAULT_REGION)
     }
 
@@ -303,6 +305,9 @@ impl Service {
         let (mut head, body) = request.into_parts();
         if query_route::is_match(&self.hosts, &head) {
             return Box::pin(self.query.serve(head, body, monitor)).await;
+        }
+        if catalog_route::is_match(&self.hosts, &head) {
+            return Box::pin(catalog_route::serve(self, head, body, monitor)).await;
         }
         if let Some(response) = admin_route::refuse_minio(&*self.diagnostics.api, &self.hosts, &head) {
             monitor.set_operation(metrics::ADMINISTRATION);

@@ -7,6 +7,7 @@ mod hostile;
 mod input;
 mod memory;
 mod shares;
+mod tables;
 mod timeouts;
 
 use std::time::Duration;

@@ -39,6 +39,7 @@ mod signature_scope;
 mod signatures;
 mod size_boundaries;
 mod support;
+mod tables;
 mod tagging;
 mod unit;
 mod unsupported_configurations;

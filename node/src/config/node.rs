@@ -448,6 +448,7 @@ impl NodeConfig {
             // The `cairn` command, the console and `mc admin` sign without knowing the region.
             accepts_other_regions: true,
             cors_origins: self.cors_origins.clone(),
+            s3_url: self.console.s3_url.as_ref().map(|url| url.origin()),
             trusted_proxies: trusted_proxy::networks(&self.trusted_proxies),
             drain_delay: Duration::from_secs(self.timeouts.shutdown_delay_seconds),
             ..default

@@ -97,7 +97,7 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
         row("console.url", "console-url", Text, "URL",
             "URL at which browsers open the console, if they use a host name or a reverse proxy. It may have a path"),
         row("console.s3_url", "s3-url", Text, "URL",
-            "S3 endpoint in the console's share links and client settings [default: the console's host, with the S3 port]"),
+            "S3 endpoint in share links, in the console's client settings and for Iceberg clients [default: the host of the request]"),
         row("timeouts.shutdown_delay_seconds", "shutdown-delay-seconds", Number, "SECONDS",
             "How long S3 is still served after a shutdown signal, if a load balancer polls readiness [default: 5]"),
     ]),

@@ -79,16 +79,24 @@ async fn hold<T>(_held: T) {
     std::future::pending().await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn well_behaved_client_succeeds_among_thousands_of_hostile_connections() {
+/// Returns false if the test must be skipped.
+pub fn raise_descriptor_limit() -> bool {
     let maximum = getrlimit(Resource::Nofile).maximum;
     if maximum.is_some_and(|maximum| maximum < DESCRIPTORS) {
-        let reason = format!("the siege test needs a hard limit of at least {DESCRIPTORS} open files (ulimit -Hn)");
+        let reason = format!("a siege test needs a hard limit of at least {DESCRIPTORS} open files (ulimit -Hn)");
         assert!(std::env::var_os("CAIRN_NO_SKIP").is_none(), "{reason}");
         std::io::Write::write_all(&mut std::io::stderr(), format!("SKIPPED: {reason}\n").as_bytes()).unwrap();
-        return;
+        return false;
     }
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    true
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn well_behaved_client_succeeds_among_thousands_of_hostile_connections() {
+    if !raise_descriptor_limit() {
+        return;
+    }
     // Timeouts must not end the attack on a slow machine.
     let never = Duration::from_secs(3600);
     let server =

@@ -52,7 +52,7 @@ fn dir(drive: u64) -> PathBuf {
 }
 
 /// Bootstraps a cluster and opens a gateway session.
-pub async fn start(node: NodeId, form: Operation) -> (Client, TestVoter) {
+pub async fn start(node: NodeId, form: Operation, version: u8) -> (Client, TestVoter) {
     let Operation::Bootstrap { cluster, .. } = &form else { panic!("the bootstrap operation must be Form") };
     let cluster: ClusterId = *cluster;
     let faulty = FaultyFs::new(1, FaultPlan::default());
@@ -62,6 +62,7 @@ pub async fn start(node: NodeId, form: Operation) -> (Client, TestVoter) {
         VoterFixture::new(identity, faulty.shared(), Path::new("/"), LOG_DRIVES, 3, clock, SeededEntropy::new(2));
     fixture.log.segment_bytes = 16 * MIB;
     fixture.config.blocking = BlockingMode::Inline;
+    fixture.config.version_max = version;
     fixture.create_directories().unwrap();
     let (voter, _) = fixture.start().await.unwrap();
     assert!(matches!(voter.ready().await, Err(StartError::NotBootstrapped)));

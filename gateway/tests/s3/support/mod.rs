@@ -91,6 +91,11 @@ impl Server {
     }
 
     pub async fn with_config(drive_count: usize, config: GatewayConfig) -> Self {
+        Self::at_version(cairn_state_machine::STATE_MACHINE_VERSION, drive_count, config).await
+    }
+
+    /// Starts with this state machine version.
+    pub async fn at_version(version: u8, drive_count: usize, config: GatewayConfig) -> Self {
         let drives = MemoryDrives::new(drive_count);
         let cipher = SecretCipher::new(&CLUSTER_SECRET);
         let entropy = SeededEntropy::new(1);
@@ -115,7 +120,7 @@ impl Server {
             IdentityChange::Create(OTHER_ACCOUNT, account, WallTime(0)),
             add_other_key(encrypt(OTHER_KEY, OTHER_SECRET)),
         ]);
-        let (metadata, voter) = metadata::start(NODE, form).await;
+        let (metadata, voter) = metadata::start(NODE, form, version).await;
         metadata.propose(vec![other]).await.unwrap();
         let faults = Arc::new(FaultLog::default());
         let deps = GatewayDeps {

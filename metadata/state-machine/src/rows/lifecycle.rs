@@ -226,6 +226,9 @@ impl LifecycleRule {
     }
 }
 
+/// The objects of the Iceberg catalog. The age of a file does not show whether a table still needs it, so they never expire.
+pub const TABLES_PREFIX: &str = ".iceberg/";
+
 /// The earliest expiration of a key's current version and its rule; the first rule wins if several are equal. For a
 /// delete marker, the result applies only if the key has no other version.
 pub fn current_expiration<'r>(
@@ -234,6 +237,9 @@ pub fn current_expiration<'r>(
     key: &str,
     newest: LifecycleVersion<'_>,
 ) -> Option<(WallTime, &'r LifecycleRule)> {
+    if newest.object.is_some() && key.starts_with(TABLES_PREFIX) {
+        return None;
+    }
     let due = rules.iter().filter_map(|rule| Some((rule.current_expiration(day, key, newest)?, rule)));
     due.min_by_key(|(time, _)| *time)
 }

@@ -1,0 +1,55 @@
+//! Clients of the Iceberg catalog that stall stay within the budgets, and do not block others.
+
+use cairn_core::units::MIB;
+use serde_json::json;
+
+use super::hostile::{self, Http2};
+use super::{metric, requests_seen, small_budget, start, until, user, well_behaved, within};
+use crate::support::client::HttpClient;
+use crate::tables::{documents, post, rest};
+
+/// Its request and its metadata both need reservations.
+async fn create_large_table(http: &HttpClient, bucket: &str) {
+    post(http, &format!("{bucket}/namespaces"), &json!({"namespace": ["n"]})).await.ok();
+    let mut table = documents::table("t");
+    table["properties"] = json!({"comment": "c".repeat(100_000)});
+    within("a table is created", post(http, &format!("{bucket}/namespaces/n/tables"), &table)).await.ok();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_bodies_stay_within_the_anonymous_share() {
+    const BODIES: usize = 700;
+    if !super::flood::raise_descriptor_limit() {
+        return;
+    }
+    let server = start(small_budget()).await;
+    let before = requests_seen(&server);
+    let head = hostile::signed_head(rest(&server.http, "POST", "honest/transactions/commit"), 1 << 20);
+    let partial = [head, vec![b' '; 70_000]].concat();
+    let mut held = Vec::new();
+    for source in 0..BODIES {
+        held.push(hostile::send(&server, source % 7, &partial).await);
+    }
+    until("all requests have arrived", || requests_seen(&server) >= before + BODIES as u64).await;
+    until("the bodies are counted", || metric(&server, "reserved_bytes") >= 4 * MIB).await;
+    assert!(metric(&server, "reserved_bytes") <= 24 * MIB);
+    // The stalled requests name the same key, but have not proved that they have it.
+    create_large_table(&server.http, "honest").await;
+    well_behaved(&server.http, "honest").await;
+    drop(held);
+    until("all memory is released", || metric(&server, "reserved_bytes") == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_metadata_is_bounded_and_evicted() {
+    let server = start(small_budget()).await;
+    let user = user(&server);
+    create_large_table(&user, "open").await;
+    let load = || rest(&user, "GET", "open/namespaces/n/tables/t");
+    let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
+    let _streams = Vec::from_iter((0..20).map(|_| connection.send(load())));
+    until("the share is used up", || metric(&server, "reserved_bytes") > 18 * MIB).await;
+    create_large_table(&server.http, "honest").await;
+    within("the same key loads from another address", load().send()).await.ok();
+    assert!(metric(&server, "evictions_total{resource=\"memory\"}") > 0);
+}

@@ -1,0 +1,69 @@
+//! Compares the files of a directory with those of the past, and copies them back. The copies share the stored data.
+
+use std::collections::BTreeMap;
+
+use super::Restore;
+use crate::batch::{Action, Batch, Expected, MEMBERS_MAX};
+use crate::error::{Error, Result};
+use crate::names::Directory;
+use crate::store::{Depth, File};
+
+/// Which of the former files count as lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lost {
+    MissingOrChanged,
+    /// For files that were just copied. Encrypting a multipart file gives it another ETag, so it would seem changed.
+    Missing,
+}
+
+impl Restore<'_> {
+    pub(super) async fn lost_files(&self, directory: &Directory, lost: Lost) -> Result<Vec<File>> {
+        let mut files = self.past.store.list_all(&directory.prefix(), Depth::Recursive).await?.files;
+        let present = self.present.store.list_all(&directory.prefix(), Depth::Recursive).await?.files;
+        let present = BTreeMap::from_iter(present.iter().map(|file| (&file.key, file)));
+        files.retain(|file| match present.get(&file.key) {
+            Some(_) if lost == Lost::Missing => false,
+            Some(now) => now.etag != file.etag || now.bytes != file.bytes || self.overwritten.contains(&file.key),
+            None => true,
+        });
+        Ok(files)
+    }
+
+    /// Returns the files that cannot be copied, such as those with a customer key.
+    pub(super) async fn copy_files(
+        &self,
+        directories: &[Directory],
+        lost: Lost,
+        progress: &(dyn Fn(u64) + Sync),
+    ) -> Result<BTreeMap<String, Error>> {
+        let mut uncopied = BTreeMap::new();
+        for directory in directories {
+            for files in self.lost_files(directory, lost).await?.chunks(MEMBERS_MAX) {
+                self.copy(files, &mut uncopied).await?;
+                progress(files.len() as u64);
+            }
+        }
+        Ok(uncopied)
+    }
+
+    async fn copy(&self, files: &[File], uncopied: &mut BTreeMap<String, Error>) -> Result<()> {
+        let mut batch = Batch::default();
+        for File { key, storage_class, .. } in files {
+            let copy = Action::Copy { bucket: self.past.warehouse().to_owned(), storage_class: storage_class.clone() };
+            batch.add(key.clone(), Expected::Any, copy);
+        }
+        match self.present.store.commit(&batch).await {
+            // A commit refuses a file whose encryption differs from the bucket's default.
+            Err(Error::Invalid(_)) => {
+                for file in files {
+                    match self.present.store.copy_from(&self.past.store, file).await {
+                        Err(error @ Error::Invalid(_)) => drop(uncopied.insert(file.key.clone(), error)),
+                        copied => copied?,
+                    }
+                }
+                Ok(())
+            }
+            committed => committed.map(drop),
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! How the catalog reaches S3. The gateway, the `cairn` command and the console each send its requests as their user.
+
+use core::fmt::Debug;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::{Method, Response};
+
+use crate::error::Result;
+
+/// A path-style request that is not yet signed.
+#[derive(Debug, Clone)]
+pub struct S3Request {
+    pub method: Method,
+    /// Percent-encoded, like the query.
+    pub path: String,
+    pub query: String,
+    pub headers: Vec<(&'static str, String)>,
+    pub body: Bytes,
+    pub response_bytes_max: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum TransportError {
+    #[error("the response is too large")]
+    TooLarge,
+    /// The request may have been executed.
+    #[error("{0}")]
+    Failed(Box<dyn core::error::Error + Send + Sync>),
+}
+
+/// Reserved memory, which is released on drop.
+pub type Memory = Box<dyn Debug + Send + Sync>;
+
+pub trait Transport: Sync {
+    /// Returns the response, whatever its status. It must not repeat a POST: the refusal of the repetition would hide that the
+    /// first attempt took effect.
+    fn send(&self, request: S3Request) -> BoxFuture<'_, Result<Response<Bytes>, TransportError>>;
+
+    /// Reserves memory for documents. It may wait, because the catalog never holds two reservations.
+    fn reserve(&self, _bytes: u64) -> BoxFuture<'_, Result<Memory>> {
+        Box::pin(async { Ok(Box::new(()) as Memory) })
+    }
+}
