@@ -36,6 +36,7 @@ mod server;
 mod setup;
 mod sso;
 mod status;
+mod tables;
 mod target;
 mod top;
 mod trace;
@@ -229,6 +230,9 @@ enum Command {
     /// Add, list, remove and schedule snapshots of a bucket
     #[command(subcommand)]
     Snapshot(history::snapshot::SnapshotCommand),
+    /// List and restore Iceberg tables, and delete the files of dropped ones
+    #[command(subcommand)]
+    Tables(tables::TablesCommand),
     /// Change several objects of a bucket atomically
     ///
     /// Applies up to 100 conditional puts, copies, deletes and checks: all of them, or none.
@@ -401,6 +405,7 @@ impl Cli {
             Command::Limit(command) => block_on(limit::run(command)),
             Command::Bucket(command) => block_on(bucket::run(command)),
             Command::Snapshot(command) => block_on(history::snapshot::run(command)).map(|()| ExitCode::SUCCESS),
+            Command::Tables(command) => block_on(tables::run(command)),
             Command::Commit(args) => block_on(commit::run(args)),
             Command::Target(command) => block_on(target::run(command)),
             Command::Notification(command) => block_on(target::notification(command)),

@@ -40,9 +40,17 @@ pub fn print(json: bool, value: &impl Serialize, text: String) -> io::Result<()>
     }
 }
 
+/// Prints text that precedes the result, such as a plan. If the result is JSON, the text goes to standard error.
+pub fn print_interim(json: bool, text: &str) {
+    if json { writeln!(io::stderr(), "{}", text.trim_end()).unwrap_or_default() } else { println(text.trim_end()) }
+}
+
 /// Escapes control characters, so that text chosen by a client cannot break a line or control the terminal.
 pub fn escape(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
+    let changes_direction = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    text.chars()
+        .map(|c| if c.is_control() || changes_direction(c) { c.escape_default().to_string() } else { c.to_string() })
+        .collect()
 }
 
 #[derive(Debug, Default)]

@@ -2,6 +2,7 @@
 //!
 //! The console has no privileges of its own. The gateway authenticates and authorizes each of these calls like one from the CLI.
 
+mod catalog;
 mod s3;
 
 use core::ops::Deref;
@@ -42,7 +43,7 @@ impl Deref for Context<'_> {
     }
 }
 
-/// What a streamed response needs after its handler has returned.
+/// A context whose user reserves the memory for responses: the catalog, or a streamed response that outlives its handler.
 #[derive(Debug)]
 pub struct Detached {
     visit: Visit,

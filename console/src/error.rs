@@ -74,6 +74,12 @@ impl From<BodyError> for Error {
     }
 }
 
+impl From<cairn_tables::Error> for Error {
+    fn from(error: cairn_tables::Error) -> Self {
+        Self::new(StatusCode::from_u16(error.status()).expect("the status has three digits"), error)
+    }
+}
+
 impl From<LoginError> for Error {
     fn from(error: LoginError) -> Self {
         Self::new(StatusCode::from_u16(error.status()).expect("the status has three digits"), error)

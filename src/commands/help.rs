@@ -21,6 +21,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "drive",
             "bucket",
             "snapshot",
+            "tables",
             "limit",
             "zone",
             "profile",

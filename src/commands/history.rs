@@ -19,7 +19,7 @@ use clap::{Args, Subcommand};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Progress, Table, Text, or_dash};
 
-const MOMENTS: &str = "A moment is a snapshot's name, a time (2026-12-25T18:00:00Z or 20261225t180000z), an age (10m or \"2h ago\") \
+pub const MOMENTS: &str = "A moment is a snapshot's name, a time (2026-12-25T18:00:00Z or 20261225t180000z), an age (10m or \"2h ago\") \
                        or a log index (i4711).";
 
 #[derive(Debug, Subcommand)]

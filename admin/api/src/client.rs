@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::{Clock, WallTime};
-use cairn_http_client::{HttpClient, Reach};
+use cairn_http_client::{HttpClient, HttpError, Reach};
 pub use cairn_http_client::{Trust, TrustError};
 use cairn_s3_client::signature::{self, Signer};
 use cairn_s3_client::{encode_path, xml};
-use http::{Method, StatusCode, Uri, header};
+use http::{Method, Request, StatusCode, Uri, header};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -47,6 +47,36 @@ pub struct Target {
 }
 
 cairn_core::opaque_debug!(Target, endpoint);
+
+impl Target {
+    /// A new connection pool for this node.
+    pub fn http_client(&self) -> Result<HttpClient, ClientError> {
+        let tls = match self.uri()?.scheme_str() {
+            Some("https") => self.trust.config()?,
+            // Loading the system's root certificates takes longer than a plaintext request.
+            Some("http") => Trust::plaintext(),
+            _ => return Err(self.invalid()),
+        };
+        Ok(HttpClient::with_tls(tls, Reach::Any))
+    }
+
+    /// The error for a request to this node that got no response.
+    pub fn unreachable(&self, error: &HttpError) -> ClientError {
+        ClientError::Unreachable { endpoint: self.origin().to_owned(), reason: error.to_string() }
+    }
+
+    fn origin(&self) -> &str {
+        self.endpoint.trim_end_matches('/')
+    }
+
+    fn uri(&self) -> Result<Uri, ClientError> {
+        self.origin().parse().map_err(|_| self.invalid())
+    }
+
+    fn invalid(&self) -> ClientError {
+        ClientError::InvalidEndpoint(self.origin().to_owned())
+    }
+}
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -253,32 +283,35 @@ impl HttpRequest {
         Self { method, path, query, body, timeout: S3_TIMEOUT }
     }
 
-    /// Sends the request, signed if a time is given.
-    async fn send(&self, target: &Target, signed_at: Option<WallTime>) -> Result<(StatusCode, Bytes), ClientError> {
-        let Self { method, path, query, body, timeout } = self;
-        let endpoint = target.endpoint.trim_end_matches('/');
-        let invalid = || ClientError::InvalidEndpoint(endpoint.to_owned());
-        let uri: Uri = endpoint.parse().map_err(|_| invalid())?;
-        let tls = match uri.scheme_str() {
-            Some("https") => target.trust.config()?,
-            // Loading the system's root certificates takes longer than a plaintext request.
-            Some("http") => Trust::plaintext(),
-            _ => return Err(invalid()),
-        };
-        let host = uri.authority().ok_or_else(invalid)?.as_str();
+    /// The request for a node. If a time is given, it is signed and has the `signed_headers`.
+    pub fn build(
+        &self,
+        target: &Target,
+        signed_headers: &[(&str, String)],
+        signed_at: Option<WallTime>,
+    ) -> Result<Request<Bytes>, ClientError> {
+        let Self { method, path, query, body, .. } = self;
+        let uri = target.uri()?;
+        let host = uri.authority().ok_or_else(|| target.invalid())?.as_str();
         let parts = signature::Request { method: method.as_str(), host, path, query, body: Some(body) };
         let signer = Signer::new(&target.access_key, &target.secret_key).with_token(target.session_token.as_deref());
         let mut request = match signed_at {
-            Some(now) => signer.build(endpoint, parts, &[], now),
-            None => parts.unsigned(endpoint),
+            Some(now) => signer.build(target.origin(), parts, signed_headers, now),
+            None => parts.unsigned(target.origin()),
         };
         if !body.is_empty() && path.starts_with(PREFIX) {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
-        let request = request.body(body.clone()).map_err(|_| invalid())?;
-        match HttpClient::with_tls(tls, Reach::Any).send(request, *timeout, RESPONSE_BYTES_MAX).await {
+        request.body(body.clone()).map_err(|_| target.invalid())
+    }
+
+    /// Sends the request, signed if a time is given.
+    async fn send(&self, target: &Target, signed_at: Option<WallTime>) -> Result<(StatusCode, Bytes), ClientError> {
+        let http = target.http_client()?;
+        let request = self.build(target, &[], signed_at)?;
+        match http.send(request, self.timeout, RESPONSE_BYTES_MAX).await {
             Ok(response) => Ok((response.status(), response.into_body())),
-            Err(error) => Err(ClientError::Unreachable { endpoint: endpoint.to_owned(), reason: error.to_string() }),
+            Err(error) => Err(target.unreachable(&error)),
         }
     }
 }

@@ -86,6 +86,13 @@ impl Scope {
 
     /// The policy document.
     pub fn policy(&self, access: BucketAccess) -> String {
+        // The Iceberg catalog needs commits. They reach no further key, because each member is authorized by itself.
+        self.policy_with(access, if access == BucketAccess::ReadWrite { &["cairn:Commit"] } else { &[] })
+    }
+
+    fn policy_with(&self, access: BucketAccess, bucket_actions: &[&str]) -> String {
+        let bucket_actions =
+            [&["s3:HeadBucket", "s3:GetBucketLocation", "s3:ListAllMyBuckets"], bucket_actions].concat();
         let (objects, listings): (&[&[&str]], &[&str]) = match access {
             BucketAccess::ReadOnly => (&[READ_OBJECTS], &["s3:ListBucket", "s3:ListBucketVersions"]),
             BucketAccess::ReadWrite => (
@@ -101,7 +108,7 @@ impl Scope {
         let allow = |sid: &str, actions: &[&str], resource: &str| json!({"Sid": sid, "Effect": "Allow", "Action": actions, "Resource": resource});
         let mut statements = vec![
             allow("Objects", &objects.concat(), &format!("{bucket}/{keys}")),
-            allow("Bucket", &["s3:HeadBucket", "s3:GetBucketLocation", "s3:ListAllMyBuckets"], &bucket),
+            allow("Bucket", &bucket_actions, &bucket),
         ];
         if !listings.is_empty() {
             let mut listing = allow("Listing", listings, &bucket);
@@ -117,7 +124,9 @@ impl Scope {
     pub fn of_policy(name: &str, policy: &Value) -> Option<(Self, BucketAccess)> {
         let (bucket, prefix) = parse_resource(&policy["Statement"][0]["Resource"])?;
         let scope = Self::parse(&format!("{bucket}/{prefix}")).ok().filter(|scope| scope.policy_name() == name)?;
-        let generates = |access: &_| scope.policy(*access).parse::<Value>().is_ok_and(|it| it == *policy);
+        let is_equal = |document: String| document.parse::<Value>().is_ok_and(|it| it == *policy);
+        // Release 0.1.0 granted no commits.
+        let generates = |access: &_| is_equal(scope.policy(*access)) || is_equal(scope.policy_with(*access, &[]));
         let access = [BucketAccess::ReadOnly, BucketAccess::ReadWrite, BucketAccess::WriteOnly, BucketAccess::Replica]
             .into_iter()
             .find(generates)?;

@@ -1,4 +1,4 @@
-//! The list of buckets, and the history and the settings of a bucket. Each setting has a module with its row on the page and its dialogs.
+//! The list of buckets, and the tables, the history and the settings of a bucket. Each setting has a module with its row on the page and its dialogs.
 
 mod compression;
 mod cors;
@@ -23,6 +23,7 @@ mod replication;
 mod rule_targets;
 pub(super) mod setting;
 mod settings;
+mod tables;
 mod tags;
 mod versioning;
 
@@ -76,6 +77,9 @@ pub static ROUTES: &[Route] = routes![
     GET "bucket-private" => public_access::private_dialog,
     GET "bucket-block" => public_access::block_dialog,
     POST "bucket-block" => public_access::block,
+    GET "bucket-tables" => tables::page,
+    GET "table" => tables::details::table,
+    GET "view" => tables::details::view,
     GET "bucket-history" => history::page,
     GET "history-settings" => history::settings::dialog,
     POST "history-settings" => history::settings::save,
@@ -122,11 +126,16 @@ fn editor(setting: BucketSetting) -> Option<(Card, Editor)> {
     })
 }
 
-/// The top of the pages of one bucket. `current_tab` is `Objects`, `History` or `Settings`.
-pub(super) fn header(cx: &Context<'_>, bucket: &str, current_tab: &str, actions: Markup) -> Markup {
-    let tabs = [("Objects", "objects"), ("History", "bucket-history"), ("Settings", "bucket-settings")];
-    let tabs = tabs.into_iter().filter(|(label, _)| *label != "History" || cx.may(GET_HISTORY));
-    let tabs = tabs.map(|(label, route)| (label, url!(route, bucket = bucket)));
+/// The top of the pages of one bucket. `current_tab` is `Objects`, `Tables`, `History` or `Settings`.
+pub(super) async fn header(cx: &Context<'_>, bucket: &str, current_tab: &str, actions: Markup) -> Markup {
+    let has_tables = current_tab == "Tables" || tables::is_warehouse(cx, bucket).await;
+    let tabs = [
+        Some(("Objects", "objects")),
+        has_tables.then_some(("Tables", "bucket-tables")),
+        cx.may(GET_HISTORY).then_some(("History", "bucket-history")),
+        Some(("Settings", "bucket-settings")),
+    ];
+    let tabs = tabs.into_iter().flatten().map(|(label, route)| (label, url!(route, bucket = bucket)));
     html! {
         (ui::breadcrumbs([("Buckets", url!("buckets"))]))
         (ui::header(ui::text(bucket), "", actions))

@@ -18,6 +18,7 @@ use cairn_iam::history as action;
 use cairn_identity::Caller;
 use cairn_metadata::query::{self, Moment};
 use cairn_state_machine::operation::HistoryChange;
+use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::history::{
@@ -119,7 +120,15 @@ fn describe_settings(settings: stored::HistorySettings) -> HistorySettings {
 fn describe(scope: &Scope, id: BucketId, name: &BucketName) -> Result<BucketHistory> {
     let now = ResolvedMoment { index: scope.view.index().0, time_ms: scope.now.as_millis() };
     let job = job::describe(scope, id)?;
-    let base = BucketHistory { bucket: name.to_string(), id: id.to_string(), now, job, ..BucketHistory::default() };
+    let base = BucketHistory {
+        bucket: name.to_string(),
+        id: id.to_string(),
+        now,
+        job,
+        caller_is_administrator: scope.is_administrator(),
+        has_object_lock: BucketRow::get(&scope.view, &id)?.is_some_and(|row| row.lock.is_some()),
+        ..BucketHistory::default()
+    };
     let Some(history) = HistoryRow::get(&scope.view, &id)? else { return Ok(base) };
     let oldest = ResolvedMoment {
         index: history.horizon.0,

@@ -12,6 +12,7 @@ use cairn_admin_api::format::{bytes, counted, counted_phrase};
 use clap::Args;
 
 use super::{MOMENTS, describe_key, parse_moment};
+use crate::commands::pasteable::with_connection;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Progress, Text};
 
@@ -76,11 +77,7 @@ pub async fn rewind(args: RewindArgs) -> anyhow::Result<ExitCode> {
         output::print(connection.json, &plan, text)?;
         return Ok(ExitCode::SUCCESS);
     }
-    if connection.json {
-        eprint!("{text}")
-    } else {
-        output::println(text.trim_end())
-    }
+    output::print_interim(connection.json, &text);
     output::confirm(yes, &format!("Rewind {bucket}?"))?;
     let job = client.call(endpoints::START_REWIND, &StartRewindRequest { bucket: bucket.clone(), to, prefix }).await?;
     report((&client, connection.json), &bucket, job, wait, Some(plan.restore + plan.delete)).await
@@ -97,16 +94,16 @@ async fn plan(client: &Client, mut request: PlanRewindRequest) -> anyhow::Result
 }
 
 fn render_plan(bucket: &str, prefix: Option<&str>, plan: &RewindPlan) -> String {
-    let bucket = prefix.map_or_else(|| bucket.to_owned(), |prefix| format!("{bucket}/{}*", output::escape(prefix)));
+    let subject = prefix.map_or_else(|| bucket.to_owned(), |prefix| format!("{bucket}/{}*", output::escape(prefix)));
     let (mut text, moment) = (Text::default(), plan.to.moment());
     let keys = plan.restore + plan.delete;
     if keys == 0 {
-        return format!("Nothing in {bucket} differs from {moment}.\n");
+        return format!("Nothing in {subject} differs from {moment}.\n");
     }
     let (restore, restore_bytes) = (counted(plan.restore, "key"), bytes(plan.restore_bytes));
     let (delete, delete_bytes) = (counted(plan.delete, "key"), bytes(plan.delete_bytes));
     text.line(format!(
-        "A rewind of {bucket} to {moment} restores {restore} ({restore_bytes}) and deletes {delete} ({delete_bytes}):"
+        "A rewind of {subject} to {moment} restores {restore} ({restore_bytes}) and deletes {delete} ({delete_bytes}):"
     ));
     plan.sample.iter().for_each(|key| text.line(format!("  {}", describe_key(key))));
     if let more @ 1.. = keys.saturating_sub(plan.sample.len() as u64) {
@@ -115,6 +112,12 @@ fn render_plan(bucket: &str, prefix: Option<&str>, plan: &RewindPlan) -> String 
     if plan.public > 0 {
         let objects = counted_phrase(plan.public, "object gets", "objects get");
         text.line(format!("Warning: {objects} a public ACL back."));
+    }
+    if plan.changes_tables {
+        text.line(with_connection(&format!(
+            "Warning: this changes Iceberg tables, and damages those that an engine is writing. Stop all engines first, or use \
+             `cairn tables restore {bucket} --to {moment}`."
+        )));
     }
     if plan.exceeds_quota() {
         text.line(

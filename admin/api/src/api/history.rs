@@ -121,6 +121,12 @@ pub struct BucketHistory {
     pub now: ResolvedMoment,
     /// The running or the most recent job.
     pub job: Option<HistoryJob>,
+    /// Whether the caller can weaken these settings and delete protected snapshots.
+    #[serde(default)]
+    pub caller_is_administrator: bool,
+    /// Whether the bucket has Object Lock. Only an administrator sees removed versions that were locked.
+    #[serde(default)]
+    pub has_object_lock: bool,
 }
 
 /// A point in a bucket's history.
@@ -331,6 +337,9 @@ pub struct RewindPlan {
     pub delete_bytes: u64,
     /// The number of restored objects whose ACL makes them public.
     pub public: u64,
+    /// Whether keys below `.iceberg/` change. That is safe only while no engine writes to the tables.
+    #[serde(default)]
+    pub changes_tables: bool,
     /// By how many bytes the usage that counts toward quotas grows.
     pub growth_bytes: i64,
     /// By how many versions it grows.
@@ -359,6 +368,7 @@ impl RewindPlan {
         self.delete += page.delete;
         self.delete_bytes = self.delete_bytes.saturating_add(page.delete_bytes);
         self.public += page.public;
+        self.changes_tables |= page.changes_tables;
         self.growth_bytes = self.growth_bytes.saturating_add(page.growth_bytes);
         self.growth_objects += page.growth_objects;
         self.sample.extend(page.sample);

@@ -91,7 +91,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         }
     };
     let body = html! {
-        (header(cx, bucket, "History", actions))
+        (header(cx, bucket, "History", actions).await)
         div.stack { (limit_warning(&history)) (job_card(cx, &history)) }
         @if let Some(oldest) = history.oldest {
             div.stats {

@@ -83,7 +83,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         rows(cx, bucket, Card::Management),
     );
     let body = html! {
-        (header(cx, bucket, "Settings", html! {}))
+        (header(cx, bucket, "Settings", html! {}).await)
         (warning)
         (card("Data protection", [history].into_iter().chain(protection)))
         (card("Storage", [quota, profile, compression].into_iter().chain(storage)))

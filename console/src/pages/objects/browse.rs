@@ -52,7 +52,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     let history = history::if_visible(cx, bucket).await;
     let known = history.as_ref().ok().and_then(Option::as_ref);
     if let Some(history) = known.filter(|history| history::is_filling(history)) {
-        let body = html! { (buckets::header(cx, bucket, "Objects", html! {})) (history::job_card(cx, history)) };
+        let body = html! { (buckets::header(cx, bucket, "Objects", html! {}).await) (history::job_card(cx, history)) };
         return Ok(Page::new(Section::Buckets, bucket, body).live(1).into());
     }
     let past = Past::of(cx, known).await?;
@@ -83,7 +83,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         }
     };
     let body = html! {
-        (buckets::header(cx, bucket, "Objects", actions))
+        (buckets::header(cx, bucket, "Objects", actions).await)
         (upload::panel(bucket, folder))
         div.stack {
             @match is_public {

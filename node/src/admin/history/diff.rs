@@ -13,6 +13,7 @@ use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::past::AsOf;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Usage, Versioning};
 use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::lifecycle::TABLES_PREFIX;
 use cairn_state_machine::rows::limit::{HistoryUsageRow, LimitRow};
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::rows::upload::BucketUploadsRow;
@@ -89,6 +90,7 @@ pub async fn plan(deps: Deps, caller: Caller, request: PlanRewindRequest) -> Res
     let (quota_free_bytes, quota_free_objects) = free_quota(&scope, id, &row)?;
     let mut plan = RewindPlan { to, sample, next, quota_free_bytes, quota_free_objects, ..RewindPlan::default() };
     plan.restore_free_bytes = free_beside_history(&scope, &row)?;
+    plan.changes_tables = entries.iter().any(|entry| entry.key.as_str().starts_with(TABLES_PREFIX));
     for DiffEntry { from: current, to: wanted, .. } in &entries {
         count(&mut plan, row.versioning, current.as_ref(), wanted.as_ref());
     }

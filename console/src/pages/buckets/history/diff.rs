@@ -36,7 +36,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     command = cx.optional("to").into_iter().fold(command, Command::arg);
     command = cx.optional("prefix").into_iter().fold(command, |it, prefix| it.option("--prefix", prefix));
     let body = html! {
-        (header(cx, bucket, "History", html! {}))
+        (header(cx, bucket, "History", html! {}).await)
         (ui::card("Compare two moments", html! {}, form(bucket, from, to, prefix)))
         @match load(cx, bucket).await {
             Ok(page) => { (result(bucket, prefix, &page, cx.optional("after").is_some())) (command) }

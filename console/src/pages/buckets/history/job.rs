@@ -13,6 +13,7 @@ use super::{may_rewind, moment, moment_field, page_url};
 use crate::context::Context;
 use crate::error::Result;
 use crate::pages::buckets::setting;
+use crate::pages::buckets::tables::is_warehouse;
 use crate::reply::Reply;
 use crate::ui::{self, Command, Field, Form, Tone};
 use crate::url::url;
@@ -105,8 +106,30 @@ pub async fn rewind_dialog(cx: &Context<'_>) -> Result<Reply> {
     let command = Command::new("cairn bucket rewind").arg(bucket).option("--to", &request.to);
     let command = prefix.into_iter().fold(command, |it, prefix| it.option("--prefix", prefix)).words("--yes --wait");
     let action = url!("bucket-rewind", bucket = bucket, at = request.to, prefix = prefix.unwrap_or_default());
-    let fields = html! { p { "This returns " (path) " to its state on " strong { (time) } "." } (describe(&plan)) };
+    let fields = html! {
+        p { "This returns " (path) " to its state on " strong { (time) } "." }
+        (tables_warning(cx, &request, &plan).await)
+        (describe(&plan))
+    };
     Ok(Reply::dialog("Rewind", Form::new(action, "Rewind", command).dangerous().fields(fields)))
+}
+
+/// If the plan is incomplete, its remaining keys may belong to tables.
+async fn tables_warning(cx: &Context<'_>, request: &PlanRewindRequest, plan: &RewindPlan) -> Markup {
+    let PlanRewindRequest { bucket, to, prefix, .. } = request;
+    let covers_tables = cairn_tables::PREFIX.starts_with(prefix.as_deref().unwrap_or_default());
+    let verb = if plan.changes_tables {
+        "changes"
+    } else if plan.next.is_some() && covers_tables && is_warehouse(cx, bucket).await {
+        "may change"
+    } else {
+        return html! {};
+    };
+    let message = format!(
+        "This {verb} Iceberg tables, and damages those that an engine is writing. Stop all engines first, or use \
+         `cairn tables restore {bucket} --to {to}`."
+    );
+    ui::notice(Tone::Warning, ui::message(&message))
 }
 
 fn describe(plan: &RewindPlan) -> Markup {

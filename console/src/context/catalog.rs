@@ -1,0 +1,42 @@
+//! Runs the Iceberg catalog as the user. It reserves the memory for its own responses, so it uses a detached context.
+
+use bytes::Bytes;
+use cairn_core::entropy::SystemEntropy;
+use cairn_gateway::frontend::BodyError;
+use cairn_tables::{Catalog, Memory, S3Request, Transport, TransportError};
+use futures::future::BoxFuture;
+use http::Response;
+
+use super::{Call, Detached};
+
+impl Detached {
+    /// Each page and each loaded table holds memory. Drop it before the next call, which may wait for that memory.
+    pub fn catalog<'a>(&'a self, bucket: &'a str) -> cairn_tables::Result<Catalog<'a>> {
+        // Reads use randomness only for the pause before a retry.
+        Catalog::new(self, bucket, &*self.visit.site.clock, &SystemEntropy)
+    }
+}
+
+impl Transport for Detached {
+    fn send(&self, request: S3Request) -> BoxFuture<'_, Result<Response<Bytes>, TransportError>> {
+        let S3Request { method, path, query, mut headers, body, response_bytes_max } = request;
+        headers.push(("content-length", body.len().to_string()));
+        let call = Call { method, path, query, headers, body: body.into(), is_anonymous: false };
+        Box::pin(async move {
+            let request = self.context().build(call).map_err(|error| TransportError::Failed(error.into()))?;
+            self.visit.client.call(request, response_bytes_max).await.map_err(|error| match error {
+                BodyError::TooLarge => TransportError::TooLarge,
+                error => TransportError::Failed(error.into()),
+            })
+        })
+    }
+
+    fn reserve(&self, bytes: u64) -> BoxFuture<'_, cairn_tables::Result<Memory>> {
+        Box::pin(async move {
+            match self.visit.client.reserve_for_tables(bytes).await {
+                Ok(reservation) => Ok(Box::new(reservation) as Memory),
+                Err(error) => Err(cairn_tables::Error::Unavailable(error.to_string())),
+            }
+        })
+    }
+}
