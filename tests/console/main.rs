@@ -20,7 +20,7 @@ fn find_program(names: &[&str]) -> Option<PathBuf> {
 const ALWAYS_BEHIND_PROXY: [&str; 2] = ["login", "oidc"];
 
 /// Slow scripts for pages whose operations also have tests through the APIs.
-const SLOW: [&str; 6] = ["access", "activity", "buckets", "history", "rules", "uploads"];
+const SLOW: [&str; 7] = ["access", "activity", "buckets", "history", "rules", "tables", "uploads"];
 
 fn run(script: &str, behind_proxy: bool) {
     if SLOW.contains(&script) && !cairn_harness::long_or_selected() {
@@ -67,6 +67,6 @@ macro_rules! scripts {
 }
 
 scripts!(
-    access, activity, buckets, cluster, history, ldap, login, objects, oidc, overview, rules, selection, transfers,
-    uploads
+    access, activity, buckets, cluster, history, ldap, login, objects, oidc, overview, rules, selection, tables,
+    transfers, uploads
 );

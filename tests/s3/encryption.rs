@@ -16,7 +16,7 @@ const NEW: &str = "new //////////////////////////////////////////8=\n";
 
 /// An SSE-C key and its MD5.
 const CUSTOMER_KEY: [&str; 2] = ["pO3upElrwuEXSoFwCfnZPdSsmt/xWeFa0N9KgDijwVs=", "DWygnHRtgiJ77HCm+1rvHw=="];
-const SSE_C: [(&str, &str); 3] = [
+pub const SSE_C: [(&str, &str); 3] = [
     ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
     ("x-amz-server-side-encryption-customer-key", CUSTOMER_KEY[0]),
     ("x-amz-server-side-encryption-customer-key-md5", CUSTOMER_KEY[1]),

@@ -22,6 +22,8 @@ mod otlp;
 mod rust_sdk;
 #[cfg(feature = "aws-sdk-tests")]
 mod sdk;
+mod tables;
+mod tables_commands;
 mod tls;
 
 use std::collections::BTreeMap;

@@ -12,6 +12,7 @@ mod requests;
 mod script;
 pub mod search;
 mod server;
+mod tables;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::{Cell, RefCell};
@@ -73,6 +74,8 @@ pub const TARGETS: &[Target] = targets! {
     "minio-s2", None, minio_drives::s2, || minio_drives::samples("s2");
     "minio-dare", None, minio_drives::dare, || minio_drives::samples("dare");
     "minio-settings", None, minio_drives::settings, || minio_drives::samples("settings");
+    "table-metadata", Some("tables"), tables::metadata, || sample_file("table-metadata");
+    "table-route", None, tables::route, tables::route_samples;
     "s3-response", None, remote::s3, remote::s3_samples;
     "migration", None, remote::migration, remote::s3_samples;
     "nats-response", None, remote::nats, remote::nats_samples;
