@@ -46,6 +46,8 @@ pub struct MemoryPlan {
     pub index_cache: u64,
     /// Each drive's cache of chunk headers.
     pub head_cache: u64,
+    /// The sizes of the metadata that do not depend on the budget. A simulation lowers them.
+    pub tree: LsmSizes,
     /// What the other parts leave for the index cache and the drives.
     indexes: u64,
     /// The memory that the process may use, if known.
@@ -93,6 +95,7 @@ impl MemoryPlan {
             block_cache: up_to(16 * MIB, 96).max(total / 256),
             head_cache: up_to(4 * MIB, 384).max(total / 4096),
             index_cache: 0,
+            tree: LsmSizes::default(),
             indexes: 0,
             machine: None,
         };
@@ -153,7 +156,7 @@ impl MemoryPlan {
             memtable_bytes: self.memtable,
             block_cache_bytes: self.block_cache as usize,
             index_cache_bytes: self.index_cache as usize,
-            ..LsmSizes::default()
+            ..self.tree
         }
     }
 

@@ -8,10 +8,12 @@
 //! - [`machine`]: runs and restarts one node, using [`power`], [`clock`], [`disks`] and [`latency`]
 //! - [`scenarios`]: scripted failures; [`drive_replacement`]: failure and replacement of log drives
 //! - [`storage_only`]: a cluster with storage-only nodes, and changes of roles
+//! - [`features`]: all features on the same objects, also with a [`key_service`]
 //! - [`sites`]: three distant zones
 //! - [`recovery`]: backups, the loss of the metadata, and its recovery
 //! - [`faults`] and [`disk_faults`]: random faults
 //! - [`rollback`]: disks that return to an earlier state
+//! - [`tables`]: races in the Iceberg catalog
 //! - [`upgrade`]: an upgrade of the state machine
 //! - [`workload`], [`model`], [`identity`], [`history`] and [`notifications`]: clients; [`invariants`] and [`verdict`]: continuous checks
 
@@ -21,9 +23,11 @@ mod disk_faults;
 pub mod disks;
 pub mod drive_replacement;
 mod faults;
+pub mod features;
 mod history;
 mod identity;
 mod invariants;
+mod key_service;
 pub mod latency;
 mod machine;
 mod model;
@@ -35,7 +39,7 @@ pub mod rollback;
 pub mod scenarios;
 pub mod sites;
 pub mod storage_only;
-mod tiers;
+pub mod tables;
 mod trace;
 mod upgrade;
 mod verdict;
@@ -50,7 +54,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_cluster::network::simulated::{Faults, SimulatedNetwork};
 use cairn_core::LogIndex;
-use cairn_journal::files::faulty::Snapshot;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Snapshot};
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Operation, Outcome};
@@ -66,6 +70,7 @@ use history::HistoryClient;
 use invariants::InvariantChecker;
 use machine::{Machine, RunningNode, SharedState};
 use model::ModelClient;
+use model::generator::Generator;
 use model::remote::RemoteSite;
 use notifications::{Subscriber, Webhook};
 use trace::Trace;
@@ -149,6 +154,7 @@ struct World {
     workload: Workload,
     webhook: Arc<Webhook>,
     remote_site: Arc<RemoteSite>,
+    backup_location: FaultyFs,
     checker: RefCell<InvariantChecker>,
     until: Cell<Option<Instant>>,
     faults: RefCell<FaultState>,
@@ -180,7 +186,19 @@ impl World {
         let machines = (0..machines).map(machine).collect();
         let (workload, checker) = (Workload::default(), RefCell::default());
         let (until, faults) = (Cell::new(None), RefCell::default());
-        Self { env, machines, rng: RefCell::new(rng), workload, webhook, remote_site, checker, until, faults }
+        let backup_location = FaultyFs::new(seed, FaultPlan::default());
+        Self {
+            env,
+            machines,
+            rng: RefCell::new(rng),
+            workload,
+            webhook,
+            remote_site,
+            backup_location,
+            checker,
+            until,
+            faults,
+        }
     }
 
     /// The machines that hold metadata and serve S3.
@@ -272,10 +290,7 @@ impl World {
             self.form().await;
         }
         let faults = Box::pin(self.inject_faults(&mix));
-        if self.env.seed % 4 == 3 {
-            let transitions = Box::pin(tiers::run(&self.machines, &self.env.trace));
-            self.run_with_workload(async { drop(select(faults, transitions).await) }).await;
-        } else if upgrades {
+        if upgrades {
             let upgrade = Box::pin(self.within(2 * REPAIR_TIMEOUT, "the upgrade is final", upgrade::run(self)));
             self.run_with_workload(async { futures::join!(faults, upgrade).0 }).await;
         } else {
@@ -297,7 +312,8 @@ impl World {
         let past = Box::pin(history.run(&self.machines, &self.until, &self.env.trace));
         let mut subscriber = Subscriber::new(&self.webhook, self.env.seed);
         let events = Box::pin(subscriber.run(&self.machines, &self.until));
-        let mut model = ModelClient::new(self);
+        let rng = StdRng::seed_from_u64(self.env.seed.rotate_left(16));
+        let mut model = ModelClient::new(self, Generator::beside_other_clients(rng));
         let modeled = Box::pin(model.run(&self.until));
         let scenario = async {
             self.within(SERVE_TIMEOUT, "all serve at first", self.wait_until_serving()).await;
@@ -338,8 +354,10 @@ impl World {
                 checker.check_node(machine.number, &running);
             }
         }
-        if let Some(running) = self.machines[turn % self.machines.len()].running() {
-            let is_damaged = self.faults.borrow().damaged.contains(&(turn % self.machines.len()));
+        let number = turn % self.machines.len();
+        if let Some(running) = self.machines[number].running() {
+            let faults = self.faults.borrow();
+            let is_damaged = faults.damaged.contains(&number) || faults.replaced.contains(&number);
             checker.check_rows(&running.log.read_stale(), is_damaged);
         }
     }

@@ -1,6 +1,7 @@
 //! Records what the simulations of this process have reached, and reports what they have not.
 //!
 //! - Each client operation is counted with its outcome, once for every kind of fault that is active when it ends.
+//! - Two features meet if both have acted on one object. A feature meets the faults that are active during a request for such an object.
 //! - The production code logs in nearly every branch that handles a failure. A log statement that was executed therefore stands for
 //!   a rare branch, and a scan of the sources finds the others.
 //! - The log of each run shows which operations the state machine has applied, and its reasons for rejecting some.
@@ -21,8 +22,8 @@ use tracing_subscriber::prelude::*;
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The directories whose code runs in a simulation.
-const SIMULATED: [&str; 9] =
-    ["backup", "events", "gateway", "lib", "metadata", "node/src", "offsite", "repair", "storage-node"];
+const SIMULATED: [&str; 10] =
+    ["backup", "events", "gateway", "lib", "metadata", "node/src", "offsite", "repair", "storage-node", "tables"];
 
 const NO_FAULT: &str = "None";
 
@@ -32,6 +33,9 @@ struct Coverage {
     operations: BTreeSet<String>,
     /// Counts by operation and fault, and then by outcome.
     pairs: BTreeMap<(String, String), BTreeMap<String, u64>>,
+    features: BTreeSet<String>,
+    /// Counts by a feature, and a later feature or a fault.
+    meetings: BTreeMap<(String, String), u64>,
     /// Counts by file and line.
     log_statements: BTreeMap<(&'static str, u32), u64>,
     /// Counts by enum and variant.
@@ -81,6 +85,22 @@ pub fn declare(operations: &[&str]) {
 
 pub fn declare_faults(faults: &[impl Debug]) {
     coverage().faults.extend(faults.iter().map(variant).chain([NO_FAULT.to_owned()]));
+}
+
+pub fn declare_features(features: &[impl Debug]) {
+    coverage().features.extend(features.iter().map(variant));
+}
+
+pub fn features_meet(one: impl Debug, other: impl Debug) {
+    let mut names = [variant(&one), variant(&other)];
+    names.sort();
+    *coverage().meetings.entry(names.into()).or_default() += 1;
+}
+
+pub fn feature_meets_faults(feature: impl Debug) {
+    for fault in ACTIVE_FAULTS.with_borrow(Clone::clone) {
+        *coverage().meetings.entry((variant(&feature), fault)).or_default() += 1;
+    }
 }
 
 pub fn set_active_faults(faults: impl IntoIterator<Item = impl Debug>) {
@@ -147,6 +167,8 @@ pub fn write_report() -> PathBuf {
     let statements = statements.iter().map(|it| (format!("`{}:{}` {}", it.0, it.1, it.2), count(it))).collect();
     let report = [
         "# Coverage of the simulations\n".to_owned(),
+        coverage.meetings_section("Pairs of features on one object", &coverage.features, |one, other| one < other),
+        coverage.meetings_section("Features during faults", &coverage.faults, |_, fault| fault != NO_FAULT),
         coverage.pairs_section(),
         coverage.variants_section("Operations of the state machine", "Operation", "operation.rs"),
         coverage.variants_section("Rejections", "Rejection", "outcome.rs"),
@@ -158,6 +180,12 @@ pub fn write_report() -> PathBuf {
 }
 
 impl Coverage {
+    fn meetings_section(&self, title: &str, others: &BTreeSet<String>, is_pair: fn(&str, &str) -> bool) -> String {
+        let pairs = self.features.iter().flat_map(|one| others.iter().map(|other| (one.clone(), other.clone())));
+        let item = |pair: (String, String)| (format!("{} and {}", pair.0, pair.1), self.meetings.get(&pair).copied());
+        section(title, pairs.filter(|(one, other)| is_pair(one, other)).map(item).collect())
+    }
+
     fn pairs_section(&self) -> String {
         let mut table = format!("| |{}\n", self.faults.iter().map(|it| format!(" {it} |")).collect::<String>());
         table += &format!("|{}\n", "---|".repeat(self.faults.len() + 1));
@@ -229,5 +257,5 @@ pub fn assert_report_is_meaningful() {
     // Other tests rewrite the file while they hold this lock.
     let report = (coverage(), std::fs::read_to_string(path).unwrap()).1;
     let headings: Vec<&str> = report.lines().filter(|line| line.starts_with("## ")).collect();
-    assert!(headings.len() == 4 && headings.iter().all(|heading| !heading.contains(": 0 of")), "{headings:?}");
+    assert!(headings.len() == 6 && headings.iter().all(|heading| !heading.contains(": 0 of")), "{headings:?}");
 }

@@ -205,6 +205,37 @@ fn cluster_keeps_acknowledged_writes() {
 }
 
 #[test]
+fn catalog_is_consistent_at_every_index() {
+    Seeds { test: "catalog_is_consistent", default_count: 2, long_count: 500 }.run(cluster::tables::simulate);
+}
+
+#[test]
+fn catalog_simulation_is_deterministic() {
+    if cairn_harness::long_or_selected() {
+        with_large_stack(|| assert_deterministic(1, cluster::tables::simulate));
+    }
+}
+
+#[test]
+fn features_work_together() {
+    Seeds { test: "features_work", default_count: 1, long_count: 500 }.run(cluster::features::simulate);
+}
+
+#[test]
+fn simulation_of_all_features_is_deterministic() {
+    if cairn_harness::long_or_selected() {
+        with_large_stack(|| {
+            [1, 8].into_iter().for_each(|seed| assert_deterministic(seed, cluster::features::simulate))
+        });
+    }
+}
+
+#[test]
+fn expiration_spares_an_object_whose_tag_was_just_removed() {
+    with_large_stack(cluster::scenarios::untagging_races_with_expiration);
+}
+
+#[test]
 fn storage_only_nodes_keep_acknowledged_writes() {
     Seeds { test: "storage_only_nodes", default_count: 2, long_count: 500 }.run(cluster::storage_only::simulate);
 }

@@ -31,9 +31,11 @@ impl World {
             machine.disk().move_tree(&path, Path::new(ASIDE));
             machine.disk().copy_tree(Path::new(ASIDE), &path);
             machine.disk().delete_tree(Path::new(ASIDE));
+            self.faults.borrow_mut().replaced.insert(machine.number);
         }
         let marker = Path::new(DRIVE).join(REPLACED_MARKER);
         self.respond(machines, |machine| machine.disk().delete_tree(&marker)).await;
+        self.faults.borrow_mut().replaced.clear();
     }
 
     /// Swaps the drive with a directory that has the same file names and is no drive, and later swaps them back.

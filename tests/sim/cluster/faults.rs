@@ -15,6 +15,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::key_service::Outage;
 use super::machine::{Machine, ip};
 use super::{POLL_INTERVAL, World};
 use crate::{coverage, panics};
@@ -58,6 +59,10 @@ pub enum FaultKind {
     RotDuringRepair,
     /// A machine never returns.
     LostMachine,
+    /// The key service refuses or ignores one machine or all. Only a run that uses the service adds this kind.
+    KeyServiceOutage,
+    /// Reads and writes at the location of the external backup fail. Only a run that uses the location adds this kind.
+    BackupOutage,
 }
 
 use FaultKind::*;
@@ -111,6 +116,8 @@ pub struct FaultState {
     active: BTreeMap<FaultKind, Option<Instant>>,
     /// The machines that may have lost data.
     pub damaged: BTreeSet<usize>,
+    /// The machines whose open directories have been deleted. Until they restart, they can read only the runs that are open.
+    pub replaced: BTreeSet<usize>,
     /// The machines whose present disks count against what the cluster tolerates.
     pub at_risk: Vec<usize>,
     /// Whether the run has kinds of faults that can destroy a node's log.
@@ -143,6 +150,7 @@ impl World {
 
     pub(super) async fn inject_faults(&self, mix: &FaultMix) {
         coverage::declare_faults(&KINDS);
+        coverage::declare_faults(&mix.kinds);
         self.faults.borrow_mut().may_destroy_logs =
             mix.kinds.iter().any(|it| it.affects_redundancy() && *it != Draining);
         let faults = async {
@@ -232,6 +240,28 @@ impl World {
                     machine.clock.jump(by);
                 }
             }
+            KeyServiceOutage => {
+                let time = Duration::from_millis(self.draw(|rng| rng.random_range(500..12_000)));
+                let outage =
+                    Outage { until: Instant::now() + time, is_silent: self.draw(|rng| rng.random_ratio(1, 3)) };
+                let numbers = self.one_or_all_machines();
+                self.note(&format!(
+                    "machines {numbers:?} lose the key service for {time:?}, silently: {}",
+                    outage.is_silent
+                ));
+                numbers.iter().for_each(|&number| self.machines[number].key_service.set_outage(Some(outage)));
+                return end.max(Some(outage.until));
+            }
+            BackupOutage => {
+                let chance = *self.draw(|rng| [0.0, 0.1, 1.0].choose(rng)).unwrap();
+                self.note(&format!("the backup location fails with probability {chance}"));
+                self.backup_location.set_plan(FaultPlan {
+                    read_error: chance,
+                    write_error: chance,
+                    ..FaultPlan::default()
+                });
+                return (chance == 0.0).then(Instant::now);
+            }
             Draining => self.drain().await,
             ReplacedDirectory => {
                 let name = *self.draw(|rng| ["", "", "chunks", "log", "runs"].choose(rng)).unwrap();
@@ -314,7 +344,9 @@ impl World {
             machine.disk().stop_faults();
             machine.plan(FaultPlan::default());
             machine.latency.clear();
+            machine.key_service.set_outage(None);
         }
+        self.backup_location.set_plan(FaultPlan::default());
         self.faults.borrow().needs_restart.iter().for_each(|&number| self.machines[number].cut_power());
         sleep(POLL_INTERVAL).await;
         self.erase_drives_with_corrupt_member_record();

@@ -15,9 +15,9 @@ use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ChunkStore, ClusterId, NodeId, watch};
 use cairn_events::WebhookSink;
 use cairn_gateway::GatewayConfig;
-use cairn_harness::object_mix::MASTER_KEYS;
 use cairn_journal::WriterMode;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation, Snapshot};
+use cairn_lsm::LsmSizes;
 use cairn_metadata::{MetadataNode, SessionPolicy};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::cluster_secret::ClusterSecret;
@@ -33,11 +33,13 @@ use cairn_node::runtime::NodeRuntime;
 use cairn_node::runtime::member::{MemberOptions, Roles};
 use cairn_node::runtime::storage_node::StorageNode;
 use cairn_repair::RepairConfig;
+use cairn_state_machine::rows::lifecycle::Day;
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
 use super::clock::MachineClock;
 use super::disks::Disks;
+use super::key_service::KeyServiceLink;
 use super::latency::Latency;
 use super::power::{Power, PoweredFiles, PoweredNetwork};
 use super::trace::Trace;
@@ -94,6 +96,13 @@ pub struct Machine {
     pub is_lost: Cell<bool>,
     /// From the next start on, a short run flushes, merges, purges the log and misses the caches.
     pub has_small_buffers: Cell<bool>,
+    /// From the next start on, a few hundred rows form several levels of many runs, with a manifest.
+    pub has_small_runs: Cell<bool>,
+    pub key_service: KeyServiceLink,
+    /// A key of that service. Takes effect at the next start.
+    pub default_key: Cell<Option<&'static str>>,
+    /// Takes effect at the next start.
+    pub lifecycle_day: Cell<Day>,
     /// The roles at the next start.
     pub storage_only: Cell<bool>,
     /// Set while a storage-only node runs and is registered.
@@ -148,6 +157,10 @@ impl Machine {
             latency: Latency::new(derive_seed(env.seed, "latency", [number as u64, 0])),
             is_lost: Cell::new(false),
             has_small_buffers: Cell::new(false),
+            has_small_runs: Cell::new(false),
+            key_service: KeyServiceLink::default(),
+            default_key: Cell::new(None),
+            lifecycle_day: Cell::default(),
             storage_only: Cell::new(false),
             storage_node: Cell::new(None),
             drives: RefCell::new(vec![PathBuf::from(DRIVE)]),
@@ -299,7 +312,7 @@ impl Machine {
             self.options(power),
             self.repair_config(),
             GatewayConfig {
-                master_keys: cairn_objects::MasterKeys::parse(MASTER_KEYS).unwrap(),
+                master_keys: self.key_service.master_keys(self.default_key.get(), self.clock.clone()),
                 ..GatewayConfig::default()
             },
         ));
@@ -436,7 +449,8 @@ impl Machine {
         }
         // Some seeds compact stripes during the faults.
         let compact_interval = Duration::from_secs(if matches!(self.env.seed % 7, 1..4) { 3 } else { 60 });
-        RepairConfig { unseen_node_grace: GRACE, compact_interval, ..RepairConfig::for_dev() }
+        let lifecycle_day = self.lifecycle_day.get();
+        RepairConfig { unseen_node_grace: GRACE, compact_interval, lifecycle_day, ..RepairConfig::for_dev() }
     }
 
     async fn wait_until_switched_off(&self) {
@@ -455,6 +469,10 @@ impl Machine {
             (memory.memtable, memory.log_cache) = (64 << 10, 16 << 10);
             (memory.block_cache, memory.head_cache) = (128 << 10, 4 << 10);
             log_retention.mib = Some(0);
+        }
+        if self.has_small_runs.get() {
+            memory.memtable = 32 << 10;
+            memory.tree = LsmSizes { run_bytes: 16 << 10, open_files: 8, run_set_bytes: 600, ..memory.tree };
         }
         Environment {
             imports: Default::default(),

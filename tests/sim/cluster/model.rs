@@ -6,29 +6,35 @@
 //!     +------------------------------ a possible state -------------------------+
 //! ```
 //!
-//! Meanwhile it changes what must not affect any response: the bucket's history, profile and replication. [`remote`] connects
-//! replication and migration to the same cluster.
+//! Meanwhile it changes [`settings`]. It takes its objects along into a [`fork`], or into a migration; [`remote`] connects that and
+//! replication to the same cluster. [`events`] checks notifications, and [`pairs`] records which features have met.
 
 mod checker;
-mod generator;
+mod events;
+mod fork;
+pub mod generator;
+mod pairs;
 mod reference;
 pub mod remote;
 mod request;
+mod settings;
 pub mod wire;
 
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use futures::future::{OptionFuture, join, join_all};
+use futures::future::{join, join_all};
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::checker::Checker;
+use self::events::Subscription;
 use self::generator::{Generator, Kind};
+use self::pairs::ObjectFeatures;
 use self::reference::State;
 use self::request::{Condition, KEYS, Outcome, Request};
 use self::wire::{CONFIGS, Call, Response};
@@ -40,10 +46,14 @@ use crate::coverage;
 /// The possible states multiply with each write that may still take effect. After this many, the client goes on in a new bucket.
 const UNDECIDED_MAX: usize = 4;
 
+/// The same for the possible states, which background jobs multiply while no listing succeeds.
+const POSSIBILITIES_MAX: usize = 32;
+
 /// Rounds that fill the source of a migration.
 const SOURCE_ROUNDS: usize = 16;
 
-const PAUSE_MILLIS_MAX: u64 = 700;
+/// The average number of turns between two forks, or two migrations.
+const TURNS_PER_MOVE: u32 = 30;
 
 /// When the client gives up on a request.
 #[derive(Debug, Clone, Copy)]
@@ -100,70 +110,121 @@ fn bucket_name(number: usize) -> String {
 pub struct ModelClient<'w> {
     world: &'w World,
     generator: Generator,
-    /// One for each bucket. The last is in use.
-    checkers: Vec<Checker>,
-    /// Requests that set up replication. Each is repeated until it succeeds.
+    /// By the number of the bucket.
+    checkers: BTreeMap<usize, Checker>,
+    /// The bucket in use.
+    bucket: usize,
+    highest_bucket: usize,
+    /// Requests that set up a feature. Each is repeated until it succeeds.
     setup: VecDeque<Call>,
     replicated: Vec<usize>,
-    migrated: Option<usize>,
+    migrating: Option<usize>,
+    /// A fork that is not complete yet.
+    filling: Option<(usize, Checker)>,
+    subscriptions: BTreeMap<usize, Subscription>,
+    features: ObjectFeatures,
+    turns: usize,
 }
 
 impl<'w> ModelClient<'w> {
-    pub fn new(world: &'w World) -> Self {
+    pub fn new(world: &'w World, generator: Generator) -> Self {
         coverage::declare(&generator::OPERATIONS);
-        coverage::declare(&[
-            "PutHistory",
-            "PutProfile",
-            "ApplyProfile",
-            "SetCompression",
-            "StartMigration",
-            "ReplicateOrMigrate",
-        ]);
-        let generator = Generator::new(StdRng::seed_from_u64(world.env.seed.rotate_left(16)));
+        coverage::declare(&["SetHistory", "SetProfile", "SetCompression", "StartMigration", "ReplicateOrMigrate"]);
+        coverage::declare_features(&pairs::FEATURES);
         world.note(&format!("model: {:?}", generator.kinds));
         Self {
             world,
             generator,
-            checkers: vec![Checker::new()],
+            checkers: [(0, Checker::new())].into(),
+            bucket: 0,
+            highest_bucket: 0,
             setup: VecDeque::new(),
             replicated: Vec::new(),
-            migrated: None,
+            migrating: None,
+            filling: None,
+            subscriptions: BTreeMap::new(),
+            features: ObjectFeatures::default(),
+            turns: 0,
         }
     }
 
-    fn bucket(&self) -> usize {
-        self.checkers.len() - 1
+    fn checker(&self) -> &Checker {
+        &self.checkers[&self.bucket]
     }
 
     fn state(&self) -> &State {
-        self.checkers[self.bucket()].state()
+        self.checker().state()
     }
 
+    fn unused_bucket(&mut self) -> usize {
+        self.highest_bucket += 1;
+        self.highest_bucket
+    }
+
+    fn use_new_bucket(&mut self) {
+        self.bucket = self.unused_bucket();
+        self.checkers.insert(self.bucket, Checker::new());
+    }
+
+    pub fn record_recovery(&mut self) {
+        self.features.add(Kind::Recovery, self.checkers.values().flat_map(|checker| checker.state().labels()));
+    }
+
+    /// A second call continues the work of the first.
     pub async fn run(&mut self, until: &Cell<Option<Instant>>) {
-        let is_over = || until.get().is_some_and(|until| Instant::now() >= until);
-        if self.generator.has(Kind::Migration) {
-            for _ in 0..SOURCE_ROUNDS {
-                self.turn(false).await;
+        if self.turns == 0 {
+            self.plan_setup().await;
+            if self.generator.has(Kind::Migration) {
+                for _ in 0..SOURCE_ROUNDS {
+                    Box::pin(self.turn(false)).await;
+                }
+                Box::pin(self.start_migration()).await;
             }
-            self.start_migration().await;
         }
-        while !is_over() {
-            self.turn(true).await;
-            sleep(Duration::from_millis(self.generator.rng.random_range(0..PAUSE_MILLIS_MAX))).await;
+        while until.get().is_none_or(|until| Instant::now() < until) {
+            Box::pin(self.move_objects()).await;
+            Box::pin(self.turn(true)).await;
+            if self.turns.is_multiple_of(4) {
+                let running = random_node(self.world, &mut self.generator.rng).await;
+                // The disk may have an injected error.
+                drop(self.features.observe_rows(self.world, &running));
+            }
+            sleep(Duration::from_millis(self.generator.rng.random_range(0..self.generator.pause_millis))).await;
+        }
+    }
+
+    /// Starts or advances a fork or a migration.
+    async fn move_objects(&mut self) {
+        let generator = &mut self.generator;
+        let is_used_up = self.checkers[&self.bucket].undecided() + 1 >= UNDECIDED_MAX;
+        if self.filling.is_some() {
+            self.poll_fork().await;
+        } else if generator.has(Kind::Fork) && (is_used_up || generator.one_in(TURNS_PER_MOVE)) {
+            self.start_fork().await;
+        } else if generator.has(Kind::Cutover) && self.migrating.is_some() && generator.one_in(4) {
+            self.poll_migration().await;
+        } else if generator.has(Kind::Cutover) && self.migrating.is_none() && generator.one_in(TURNS_PER_MOVE / 2) {
+            self.start_migration().await;
         }
     }
 
     async fn turn(&mut self, may_disconnect: bool) {
-        if self.checkers[self.bucket()].undecided() >= UNDECIDED_MAX {
-            self.checkers.push(Checker::new());
+        self.turns += 1;
+        if self.checker().undecided() >= UNDECIDED_MAX || self.checker().possibilities() > POSSIBILITIES_MAX {
+            self.use_new_bucket();
         }
-        let (bucket, state) = (self.bucket(), self.state().clone());
+        let (bucket, state) = (self.bucket, self.state().clone());
+        self.generator.is_migrating = self.migrating == Some(bucket);
         if state.exists && self.generator.has(Kind::Replication) && !self.replicated.contains(&bucket) {
             self.replicated.push(bucket);
             self.setup.extend(remote::replication_setup(&bucket_name(bucket)));
         }
+        if self.generator.has(Kind::Notifications) && !self.subscriptions.contains_key(&bucket) {
+            self.subscribe().await;
+        }
         let (mut requests, mut key) = (Vec::new(), KEYS[0]);
-        for _ in 0..self.generator.rng.random_range(1..=3) {
+        let concurrent_max = if self.checker().possibilities() > POSSIBILITIES_MAX / 4 { 1 } else { 3 };
+        for _ in 0..self.generator.rng.random_range(1..=concurrent_max) {
             if requests.is_empty() || self.generator.one_in(3) {
                 key = self.generator.key(&state);
             }
@@ -186,9 +247,9 @@ impl<'w> ModelClient<'w> {
             self.wait_for_quorum().await;
             self.round(unknown, false).await;
         }
-        let checker = &self.checkers[bucket];
-        if checker.is_ambiguous() || checker.state().versions.iter().any(|(_, version)| version.id.is_none()) {
-            self.round(vec![Request::ListVersions], false).await;
+        let reads = self.checker().useful_reads();
+        if !reads.is_empty() {
+            self.round(reads, false).await;
         }
     }
 
@@ -201,7 +262,7 @@ impl<'w> ModelClient<'w> {
 
     /// Sends requests concurrently, together with a change of settings. Returns those whose outcome is unknown.
     async fn round(&mut self, requests: Vec<Request>, may_disconnect: bool) -> Vec<Request> {
-        let (bucket, mut exchanges) = (self.bucket(), Vec::new());
+        let (bucket, mut exchanges) = (self.bucket, Vec::new());
         for request in &requests {
             let (running, rng) = (random_node(self.world, &mut self.generator.rng).await, &mut self.generator.rng);
             let deadline = match rng.random_range(0..32) {
@@ -220,40 +281,12 @@ impl<'w> ModelClient<'w> {
         self.check(bucket, requests.into_iter().zip(responses).collect())
     }
 
-    async fn change_settings(&mut self) {
-        let (bucket, rng) = (bucket_name(self.bucket()), &mut self.generator.rng);
-        let geometry = ["1+2", "2+2"].choose(rng).unwrap();
-        let history = if rng.random_ratio(1, 4) { json!({"off": true}) } else { json!({"window_seconds": 2}) };
-        let (kind, name, path, body) = match rng.random_range(0..24) {
-            0 | 1 => (Kind::History, "PutHistory", "history/settings", json!({"bucket": bucket, "settings": history})),
-            2 | 3 => (Kind::Profile, "PutProfile", "profiles", json!({"class": "NARROW", "geometry": geometry})),
-            4 | 5 => (Kind::Profile, "ApplyProfile", "profiles/bucket", json!({"bucket": bucket, "class": "NARROW"})),
-            6 => (Kind::Profile, "ApplyProfile", "profiles/bucket", json!({"bucket": bucket, "class": "STANDARD"})),
-            7..11 => {
-                let compression = ["off", "on", "encrypted", "encrypted"].choose(rng).unwrap();
-                let request = json!({"bucket": bucket, "compression": compression});
-                (Kind::Compression, "SetCompression", "buckets/compression", request)
-            }
-            _ => {
-                let first = self.setup.front().cloned();
-                if let Some(Some((200 | 201, ..))) = OptionFuture::from(first.as_ref().map(|it| self.call(it))).await {
-                    self.setup.pop_front();
-                }
-                return;
-            }
-        };
-        if self.generator.has(kind) {
-            let response = self.call(&admin("POST", path, &body)).await;
-            coverage::operation(name, describe(response.as_ref()));
-        }
-    }
-
     /// Sends a request that the model does not describe.
     async fn call(&mut self, call: &Call) -> Option<Response> {
         let running = random_node(self.world, &mut self.generator.rng).await;
         let response = send(&running, call, Deadline::Time(Duration::from_secs(5))).await;
-        let status = response.as_ref().map(|(status, ..)| status);
-        self.world.note(&format!("model: {} {}?{} -> {status:?}", call.method, call.path, call.query));
+        let result = response.as_ref().map(|(status, _, body)| (status, (*status >= 300).then_some(body)));
+        self.world.note(&format!("model: {} {}?{} -> {result:?}", call.method, call.path, call.query));
         response
     }
 
@@ -265,20 +298,23 @@ impl<'w> ModelClient<'w> {
             let outcome = &steps.last().unwrap().1;
             self.world.note(&format!("model-{bucket}: {request:?} -> {outcome:?}"));
             coverage::operation(generator::name(&request), describe(response.as_ref()));
+            self.features.observe_request(&request, outcome, self.checkers[&bucket].state());
             unknown.extend(matches!(outcome, Outcome::Unknown).then_some(request));
         }
-        if let Err(explanation) = self.checkers[bucket].round(steps) {
+        self.subscriptions.entry(bucket).and_modify(|subscription| subscription.observe(&steps));
+        if let Err(explanation) = self.checkers.get_mut(&bucket).unwrap().round(steps) {
             panic!("invariant 3 (no order of the requests explains the responses in model-{bucket}):\n{explanation}");
         }
         unknown
     }
 
-    /// After the faults, waits for migration and replication, and reads everything through every node.
+    /// After the faults, waits for all background work, and reads everything through every node.
     pub async fn finish(&mut self) {
-        let finished = timeout(REPAIR_TIMEOUT, Box::pin(self.finish_migration())).await;
+        let finished = timeout(REPAIR_TIMEOUT, Box::pin(self.finish_jobs())).await;
         assert!(
             finished.is_ok(),
-            "the migration does not end: {:?}",
+            "a job does not end, or one of {:?} fails: {:?}",
+            self.setup.clone(),
             self.call(&admin("GET", "migrations", &Value::Null)).await
         );
         // Only a completion makes the data of a part readable.
@@ -293,26 +329,52 @@ impl<'w> ModelClient<'w> {
             self.verify(&machine.wait_until_running().await).await;
         }
         Box::pin(self.check_replicas()).await;
+        self.check_events().await;
+    }
+
+    async fn finish_jobs(&mut self) {
+        while self.migrating.is_some() || self.filling.is_some() || !self.setup.is_empty() {
+            self.continue_setup().await;
+            self.poll_migration().await;
+            self.poll_fork().await;
+            sleep(POLL_INTERVAL).await;
+        }
+        for bucket in Vec::from_iter(self.checkers.keys().copied()) {
+            while matches!(self.checkers[&bucket].useful_reads()[..], [Request::PollRewind, ..]) {
+                self.read(&self.world.machines[0].wait_until_running().await, bucket, vec![Request::PollRewind]).await;
+                sleep(POLL_INTERVAL).await;
+            }
+        }
     }
 
     /// Reads all buckets in full through one node.
     pub async fn verify(&mut self, running: &RunningNode) {
-        for bucket in 0..self.checkers.len() {
+        for bucket in Vec::from_iter(self.checkers.keys().copied()) {
             self.read(running, bucket, vec![Request::ListVersions, Request::ListUploads, Request::ListObjects]).await;
-            let (state, mut reads) = (self.checkers[bucket].state(), Vec::new());
+            let (state, mut reads) = (self.checkers[&bucket].state(), Vec::new());
             let may_be_set = |name: &&str| self.generator.has(Kind::Configure) || state.configs.contains_key(name);
             reads.extend(CONFIGS.iter().map(|(name, _)| *name).filter(may_be_set).map(Request::GetConfig));
-            for (key, version) in state.versions.iter().filter(|(_, version)| version.object.is_some()) {
-                let target = (*key, version.id.as_deref().map(Into::into));
-                reads.push(Request::Get(target.clone(), None));
-                if self.generator.has(Kind::TagsAndAcls) {
-                    reads.extend([Request::GetTag(target.clone()), Request::GetAcl(target)]);
-                }
+            reads.extend(self.reads_of_versions(state));
+            for &snapshot in state.snapshots.keys() {
+                let past = [vec![Request::ListVersions], self.reads_of_versions(&state.at(snapshot).unwrap())].concat();
+                reads.extend(past.into_iter().map(|read| Request::At(snapshot, Box::new(read))));
             }
             let uploads = state.uploads.iter().filter_map(|upload| Some((upload.key, upload.id.as_ref()?.to_string())));
             reads.extend(uploads.map(Request::ListParts));
             self.read(running, bucket, reads).await;
         }
+    }
+
+    fn reads_of_versions(&self, state: &State) -> Vec<Request> {
+        let mut reads = Vec::new();
+        for (key, version) in state.versions.iter().filter(|(_, version)| version.object.is_some()) {
+            let target = (*key, version.id.as_deref().map(Into::into));
+            reads.push(Request::Get(target.clone(), None));
+            if self.generator.has(Kind::TagsAndAcls) {
+                reads.extend([Request::GetTag(target.clone()), Request::GetAcl(target)]);
+            }
+        }
+        reads
     }
 
     async fn read(&mut self, running: &RunningNode, bucket: usize, reads: Vec<Request>) {

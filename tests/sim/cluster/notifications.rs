@@ -48,12 +48,22 @@ struct WebhookState {
     is_down: bool,
     /// Each position as it arrived, and whether it is the end of a gap.
     received: Vec<(VersionId, bool)>,
+    records: Vec<serde_json::Value>,
 }
 
 impl Webhook {
     pub fn new(seed: u64) -> Self {
-        let state = WebhookState { rng: StdRng::seed_from_u64(seed), is_down: seed % 2 == 1, received: Vec::new() };
+        let state = WebhookState {
+            rng: StdRng::seed_from_u64(seed),
+            is_down: false,
+            received: Vec::new(),
+            records: Vec::new(),
+        };
         Self(Mutex::new(state))
+    }
+
+    pub fn events_of(&self, bucket: &str) -> Vec<serde_json::Value> {
+        self.0.lock().unwrap().records.iter().filter(|it| it["s3"]["bucket"]["name"] == bucket).cloned().collect()
     }
 }
 
@@ -69,6 +79,7 @@ impl WebhookSink for Webhook {
             let document: serde_json::Value = serde_json::from_str(&document).unwrap();
             for record in document["Records"].as_array().unwrap() {
                 let position = record["s3"]["object"]["sequencer"].as_str().unwrap().to_lowercase().parse().unwrap();
+                state.records.push(record.clone());
                 state.received.push((position, record["eventName"] == "cairn:Gap"));
             }
             coverage::operation("deliver events", if fate < 40 { "unknown" } else { "ok" });
@@ -86,6 +97,7 @@ pub struct Subscriber<'w> {
 
 impl<'w> Subscriber<'w> {
     pub fn new(webhook: &'w Webhook, seed: u64) -> Self {
+        webhook.0.lock().unwrap().is_down = seed % 2 == 1;
         Self { webhook, rng: StdRng::seed_from_u64(seed), changes: BTreeSet::new() }
     }
 
@@ -192,7 +204,7 @@ fn bucket_id(view: &View) -> Result<Option<BucketId>, RowError> {
     Ok(query::bucket_by_name(view, &BucketName::new(BUCKET).unwrap())?.map(|(id, _)| id))
 }
 
-fn subscribe(id: BucketId) -> Vec<Operation> {
+pub fn subscribe(id: BucketId) -> Vec<Operation> {
     let (url, secret) = ("http://hook.invalid/".into(), Some("a signing key that is long enough".into()));
     let settings = TargetSettings { url, secret, batch_size: Some(16), ..TargetSettings::default() };
     let targets = Targets::new(&CLUSTER_SECRET, SystemClock::start(), SeededEntropy::new(0));

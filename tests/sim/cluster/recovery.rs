@@ -23,7 +23,7 @@ use cairn_node::recovery::{PointChoice, Refusal, Source, prepare, prepare_rejoin
 use cairn_state_machine::rows::topology::DriveState;
 use cairn_state_machine::{Operation, Outcome};
 use rand::RngExt;
-use rand::seq::SliceRandom;
+use rand::seq::{IteratorRandom, SliceRandom};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -32,8 +32,8 @@ use super::machine::Machine;
 use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World, bootstrapped, run};
 
 const MOUNT: &str = "/mnt";
-const BACKUP_DIR: &str = "/mnt/backup";
-const KEY: [u8; 32] = [9; 32];
+pub const BACKUP_DIR: &str = "/mnt/backup";
+pub const KEY: [u8; 32] = [9; 32];
 
 /// Longer than the interval of stripe compaction.
 const COMPACTION_TIME: Duration = Duration::from_secs(70);
@@ -80,10 +80,8 @@ pub fn simulate(seed: u64) -> Vec<String> {
 
 async fn strike_and_recover(world: &World, disaster: Disaster) {
     let first = &world.machines[0];
-    let external = FaultyFs::new(world.env.seed, FaultPlan::default());
     if disaster == Disaster::StaleBackup {
-        external.create_dir_all(Path::new(BACKUP_DIR)).unwrap();
-        mount(world, &external);
+        mount_backup_location(world);
         admin(
             first,
             "POST",
@@ -93,8 +91,7 @@ async fn strike_and_recover(world: &World, disaster: Disaster) {
         .await;
     }
     let mix = ObjectMix::write(&first.wait_until_running().await.s3).await;
-    let is_current = |backup: &Value| backup["enabled"] == false || backup["pending"] == false;
-    until(first, "backup", |status| status["backups"].as_array().unwrap().iter().all(is_current)).await;
+    until(first, "backup", is_shipped).await;
 
     let mut order = machines_with_voters_first(world).await;
     let (mut destroyed, mut returning) = (Vec::new(), None);
@@ -114,7 +111,7 @@ async fn strike_and_recover(world: &World, disaster: Disaster) {
     sleep(POLL_INTERVAL).await;
     let without_metadata = if disaster == Disaster::LostQuorum { 2 } else { order.len() };
     order[..without_metadata].iter().for_each(|machine| machine.destroy_metadata());
-    mount(world, &external);
+    mount_backup_location(world);
 
     let chosen = order[world.draw(|rng| rng.random_range(0..order.len()))];
     order.iter().filter(|machine| machine.number != chosen.number).for_each(|machine| machine.start());
@@ -128,24 +125,56 @@ async fn strike_and_recover(world: &World, disaster: Disaster) {
         return_and_rejoin(old).await;
     }
 
-    let is_counted = |report: &Value| report["unreadable_versions"] == 0 && report["adoption"]["state"] == "complete";
     until(chosen, "recovery", is_counted).await;
     let running = order[0].wait_until_running().await;
     mix.verify(&running.s3).await;
     assert!(running.log.applied_index().0 > last_index.0 + (1 << 35), "invariant 22 (no index is issued twice)");
     assert!(chunks.is_subset(&chunks_of(&order).await), "invariant 21 (nothing is deleted during a recovery)");
-    // The token changes whenever the report does.
-    loop {
-        let request =
-            json!({"token": until(chosen, "recovery", is_counted).await["token"], "force": !destroyed.is_empty()});
-        if admin_status(chosen, "POST", "recovery/finish", request).await.0 == 200 {
-            break;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    finish(chosen, !destroyed.is_empty()).await;
     sleep(Duration::from_secs(20)).await;
     mix.verify(&running.s3).await;
     assert_eq!(cairn_state_machine::check::check(&running.log.read().await.unwrap()).unwrap(), []);
+}
+
+/// Destroys the metadata of a majority or of all members, and recovers all of it from a random source. Returns where that ran.
+pub(super) async fn lose_and_recover_metadata(world: &World) -> &Machine {
+    let status = until(&world.machines[0], "backup", is_shipped).await;
+    world.machines.iter().for_each(|machine| machine.cut_power());
+    sleep(POLL_INTERVAL).await;
+    let disaster = match world.draw(|rng| rng.random_range(0..3)) {
+        0 => Disaster::OnlyDrives,
+        1 if status["backups"][1]["enabled"] == true => Disaster::StaleBackup,
+        _ => Disaster::LostQuorum,
+    };
+    world.note(&format!("{disaster:?}"));
+    let survivors = if disaster == Disaster::LostQuorum { 2 } else { 0 };
+    world.members().skip(survivors).for_each(|machine| machine.destroy_metadata());
+    let chosen = world.draw(|rng| world.members().choose(rng)).unwrap();
+    world.machines.iter().filter(|machine| machine.number != chosen.number).for_each(|machine| machine.start());
+    sleep(Duration::from_secs(10)).await;
+    recover(world, chosen, disaster).await;
+    chosen.start();
+    world.wait_until_serving().await;
+    chosen
+}
+
+fn is_shipped(status: &Value) -> bool {
+    status["backups"].as_array().unwrap().iter().all(|backup| backup["enabled"] == false || backup["pending"] == false)
+}
+
+fn is_counted(report: &Value) -> bool {
+    report["unreadable_versions"] == 0 && report["adoption"]["state"] == "complete"
+}
+
+pub(super) async fn finish(machine: &Machine, force: bool) {
+    // The token changes whenever the report does.
+    loop {
+        let request = json!({"token": until(machine, "recovery", is_counted).await["token"], "force": force});
+        if admin_status(machine, "POST", "recovery/finish", request).await.0 == 200 {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Runs the offline command. The power fails during the first attempts.
@@ -219,6 +248,11 @@ async fn chunks_of(machines: &[&Machine]) -> BTreeSet<(DriveId, ChunkName)> {
     }
     assert!(!chunks.is_empty());
     chunks
+}
+
+pub(super) fn mount_backup_location(world: &World) {
+    world.backup_location.create_dir_all(Path::new(BACKUP_DIR)).unwrap();
+    mount(world, &world.backup_location);
 }
 
 fn mount(world: &World, files: &FaultyFs) {

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::machine::{DRIVE, Machine, ip};
 use super::model::remote::replication_setup;
+use super::model::wire::Call;
 use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, run, run_on};
 
 const DAY_MS: i64 = 86_400_000;
@@ -48,6 +49,33 @@ pub fn leader_clock_jump() {
         world.run_with_workload(ahead).await;
     };
     run_scenario(6, scenario);
+}
+
+/// Objects lose their tags one after the other, while a lifecycle rule for that tag starts. Some do so between its read and its deletes.
+pub fn untagging_races_with_expiration() {
+    const RULES: &str = "<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter><Tag><Key>t</Key><Value>old</Value></Tag>\
+        </Filter><Expiration><Date>2020-01-01T00:00:00Z</Date></Expiration></Rule></LifecycleConfiguration>";
+    let scenario = async |world: &World| {
+        world.form().await;
+        let s3 = &world.machines[0].wait_until_running().await.s3;
+        let call = |method, number: u32, query| Call::new(method, format!("/{BUCKET}/{number}"), query, "");
+        for number in 0..60 {
+            assert_eq!(call("PUT", number, "").header("x-amz-tagging", Some("t=old")).send(s3).await.0, 200);
+        }
+        let delay = Duration::from_millis(50);
+        world.env.network.set_faults(Faults { delay: delay..=delay, ..Faults::default() });
+        assert_eq!(s3.send("PUT", &format!("/{BUCKET}"), "lifecycle=", RULES.into()).await.0, 200);
+        let untag = async |number: u32| {
+            sleep(delay * number).await;
+            call("DELETE", number, "tagging=").send(s3).await.0
+        };
+        let statuses = futures::future::join_all((0..60).map(untag)).await;
+        assert!(statuses.contains(&204) && statuses.contains(&404), "there was no race: {statuses:?}");
+        for (number, _) in (0..).zip(statuses).filter(|(_, status)| *status == 204) {
+            assert_eq!(call("GET", number, "").send(s3).await.0, 200, "object {number} has expired without its tag");
+        }
+    };
+    run_scenario(5, scenario);
 }
 
 /// A rename is repeated through nodes whose wall clocks are a day ahead and a day behind. Both must find its idempotency token.
@@ -94,6 +122,13 @@ pub fn replica_is_overridden_with_wrong_clock() {
             assert_eq!(s3.request(put).await.0, 200);
             let repair = format!(r#"{{"bucket": "{BUCKET}", "target": "{BUCKET}-replica", "repair": true}}"#);
             assert_eq!(s3.send("POST", "/.cairn/v1/consumers/verify", "", repair.into()).await.0, 202);
+            let reported = async {
+                let consumers = async || s3.send("GET", "/.cairn/v1/consumers", "", Bytes::new()).await.1;
+                while !String::from_utf8_lossy(&consumers().await).contains("dated ahead") {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            world.within(SERVE_TIMEOUT, "the status says why the key waits", reported).await;
             world.within(REPAIR_TIMEOUT, "the extra key is deleted", until_status(404)).await;
             assert_eq!(s3.send("PUT", &format!("/{BUCKET}/{}", machine.number), "", Bytes::new()).await.0, 200);
             world.within(SERVE_TIMEOUT, "the new object is replicated", until_status(200)).await;

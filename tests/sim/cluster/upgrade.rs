@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use cairn_state_machine::STATE_MACHINE_VERSION;
+use cairn_metadata::View;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::{Row, RowError, STATE_MACHINE_VERSION};
 use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
@@ -12,6 +14,10 @@ use crate::coverage;
 
 pub fn is_planned(world: &World) -> bool {
     world.env.seed % 20 == 10
+}
+
+pub fn is_final(view: &View) -> Result<bool, RowError> {
+    Ok(ClusterRow::get(view, &())?.is_some_and(|cluster| cluster.machine_version == STATE_MACHINE_VERSION))
 }
 
 /// Call it before the cluster is formed.

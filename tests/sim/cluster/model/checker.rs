@@ -1,13 +1,14 @@
 //! The states that a bucket can be in, given all responses so far (invariant 3).
 //!
 //! Requests come in rounds, and those of one round are concurrent. The checker tries every order of them and of the earlier requests
-//! whose outcome is still unknown, and keeps the states in which the model gives the responses that were received.
+//! whose outcome is still unknown, with the steps of background jobs in between. It keeps the states in which
+//! the model gives the responses that were received.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-use super::reference::{Code, Prepared, State};
-use super::request::{Condition, Fields, Outcome, Reply, Request};
+use super::reference::{Code, Prepared, State, Version};
+use super::request::{Condition, Fields, Key, Outcome, Reply, Request};
 
 /// Far more than the bound on unknown outcomes allows.
 const SEARCH_MAX: usize = 500_000;
@@ -28,7 +29,37 @@ pub struct Checker {
 impl Checker {
     /// The bucket does not exist yet.
     pub fn new() -> Self {
-        Self { possibilities: [Possibility::default()].into(), requests: Vec::new() }
+        Self::from_states(vec![State::default()])
+    }
+
+    pub fn from_states(states: Vec<State>) -> Self {
+        let possibilities = states.into_iter().map(|state| Possibility { state, open: BTreeMap::new() }).collect();
+        Self { possibilities, requests: Vec::new() }
+    }
+
+    /// The states that the bucket can reach without a further request.
+    pub fn reachable_states(&self) -> BTreeSet<State> {
+        let mut seen = self.possibilities.clone();
+        let mut queue = Vec::from_iter(seen.clone());
+        while let Some(next) = queue.pop() {
+            queue.extend(self.successors(&next, &mut BTreeSet::new()).into_iter().filter(|it| seen.insert(it.clone())));
+        }
+        seen.into_iter().map(|it| it.state).collect()
+    }
+
+    /// The reads that would tell the possible states apart, or show unknown version ids.
+    pub fn useful_reads(&self) -> Vec<Request> {
+        let first = self.state();
+        let any = |holds: &dyn Fn(&State) -> bool| self.possibilities.iter().any(|it| holds(&it.state));
+        let lacks_id = |versions: &[(Key, Version)]| versions.iter().any(|(_, version)| version.id.is_none());
+        let mut reads = Vec::from_iter(any(&|it| !it.rewinding.is_empty()).then_some(Request::PollRewind));
+        reads.extend((self.is_ambiguous() || lacks_id(&first.versions)).then_some(Request::ListVersions));
+        for (number, versions) in &first.snapshots {
+            if lacks_id(versions) || any(&|it| it.snapshots.get(number) != Some(versions)) {
+                reads.push(Request::At(*number, Box::new(Request::ListVersions)));
+            }
+        }
+        reads
     }
 
     /// One of the possible states.
@@ -40,9 +71,14 @@ impl Checker {
         self.possibilities.iter().any(|it| it.state != *self.state())
     }
 
-    /// The number of requests that may still take effect.
+    /// The number of requests that may still take effect. A rewind has several steps, and counts twice.
     pub fn undecided(&self) -> usize {
-        self.possibilities.iter().map(|it| it.open.len()).max().unwrap()
+        let weight = |id: &usize| if matches!(self.requests[*id].0, Request::Rewind(_)) { 2 } else { 1 };
+        self.possibilities.iter().map(|it| it.open.keys().map(weight).sum::<usize>()).max().unwrap()
+    }
+
+    pub fn possibilities(&self) -> usize {
+        self.possibilities.len()
     }
 
     pub fn import(&mut self, source: &State, keeps_ids: bool) {
@@ -111,6 +147,8 @@ impl Checker {
                 _ => successors.push(next),
             }
         }
+        let steps = from.state.background_steps().into_iter();
+        successors.extend(steps.map(|state| Possibility { state, open: from.open.clone() }));
         successors
     }
 
@@ -128,6 +166,7 @@ impl Checker {
 
 fn agrees(request: &Request, expected: &Result<Fields, Code>, reply: &Reply) -> bool {
     use Request::{Complete, Delete, Write};
+    let request = if let Request::At(_, inner) = request { &**inner } else { request };
     match (expected, reply.error.as_deref()) {
         (Ok(fields), None) => fields.iter().all(|(name, value)| reply.fields.get(name).map_or("", |it| it) == value),
         // If-Match reports a missing object as such.
@@ -137,6 +176,8 @@ fn agrees(request: &Request, expected: &Result<Fields, Code>, reply: &Reply) -> 
                 | Delete { condition: Condition::Etag(_), .. }
                 | Complete(.., Condition::Etag(_))
         ),
+        // The history of a deleted bucket remains.
+        (Err("NoSuchBucket"), None) => matches!(request, Request::PollRewind | Request::DeleteSnapshot(_)),
         (Err(code), Some(error)) => *code == error,
         _ => false,
     }

@@ -6,12 +6,13 @@ use rand::seq::{IndexedRandom, IteratorRandom};
 
 use super::reference::State;
 use super::request::{
-    Amendment, Attributes, Condition, Data, KEYS, Key, PART_BYTES_MIN, POOL_BYTES, Request, Retention, Source, Target,
+    Amendment, Attributes, Condition, Data, EXPIRES_IF_CURRENT, EXPIRES_IF_NONCURRENT, KEYS, Key, PART_BYTES_MIN,
+    POOL_BYTES, Request, Retention, Source, Target,
 };
 use super::wire::CONFIGS;
 
-/// A group of operations. Each seed selects some.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A group of operations, or another feature. Each seed selects some.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Put,
     Read,
@@ -34,30 +35,75 @@ pub enum Kind {
     Replication,
     Migration,
     Compression,
+    /// Migrations also start and finish while the client works.
+    Cutover,
+    Snapshot,
+    Rewind,
+    Fork,
+    Quota,
+    Expiration,
+    Tiers,
+    RemoteClass,
+    Notifications,
+    KeyService,
+    Rewrap,
+    Backup,
+    Recovery,
+    Upgrade,
+    StorageOnly,
+    DeepMetadata,
+    Tables,
 }
 
-/// Each kind, with the percentage of seeds that select it and its weight among their requests.
-const KINDS: [(Kind, u32, u32); 20] = [
-    (Kind::Put, 100, 4),
-    (Kind::Read, 100, 5),
-    (Kind::Delete, 80, 3),
-    (Kind::DeleteMany, 40, 1),
-    (Kind::Copy, 60, 3),
-    (Kind::Rename, 50, 2),
-    (Kind::Commit, 40, 2),
-    (Kind::Multipart, 60, 8),
-    (Kind::LargePart, 15, 0),
-    (Kind::Versioning, 60, 1),
-    (Kind::TagsAndAcls, 50, 2),
-    (Kind::Lock, 35, 4),
-    (Kind::Encryption, 50, 1),
-    (Kind::Configure, 40, 2),
-    (Kind::DeleteBucket, 35, 1),
-    (Kind::History, 35, 0),
-    (Kind::Profile, 30, 0),
-    (Kind::Replication, 25, 0),
-    (Kind::Migration, 20, 0),
-    (Kind::Compression, 50, 0),
+/// Each kind, the percentages of seeds that select it beside other clients and with all features, and its weight among the requests.
+const KINDS: [(Kind, [u32; 2], u32); 37] = [
+    (Kind::Put, [100, 100], 4),
+    (Kind::Read, [100, 100], 5),
+    (Kind::Delete, [80, 80], 3),
+    (Kind::DeleteMany, [40, 30], 1),
+    (Kind::Copy, [60, 70], 3),
+    (Kind::Rename, [50, 60], 2),
+    (Kind::Commit, [40, 50], 2),
+    (Kind::Multipart, [60, 60], 8),
+    (Kind::LargePart, [15, 10], 0),
+    (Kind::Versioning, [60, 70], 1),
+    (Kind::TagsAndAcls, [50, 60], 2),
+    (Kind::Lock, [35, 35], 4),
+    (Kind::Encryption, [50, 40], 1),
+    (Kind::Configure, [40, 10], 2),
+    (Kind::DeleteBucket, [35, 35], 1),
+    (Kind::History, [35, 30], 0),
+    (Kind::Profile, [30, 50], 0),
+    (Kind::Replication, [25, 40], 0),
+    (Kind::Migration, [20, 0], 0),
+    (Kind::Compression, [50, 60], 0),
+    (Kind::Cutover, [0, 50], 0),
+    (Kind::Snapshot, [0, 30], 4),
+    (Kind::Rewind, [0, 50], 1),
+    (Kind::Fork, [0, 50], 0),
+    (Kind::Quota, [0, 40], 1),
+    (Kind::Expiration, [0, 50], 0),
+    (Kind::Tiers, [0, 50], 0),
+    (Kind::RemoteClass, [0, 50], 0),
+    (Kind::Notifications, [0, 50], 0),
+    (Kind::KeyService, [0, 40], 0),
+    (Kind::Rewrap, [0, 40], 0),
+    (Kind::Backup, [0, 50], 0),
+    (Kind::Recovery, [0, 35], 0),
+    (Kind::Upgrade, [0, 25], 0),
+    (Kind::StorageOnly, [0, 30], 0),
+    (Kind::DeepMetadata, [0, 35], 0),
+    (Kind::Tables, [0, 10], 0),
+];
+
+/// The first kind of each pair needs the second.
+const REQUIREMENTS: [(Kind, Kind); 6] = [
+    (Kind::Rewind, Kind::Snapshot),
+    (Kind::Snapshot, Kind::History),
+    (Kind::Fork, Kind::History),
+    (Kind::Expiration, Kind::TagsAndAcls),
+    (Kind::KeyService, Kind::Encryption),
+    (Kind::Rewrap, Kind::Encryption),
 ];
 
 /// The names in the coverage report.
@@ -105,6 +151,9 @@ pub fn name(request: &Request) -> &'static str {
         Request::Part(..) => "UploadPartCopy",
         Request::Complete(..) => "CompleteMultipartUpload",
         Request::Abort(_) => "AbortMultipartUpload",
+        Request::Snapshot(_) | Request::DeleteSnapshot(_) => "CreateOrDeleteSnapshot",
+        Request::At(..) => "ReadOrCopyAlias",
+        Request::Rewind(_) => "Rewind",
         _ => "ReadModelBucket",
     }
 }
@@ -112,26 +161,45 @@ pub fn name(request: &Request) -> &'static str {
 /// More versions are deleted, to keep the checks cheap.
 const VERSIONS_MAX: usize = 10;
 
+const SNAPSHOTS_MAX: usize = 2;
+
 const MODES: [&str; 3] = ["GOVERNANCE", "GOVERNANCE", "COMPLIANCE"];
 const ENCRYPTIONS: [&str; 2] = ["AES256", "aws:kms"];
 
 pub struct Generator {
     pub rng: StdRng,
     pub kinds: Vec<Kind>,
+    /// The longest pause between two turns of the client.
+    pub pause_millis: u64,
+    /// An import gets the default encryption of its time and needs quota, so these do not change during a migration.
+    pub is_migrating: bool,
     /// The number of the latest request.
     number: u32,
 }
 
 impl Generator {
-    pub fn new(mut rng: StdRng) -> Self {
-        let selected = KINDS.iter().filter(|(_, percent, _)| rng.random_ratio(*percent, 100));
+    pub fn beside_other_clients(rng: StdRng) -> Self {
+        Self::new(rng, 0, 700)
+    }
+
+    pub fn with_all_features(rng: StdRng) -> Self {
+        Self::new(rng, 1, 300)
+    }
+
+    fn new(mut rng: StdRng, column: usize, pause_millis: u64) -> Self {
+        let selected = KINDS.iter().filter(|(_, percent, _)| rng.random_ratio(percent[column], 100));
         let mut kinds: Vec<_> = selected.map(|(kind, ..)| *kind).collect();
-        // Deleting a bucket ends its replication and is refused during a migration. An import gets the default encryption of its time.
-        let (replicates, migrates) = (kinds.contains(&Kind::Replication), kinds.contains(&Kind::Migration));
-        kinds.retain(|kind| {
-            !(*kind == Kind::DeleteBucket && (replicates || migrates) || *kind == Kind::Encryption && migrates)
-        });
-        Self { rng, kinds, number: 0 }
+        for (kind, required) in REQUIREMENTS {
+            kinds.extend((kinds.contains(&kind) && !kinds.contains(&required)).then_some(required));
+        }
+        // Deleting a bucket ends its replication and its notifications, and is refused during a migration.
+        if kinds
+            .iter()
+            .any(|it| matches!(it, Kind::Replication | Kind::Notifications | Kind::Migration | Kind::Cutover))
+        {
+            kinds.retain(|kind| *kind != Kind::DeleteBucket);
+        }
+        Self { rng, kinds, pause_millis, is_migrating: false, number: 0 }
     }
 
     pub fn has(&self, kind: Kind) -> bool {
@@ -142,7 +210,7 @@ impl Generator {
         self.rng.random_ratio(1, count)
     }
 
-    fn pick<T: Clone>(&mut self, all: &[T]) -> T {
+    pub fn pick<T: Clone>(&mut self, all: &[T]) -> T {
         all.choose(&mut self.rng).unwrap().clone()
     }
 
@@ -198,7 +266,7 @@ impl Generator {
                 Request::Configure("versioning", Some(if is_rare { "Suspended" } else { "Enabled" }.into()))
             }
             Kind::TagsAndAcls if is_rare => Request::Amend(target, Amendment::Public(self.rng.random())),
-            Kind::TagsAndAcls => Request::Amend(target, Amendment::Tag((!self.one_in(4)).then_some(number))),
+            Kind::TagsAndAcls => Request::Amend(target, Amendment::Tag((!self.one_in(4)).then(|| self.tag(state)))),
             Kind::Lock => match self.rng.random_range(0..12) {
                 0 => Request::Configure("object-lock", Some(self.pick(&MODES).into())),
                 1..5 => Request::Amend(target, Amendment::Hold(is_rare)),
@@ -207,7 +275,13 @@ impl Generator {
                 }
                 _ => Request::Delete { target: self.version(key, state), bypass, condition: Condition::Always },
             },
-            Kind::Encryption => {
+            Kind::Snapshot | Kind::Rewind => self.past(kind, key, state),
+            Kind::Quota if !self.is_migrating => {
+                let bytes =
+                    (state.usage() + self.pick::<usize>(&[0, 9_000, 25_000, 150_000])).saturating_sub(4_000).max(1);
+                Request::Configure("quota", (!is_rare).then(|| bytes.to_string()))
+            }
+            Kind::Encryption if !self.is_migrating => {
                 Request::Configure("encryption", self.one_in(2).then(|| self.pick(&ENCRYPTIONS).into()))
             }
             Kind::Configure => Request::Configure(self.pick(&CONFIGS[3..]).0, (!is_rare).then(|| format!("v{number}"))),
@@ -222,6 +296,32 @@ impl Generator {
                 _ => Request::Get(target, is_rare.then(|| self.range(key, state))),
             },
         }
+    }
+
+    fn past(&mut self, kind: Kind, key: Key, state: &State) -> Request {
+        let Some(&snapshot) = state.snapshots.keys().choose(&mut self.rng) else {
+            return Request::Snapshot(self.number);
+        };
+        let kind = match self.rng.random_range(0..8) {
+            _ if kind == Kind::Rewind => return Request::Rewind(snapshot),
+            0 | 1 if state.snapshots.len() >= SNAPSHOTS_MAX => return Request::DeleteSnapshot(snapshot),
+            0 | 1 => return Request::Snapshot(self.number),
+            2..5 if self.has(Kind::Copy) => Kind::Copy,
+            _ => Kind::Read,
+        };
+        match self.request(kind, key, &state.at(snapshot).unwrap()) {
+            Request::GetConfig(_)
+            | Request::ListUploads
+            | Request::Delete { .. }
+            | Request::Write { source: Source::Body(_), .. } => Request::At(snapshot, Box::new(Request::ListVersions)),
+            request => Request::At(snapshot, Box::new(request)),
+        }
+    }
+
+    /// Each version that may expire doubles the possible states.
+    fn tag(&mut self, state: &State) -> u32 {
+        let expires = self.has(Kind::Expiration) && state.background_steps().len() < 2 && self.one_in(2);
+        if expires { self.pick(&[EXPIRES_IF_CURRENT, EXPIRES_IF_NONCURRENT]) } else { self.number }
     }
 
     fn multipart(&mut self, target: Target, state: &State) -> Request {
@@ -287,7 +387,7 @@ impl Generator {
         let has_lock = state.configs.contains_key("object-lock");
         Attributes {
             label: self.number,
-            tag: (self.has(Kind::TagsAndAcls) && self.one_in(2)).then_some(self.number),
+            tag: (self.has(Kind::TagsAndAcls) && self.one_in(2)).then(|| self.tag(state)),
             encryption: (self.has(Kind::Encryption) && self.one_in(3)).then(|| self.pick(&ENCRYPTIONS).into()),
             retention: (has_lock && self.one_in(4)).then(|| self.retention()),
             hold: (has_lock && self.one_in(8)).then(|| self.rng.random()),
@@ -296,7 +396,9 @@ impl Generator {
 
     fn data(&mut self) -> Data {
         let size = self.pick(&[0, 40, 700, 4_096, 9_000, 20_000, 70_000]);
-        self.data_of(size)
+        // Inline data reaches the backup's packs only after it has been packed into a stripe.
+        let needs_stripe = (self.has(Kind::Backup) || self.has(Kind::RemoteClass)) && self.one_in(2);
+        self.data_of(if needs_stripe { 100_000 } else { size })
     }
 
     fn data_of(&mut self, size: usize) -> Data {

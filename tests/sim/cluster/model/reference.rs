@@ -3,6 +3,8 @@
 //! A request takes effect at one instant ([`State::apply`]). As in S3, it may have read a copy's source and the bucket's default
 //! encryption earlier ([`State::prepare`]).
 
+mod history;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -51,6 +53,8 @@ pub struct State {
     /// By key, and oldest first.
     pub uploads: Vec<Upload>,
     tokens: BTreeSet<u32>,
+    pub snapshots: BTreeMap<u32, Rc<[(Key, Version)]>>,
+    pub rewinding: BTreeMap<Key, history::PendingKey>,
 }
 
 /// What a request has read before it takes effect.
@@ -104,7 +108,7 @@ impl State {
         self.versions.iter().position(|(it, version)| it == key && id.as_ref().is_none_or(|id| version.is(id)))
     }
 
-    fn object(&self, target: &Target) -> Result<(usize, &Object), Code> {
+    pub fn object(&self, target: &Target) -> Result<(usize, &Object), Code> {
         let (absent, marker) = match target.1 {
             Some(_) => ("NoSuchVersion", "MethodNotAllowed"),
             None => ("NoSuchKey", "NoSuchKey"),
@@ -115,6 +119,24 @@ impl State {
 
     pub fn current(&self, key: Key) -> Option<&Object> {
         self.object(&(key, None)).ok().map(|(_, object)| object)
+    }
+
+    pub fn labels(&self) -> impl Iterator<Item = u32> {
+        self.versions.iter().filter_map(|(_, version)| Some(version.object.as_ref()?.attributes.label))
+    }
+
+    /// The bytes that count against the quota.
+    pub fn usage(&self) -> usize {
+        let objects = self.versions.iter().filter_map(|(_, version)| Some(&version.object.as_ref()?.data));
+        objects.chain(self.uploads.iter().flat_map(|upload| upload.parts.values())).map(Data::size).sum()
+    }
+
+    pub fn exceeds_quota(&self, usage_before: usize) -> bool {
+        self.config("quota").is_some_and(|quota| self.usage() > usage_before.max(quota.parse().unwrap()))
+    }
+
+    fn mark_written(&mut self, key: Key) {
+        self.rewinding.entry(key).and_modify(|pending| pending.is_written = true);
     }
 
     fn upload(&self, (key, id): &UploadRef) -> Result<usize, Code> {
@@ -147,6 +169,13 @@ impl State {
         let mut prepared = match request {
             Request::CreateBucket { .. } => vec![Prepared::Nothing],
             _ if !self.exists => return vec![Prepared::Failure("NoSuchBucket")],
+            Request::At(snapshot, copy) if !copy.is_read() => {
+                let from_past = |it| if let Prepared::InPlace(copy, _) = it { Prepared::Object(copy) } else { it };
+                match self.at(*snapshot) {
+                    Ok(past) => past.prepare(copy).into_iter().map(from_past).collect(),
+                    Err(code) => vec![Prepared::Failure(code)],
+                }
+            }
             Request::AbortUploads => {
                 vec![Prepared::Uploads(self.uploads.iter().map(|it| it.attributes.label).collect())]
             }
@@ -190,12 +219,24 @@ impl State {
             _ => None,
         };
         prepared.extend(other_error.map(Prepared::Failure));
+        // A large body is also checked before it is read.
+        let is_large =
+            |it: &Prepared| matches!(it, Prepared::Object(it) | Prepared::InPlace(it, _) if it.data.size() > 1 << 20);
+        if self.config("quota").is_some() && prepared.iter().any(is_large) {
+            prepared.push(Prepared::Failure("QuotaExceeded"));
+        }
         prepared
     }
 
     /// Applies a request, given the ids in its response. Returns the fields that the response must have. After an error, the state
     /// must be discarded.
     pub fn apply(&mut self, request: &Request, prepared: &Prepared, ids: &[String]) -> Result<Fields, Code> {
+        let usage = self.usage();
+        let fields = self.execute(request, prepared, ids)?;
+        require(!self.exceeds_quota(usage), "QuotaExceeded").map(|()| fields)
+    }
+
+    fn execute(&mut self, request: &Request, prepared: &Prepared, ids: &[String]) -> Result<Fields, Code> {
         let new = match prepared {
             Prepared::Failure(code) => return Err(code),
             Prepared::Object(object) | Prepared::InPlace(object, _) => object.clone(),
@@ -263,6 +304,17 @@ impl State {
             }
             Request::Complete(upload, parts, condition) => return self.complete(upload, parts, condition, ids),
             Request::Abort(upload) => drop(self.uploads.remove(self.upload(upload)?)),
+            Request::Snapshot(number) => drop(self.snapshots.insert(*number, self.versions[..].into())),
+            Request::DeleteSnapshot(number) => drop(self.snapshots.remove(number)),
+            Request::At(snapshot, read) if read.is_read() => {
+                let mut past = self.at(*snapshot)?;
+                let fields = past.read(read, ids);
+                self.snapshots.insert(*snapshot, past.versions.into());
+                return fields;
+            }
+            Request::At(_, copy) => return self.execute(copy, prepared, ids),
+            Request::Rewind(snapshot) => self.start_rewind(*snapshot)?,
+            Request::PollRewind => require(self.rewinding.is_empty(), "(a key is not rewound)")?,
             read => return self.read(read, ids),
         }
         Ok(Fields::new())
@@ -273,6 +325,7 @@ impl State {
         let is_versioned = self.config("versioning") == Some("Enabled");
         let mut version = Version { id: (!is_versioned).then(|| "null".into()), object: object.map(Rc::new) };
         learn(&mut version.id, ids.first());
+        self.mark_written(key);
         self.versions.retain(|(it, old)| is_versioned || *it != key || !old.is("null"));
         self.versions.insert(self.versions.partition_point(|(it, _)| *it < key), (key, version));
         ("versioned", is_versioned.to_string())
@@ -291,12 +344,18 @@ impl State {
         if target.1.is_none() && self.config("versioning").is_some() {
             return Ok([self.add(target.0, None, ids), ("marker", "true".into())].into());
         }
-        let removed = self.position(target).map(|at| self.versions.remove(at).1.object);
-        if let Some(Some(object)) = &removed {
+        let removed = self.position(target).map(|at| self.remove(at, bypass)).transpose()?;
+        Ok([("marker", text(removed.is_some_and(|it| it.object.is_none()).then_some(true)))].into())
+    }
+
+    fn remove(&mut self, at: usize, bypass: bool) -> Result<Version, Code> {
+        let (key, version) = self.versions.remove(at);
+        self.mark_written(key);
+        if let Some(object) = &version.object {
             let Attributes { retention, hold, .. } = object.attributes;
             require(hold != Some(true) && allows_change(retention, None, bypass), "AccessDenied")?;
         }
-        Ok([("marker", text((removed == Some(None)).then_some(true)))].into())
+        Ok(version)
     }
 
     fn amend(&mut self, target: &Target, amendment: &Amendment) -> Result<(), Code> {
@@ -313,6 +372,7 @@ impl State {
             }
         }
         self.versions[at].1.object = Some(Rc::new(object));
+        self.mark_written(target.0);
         Ok(())
     }
 
@@ -402,8 +462,10 @@ impl State {
     /// Takes over the versions of a migration's source. Without `keeps_ids`, they may get new ids.
     pub fn import(&mut self, source: &Self, keeps_ids: bool) {
         self.versions.extend(source.versions.iter().map(|(key, Version { id, object })| {
-            let object =
-                object.as_deref().map(|object| Rc::new(Object { upload: None, is_public: false, ..object.clone() }));
+            let object = object.as_deref().cloned().map(|mut object| {
+                object.attributes.encryption = object.attributes.encryption.map(|_| "AES256".into());
+                Rc::new(Object { upload: None, is_public: false, ..object })
+            });
             (*key, Version { id: id.clone().filter(|id| keeps_ids || &**id == "null"), object })
         }));
     }

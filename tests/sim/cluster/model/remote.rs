@@ -8,19 +8,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_http_client::HttpError;
 use cairn_s3_client::S3Transport;
+use cairn_state_machine::rows::clock::ClockRow;
 use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::checker::Checker;
+use super::generator::Kind;
 use super::request::{KEYS, Outcome, Request};
 use super::wire::{self, Call, Response};
-use super::{Deadline, ModelClient, admin, bucket_name, describe, send};
+use super::{Deadline, ModelClient, admin, bucket_name, describe, random_node, send};
 use crate::cluster::upgrade;
 use crate::cluster::workload::REQUEST_TIMEOUT;
 use crate::cluster::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
@@ -46,7 +47,8 @@ impl RemoteSite {
         let (requests, mut rng) =
             (self.receiver.lock().unwrap().take().unwrap(), StdRng::seed_from_u64(world.env.seed));
         let serve = |(call, responder): Exchange| {
-            let (machine, (delay, fate)) = (world.machines.choose(&mut rng).unwrap(), rng.random::<(u8, u8)>());
+            let machine = world.members().choose(&mut rng).unwrap();
+            let (delay, fate) = rng.random::<(u8, u8)>();
             async move {
                 // A few requests arrive after their retry has.
                 let is_late = fate < 6 && world.until.get().is_none();
@@ -133,17 +135,20 @@ impl ModelClient<'_> {
 
     /// Goes on in a new bucket, into which the current one is migrated, unless that may still change.
     pub(super) async fn start_migration(&mut self) {
-        let (source, state) = (self.bucket(), self.state().clone());
-        if !state.exists || self.checkers[source].undecided() > 0 || self.checkers[source].is_ambiguous() {
+        let (source, state) = (self.bucket, self.state().clone());
+        if !state.exists || self.checker().reachable_states().iter().any(|other| other.versions != state.versions) {
             return;
         }
-        self.checkers.push(Checker::new());
+        // A migration that starts before the upgrade is final assigns new ids.
+        let log = random_node(self.world, &mut self.generator.rng).await.log;
+        let Ok(keeps_ids) = upgrade::is_final(&log.read_stale()) else { return };
+        self.use_new_bucket();
         let versioning = state.configs.get("versioning");
         while !self.state().exists
             || self.state().configs.get("versioning") != versioning
-            || self.checkers[source + 1].is_ambiguous()
+            || self.checker().is_ambiguous()
         {
-            if self.checkers[source + 1].undecided() >= super::UNDECIDED_MAX {
+            if self.checker().undecided() >= super::UNDECIDED_MAX {
                 return;
             }
             let request = match self.state().exists {
@@ -153,7 +158,7 @@ impl ModelClient<'_> {
             self.round(vec![request], false).await;
             sleep(Duration::from_millis(20)).await;
         }
-        let bucket = bucket_name(source + 1);
+        let bucket = bucket_name(self.bucket);
         self.until_success(&add_target("source", "")).await;
         let start = admin(
             "POST",
@@ -172,36 +177,31 @@ impl ModelClient<'_> {
                 sleep(POLL_INTERVAL).await;
             }
         }
-        // A migration that starts before the upgrade is final assigns new ids.
-        self.checkers[source + 1].import(&state, !upgrade::is_planned(self.world));
-        self.migrated = Some(source + 1);
+        self.checkers.get_mut(&self.bucket).unwrap().import(&state, keeps_ids);
+        self.features.add(Kind::Migration, state.labels());
+        self.migrating = Some(self.bucket);
     }
 
-    pub(super) async fn finish_migration(&mut self) {
-        let Some(bucket) = self.migrated.map(bucket_name) else { return };
-        loop {
-            let report =
-                self.until_success(&admin("GET", &format!("migrations/report?bucket={bucket}"), &Value::Null)).await;
-            let migration = &report["migration"];
-            match migration["state"].as_str().unwrap() {
-                "finished" => return,
-                "verified" => {
-                    // Keys may fail while the source is unreliable. They are reported, and an administrator repairs them.
-                    let action = if migration["failed"] == 0 { "finish" } else { "repair" };
-                    let has_differences = ["missing", "extra", "different"].iter().any(|name| migration[name] != 0);
-                    assert!(action == "repair" || !has_differences, "the migration is incomplete: {report}");
-                    self.call(&admin("POST", "migrations/control", &json!({"bucket": bucket, "action": action}))).await;
-                }
-                _ => {}
+    /// Finishes the migration once it is verified.
+    pub(super) async fn poll_migration(&mut self) {
+        let Some(bucket) = self.migrating.map(bucket_name) else { return };
+        let report =
+            self.until_success(&admin("GET", &format!("migrations/report?bucket={bucket}"), &Value::Null)).await;
+        let migration = &report["migration"];
+        match migration["state"].as_str().unwrap() {
+            "finished" => self.migrating = None,
+            "verified" => {
+                // Keys may fail while the source is unreliable. They are reported, and an administrator repairs them.
+                let action = if migration["failed"] == 0 { "finish" } else { "repair" };
+                let has_differences = ["missing", "extra", "different"].iter().any(|name| migration[name] != 0);
+                assert!(action == "repair" || !has_differences, "the migration is incomplete: {report}");
+                self.call(&admin("POST", "migrations/control", &json!({"bucket": bucket, "action": action}))).await;
             }
-            sleep(POLL_INTERVAL).await;
+            _ => {}
         }
     }
 
     pub(super) async fn check_replicas(&mut self) {
-        while let Some(call) = self.setup.pop_front() {
-            self.until_success(&call).await;
-        }
         for bucket in self.replicated.clone().into_iter().map(bucket_name) {
             let (replica, started) = (format!("{bucket}-replica"), Instant::now());
             let query = format!("bucket={bucket}&target={replica}");
@@ -226,10 +226,19 @@ impl ModelClient<'_> {
                     ))
                     .await;
                 }
-                if started.elapsed() > REPAIR_TIMEOUT {
-                    let status = self.until_success(&admin("GET", &format!("consumers?{query}"), &Value::Null)).await;
-                    panic!("{replica} has {found:?} instead of {wanted:?}: {status} {failures}");
+                let status = self.until_success(&admin("GET", &format!("consumers?{query}"), &Value::Null)).await;
+                // If the clocks of both sites were ahead, a key waits until the time has caught up with its replica.
+                let clock =
+                    ClockRow::read(&self.world.machines[0].wait_until_running().await.log.read_stale()).unwrap();
+                if clock.corrections.iter().any(|it| it.date < it.previous)
+                    && status.to_string().contains("dated ahead")
+                {
+                    break;
                 }
+                assert!(
+                    started.elapsed() < REPAIR_TIMEOUT,
+                    "{replica} has {found:?} instead of {wanted:?}: {status} {failures}"
+                );
                 sleep(Duration::from_secs(2)).await;
             }
         }

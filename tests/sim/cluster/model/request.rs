@@ -12,6 +12,10 @@ use rand::rngs::StdRng;
 pub type Key = &'static str;
 pub const KEYS: [Key; 3] = ["a", "b", "c/d"];
 
+/// The tags that lifecycle rules select. All others are smaller.
+pub const EXPIRES_IF_NONCURRENT: u32 = 1_000_000;
+pub const EXPIRES_IF_CURRENT: u32 = 2_000_000;
+
 pub const PART_BYTES_MIN: usize = 5 << 20;
 pub const POOL_BYTES: usize = 6 << 20;
 
@@ -104,7 +108,7 @@ pub enum Request {
     DeleteBucket,
     /// Never sent. DeleteBucket may do this first, even if it then fails.
     AbortUploads,
-    /// Sets or deletes a subresource of the bucket. One value in its document varies.
+    /// Sets or deletes a subresource of the bucket, or its quota in bytes. One value in its document varies.
     Configure(&'static str, Option<String>),
     /// A copy takes the label and the tag from its source, unless it `replaces` them.
     Write {
@@ -142,6 +146,14 @@ pub enum Request {
     Part(UploadRef, u16, Source),
     Complete(UploadRef, Vec<(u16, String)>, Condition),
     Abort(UploadRef),
+    Snapshot(u32),
+    DeleteSnapshot(u32),
+    /// Reads or copies from the alias of a snapshot.
+    At(u32, Box<Request>),
+    /// Starts a rewind to a snapshot.
+    Rewind(u32),
+    /// It has a reply only if no rewind is running.
+    PollRewind,
     Get(Target, Option<(usize, usize)>),
     GetTag(Target),
     GetAcl(Target),
@@ -155,7 +167,10 @@ pub enum Request {
 impl Request {
     pub fn is_read(&self) -> bool {
         use Request::{Get, GetAcl, GetConfig, GetTag, ListObjects, ListParts, ListUploads, ListVersions};
-        let is_get = matches!(self, Get(..) | GetTag(_) | GetAcl(_) | GetConfig(_));
+        if let Self::At(_, inner) = self {
+            return inner.is_read();
+        }
+        let is_get = matches!(self, Get(..) | GetTag(_) | GetAcl(_) | GetConfig(_) | Self::PollRewind);
         is_get || matches!(self, ListObjects | ListVersions | ListUploads | ListParts(_))
     }
 }

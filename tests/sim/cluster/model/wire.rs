@@ -5,15 +5,16 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use cairn_harness::object_mix::MixRequest;
 use cairn_s3_client::xml::Element;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::admin;
 use super::request::{Amendment, Attributes, Condition, Outcome, Reply, Request, Source, Target, md5};
 use crate::client::Client;
 
 pub type Response = (u16, http::HeaderMap, Bytes);
 
 /// The subresources of a bucket, with their documents. `$` is the value that varies.
-pub const CONFIGS: [(&str, &str); 8] = [
+pub const CONFIGS: [(&str, &str); 7] = [
     ("versioning", "<VersioningConfiguration><Status>$</Status></VersioningConfiguration>"),
     (
         "object-lock",
@@ -32,11 +33,6 @@ pub const CONFIGS: [(&str, &str); 8] = [
          </CORSConfiguration>",
     ),
     ("website", "<WebsiteConfiguration><IndexDocument><Suffix>$</Suffix></IndexDocument></WebsiteConfiguration>"),
-    (
-        "lifecycle",
-        "<LifecycleConfiguration><Rule><ID>$</ID><Status>Enabled</Status><Filter/><Expiration><Days>20000</Days></Expiration>\
-         </Rule></LifecycleConfiguration>",
-    ),
     (
         "policy",
         r#"{"Version":"2012-10-17","Statement":[{"Sid":"$","Effect":"Allow","Principal":"*","Action":"s3:GetObject",
@@ -81,7 +77,7 @@ impl Call {
             .await
     }
 
-    fn header(mut self, name: &str, value: Option<impl ToString>) -> Self {
+    pub fn header(mut self, name: &str, value: Option<impl ToString>) -> Self {
         self.headers.extend(value.map(|value| (name.to_owned(), value.to_string())));
         self
     }
@@ -139,10 +135,24 @@ pub fn encode(bucket: &str, request: &Request) -> Call {
         let query = [query.to_owned(), id.as_ref().map(|id| format!("versionId={id}")).unwrap_or_default()].join("&");
         Call { body: body.into(), ..on_key(method, key, query.trim_matches('&')) }
     };
+    let on_snapshot =
+        |path, field: &str, number: &u32| admin("POST", path, &json!({"bucket": bucket, field: format!("s{number}")}));
     let get = |target, query| on_version("GET", target, query, String::new());
     match request {
         Request::CreateBucket { lock } => plain("PUT").header("x-amz-bucket-object-lock-enabled", lock.then_some(true)),
         Request::DeleteBucket | Request::AbortUploads => plain("DELETE"),
+        Request::Configure("quota", bytes) => {
+            let bytes = bytes.as_ref().map(|bytes| bytes.parse::<u64>().unwrap());
+            admin("POST", "buckets/quota", &json!({"bucket": bucket, "bytes": bytes}))
+        }
+        Request::Snapshot(number) => on_snapshot("history/snapshots", "name", number),
+        Request::DeleteSnapshot(number) => on_snapshot("history/snapshots/remove", "name", number),
+        Request::Rewind(number) => on_snapshot("history/rewind", "to", number),
+        Request::PollRewind => admin("GET", &format!("history/job?bucket={bucket}"), &Value::Null),
+        Request::At(number, inner) => {
+            let call = encode(&format!("{bucket}--s{number}-s3alias"), inner);
+            if inner.is_read() { call } else { Call { path: encode(bucket, inner).path, ..call } }
+        }
         Request::Configure(name, Some(value)) => {
             on_bucket("PUT", name, document(name).replace('$', value).replace("BUCKET", bucket))
         }
@@ -250,7 +260,10 @@ pub fn decode(request: &Request, response: Option<&Response>) -> Vec<(Request, O
 
 fn failure(code: &str) -> Outcome {
     match code {
-        "InsufficientCapacity" | "ConditionalRequestConflict" | "NotImplemented" => Outcome::Refused,
+        "InsufficientCapacity" | "ConditionalRequestConflict" | "NotImplemented" | "OperationAborted" => {
+            Outcome::Refused
+        }
+        "NoSuchHistory" => failure("NoSuchSnapshot"),
         "InternalError" | "ServiceUnavailable" | "SlowDown" => Outcome::Unknown,
         _ => Outcome::Replied(Reply { error: Some(code.into()), ..Reply::default() }),
     }
@@ -263,12 +276,33 @@ fn outcome_of_key(result: &Element) -> Outcome {
     result.text("Code").map_or(Outcome::Replied(reply), failure)
 }
 
-fn outcome(request: &Request, (status, head, body): &Response) -> Outcome {
+fn outcome(request: &Request, response: &Response) -> Outcome {
+    use Request::{At, Configure, DeleteSnapshot, PollRewind, Rewind, Snapshot};
+    let is_running = || serde_json::from_slice::<Value>(&response.2).unwrap()["state"] == "running";
+    match (request, response.0) {
+        (At(_, inner), _) => s3_outcome(inner, response),
+        (PollRewind, 200) if is_running() => Outcome::Refused,
+        (PollRewind, 404) => Outcome::Replied(Reply::default()),
+        (Configure("quota", _) | Snapshot(_) | DeleteSnapshot(_) | Rewind(_) | PollRewind, status) => match status {
+            ..300 => Outcome::Replied(Reply::default()),
+            400..500 | 507 => Outcome::Refused,
+            _ => Outcome::Unknown,
+        },
+        _ => s3_outcome(request, response),
+    }
+}
+
+fn s3_outcome(request: &Request, (status, head, body): &Response) -> Outcome {
     let is_data = matches!(request, Request::Get(..)) && *status < 300;
     let root = if is_data { None } else { Element::parse(body) }.unwrap_or_default();
     let code = root.text("Code").unwrap_or_default();
+    let message = root.text("Message").unwrap_or_default();
     match status {
         599 => return Outcome::Unknown,
+        503 if message.contains("key service") => return Outcome::Optional,
+        400..500 if matches!(request, Request::Configure("object-lock", _)) && message.contains("remote") => {
+            return Outcome::Refused;
+        }
         404 if matches!(request, Request::GetConfig(_)) && code != "NoSuchBucket" => {
             return Outcome::Replied(Reply::default());
         }

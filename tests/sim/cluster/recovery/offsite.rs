@@ -26,6 +26,7 @@ use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use super::super::machine::RunningNode;
 use super::super::workload::BUCKET;
 use super::super::{POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, run};
 use super::cloned::{MACHINES, clone_of, is_backed_up, open, start, take_over};
@@ -336,6 +337,43 @@ async fn restore(
     force: bool,
     states: &[&Objects],
 ) -> anyhow::Result<()> {
+    let check = async |running: &RunningNode, missing_bytes: u64| {
+        let mut responses = Vec::new();
+        for key in 0..KEYS {
+            responses.push(running.s3.send("GET", &format!("/{BUCKET}/{key}"), "", Bytes::new()).await);
+        }
+        let is_match =
+            |objects: &&Objects| unreadable_bytes(objects, &responses).is_some_and(|bytes| bytes <= missing_bytes);
+        let found = Vec::from_iter(responses.iter().map(|(status, body)| (status, body.len())));
+        assert!(
+            states.iter().any(is_match),
+            "{point:?}, which lacks {missing_bytes} bytes, differs from the model: {found:?}"
+        );
+    };
+    restore_and_check(world, files, point, force, check).await
+}
+
+/// Waits for a point with every change so far, switches the cluster off, and restores that point onto an empty machine.
+pub(in crate::cluster) async fn restore_newest(world: &World, check: impl AsyncFnOnce(&RunningNode)) {
+    let written = world.machines[0].wait_until_running().await.log.last_change().0;
+    let is_current = |status: &Value| status["backups"][1]["data"]["complete_point"]["index"].as_u64() >= Some(written);
+    until(&world.machines[0], "backup", is_current).await;
+    world.machines.iter().for_each(|machine| machine.cut_power());
+    let files = &world.backup_location;
+    let points = open(world, files).catalog().await.unwrap().points();
+    let point = points.into_iter().filter(|point| point.is_complete).max().unwrap();
+    world.note(&format!("restoring {point:?}"));
+    restore_and_check(world, files, point, false, async |running, _| check(running).await).await.unwrap();
+}
+
+/// `check` also gets the number of bytes that are reported as missing.
+async fn restore_and_check(
+    world: &World,
+    files: &FaultyFs,
+    point: DataPoint,
+    force: bool,
+    check: impl AsyncFnOnce(&RunningNode, u64),
+) -> anyhow::Result<()> {
     let new = World::new(world.draw(|rng| rng.random()), 1, false, None);
     let machine = &new.machines[0];
     mount(&new, files);
@@ -356,17 +394,7 @@ async fn restore(
         machine.start();
         new.within(SERVE_TIMEOUT, "the restored node serves", new.wait_until_serving()).await;
         let running = machine.wait_until_running().await;
-        let mut responses = Vec::new();
-        for key in 0..KEYS {
-            responses.push(running.s3.send("GET", &format!("/{BUCKET}/{key}"), "", Bytes::new()).await);
-        }
-        let is_match =
-            |objects: &&Objects| unreadable_bytes(objects, &responses).is_some_and(|bytes| bytes <= missing_bytes);
-        let found = Vec::from_iter(responses.iter().map(|(status, body)| (status, body.len())));
-        assert!(
-            states.iter().any(is_match),
-            "{point:?}, which lacks {missing_bytes} bytes, differs from the model: {found:?}"
-        );
+        check(&running, missing_bytes).await;
         assert_eq!(cairn_state_machine::check::check(&running.log.read_stale()).unwrap(), []);
         machine.cut_power();
         sleep(POLL_INTERVAL).await;

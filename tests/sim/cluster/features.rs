@@ -1,0 +1,167 @@
+//! Every feature against every other. Each seed selects some features, and the [model](super::model) uses them on the same three keys.
+//!
+//! ```text
+//! use the features -> random faults, and an upgrade -> full redundancy -> a disaster and its recovery -> use them again
+//!   -> read everything through every node -> restore the backup onto an empty machine, and read everything there
+//! ```
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use cairn_backup::BackupConfig;
+use cairn_cluster::network::simulated::Faults;
+use cairn_journal::files::faulty::Snapshot;
+use cairn_state_machine::Operation;
+use cairn_state_machine::rows::lifecycle::Day;
+use futures::future::join_all;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::faults::{FaultKind, FaultMix};
+use super::model::ModelClient;
+use super::model::generator::{Generator, Kind};
+use super::model::wire::Call;
+use super::recovery::{self, offsite};
+use super::{BUCKET, COOLDOWN, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, key_service, run, tables, upgrade};
+
+const MEMBERS: usize = 5;
+const STORAGE_ONLY_NODES: usize = 2;
+
+/// Jobs whose work is left unfinished for a disaster.
+const PAUSED_JOBS: [&str; 7] =
+    ["rewind-and-fork", "migration", "replication", "notification", "transition", "profile-change", "history"];
+
+/// Gives the objects several features before the first fault.
+const WARM_UP: Duration = Duration::from_secs(8);
+
+/// Rows of about 1.5 KiB that fill the oldest level of the metadata.
+const FILLER_OBJECTS: usize = 100;
+
+pub fn simulate(seed: u64) -> Vec<String> {
+    let generator = Generator::with_all_features(StdRng::seed_from_u64(!seed));
+    let kinds = generator.kinds.clone();
+    let has = |kind| kinds.contains(&kind);
+    let machines = MEMBERS + if has(Kind::StorageOnly) { STORAGE_ONLY_NODES } else { 0 };
+    let disks =
+        (!has(Kind::Upgrade)).then(|| [bootstrapped(MEMBERS), vec![Snapshot::default(); machines - MEMBERS]].concat());
+    let scenario = async |world: &World| {
+        let mix = Box::pin(start(world, &kinds)).await;
+        let mut model = ModelClient::new(world, generator);
+        let upgrades_last = has(Kind::Upgrade) && world.draw(|rng| rng.random_ratio(1, 3));
+        let upgrade = async |is_due: bool| {
+            if is_due {
+                world.within(2 * REPAIR_TIMEOUT, "the upgrade is final", upgrade::run(world)).await;
+                world.within(2 * REPAIR_TIMEOUT, "all serve after the upgrade", world.wait_until_serving()).await;
+            }
+        };
+        let faults = async {
+            sleep(WARM_UP).await;
+            futures::join!(world.inject_faults(&mix), upgrade(has(Kind::Upgrade) && !upgrades_last));
+            world.within(SERVE_TIMEOUT, "all serve after the faults", world.wait_until_serving()).await;
+            world.until.set(Some(Instant::now() + COOLDOWN));
+        };
+        let tables = async {
+            if has(Kind::Tables) {
+                tables::run_and_check(world, tables::create_warehouse(world).await).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = Box::pin(maintain(world, has(Kind::Rewrap))) => unreachable!(),
+            _ = Box::pin(async { futures::join!(faults, tables, model.run(&world.until)) }) => {}
+        }
+        Box::pin(world.check_final_state()).await;
+        if has(Kind::Recovery) {
+            world.within(5 * REPAIR_TIMEOUT, "the disaster is recovered", Box::pin(recover(world, &mut model))).await;
+        }
+        upgrade(upgrades_last).await;
+        Box::pin(model.finish()).await;
+        let view = world.machines[0].wait_until_running().await.log.read().await.unwrap();
+        assert_eq!(cairn_state_machine::check::check(&view).unwrap(), []);
+        drop(view);
+        if has(Kind::Backup) {
+            Box::pin(offsite::restore_newest(world, async |running| model.verify(running).await)).await;
+        }
+    };
+    run(seed, machines, disks, scenario).0
+}
+
+/// Configures and starts the machines. Returns the faults for them.
+async fn start(world: &World, kinds: &[Kind]) -> FaultMix {
+    let has = |kind| kinds.contains(&kind);
+    let has_location = has(Kind::Backup) || has(Kind::RemoteClass);
+    let mut mix = world.draw_mix();
+    mix.kinds.extend(has(Kind::KeyService).then_some(FaultKind::KeyServiceOutage));
+    mix.kinds.extend(has_location.then_some(FaultKind::BackupOutage));
+    mix.kinds.extend(world.draw(|rng| rng.random_ratio(1, 4)).then_some(FaultKind::HungDisk));
+    recovery::mount_backup_location(world);
+    for machine in &world.machines {
+        machine.storage_only.set(machine.number >= MEMBERS);
+        machine.has_small_runs.set(has(Kind::DeepMetadata));
+        machine.default_key.set(has(Kind::KeyService).then_some(key_service::DEFAULT_KEY));
+        machine.lifecycle_day.set(Day::from_seconds(1));
+        if has_location || has(Kind::Recovery) {
+            // Most objects exist for only a few seconds.
+            let interval = Duration::from_millis(if has_location { 600 } else { 2_000 });
+            machine.backup.set(BackupConfig { interval, base_after_segments: 24, ..BackupConfig::default() });
+        }
+    }
+    if has(Kind::Upgrade) {
+        upgrade::install_previous_release(world);
+        world.form().await;
+    }
+    world.machines.iter().for_each(|machine| machine.start());
+    world.within(SERVE_TIMEOUT, "all serve at first", world.wait_until_serving()).await;
+    if has(Kind::DeepMetadata) {
+        let s3 = world.machines[0].wait_until_running().await.s3;
+        let put = async |number| {
+            Call::new("PUT", format!("/{BUCKET}/filler-{number}"), "", "")
+                .header("x-amz-meta-filler", Some("x".repeat(1400)))
+                .send(&s3)
+                .await
+                .0
+        };
+        assert_eq!(join_all((0..FILLER_OBJECTS).map(put)).await, [200; FILLER_OBJECTS]);
+    }
+    // Without a delay, no request could fall between a job's read and its write.
+    let delay = Duration::ZERO..=Duration::from_millis(world.draw(|rng| rng.random_range(0..3) * 5));
+    world.env.network.set_faults(Faults { delay, ..Faults::default() });
+    mix
+}
+
+/// Checks the invariants, rewraps keys, and requests the checkpoints that garbage collection waits for. Never returns.
+async fn maintain(world: &World, rewraps: bool) {
+    let interval = Duration::from_secs(1);
+    for (turn, machine) in world.machines.iter().cycle().enumerate() {
+        sleep(interval).await;
+        world.check_invariants(turn);
+        machine.running().iter().for_each(|running| running.metadata.request_checkpoint());
+        if rewraps && turn % 3 == 0 {
+            let result = timeout(interval, key_service::rewrap(machine, turn as u64)).await;
+            world.note(&format!("rewrap: {result:?}"));
+        }
+    }
+}
+
+/// The client works before the disaster, and both before and after the operator finishes the recovery.
+async fn recover(world: &World, model: &mut ModelClient<'_>) {
+    let pause_jobs = async |paused| {
+        let operations = PAUSED_JOBS.map(|name| Operation::PauseJob(name.into(), paused));
+        // Before the upgrade is final, the jobs continue.
+        let outcomes = world.machines[0].wait_until_running().await.log.propose(operations.into()).await;
+        world.note(&format!("jobs are paused: {paused}: {outcomes:?}"));
+    };
+    pause_jobs(true).await;
+    model.run(&Cell::new(Some(Instant::now() + COOLDOWN / 2))).await;
+    let chosen = recovery::lose_and_recover_metadata(world).await;
+    pause_jobs(false).await;
+    model.record_recovery();
+    let until = Cell::new(None);
+    let operator = async {
+        sleep(COOLDOWN / 2).await;
+        recovery::finish(chosen, true).await;
+        until.set(Some(Instant::now() + COOLDOWN / 2));
+    };
+    futures::join!(operator, model.run(&until));
+}

@@ -1,0 +1,111 @@
+//! An operator's changes, which are concurrent with the model's requests. The model does not depend on whether they succeed.
+
+use cairn_repair::scan::drive_states;
+use rand::seq::IndexedRandom;
+use serde_json::json;
+
+use super::generator::Kind;
+use super::request::{EXPIRES_IF_CURRENT, EXPIRES_IF_NONCURRENT};
+use super::wire::Call;
+use super::{ModelClient, admin, bucket_name, describe, random_node};
+use crate::cluster::recovery::{BACKUP_DIR, KEY};
+use crate::coverage;
+
+/// The classes into which a bucket is re-encoded, and to which lifecycle rules move versions.
+pub const NARROW: &str = "NARROW";
+pub const COLD: &str = "COLD";
+const CLOUD: &str = "CLOUD";
+
+const PAST: &str = "<Date>2020-01-01T00:00:00Z</Date>";
+
+#[rustfmt::skip]
+const KINDS: [Kind; 7] =
+    [Kind::History, Kind::History, Kind::Profile, Kind::Compression, Kind::Expiration, Kind::Tiers, Kind::RemoteClass];
+
+impl ModelClient<'_> {
+    /// Queues the requests that the selected features need once.
+    pub(super) async fn plan_setup(&mut self) {
+        if self.generator.has(Kind::Tiers) {
+            let view = random_node(self.world, &mut self.generator.rng).await.log.read_stale();
+            let drives = Vec::from_iter(drive_states(&view).unwrap().keys().skip(1).map(ToString::to_string));
+            self.setup.extend([
+                admin("POST", "drives/class", &json!({"drives": drives, "class": "hdd"})),
+                admin("POST", "profiles", &json!({"class": COLD, "geometry": "2+2", "drive_class": "hdd"})),
+            ]);
+        }
+        let data = self.generator.has(Kind::Backup);
+        if data || self.generator.has(Kind::RemoteClass) {
+            let backup = json!({"url": BACKUP_DIR, "key": hex::encode(KEY), "window_seconds": 0, "data": data});
+            self.setup.extend([
+                admin("POST", "backup/external", &backup),
+                admin("POST", "profiles/remote", &json!({"class": CLOUD})),
+            ]);
+        }
+    }
+
+    pub(super) async fn change_settings(&mut self) {
+        let kind = *KINDS.choose(&mut self.generator.rng).unwrap();
+        if self.generator.has(kind) && self.generator.one_in(2) {
+            let call = self.setting(kind);
+            let response = self.call(&call).await;
+            coverage::operation(&format!("Set{kind:?}"), describe(response.as_ref()));
+        } else {
+            self.continue_setup().await;
+        }
+    }
+
+    pub(super) async fn continue_setup(&mut self) {
+        let Some(call) = self.setup.front().cloned() else { return };
+        match self.call(&call).await {
+            Some((200 | 201, ..)) => drop(self.setup.pop_front()),
+            // These wait for the upgrade or for the location, and must not delay replication.
+            _ if call.path.ends_with("/external") || call.path.ends_with("/remote") => self.setup.rotate_left(1),
+            _ => {}
+        }
+    }
+
+    fn setting(&mut self, kind: Kind) -> Call {
+        let bucket = bucket_name(self.bucket);
+        let generator = &mut self.generator;
+        let is_rare = generator.one_in(3);
+        let (path, request) = match kind {
+            Kind::History => {
+                let settings = if generator.one_in(6) { json!({"off": true}) } else { json!({"window_seconds": 2}) };
+                ("history/settings", json!({"bucket": bucket, "settings": settings}))
+            }
+            Kind::Profile if is_rare => {
+                ("profiles", json!({"class": NARROW, "geometry": generator.pick(&["1+2", "2+2"])}))
+            }
+            Kind::Profile => {
+                ("profiles/bucket", json!({"bucket": bucket, "class": generator.pick(&[NARROW, NARROW, "STANDARD"])}))
+            }
+            Kind::Compression => {
+                let compression = generator.pick(&["off", "on", "encrypted", "encrypted"]);
+                ("buckets/compression", json!({"bucket": bucket, "compression": compression}))
+            }
+            Kind::Tiers | Kind::RemoteClass if is_rare => return self.lifecycle(Some("STANDARD")),
+            Kind::Tiers => return self.lifecycle(Some(COLD)),
+            Kind::RemoteClass => return self.lifecycle(Some(CLOUD)),
+            _ => return self.lifecycle(None),
+        };
+        admin("POST", path, &request)
+    }
+
+    /// Expires the versions with two special tags, and moves all others to `class`.
+    fn lifecycle(&self, class: Option<&str>) -> Call {
+        let rule = |tag: Option<u32>, actions: String| {
+            let filter = tag.map(|tag| format!("<Tag><Key>t</Key><Value>{tag}</Value></Tag>")).unwrap_or_default();
+            format!("<Rule><ID>{tag:?}</ID><Status>Enabled</Status><Filter>{filter}</Filter>{actions}</Rule>")
+        };
+        let noncurrent = |action: &str, rest: &str| {
+            format!("<NoncurrentVersion{action}><NoncurrentDays>1</NoncurrentDays>{rest}</NoncurrentVersion{action}>")
+        };
+        let mut rules = rule(Some(EXPIRES_IF_CURRENT), format!("<Expiration>{PAST}</Expiration>"));
+        rules += &rule(Some(EXPIRES_IF_NONCURRENT), noncurrent("Expiration", ""));
+        if let Some(class) = class.map(|class| format!("<StorageClass>{class}</StorageClass>")) {
+            rules += &rule(None, format!("<Transition>{PAST}{class}</Transition>{}", noncurrent("Transition", &class)));
+        }
+        let document = format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>");
+        Call::new("PUT", format!("/{}", bucket_name(self.bucket)), "lifecycle=", document)
+    }
+}
