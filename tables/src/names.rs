@@ -228,9 +228,7 @@ impl FromStr for Directory {
         let is_id = |id: &str| id.len() == 32 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         match text.split_once('/') {
             Some((level, id)) if is_level(level) && is_id(id) => Ok(Self(text.to_owned())),
-            _ => Err(Error::invalid(
-                "A directory has the form NAMESPACE/ID, as `cairn tables ls BUCKET --dropped` shows it",
-            )),
+            _ => Err(Error::invalid("A directory has the form NAMESPACE/ID; see `cairn tables purge --help`")),
         }
     }
 }

@@ -102,7 +102,8 @@ def server(binary, log, short_days):
         data.mkdir(mode=0o700)
         keys = [f"{name} {base64.b64encode(os.urandom(32)).decode()}\n" for name in MASTER_KEYS]
         (data / "master.keys").write_text("".join(keys))
-        # The logging tests wait 5.5 seconds for exactly one log object.
+        # The logging tests wait 5.5 seconds for exactly one log object. A test whose requests take longer than this interval gets
+        # two, and fails: on a busy machine that is test_bucket_logging_mpu_versioned_s, which uploads 60 MiB.
         command = [binary, "dev", "--dir", data, "--listen", "127.0.0.1:0", "--bucket-logging-seconds", "4"]
         command += ["--lifecycle-day", str(DAY_SECONDS)] if short_days else []
         child = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=output, text=True)

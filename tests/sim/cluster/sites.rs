@@ -155,6 +155,9 @@ pub fn preferred_zone_with_a_broken_link() {
     run(3, MACHINES, Some(bootstrapped(MACHINES)), scenario);
 }
 
+const LIFECYCLE: &str = "<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/><Expiration><Days>20000</Days></Expiration>\
+    </Rule></LifecycleConfiguration>";
+
 const SECRET: &[u8] = b"top secret";
 
 fn has_secret(disk: &dyn FileSystem, dir: &Path) -> bool {
@@ -217,7 +220,7 @@ pub fn stale_rows_decide_no_put() {
             );
 
             fall_behind().await;
-            configure("PUT", bucket, "lifecycle=", document("lifecycle").to_owned()).await;
+            configure("PUT", bucket, "lifecycle=", LIFECYCLE.to_owned()).await;
             assert!(put(&lagging).await.1.contains_key("x-amz-expiration"));
 
             fall_behind().await;
