@@ -194,12 +194,21 @@ def write_until_checkpoint(site):
     assert not load.errors, load.errors
 
 
+def has_only_secret(node):
+    """A server cannot distinguish this state from unmounted disks, so it requires --form. It has acknowledged nothing yet."""
+    return (node.state / "cluster.json").exists() and not any((drive / "drive.json").exists() for drive in node.drives)
+
+
 def first_start(options):
     for drives, nodes in (1, 1), (2, 1), (3, 1), (1, 3):
         for count in sync_counts(options):
             with Site(options, drives, nodes) as site:
                 trapped = site.interrupt_start(count)
+                settings = site.first.settings
+                if trapped and nodes == 1 and has_only_secret(site.first):
+                    site.first.settings = [*settings, "--form"]
                 start(*site.nodes)
+                site.first.settings = settings
                 site.write([Packed])
                 site.cut_power()
                 site.restart_and_check()
