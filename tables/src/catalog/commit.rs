@@ -81,14 +81,21 @@ impl Catalog<'_> {
         for (id, change) in changes {
             let Some(manifest_list) = change.manifest_list() else { continue };
             drop(last);
-            last = match self.load_owner_of(manifest_list).await?.filter(|(_, it)| change.is_contained_in(&it.metadata))
-            {
-                Some((name, _)) if name != *id => {
+            last = match self.load_owner_of(manifest_list).await? {
+                Some((name, table)) if change.is_contained_in(&table.metadata) => {
+                    if name != *id {
+                        return Err(Error::OutcomeUnknown(format!(
+                            "the snapshots of this request are in the table {name}"
+                        )));
+                    }
+                    Some(table)
+                }
+                Some((name, table)) if change.may_have_expired_from(&table.metadata) => {
                     return Err(Error::OutcomeUnknown(format!(
-                        "the snapshots of this request are in the table {name}"
+                        "snapshots of {name} have been expired since it was loaded"
                     )));
                 }
-                found => found.map(|(_, loaded)| loaded),
+                _ => None,
             };
             is_contained.push(last.is_some());
         }

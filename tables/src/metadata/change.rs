@@ -1,6 +1,6 @@
 //! A commit request: its requirements are checked against the current metadata, and its updates produce the next one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::file::Writer;
 use super::json::{Raw, Value};
@@ -66,6 +66,8 @@ pub struct Change<'a> {
     format_version: Option<i64>,
     /// By the id of the added snapshot.
     manifest_lists: BTreeMap<i64, String>,
+    /// The parent of the first added snapshot.
+    parent: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -103,6 +105,7 @@ impl<'a> Change<'a> {
             location: None,
             format_version: None,
             manifest_lists: BTreeMap::new(),
+            parent: None,
         };
         ensure!(change.updates.text().or(change.requirements.text()).is_some(), "The field updates is missing");
         let (requirements, updates) = match kind {
@@ -125,6 +128,9 @@ impl<'a> Change<'a> {
                 "add-snapshot" => {
                     let snapshot = update.get("snapshot")?;
                     let id = snapshot.integer("snapshot-id")?;
+                    if change.manifest_lists.is_empty() {
+                        change.parent = snapshot.integer("parent-snapshot-id").ok();
+                    }
                     let earlier = change.manifest_lists.insert(id, snapshot.string("manifest-list")?);
                     ensure!(earlier.is_none(), "The snapshot {id} is added twice");
                 }
@@ -163,6 +169,19 @@ impl<'a> Change<'a> {
             let stored = table.snapshots.records.get(&Value::Integer(*id)).and_then(|text| Value::parse(text).ok());
             stored.is_some_and(|snapshot| snapshot.string("manifest-list") == Ok(url))
         })
+    }
+
+    /// Whether the table may have had the added snapshots before an expiry. Later snapshots would still use their data files.
+    pub fn may_have_expired_from(&self, metadata: &Metadata) -> bool {
+        let Body::Table(table) = &metadata.body else { return false };
+        let records = &table.snapshots.records;
+        let parents =
+            BTreeSet::from_iter(records.texts().map(|it| Value::parse(it).ok()?.integer("parent-snapshot-id").ok()));
+        let expired =
+            Vec::from_iter(parents.iter().flatten().filter(|id| records.get(&Value::Integer(**id)).is_none()));
+        // Another snapshot has followed the same parent, or none has yet.
+        let is_successor_known = parents.contains(&self.parent) || self.parent == table.snapshots.current();
+        expired.into_iter().any(|id| self.manifest_lists.contains_key(id) || !is_successor_known)
     }
 
     /// `base` is the current metadata with the URL of its file, or `None` if the table does not exist.

@@ -50,6 +50,24 @@ async fn commit_that_is_repeated_after_a_rename_gets_500() {
 }
 
 #[tokio::test]
+async fn commit_that_is_repeated_after_its_snapshot_has_expired_gets_500() {
+    let (_server, user) = start().await;
+    let mut expired = Vec::new();
+    for snapshot in [1, 2] {
+        let append = prepare_append(&user, "orders", snapshot).await;
+        post(&user, ORDERS, &append).await.ok();
+        expired.push(append);
+    }
+    let uncommitted = prepare_append(&user, "orders", 4).await;
+    post(&user, ORDERS, &prepare_append(&user, "orders", 3).await).await.ok();
+    post(&user, ORDERS, &json!({"updates": [{"action": "remove-snapshots", "snapshot-ids": [1, 2]}]})).await.ok();
+    for append in &expired {
+        assert_refused(&post(&user, ORDERS, append).await, 500, "expired");
+    }
+    assert_refused(&post(&user, ORDERS, &uncommitted).await, 409, "");
+}
+
+#[tokio::test]
 async fn conflict_in_one_table_changes_no_table_and_leaves_no_file() {
     let (_server, user) = start().await;
     let changes = [prepare_append(&user, "items", 1).await, prepare_append(&user, "orders", 1).await];
