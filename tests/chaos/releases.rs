@@ -4,6 +4,7 @@
 //! ```text
 //! drive-1 .. drive-8   the drives, after `kill -9`        backup/, backup.key   an external backup of the metadata
 //! state/               the key files                      expected.json         requests, and what that release responded
+//!                                                         offsite/              an earlier backup with data, from 0.2.0 on
 //! ```
 
 mod generator;
@@ -12,12 +13,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use bytes::Bytes;
 use cairn_harness::server::Launch;
 use cairn_harness::{S3, Server};
 use cairn_node::config::credentials::Credentials;
 use serde::{Deserialize, Serialize};
 
 use crate::cross_program;
+use crate::tables::client::Client;
 
 const DRIVES: usize = 8;
 
@@ -28,6 +31,9 @@ struct Expected {
     reads: Vec<Exchange>,
     /// Requests that change what the release wrote, and their reads, in order.
     writes: Vec<Exchange>,
+    /// Reads after a restore of the backup with data.
+    #[serde(default)]
+    offsite: Vec<Exchange>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -48,11 +54,20 @@ struct Exchange {
 }
 
 impl Exchange {
-    async fn check(&self, server: &Server) {
+    async fn send(&self, server: &Server) -> http::Response<Bytes> {
+        if let Some(route) = self.target.strip_prefix("/_iceberg/v1/lake/") {
+            let client = Client::log_in(server.endpoint(), server.credentials()).await;
+            let document = (!self.body.is_empty()).then(|| serde_json::from_str(&self.body).unwrap());
+            return http::Response::new(client.send(&self.method, route, document.as_ref()).await.ok());
+        }
         let s3 = S3::new(server.endpoint(), self.key.clone().unwrap_or_else(|| server.credentials()));
         let (path, query) = self.target.split_once('?').unwrap_or((&self.target, ""));
         let headers: Vec<_> = self.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-        let response = s3.exchange(&self.method, path, query, &headers, self.body.clone().into()).await.unwrap();
+        s3.exchange(&self.method, path, query, &headers, self.body.clone().into()).await.unwrap()
+    }
+
+    async fn check(&self, server: &Server) {
+        let response = self.send(server).await;
         let lines = response.headers().iter().map(|(name, value)| format!("{name}: {}\n", value.to_str().unwrap()));
         let body = if self.hash.is_some() && response.status().is_success() { &[][..] } else { response.body() };
         let text = lines.collect::<String>() + &String::from_utf8_lossy(body);
@@ -160,6 +175,22 @@ fn backups_of_every_release_can_be_restored() {
             let plan = String::from_utf8(run(command.current_dir(home.path()))).unwrap();
             assert!(plan.contains("up to index") && !plan.contains("Damaged"), "{plan}");
         }
+    }
+}
+
+async fn restore_and_read(home: &Path, expected: &Expected) {
+    let restore = "restore new/drive --state new/state --from offsite --key-file backup.key --drill --yes";
+    run(Command::new(cross_program()).args(restore.split(' ')).current_dir(home));
+    fs::copy(home.join("state/credentials.json"), home.join("new/state/credentials.json")).unwrap();
+    let launch = Launch::server(&cross_program(), &home.join("new/state"), &[home.join("new/drive")])
+        .args(&["--master-keys", home.join("state/master.keys").to_str().unwrap()]);
+    check_all(&launch.start(), &expected.offsite).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_with_data_of_every_release_is_served_from_an_empty_drive() {
+    for (home, expected) in releases().filter(|(_, expected)| !expected.offsite.is_empty()) {
+        restore_and_read(home.path(), &expected).await;
     }
 }
 

@@ -1,8 +1,8 @@
 //! SIGKILL, and lost and repeated requests, while eight writers add each snapshot to two Iceberg tables in one transaction.
 
-mod client;
+pub mod client;
 #[path = "../../gateway/tests/s3/tables/documents.rs"]
-mod documents;
+pub mod documents;
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;

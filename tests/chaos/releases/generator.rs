@@ -3,6 +3,8 @@
 //!
 //! Add what a new release can store. Keep the archive small: ciphertext cannot be compressed.
 
+mod version_11;
+
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -14,7 +16,9 @@ use cairn_harness::object_mix::MASTER_KEYS;
 use cairn_harness::{Server, webhook};
 use serde_json::{Value, json};
 
-use super::{Exchange, Expected, archive_dir, check_all, cli, hash, launch, read_audit_and_write, run};
+use super::{
+    Exchange, Expected, archive_dir, check_all, cli, hash, launch, read_audit_and_write, restore_and_read, run,
+};
 
 const ARCHIVE_BYTES_MAX: usize = 600_000;
 
@@ -236,6 +240,7 @@ async fn write_server(home: &Path) -> Expected {
     // The smallest memory budget has the smallest memtable.
     let server = launch(home).args(&["--memory", "512MiB", "--backup-interval-seconds", "1"]).start();
     let mut writer = Writer { server: &server, expected: Expected::default() };
+    writer.version_11(home).await;
     cli(&server, &format!("backup enable {0}/backup --key-file {0}/backup.key", home.display())).await;
     writer.objects().await;
     writer.versions_and_locks().await;
@@ -274,6 +279,7 @@ async fn archive_of_this_release_is_generated() {
     tar.args(options.split(' ')).args(["-cJf", "-", "."]).env("XZ_OPT", "-9").current_dir(copy.path());
     let archive = run(&mut tar);
     assert!(archive.len() <= ARCHIVE_BYTES_MAX, "the archive has {} bytes", archive.len());
+    restore_and_read(home.path(), &expected).await;
     read_audit_and_write(home.path(), &expected).await;
     if keep {
         let path = archive_dir().join(concat!(env!("CARGO_PKG_VERSION"), ".tar.xz"));
