@@ -1,6 +1,8 @@
 //! Transitions to a remote storage class. It has one copy, so data that another object shares stays on the drives, as for any weaker
 //! profile. So does an inline extent, until it is packed into a stripe.
 
+use std::sync::Arc;
+
 use cairn_core::ExtentId;
 use cairn_jobs::Context;
 use cairn_metadata::query::{self, LocatedPlace};
@@ -59,7 +61,8 @@ impl Transition {
                         profile,
                     }));
                 } else if !local.must_stay {
-                    batch.extend(local.ids);
+                    let owner = Arc::new((key.clone(), version));
+                    batch.extend(local.ids.into_iter().map(|id| (id, owner.clone())));
                     round.again.push_back((key, version));
                 }
             }

@@ -7,12 +7,13 @@
 //! No view is open during a call to the location, so a slow one delays no garbage collection.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_backup::{BackupError, EncodedPack, PACK_EXTENTS_MAX, current_timeline};
 use cairn_core::units::MIB;
-use cairn_core::{BucketId, Buffers, ExtentId, StripeId};
+use cairn_core::{BucketId, Buffers, ExtentId, ObjectKey, StripeId, VersionId};
 use cairn_erasure::ReadTocError;
 use cairn_jobs::Context;
 use cairn_placement::placement_of;
@@ -40,6 +41,9 @@ const BURST_SECONDS: u64 = 4;
 
 /// Enough to keep all transfers busy for most of a step.
 const PACKS_PER_STEP: u64 = 32;
+
+/// With the longest keys, this many fill less than half of a proposal.
+const OFFLOADS_PER_PROPOSAL: usize = 256;
 
 const NO_LOCATION: &str = "a remote storage class needs a working external backup; see `cairn backup status`";
 const INTERRUPTED: &str = "the job was interrupted; see `cairn jobs`";
@@ -190,12 +194,12 @@ impl Offsite {
         Ok(extents)
     }
 
-    /// Makes extents remote, apart from those that are shared or cannot be read. Returns why that is not possible now.
+    /// Makes the extents of versions remote, apart from those that are shared or cannot be read. Returns why that is not possible now.
     pub async fn offload(
         &self,
         cx: &Context,
         bucket: BucketId,
-        ids: &[ExtentId],
+        extents: &[(ExtentId, Arc<(ObjectKey, VersionId)>)],
     ) -> Result<Option<&'static str>, BackupError> {
         let work = async {
             let written = self.client().last_change();
@@ -203,7 +207,7 @@ impl Offsite {
                 match self.open()?.filter(Copies::is_being_written) {
                     None => return Ok(Some(NO_LOCATION)),
                     Some(copies) if copies.has_shipped(written) => {
-                        return self.offload_to(&copies, bucket, ids).await.map(|()| None);
+                        return self.offload_to(&copies, bucket, extents).await.map(|()| None);
                     }
                     Some(_) => self.poll().await,
                 }
@@ -212,10 +216,17 @@ impl Offsite {
         Ok(while_allowed(cx, work).await?.unwrap_or(Some(INTERRUPTED)))
     }
 
-    async fn offload_to(&self, copies: &Copies, bucket: BucketId, ids: &[ExtentId]) -> Result<(), BackupError> {
+    async fn offload_to(
+        &self,
+        copies: &Copies,
+        bucket: BucketId,
+        extents: &[(ExtentId, Arc<(ObjectKey, VersionId)>)],
+    ) -> Result<(), BackupError> {
+        let ids: Vec<ExtentId> = extents.iter().map(|(id, _)| *id).collect();
+        let owners: BTreeMap<_, _> = extents.iter().cloned().collect();
         let mut uncopied = Vec::new();
         let view = copies.view().await?;
-        for id in ids {
+        for id in &ids {
             if let Some(row) = ExtentRow::get(&view, id)?
                 && lacks_copy(&view, &row)?
             {
@@ -224,7 +235,7 @@ impl Offsite {
         }
         drop(view);
         self.upload(copies, uncopied).await?;
-        let packs = by_pack(&self.client().read_stale(), ids)?;
+        let packs = by_pack(&self.client().read_stale(), &ids)?;
         for (file, wanted) in packs {
             let _transfer = self.transfers.acquire().await.expect("the semaphore is never closed");
             let Some(mut toc) = copies.read_toc(&file).await? else { continue };
@@ -233,10 +244,16 @@ impl Offsite {
                 read_packed(copies, &file, &toc.entries).await?.into_iter().map(|(entry, _)| entry.extent).collect();
             // Otherwise the pack is now lost, and the next attempt uploads the extents again.
             if intact.len() == wanted.len() {
-                let changes = intact
-                    .chunks(PACK_CHANGE_EXTENTS_MAX)
-                    .map(|ids| PackChange::Offload(file.id, ids.to_vec(), bucket));
-                copies.commit(changes.collect()).await?;
+                let mut changes = Vec::new();
+                for owned in intact.chunk_by(|one, next| owners[one] == owners[next]) {
+                    let (key, version) = &*owners[&owned[0]];
+                    for ids in owned.chunks(PACK_CHANGE_EXTENTS_MAX) {
+                        changes.push(PackChange::Offload(file.id, ids.to_vec(), bucket, key.clone(), *version));
+                    }
+                }
+                for proposal in changes.chunks(OFFLOADS_PER_PROPOSAL) {
+                    copies.commit(proposal.to_vec()).await?;
+                }
             }
         }
         Ok(())

@@ -53,7 +53,7 @@ pub(crate) fn request_rows(source: &dyn RowSource, operation: &Operation) {
         }
         Operation::Backup(BackupChange::Pack { change, .. }) => match change {
             PackChange::Copy { extents, .. } => rows.release_extents(&mut extents.iter().map(|(id, _)| *id)),
-            PackChange::Defer(extents) | PackChange::Offload(_, extents, _) => {
+            PackChange::Defer(extents) | PackChange::Offload(_, extents, ..) => {
                 rows.release_extents(&mut extents.iter().copied())
             }
             _ => {}

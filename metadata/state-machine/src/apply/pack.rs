@@ -5,12 +5,12 @@
 //!                       \--deleted after a cut--> kept --Copy or Defer--> freed
 //! ```
 
-use cairn_core::{ExtentId, LogIndex, WriteId};
+use cairn_core::{BucketId, ExtentId, LogIndex, ObjectKey, VersionId, WriteId};
 
 use crate::apply::context::Context;
 use crate::apply::session::{can_commit, check_write};
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{extent, garbage, recovery, stripe};
+use crate::apply::{extent, garbage, object, recovery, stripe};
 use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{PACK_CHANGE_EXTENTS_MAX, PackChange};
@@ -18,6 +18,8 @@ use crate::outcome::Rejection;
 use crate::rows::backup::{BackupDestination, BackupRow, BackupTarget, LogPoint};
 use crate::rows::bucket::BucketRow;
 use crate::rows::extent::{ExtentPlace, ExtentRow};
+use crate::rows::manifest::{ManifestRow, ManifestState};
+use crate::rows::object::Content;
 use crate::rows::pack::{CopyLedgerRow, CopyQueueRow, Cut, ExtentCopy, PackFile, PackPosition, PackRow, PackTotals};
 
 pub(crate) fn change(
@@ -56,13 +58,14 @@ pub(crate) fn change(
         PackChange::Copy { pack, extents, was_read_back } => {
             return copy(rows, context, *pack, bounded(extents)?, *was_read_back);
         }
-        PackChange::Offload(pack, extents, id) => {
+        PackChange::Offload(pack, extents, id, key, version) => {
             let bucket = rows.get::<BucketRow>(id)?.ok_or(Rejection::Conflict)?;
             require(!backup.progress.is_displaced() && (bucket.lock.is_none() || backup.is_locked()))?;
             if bucket.has_offloaded.is_none() {
                 rows.put(id, BucketRow { has_offloaded: Some(true), ..(*bucket).clone() })?;
             }
-            return offload(rows, context, *pack, bounded(extents)?);
+            let extents = if is_sole_user(rows, *id, key, *version)? { bounded(extents)? } else { &[] };
+            return offload(rows, context, *pack, extents);
         }
         PackChange::SetLost(pack, is_lost) => return set_lost(rows, context, *pack, *is_lost),
     }
@@ -271,6 +274,19 @@ fn copy(
         }
     }
     Ok(())
+}
+
+/// During the upload, the version may have been copied or moved to another bucket. The reference count of an extent shows neither a
+/// copy that shares the manifest, nor one whose source is deleted.
+fn is_sole_user(
+    rows: &mut Transaction<'_>,
+    bucket: BucketId,
+    key: &ObjectKey,
+    version: VersionId,
+) -> Result<bool, Stop> {
+    let Some(row) = object::find(rows, bucket, key, version)? else { return Ok(false) };
+    let Some((_, Content::Manifest(id))) = row.object() else { return Ok(true) };
+    Ok(rows.require::<ManifestRow>(id)?.state == ManifestState::Referenced(1))
 }
 
 fn offload(rows: &mut Transaction<'_>, context: &Context<'_>, pack: WriteId, extents: &[ExtentId]) -> Result<(), Stop> {

@@ -1,6 +1,6 @@
 //! The operations on copies of object data. See [`crate::rows::pack`].
 
-use cairn_core::{BucketId, ExtentId, LogIndex, WallTime, WriteId};
+use cairn_core::{BucketId, ExtentId, LogIndex, ObjectKey, VersionId, WallTime, WriteId};
 use minicbor::{Decode, Encode};
 
 use crate::rows::pack::PackFile;
@@ -43,9 +43,9 @@ pub enum PackChange {
         #[n(2)]
         was_read_back: bool,
     },
-    /// Frees the local copies of a bucket's unshared extents, which have just been read back from this pack.
+    /// Frees the local copies of a version's unshared extents, which have just been read back from this pack.
     #[n(5)]
-    Offload(#[n(0)] WriteId, #[n(1)] Vec<ExtentId>, #[n(2)] BucketId),
+    Offload(#[n(0)] WriteId, #[n(1)] Vec<ExtentId>, #[n(2)] BucketId, #[n(3)] ObjectKey, #[n(4)] VersionId),
     #[n(6)]
     SetLost(#[n(0)] WriteId, #[n(1)] bool),
     /// Removes the row of a dead pack whose file is deleted.
@@ -75,7 +75,7 @@ impl PackChange {
             Self::Defer(extents) => ("DeferCopies", format!("extents={}", extents.len())),
             Self::Add { file, .. } => ("AddPack", format!("pack={} bytes={}", file.id, file.bytes)),
             Self::Copy { pack, extents, .. } => ("AddCopies", format!("pack={pack} extents={}", extents.len())),
-            Self::Offload(pack, extents, _) => ("OffloadExtents", format!("pack={pack} extents={}", extents.len())),
+            Self::Offload(pack, extents, ..) => ("OffloadExtents", format!("pack={pack} extents={}", extents.len())),
             Self::SetLost(pack, is_lost) => ("SetPackLost", format!("pack={pack} lost={is_lost}")),
             Self::Remove(pack) => ("RemovePack", format!("pack={pack}")),
             Self::EndSweep(index) => ("EndSweep", format!("after={}", index.0)),

@@ -7,6 +7,7 @@ use cairn_state_machine::rows::backup::{
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::lock::BucketLock;
+use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::rows::pack::{CopyLedgerRow, CopyQueueRow, PackFile, PackRow};
 use cairn_state_machine::rows::session::Lease;
 use cairn_state_machine::rows::stripe::StripeLiveRow;
@@ -59,6 +60,12 @@ impl Harness {
     fn publish_point(&mut self) {
         let points = Some(KeptPoints { published: self.index, ..KeptPoints::default() });
         self.report_external(BackupProgress { points, ..BackupProgress::default() });
+    }
+
+    /// For the current version of the object "a".
+    fn offload(&self, pack: WriteId, extents: Vec<ExtentId>, bucket: BucketId) -> PackChange {
+        let version = self.get::<ObjectRow>(&(bucket, key("a"))).unwrap().version;
+        PackChange::Offload(pack, extents, bucket, key("a"), version)
     }
 
     fn pack_of(&self, extent: ExtentId) -> Option<WriteId> {
@@ -124,8 +131,9 @@ pub(super) fn exercise(harness: &mut Harness, action: Action, bits: u32) {
             return;
         }
         (Action::Offload, Some((id, pack))) => {
-            let Some((bucket, row)) = all::<BucketRow>(&harness.rows).pop() else { return };
-            (PackChange::Offload(*id, extents, bucket), !pack.is_lost && row.lock.is_none())
+            let Some(((bucket, name), object)) = all::<ObjectRow>(&harness.rows).pop() else { return };
+            let Some(row) = harness.get::<BucketRow>(&bucket) else { return };
+            (PackChange::Offload(*id, extents, bucket, name, object.version), !pack.is_lost && row.lock.is_none())
         }
         (Action::SetLost, Some((id, pack))) => (PackChange::SetLost(*id, !pack.is_lost), true),
         (Action::Remove, Some((id, pack))) => {
@@ -242,7 +250,7 @@ fn offload_keeps_the_local_copy_unless_it_is_safe() {
         let mut harness = harness.clone();
         let offload = BackupChange::Pack {
             configured: harness.configured(),
-            change: PackChange::Offload(pack, vec![extent], bucket),
+            change: harness.offload(pack, vec![extent], bucket),
         };
         event(&mut harness);
         harness.one(REPAIR, Operation::Backup(offload));
@@ -254,6 +262,7 @@ fn offload_keeps_the_local_copy_unless_it_is_safe() {
     let displaced = BackupProgress { failure, ..BackupProgress::default() };
     assert!(is_offloaded_after(&|_| ()));
     assert!(!is_offloaded_after(&|harness| _ = harness.one(GATEWAY, share.clone())));
+    assert!(!is_offloaded_after(&|harness| _ = harness.propose(GATEWAY, vec![share.clone(), delete(bucket, "a")])));
     assert!(!is_offloaded_after(&|harness| _ = harness.change_packs([PackChange::SetLost(pack, true)])));
     assert!(!is_offloaded_after(&|harness| _ = harness.add_pack(&[extent], true)));
     assert!(!is_offloaded_after(&|harness| _ = backup::begin_recovery(harness, NODE)));
@@ -272,7 +281,7 @@ fn remote_data_prevents_object_lock_and_outdates_a_check_of_the_location() {
     let (mut harness, bucket, extent) = queued();
     let pack = harness.add_pack(&[extent], false);
     let checked = harness.index;
-    harness.change_packs([PackChange::Offload(pack, vec![extent], bucket)]);
+    harness.change_packs([harness.offload(pack, vec![extent], bucket)]);
     assert_eq!(enable_object_lock(&mut harness, bucket), Outcome::Rejected(Rejection::RemoteDataNotLocked));
     let mut locked = BackupRow::of(&harness.rows, BackupTarget::External).unwrap().destination.unwrap();
     locked.options = Some(BackupOptions { lock_seconds: Some(60), ..BackupOptions::default() });
@@ -287,9 +296,9 @@ fn largest_change_can_drop_a_stripe_for_each_extent() {
     let (mut harness, bucket, one_more) = queued();
     let extents: Vec<_> = (0..PACK_CHANGE_EXTENTS_MAX).map(|nth| harness.put(bucket, &nth.to_string()).1).collect();
     let pack = harness.add_pack(&extents, false);
-    let too_many = PackChange::Offload(pack, [&extents[..], &[one_more]].concat(), bucket);
+    let too_many = harness.offload(pack, [&extents[..], &[one_more]].concat(), bucket);
     assert_eq!(harness.change_packs([too_many]), Outcome::Rejected(Rejection::TooLarge));
-    harness.change_packs([PackChange::Offload(pack, extents, bucket)]);
+    harness.change_packs([harness.offload(pack, extents, bucket)]);
     assert_eq!(harness.garbage().len(), 3 * PACK_CHANGE_EXTENTS_MAX);
 }
 

@@ -1,6 +1,6 @@
 //! Examples of the rows and operations of backup and recovery.
 
-use cairn_core::{ExtentId, Geometry, LogIndex, NodeId, StripeId, WallTime};
+use cairn_core::{ExtentId, Geometry, LogIndex, NodeId, ObjectKey, StripeId, VersionId, WallTime};
 use cairn_state_machine::operation::{
     BackupChange, NewExtent, NewPlace, Operation, PackChange, ProfileChange, RecoveryStart,
 };
@@ -168,6 +168,8 @@ pub(super) fn pack_operations() -> Vec<(&'static str, Operation)> {
     let configured = LogIndex(9);
     let pack = |change| Operation::Backup(BackupChange::Pack { configured, change });
     let report = BackupChange::Report { target: BackupTarget::External, configured, progress: progress_with_points() };
+    let key = ObjectKey::new("a").unwrap();
+    let version = VersionId { index: LogIndex(7), ordinal: 1 };
     vec![
         ("backup_external_with_data", Operation::Backup(BackupChange::SetExternal(destination_with_data()))),
         ("backup_report_with_points", Operation::Backup(report)),
@@ -180,7 +182,7 @@ pub(super) fn pack_operations() -> Vec<(&'static str, Operation)> {
         ("pack_defer", pack(PackChange::Defer(vec![extent()]))),
         ("pack_add", pack(PackChange::Add { file: pack_file(), timeline: Some(LogIndex(1)) })),
         ("pack_copy", pack(PackChange::Copy { pack: write(4), extents: vec![(extent(), 300)], was_read_back: true })),
-        ("pack_offload", pack(PackChange::Offload(write(4), vec![extent()], cairn_core::BucketId(9)))),
+        ("pack_offload", pack(PackChange::Offload(write(4), vec![extent()], cairn_core::BucketId(9), key, version))),
         ("backup_replace", Operation::Backup(BackupChange::ReplaceExternal(destination(), LogIndex(7)))),
         ("pack_set_lost", pack(PackChange::SetLost(write(4), true))),
         ("pack_remove", pack(PackChange::Remove(write(4)))),
