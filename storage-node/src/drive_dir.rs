@@ -45,7 +45,7 @@ pub(crate) const CACHE: &str = "cache";
 pub const METADATA_ELSEWHERE: &str = "metadata.elsewhere";
 /// An empty file on each drive of the drill of a cluster.
 pub const DRILL_MARKER: &str = "cairn-drill";
-/// An empty file on each drive that a restore has formatted, until that is committed.
+/// An empty file on each drive that a restore formats, until that is committed.
 pub const RESTORE_MARKER: &str = "cairn-restore";
 /// An empty file that is created and removed to test whether a disk responds.
 pub const WRITE_PROBE: &str = "write.probe";
@@ -243,12 +243,17 @@ impl DriveDir {
         Ok(DirState::Empty)
     }
 
+    /// Creates a directory that [`Self::format`] will accept, unless it exists.
+    pub fn create_empty(files: &dyn FileSystem, path: &Path) -> Result<(), DirError> {
+        Self::inspect(files, path)?.require_formattable(path)?;
+        create_dir_durably(files, path)
+    }
+
     /// Formats a missing or empty directory. Any other directory is left unchanged.
     pub fn format(files: Arc<dyn FileSystem>, path: &Path, identity: DriveIdentity) -> Result<Self, DirError> {
         // Check before the first write, so that a rejected directory does not even get a lock file. Check again under
         // the lock, since another process may have been formatting it.
-        Self::inspect(&*files, path)?.require_formattable(path)?;
-        create_dir_durably(&*files, path)?;
+        Self::create_empty(&*files, path)?;
         let root = files.open_dir(path).map_err(|error| io("open the directory", path, error))?;
         let lock = lock(&*root, path)?;
         Self::inspect(&*root, path)?.require_formattable(path)?;

@@ -4,7 +4,7 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context as _;
@@ -14,16 +14,16 @@ use cairn_journal::FileSystem;
 use cairn_storage_node::{DRILL_MARKER, DriveDir};
 
 pub fn mark(dir: &DriveDir) -> anyhow::Result<()> {
-    create_marker(dir, DRILL_MARKER)
+    create_marker(&**dir.files(), dir.path(), DRILL_MARKER)
 }
 
-pub(super) fn create_marker(dir: &DriveDir, name: &str) -> anyhow::Result<()> {
-    let path = dir.path().join(name);
-    let created = match dir.files().create(&path) {
+pub(super) fn create_marker(files: &dyn FileSystem, dir: &Path, name: &str) -> anyhow::Result<()> {
+    let path = dir.join(name);
+    let created = match files.create(&path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         created => created.and_then(|file| file.sync_data()),
     };
-    created.and_then(|()| dir.files().sync_dir(dir.path())).with_context(|| format!("cannot write {}", path.display()))
+    created.and_then(|()| files.sync_dir(dir)).with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// The first of these drives that is marked. One that cannot be listed cannot be opened either.

@@ -1,18 +1,30 @@
 //! Keeps a server from starting on the drives of an interrupted restore. It would begin an empty store with the id of production.
 //!
-//! The drives are marked as soon as they are formatted. Removing the first marker commits the restore.
+//! The drives are marked before they are formatted. Removing the first marker commits the restore.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use cairn_journal::FileSystem;
-use cairn_storage_node::{DirState, DriveDir, Formation, RESTORE_MARKER};
+use cairn_storage_node::{DirState, DriveDir, Formation, RESTORE_MARKER, require_capacity};
 
 use crate::drives::drill::create_marker;
 use crate::drives::remembered;
 
 pub fn mark(dir: &DriveDir) -> anyhow::Result<()> {
-    create_marker(dir, RESTORE_MARKER)
+    create_marker(&**dir.files(), dir.path(), RESTORE_MARKER)
+}
+
+/// Marks the directories that are about to be formatted. An existing drive must be locked first.
+pub fn mark_blank(files: &dyn FileSystem, dirs: &[PathBuf]) -> anyhow::Result<()> {
+    let mut blank = dirs.to_vec();
+    blank.retain(|dir| matches!(DriveDir::inspect(files, dir), Ok(DirState::Missing | DirState::Empty)));
+    blank.iter().try_for_each(|dir| require_capacity(files, dir))?;
+    for dir in &blank {
+        DriveDir::create_empty(files, dir)?;
+        create_marker(files, dir, RESTORE_MARKER)?;
+    }
+    Ok(())
 }
 
 pub fn unmark(files: &dyn FileSystem, dir: &Path) -> anyhow::Result<()> {

@@ -120,6 +120,8 @@ impl StoppedNode {
                 "the backup belongs to cluster {cluster}, but this node's cluster.json or token to cluster {other}"
             );
         }
+        anyhow::ensure!(unfinished_restore::are_unused(&*env.files, &options.dirs), Refusal::NoDrives);
+        unfinished_restore::mark_blank(&*env.files, &options.dirs)?;
         let locked = LockedDrives::open_node(env, &options.dirs, cluster, &ClusterSecret::generate(&*env.entropy))?;
         anyhow::ensure!(
             unfinished_restore::are_unused(&*env.files, &options.dirs) && locked.moved().is_empty(),

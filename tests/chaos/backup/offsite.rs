@@ -139,6 +139,10 @@ fn interrupted_restore_is_repeated_or_completed() {
         expect(site.restore(""), 0, "Recovered");
         site.testbed.run_ok("one", &format!("for n in {marked}; do touch /srv/disk-$n/cairn-restore; done"));
     };
+    site.testbed.run_ok("one", "mkdir -p /srv/disk-2/drive.json.new/obstacle");
+    expect(site.restore(""), 1, "cannot write");
+    site.testbed.run_ok("one", "rm -r /srv/disk-2/drive.json.new");
+    expect(site.testbed.run("one", "timeout 60 cairn server --config /etc/cairn/cairn.toml"), 1, "was interrupted");
     interrupt(&mut site, "1 2 3 4");
     expect(site.testbed.run("one", "timeout 60 cairn server --config /etc/cairn/cairn.toml"), 1, "was interrupted");
     interrupt(&mut site, "2 3 4");
