@@ -184,6 +184,12 @@ impl Findings {
                  since, they will be missing: choose a later point."
                     .to_owned(),
             );
+        } else if transfers::uncopied_buckets(&restored.rows())? > 0 {
+            plan.warnings.push(
+                "Some objects were still only at the source of a migration at this point. If that server no longer has them, \
+                 they will be missing: choose a later point."
+                    .to_owned(),
+            );
         }
         if self.has_later_timeline {
             plan.warnings.push(

@@ -172,6 +172,9 @@ pub struct DataBackupStatus {
     pub lost_bytes: u64,
     /// The part of that which is in remote storage classes.
     pub lost_remote_bytes: u64,
+    /// The buckets with objects that are still only at the source of a migration, and thus in no restore point.
+    #[serde(default)]
+    pub uncopied_buckets: u64,
     /// The limit on the upload.
     pub bytes_per_second: Option<u64>,
 }

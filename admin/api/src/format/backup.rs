@@ -3,7 +3,7 @@
 use cairn_core::WallTime;
 
 use crate::api::backup::{BackupLock, BackupStatus, BackupTarget, DataBackupStatus};
-use crate::format::{bytes, duration, timestamp};
+use crate::format::{bytes, counted, duration, timestamp};
 
 /// An upload that takes longer to reach a restore point is reported.
 const BEHIND_SECONDS_MAX: u64 = 3600;
@@ -81,6 +81,14 @@ fn data_advice(backup: &BackupStatus) -> Option<String> {
     })
 }
 
+fn migration_advice(backup: &BackupStatus) -> Option<String> {
+    let data = backup.data.filter(|data| data.enabled && data.uncopied_buckets > 0)?;
+    Some(format!(
+        "The external backup lacks the objects of {} that a migration has not copied yet: see `cairn migrate status`",
+        counted(data.uncopied_buckets, "bucket")
+    ))
+}
+
 fn lock_advice(backup: &BackupStatus) -> Option<String> {
     let until = backup.lock.filter(|lock| lock.overdue && !backup.paused)?.until_ms?;
     Some(format!(
@@ -121,7 +129,7 @@ pub fn advice(backup: &BackupStatus) -> Option<String> {
              was failing, so a restore to before index {index} is refused. If space is low, add drives or choose a shorter --window"
         )
     });
-    [state, consequence, paused, rival, shortened, data_advice(backup), lock_advice(backup)]
+    [state, consequence, paused, rival, shortened, data_advice(backup), migration_advice(backup), lock_advice(backup)]
         .into_iter()
         .flatten()
         .reduce(|text, more| format!("{text}. {more}"))
@@ -133,13 +141,20 @@ pub fn needs_action(backup: &BackupStatus) -> bool {
         || backup.hold_released
         || backup.paused
         || backup.rival_index.is_some()
-        || data_advice(backup).or(lock_advice(backup)).is_some()
+        || data_advice(backup).or(migration_advice(backup)).or(lock_advice(backup)).is_some()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::api::backup::BackupFailure;
+
+    #[test]
+    fn backup_of_data_is_not_complete_during_a_migration() {
+        let data = Some(DataBackupStatus { enabled: true, uncopied_buckets: 1, ..DataBackupStatus::default() });
+        let backup = BackupStatus { enabled: true, data, ..BackupStatus::default() };
+        assert!(needs_action(&backup) && advice(&backup).unwrap().contains("lacks the objects of 1 bucket"));
+    }
 
     #[test]
     fn failure_and_released_hold_give_advice_but_age_does_not() {

@@ -89,6 +89,7 @@ fn data(rows: &impl RowSource, backup: &BackupRow, now: WallTime) -> Result<Opti
         remote_bytes: totals.remote_bytes,
         lost_bytes: totals.lost_bytes,
         lost_remote_bytes: totals.lost_remote_bytes,
+        uncopied_buckets: super::transfers::uncopied_buckets(rows)?,
         bytes_per_second: destination.options().bytes_per_second,
     }))
 }

@@ -122,3 +122,13 @@ pub fn summarize(rows: &impl RowSource, now: WallTime) -> Result<Transfers, RowE
     })?;
     Ok(transfers)
 }
+
+/// Counts the buckets with objects that are still only at the source of a migration.
+pub fn uncopied_buckets(rows: &impl RowSource) -> Result<u64, RowError> {
+    let mut buckets = 0;
+    MigrationRow::scan(rows, &[Table::Migration as u8], |_, migration| {
+        buckets += u64::from(migration.state.is_open() && migration.progress.settled != Settled::All);
+        ControlFlow::Continue(())
+    })?;
+    Ok(buckets)
+}
