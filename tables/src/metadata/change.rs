@@ -68,6 +68,8 @@ pub struct Change<'a> {
     manifest_lists: BTreeMap<i64, String>,
     /// The parent of the first added snapshot.
     parent: Option<i64>,
+    /// Of the same snapshot. Format version 1 has none.
+    sequence_number: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -106,6 +108,7 @@ impl<'a> Change<'a> {
             format_version: None,
             manifest_lists: BTreeMap::new(),
             parent: None,
+            sequence_number: None,
         };
         ensure!(change.updates.text().or(change.requirements.text()).is_some(), "The field updates is missing");
         let (requirements, updates) = match kind {
@@ -130,6 +133,7 @@ impl<'a> Change<'a> {
                     let id = snapshot.integer("snapshot-id")?;
                     if change.manifest_lists.is_empty() {
                         change.parent = snapshot.integer("parent-snapshot-id").ok();
+                        change.sequence_number = snapshot.integer("sequence-number").ok();
                     }
                     let earlier = change.manifest_lists.insert(id, snapshot.string("manifest-list")?);
                     ensure!(earlier.is_none(), "The snapshot {id} is added twice");
@@ -174,6 +178,10 @@ impl<'a> Change<'a> {
     /// Whether the table may have had the added snapshots before an expiry. Later snapshots would still use their data files.
     pub fn may_have_expired_from(&self, metadata: &Metadata) -> bool {
         let Body::Table(table) = &metadata.body else { return false };
+        // The parents do not show this if another branch begins at the same snapshot, or after a cherry-pick.
+        if self.sequence_number.is_some_and(|number| table.snapshots.has_expired(number)) {
+            return true;
+        }
         let records = &table.snapshots.records;
         let parents =
             BTreeSet::from_iter(records.texts().map(|it| Value::parse(it).ok()?.integer("parent-snapshot-id").ok()));

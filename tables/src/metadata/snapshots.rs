@@ -106,6 +106,12 @@ impl Snapshots {
         self.refs.get(MAIN).map(|main| main.snapshot_id)
     }
 
+    /// Whether this sequence number has been assigned, and no remaining snapshot has it.
+    pub fn has_expired(&self, sequence_number: i64) -> bool {
+        let mut numbers = self.records.texts().filter_map(|it| Value::parse(it).ok()?.integer("sequence-number").ok());
+        (1..=self.last_sequence_number).contains(&sequence_number) && numbers.all(|it| it != sequence_number)
+    }
+
     /// Describes how a branch or tag differs from what the client expects.
     pub fn ref_mismatch(&self, name: &str, expected: Option<i64>) -> Option<String> {
         match (self.refs.get(name), expected) {

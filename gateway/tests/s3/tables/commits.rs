@@ -68,6 +68,23 @@ async fn commit_that_is_repeated_after_its_snapshot_has_expired_gets_500() {
 }
 
 #[tokio::test]
+async fn sibling_branch_does_not_hide_an_expired_commit() {
+    let (_server, user) = start().await;
+    let mut appends = Vec::new();
+    for snapshot in 1..=4 {
+        let append = prepare_append(&user, "orders", snapshot).await;
+        post(&user, ORDERS, &append).await.ok();
+        appends.push(append);
+    }
+    let mut sibling = prepare_append(&user, "orders", 5).await;
+    sibling["updates"][0]["snapshot"]["parent-snapshot-id"] = json!(1);
+    sibling["updates"][1]["ref-name"] = json!("audit");
+    post(&user, ORDERS, &sibling).await.ok();
+    post(&user, ORDERS, &json!({"updates": [{"action": "remove-snapshots", "snapshot-ids": [2, 3]}]})).await.ok();
+    assert_refused(&post(&user, ORDERS, &appends[1]).await, 500, "expired");
+}
+
+#[tokio::test]
 async fn conflict_in_one_table_changes_no_table_and_leaves_no_file() {
     let (_server, user) = start().await;
     let changes = [prepare_append(&user, "items", 1).await, prepare_append(&user, "orders", 1).await];
