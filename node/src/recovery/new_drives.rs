@@ -91,8 +91,16 @@ impl NewNode {
             operations.push(Operation::Backup(BackupChange::RemoveFile(name)));
             ControlFlow::Continue(())
         })?;
-        operations
-            .push(Operation::Backup(BackupChange::SetExternal(Some(destination(&rows, node, settings, self.as_of)?))));
+        let destination = destination(&rows, node, settings, self.as_of)?;
+        let before = BackupRow::of(&rows, BackupTarget::External)?;
+        if !findings.is_drill && before.is_locked() && before.destination.is_some_and(|to| to.url != destination.url) {
+            findings.warnings.push(
+                "The backup was locked at another location. Unless this one has Object Lock too, neither the backup nor locked \
+                 objects in a remote storage class are protected from deletion: move it to such a bucket after the restore."
+                    .to_owned(),
+            );
+        }
+        operations.push(Operation::Backup(BackupChange::SetExternal(Some(destination))));
         operations.chunks(OPERATIONS_PER_PROPOSAL).for_each(|proposal| restored.amend(proposal.to_vec()));
 
         let missing = Vec::from_iter(missing_master_keys(&rows, &self.master_keys)?);
