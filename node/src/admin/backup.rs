@@ -69,7 +69,7 @@ impl BackupService {
         let totals = CopyLedgerRow::read(&self.nodes.client.read().await?)?.totals;
         if totals.remote_bytes > 0 {
             return Ok(Some(
-                "it has the only copy of the data in remote storage classes: delete those objects, or move them back with a lifecycle transition to STANDARD",
+                "it has the only copy of the data in remote storage classes: delete those objects, or move them back with a lifecycle transition to STANDARD. Noncurrent versions and forks need their own rules, and data that only history or a snapshot keeps must expire first",
             ));
         }
         if totals.live_bytes == 0 {
