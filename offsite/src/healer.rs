@@ -68,12 +68,14 @@ impl Job for Healer {
         self.is_blocked = false;
         self.keep_scan_current(&ledger)?;
         let Redundancy { stripes_lost, stripes_in_backup, as_of_index, .. } = status.redundancy();
-        if stripes_lost + stripes_in_backup + ledger.totals.lost_bytes == 0 {
+        let is_recovering = RecoveryRow::unfinished(&self.offsite.client().read_stale())?.is_some();
+        // Remote data has no stripe whose loss a scan could find.
+        let checks_remote = is_recovering && ledger.totals.remote_bytes > 0;
+        if stripes_lost + stripes_in_backup + ledger.totals.lost_bytes == 0 && !checks_remote {
             (self.losses, self.after) = (None, None);
             return Ok(Step::Idle);
         }
         let Some(copies) = self.offsite.open()? else { return Ok(Step::Idle) };
-        let is_recovering = RecoveryRow::unfinished(&copies.client.read_stale())?.is_some();
         let losses = Losses {
             stripes: stripes_lost,
             pack_bytes: ledger.totals.lost_bytes,
@@ -91,7 +93,7 @@ impl Job for Healer {
             return Ok(Step::Idle);
         }
         let work = async {
-            if is_recovering && (stripes_lost + losses.pack_bytes > 0 || losses.period > 0) {
+            if is_recovering && (stripes_lost + losses.pack_bytes > 0 || losses.period > 0 || checks_remote) {
                 copies.compare_listing(false).await?;
                 if stripes_lost + losses.pack_bytes > 0 && copies.adopt_unknown().await? {
                     status.request_scan();

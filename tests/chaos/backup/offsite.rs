@@ -25,6 +25,9 @@ const SMALL_MEMORY: &str = "memory = \"512MiB\"";
 /// A short grace period selects the intervals of `cairn dev`, for compaction and lifecycle rules too.
 const SHORT_INTERVALS: &str = "timeouts.grace_seconds = 5";
 
+const REMOTE_RULES: &str = "<LifecycleConfiguration><Rule><Filter><Prefix>cold</Prefix></Filter><Status>Enabled</Status>\
+    <Transition><Date>2020-01-01T00:00:00Z</Date><StorageClass>CLOUD</StorageClass></Transition></Rule></LifecycleConfiguration>";
+
 fn target_of_long_test(options: &str) -> Option<Target> {
     if long() { Target::start(options) } else { None }
 }
@@ -346,8 +349,6 @@ async fn overwrite(home: &std::path::Path) {
 
 #[tokio::test]
 async fn remote_class_is_read_from_the_location_and_deletion_leaves_no_pack() {
-    const RULES: &str = "<LifecycleConfiguration><Rule><Filter><Prefix>cold</Prefix></Filter><Status>Enabled</Status>\
-        <Transition><Date>2020-01-01T00:00:00Z</Date><StorageClass>CLOUD</StorageClass></Transition></Rule></LifecycleConfiguration>";
     let Some(mut target) = target_of_long_test("") else { return };
     let mut site = Site::server(&target, &format!("{SMALL_MEMORY}\n{SHORT_INTERVALS}"));
     let s3 = site.s3();
@@ -356,7 +357,7 @@ async fn remote_class_is_read_from_the_location_and_deletion_leaves_no_pack() {
     s3.put("photos", "warm", body(2)).await.ok();
     site.back_up("--window 2s");
     site.cairn("profile add CLOUD --remote");
-    s3.request("PUT", "/photos", "lifecycle=", &[], RULES.into()).await.ok();
+    s3.request("PUT", "/photos", "lifecycle=", &[], REMOTE_RULES.into()).await.ok();
     site.wait_until("the object is remote", |status| data(status).remote_bytes == body(1).len() as u64);
     expect(site.run("backup disable --yes"), 1, "the only copy");
     expect(site.run("backup enable /mnt/other --key-file /etc/cairn/other.key --yes"), 1, "present key file");
@@ -378,6 +379,28 @@ async fn remote_class_is_read_from_the_location_and_deletion_leaves_no_pack() {
     }
     wait_for("no pack remains", || target.keys("packs/").is_empty());
     site.cairn("audit --physical");
+}
+
+#[tokio::test]
+async fn recovery_is_not_ready_while_remote_data_is_unreadable() {
+    let Some(mut target) = target_of_long_test("") else { return };
+    let mut site = Site::server(&target, SHORT_INTERVALS);
+    site.s3().make_bucket("photos").await.ok();
+    site.s3().put("photos", "cold", body(1)).await.ok();
+    site.back_up("");
+    site.cairn("profile add CLOUD --remote");
+    site.s3().request("PUT", "/photos", "lifecycle=", &[], REMOTE_RULES.into()).await.ok();
+    site.wait_until("the object is remote", |status| data(status).remote_bytes > 0);
+    site.catch_up();
+    site.testbed.stop("one");
+    expect(site.restore(""), 0, "Recovered");
+    for key in target.keys("packs/") {
+        target.s3().delete("backups", &key).await.ok();
+    }
+    site.start();
+    site.wait_until("the pack is missed", |status| data(status).lost_remote_bytes > 0);
+    target.minio.kill();
+    wait_for("the outage is reported", || site.run("recover status").0.contains("only in the backup"));
 }
 
 #[tokio::test]

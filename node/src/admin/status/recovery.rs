@@ -53,7 +53,8 @@ pub(super) fn build(
             last_failure: report.last_failure.map(|failure| names.replace_ids(&failure)),
         };
     }
-    recovery.blockers = blockers(&recovery, status, CopyLedgerRow::read(rows)?.totals.lost_bytes > 0);
+    let packs = CopyLedgerRow::read(rows)?.totals;
+    recovery.blockers = blockers(&recovery, status, packs.lost_bytes > 0);
     if status.transfers.buckets_in_files > 0 {
         recovery.blockers.push(
             "some objects were still only in the source files of a migration at this point. If you have pruned the source since, \
@@ -62,7 +63,7 @@ pub(super) fn build(
         );
     }
     let failure = BackupRow::of(rows, BackupTarget::External)?.progress.failure;
-    if let Some(failure) = failure.filter(|_| status.data.stripes_in_backup > 0) {
+    if let Some(failure) = failure.filter(|_| status.data.stripes_in_backup > 0 || packs.remote_bytes > 0) {
         recovery.blockers.push(format!(
             "some objects are only in the backup, which cannot be read: {}. If it has moved or has other credentials, run `cairn backup \
              enable URL --key-file FILE` (URL is its location, and FILE is your backup key)",
