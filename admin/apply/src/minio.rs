@@ -3,6 +3,8 @@
 //! Whatever Cairn cannot express is left out and reported, so that no key gets more access than it had.
 
 mod policy;
+#[cfg(test)]
+mod tests;
 mod zip;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -243,7 +245,8 @@ impl Importer {
         require(expiry.is_none_or(|expiry| expiry > now), "it has expired")?;
         key.expires_ms = expiry.map(WallTime::as_millis);
         let own_policy = &account["sessionPolicy"];
-        if !policy::statements(own_policy).is_empty() {
+        // MinIO ignores only a completely blank policy. One with a version and no statement allows nothing.
+        if !policy::statements(own_policy).is_empty() || !text(own_policy, "Version").is_empty() {
             statements = policy::intersect(&statements, &self.translate(&format!("service account {id}"), own_policy)?);
         } else if let Some(holder) = user.and(self.identities.get_mut(&Self::position(Kind::User, parent)))
             && holder.keys.len() < KEYS_PER_USER_MAX

@@ -45,7 +45,7 @@ impl Drives {
         if self.layout.kind == Kind::Plain {
             return Ok(tables);
         }
-        tables.insert("policies", PREDEFINED.map(|(name, actions)| (name.into(), document("Allow", actions))).into());
+        tables.insert("policies", PREDEFINED.map(|(name, actions)| (name.into(), document(actions))).into());
         let mut bytes = 0;
         for (table, prefix, suffix, convert) in TABLES {
             let mut cursor = Cursor::new(self, SYSTEM_DIRECTORY, prefix, None);
@@ -68,8 +68,8 @@ impl Drives {
     }
 }
 
-fn document(effect: &str, actions: &[&str]) -> Value {
-    json!({"Version": "2012-10-17", "Statement": [{"Effect": effect, "Action": actions, "Resource": ["arn:aws:s3:::*"]}]})
+fn document(actions: &[&str]) -> Value {
+    json!({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": actions, "Resource": ["arn:aws:s3:::*"]}]})
 }
 
 /// Older releases store the document without a wrapper.
@@ -99,10 +99,6 @@ fn service_account(file: Value) -> Option<Value> {
     let mut policy = Value::Null;
     if claims["sa-policy"].as_str()? != "inherited-policy" {
         policy = serde_json::from_slice(&STANDARD.decode(claims["sessionPolicy"].as_str()?).ok()?).ok()?;
-        // MinIO ignores only a completely blank policy, whereas the import ignores any without statements.
-        if policy["Version"] != "" && policy["Statement"].as_array().is_none_or(Vec::is_empty) {
-            policy = document("Deny", &["s3:*"]);
-        }
     }
     Some(json!({
         "parent": credentials["parentUser"].as_str()?,
