@@ -106,7 +106,7 @@ impl BucketCopy {
                 return Ok(original);
             }
             let original = document.parse().map_err(|_| "the source's document is malformed")?;
-            return checked(translate_bucket_policy(&original).to_string());
+            return checked(translate_bucket_policy(&original)?.to_string());
         }
         let mut root = Element::parse(document.as_bytes()).ok_or("the source's document is malformed")?;
         let check = |root: &Element| setting.normalize(&root.to_string());

@@ -44,6 +44,9 @@ const ALLOWED_TOGETHER: [(&str, &str); 7] = [
 /// These can publish data. In MinIO, that takes `s3:PutBucketPolicy` on the bucket.
 const ACL_WRITES: [&str; 3] = ["s3:PutBucketAcl", "s3:PutObjectAcl", "s3:PutObjectVersionAcl"];
 
+/// If a request lacks one of these condition keys, MinIO compares an empty string.
+const NEVER_ABSENT: [&str; 3] = ["aws:Referer", "aws:UserAgent", "s3:versionid"];
+
 /// The values of an element that may be a list or a single value.
 fn list(value: &Value) -> &[Value] {
     match value {
@@ -120,7 +123,10 @@ fn with_denials(mut statement: Value) -> Vec<Value> {
     } else if !allows {
         // Unlike in an Allow, it is safe here that a wildcard in the bucket's name also matches keys.
         let resources = resources.unwrap_or_else(|| vec!["*".to_owned()]);
-        let buckets = resources.iter().map(|it| it.strip_suffix("/*").unwrap_or(it)).filter(|it| !it.contains('/'));
+        let buckets = resources
+            .iter()
+            .map(|it| it.trim_end_matches('*').strip_suffix('/').unwrap_or(it))
+            .filter(|it| !it.contains('/'));
         if statement.get("Resource").is_some() {
             statement["Resource"] =
                 json!(BTreeSet::from_iter(resources.iter().map(String::as_str).chain(buckets.clone())));
@@ -140,9 +146,45 @@ fn with_denials(mut statement: Value) -> Vec<Value> {
     [statement].into_iter().chain(denials).collect()
 }
 
+/// Whether a condition holds for a request without its key, if the result for an empty string is the opposite.
+fn differing_result(operator: &str, values: &Value) -> Option<bool> {
+    if operator == "Null" {
+        return Some(values.to_string().contains("true"));
+    }
+    let is_negated = operator.contains("Not");
+    let if_absent = operator.split_once(':').map_or(is_negated, |(quantifier, _)| quantifier == "ForAllValues");
+    let matches_empty = |it: &str| it.chars().all(|character| character == '*' && operator.contains("Like"));
+    let if_empty = texts(values).any(matches_empty) != is_negated;
+    (if_absent != if_empty).then_some(if_absent)
+}
+
+/// Replaces MinIO's user id, which is the user's name. Fails if a condition would give more access here than in MinIO.
+fn translate_conditions(statement: &mut Value) -> Result<(), String> {
+    let allows = statement["Effect"] == "Allow";
+    let is_anonymous = statement.get("Principal").is_some();
+    let Some(Value::Object(conditions)) = statement.get_mut("Condition") else { return Ok(()) };
+    for (operator, tests) in conditions {
+        let Value::Object(tests) = tests else { continue };
+        if let Some(names) = tests.remove("aws:userid")
+            && tests.insert("aws:username".to_owned(), names).is_some()
+        {
+            return Err(format!("{operator} tests both aws:userid and aws:username"));
+        }
+        for (key, values) in &*tests {
+            let may_be_empty = NEVER_ABSENT.contains(&key.as_str()) || (is_anonymous && key == "aws:username");
+            if may_be_empty && differing_result(operator, values) == Some(allows) {
+                return Err(format!("{operator} relies on MinIO treating an absent {key} as empty"));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Translates a valid bucket policy. MinIO applies it only to anonymous requests.
-pub fn translate_bucket_policy(original: &Value) -> Value {
-    let mut translated: Vec<_> = statements(original).iter().cloned().flat_map(with_denials).collect();
+pub fn translate_bucket_policy(original: &Value) -> Result<Value, String> {
+    let mut checked = statements(original).to_vec();
+    checked.iter_mut().try_for_each(translate_conditions)?;
+    let mut translated: Vec<_> = checked.into_iter().flat_map(with_denials).collect();
     // Such statements give a user nothing that an anonymous request does not get, and `mc anonymous` recognizes them only as
     // they are.
     let is_public = |statement: &Value| {
@@ -155,7 +197,7 @@ pub fn translate_bucket_policy(original: &Value) -> Value {
             statement["Condition"]["StringEquals"]["aws:PrincipalType"] = json!("Anonymous");
         }
     }
-    json!({"Version": "2012-10-17", "Statement": translated})
+    Ok(json!({"Version": "2012-10-17", "Statement": translated}))
 }
 
 /// Returns the statements for Cairn, and adds a note for each permission that is left out. Fails if a Deny would be lost.
@@ -195,7 +237,8 @@ pub fn translate(original: &Value, notes: &mut Vec<String>) -> Result<Vec<Value>
             notes.push(format!("statement {number} allows with NotAction"));
             continue;
         }
-        match document(core::slice::from_ref(&statement)) {
+        let checked = translate_conditions(&mut statement).and_then(|()| document(core::slice::from_ref(&statement)));
+        match checked {
             Ok(_) => translated.extend(with_denials(statement)),
             Err(error) if allows => notes.push(format!("statement {number}: {error}")),
             Err(error) => return Err(format!("statement {number} denies access, and is invalid here: {error}")),

@@ -12,3 +12,40 @@ fn service_account_inherits_only_with_a_blank_policy() {
         assert_eq!(omitted.len(), omissions, "{omitted:?}");
     }
 }
+
+fn conditional(effect: &str, condition: &Value) -> Value {
+    json!({"Statement": {"Effect": effect, "Action": "s3:GetObject", "Resource": "arn:aws:s3:::photos/*", "Condition": condition}})
+}
+
+#[test]
+fn condition_on_the_user_id_tests_the_name() {
+    let original = conditional("Deny", &json!({"StringEquals": {"aws:userid": "ada"}}));
+    let translated = policy::translate(&original, &mut Vec::new()).unwrap();
+    assert_eq!(translated[0]["Condition"], json!({"StringEquals": {"aws:username": "ada"}}));
+}
+
+#[test]
+fn restriction_that_needs_an_empty_value_is_refused() {
+    for (effect, operator, value, is_kept) in [
+        ("Deny", "StringEquals", "", false),
+        ("Deny", "Null", "false", false),
+        ("Allow", "StringNotLike", "*", false),
+        ("Allow", "ForAllValues:StringLike", "https://example.org/*", false),
+        ("Allow", "StringLike", "https://example.org/*", true),
+        ("Deny", "StringNotLike", "https://example.org/*", true),
+        ("Deny", "StringNotLike", "", true),
+    ] {
+        let original = conditional(effect, &json!({operator: {"aws:Referer": value}}));
+        assert_eq!(translate_bucket_policy(&original).is_ok(), is_kept, "{original}");
+        assert_eq!(policy::translate(&original, &mut Vec::new()).is_ok_and(|it| !it.is_empty()), is_kept, "{original}");
+    }
+}
+
+#[test]
+fn deny_covers_the_bucket_if_it_matches_the_empty_key() {
+    for resource in ["arn:aws:s3:::photos/", "arn:aws:s3:::photos/**"] {
+        let original = json!({"Statement": {"Effect": "Deny", "Action": "s3:ListBucket", "Resource": resource}});
+        let translated = policy::translate(&original, &mut Vec::new()).unwrap();
+        assert_eq!(translated[0]["Resource"], json!(["arn:aws:s3:::photos", resource]));
+    }
+}
