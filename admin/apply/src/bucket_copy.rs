@@ -10,7 +10,7 @@ use cairn_s3_client::xml::Element;
 use cairn_state_machine::rows::identity::EntityId;
 use http::Method;
 
-use crate::minio::translate_bucket_policy;
+use crate::minio::{proxy_note, translate_bucket_policy};
 use crate::transport::{self, Result, ServerError, Transport, bucket_request};
 
 /// The configuration of a source bucket.
@@ -106,6 +106,7 @@ impl BucketCopy {
                 return Ok(original);
             }
             let original = document.parse().map_err(|_| "the source's document is malformed")?;
+            self.omitted.extend(proxy_note(&original).map(|note| format!("part of the policy: {note}")));
             return checked(translate_bucket_policy(&original)?.to_string());
         }
         let mut root = Element::parse(document.as_bytes()).ok_or("the source's document is malformed")?;

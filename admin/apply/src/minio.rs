@@ -20,7 +20,7 @@ use cairn_identity::names;
 use cairn_state_machine::rows::identity::{ATTACHED_POLICIES_MAX, EntityKind, GROUPS_PER_USER_MAX, KEYS_PER_USER_MAX};
 use serde_json::{Value, json};
 
-pub(crate) use self::policy::translate_bucket_policy;
+pub(crate) use self::policy::{proxy_note, translate_bucket_policy};
 use crate::identity::{Inline, WantedIdentity};
 use crate::setup::{InvalidFile, Setup};
 

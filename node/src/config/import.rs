@@ -44,6 +44,16 @@ impl ImportSettings {
     }
 }
 
+/// MinIO then refuses its root key, which may be weak or widely known, and the service accounts of root.
+pub fn is_minio_root_disabled() -> bool {
+    std::env::var("MINIO_API_ROOT_ACCESS").is_ok_and(|value| !matches!(value.as_str(), "" | "on"))
+}
+
+/// Whether MinIO encrypts new objects in every bucket.
+pub fn has_minio_auto_encryption() -> bool {
+    std::env::var("MINIO_KMS_AUTO_ENCRYPTION").is_ok_and(|value| value == "on")
+}
+
 pub fn minio_root_user() -> anyhow::Result<String> {
     or_default_root(ROOT_USER)
 }

@@ -16,7 +16,7 @@ use crate::config::address::{self, Address, deserialize_listen};
 use crate::config::backup::BackupSettings;
 use crate::config::console::ConsoleSettings;
 use crate::config::credentials::{Credentials, CredentialsError};
-use crate::config::import::{ImportSettings, ROOT_PASSWORD, ROOT_USER, minio_root};
+use crate::config::import::{ImportSettings, ROOT_PASSWORD, ROOT_USER, is_minio_root_disabled, minio_root};
 use crate::config::join_token::SharedSecret;
 use crate::config::key_files::{self, InsideDrive};
 use crate::config::log_retention::LogRetention;
@@ -480,6 +480,7 @@ impl NodeConfig {
     pub fn root_key(&self) -> Result<Option<Credentials>, CredentialsError> {
         let text = |secret: &Option<Secret>| secret.as_ref().map(|secret| secret.expose().to_owned());
         match Credentials::from_pair(text(&self.root_access_key), text(&self.root_secret_key))? {
+            None if !self.taken_over.is_empty() && is_minio_root_disabled() => Ok(None),
             None if !self.taken_over.is_empty() => {
                 Credentials::from_pair(minio_root(ROOT_USER)?, minio_root(ROOT_PASSWORD)?)
             }

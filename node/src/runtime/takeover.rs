@@ -18,13 +18,16 @@ use cairn_state_machine::rows::takeover::{TakeoverRow, UsageStamps};
 use cairn_state_machine::rows::target::TargetRow;
 use cairn_state_machine::{Operation, Outcome, Row};
 
-use crate::config::import::minio_root_user;
+use crate::config::import::{has_minio_auto_encryption, is_minio_root_disabled, master_key, minio_root_user};
 use crate::imports::{Imports, TAKEOVER_ADDRESS, TAKEOVER_TARGET};
 use crate::runtime::NodeRuntime;
 use crate::terminal;
 
 /// A disk that hangs must not delay a later start for longer.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
+
+const DEFAULT_ENCRYPTION: &str = "<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault>\
+    <SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>";
 
 /// Everything on the drives but the objects.
 pub(super) struct Plan {
@@ -37,13 +40,18 @@ impl Plan {
     /// Changes nothing.
     pub fn read(imports: &Imports, now: WallTime) -> anyhow::Result<Self> {
         let drives = imports.open(TAKEOVER_ADDRESS)?;
-        let identities = MinioImport::from_tables(drives.identities()?, Some(&minio_root_user()?), now);
+        let root_user = (!is_minio_root_disabled()).then(minio_root_user).transpose()?;
+        let identities = MinioImport::from_tables(drives.identities()?, root_user.as_deref(), now);
+        let encrypts_all = has_minio_auto_encryption() && master_key()?.is_some();
         let mut buckets = Vec::new();
         for name in drives.buckets()?.into_iter().filter(|name| BucketName::new(name).is_ok()) {
             let advice = || {
                 format!("cannot read the settings of bucket {name}; heal it with MinIO, or move its directories away")
             };
-            let settings = drives.bucket_settings(&name).with_context(advice)?;
+            let mut settings = drives.bucket_settings(&name).with_context(advice)?;
+            if encrypts_all {
+                settings.entry("encryption").or_insert_with(|| DEFAULT_ENCRYPTION.to_owned());
+            }
             let mut copy = BucketCopy::from_minio_files(&name, |subresource| settings.get(subresource).cloned())?;
             copy.omitted.extend(settings.get("quota").and_then(|quota| omitted_quota(quota, &name)));
             buckets.push((name, copy));
@@ -62,6 +70,12 @@ impl Plan {
         let report = self.identities.setup.apply(runtime, false).await.context("cannot import the identities")?;
         print(format!("  identities   {}", report.summary()));
         self.identities.omitted.iter().for_each(|omission| print(format!("  not copied   {omission}")));
+        if is_minio_root_disabled() {
+            terminal::print("  not copied   MinIO's root key: MINIO_API_ROOT_ACCESS disables it");
+        }
+        if has_minio_auto_encryption() {
+            terminal::print("  not copied   MINIO_KMS_AUTO_ENCRYPTION: each bucket needs default encryption instead");
+        }
         let target = PutTargetRequest {
             name: TAKEOVER_TARGET.to_owned(),
             kind: TargetKind::Files,

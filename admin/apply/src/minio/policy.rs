@@ -180,6 +180,12 @@ fn translate_conditions(statement: &mut Value) -> Result<(), String> {
     Ok(())
 }
 
+/// MinIO takes the client's address from the headers of any peer. The address of a proxy is often in an allowed private network.
+pub fn proxy_note(original: &Value) -> Option<String> {
+    let note = "aws:SourceIp from forwarding headers; behind a proxy, set --trusted-proxies, or every client has the proxy's address";
+    original.to_string().contains("\"aws:SourceIp\"").then(|| note.to_owned())
+}
+
 /// Translates a valid bucket policy. MinIO applies it only to anonymous requests.
 pub fn translate_bucket_policy(original: &Value) -> Result<Value, String> {
     let mut checked = statements(original).to_vec();
@@ -202,6 +208,7 @@ pub fn translate_bucket_policy(original: &Value) -> Result<Value, String> {
 
 /// Returns the statements for Cairn, and adds a note for each permission that is left out. Fails if a Deny would be lost.
 pub fn translate(original: &Value, notes: &mut Vec<String>) -> Result<Vec<Value>, String> {
+    notes.extend(proxy_note(original));
     let mut translated = Vec::new();
     for (number, statement) in (1..).zip(statements(original)) {
         // MinIO's user id is the user's name.

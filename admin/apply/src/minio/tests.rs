@@ -49,3 +49,11 @@ fn deny_covers_the_bucket_if_it_matches_the_empty_key() {
         assert_eq!(translated[0]["Resource"], json!(["arn:aws:s3:::photos", resource]));
     }
 }
+
+#[test]
+fn condition_on_the_address_is_kept_with_a_note_about_proxies() {
+    let original = conditional("Allow", &json!({"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}}));
+    let mut notes = Vec::new();
+    assert_eq!(policy::translate(&original, &mut notes).unwrap().len(), 1);
+    assert!(notes[0].contains("--trusted-proxies"));
+}
