@@ -220,12 +220,22 @@ impl Logins {
         // One byte of its hash, so that invented keys cannot push other addresses out of the throttle.
         let client = format!("{:?} {}", Source::from(source), blake3::hash(access_key.as_bytes()).as_bytes()[0]);
         let login = self.limit_failures(&client, async { self.check_key(&view, access_key, secret_key) }).await?;
-        Ok(self.directory.seal(Purpose::CatalogToken, &login.ticket, CATALOG_TOKEN_LIFETIME))
+        Ok(self.directory.seal(Purpose::CatalogToken, &(login.ticket, view.index()), CATALOG_TOKEN_LIFETIME))
     }
 
+    /// A token ends with the sessions of its user, because it could otherwise obtain new vended keys.
     pub async fn with_catalog_token(&self, token: &str) -> Result<Login, LoginError> {
-        let ticket = self.directory.open(Purpose::CatalogToken, token).ok_or(LoginError::Expired)?;
-        self.load(&self.read().await?, ticket)
+        let (ticket, issued_at): (Ticket, LogIndex) =
+            self.directory.open(Purpose::CatalogToken, token).ok_or(LoginError::Expired)?;
+        let view = self.read().await?;
+        let login = self.load(&view, ticket)?;
+        let owner = login.principal.entity().ok_or(LoginError::Expired)?;
+        let account = cairn_iam::entity::require(&view, owner.account)?;
+        let revocations = [owner.row.sessions_revoked, account.row.sessions_revoked];
+        if revocations.into_iter().flatten().any(|(at, _)| issued_at < at) {
+            return Err(LoginError::Expired);
+        }
+        Ok(login)
     }
 
     fn check_key(&self, view: &View, access_key: &str, secret_key: &str) -> Result<Login, LoginError> {

@@ -4,6 +4,7 @@ use base64::Engine as _;
 use cairn_gateway::GatewayConfig;
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::IdentityChange;
+use cairn_state_machine::rows::identity::EntityId;
 use serde_json::json;
 
 use super::{ORDERS, TABLES, assert_refused, documents, get, parse, post, rest, start, vended};
@@ -145,6 +146,16 @@ async fn revoking_a_key_ends_its_tokens_and_vended_keys() {
     for table in &tables {
         assert!(read(table).await.status.is_client_error());
     }
+}
+
+#[tokio::test]
+async fn revoking_sessions_ends_only_earlier_tokens() {
+    let (server, user) = start().await;
+    let earlier = token(log_in(&user, "secret").await);
+    apply(&server, Operation::Identity(vec![IdentityChange::RevokeSessions(EntityId::DEFAULT_ACCOUNT)])).await;
+    let later = token(log_in(&user, "secret").await);
+    assert_refused(&with_token(rest(&user, "GET", ORDERS), &earlier).await, 401, "");
+    with_token(rest(&user, "GET", ORDERS), &later).await.ok();
 }
 
 #[tokio::test]
