@@ -8,6 +8,7 @@ mod purge;
 
 use std::time::Duration;
 
+use cairn_core::task::run_long;
 use cairn_core::{Clock, Entropy};
 use futures::future::BoxFuture;
 
@@ -114,7 +115,7 @@ impl<'a> Catalog<'a> {
         }
         let memory = self.reserve_for(bytes + request_bytes).await?;
         let file = self.store.get(&key, bytes).await?.content.ok_or_else(missing)??;
-        let mut metadata = Metadata::parse(kind, &file).map_err(|error| Error::damaged(&key, error))?;
+        let mut metadata = run_long(|| Metadata::parse(kind, &file)).map_err(|error| Error::damaged(&key, error))?;
         metadata.relocate(&self.location(&entry.directory)).map_err(|error| Error::damaged(&key, error))?;
         Ok(Loaded { directory: entry.directory.clone(), metadata_url: Some(self.url(&key)), metadata, memory })
     }

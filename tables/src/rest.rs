@@ -3,6 +3,7 @@
 mod route;
 mod vending;
 
+use cairn_core::task::run_long;
 use cairn_core::units::{KIB, MIB};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -82,7 +83,7 @@ impl Reply {
         if let Some(url) = loaded.metadata_url {
             others["metadata-location"] = url.into();
         }
-        Ok(Self::with_field(&others, "metadata", &loaded.metadata.to_json()?, loaded.memory))
+        Ok(Self::with_field(&others, "metadata", &run_long(|| loaded.metadata.to_json())?, loaded.memory))
     }
 }
 
@@ -253,7 +254,7 @@ impl Call<'_> {
 
     async fn commit(&self, kind: Kind) -> Result<Reply> {
         let id = self.route.identifier(kind)?;
-        let change = Change::parse(kind, self.body)?;
+        let change = run_long(|| Change::parse(kind, self.body))?;
         if let Some(other) = identifier_of(&change)?.filter(|other| *other != id) {
             return Err(Error::Invalid(format!("The path names {id}, but the body names {other}")));
         }
@@ -263,7 +264,7 @@ impl Call<'_> {
 
     async fn transaction(&self) -> Result<()> {
         let mut changes = Vec::new();
-        for change in Change::parse_transaction(self.body)? {
+        for change in run_long(|| Change::parse_transaction(self.body))? {
             let id = identifier_of(&change)?.ok_or_else(|| Error::invalid("Each change needs an identifier"))?;
             changes.push((id, change));
         }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use minicbor::{Decode, Encode};
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::backoff::Backoff;
 use crate::lock::Mutex;
@@ -117,12 +118,29 @@ pub fn essential<F: Future>(name: &'static str, task: F) -> impl Future<Output =
     })
 }
 
+/// Runs a computation that a client can make long, while another thread takes over the tasks of this worker. Otherwise one request
+/// for each core would stop the node, including Raft. The caller bounds how many run at once.
+pub fn run_long<T>(work: impl FnOnce() -> T) -> T {
+    let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_workers { tokio::task::block_in_place(work) } else { work() }
+}
+
 #[cfg(test)]
 mod tests {
     use std::future::pending;
     use std::process::Command;
 
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_during_a_long_computation() {
+        let computation = tokio::spawn(async {
+            let (sender, receiver) = std::sync::mpsc::channel();
+            tokio::spawn(async move { sender.send(()) });
+            run_long(move || receiver.recv_timeout(Duration::from_secs(60)))
+        });
+        assert_eq!(computation.await.unwrap(), Ok(()));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn task_is_restarted_with_a_growing_delay_and_reported() {

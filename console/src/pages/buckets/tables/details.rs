@@ -1,6 +1,7 @@
 //! The page of one table or view. Its metadata can have megabytes of text that a client chose, so each part is bounded.
 
 use cairn_admin_api::format::bytes;
+use cairn_core::task::run_long;
 use cairn_tables::metadata::{Column, Summary};
 use cairn_tables::{Error, Identifier, Kind, Loaded, Namespace};
 use maud::{Markup, html};
@@ -52,7 +53,7 @@ fn cell(text: &str) -> Markup {
 }
 
 fn describe(bucket: &str, kind: Kind, loaded: &Loaded) -> Markup {
-    let summary = loaded.metadata.summary();
+    let summary = run_long(|| loaded.metadata.summary());
     let prefix = loaded.directory.prefix();
     let properties = html! {
         dl.properties {
