@@ -6,8 +6,9 @@
 
 use core::ops::Range;
 
-use cairn_metadata::query::{LocatedPlace, LocatedRange};
-use cairn_state_machine::rows::extent::ExtentRow;
+use cairn_core::units::MIB;
+use cairn_metadata::query::{self, LocatedPlace, LocatedRange};
+use cairn_state_machine::rows::extent::{ExtentRow, INLINE_BYTES_MAX};
 use cairn_state_machine::rows::object::{ChecksumKind, Content};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::{Row, RowError, RowSource};
@@ -18,6 +19,10 @@ use crate::error::ObjectError;
 use crate::read::{self, ReadSource};
 use crate::store::ObjectStore;
 use crate::upload::UploadBody;
+
+/// A copied part shares this many consecutive extent ranges only if they have [`GROUP_BYTES_MIN`].
+const GROUP_RANGES: usize = 16;
+const GROUP_BYTES_MIN: u64 = 4 * MIB;
 
 /// Whether a range was written for `profile` and has at least as much parity as the profile now requires.
 pub fn matches_profile<S: RowSource + ?Sized>(
@@ -47,6 +52,29 @@ pub fn matches_profile<S: RowSource + ?Sized>(
         }
     }
     Ok(true)
+}
+
+/// Whether a range has many short extent ranges, or more inline data than one part may reference. Each copy could otherwise double
+/// their number, while reads, quotas and background jobs bound their work by the size of an object.
+pub fn is_fragmented<S: RowSource + ?Sized>(rows: &S, content: &Content, range: Range<u64>) -> Result<bool, RowError> {
+    let mut inline_bytes = 0;
+    let mut at = range.start;
+    while at < range.end {
+        let group = query::locate(rows, content, at..range.end, GROUP_RANGES)?;
+        for place in group.iter().filter(|place| matches!(place.place, LocatedPlace::Inline(_))) {
+            inline_bytes += ExtentRow::get(rows, &place.extent)?.map_or(0, |extent| extent.length);
+        }
+        let bytes: u64 = group.iter().map(|place| u64::from(place.length)).sum();
+        if inline_bytes > INLINE_BYTES_MAX {
+            return Ok(true);
+        }
+        if bytes < GROUP_BYTES_MIN {
+            // Only the last group can have fewer ranges.
+            return Ok(group.len() == GROUP_RANGES);
+        }
+        at += bytes;
+    }
+    Ok(false)
 }
 
 /// Whether the extents of a range are at most an eighth larger than the range. A reference keeps a whole extent stored, but a quota
@@ -131,6 +159,15 @@ mod tests {
         let extent = ExtentId { write, ordinal: 0 };
         put(rows, &extent, &ExtentRow { place, length: 10, references: 1, profile, frames: None, copy: None });
         ExtentRange { extent, offset: 0, length: 10 }
+    }
+
+    #[test]
+    fn many_short_ranges_are_fragmented() {
+        let mut rows = MapRows::default();
+        let ranges = (1..=16).map(|counter| extent(&mut rows, counter, ProfileId::STANDARD, Some("4+2")));
+        let content = Content::Ranges(ranges.collect());
+        assert!(!is_fragmented(&rows, &content, 0..150).unwrap());
+        assert!(is_fragmented(&rows, &content, 0..151).unwrap());
     }
 
     #[test]

@@ -68,6 +68,9 @@ const RUNNING_MAX: usize = 48;
 /// Bounds the queue if the extents are very small.
 const QUEUED_MAX: usize = 128;
 
+/// Shorter parts are copied, because each would keep the whole block or inline extent from which it was read.
+const SHARED_PART_BYTES_MIN: usize = 4096;
+
 /// Ends a read whose drives all hang, so that its view is released.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
@@ -480,7 +483,8 @@ impl Step {
             for bytes in plaintext {
                 let start = at;
                 at += bytes.len() as u64;
-                parts.push((start, bytes));
+                let is_short = bytes.len() < SHARED_PART_BYTES_MIN;
+                parts.push((start, if is_short { Bytes::copy_from_slice(&bytes) } else { bytes }));
             }
             assert_eq!(at, range.end, "a read returns exactly the requested bytes");
         }

@@ -2,7 +2,7 @@
 //!
 //! Normally no data moves, and the part adds references to the source's extents. The data is rewritten if the upload
 //! has a different storage profile, or if either side is encrypted, because all parts of an upload share one data key.
-//! Where a quota applies, so is a range whose extents are much larger than itself.
+//! So is a fragmented range and, where a quota applies, one whose extents are much larger than itself.
 //!
 //! The ETag of a part is the MD5 of its data. Unless the range is a whole object whose ETag and checksum can be reused,
 //! the data is streamed and hashed.
@@ -128,6 +128,7 @@ impl Copy {
         let kind = upload.checksum.map_or(DEFAULT_KIND, |checksum| checksum.kind);
         let plain = cipher.is_none() && source_cipher.is_none();
         let shares = plain
+            && !rewrite::is_fragmented(&found.view, &found.content, range.clone())?
             && rewrite::matches_profile(&found.view, &found.content, range.clone(), upload.profile)?
             && (!quota_applies(&found.view, to.bucket, upload.writer)?
                 || rewrite::fills_its_extents(&found.view, &found.content, range.clone())?);

@@ -225,3 +225,20 @@ async fn small_range_does_not_keep_a_large_extent_where_a_quota_applies() {
     upload.complete(&[(1, etag_of(&body[7..8]))]).await.ok();
     assert_body(&http.get("/bucket/k").await, &body[7..8]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_parts_can_be_appended_repeatedly() {
+    let server = server().await;
+    let http = &server.http;
+    let mut expected = seeded_bytes(1, PART_BYTES_MIN).to_vec();
+    http.put("/bucket/k", seeded_bytes(1, PART_BYTES_MIN)).await.ok();
+    for seed in 2..5 {
+        let tail = seeded_bytes(seed, 40_000);
+        let upload = Upload::create(http, "/bucket/k").await;
+        upload.copy(1, "/bucket/k", None).await.ok();
+        upload.part(2, tail.clone()).await.ok();
+        upload.complete(&[(1, etag_of(&expected)), (2, etag_of(&tail))]).await.ok();
+        expected.extend_from_slice(&tail);
+    }
+    assert_body(&http.get("/bucket/k").await, &expected);
+}
