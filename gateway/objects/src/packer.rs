@@ -36,6 +36,7 @@ use cairn_erasure::Origin;
 use cairn_metadata::principal;
 use cairn_placement::{Packing, PendingExtent, StripePlacer};
 use cairn_state_machine::operation::{NewContent, NewExtent, NewPlace};
+use cairn_state_machine::rows::acl::Acl;
 use cairn_state_machine::rows::inline::InlineLedgerRow;
 use cairn_state_machine::rows::object::ChecksumKind;
 use cairn_state_machine::rows::profile::ProfileId;
@@ -119,8 +120,14 @@ struct QueuedWrite {
 
 impl QueuedWrite {
     fn weight(&self) -> usize {
-        OPERATION_WEIGHT + self.object.to.weight + self.object.to.guard.weight() + 2 * self.object.to.key.as_str().len()
+        operation_weight(&self.object.to)
     }
+}
+
+/// It must count everything that a client can enlarge: a batch that is too large fails the writes of all its clients.
+fn operation_weight(to: &Destination) -> usize {
+    let acl = to.acl.as_ref().map_or(0, Acl::weight);
+    OPERATION_WEIGHT + to.weight + to.guard.weight() + acl + 2 * to.key.as_str().len()
 }
 
 /// A handle to the packer's tasks, which exit when the last clone is dropped.
@@ -497,4 +504,35 @@ async fn store_in_stripe(
     let mut placed = [placed];
     let outcomes = stripes.commit(&mut placed, operations).await?;
     Ok(outcomes)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::{BucketId, LogIndex, ObjectKey};
+    use cairn_state_machine::operation::Guard;
+    use cairn_state_machine::rows::acl::{Grant, Grantee, Permission};
+
+    use super::*;
+
+    #[test]
+    fn weight_includes_the_acl() {
+        let grant = Grant { grantee: Grantee::User("1".repeat(12)), permission: Permission::Read };
+        let to = Destination {
+            bucket: BucketId(1),
+            key: ObjectKey::new("k").unwrap(),
+            profile: ProfileId::STANDARD,
+            part: None,
+            cipher: None,
+            weight: 0,
+            guard: Guard {
+                decided_at: LogIndex(1),
+                access_key: None,
+                bucket: None,
+                object: None,
+                entities: Vec::new(),
+            },
+            acl: Some(Acl { owner: None, grants: vec![grant; 100] }),
+        };
+        assert!(operation_weight(&to) > 100 * 12);
+    }
 }
