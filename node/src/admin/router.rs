@@ -1,5 +1,6 @@
 //! Connects each endpoint to its handler, decodes requests and encodes responses.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
@@ -19,8 +20,7 @@ use http::{HeaderValue, Method, StatusCode, Uri, header};
 use http_body_util::BodyExt as _;
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Map, Value};
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tower::Service as _;
 
 use super::error::{AdminError, Result, invalid};
@@ -309,8 +309,9 @@ fn decode<Q: Serialize + DeserializeOwned>(route: &Route, uri: &Uri, body: &[u8]
     let mut in_query: Vec<(String, String)> = serde_urlencoded::from_str(query).map_err(bad_query)?;
     // These belong to the signature of a presigned URL.
     in_query.retain(|(name, _)| !name.starts_with("X-Amz-"));
-    let in_body: Map<String, Value> =
-        if body.is_empty() { Map::new() } else { serde_json::from_slice(body).map_err(bad_body)? };
+    // A tree of the values could take over a hundred times the size of the body.
+    let in_body: BTreeMap<String, IgnoredAny> =
+        if body.is_empty() { BTreeMap::new() } else { serde_json::from_slice(body).map_err(bad_body)? };
     if let Some((name, _)) = in_query.first().filter(|_| input != Input::Query) {
         return Err(invalid(format_args!("unexpected query parameter `{name}`: this endpoint has no query string")));
     }
