@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::identity::{
-    AccountRequest, BucketAccess, Change, ChangeRequest, Changed, CreateRequest, Identity, IdentityPage,
+    AccountRequest, BucketAccess, Change, ChangeRequest, Changed, CreateRequest, Document, Identity, IdentityPage,
     IdentityRequest, InlinePolicy, Kind, ListAccountsRequest, ListRequest, RootKey, Summary,
 };
 use cairn_admin_api::grant::Scope;
@@ -185,6 +185,9 @@ pub(super) async fn change(directory: Arc<Directory>, caller: Caller, request: C
 fn apply_all(access: &mut Access<'_>, (kind, name): (Kind, &str), arn: String, changes: &[Change]) -> Attempt<Changed> {
     if changes.len() > CHANGES_MAX {
         return refuse(format!("a request has at most {CHANGES_MAX} changes"));
+    }
+    if changes.iter().filter(|change| matches!(change, Change::SetDocument(Document::Trust { .. }))).count() > 1 {
+        return refuse("a request generates at most one trust policy");
     }
     let account = access.account().to_string();
     let mut changed = Changed { name: name.to_owned(), arn, account, key: None, warnings: Vec::new() };

@@ -15,6 +15,9 @@ use serde_json::json;
 use super::{entity_kind, select_account};
 use crate::admin::error::{AdminError, Result, invalid, unavailable};
 
+/// Each condition searches all values, which the step budget of a policy does not count.
+const CONTEXT_VALUES_MAX: usize = 256;
+
 pub async fn check(directory: Arc<Directory>, caller: Caller, request: CheckRequest) -> Result<Decision> {
     directory.run(&caller, |access| Ok(decide(access, &request))).await?
 }
@@ -68,6 +71,9 @@ fn authorize_bucket(access: &Access<'_>, resource: &str) -> Result<()> {
 }
 
 fn context(access: &Access<'_>, given: &[(String, String)]) -> Result<KeyValues> {
+    if given.len() > CONTEXT_VALUES_MAX {
+        return Err(invalid(format_args!("a check has at most {CONTEXT_VALUES_MAX} values of condition keys")));
+    }
     if let Some((key, _)) = given.iter().find(|(key, _)| !condition_keys::is_supported(key)) {
         return Err(invalid(format_args!("unknown condition key {key}")));
     }

@@ -9,11 +9,22 @@ use serde_json::json;
 
 use super::{Attempt, refuse};
 
+/// Each name is looked up and authorized, without a pause for other tasks.
+const USER_NAMES_MAX: usize = 100;
+
+fn check_users(users: &[String]) -> Attempt<()> {
+    if users.iter().filter(|user| !user.starts_with("arn:")).count() > USER_NAMES_MAX {
+        return refuse(format!("a trust policy has at most {USER_NAMES_MAX} user names; give further users as ARNs"));
+    }
+    Ok(())
+}
+
 pub(super) fn text(access: &mut Access<'_>, given: &Document) -> Attempt<String> {
     let (users, issuer, subjects) = match given {
         Document::Text(text) => return Ok(text.clone()),
         Document::Trust { users, issuer, subjects } => (users, issuer, subjects),
     };
+    check_users(users)?;
     let (mut statements, mut arns) = (Vec::new(), Vec::new());
     for user in users {
         let is_arn = user.starts_with("arn:");
@@ -37,4 +48,17 @@ pub(super) fn text(access: &mut Access<'_>, given: &Document) -> Attempt<String>
         _ => return refuse("a trust policy needs a user, or an issuer with at least one subject"),
     }
     Ok(document(&statements))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_users_that_need_a_lookup_are_limited() {
+        let is_valid = |user: &str, count: usize| check_users(&vec![user.to_owned(); count]).is_ok();
+        assert!(is_valid("alice", USER_NAMES_MAX));
+        assert!(!is_valid("alice", USER_NAMES_MAX + 1));
+        assert!(is_valid("arn:aws:iam::123456789012:user/alice", USER_NAMES_MAX + 1));
+    }
 }
