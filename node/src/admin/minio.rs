@@ -19,6 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_admin_api::endpoints::{GET_STATUS, LIST_BUCKETS, SET_QUOTA};
 use cairn_admin_api::{ApiError, ErrorCode, endpoints};
+use cairn_core::share::FairSemaphore;
 use cairn_gateway::{AdminPermission, MINIO_ADMIN_PREFIX, SecretKey};
 use cairn_identity::{Caller, Directory};
 use futures::future::BoxFuture;
@@ -131,11 +132,17 @@ pub(super) struct MinioApi {
     directory: Arc<Directory>,
     status: Arc<StatusService>,
     cipher: Cipher,
+    scans: FairSemaphore,
 }
 
 impl MinioApi {
     pub fn new(deps: &AdminDeps, status: Arc<StatusService>) -> Self {
-        Self { directory: deps.directory.clone(), status, cipher: Cipher::new(deps.entropy.clone()) }
+        Self {
+            directory: deps.directory.clone(),
+            status,
+            cipher: Cipher::new(deps.entropy.clone()),
+            scans: FairSemaphore::new(1),
+        }
     }
 
     pub async fn call(&self, request: Request<Bytes>) -> Response<Bytes> {
@@ -163,7 +170,14 @@ impl MinioApi {
             let (key, plaintext) = self.cipher.decrypt(share, &secret, &body).await?;
             (request_key, body) = (Some(key), Bytes::from_owner(plaintext));
         }
-        let call = Call { directory: self.directory.clone(), status: self.status.clone(), caller, query, body };
+        let call = Call {
+            directory: self.directory.clone(),
+            status: self.status.clone(),
+            scans: self.scans.clone(),
+            caller,
+            query,
+            body,
+        };
         let result = (route.handler)(call).await?;
         Ok(match route.response {
             Output::Empty(status) => response(status, Bytes::new()),

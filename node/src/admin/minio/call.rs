@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::share::FairSemaphore;
+use cairn_core::task::run_long;
 use cairn_iam::entity::Stored;
 use cairn_identity::{Access, Caller, Directory};
 use cairn_state_machine::rows::identity::EntityKind;
@@ -20,7 +22,7 @@ const NAMES_MAX: usize = 100;
 const PAGE_MAX: usize = 100;
 
 /// The listings of this API have no pages, so a longer one fails.
-const LISTING_BYTES_MAX: usize = 4 << 20;
+pub(super) const LISTING_BYTES_MAX: usize = 4 << 20;
 
 /// The most members of a group, or attachments of a policy, that are listed.
 const REFERRERS_MAX: usize = 10_000;
@@ -28,6 +30,8 @@ const REFERRERS_MAX: usize = 10_000;
 pub(super) struct Call {
     pub directory: Arc<Directory>,
     pub status: Arc<StatusService>,
+    /// Bounds the threads and the memory of [`Self::scan`] on this node.
+    pub scans: FairSemaphore,
     pub caller: Caller,
     pub query: Vec<(String, String)>,
     /// Already decrypted.
@@ -58,6 +62,12 @@ impl Call {
         Ok(self.directory.run(&self.caller, operations).await?)
     }
 
+    /// Like [`Self::run`], for a read of so many entities that it can take seconds.
+    pub async fn scan<T: Send>(&self, mut read: impl FnMut(&mut Access<'_>) -> Attempt<T> + Send) -> Result<T> {
+        let _turn = self.scans.acquire(self.caller.principal.share(), 1).await;
+        self.run(|access| run_long(|| read(access))).await
+    }
+
     /// Describes every entity of one kind, by name. Policies include the built-in ones.
     pub async fn list(
         &self,
@@ -65,7 +75,7 @@ impl Call {
         describe: impl Fn(&mut Access<'_>, &Stored) -> Attempt<Value> + Sync,
     ) -> Result<Map<String, Value>> {
         // Without a wait between pages, so that concurrent requests do not each hold a partial list outside the memory budgets.
-        let read = self.run(|access| {
+        let read = self.scan(|access| {
             let mut all = Map::new();
             let mut bytes = 0;
             let mut after = None::<String>;

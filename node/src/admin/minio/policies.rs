@@ -8,7 +8,7 @@ use cairn_state_machine::rows::identity::{Detail, EntityKind, ManagedPolicy};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::call::{Call, check_count, referrers};
+use super::call::{Call, LISTING_BYTES_MAX, check_count, referrers};
 use crate::admin::error::{Result, conflict, invalid};
 use crate::admin::identity::{self, Attempt};
 
@@ -113,15 +113,31 @@ fn user_mapping(access: &mut Access<'_>, name: &str) -> Attempt<Value> {
 /// The attachments of the given users, groups and policies, or else of all policies.
 pub(super) async fn entities(call: Call) -> Result<Value> {
     let (mut users, mut groups, mut policies) = (Vec::new(), Vec::new(), Vec::new());
-    for name in call.repeated("user")? {
-        users.push(call.run(|access| user_mapping(access, name)).await?);
-    }
-    for name in call.repeated("group")? {
-        groups.push(call.run(|access| group_mapping(access, name)).await?);
-    }
-    for name in call.repeated("policy")? {
-        policies.push(call.run(|access| policy_mapping(access, PolicyRef::Name(name))).await?);
-    }
+    let user_names = call.repeated("user")?;
+    let group_names = call.repeated("group")?;
+    let policy_names = call.repeated("policy")?;
+    // A read is attempted only once. In one scan, so that waiting requests hold no partial results.
+    call.scan(|access| {
+        let mut bytes = 0;
+        let mut count = |mapping: Value| -> Attempt<Value> {
+            bytes += mapping.to_string().len();
+            if bytes > LISTING_BYTES_MAX {
+                return identity::refuse("the list is too long for one response; give fewer names");
+            }
+            Ok(mapping)
+        };
+        for name in &user_names {
+            users.push(count(user_mapping(access, name)?)?);
+        }
+        for name in &group_names {
+            groups.push(count(group_mapping(access, name)?)?);
+        }
+        for name in &policy_names {
+            policies.push(count(policy_mapping(access, PolicyRef::Name(name))?)?);
+        }
+        Ok(())
+    })
+    .await?;
     if users.is_empty() && groups.is_empty() && policies.is_empty() {
         let all = call.list(EntityKind::Policy, |access, policy| policy_mapping(access, PolicyRef::Arn(&policy.arn())));
         policies.extend(all.await?.into_values());
