@@ -93,6 +93,10 @@ async fn local_extents(rows: &(impl RowSource + Sync), version: &ObjectRow) -> R
                 let is_shared = ExtentRow::get(rows, &range.extent)?.is_none_or(|row| row.references > 1);
                 local.must_stay |= is_shared || matches!(range.place, LocatedPlace::Inline(_));
                 local.ids.push(range.extent);
+                // Copies cost a tenant nothing, so do not read all extents of each.
+                if local.must_stay {
+                    return Ok(local);
+                }
             }
         }
         tokio::task::consume_budget().await;
