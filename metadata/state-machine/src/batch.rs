@@ -9,7 +9,7 @@ use crate::row::{read_cbor, write_cbor};
 
 /// The newest state machine version that this release supports.
 pub const STATE_MACHINE_VERSION: u8 = 11;
-/// The version of everything that was added after release 0.1.0. It may change until release 0.2.0.
+/// The version of everything that release 0.2.0 added. It is frozen: a change of behavior or format needs a new version.
 pub const RELEASE_0_2_VERSION: u8 = 11;
 
 /// The first version that accepts [`Operation::SetZone`]. It keeps rolling upgrades under test.

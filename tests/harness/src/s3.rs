@@ -69,10 +69,6 @@ impl S3 {
         }
     }
 
-    pub fn with_session_token(self, token: &str) -> Self {
-        Self { session_token: Some(token.to_owned()), ..self }
-    }
-
     pub(crate) fn trusting(self, ca_pem: &str) -> Self {
         Self { http: HttpClient::new(Some(ca_pem), Reach::Any).expect("a valid certificate"), ..self }
     }
