@@ -9,6 +9,7 @@ use core::ops::Range;
 use cairn_core::units::MIB;
 use cairn_metadata::query::{self, LocatedPlace, LocatedRange};
 use cairn_state_machine::rows::extent::{ExtentRow, INLINE_BYTES_MAX};
+use cairn_state_machine::rows::manifest::ManifestRow;
 use cairn_state_machine::rows::object::{ChecksumKind, Content};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::{Row, RowError, RowSource};
@@ -31,6 +32,12 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     range: Range<u64>,
     profile: ProfileId,
 ) -> Result<bool, RowError> {
+    // The state machine rejects such a copy even if the extents have been fetched since.
+    if let Content::Manifest(id) = content
+        && ManifestRow::get(rows, id)?.is_some_and(|row| row.has_offloaded.is_some())
+    {
+        return Ok(false);
+    }
     let required = ProfileRow::get(rows, &profile)?;
     let required = required.ok_or_else(|| RowError::missing::<ProfileRow>(&ProfileRow::key(&profile)))?.geometry;
     let fits = |place: &LocatedRange| {

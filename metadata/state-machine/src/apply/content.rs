@@ -8,11 +8,13 @@ use crate::apply::inline::Owner;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{extent, history, manifest, object, slice};
 use crate::arithmetic::total;
+use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{ByteRange, NewContent, NewPlace};
 use crate::outcome::Rejection;
 use crate::rows::extent::INLINE_BYTES_MAX;
+use crate::rows::manifest::ManifestRow;
 use crate::rows::object::{Content, ExtentRange};
-use crate::rows::profile::ProfileId;
+use crate::rows::profile::{ProfileId, ProfileRow};
 use crate::rows::upload::UploadId;
 
 /// The maximum inline bytes of one version or part. Releasing it is a single operation, which may have to rewrite all
@@ -47,6 +49,7 @@ pub(crate) fn acquire(
         NewContent::Manifest(id) => Ok((Content::Manifest(*id), manifest::adopt(rows, context, *id, upload, session)?)),
         NewContent::Shared { bucket, key, version, range: None, at } => {
             let (content, bytes) = source(rows, context, (*bucket, key, *version, *at))?;
+            check_copy(rows, context, &content, profile)?;
             share(rows, &content)?;
             Ok((content, bytes))
         }
@@ -56,9 +59,32 @@ pub(crate) fn acquire(
             if extent::inline_bytes(rows, &ranges)? > INLINE_TOTAL_MAX {
                 return Err(Rejection::TooLarge.into());
             }
-            extent::share(rows, &ranges)?;
-            Ok((Content::Ranges(ranges), range.length))
+            let content = Content::Ranges(ranges);
+            check_copy(rows, context, &content, profile)?;
+            share(rows, &content)?;
+            Ok((content, range.length))
         }
+    }
+}
+
+/// Only a version in a remote storage class, which is being renamed, may share remote data.
+fn check_copy(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    content: &Content,
+    profile: ProfileId,
+) -> Result<(), Stop> {
+    if context.machine_version < RELEASE_0_2_VERSION
+        || rows.get::<ProfileRow>(&profile)?.is_some_and(|row| row.is_remote())
+    {
+        return Ok(());
+    }
+    match content {
+        Content::Ranges(ranges) => extent::require_local(rows, ranges),
+        Content::Manifest(id) if rows.require::<ManifestRow>(id)?.has_offloaded.is_some() => {
+            Err(Rejection::Conflict.into())
+        }
+        Content::Manifest(_) => Ok(()),
     }
 }
 

@@ -134,6 +134,16 @@ pub(crate) fn share(rows: &mut Transaction<'_>, ranges: &[ExtentRange]) -> Resul
     Ok(())
 }
 
+/// Rejects a copy whose source was offloaded after the gateway examined it. The next attempt rewrites the data.
+pub(crate) fn require_local(rows: &mut Transaction<'_>, ranges: &[ExtentRange]) -> Result<(), Stop> {
+    for range in ranges {
+        if rows.require::<ExtentRow>(&range.extent)?.place == ExtentPlace::Remote {
+            return Err(Rejection::Conflict.into());
+        }
+    }
+    Ok(())
+}
+
 /// The total size of the inline extents in `ranges`. Each change of a reference count rewrites these bytes.
 pub(crate) fn inline_bytes(rows: &mut Transaction<'_>, ranges: &[ExtentRange]) -> Result<u64, Stop> {
     let mut bytes = 0u64;

@@ -18,6 +18,7 @@ use crate::apply::session::{check_alive, check_write};
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{content, extent, slice};
 use crate::arithmetic::{Arithmetic, total};
+use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::NewExtent;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
@@ -61,6 +62,9 @@ pub(crate) fn add_shared_page(
     let head = pending(rows, id, page)?;
     let bytes = range.end.minus(range.start)?;
     let ranges = slice::resolve(rows, source, range, MANIFEST_PAGE_RANGES_MAX)?;
+    if context.machine_version >= RELEASE_0_2_VERSION {
+        extent::require_local(rows, &ranges)?;
+    }
     extent::share(rows, &ranges)?;
     append(rows, id, head, ranges, bytes)
 }
@@ -69,7 +73,7 @@ pub(crate) fn add_shared_page(
 fn pending(rows: &mut Transaction<'_>, id: ManifestId, page: u32) -> Result<ManifestRow, Stop> {
     let state = ManifestState::Pending(id.0.session);
     match rows.get::<ManifestRow>(&id)? {
-        None if page == 0 => Ok(ManifestRow { state, pages: 0, bytes: 0, parts: None }),
+        None if page == 0 => Ok(ManifestRow { state, pages: 0, bytes: 0, parts: None, has_offloaded: None }),
         None => Err(unknown("manifest")),
         Some(head) if head.state == state && head.pages == page && head.parts.is_none() => Ok(*head),
         Some(_) => Err(Rejection::Conflict.into()),
@@ -123,6 +127,13 @@ pub(crate) fn share(rows: &mut Transaction<'_>, id: ManifestId) -> Result<(), St
     };
     let references = references.plus(1)?;
     rows.put(&id, ManifestRow { state: ManifestState::Referenced(references), ..*head })
+}
+
+pub(crate) fn set_offloaded(rows: &mut Transaction<'_>, content: &Content, has_offloaded: bool) -> Result<(), Stop> {
+    let Content::Manifest(id) = content else { return Ok(()) };
+    let head = rows.require::<ManifestRow>(id)?;
+    let has_offloaded = has_offloaded.then_some(true);
+    if head.has_offloaded == has_offloaded { Ok(()) } else { rows.put(id, ManifestRow { has_offloaded, ..*head }) }
 }
 
 /// Drops a reference. The last one starts the manifest's retirement.

@@ -10,7 +10,7 @@ use cairn_core::{BucketId, ExtentId, LogIndex, ObjectKey, VersionId, WriteId};
 use crate::apply::context::Context;
 use crate::apply::session::{can_commit, check_write};
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{extent, garbage, object, recovery, stripe};
+use crate::apply::{extent, garbage, manifest, object, recovery, stripe};
 use crate::arithmetic::{Arithmetic, OutOfRange};
 use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{PACK_CHANGE_EXTENTS_MAX, PackChange};
@@ -65,7 +65,13 @@ pub(crate) fn change(
                 rows.put(id, BucketRow { has_offloaded: Some(true), ..(*bucket).clone() })?;
             }
             let extents = if is_sole_user(rows, *id, key, *version)? { bounded(extents)? } else { &[] };
-            return offload(rows, context, *pack, extents);
+            if offload(rows, context, *pack, extents)?
+                && let Some(row) = object::find(rows, *id, key, *version)?
+                && let Some((_, content)) = row.object()
+            {
+                manifest::set_offloaded(rows, content, true)?;
+            }
+            return Ok(());
         }
         PackChange::SetLost(pack, is_lost) => return set_lost(rows, context, *pack, *is_lost),
     }
@@ -289,8 +295,15 @@ fn is_sole_user(
     Ok(rows.require::<ManifestRow>(id)?.state == ManifestState::Referenced(1))
 }
 
-fn offload(rows: &mut Transaction<'_>, context: &Context<'_>, pack: WriteId, extents: &[ExtentId]) -> Result<(), Stop> {
+/// Returns whether any extent became remote.
+fn offload(
+    rows: &mut Transaction<'_>,
+    context: &Context<'_>,
+    pack: WriteId,
+    extents: &[ExtentId],
+) -> Result<bool, Stop> {
     require(rows.get::<PackRow>(&pack)?.is_some_and(|row| !row.is_lost) && !recovery::is_unfinished(rows)?)?;
+    let mut has_offloaded = false;
     for id in extents {
         let Some(row) = rows.get::<ExtentRow>(id)? else { continue };
         let ExtentPlace::Stripe { stripe, .. } = row.place else { continue };
@@ -298,9 +311,10 @@ fn offload(rows: &mut Transaction<'_>, context: &Context<'_>, pack: WriteId, ext
             rows.put(id, ExtentRow { place: ExtentPlace::Remote, ..(*row).clone() })?;
             change_pack(rows, context, pack, |pack| pack.remote_bytes.increase(row.length.into()))?;
             stripe::release_extent(rows, context, stripe, &row)?;
+            has_offloaded = true;
         }
     }
-    Ok(())
+    Ok(has_offloaded)
 }
 
 fn set_lost(rows: &mut Transaction<'_>, context: &Context<'_>, id: WriteId, is_lost: bool) -> Result<(), Stop> {

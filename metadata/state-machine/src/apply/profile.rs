@@ -3,10 +3,10 @@
 use cairn_core::{BucketId, DriveId, ExtentId, Geometry, ObjectKey, StripeId, VersionId};
 
 use crate::apply::context::Context;
-use crate::apply::object;
 use crate::apply::stripe::change_profile_ledger;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
-use crate::batch::TIERS_VERSION;
+use crate::apply::{manifest, object};
+use crate::batch::{RELEASE_0_2_VERSION, TIERS_VERSION};
 use crate::operation::ProfileChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Table;
@@ -46,7 +46,7 @@ pub(crate) fn change(
         ProfileChange::SetDriveClass { drive, drive_class } => set_drive_class(rows, *drive, drive_class.clone()),
         ProfileChange::SetDrives { class, drive_class } => set_drives(rows, class, drive_class.clone()),
         ProfileChange::Transition { bucket, key, version, profile } => {
-            transition(rows, *bucket, key, *version, *profile)
+            transition(rows, context, *bucket, key, *version, *profile)
         }
     }
 }
@@ -120,6 +120,7 @@ fn set_drives(rows: &mut Transaction<'_>, class: &str, drive_class: Option<Strin
 
 fn transition(
     rows: &mut Transaction<'_>,
+    context: &Context<'_>,
     bucket: BucketId,
     key: &ObjectKey,
     version: VersionId,
@@ -127,8 +128,13 @@ fn transition(
 ) -> Result<Outcome, Stop> {
     must_exist(rows, profile)?;
     let mut row = (*object::find(rows, bucket, key, version)?.ok_or(Rejection::NoSuchVersion)?).clone();
-    let VersionKind::Object { attributes, .. } = &mut row.kind else { return Err(Rejection::IsDeleteMarker.into()) };
+    let VersionKind::Object { attributes, content } = &mut row.kind else {
+        return Err(Rejection::IsDeleteMarker.into());
+    };
     (attributes.profile, attributes.headers.class) = (profile, None);
+    if context.machine_version >= RELEASE_0_2_VERSION && !rows.require::<ProfileRow>(&profile)?.is_remote() {
+        manifest::set_offloaded(rows, content, false)?;
+    }
     if rows.require::<ObjectRow>(&(bucket, key.clone()))?.version == version {
         rows.put(&(bucket, key.clone()), row)?;
     } else {

@@ -172,7 +172,7 @@ pub(crate) fn add_parts_page(
     let (head, mut summary) = match rows.get::<ManifestRow>(&id)? {
         None if page == 0 => {
             let summary = PartsSummary { upload, count: 0, last: 0, since: context.version() };
-            (ManifestRow { state: pending, pages: 0, bytes: 0, parts: Some(summary) }, summary)
+            (ManifestRow { state: pending, pages: 0, bytes: 0, parts: Some(summary), has_offloaded: None }, summary)
         }
         None => return Err(unknown("manifest")),
         Some(head) => match head.parts {

@@ -44,6 +44,10 @@ pub struct ManifestRow {
     /// Set if the pages list parts instead of extents.
     #[n(3)]
     pub parts: Option<PartsSummary>,
+    /// Set from the offload of one of its extents until a transition to a local class, because one operation cannot read all
+    /// extents. Requires version 11.
+    #[n(4)]
+    pub has_offloaded: Option<bool>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]

@@ -265,7 +265,11 @@ fn every_checker_can_fail() {
             "manifests_are_complete",
             Box::new(|rows| {
                 let state = ManifestState::Pending(SessionId(5));
-                put(rows, &ManifestId(write(4)), ManifestRow { state, pages: 1, bytes: 5, parts: None });
+                put(
+                    rows,
+                    &ManifestId(write(4)),
+                    ManifestRow { state, pages: 1, bytes: 5, parts: None, has_offloaded: None },
+                );
             }),
         ),
         (

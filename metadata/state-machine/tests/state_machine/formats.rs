@@ -183,7 +183,13 @@ fn uploaded() -> ObjectRow {
 
 fn manifest_of_parts() -> ManifestRow {
     let of = PartsSummary { upload: upload(), count: 10_000, last: 10_000, since: version() };
-    ManifestRow { state: ManifestState::Referenced(2), pages: 157, bytes: 5 << 40, parts: Some(of) }
+    ManifestRow {
+        state: ManifestState::Referenced(2),
+        pages: 157,
+        bytes: 5 << 40,
+        parts: Some(of),
+        has_offloaded: None,
+    }
 }
 
 fn shape() -> StripeShape {
@@ -282,7 +288,7 @@ fn every_row(on: &mut impl Examples) {
     let long = ObjectRow { kind: VersionKind::Object { attributes: attributes(), content }, ..object() };
     on.row("object_long", &(BucketId(9 << 16), key()), long);
     on.row("older_version", &(BucketId(9 << 16), key(), version()), OlderVersionRow(object()));
-    let manifest = |state| ManifestRow { state, pages: 3, bytes: 1 << 33, parts: None };
+    let manifest = |state| ManifestRow { state, pages: 3, bytes: 1 << 33, parts: None, has_offloaded: None };
     on.row("manifest_pending", &ManifestId(write(3)), manifest(ManifestState::Pending(SessionId(5))));
     on.row("manifest_referenced", &ManifestId(write(3)), manifest(ManifestState::Referenced(2)));
     on.row("manifest_retiring", &ManifestId(write(3)), manifest(ManifestState::Retiring));

@@ -51,7 +51,11 @@ pub(super) fn manifest_with_id(id: ManifestId, rows: &mut MapRows, ranges: &[Ext
         offset += page.iter().map(|range| u64::from(range.length)).sum::<u64>();
         pages += 1;
     }
-    put(rows, &id, &ManifestRow { state: ManifestState::Referenced(1), pages, bytes: offset, parts: None });
+    put(
+        rows,
+        &id,
+        &ManifestRow { state: ManifestState::Referenced(1), pages, bytes: offset, parts: None, has_offloaded: None },
+    );
     Content::Manifest(id)
 }
 

@@ -58,7 +58,13 @@ fn uploaded(shapes: &[Shape], per_page: usize) -> Uploaded {
     }
     let summary = PartsSummary { upload: UploadId(at(1)), count: parts.len() as u16, last: number, since: at(2) };
     let count = pages.chunks(per_page).len() as u32;
-    let head = ManifestRow { state: ManifestState::Referenced(1), pages: count, bytes: offset, parts: Some(summary) };
+    let head = ManifestRow {
+        state: ManifestState::Referenced(1),
+        pages: count,
+        bytes: offset,
+        parts: Some(summary),
+        has_offloaded: None,
+    };
     put(&mut rows, &id, &head);
     Uploaded { rows, content: Content::Manifest(id), ranges, parts }
 }

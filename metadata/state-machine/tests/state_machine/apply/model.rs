@@ -339,7 +339,7 @@ impl Model {
                 (operations, expected_outcomes)
             }
             Client::Copy { from, nth, to } => {
-                let Some(source) = self.keys.get(from).and_then(|versions| versions.get(*nth)).cloned() else {
+                let Some(source) = self.local_version(*from, *nth).cloned() else {
                     return (vec![], vec![]);
                 };
                 let shared =

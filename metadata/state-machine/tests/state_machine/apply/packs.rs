@@ -1,13 +1,14 @@
 //! Copies of extents in packs: the guards of the operations, and their steps in the model test.
 
-use cairn_state_machine::operation::{BackupChange, PACK_CHANGE_EXTENTS_MAX, PackChange};
+use cairn_state_machine::operation::{BackupChange, ByteRange, PACK_CHANGE_EXTENTS_MAX, PackChange, ProfileChange};
 use cairn_state_machine::rows::backup::{
     BackupDestination, BackupFailure, BackupOptions, BackupProgress, BackupRow, BackupTarget, DISPLACED, KeptPoints,
 };
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::lock::BucketLock;
-use cairn_state_machine::rows::object::ObjectRow;
+use cairn_state_machine::rows::manifest::ManifestRow;
+use cairn_state_machine::rows::object::{ExtentRange, ObjectRow};
 use cairn_state_machine::rows::pack::{CopyLedgerRow, CopyQueueRow, PackFile, PackRow};
 use cairn_state_machine::rows::session::Lease;
 use cairn_state_machine::rows::stripe::StripeLiveRow;
@@ -66,6 +67,15 @@ impl Harness {
     fn offload(&self, pack: WriteId, extents: Vec<ExtentId>, bucket: BucketId) -> PackChange {
         let version = self.get::<ObjectRow>(&(bucket, key("a"))).unwrap().version;
         PackChange::Offload(pack, extents, bucket, key("a"), version)
+    }
+
+    /// Whether a copy of these bytes may be rejected.
+    pub(super) fn may_be_remote(&self, ranges: &[ExtentRange]) -> bool {
+        ranges
+            .iter()
+            .filter_map(|range| self.get::<ExtentRow>(&range.extent))
+            .any(|row| row.place == ExtentPlace::Remote)
+            || all::<ManifestRow>(&self.rows).iter().any(|(_, row)| row.has_offloaded.is_some())
     }
 
     fn pack_of(&self, extent: ExtentId) -> Option<WriteId> {
@@ -269,6 +279,39 @@ fn offload_keeps_the_local_copy_unless_it_is_safe() {
     assert!(!is_offloaded_after(&|harness| harness.report_external(displaced.clone())));
     assert!(!is_offloaded_after(&|harness| harness.set_copies_data(true)));
     assert!(!is_offloaded_after(&|harness| assert_eq!(enable_object_lock(harness, bucket), Outcome::Done)));
+}
+
+#[test]
+fn only_a_version_in_a_remote_class_shares_remote_data() {
+    for has_manifest in [false, true] {
+        let (mut harness, bucket, mut extent) = queued();
+        if has_manifest {
+            let manifest = ManifestId(harness.write(GATEWAY));
+            let stripe = StripeId(harness.write(GATEWAY));
+            let put = put_with(bucket, "a", LENGTH.into(), NewContent::Manifest(manifest), Conditions::default());
+            harness.propose(GATEWAY, packed(stripe, vec![page(manifest, 0, vec![in_stripe(stripe, 0)]), put]));
+            extent = in_stripe(stripe, 0).id;
+        }
+        let version = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap().version;
+        let pack = harness.add_pack(&[extent], false);
+        harness.change_packs([harness.offload(pack, vec![extent], bucket)]);
+        let share = |range| {
+            let content = NewContent::Shared { bucket, key: key("a"), version, range, at: None };
+            put_with(bucket, "b", LENGTH.into(), content, Conditions::default())
+        };
+        let range = ByteRange { from: 0, length: LENGTH.into() };
+        let manifest = ManifestId(harness.write(GATEWAY));
+        let part = Operation::AddSharedPage { manifest, page: 0, bucket, key: key("a"), version, range, at: None };
+        for operation in [share(None), share(Some(range)), part] {
+            assert_eq!(harness.one(GATEWAY, operation), CONFLICT);
+        }
+        harness.one(GATEWAY, Operation::Profile(ProfileChange::AddRemote { id: ProfileId(1), class: "CLOUD".into() }));
+        let mut rename = share(None);
+        if let Operation::PutObject { attributes, .. } = &mut rename {
+            attributes.profile = ProfileId(1);
+        }
+        assert!(matches!(harness.one(GATEWAY, rename), Outcome::Put { .. }));
+    }
 }
 
 fn enable_object_lock(harness: &mut Harness, id: BucketId) -> Outcome {

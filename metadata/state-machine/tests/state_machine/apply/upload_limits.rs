@@ -95,7 +95,7 @@ fn five_tebibytes(harness: &mut Harness, bucket: BucketId) -> (UploadId, Vec<Com
         references += ranges.len() as u32;
         put(harness, &(manifest, 0), ManifestPageRow { offset: 0, ranges });
         let state = ManifestState::Referenced(1);
-        put(harness, &manifest, ManifestRow { state, pages: 1, bytes: size, parts: None });
+        put(harness, &manifest, ManifestRow { state, pages: 1, bytes: size, parts: None, has_offloaded: None });
         let version = VersionId { index: harness.index, ordinal: number };
         let content = Content::Manifest(manifest);
         let part = PartRow { version, modified: WallTime(1), size, md5: [0; 16], checksum: None, content };

@@ -15,7 +15,7 @@ fn manifest(counter: u64) -> ManifestId {
 
 fn rows(count: u64, state: impl Fn(u64) -> ManifestState) -> MapRows {
     let mut rows = MapRows::default();
-    let head = |counter| ManifestRow { state: state(counter), pages: 1, bytes: 1, parts: None };
+    let head = |counter| ManifestRow { state: state(counter), pages: 1, bytes: 1, parts: None, has_offloaded: None };
     rows.apply((0..count).map(|counter| (ManifestRow::key(&manifest(counter)), Some(head(counter).encode()))));
     rows
 }

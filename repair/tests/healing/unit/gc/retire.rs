@@ -20,7 +20,7 @@ fn put<R: Row>(rows: &mut MapRows, key: &R::Key, row: R) {
 }
 
 fn retiring(rows: &mut MapRows, id: ManifestId, next_page: u32, pages: u32) {
-    put(rows, &id, ManifestRow { state: ManifestState::Retiring, pages, bytes: 1, parts: None });
+    put(rows, &id, ManifestRow { state: ManifestState::Retiring, pages, bytes: 1, parts: None, has_offloaded: None });
     put(rows, &id, RetirementRow { next_page });
 }
 
@@ -30,7 +30,11 @@ fn plan_resumes_and_is_bounded() {
     assert_eq!(plan(&rows).unwrap(), []);
     retiring(&mut rows, manifest(1), 5, 8);
     retiring(&mut rows, manifest(2), 0, 1);
-    put(&mut rows, &manifest(3), ManifestRow { state: ManifestState::Referenced(1), pages: 9, bytes: 1, parts: None });
+    put(
+        &mut rows,
+        &manifest(3),
+        ManifestRow { state: ManifestState::Referenced(1), pages: 9, bytes: 1, parts: None, has_offloaded: None },
+    );
     let page = |id, page| Step::Page { manifest: manifest(id), page };
     assert_eq!(plan(&rows).unwrap(), [page(1, 5), page(1, 6), page(1, 7), page(2, 0)]);
     retiring(&mut rows, manifest(4), 3, 100_000);

@@ -172,12 +172,17 @@ impl Model {
         at: u64,
         length: u64,
     ) -> Option<(VersionId, ByteRange, Vec<ExtentRange>)> {
-        let version = self.keys.get(&from)?.get(nth)?;
+        let version = self.local_version(from, nth)?;
         let object = version.object.as_ref()?;
         let from = at % object.size().max(1);
         let length = length.min(object.size() - from);
         let range = ByteRange { from, length };
         (length > 0).then(|| (version.id, range, slice(&object.bytes, from, length)))
+    }
+
+    pub(super) fn local_version(&self, from: usize, nth: usize) -> Option<&super::Version> {
+        let version = self.keys.get(&from)?.get(nth)?;
+        version.object.as_ref().is_none_or(|object| !self.harness.may_be_remote(&object.bytes)).then_some(version)
     }
 
     pub(super) fn plan_parts(&mut self, client: &Client, ordinal: u16) -> (Vec<Operation>, Vec<Outcome>) {

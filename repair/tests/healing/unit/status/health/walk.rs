@@ -90,7 +90,8 @@ fn fixture() -> MapRows {
             &ManifestPageRow { offset: u64::from(page) * 12_800, ranges: ranges.to_vec() },
         );
     }
-    let head = ManifestRow { state: ManifestState::Referenced(1), pages: 6, bytes: 70_100, parts: None };
+    let head =
+        ManifestRow { state: ManifestState::Referenced(1), pages: 6, bytes: 70_100, parts: None, has_offloaded: None };
     put(&mut rows, &manifest, &head);
     put(&mut rows, &(b, key("long")), &version(30, Some((70_100, Content::Manifest(manifest)))));
     rows
