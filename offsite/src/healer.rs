@@ -11,6 +11,7 @@ use cairn_backup::BackupError;
 use cairn_core::{ExtentId, LogIndex};
 use cairn_jobs::{Context, Job, JobError, Step};
 use cairn_metadata::View;
+use cairn_repair::status::PackCheck;
 use cairn_repair::throttle::Urgency;
 use cairn_repair::{Health, Redundancy};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
@@ -94,7 +95,11 @@ impl Job for Healer {
         }
         let work = async {
             if is_recovering && (stripes_lost + losses.pack_bytes > 0 || losses.period > 0 || checks_remote) {
-                copies.compare_listing(false).await?;
+                let listed = copies.compare_listing(false).await;
+                let check =
+                    listed.as_ref().err().map_or(PackCheck::Complete, |error| PackCheck::Failed(error.to_string()));
+                status.publish_pack_check(losses.configured, check);
+                listed?;
                 if stripes_lost + losses.pack_bytes > 0 && copies.adopt_unknown().await? {
                     status.request_scan();
                 }

@@ -88,6 +88,15 @@ impl Redundancy {
     }
 }
 
+/// The state of a recovery's search for missing packs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PackCheck {
+    Pending,
+    Failed(String),
+    /// The packs that are missing have been marked as lost.
+    Complete,
+}
+
 /// Counters of the daemon's work. Totals are since the daemon started.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RepairProgress {
@@ -153,6 +162,7 @@ struct State {
     redundancy: Redundancy,
     health_report: Option<Arc<HealthReport>>,
     adoption: Option<AdoptionReport>,
+    pack_check: Option<(LogIndex, PackCheck)>,
     progress: RepairProgress,
     /// Garbage that was collected but is not yet part of the leader's progress.
     collected: Amount,
@@ -200,6 +210,16 @@ impl StatusTracker {
     /// `None` unless this daemon is the leader, a recovery is unfinished and an adoption pass has begun.
     pub fn adoption(&self) -> Option<AdoptionReport> {
         self.read().adoption.clone()
+    }
+
+    /// For the location of the external backup that was configured at this index.
+    pub fn pack_check(&self, configured: LogIndex) -> PackCheck {
+        let last = self.read().pack_check.clone();
+        last.filter(|(index, _)| *index == configured).map_or(PackCheck::Pending, |(_, check)| check)
+    }
+
+    pub fn publish_pack_check(&self, configured: LogIndex, check: PackCheck) {
+        self.write().pack_check = Some((configured, check));
     }
 
     pub(crate) fn publish_adoption(&self, report: Option<AdoptionReport>) {

@@ -7,6 +7,7 @@ use cairn_admin_api::format::shell::quote;
 use cairn_admin_api::format::{counted, timestamp};
 use cairn_core::{LogIndex, WriteId};
 use cairn_repair::recovery::{self, AdoptionReport, drives_in_use};
+use cairn_repair::status::{PackCheck, StatusTracker};
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
@@ -14,11 +15,11 @@ use cairn_state_machine::{Row, RowError, RowSource};
 
 use crate::drives::names::Names;
 
-/// `status` is complete except for the recovery. `report` is `None` unless this node is the repair leader.
+/// `status` is complete except for the recovery. `repair` has no findings unless this node is the repair leader.
 pub(super) fn build(
     rows: &impl RowSource,
     status: &ClusterStatus,
-    report: Option<AdoptionReport>,
+    repair: &StatusTracker,
     names: &Names,
 ) -> Result<Option<Recovery>, RowError> {
     let Some(row) = RecoveryRow::get(rows, &())? else { return Ok(None) };
@@ -37,7 +38,7 @@ pub(super) fn build(
         return Ok(Some(recovery));
     }
     recovery.garbage_bytes = status.drives.iter().map(|drive| drive.garbage_bytes).sum();
-    if let Some(report) = report {
+    if let Some(report) = repair.adoption() {
         let unlisted = &drives_in_use(rows)? - &report.listed;
         recovery.unlisted_drives = unlisted.into_iter().map(|drive| names.drive(drive)).collect();
         recovery.unreadable_versions = report.completed_at.and_then(|index| unreadable_versions(status, index));
@@ -62,15 +63,37 @@ pub(super) fn build(
                 .to_owned(),
         );
     }
-    let failure = BackupRow::of(rows, BackupTarget::External)?.progress.failure;
-    if let Some(failure) = failure.filter(|_| status.data.stripes_in_backup > 0 || packs.remote_bytes > 0) {
+    let backup = BackupRow::of(rows, BackupTarget::External)?;
+    if let Some(failure) =
+        backup.progress.failure.filter(|_| status.data.stripes_in_backup > 0 || packs.remote_bytes > 0)
+    {
         recovery.blockers.push(format!(
             "some objects are only in the backup, which cannot be read: {}. If it has moved or has other credentials, run `cairn backup \
              enable URL --key-file FILE` (URL is its location, and FILE is your backup key)",
             failure.reason
         ));
     }
+    if packs.remote_bytes > 0 && recovery.blockers.is_empty() {
+        check_remote_data(&mut recovery, repair.pack_check(backup.configured), packs.lost_remote_bytes);
+    }
     Ok(Some(recovery))
+}
+
+/// The count of unreadable objects includes a missing pack only after the check of the packs, and then another scan.
+fn check_remote_data(recovery: &mut Recovery, check: PackCheck, lost_bytes: u64) {
+    let blocker = match check {
+        PackCheck::Pending => {
+            recovery.unreadable_versions = None;
+            "the job backup-healing has not checked the data of remote storage classes yet: run `cairn recover status --wait`, or see `cairn jobs`".to_owned()
+        }
+        PackCheck::Failed(reason) => format!("some objects are only in the backup, which cannot be checked: {reason}"),
+        PackCheck::Complete if lost_bytes > 0 => {
+            "files of the backup with data of remote storage classes are missing or damaged: put the files back"
+                .to_owned()
+        }
+        PackCheck::Complete => return,
+    };
+    recovery.blockers.push(blocker);
 }
 
 /// `None` unless the stripes and the objects were counted at `index` or later.
@@ -191,6 +214,20 @@ mod tests {
         assert!(!suggests_deletion(&unlisted, &status));
         status.degraded.total.unreachable.versions = 3;
         assert!(!suggests_deletion(&recovery, &status));
+    }
+
+    #[test]
+    fn remote_data_blocks_until_it_has_been_found() {
+        for (check, lost_bytes, expected) in [
+            (PackCheck::Pending, 0, (1, None)),
+            (PackCheck::Failed("timeout".to_owned()), 0, (1, Some(0))),
+            (PackCheck::Complete, 5, (1, Some(0))),
+            (PackCheck::Complete, 0, (0, Some(0))),
+        ] {
+            let mut recovery = Recovery { unreadable_versions: Some(0), ..Recovery::default() };
+            check_remote_data(&mut recovery, check, lost_bytes);
+            assert_eq!((recovery.blockers.len(), recovery.unreadable_versions), expected);
+        }
     }
 
     #[test]

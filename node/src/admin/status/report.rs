@@ -78,7 +78,7 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         backups: Vec::new(),
         transfers: super::transfers::summarize(rows, sources.wall)?,
     };
-    status.recovery = recovery::build(rows, &status, sources.repair_status.adoption(), &names)?;
+    status.recovery = recovery::build(rows, &status, sources.repair_status, &names)?;
     for reason in status.repair.jobs.iter_mut().filter_map(|job| job.blocked_by.as_mut()) {
         *reason = names.replace_ids(reason);
     }
