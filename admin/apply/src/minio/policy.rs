@@ -171,13 +171,33 @@ fn translate_conditions(statement: &mut Value) -> Result<(), String> {
             return Err(format!("{operator} tests both aws:userid and aws:username"));
         }
         for (key, values) in &*tests {
-            let may_be_empty = NEVER_ABSENT.contains(&key.as_str()) || (is_anonymous && key == "aws:username");
+            let may_be_empty = NEVER_ABSENT.contains(&key.as_str()) || (is_anonymous && key.ends_with(":username"));
             if may_be_empty && differing_result(operator, values) == Some(allows) {
                 return Err(format!("{operator} relies on MinIO treating an absent {key} as empty"));
             }
         }
     }
     Ok(())
+}
+
+/// In MinIO, `ldap:username` is also the name of a local user. Here that user lacks the key, so a Deny is repeated for
+/// `aws:username`, and an Allow that tests the key requires it.
+fn restrict_local_users(mut statement: Value) -> Vec<Value> {
+    const KEY: &str = "ldap:username";
+    let text = statement.to_string();
+    if statement["Effect"] != "Allow" && text.contains(KEY) {
+        let mut local: Value = text.replace(KEY, "aws:username").parse().expect("only letters in strings have changed");
+        local["Condition"]["Null"][KEY] = json!("true");
+        return vec![statement, local];
+    }
+    if statement["Condition"].to_string().contains(KEY) {
+        // This condition never holds in MinIO.
+        if statement["Condition"]["Null"][KEY].to_string().contains("true") {
+            return Vec::new();
+        }
+        statement["Condition"]["Null"][KEY] = json!("false");
+    }
+    vec![statement]
 }
 
 /// MinIO takes the client's address from the headers of any peer. The address of a proxy is often in an allowed private network.
@@ -246,7 +266,7 @@ pub fn translate(original: &Value, notes: &mut Vec<String>) -> Result<Vec<Value>
         }
         let checked = translate_conditions(&mut statement).and_then(|()| document(core::slice::from_ref(&statement)));
         match checked {
-            Ok(_) => translated.extend(with_denials(statement)),
+            Ok(_) => translated.extend(restrict_local_users(statement).into_iter().flat_map(with_denials)),
             Err(error) if allows => notes.push(format!("statement {number}: {error}")),
             Err(error) => return Err(format!("statement {number} denies access, and is invalid here: {error}")),
         }

@@ -57,3 +57,16 @@ fn condition_on_the_address_is_kept_with_a_note_about_proxies() {
     assert_eq!(policy::translate(&original, &mut notes).unwrap().len(), 1);
     assert!(notes[0].contains("--trusted-proxies"));
 }
+
+#[test]
+fn condition_on_the_ldap_name_also_restricts_local_users() {
+    let deny = conditional("Deny", &json!({"StringEquals": {"ldap:username": "ada"}}));
+    let translated = policy::translate(&deny, &mut Vec::new()).unwrap();
+    assert_eq!(translated[0]["Condition"], deny["Statement"]["Condition"]);
+    let local = json!({"StringEquals": {"aws:username": "ada"}, "Null": {"ldap:username": "true"}});
+    assert_eq!(translated[1]["Condition"], local);
+    policy::document(&translated).unwrap();
+    let allow = conditional("Allow", &json!({"StringNotEquals": {"ldap:username": "ada"}}));
+    let translated = policy::translate(&allow, &mut Vec::new()).unwrap();
+    assert_eq!(translated[0]["Condition"]["Null"], json!({"ldap:username": "false"}));
+}
