@@ -52,7 +52,6 @@ impl Response {
 pub struct S3 {
     endpoint: String,
     credentials: Credentials,
-    session_token: Option<String>,
     clock_offset_seconds: i64,
     http: HttpClient,
 }
@@ -63,7 +62,6 @@ impl S3 {
         Self {
             endpoint: endpoint.trim_end_matches('/').to_owned(),
             credentials,
-            session_token: None,
             clock_offset_seconds: 0,
             http: http_client(),
         }
@@ -122,7 +120,7 @@ impl S3 {
             .iter()
             .map(|(name, value)| (*name, (*value).to_owned()))
             .partition(|(name, _)| name.starts_with("x-amz-"));
-        let signer = Signer::new(&key.access_key, &key.secret_key).with_token(self.session_token.as_deref());
+        let signer = Signer::new(&key.access_key, &key.secret_key);
         let mut request = signer.build(&self.endpoint, to_sign, &extra, now);
         for (name, value) in unsigned {
             request = request.header(name, value);
