@@ -9,6 +9,7 @@ pub mod get_attributes;
 mod get_remote;
 pub mod lock;
 pub mod part;
+pub mod pending_move;
 pub mod preconditions;
 pub mod put;
 pub mod range;

@@ -361,6 +361,29 @@ async fn copy_gets_redundancy_of_destination_bucket() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn copy_does_not_share_data_that_is_due_for_a_weaker_profile() {
+    let server = server().await;
+    let http = &server.http;
+    let thin = server.add_class("THIN", "5+1").await;
+    http.put("/bucket/k", vec![7; 200_000]).await.ok();
+    let is_rewritten = async |target: &str| {
+        let before = server.count_stripes("4+2");
+        copy(http, "/bucket/k", target).send().await.ok();
+        server.count_stripes("4+2") > before
+    };
+    for (year, is_due) in [(2001, true), (2999, false)] {
+        let rules = format!(
+            "<LifecycleConfiguration><Rule><Filter/><Status>Enabled</Status><Transition><Date>{year}-01-01T00:00:00Z</Date>\
+             <StorageClass>THIN</StorageClass></Transition></Rule></LifecycleConfiguration>"
+        );
+        http.put("/bucket?lifecycle=", rules).await.ok();
+        assert_eq!(is_rewritten(&format!("/other/{year}")).await, is_due);
+    }
+    server.set_bucket_profile("bucket", thin).await;
+    assert!(is_rewritten("/other/during-the-change").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn self_copy_does_not_undo_concurrent_overwrite() {
     let server = server().await;
     let http = server.http.clone();

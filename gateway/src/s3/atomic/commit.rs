@@ -21,6 +21,7 @@ use crate::protocol::error::GatewayError;
 use crate::s3::atomic::document::{self, Action, Document, Member, member_error};
 use crate::s3::atomic::group::{self, ATTEMPTS_MAX, Committed, Data, Group, Verdict};
 use crate::s3::atomic::sources::CheckedSources;
+use crate::s3::object::pending_move;
 use crate::s3::object::{copy, storage_class};
 
 /// Executes a commit and returns the response document.
@@ -121,6 +122,11 @@ async fn add(
         Action::Copy => {
             let (source, attributes) = copy::prepare_shared(context, decision, object_headers, headers).await?;
             sources.check(&source, attributes.profile).await?;
+            if pending_move::weakens_source(context, &source, attributes.profile)?
+                && !pending_move::weakens_new_object(context, bucket, &member.key, &attributes)?
+            {
+                return Err(copy::needs_rewrite("storage class"));
+            }
             let etag = context.objects.keys().visible_etag(&source.attributes).await?;
             if let Some((key, false)) = &member.local_source {
                 group.require_unchanged(key)?;

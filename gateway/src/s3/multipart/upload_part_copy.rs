@@ -28,6 +28,7 @@ use cairn_objects::{
 use cairn_state_machine::operation::{ByteRange, Guard, NewContent, Operation};
 use cairn_state_machine::rows::limit::quota_applies;
 use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, Content, Etag};
+use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::{Outcome, Rejection, RowError};
 use futures::TryStreamExt;
 use s3s::dto::{CopyPartResult, UploadPartCopyInput, UploadPartCopyOutput};
@@ -41,6 +42,7 @@ use crate::s3::multipart::upload_part::{open_data_key, store_as_part};
 use crate::s3::multipart::{FoundUpload as Upload, find};
 use crate::s3::object::copy::Source;
 use crate::s3::object::part;
+use crate::s3::object::pending_move;
 use crate::s3::sse::response::SetEncryption;
 
 /// The S3 limit on the size of a copied range.
@@ -128,12 +130,13 @@ impl Copy {
         let kind = upload.checksum.map_or(DEFAULT_KIND, |checksum| checksum.kind);
         let plain = cipher.is_none() && source_cipher.is_none();
         let shares = plain
+            && !pending_move::weakens_source(context, &found, upload.profile)?
             && !rewrite::is_fragmented(&found.view, &found.content, range.clone())?
             && rewrite::matches_profile(&found.view, &found.content, range.clone(), upload.profile)?
             && (!quota_applies(&found.view, to.bucket, upload.writer)?
                 || rewrite::fills_its_extents(&found.view, &found.content, range.clone())?);
         let Stored { outcome, etag, checksum } = if shares {
-            self.share(context, found, range, (to, guard), kind).await?
+            self.share(context, found, range, (to, guard), kind, upload.profile).await?
         } else {
             let body =
                 rewrite::source_body(&context.objects, found.into_source(source_cipher), range, Some(kind)).await?;
@@ -170,6 +173,7 @@ impl Copy {
         range: Range<u64>,
         (to, guard): (UploadRef, Guard),
         kind: ChecksumKind,
+        profile: ProfileId,
     ) -> Result<Stored, GatewayError> {
         let at = found.at();
         let ObjectVersion { view, bucket, key, version, content, attributes, .. } = found;
@@ -180,7 +184,8 @@ impl Copy {
                 let source = |view| ReadSource { view, content: content.clone(), cipher: None };
                 let digests = compute_digests(context, source(view), range.clone(), kind).await?;
                 let fresh = source(context.client.read_stale());
-                if !fresh.is_referenced()? {
+                if !fresh.is_referenced()? || !rewrite::matches_profile(&fresh.view, &content, range.clone(), profile)?
+                {
                     return Err(ObjectError::UnexpectedRejection(Rejection::Conflict).into());
                 }
                 (fresh.view, digests)

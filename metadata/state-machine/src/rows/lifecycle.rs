@@ -278,6 +278,21 @@ pub fn due_transition<'r>(
     (to != class && !goes_back(false) && !goes_back(true)).then_some(to)
 }
 
+/// The classes of all transitions that are due by `now`, however many newer versions there are.
+pub fn due_classes<'r>(
+    rules: &'r [LifecycleRule],
+    day: Day,
+    now: WallTime,
+    key: &str,
+    version: LifecycleVersion<'_>,
+    is_current: bool,
+) -> Vec<&'r str> {
+    let schedule = transition_schedule(rules, day, key, version).into_iter().flatten();
+    // The transition of a current version continues if the version is replaced meanwhile.
+    let due = schedule.filter(|(time, _, spared)| *time <= now && (spared.is_none() || !is_current));
+    due.map(|(_, class, _)| class).collect()
+}
+
 /// The first time after `now` at which the result of [`due_transition`] can change.
 pub fn next_transition(
     rules: &[LifecycleRule],

@@ -1,0 +1,79 @@
+//! Keeps a copy from sharing data that is about to move to a weaker profile.
+//!
+//! A move leaves shared data alone, but it checks that before it reads the data. A copy that is committed meanwhile would get less
+//! redundancy than its own profile.
+
+use cairn_core::{BucketId, ObjectKey, WallTime};
+use cairn_metadata::query;
+use cairn_objects::ObjectVersion;
+use cairn_state_machine::rows::clock::ClockRow;
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::lifecycle::{FilterInput, LifecycleVersion, due_classes};
+use cairn_state_machine::rows::object::{Attributes, ObjectRow};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::{Row, RowError};
+
+use crate::context::Context;
+
+/// Longer than a copy takes from the check to its commit.
+const MARGIN_MILLIS: u64 = 3_600_000;
+
+struct Candidate<'a> {
+    bucket: BucketId,
+    key: &'a ObjectKey,
+    attributes: &'a Attributes,
+    created: WallTime,
+    is_current: bool,
+}
+
+/// Whether a profile change or a transition may soon leave the source with less redundancy than `profile`.
+pub fn weakens_source(context: &Context, source: &ObjectVersion, profile: ProfileId) -> Result<bool, RowError> {
+    // The view of the source may be of the past.
+    let rows = context.client.read_stale();
+    let current = ObjectRow::get(&rows, &(source.bucket, source.key.clone()))?;
+    let candidate = Candidate {
+        bucket: source.bucket,
+        key: &source.key,
+        attributes: &source.attributes,
+        created: ClockRow::read(&rows)?.corrected(source.modified, source.version.index),
+        is_current: current.is_some_and(|row| row.version == source.version),
+    };
+    weakens(context, &candidate, profile)
+}
+
+/// The same for an object that is written now.
+pub fn weakens_new_object(
+    context: &Context,
+    bucket: BucketId,
+    key: &ObjectKey,
+    attributes: &Attributes,
+) -> Result<bool, RowError> {
+    let created = context.client.confirmed_time();
+    weakens(context, &Candidate { bucket, key, attributes, created, is_current: true }, attributes.profile)
+}
+
+fn weakens(context: &Context, candidate: &Candidate<'_>, profile: ProfileId) -> Result<bool, RowError> {
+    let rows = context.client.read_stale();
+    let config = |kind| BucketConfigRow::get(&rows, &(candidate.bucket, kind)).map(|row| row.map(|row| row.config));
+    let change = match config(ConfigKind::Profile)? {
+        Some(BucketConfig::Profile(chosen)) if !chosen.reencoded => Some(chosen.profile),
+        _ => None,
+    };
+    let rules = match config(ConfigKind::Lifecycle)? {
+        Some(BucketConfig::Lifecycle(rules)) => rules,
+        _ => Vec::new(),
+    };
+    // A noncurrent version ages from a later time, so it may be found due early.
+    let version = LifecycleVersion { object: Some(FilterInput::from(candidate.attributes)), since: candidate.created };
+    let soon = WallTime(context.client.confirmed_time().0.saturating_add(MARGIN_MILLIS));
+    let classes =
+        due_classes(&rules, context.lifecycle_day, soon, candidate.key.as_str(), version, candidate.is_current);
+    if change.is_none() && classes.is_empty() {
+        return Ok(false);
+    }
+    // These exclude remote classes, for which the state machine detects the race.
+    let profiles = query::profiles(&rows)?;
+    let required = profiles.iter().find(|(id, _)| *id == profile).map(|(_, row)| row.geometry.tolerance());
+    let mut targets = profiles.iter().filter(|(id, row)| change == Some(*id) || classes.contains(&row.class.as_str()));
+    Ok(targets.any(|(_, row)| Some(row.geometry.tolerance()) < required))
+}
