@@ -68,10 +68,8 @@ impl RecoveryOptions {
         anyhow::ensure!(!config.is_storage_only(), Refusal::StorageOnly);
         config.require_keys_outside_drives()?;
         let saved = ClusterFile::read_if_present(&config.cluster_file_path())?;
-        // A drill changes only the copies that it is given.
-        let dirs = if is_drill { config.drives.clone() } else { remembered::resolve(&RealFs, config, &config.drives)? };
         Ok(Self {
-            dirs,
+            dirs: with_remembered(config, &config.drives, is_drill)?,
             metadata_drives: config.metadata_drive_settings(),
             secret: saved.map(SharedSecret::Token).or(config.shared_secret()?),
             peers: Seeds::resolve(config.peer_addresses()).await.addresses(),
@@ -79,6 +77,11 @@ impl RecoveryOptions {
             is_drill,
         })
     }
+}
+
+/// The directories that a server would open for the `listed` ones. A drill changes only the copies that it is given.
+pub fn with_remembered(config: &NodeConfig, listed: &[PathBuf], is_drill: bool) -> anyhow::Result<Vec<PathBuf>> {
+    Ok(if is_drill { listed.to_vec() } else { remembered::resolve(&RealFs, config, listed)? })
 }
 
 /// Opens the backup of the cluster to which the drives belong.

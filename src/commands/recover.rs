@@ -144,6 +144,7 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         }
     };
     let (config, env) = args.offline.load(to_scan.as_deref().unwrap_or_default())?;
+    let to_scan = to_scan.map(|dirs| recovery::with_remembered(&config, &dirs, args.drill)).transpose()?;
     let source = |point| match (to_scan.clone(), args.before) {
         (Some(dirs), _) => Source::Scan { dirs, point },
         (None, Some(index)) => Source::Before { index: LogIndex(index), accept_loss: args.accept_loss },
@@ -155,6 +156,7 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
 
 pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let (mut config, mut env) = args.offline.load(&[])?;
+    config.drives = recovery::with_remembered(&config, &config.drives, args.drill)?;
     if unfinished_restore::are_unused(&*env.files, &config.drives)
         && config.taken_over.is_empty()
         && args.offline.settings.allows_user_state()

@@ -83,6 +83,18 @@ fn command_line_with_only_a_replaced_drive_keeps_its_server() {
 }
 
 #[test]
+fn restore_and_scan_use_an_added_drive_when_the_listed_one_is_gone() {
+    let Some(home) = ordinary_home() else { return };
+    let mut running = start(&home, "first --backup-interval-seconds 1");
+    home.shell("./cairn bucket add photos && mkdir second && ./cairn drive add second --yes");
+    home.shell("./cairn backup enable $PWD/backup --key-file key && ./cairn backup status --wait");
+    running.stop();
+    home.shell("rm -r first");
+    home.shell("./cairn restore first --from backup --key-file key --dry-run");
+    home.shell("./cairn recover --scan first --dry-run");
+}
+
+#[test]
 fn link_to_an_unmounted_drive_keeps_its_server() {
     let Some(home) = ordinary_home() else { return };
     home.shell("mkdir disk && ln -s disk link");
