@@ -97,7 +97,8 @@ struct RepairScan(StatusTracker);
 
 impl RedundancyScan for RepairScan {
     fn has_lost_stripes(&self) -> bool {
-        self.0.redundancy().stripes_lost > 0
+        let scan = self.0.redundancy();
+        scan.stripes_lost + scan.backup_stripes_lost > 0
     }
 
     fn is_lost(&self, stripe: StripeId, row: &StripeRow) -> bool {

@@ -149,7 +149,7 @@ struct ScanState<'a> {
     rebalances: bool,
     damaged: &'a BTreeSet<ChunkName>,
     now: WallTime,
-    /// The stripes that hold only backup files. Read only during a recovery.
+    /// The stripes that hold only backup files. Read only during a recovery, or once a stripe is found lost.
     backup: Option<BTreeSet<StripeId>>,
 }
 
@@ -163,6 +163,13 @@ impl<'a> ScanState<'a> {
         let draining = states.iter().filter(|(_, row)| row.state == DriveState::Draining).map(|(id, _)| *id).collect();
         let ScanInput { rebalances, damaged, now, .. } = *input;
         Ok(Self { states, numbers, draining, layout: Layout::read(rows)?, rebalances, damaged, now, backup: None })
+    }
+
+    async fn is_backup_stripe(&mut self, rows: &(impl RowSource + Sync), id: StripeId) -> Result<bool, RowError> {
+        if self.backup.is_none() {
+            self.backup = Some(backup::stripes(rows).await?);
+        }
+        Ok(self.backup.as_ref().is_some_and(|stripes| stripes.contains(&id)))
     }
 }
 
@@ -257,6 +264,9 @@ where
                     result.redundancy.stripes_lost = lost_before;
                     result.redundancy.stripes_in_backup += 1;
                     result.redundancy.bytes_in_backup += StripeLiveRow::get(rows, id)?.map_or(0, |live| live.bytes);
+                } else if result.redundancy.stripes_lost > lost_before && state.is_backup_stripe(rows, *id).await? {
+                    result.redundancy.stripes_lost = lost_before;
+                    result.redundancy.backup_stripes_lost += 1;
                 }
                 remaining = rest;
             }

@@ -37,8 +37,10 @@ pub struct Redundancy {
     pub stripes_degraded: u64,
     /// When the first of them became degraded. If the log has no timestamp, when this daemon first noticed.
     pub degraded_since: Option<WallTime>,
-    /// Stripes with fewer than k chunks left, other than those in the backup.
+    /// Stripes with fewer than k chunks left, other than those of the next two counts.
     pub stripes_lost: u64,
+    /// Stripes with fewer than k chunks left that hold only files of the metadata backup, which replaces them.
+    pub backup_stripes_lost: u64,
     /// Stripes with fewer than k chunks left, whose extents can all be read from the external backup.
     pub stripes_in_backup: u64,
     /// Their live data, less what has been fetched since the scan.

@@ -492,7 +492,8 @@ impl Supervisor {
 
 /// Whether the last scan could read every stripe.
 fn is_readable(scan: &Redundancy) -> bool {
-    scan.as_of_index.is_some() && scan.stripes_lost + scan.stripes_in_backup + scan.stripes_unreachable == 0
+    let lost = scan.stripes_lost + scan.backup_stripes_lost + scan.stripes_in_backup;
+    scan.as_of_index.is_some() && lost + scan.stripes_unreachable == 0
 }
 
 fn least_margin(scan: &Redundancy) -> usize {

@@ -268,6 +268,6 @@ async fn lost_files_on_the_drives_are_replaced() {
     wait_for("the backup is intact", || run(&server, "verify").1 == 0);
     wait_for("no stripe is lost", || {
         let found: serde_json::Value = serde_json::from_str(&server.cli(&["status", "--json"]).0).unwrap();
-        found["degraded"]["counted_at_index"].is_u64() && found["data"]["stripes_lost"] == 0
+        found["degraded"]["counted_at_index"].is_u64() && found["data"]["stripes_degraded"] == 0
     });
 }

@@ -1,7 +1,7 @@
 //! Identifies the stripes that hold only files of the metadata backup.
 //!
-//! After a recovery, files of the old backup may be gone. They are not user data, and their rows are deleted once the recovery is
-//! finished, so they are not reported as lost.
+//! They are not user data, so they are not reported as lost. The backup replaces lost files, and deletes those from before a
+//! recovery once that is finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

@@ -369,6 +369,20 @@ fn lost_file_of_the_old_backup_is_not_reported_as_lost_data() {
 }
 
 #[test]
+fn lost_file_of_the_current_backup_is_not_reported_as_lost_data() {
+    run(async |cluster| {
+        put_backup_file(cluster, "log").await;
+        for (drive, name) in stored(cluster) {
+            cluster.drives.drive(drive).lose(name);
+        }
+        let daemon = cluster.daemon().await;
+        let scan = cluster.until(&daemon, "the first scan", |_, _| true).await;
+        assert_eq!((scan.stripes_lost, scan.backup_stripes_lost), (0, 1));
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
 fn backup_stripe_gets_more_parity_as_soon_as_the_drives_allow() {
     run(async |cluster| {
         propose(cluster, vec![cluster.change_standard("1+0")]).await;
