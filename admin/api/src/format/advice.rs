@@ -54,9 +54,10 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     );
     add(repair.paused && !verdict.level.is_healthy(), RESUME_REPAIR);
     let is_idle = repair.chunks_planned + repair.stripes_planned == 0;
-    let unrebuilt = status.drives.iter().find(|drive| drive.state == DriveState::Lost && drive.chunks > 0);
+    let unrebuilt =
+        status.drives.iter().find(|drive| drive.state == DriveState::Lost && drive.chunks > 0 && !drive.replaced);
     if let Some(lost) = unrebuilt.filter(|_| is_idle && data.stripes_to_reencode > 0) {
-        let replace = match is_on_live_node(status, lost) && !lost.replaced {
+        let replace = match is_on_live_node(status, lost) {
             true => format!(", or replace the lost one with {}", replace_command(lost)),
             false => String::new(),
         };

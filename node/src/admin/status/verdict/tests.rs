@@ -233,6 +233,16 @@ fn broken_link_uses_up_the_margin_of_the_quorum_and_blames_no_disk() {
 }
 
 #[test]
+fn no_drive_is_requested_for_one_that_has_been_replaced() {
+    for replaced in [false, true] {
+        let mut status = ClusterStatus::default();
+        status.drives.push(Drive { state: DriveState::Lost, chunks: 1, replaced, ..Drive::default() });
+        status.data.stripes_to_reencode = 1;
+        assert_eq!(advice::remedies(&status).iter().any(|it| it.contains("Too few drives")), !replaced);
+    }
+}
+
+#[test]
 fn data_on_too_few_nodes_is_reported_if_a_rebalance_would_help() {
     for (geometry, helps) in [("4+2", true), ("6+2", false)] {
         let found = verdict(
