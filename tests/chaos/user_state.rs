@@ -133,6 +133,14 @@ fn conversion_to_a_cluster_finds_the_keys() {
 }
 
 #[test]
+fn conversion_needs_the_metadata_drives() {
+    let Some(home) = ordinary_home() else { return };
+    start(&home, "first second --metadata-drives flash-1,flash-2").stop();
+    let command = "init --from-server first second --dir node --peer-listen 127.0.0.1:7000";
+    home.assert_fails(&mut home.cairn(command), "including --metadata-drives");
+}
+
+#[test]
 fn conversion_waits_until_a_dropped_drive_has_rejoined() {
     let Some(home) = ordinary_home() else { return };
     start(&home, "first second").stop();

@@ -251,7 +251,8 @@ pub fn check(dir: &DriveDir, is_cache: bool) -> Result<bool, String> {
     Ok(files.list(&dir.runs()).is_ok_and(|runs| runs.iter().any(|run| RunId::from_file_name(&run.name).is_some())))
 }
 
-fn is_marked(dir: &DriveDir) -> bool {
+/// Whether a data drive records that the metadata is on metadata drives.
+pub(crate) fn is_marked(dir: &DriveDir) -> bool {
     dir.reserve().open(&dir.path().join(METADATA_ELSEWHERE)).is_ok()
 }
 

@@ -18,6 +18,7 @@ use crate::config::node::{NodeConfig, StorageOnlyCreator};
 use crate::config::sources::{ConfigError, Settings};
 use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
 use crate::drives::discovery::{self, DiscoveryError};
+use crate::drives::metadata_drives;
 use crate::drives::raft_identity::first_voter;
 use crate::drives::remembered::{self, RememberedError};
 use crate::drives::witness::WitnessFile;
@@ -44,6 +45,8 @@ pub enum ConversionError {
         path.display()
     )]
     LeftBehind { path: PathBuf },
+    #[error("the server keeps its metadata on metadata drives: give all its settings, including --metadata-drives")]
+    NoMetadataDrives,
     #[error(transparent)]
     Cluster(#[from] ClusterFileError),
     #[error("{} belongs to another cluster: use a different --dir", path.display())]
@@ -84,6 +87,9 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
     let file = ClusterFile::read_if_present(&state.join(CLUSTER_FILE))?;
     let file = file.filter(|file| file.cluster == dirs[0].identity().cluster);
     let file = file.ok_or_else(|| ConversionError::NoClusterFile { state: state.to_owned() })?;
+    if config.metadata_drives.is_empty() && dirs.iter().any(metadata_drives::is_marked) {
+        return Err(ConversionError::NoMetadataDrives);
+    }
     let current = WitnessFile::new(files.clone(), state).drives();
     // A failover leaves one or two drives.
     if matches!(current.len(), 1 | 2)
