@@ -44,7 +44,7 @@ pub enum MetadataDriveError {
     Duplicate(PathBuf),
     #[error(
         "{} records that this node keeps its metadata on metadata drives, but --metadata-drives is not set. To stop using \
-         them, start with --metadata-drives and --metadata-cache-only, and wait until `cairn status` shows that the metadata has \
+         them, start with --metadata-drives and --metadata-cache-only, and wait until `cairn status --verbose` shows that the metadata has \
          moved. If it has already moved while that drive was absent, one such start corrects the record, even if the \
          directories no longer exist. If they are lost, list them regardless (docs/how-to/metadata-drives.md)",
         .0.display()
