@@ -1,10 +1,12 @@
 //! `cairn drive drain` and `cairn node drain`: show the plan, confirm it, start the drain and optionally wait for it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::repair::RepairJobKind;
+use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::{bytes, counted, jobs};
 use cairn_admin_api::{Empty, endpoints};
@@ -45,33 +47,59 @@ pub async fn run(name: String, args: DrainArgs, scope: Scope) -> anyhow::Result<
     output::print(args.connection.json, &plan, render_plan(&plan))?;
     output::confirm(args.yes || args.undo, "Continue?")?;
     client.call(endpoints::DRAIN, &request).await?;
-    if args.wait {
-        wait(&client, &plan).await?;
-    }
-    if !args.connection.json {
+    if args.wait && wait(&client, &plan).await? == Metadata::Stays && scope == Scope::Drive {
+        let warning = format!(
+            "drained {}, but do not unplug it: its node has no other drive for its metadata. Add a drive to the node, or \
+             remove the node (docs/how-to/cluster-operations.md)",
+            drive_names(&plan)
+        );
+        output::notice(warning);
+    } else if !args.connection.json {
         output::println(render_result(&plan, args.wait, scope));
     }
     Ok(())
 }
 
-/// Waits until the cluster no longer depends on any of the plan's drives.
-async fn wait(client: &Client, plan: &DrainPlan) -> anyhow::Result<()> {
+/// The metadata on the drained drives. A node moves its operation log after the data, and then its rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Metadata {
+    Moving,
+    Moved,
+    /// The node has no other drive.
+    Stays,
+}
+
+fn metadata_on(status: &ClusterStatus, drained: &BTreeMap<String, String>) -> Metadata {
+    let has_drained = |drives: &[String]| drives.iter().any(|drive| drained.contains_key(drive));
+    let owner =
+        status.nodes.iter().find(|node| node.metadata.as_ref().is_some_and(|it| has_drained(&it.drives_in_use)));
+    match owner {
+        Some(node) if status.drives.iter().any(|it| it.node == node.id && it.state != DriveState::Lost) => {
+            Metadata::Moving
+        }
+        Some(_) => Metadata::Stays,
+        // Release 0.1.0 reports only this.
+        None if status.nodes.len() == 1 && has_drained(&status.metadata.log_drives) => Metadata::Moving,
+        None => Metadata::Moved,
+    }
+}
+
+/// Waits until everything that can leave the plan's drives has done so.
+async fn wait(client: &Client, plan: &DrainPlan) -> anyhow::Result<Metadata> {
     let mut progress = Progress::new();
     loop {
         let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
         let remaining: Vec<_> = status.drives.iter().filter(|drive| plan.drives.contains_key(&drive.id)).collect();
-        // A standalone server moves its operation log off a drive shortly after the data.
-        let standalone = status.nodes.len() == 1;
-        let holds_log = standalone && status.metadata.log_drives.iter().any(|drive| plan.drives.contains_key(drive));
-        if remaining.is_empty() && !holds_log {
-            return Ok(());
+        let metadata = metadata_on(&status, &plan.drives);
+        if remaining.is_empty() && metadata != Metadata::Moving {
+            return Ok(metadata);
         }
         if let Some(drive) = remaining.iter().find(|drive| drive.state != DriveState::Draining) {
             anyhow::bail!("the drain was interrupted: {} is now {}", drive.label, drive.state);
         }
         match status.repair.jobs.iter().find(|job| job.kind == RepairJobKind::Drain && job.chunks_left > 0) {
             Some(job) => progress.remaining(job.chunks_left, &jobs::summary(job)),
-            None if remaining.is_empty() => progress.message("moving the operation log"),
+            None if remaining.is_empty() => progress.message("moving the metadata"),
             None => progress.message("checking for remaining data"),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -120,7 +148,23 @@ fn render_result(plan: &DrainPlan, finished: bool, scope: Scope) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cairn_admin_api::api::drive::Drive;
+    use cairn_admin_api::api::metadata::MetadataLocation;
+    use cairn_admin_api::api::node::Node;
+
     use super::*;
+
+    #[test]
+    fn drive_is_needed_while_its_node_has_metadata_on_it() {
+        let drained = |id: &str| BTreeMap::from([(id.to_owned(), String::new())]);
+        let location = MetadataLocation { drives_in_use: vec!["a1".to_owned()], ..MetadataLocation::default() };
+        let mut status = ClusterStatus::default();
+        status.nodes.push(Node { metadata: Some(location), ..Node::default() });
+        assert_eq!(metadata_on(&status, &drained("a1")), Metadata::Stays);
+        status.drives.push(Drive::default());
+        assert_eq!(metadata_on(&status, &drained("a1")), Metadata::Moving);
+        assert_eq!(metadata_on(&status, &drained("b2")), Metadata::Moved);
+    }
 
     #[test]
     fn plan_shows_data_to_move_and_redundancy() {

@@ -383,12 +383,15 @@ impl LogDrives {
         }
         let is_marked = progress.marked.as_ref().is_some_and(|(_, is_elsewhere)| *is_elsewhere);
         let members = drives.iter().filter(|drive| epoch.quorum.contains(drive.id));
+        let needs_former = self.metadata.needs_former_run_locations();
+        let in_use = drives.iter().filter(|drive| needs_former || epoch.quorum.contains(drive.id));
         let rotational = self.rotational.lock().clone();
         let needed = progress.metadata_drives_needed.filter(|_| !self.metadata_drives.is_cache_only());
         self.metadata_drives.set_location(MetadataLocation {
             layout,
             copies: epoch.quorum.copies,
             log_paths: members.clone().map(|drive| drive.dir.display().to_string()).collect(),
+            drives_in_use: in_use.map(|drive| drive.id.to_string()).collect(),
             moving: self.metadata.runs_to_move() > 0 || (is_marked && layout != MetadataLayout::MetadataDrives),
             runs: cache.runs as u64,
             cached_runs: cache.cached_runs as u64,
