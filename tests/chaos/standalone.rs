@@ -584,3 +584,19 @@ async fn chunk_index_switches_between_disk_and_memory() {
         server.kill();
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_starts_without_as_many_drives_as_its_profile_tolerates() {
+    let home = tempfile::tempdir().unwrap();
+    let drives = disks(home.path(), 1..=7);
+    let server = Launch::server(CAIRN, &home.path().join("state"), &drives).start();
+    cli_ok(&server, &["profile", "set-default", "4+3", "--yes"]);
+    server.s3().make_bucket(BUCKET).await.ok();
+    let body = Bytes::from(vec![7; 1 << 20]);
+    server.s3().put(BUCKET, "object", body.clone()).await.ok();
+    until_node("the metadata has four copies", async || server.cli_async(&["status"]).await.1 == 0).await;
+    let launch = server.kill();
+    drives[..3].iter().for_each(|drive| fs::remove_dir_all(drive).unwrap());
+    let server = launch.start();
+    assert!(server.s3().get(BUCKET, "object").await.ok() == body);
+}

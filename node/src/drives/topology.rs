@@ -10,7 +10,7 @@ use cairn_cluster::RemoteDrive;
 use cairn_core::units::GIB;
 use cairn_core::{ChunkStore as _, DriveId, EpochId, Geometry, NodeId};
 use cairn_metadata::Client;
-use cairn_repair::scan::drive_states;
+use cairn_repair::scan::{drive_states, stripes_needing};
 use cairn_state_machine::operation::{DriveMove, Location, NewDrive};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
@@ -64,6 +64,8 @@ pub struct Changes {
     pub absent: Vec<MissingDrive>,
     /// The number of attached drives that are lost or removed, and hold no data. A failure to open them does not matter.
     pub unneeded: usize,
+    /// The number of other drives that may be missing or unusable, according to the rows.
+    pub tolerated: usize,
     pub notices: Vec<String>,
 }
 
@@ -112,7 +114,7 @@ pub async fn reconcile_standalone(
         })
         .map(|(&drive, row)| (drive, row))
         .collect();
-    let tolerated = geometry.map_or(0, Geometry::tolerance);
+    let mut tolerated = geometry.map_or(0, Geometry::tolerance);
     // Lost drives that are still being rebuilt count too. Declaring more drives lost than the data survives would
     // discard data that the missing drives still hold.
     let failing = registered.iter().filter(|(drive, row)| !gone(row) && is_unusable(drive)).count();
@@ -129,8 +131,16 @@ pub async fn reconcile_standalone(
     let needed: Vec<_> = missing.iter().filter(|(drive, _)| counts(drive)).collect();
     let too_many = needed.len() + rebuilding.len() + failing > tolerated && !policy.directives.accept_loss;
     if !needed.is_empty() && too_many {
-        let missing = needed.iter().map(|(_, row)| row.label.clone()).chain(rebuilding).collect();
-        return Err(TopologyError::TooManyMissing { missing, tolerated }.into());
+        // The stripes on these drives may have more parity than STANDARD, or be in different drive classes.
+        let failed: BTreeSet<DriveId> = needed.iter().map(|(drive, _)| *drive).collect();
+        let view = client.read().await?;
+        if policy.missing_drives == MissingDrivePolicy::DeclareLost
+            || stripes_needing(&view, &failed, |drive| locked.has(drive))? > 0
+        {
+            let missing = needed.iter().map(|(_, row)| row.label.clone()).chain(rebuilding).collect();
+            return Err(TopologyError::TooManyMissing { missing, tolerated }.into());
+        }
+        tolerated = needed.len() + failing;
     }
     let mut absent = Vec::new();
     let missing_drive = |(drive, row): (DriveId, &DriveRow)| MissingDrive {
@@ -140,7 +150,7 @@ pub async fn reconcile_standalone(
     };
     if !is_writable {
         // The log is read-only, so run without the missing drives and leave new ones unregistered.
-        return Ok(Changes { absent: missing.into_iter().map(missing_drive).collect(), unneeded, notices });
+        return Ok(Changes { absent: missing.into_iter().map(missing_drive).collect(), unneeded, tolerated, notices });
     }
     if policy.missing_drives == MissingDrivePolicy::Skip || is_recovering {
         let (lost, gone): (Vec<_>, Vec<_>) = missing
@@ -169,7 +179,7 @@ pub async fn reconcile_standalone(
             return Err(TopologyError::Rejected(rejection.to_string()).into());
         }
     }
-    let mut changes = Changes { absent, unneeded, notices };
+    let mut changes = Changes { absent, unneeded, tolerated, notices };
     for (drive, row) in &missing {
         changes.notices.push(format!("{} (drive {drive}) is missing and was declared lost", row.label));
     }

@@ -95,7 +95,7 @@ impl NodeRuntime {
         let total =
             usize::from(locked.total()).max(locked.dirs().len() + locked.unusable().len() + changes.absent.len());
         let tolerated = if policy.directives.accept_loss { total } else { Geometry::standard_for(total).tolerance() };
-        let tolerated = tolerated + changes.unneeded;
+        let tolerated = tolerated.max(changes.tolerated) + changes.unneeded;
         let local_drives = Arc::new(LocalDrives::open(&env, locked, &changes.absent, tolerated).await?);
         let drives = local_drives.stores();
         let drive_addition = DriveAddition::Standalone;
