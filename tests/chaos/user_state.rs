@@ -150,3 +150,11 @@ fn conversion_waits_until_a_dropped_drive_has_rejoined() {
         home.assert_fails(&mut home.cairn(&command), "has continued without");
     }
 }
+
+#[test]
+fn conversion_refuses_to_leave_out_a_drive() {
+    let Some(home) = ordinary_home() else { return };
+    start(&home, "first second").stop();
+    let command = "init --from-server first --dir node --peer-listen 127.0.0.1:7000";
+    home.assert_fails(&mut home.cairn(command), "missing or not listed");
+}

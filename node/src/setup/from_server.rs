@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairn_core::DriveId;
 use cairn_journal::files::FileSystem;
 use cairn_journal::files::real::RealFs;
 use cairn_storage_node::member_record::MemberStage;
@@ -47,6 +48,11 @@ pub enum ConversionError {
     LeftBehind { path: PathBuf },
     #[error("the server keeps its metadata on metadata drives: give all its settings, including --metadata-drives")]
     NoMetadataDrives,
+    #[error(
+        "the server last ran with drive {drive}, which is missing or not listed: the conversion needs all of its drives, and its \
+         --metadata-drives. If the drive is lost, start the server and replace it first"
+    )]
+    Unlisted { drive: DriveId },
     #[error(transparent)]
     Cluster(#[from] ClusterFileError),
     #[error("{} belongs to another cluster: use a different --dir", path.display())]
@@ -97,6 +103,11 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
         && let Some(dir) = dirs.iter().find(|dir| !current.contains(&dir.identity().drive))
     {
         return Err(ConversionError::LeftBehind { path: dir.path().to_owned() });
+    }
+    let paths = drives.iter().chain(&config.metadata_drives);
+    let listed: Vec<DriveId> = paths.filter_map(|path| Some(remembered::identity(&*files, path)?.drive)).collect();
+    if let Some(&drive) = current.iter().find(|drive| !listed.contains(drive)) {
+        return Err(ConversionError::Unlisted { drive });
     }
     key_files::create_directory(&options.dir, 0o750).map_err(failed(&options.dir))?;
     let dir = std::path::absolute(&options.dir).map_err(failed(&options.dir))?;
