@@ -600,3 +600,15 @@ async fn server_starts_without_as_many_drives_as_its_profile_tolerates() {
     let server = launch.start();
     assert!(server.s3().get(BUCKET, "object").await.ok() == body);
 }
+
+#[test]
+fn added_drive_records_a_clean_shutdown() {
+    let home = tempfile::tempdir().unwrap();
+    let drives = disks(home.path(), 1..=2);
+    let server = Launch::server(CAIRN, &home.path().join("state"), &drives[..1]).start();
+    fs::create_dir(&drives[1]).unwrap();
+    cli_ok(&server, &["drive", "add", drives[1].to_str().unwrap()]);
+    server.stop();
+    let mut files = fs::read_dir(drives[1].join("runs")).unwrap();
+    assert!(files.any(|file| file.unwrap().file_name().to_string_lossy().starts_with("closed-")));
+}

@@ -15,7 +15,7 @@ use std::time::Duration;
 use cairn_journal::WriterMode;
 use cairn_storage_node::{DirError, DriveDir, MemberRecord};
 
-use crate::drives::locked::LockedDrives;
+use crate::drives::locked::{AddedDirs, LockedDrives};
 
 /// A drive that takes longer to write its member record is considered to hang.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -112,12 +112,13 @@ pub fn on_working_drives(
 #[derive(Debug, Clone)]
 pub struct RecordWriter {
     dirs: Vec<Weak<DriveDir>>,
+    added: AddedDirs,
     writer_mode: WriterMode,
 }
 
 impl RecordWriter {
     pub fn new(locked: &LockedDrives, writer_mode: WriterMode) -> Self {
-        Self { dirs: locked.dirs().iter().map(Arc::downgrade).collect(), writer_mode }
+        Self { dirs: locked.dirs().iter().map(Arc::downgrade).collect(), added: locked.added().clone(), writer_mode }
     }
 
     pub async fn update(&self, change: impl Fn(&mut MemberRecord) + Send + 'static) -> anyhow::Result<()> {
@@ -128,8 +129,9 @@ impl RecordWriter {
         &self,
         act: impl Fn(&Arc<DriveDir>) -> Result<(), DirError> + Send + 'static,
     ) -> anyhow::Result<()> {
-        let dirs: Vec<Arc<DriveDir>> = self.dirs.iter().filter_map(Weak::upgrade).collect();
-        anyhow::ensure!(!dirs.is_empty(), "all drives with which the node started are closed");
+        let added = self.added.lock().clone();
+        let dirs: Vec<Arc<DriveDir>> = self.dirs.iter().chain(&added).filter_map(Weak::upgrade).collect();
+        anyhow::ensure!(!dirs.is_empty(), "all drives of the node are closed");
         let write = move || on_working_drives(&dirs, act);
         match self.writer_mode {
             WriterMode::Task => write(),

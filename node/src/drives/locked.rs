@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use cairn_admin_api::format::shell::quote;
+use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, DriveId, Geometry, NodeId};
 use cairn_oplog::DriveFailure;
 use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, Slot, require_capacity};
@@ -20,10 +21,14 @@ use crate::drives::watchdog::Watchdog;
 use crate::drives::witness::WitnessFile;
 use crate::environment::Environment;
 
+/// The data drives that were added since the start. It does not keep a closed drive locked.
+pub type AddedDirs = Arc<Mutex<Vec<Weak<DriveDir>>>>;
+
 #[derive(Debug)]
 pub struct LockedDrives {
     dirs: Vec<Arc<DriveDir>>,
     moved: Vec<Arc<DriveDir>>,
+    added: AddedDirs,
     metadata: Arc<MetadataDrives>,
     /// Only a standalone server that is going to serve has one: an offline command may work on copies of its drives.
     witness: Option<Arc<WitnessFile>>,
@@ -94,6 +99,7 @@ impl LockedDrives {
         Ok(Self {
             dirs,
             moved: Vec::new(),
+            added: Arc::default(),
             metadata: Arc::default(),
             witness: None,
             hold: None,
@@ -153,6 +159,7 @@ impl LockedDrives {
         Ok(Self {
             dirs,
             moved: Vec::new(),
+            added: Arc::default(),
             metadata: Arc::default(),
             witness: None,
             hold: None,
@@ -225,6 +232,7 @@ impl LockedDrives {
             dirs,
             moved,
             unidentified: Vec::new(),
+            added: Arc::default(),
             metadata: Arc::default(),
             witness: None,
             hold: None,
@@ -316,6 +324,10 @@ impl LockedDrives {
     /// The data drives.
     pub fn dirs(&self) -> &[Arc<DriveDir>] {
         &self.dirs
+    }
+
+    pub fn added(&self) -> &AddedDirs {
+        &self.added
     }
 
     pub fn metadata(&self) -> &Arc<MetadataDrives> {

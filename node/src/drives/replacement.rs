@@ -27,7 +27,7 @@ use cairn_storage_node::{
 };
 
 use crate::drives::local::{LocalDrives, drive_options};
-use crate::drives::locked::LockedDrives;
+use crate::drives::locked::{AddedDirs, LockedDrives};
 use crate::drives::log_drives::LogDrives;
 use crate::drives::metadata_drives;
 use crate::drives::names::{FindDriveError, Names};
@@ -97,6 +97,7 @@ pub struct DriveAdder {
     cluster: ClusterId,
     node: NodeId,
     generation: u64,
+    added: AddedDirs,
     registry: Arc<dyn DriveRegistry>,
     local: Arc<LocalDrives>,
     drives: Arc<Drives>,
@@ -124,6 +125,7 @@ impl DriveAdder {
             cluster: locked.cluster(),
             node: locked.node(),
             generation: locked.generation(),
+            added: locked.added().clone(),
             registry,
             local,
             drives,
@@ -198,6 +200,7 @@ impl DriveAdder {
             });
         }
         self.registry.commit(operations).await?;
+        self.added.lock().push(Arc::downgrade(&dir));
         self.local.add(drive, &self.env, &self.damage);
         if let Some((old, row)) = old {
             // The old drive may resume, and a lost drive that works would return to service.

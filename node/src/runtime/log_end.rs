@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use cairn_journal::FileSystem;
 use cairn_storage_node::DriveDir;
 
-use crate::drives::locked::LockedDrives;
+use crate::drives::locked::{AddedDirs, LockedDrives};
 use crate::environment::Environment;
 
 #[derive(Debug, Clone)]
@@ -19,6 +19,7 @@ pub struct LogEnd {
     state_dir: Option<PathBuf>,
     prefix: String,
     drives: Vec<Weak<DriveDir>>,
+    added: AddedDirs,
 }
 
 impl LogEnd {
@@ -28,6 +29,7 @@ impl LogEnd {
             state_dir: env.state_dir.clone(),
             prefix: format!("log-end-{}-{}-{member}-", locked.node(), locked.generation()),
             drives: locked.log_dirs().iter().map(Arc::downgrade).collect(),
+            added: locked.added().clone(),
         }
     }
 
@@ -43,7 +45,9 @@ impl LogEnd {
     }
 
     pub fn record_if_detached(&self, group: u64) -> io::Result<()> {
-        let is_detached = self.drives.iter().filter_map(Weak::upgrade).any(|drive| drive.detached().is_some());
+        let added = self.added.lock().clone();
+        let is_detached =
+            self.drives.iter().chain(&added).filter_map(Weak::upgrade).any(|drive| drive.detached().is_some());
         let Some(dir) = self.state_dir.as_ref().filter(|_| is_detached) else { return Ok(()) };
         self.files.create(&dir.join(format!("{}{group}", self.prefix)))?.sync_data()?;
         self.files.sync_dir(dir)
