@@ -109,7 +109,7 @@ pub enum FindingKind {
     NoParity,
     /// Drives share a physical disk.
     SharedDisk,
-    /// Stripes would survive the loss of a node if they were rebalanced.
+    /// Stripes would survive the loss of a node or a zone if they were rebalanced.
     TooFewNodes,
     /// The metadata survives fewer drive failures than the data, although nothing has failed.
     WeakMetadata,

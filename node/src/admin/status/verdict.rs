@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_admin_api::api::drive::{Drive, DriveState};
-use cairn_admin_api::api::node::DIVERGED_REMEDY;
+use cairn_admin_api::api::node::{DIVERGED_REMEDY, Node};
 use cairn_admin_api::api::repair::RepairJobKind;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::api::verdict::SafetyLevel::{AtRisk, Degraded, Lost, MayBeUnreadable, Safe, Unknown, Unprotected};
@@ -395,10 +395,10 @@ fn check_profiles(seen: &Observations<'_>, findings: &mut Findings) {
     }
 }
 
-/// Data that was written while a node was down, full or not there yet stays on the others.
+/// Data that was written while a node or a zone was down, full or not there yet stays on the others.
 fn check_spread(seen: &Observations<'_>, findings: &mut Findings) {
     let status = seen.status;
-    let could_survive_a_node = |profile: ProfileId, geometry: Geometry| {
+    let could_survive = |profile: ProfileId, geometry: Geometry, domain: fn(&Node) -> &String| {
         let class = seen.profiles.get(&profile).and_then(|(name, _)| status.classes.get(name)?.drive_class.as_ref());
         let drives = || {
             status
@@ -406,16 +406,20 @@ fn check_spread(seen: &Observations<'_>, findings: &mut Findings) {
                 .iter()
                 .filter(|it| it.state == DriveState::Active && (class.is_none() || it.class.as_ref() == class))
         };
-        let usable =
-            status.nodes.iter().map(|node| drives().filter(|it| it.node == node.id).count().min(geometry.tolerance()));
-        usable.sum::<usize>() >= geometry.positions()
+        let mut by_domain = BTreeMap::<&String, usize>::new();
+        for node in &status.nodes {
+            *by_domain.entry(domain(node)).or_default() += drives().filter(|it| it.node == node.id).count();
+        }
+        by_domain.into_values().map(|count| count.min(geometry.tolerance())).sum::<usize>() >= geometry.positions()
     };
-    if findings.level().is_healthy()
-        && seen
-            .stripes()
-            .any(|(profile, geometry, margin)| margin.nodes == Some(0) && could_survive_a_node(profile, geometry))
-    {
-        let message = "some data is on too few nodes to survive the loss of one".to_owned();
+    let too_few = seen.stripes().find_map(|(profile, geometry, margin)| {
+        if margin.nodes == Some(0) && could_survive(profile, geometry, |node| &node.id) {
+            return Some("on too few nodes");
+        }
+        (margin.zones == Some(0) && could_survive(profile, geometry, |node| &node.zone)).then_some("in too few zones")
+    });
+    if let Some(too_few) = too_few.filter(|_| findings.level().is_healthy()) {
+        let message = format!("some data is {too_few} to survive the loss of one");
         findings.add_with_remedy(
             FindingKind::TooFewNodes,
             Safe,

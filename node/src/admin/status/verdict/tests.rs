@@ -255,3 +255,14 @@ fn data_on_too_few_nodes_is_reported_if_a_rebalance_would_help() {
         assert_eq!(found.findings.iter().any(|it| it.kind == FindingKind::TooFewNodes), helps);
     }
 }
+
+#[test]
+fn data_in_too_few_zones_is_reported_if_a_rebalance_would_help() {
+    for (zone, helps) in [("2", true), ("1", false)] {
+        let found = verdict(
+            |status| status.nodes[2].zone = zone.to_owned(),
+            |seen| seen.margins.iter_mut().flatten().for_each(|(_, margin)| margin.zones = Some(0)),
+        );
+        assert_eq!(found.findings.iter().any(|it| it.message.contains("too few zones")), helps);
+    }
+}
