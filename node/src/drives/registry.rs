@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use cairn_core::{DriveId, NodeId};
 use cairn_metadata::Client;
-use cairn_repair::scan::drive_states;
+use cairn_repair::scan::{drive_states, stripes_needing};
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow, NodeRow};
@@ -52,6 +52,11 @@ pub trait DriveRegistry: Debug + Send + Sync {
     /// Commits the operations in one proposal, and returns the first rejection.
     async fn commit(&self, operations: Vec<Operation>) -> Result<(), RegistryError>;
 
+    /// Whether a stripe on this drive cannot be decoded from the `working` ones. A storage-only node does not know.
+    async fn is_needed(&self, _drive: DriveId, _working: BTreeSet<DriveId>) -> Result<bool, RegistryError> {
+        Ok(false)
+    }
+
     /// Why nothing can be committed until the next start, if that is so.
     fn read_only_reason(&self) -> Option<String> {
         None
@@ -72,6 +77,12 @@ impl DriveRegistry for Client {
             }
         }
         Ok(())
+    }
+
+    async fn is_needed(&self, drive: DriveId, working: BTreeSet<DriveId>) -> Result<bool, RegistryError> {
+        let view = self.read().await.map_err(RegistryError::unavailable)?;
+        let stripes = stripes_needing(&view, &BTreeSet::from([drive]), |other| working.contains(&other));
+        Ok(stripes.map_err(RegistryError::unavailable)? > 0)
     }
 
     fn read_only_reason(&self) -> Option<String> {

@@ -10,6 +10,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_admin_api::api::drive::AddedDrive;
 use cairn_admin_api::format::shell::quote;
@@ -36,6 +37,9 @@ use crate::drives::remembered::Change;
 use crate::drives::topology::{label, new_drive};
 use crate::environment::Environment;
 
+/// An old drive that returns no chunk within this time counts as unreadable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A drive was not added. Nothing was changed unless the variant says so.
 #[derive(Debug, thiserror::Error)]
 pub enum AddDriveError {
@@ -52,6 +56,10 @@ pub enum AddDriveError {
         "{0} is healthy and accepts writes, so it cannot be replaced: run `cairn drive add DIR` (DIR is an empty directory on a new disk), keep the geometry, and run `cairn drive drain {1}`"
     )]
     Healthy(String, DriveId),
+    #[error(
+        "{0} can still be read, and some data may be readable only with it: run `cairn drive add DIR` (DIR is an empty directory on a new disk), keep the geometry, and run `cairn drive drain {1}`"
+    )]
+    StillNeeded(String, DriveId),
     /// Declaring another drive lost could discard data that unreachable drives still hold.
     #[error(
         "{lost} drives would be lost and not yet rebuilt, but the data survives the loss of only {tolerated}: \
@@ -174,6 +182,13 @@ impl DriveAdder {
             }
             if self.drives.get(old).is_ok_and(|store| store.writable().is_ok()) {
                 return Err(AddDriveError::Healthy(row.label.clone(), old));
+            }
+            // A replaced drive is no longer read, unless it is detached.
+            if let Some(store) = self.drives.get(old).ok().filter(|store| !store.is_detached())
+                && cairn_repair::is_readable(&*store, PROBE_TIMEOUT).await
+                && self.registry.is_needed(old, self.drives.writable()).await?
+            {
+                return Err(AddDriveError::StillNeeded(row.label.clone(), old));
             }
         }
         self.require_formattable(new)?;

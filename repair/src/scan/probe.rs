@@ -20,7 +20,7 @@ pub fn is_out_of_space(error: &str) -> bool {
 
 /// Whether a drive can list its chunks and read one back from the device. A listing alone proves nothing, because it
 /// comes from memory even if the disk was pulled.
-pub(crate) async fn is_readable(store: &dyn ChunkStore, timeout: Duration) -> bool {
+pub async fn is_readable(store: &dyn ChunkStore, timeout: Duration) -> bool {
     let reading = async {
         let Ok(page) = store.list(None, SAMPLE_RANGE).await else { return false };
         for stat in page.iter().step_by(page.len().div_ceil(SAMPLE_CHUNKS).max(1)) {
