@@ -194,7 +194,10 @@ impl From<GatewayError> for S3Error {
             GatewayError::Throttled { retry_after, .. } => {
                 let mut slow_down = s3_error!(SlowDown, "{error}");
                 let seconds = retry_after.as_secs_f64().ceil() as u64;
-                slow_down.set_headers(with_headers([("retry-after", HeaderValue::from(seconds))]));
+                // boto3 ignores Retry-After, and cannot see SlowDown in the response to a HEAD, so it would retry too soon.
+                let millis = HeaderValue::from(seconds.saturating_mul(1000));
+                let headers = [("retry-after", HeaderValue::from(seconds)), ("x-amz-retry-after", millis)];
+                slow_down.set_headers(with_headers(headers));
                 slow_down
             }
             GatewayError::InvalidRange { size } => {

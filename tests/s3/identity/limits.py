@@ -29,6 +29,7 @@ def assert_throttled(caller, bucket, scope):
             details, metadata = error.response["Error"], error.response["ResponseMetadata"]
             assert (details["Code"], metadata["HTTPStatusCode"]) == ("SlowDown", 503), error.response
             assert scope in details["Message"] and metadata["HTTPHeaders"]["retry-after"] == "1", error.response
+            assert metadata["HTTPHeaders"]["x-amz-retry-after"] == "1000", error.response
             return
     raise AssertionError("no request was throttled")
 
