@@ -19,7 +19,12 @@ pub fn run(args: &ConnectionArgs) -> anyhow::Result<ExitCode> {
     variables.insert("AWS_ACCESS_KEY_ID", target.access_key);
     variables.insert("AWS_SECRET_ACCESS_KEY", target.secret_key);
     variables.extend(target.session_token.map(|token| ("AWS_SESSION_TOKEN", token)));
-    output::print(args.json, &variables, exports(&variables))?;
+    let mut script = exports(&variables);
+    if !variables.contains_key("AWS_SESSION_TOKEN") {
+        // Clients would send the token of an earlier login with this key, and be refused.
+        script.push_str("unset AWS_SESSION_TOKEN\n");
+    }
+    output::print(args.json, &variables, script)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -248,8 +248,9 @@ fn env_prints_what_a_shell_needs_for_an_s3_client() {
     let secret = "a+secret/key=";
     let launch = Launch::dev(CAIRN, &home.path().join("data"));
     let server = launch.env("CAIRN_ROOT_ACCESS_KEY", "operator").env("CAIRN_ROOT_SECRET_KEY", secret).start();
-    let script = server.cli(&["env"]).0 + r#"printf %s "$AWS_ACCESS_KEY_ID $AWS_SECRET_ACCESS_KEY $AWS_ENDPOINT_URL""#;
-    let output = Command::new("sh").arg("-c").arg(script).output().unwrap();
+    let script = server.cli(&["env"]).0
+        + r#"printf %s "$AWS_ACCESS_KEY_ID $AWS_SECRET_ACCESS_KEY $AWS_ENDPOINT_URL$AWS_SESSION_TOKEN""#;
+    let output = Command::new("sh").arg("-c").arg(script).env("AWS_SESSION_TOKEN", "stale").output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), format!("operator {secret} {}", server.endpoint()));
 }
 
