@@ -173,6 +173,7 @@ def test_quota_and_profile(server, tab):
     tab.open("buckets")
     for text in ["1.0 KiB", "50% of 2.0 KiB", "NARROW"]:
         expect(tab.row("photos")).to_contain_text(text)
+    expect(tab.row("photos").locator(".bucket-profile bdi")).to_have_css("white-space", "nowrap")
     tab.audit("buckets")
 
 

@@ -190,7 +190,7 @@ fn row(entry: &Element, details: &Details) -> Markup {
                 }
                 td.wide { @if let Some(bucket) = bucket { (quota::summary(bucket)) } }
             }
-            @if let Some(profiles) = &details.profiles { td.wide { (ui::text(profile::class_of(profiles, name))) } }
+            @if let Some(profiles) = &details.profiles { td.wide.bucket-profile { (ui::text(profile::class_of(profiles, name))) } }
             td.wide.muted { time datetime=(created) title=(created) { (created) } }
             td.row-actions {
                 a.button.quiet.square href=(url!("bucket-settings", bucket = name)) title="Settings"
