@@ -32,6 +32,7 @@ pub(crate) mod new_generation;
 pub mod node_process;
 mod not_ready;
 mod process;
+mod readmission;
 pub mod restart;
 pub mod root_key;
 pub mod server_process;

@@ -111,6 +111,26 @@ async fn lost_majority_is_recovered_from_the_best_survivor_and_an_old_voter_is_f
 }
 
 #[tokio::test]
+async fn recovery_copies_the_log_of_a_peer_that_has_lost_one_of_two_drives() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
+    testbed.form(&["one", "two", "three"], "/srv/disk-1 /srv/disk-2", &[]);
+    testbed.kill("three");
+    s3(&testbed, "one").make_bucket("late").await.ok();
+    s3(&testbed, "one").put("late", "empty", Bytes::new()).await.ok();
+    ["one", "two"].into_iter().for_each(|machine| testbed.kill(machine));
+    for machine in ["one", "two"] {
+        destroy(testbed.path(machine, "/srv/disk-2"));
+        testbed.start_without_waiting(machine);
+    }
+    let recover = format!("cairn recover {CONFIG}");
+    testbed.run_until_ok("three", &format!("{recover} --dry-run --json | grep -c '\"term\"' | grep -x 3"));
+    testbed.run_until_ok("three", &format!("{recover} --yes"));
+    testbed.start("three");
+    assert_eq!(s3(&testbed, "three").get("late", "empty").await.ok(), Bytes::new());
+}
+
+#[tokio::test]
 async fn drill_on_copies_of_a_cluster_leaves_production_running() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);

@@ -44,6 +44,24 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// An export keeps its runs on the drives, so it is dropped when it has not been used for this long.
 const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The member id of a copy that can be exported, but does not vote. No voter has it, so release 0.1.0 does not count such a copy
+/// toward a quorum either.
+pub const NO_MEMBER: u64 = u64::MAX;
+
+/// The reason that a node gives if it has not tried to read its log: it has diverged, or runs release 0.1.0.
+pub const UNREAD_LOG: &str = "it has no usable log";
+
+/// The log of a node that takes no part in Raft.
+#[derive(Debug, Clone)]
+pub enum InactiveLog {
+    Absent,
+    /// It is not known yet whether it can be read.
+    Opening,
+    Readable(MetadataNode),
+    /// It has diverged. Only a command on its own node may choose it.
+    Withheld,
+}
+
 /// The node must restart. It then adopts that generation, or exits.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("the cluster was recovered, and is now in generation {0}")]
@@ -118,6 +136,7 @@ pub struct RecoveryService {
     /// Locked while it is written to the drives.
     consent: tokio::sync::Mutex<Option<u64>>,
     is_without_log: AtomicBool,
+    inactive_log: watch::Sender<InactiveLog>,
     /// For a recovery, the backup on the drives and the external backup.
     exports: [ExportSlot; 3],
     exports_opened: AtomicU64,
@@ -142,6 +161,7 @@ impl RecoveryService {
             records,
             consent: record.consent.into(),
             is_without_log: false.into(),
+            inactive_log: watch::Sender::new(InactiveLog::Absent),
             exports: Default::default(),
             // Numbers from an earlier start are not valid.
             exports_opened: (record.starts << 32).into(),
@@ -152,6 +172,21 @@ impl RecoveryService {
     /// Declares that the node has opened its drives, and will have no log unless a quorum admits it.
     pub fn set_without_log(&self) {
         self.is_without_log.store(true, Ordering::Release);
+    }
+
+    /// Also drops the export of the previous log.
+    pub fn set_inactive_log(&self, log: InactiveLog) {
+        self.inactive_log.replace(log);
+        self.exports[0].replace(None);
+    }
+
+    /// Whether a recovery has recently read this node's copy.
+    pub fn is_exporting(&self) -> bool {
+        self.exports[0].borrow().is_some()
+    }
+
+    fn inactive_log(&self) -> InactiveLog {
+        self.inactive_log.borrow().clone()
     }
 
     /// Records a newer generation when a peer shows one, and drops idle exports.
@@ -245,9 +280,7 @@ impl RecoveryService {
                     (LogState::of(&node).await, Vec::new())
                 }
             },
-            Err(_) if self.is_without_log.load(Ordering::Acquire) => {
-                (LogState::Unusable("it has no usable log".to_owned()), Vec::new())
-            }
+            Err(_) if self.is_without_log.load(Ordering::Acquire) => (self.inactive_state().await, Vec::new()),
             Err(_) => (LogState::Opening, Vec::new()),
         };
         let consent = *self.consent.lock().await;
@@ -258,6 +291,20 @@ impl RecoveryService {
             log,
             drives: self.drives.ids(),
             addresses,
+        }
+    }
+
+    async fn inactive_state(&self) -> LogState {
+        match self.inactive_log() {
+            InactiveLog::Absent => LogState::Unusable("it has no readable log".to_owned()),
+            InactiveLog::Opening => LogState::Opening,
+            InactiveLog::Withheld => LogState::Unusable(UNREAD_LOG.to_owned()),
+            InactiveLog::Readable(node) => match LogState::of(&node).await {
+                LogState::Open(copy) => LogState::Open(CopyStatus { member: NO_MEMBER, ..copy }),
+                // The log was closed during the request.
+                _ if matches!(self.inactive_log(), InactiveLog::Opening) => LogState::Opening,
+                unusable => unusable,
+            },
         }
     }
 
@@ -278,7 +325,11 @@ impl RecoveryService {
     }
 
     fn open_export(&self, slot: &ExportSlot, page_bytes: usize) -> Result<(u64, Base), SourceError> {
-        let export = Arc::new(self.raft.node()?.export(page_bytes));
+        let node = match self.inactive_log() {
+            InactiveLog::Readable(node) => node,
+            _ => self.raft.node()?,
+        };
+        let export = Arc::new(node.export(page_bytes));
         let (number, base) = (self.exports_opened.fetch_add(1, Ordering::Relaxed), export.base().clone());
         slot.replace(Some((number, export)));
         Ok((number, base))

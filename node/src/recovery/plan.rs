@@ -18,7 +18,7 @@ use super::dropped::Dropped;
 use super::stopped_node::StoppedNode;
 use crate::admin::status::transfers;
 use crate::drives::names::registered_nodes;
-use crate::peers::recovery::LogState;
+use crate::peers::recovery::{LogState, UNREAD_LOG};
 
 const REJOIN_STEP: &str = "The nodes that answered join by themselves. Keep any other node stopped until this node runs. If it \
                            still has metadata of its own, run `cairn recover rejoin` on it before you start it.";
@@ -322,6 +322,13 @@ fn losses(plan: &Plan, has_target: bool, recovery: Option<&RecoveryRow>) -> Vec<
                 "The log of {name} goes further{history}, to index {index} ({time}). The difference is discarded."
             ));
         }
+    }
+    for node in plan.nodes.iter().filter(|node| !has_target && node.problem.as_deref() == Some(UNREAD_LOG)) {
+        warnings.push(format!(
+            "{} has diverged or runs release 0.1.0, and may have a newer log that it does not offer. To compare, stop it and run \
+             this command there with --dry-run. Otherwise that log is discarded.",
+            node.name()
+        ));
     }
     if plan.scan.as_ref().is_some_and(|scan| scan.unreadable_stripes > 0) {
         warnings.push("Some stripes could not be read. With more drives, the scan may reach a later index.".to_owned());

@@ -168,7 +168,10 @@ impl Survey {
         }
         let generations = self.answers.values().map(|answer| answer.state.generation).chain([own_generation]);
         for generation in generations.collect::<BTreeSet<_>>() {
-            let peers = || self.copies().filter(|(_, answer, _)| answer.state.generation == generation);
+            let peers = || {
+                self.copies()
+                    .filter(|(_, answer, copy)| answer.state.generation == generation && copy.member != rpc::NO_MEMBER)
+            };
             let mut copies: Vec<&CopyStatus> = peers().map(|(.., copy)| copy).collect();
             if is_quorum(&copies) {
                 let names: Vec<String> = peers().map(|(_, answer, _)| answer.address.to_string()).collect();

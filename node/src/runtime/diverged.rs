@@ -86,6 +86,7 @@ pub(super) async fn hold(
          those were restored from snapshots, its log may be the only copy of some writes. {DIVERGED_REMEDY}"
     ));
     peers.node_info.set_diverged(seen);
+    peers.recovery.set_inactive_log(recovery::InactiveLog::Withheld);
     peers.recovery.set_without_log();
     startup.enter(Phase::Diverged);
     Err(peers.recovery.superseded().await.into())

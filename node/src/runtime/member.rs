@@ -54,6 +54,7 @@ use crate::runtime::fencing;
 use crate::runtime::halted;
 use crate::runtime::member_id::{register, resolve_member_id, wait_for_new_id};
 use crate::runtime::metadata_store::{self, MIN_PARITY, MetadataStore, RaftMemberConfig};
+use crate::runtime::readmission;
 use crate::runtime::restart;
 use crate::runtime::root_key;
 use crate::runtime::root_key::RootKeySources;
@@ -70,9 +71,6 @@ pub(super) const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the drives may take to open before the node joins gossip without them. A faster start is announced once,
 /// which saves a round of gossip.
 const QUICK_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How long a node with an unusable log tries to obtain a new member id before it inspects its drives again.
-const READMISSION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a new node waits for the peers that were starting with it.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -440,11 +438,10 @@ async fn start_raft(
                     "this node's log or metadata is unusable; requesting a new member id from the cluster"
                 );
                 options.startup.enter(Phase::Admission);
-                let registered = recovery.unless_superseded(register(peers, &request));
-                match tokio::time::timeout(READMISSION_TIMEOUT, registered).await {
-                    Ok(member) => membership = identity.join(locked, member?)?,
+                match Box::pin(readmission::wait(env, locked, identity.record(), peers, &request)).await? {
+                    Some(member) => membership = identity.join(locked, member)?,
                     // The node keeps serving its chunks, which a recovery may need, and tries its log again.
-                    Err(_) => terminal::notice(unusable_log_advice(&options.dirs)),
+                    None => terminal::notice(unusable_log_advice(&options.dirs)),
                 }
                 continue;
             }
