@@ -197,7 +197,28 @@ pub fn metadata_locations(status: &ClusterStatus) -> Vec<String> {
 
 /// How the nodes could place their metadata better.
 pub fn metadata_advice(status: &ClusterStatus) -> Vec<String> {
-    by_node(status, MetadataLocation::advice)
+    by_node(status, MetadataLocation::advice).into_iter().chain(quorum_advice(status)).collect()
+}
+
+/// The metadata's margin counts complete logs, but a voter stops as soon as it cannot write all copies of its log.
+fn quorum_advice(status: &ClusterStatus) -> Option<String> {
+    let failures_to_stop = |node: &Node| {
+        let location = node.metadata.as_ref()?;
+        let copies = usize::from(location.copies);
+        Some(copies.min(location.log_paths.len().checked_sub(copies)? + 1))
+    };
+    let voters = status.nodes.iter().filter(|node| node.is_voter);
+    let mut by_voter = voters.map(failures_to_stop).collect::<Option<Vec<usize>>>()?;
+    by_voter.sort_unstable();
+    let failures: usize = by_voter.iter().take(by_voter.len().div_ceil(2)).sum();
+    let verdict = status.verdict();
+    let survived = usize::try_from(verdict.metadata.drives?).ok()?;
+    (status.nodes.len() > 1 && verdict.level.is_healthy() && (1..=survived).contains(&failures)).then(|| {
+        format!(
+            "the metadata survives the loss of {}, but losing {failures} at once can stop the cluster until a drive returns or you run `cairn recover`. More drives on each voter raise that number",
+            counted(survived, "drive")
+        )
+    })
 }
 
 /// Each distinct line once, with the nodes that it applies to.

@@ -189,7 +189,8 @@ fn without_leader(mut status: RaftStatus) -> RaftStatus {
 
 fn check_drives(node: &Node) -> String {
     format!(
-        "Unless {} has only just started, check whether one of its drives is missing or unmounted (`findmnt`). Mount it and restart the node.",
+        "Unless {} has only just started, check whether one of its drives is missing or unmounted (`findmnt`). Mount it and restart the node. \
+         If the drive is lost, keep the node running, and do not empty its other drives: a recovery may need the log on them.",
         node.name()
     )
 }
