@@ -262,6 +262,16 @@ mod tests {
     }
 
     #[test]
+    fn drain_is_advised_if_a_read_only_drive_may_be_needed() {
+        let mut status = cluster(&[1, 2, 3]);
+        status.drives[0].problem = Some("I/O error".into());
+        for margin in [None, Some(0)] {
+            status.data.survives_drives = margin;
+            assert_eq!(check_status(&status).remedies[0].contains("drive drain"), margin.is_none());
+        }
+    }
+
+    #[test]
     fn stripes_that_wait_for_re_encoding_call_for_a_drive() {
         let mut status = cluster(&[1, 2, 3]);
         (status.fully_redundant, status.drives[0].state, status.drives[0].chunks) = (false, DriveState::Lost, 1);

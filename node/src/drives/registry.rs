@@ -52,9 +52,9 @@ pub trait DriveRegistry: Debug + Send + Sync {
     /// Commits the operations in one proposal, and returns the first rejection.
     async fn commit(&self, operations: Vec<Operation>) -> Result<(), RegistryError>;
 
-    /// Whether a stripe on this drive cannot be decoded from the `working` ones. A storage-only node does not know.
+    /// Whether a stripe on this drive cannot be decoded from the `working` ones. A storage-only node must assume so.
     async fn is_needed(&self, _drive: DriveId, _working: BTreeSet<DriveId>) -> Result<bool, RegistryError> {
-        Ok(false)
+        Ok(true)
     }
 
     /// Why nothing can be committed until the next start, if that is so.

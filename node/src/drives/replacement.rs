@@ -7,6 +7,7 @@
 //!
 //! The path is remembered first. If a crash leaves a formatted drive that is not registered, the next start finds and registers it.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::drive::AddedDrive;
 use cairn_admin_api::format::shell::quote;
-use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
+use cairn_core::{ChunkStore, ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::Operation;
@@ -166,6 +167,8 @@ impl DriveAdder {
             FindDriveError::Ambiguous { .. } => AddDriveError::Find(error),
         })?;
         if let Some((old, row)) = old.filter(|(_, row)| row.state != DriveState::Lost) {
+            let mut working = self.drives.writable();
+            working.retain(|drive| rows.get(drive).is_none_or(|row| row.state != DriveState::Lost));
             let mut lost = 1;
             for (drive, _) in
                 rows.iter().filter(|(drive, row)| **drive != old && row.state == DriveState::Lost && !row.is_former())
@@ -183,10 +186,10 @@ impl DriveAdder {
             if self.drives.get(old).is_ok_and(|store| store.writable().is_ok()) {
                 return Err(AddDriveError::Healthy(row.label.clone(), old));
             }
-            // A replaced drive is no longer read, unless it is detached.
-            if let Some(store) = self.drives.get(old).ok().filter(|store| !store.is_detached())
-                && cairn_repair::is_readable(&*store, PROBE_TIMEOUT).await
-                && self.registry.is_needed(old, self.drives.writable()).await?
+            let ledger = DriveLedgerRow::get(&view, &old).map_err(|error| unavailable(&error))?;
+            if ledger.is_some_and(|ledger| ledger.chunks > 0)
+                && let Ok(store) = self.drives.get(old)
+                && must_be_drained(&*self.registry, &*store, working).await?
             {
                 return Err(AddDriveError::StillNeeded(row.label.clone(), old));
             }
@@ -330,6 +333,17 @@ impl DriveAdder {
     }
 }
 
+/// A replaced drive is no longer read, unless it is detached.
+async fn must_be_drained(
+    registry: &dyn DriveRegistry,
+    store: &dyn ChunkStore,
+    working: BTreeSet<DriveId>,
+) -> Result<bool, RegistryError> {
+    Ok(!store.is_detached()
+        && cairn_repair::is_readable(store, PROBE_TIMEOUT).await
+        && registry.is_needed(store.drive(), working).await?)
+}
+
 /// A warning if the new drive is on the same device as one of `others`. `cairn doctor` applies the same rule.
 fn shared_device_note(new: &Path, mut others: impl Iterator<Item = PathBuf>) -> Option<String> {
     let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
@@ -340,7 +354,34 @@ fn shared_device_note(new: &Path, mut others: impl Iterator<Item = PathBuf>) -> 
 
 #[cfg(test)]
 mod tests {
+    use cairn_erasure::testing::{DriveFault, MemoryDrive};
+    use cairn_state_machine::MapRows;
+
     use super::*;
+
+    /// Cannot read the stripes, like the registry of a storage-only node.
+    #[derive(Debug)]
+    struct WithoutStripes;
+
+    #[async_trait::async_trait]
+    impl DriveRegistry for WithoutStripes {
+        async fn select(&self, _selection: Selection) -> Result<MapRows, RegistryError> {
+            Err(RegistryError::unavailable("no rows"))
+        }
+
+        async fn commit(&self, _operations: Vec<Operation>) -> Result<(), RegistryError> {
+            Err(RegistryError::unavailable("no rows"))
+        }
+    }
+
+    #[tokio::test]
+    async fn drive_that_may_be_needed_must_be_drained_while_it_is_readable() {
+        let store = MemoryDrive::new(DriveId(1));
+        for (fault, expected) in [(DriveFault::ReadOnly, true), (DriveFault::Unavailable, false)] {
+            store.set_fault(fault);
+            assert_eq!(must_be_drained(&WithoutStripes, &*store, BTreeSet::new()).await, Ok(expected));
+        }
+    }
 
     #[test]
     fn only_another_drive_on_the_device_causes_a_note() {

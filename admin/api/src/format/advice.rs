@@ -143,6 +143,7 @@ fn for_drive(status: &ClusterStatus, drive: &Drive, excluded: Option<&ExcludedDr
     let is_detached = drive.problem.as_ref().is_some_and(|problem| problem.contains(DETACHED));
     let verdict = status.verdict();
     let is_tolerated = verdict.data.drives.min(verdict.metadata.drives) >= Some(0);
+    let is_storage_only = status.nodes.iter().any(|node| node.id == drive.node && node.storage_only);
     match drive.available_bytes {
         _ if is_detached && is_tolerated => format!(
             "{name} is detached from its path. If it was only moved or unmounted, stop its server, put it back and start again. Otherwise {replace}."
@@ -160,6 +161,10 @@ fn for_drive(status: &ClusterStatus, drive: &Drive, excluded: Option<&ExcludedDr
         ),
         None => format!(
             "{name} is missing: check that its disk is mounted (`findmnt`), and restart its server once it is. If the disk has failed, {replace}."
+        ),
+        Some(_) if !is_tolerated || is_storage_only => format!(
+            "Check the disk of {name} (`cairn drive identify {id}`, `dmesg`). Some data may need it, so keep it attached, {}. Only if it cannot be read, {replace}.",
+            for_moving(drive)
         ),
         Some(_) => format!(
             "Check the disk of {name} (`cairn drive identify {id}`, `dmesg`), and restart its server if the cause is gone. Otherwise {replace}."
