@@ -180,7 +180,11 @@ impl DriveAdder {
             let tolerated = standard.map_or(0, |row| Geometry::tolerance(row.geometry));
             // Only lost stripes are fetched from the backup. A lost drive that returns is still used for the newest data.
             let copies = CopyLedgerRow::read(&view).map_err(|error| unavailable(&error))?;
-            if lost > tolerated && !(copies.is_enabled && copies.sweep.is_none()) {
+            // The stripes on this drive may have more parity than STANDARD.
+            if lost > tolerated
+                && !(copies.is_enabled && copies.sweep.is_none())
+                && self.registry.is_needed(old, working.clone()).await?
+            {
                 return Err(AddDriveError::TooManyLost { lost, tolerated });
             }
             if self.drives.get(old).is_ok_and(|store| store.writable().is_ok()) {
