@@ -60,7 +60,7 @@ fn configure(
     let before = row(rows, target)?;
     let is_same_place = before.destination.as_ref().map(|to| &to.url) == destination.map(|to| &to.url);
     if target == BackupTarget::External {
-        pack::configure(rows, context, destination, is_same_place)?;
+        pack::configure(rows, context, destination, is_same_place, before.options().lock_seconds)?;
     }
     let progress = if enabled && is_same_place { before.progress } else { BackupProgress::default() };
     let destination = destination.cloned();

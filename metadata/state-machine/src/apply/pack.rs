@@ -84,6 +84,7 @@ pub(crate) fn configure(
     context: &Context<'_>,
     destination: Option<&BackupDestination>,
     is_same_place: bool,
+    previous_lock_seconds: Option<u64>,
 ) -> Result<(), Stop> {
     if context.machine_version < RELEASE_0_2_VERSION {
         return Ok(());
@@ -93,7 +94,9 @@ pub(crate) fn configure(
         return Err(malformed("the external backup has the only copy of the data in a remote storage class"));
     }
     let is_enabled = destination.is_some_and(|to| to.options().copies_data);
-    let stays_locked = is_same_place && destination.is_some_and(|to| to.options().lock_seconds.is_some());
+    // With a shorter lock, new files do not reach the recorded date, and the renewal must not wait for it.
+    let lock_seconds = destination.and_then(|to| to.options().lock_seconds);
+    let stays_locked = is_same_place && lock_seconds.is_some() && lock_seconds >= previous_lock_seconds;
     let mut ledger = CopyLedgerRow { is_enabled, locked_until: before.locked_until.filter(|_| stays_locked), ..before };
     if is_enabled != before.is_enabled || !is_same_place {
         // The point file of a finished cut may be on its way. A restore gives the location of that point another name.

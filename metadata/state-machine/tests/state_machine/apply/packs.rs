@@ -335,6 +335,19 @@ fn remote_data_prevents_object_lock_and_outdates_a_check_of_the_location() {
 }
 
 #[test]
+fn shorter_lock_clears_the_date_until_which_all_files_are_locked() {
+    let (mut harness, ..) = queued();
+    let until = cairn_core::WallTime(1);
+    for (seconds, expected) in [(600, Some(until)), (600, Some(until)), (60, None)] {
+        harness.change_packs([PackChange::SetLockedUntil(until)]);
+        let mut destination = BackupRow::of(&harness.rows, BackupTarget::External).unwrap().destination.unwrap();
+        destination.options = Some(BackupOptions { lock_seconds: Some(seconds), ..destination.options() });
+        harness.one(GATEWAY, Operation::Backup(BackupChange::SetExternal(Some(destination))));
+        assert_eq!(harness.copy_ledger().locked_until, expected);
+    }
+}
+
+#[test]
 fn largest_change_can_drop_a_stripe_for_each_extent() {
     let (mut harness, bucket, one_more) = queued();
     let extents: Vec<_> = (0..PACK_CHANGE_EXTENTS_MAX).map(|nth| harness.put(bucket, &nth.to_string()).1).collect();
