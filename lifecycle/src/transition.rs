@@ -8,6 +8,7 @@
 //! A version thus reports its new class only when all its data has that profile. One whose shared extents would lose redundancy
 //! keeps its class, and is examined again the next day. One in a degraded stripe is examined again when the drives change.
 
+mod interrupted;
 mod remote;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -24,6 +25,7 @@ use cairn_repair::execute::pipeline::{Pipeline, next_step_size};
 use cairn_repair::status::jobs::{Amount, RepairJobKind};
 use cairn_repair::{RepairError, RewriteContext};
 use cairn_state_machine::operation::{ProfileChange, VersionChoice};
+use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::lifecycle::{LifecycleRule, due_transition};
 use cairn_state_machine::rows::migration::Volume;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
@@ -145,16 +147,27 @@ fn due_versions(
         }
     }
     let mut due = BTreeMap::<ProfileId, Versions>::new();
+    let has_offloaded = BucketRow::get(rows, &policy.bucket)?.is_some_and(|row| row.has_offloaded.is_some());
     for version in versions {
         let Version { key, row, newer, .. } = version;
-        let Some((attributes, _)) = row.object() else { continue };
+        let Some((attributes, content)) = row.object() else { continue };
         // An expired version is not worth moving, unless a lock may keep it.
         if version.is_expired(policy) && !row.has_lock() {
             continue;
         }
         let class = by_id(attributes.profile).filter(|_| attributes.headers.class.is_none());
+        let is_local = class.is_some_and(|profile| !profile.is_remote());
         let class = class.map_or("", |profile| profile.class.as_str());
-        let to = due_transition(&policy.rules, (policy.day, policy.now), (key.as_str(), class), version.info(), *newer);
+        let time = (policy.day, policy.now);
+        let mut to = due_transition(&policy.rules, time, (key.as_str(), class), version.info(), *newer);
+        // After an interrupted offload, a version has the class of the rule that must bring its data back.
+        if has_offloaded
+            && is_local
+            && due_transition(&policy.rules, time, (key.as_str(), ""), version.info(), *newer) == Some(class)
+            && interrupted::has_remote_data(rows, content)?
+        {
+            to = Some(class);
+        }
         if let Some(id) = to.and_then(|to| targets.get(to)) {
             due.entry(*id).or_default().push_back((key.clone(), row.version));
         }
@@ -236,21 +249,26 @@ impl Transition {
         // A read barrier, so that the views of the batches include the moves of the last round.
         let target = ProfileRow::get(&stripes.client.read().await.map_err(RepairError::from)?, &profile)?;
         let mut pipeline = Pipeline::new(&self.context, RepairJobKind::Transition);
-        let round = if target.is_some_and(|target| target.is_remote()) {
-            self.offload(cx, policy, profile, versions).await
+        let mut round = if target.is_some_and(|target| target.is_remote()) {
+            self.offload(cx, policy, profile, versions.clone()).await
         } else {
-            self.start_moves(cx, &mut pipeline, policy, profile, versions).await
+            self.start_moves(cx, &mut pipeline, policy, profile, versions.clone()).await
         };
         let record =
             |done| status.jobs().record_examined(RepairJobKind::Transition, Amount::default(), done, clock.elapsed());
         record(Amount { chunks: 0, ..pipeline.finish().await? });
-        let round = round?;
-        for operations in round.complete.chunks(PAGE) {
+        let complete = if let Ok(round) = &mut round {
+            std::mem::take(&mut round.complete)
+        } else {
+            let view = stripes.client.read().await.map_err(RepairError::from)?;
+            interrupted::completed(&view, policy.bucket, profile, versions).await?
+        };
+        for operations in complete.chunks(PAGE) {
             // A version that was deleted meanwhile is rejected.
             let outcomes = stripes.client.propose_slice(operations).await.map_err(RepairError::from)?;
             record(Amount::of(outcomes.iter().filter(|outcome| **outcome == Outcome::Done).count(), 0));
         }
-        Ok(round)
+        round
     }
 
     async fn start_moves(

@@ -420,6 +420,35 @@ fn transition_to_standard_fetches_the_data() {
 }
 
 #[test]
+fn transition_to_standard_fetches_the_data_of_an_interrupted_offload() {
+    run(async |cluster| {
+        put(cluster, "a").await;
+        let backup = Backup::enable(cluster, Duration::ZERO, false).await;
+        offload(cluster, "a").await;
+        let external = backup.stop().await;
+        let key = ObjectKey::new("a").unwrap();
+        let version = object(cluster, "a").version;
+        let undo = ProfileChange::Transition { bucket: cluster.bucket, key, version, profile: ProfileId::STANDARD };
+        propose(cluster, Operation::Profile(undo)).await;
+        start_transition(cluster, "a", "STANDARD").await;
+        let _backup = Backup::start(cluster, external).await;
+        until(cluster, "the object is local", || ledger(cluster).totals.remote_bytes == 0).await;
+    });
+}
+
+#[test]
+fn class_changes_if_the_rule_is_replaced_during_the_offload() {
+    run(async |cluster| {
+        put(cluster, "a").await;
+        let _backup = Backup::enable(cluster, Duration::ZERO, false).await;
+        start_transition(cluster, "a", "COLD").await;
+        until(cluster, "the pack is written", || ledger(cluster).totals.packs > 0).await;
+        start_transition(cluster, "other", "COLD").await;
+        until(cluster, "the class is remote", || class(cluster, "a") == COLD).await;
+    });
+}
+
+#[test]
 fn recovery_to_before_an_offload_adopts_its_pack() {
     run(async |cluster| {
         put(cluster, "a").await;
