@@ -10,7 +10,7 @@ use cairn_state_machine::Row;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::change::end_of;
 use cairn_state_machine::rows::clock::{ClockRow, STAMP_AHEAD_MS_MAX};
-use cairn_state_machine::rows::consumer::{DifferenceKind, FailureRow};
+use cairn_state_machine::rows::consumer::{DifferenceKind, FailureRow, Rules};
 use cairn_state_machine::rows::lock::Retention;
 use cairn_state_machine::rows::migration::MigrationKeyRow;
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
@@ -37,6 +37,9 @@ const STILL_IN_TRANSIT: &str = "the target has yet to replicate its own change o
 
 const NEWER_THAN_ROLLBACK: &str = "the replica has a later change, which this cluster may have lost in a rollback. Copy it \
                                    back, or discard it with";
+
+const LOST_OVERWRITE: &str = "the other site has a later change, which this cluster has lost in a recovery. Write the content that you \
+                              want to this key here";
 
 const CHANGED_BY_COPY: &str = "a clone or a lost history of this cluster has changed the replica. Stop the clone, copy back what \
                                you need, and run";
@@ -105,7 +108,11 @@ impl Worker<'_> {
         let is_read_only = matches!(cause, Cause::Comparison(_, Repair::Nothing));
         let (failure, is_repaired) = loop {
             let size_of = |local: Local| Some(local.newest?.object()?.0.size);
-            let Some(size) = self.local(&self.deps.client.read_stale(), key)?.map(size_of) else { break (None, true) };
+            let selected = self.local(&self.deps.client.read_stale(), key)?.map(size_of);
+            if selected.is_none() && self.recovery_of_received(key, cause)?.is_none() {
+                break (None, true);
+            }
+            let size = selected.flatten();
             has_object = size.is_some();
             let place = self.window.enter(size.filter(|_| !is_read_only).unwrap_or(0)).await;
             task.permit = Some(self.target.breaker.admit().await);
@@ -185,6 +192,18 @@ impl Worker<'_> {
         Ok(rule.map(|rule| Local { newest, rule, may_await_import, rollback, has_rival, clock }))
     }
 
+    /// The recovery that has brought back a state which another site had sent. If this cluster had overwritten that, each site now
+    /// has a replica from the other. No rule selects either, so a comparison must check such a key separately.
+    fn recovery_of_received(&self, key: &ObjectKey, cause: Cause) -> Result<Option<Rollback>, WorkerError> {
+        let Cause::Comparison(..) = cause else { return Ok(None) };
+        let view = self.deps.client.read_stale();
+        let Some(rollback) = Rollback::last(&view)?.filter(|it| it.recovery.is_some()) else { return Ok(None) };
+        let Some(row) = query::newest(&view, self.id.0, key)? else { return Ok(None) };
+        let Rules::Replication(rules) = self.row(&view)?.rules else { return Ok(None) };
+        let is_covered = rules.iter().any(|rule| key.as_str().starts_with(rule.filter.prefix()));
+        Ok((is_covered && row.is_replica() && rollback.is_after(row.version)).then_some(rollback))
+    }
+
     /// A failure that lasts until an administrator repairs the replica. The command for that follows `advice`.
     fn needs_repair(&self, advice: &str) -> Result<AttemptError, WorkerError> {
         let (bucket, target) = &self.id;
@@ -209,8 +228,15 @@ impl Worker<'_> {
         };
         let mismatches = self.marker.mismatches();
         let local = self.local(&self.deps.client.read().await.map_err(WorkerError::from)?, key)?;
-        let Some(Local { newest, rule, may_await_import, rollback, has_rival, clock }) = local else { return Ok(true) };
         let sent = remote.as_ref().and_then(|remote| Source::of(self.deps.cluster, remote));
+        let Some(Local { newest, rule, may_await_import, rollback, has_rival, clock }) = local else {
+            let recovery = self.recovery_of_received(key, cause)?;
+            if recovery.zip(sent).is_some_and(|(recovery, sent)| recovery.has_undone(sent.revision)) {
+                task.difference = Some(DifferenceKind::Different);
+                return Err(AttemptError::Permanent(LOST_OVERWRITE.to_owned()));
+            }
+            return Ok(true);
+        };
         // An earlier worker may have written the replica without renewing the marker.
         task.needs_renewal |= match cause {
             Cause::Change(_) => true,
