@@ -122,7 +122,10 @@ async fn rewrap(RewrapArgs { from, to, rate, dry_run, connection }: RewrapArgs) 
     text.line(match (left.old_key_unused, left.vault_version.filter(|_| from == to)) {
         (true, None) => format!("{from} is unused and can be removed. Keep it in the backup of your keys"),
         (true, Some(version)) => {
-            format!("earlier versions of {from} are unused: its min_decryption_version can be set to {version}")
+            format!(
+                "earlier versions of {from} are unused: its min_decryption_version can be set to {version}. \
+                 Do not trim them while a backup has earlier points"
+            )
         }
         (false, _) => format!("{from} is still in use and must be kept:"),
     });

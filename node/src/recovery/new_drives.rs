@@ -12,6 +12,7 @@ use cairn_core::{Geometry, WallTime};
 use cairn_metadata::query::{self, StoredVersion, VERSION_TABLES};
 use cairn_metadata::restore::Restored;
 use cairn_objects::MasterKeys;
+use cairn_objects::encryption::rewrap::MasterKeyId;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::{self, BackupChange, DriveMove, ProfileChange};
 use cairn_state_machine::rows::backup::{BackupDestination, BackupFileRow, BackupRow, BackupTarget};
@@ -107,7 +108,7 @@ impl NewNode {
         if !missing.is_empty() {
             findings.warnings.push(format!(
                 "These master keys are missing or wrong: {}. The backup does not contain them. The objects that they encrypt cannot \
-                 be read until the server is started with them, in --master-keys.",
+                 be read until the server is started with them, in --master-keys or [vault].",
                 missing.join(", ")
             ));
         }
@@ -223,17 +224,20 @@ fn destination(
     Ok(BackupDestination { window_seconds: before.window_seconds, options: Some(options), ..given })
 }
 
-/// Tries each key of the file on one version. A key service is not asked, and is assumed to have the others.
+/// Tries each key of the file on one version. A key service is not asked, and is assumed to have its own keys.
 fn missing_master_keys(rows: &impl RowSource, keys: &MasterKeys) -> Result<BTreeSet<String>, RowError> {
     let (mut seen, mut missing) = (BTreeSet::new(), BTreeSet::new());
     query::walk_tables(rows, &VERSION_TABLES, None, &[], |table, key, value| {
         let version = StoredVersion::decode(table, key, value)?;
         if let Some(encryption) = version.row.object().and_then(|(attributes, _)| attributes.encryption.as_ref())
-            && let Some(name) = &encryption.master
-            && seen.insert(name.clone())
-            && keys.named(name).map_or(keys.external.is_none(), |key| key.unwrap_key(&encryption.wrapped_key).is_none())
+            && let Some(master) = MasterKeyId::of(encryption)
+            && seen.insert(master.clone())
         {
-            missing.insert(name.clone());
+            let is_missing = match master.version {
+                Some(_) => keys.external.is_none(),
+                None => keys.named(&master.name).is_none_or(|key| key.unwrap_key(&encryption.wrapped_key).is_none()),
+            };
+            missing.extend(is_missing.then_some(master.name));
         }
         Ok(ControlFlow::Continue(()))
     })?;

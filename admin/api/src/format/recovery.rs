@@ -36,7 +36,7 @@ pub fn report(recovery: &Recovery) -> Vec<(&'static str, String)> {
     let objects = match recovery.unreadable_versions {
         None => "not counted yet".to_owned(),
         Some(0) if !recovery.blockers.is_empty() => "none is known to be lost".to_owned(),
-        Some(0) => "all are readable".to_owned(),
+        Some(0) => "all are readable (encryption keys are not checked)".to_owned(),
         Some(count) => format!("{} cannot be read; `cairn unreadable` lists them", counted(count, "version")),
     };
     fields.push(("Objects", objects));
