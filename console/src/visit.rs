@@ -18,8 +18,12 @@ pub use self::cookies::CookieKind;
 use crate::config::{ConsoleConfig, PublicUrl};
 use crate::error::{Error, Result};
 
-/// Enough for the largest policy with every byte escaped.
+/// Enough for the ETags of the largest upload.
 const FORM_BYTES_MAX: u64 = 512 * 1024;
+
+/// The limit of all fields together, except [`LIST_PARAMETERS`]. Parsing and showing text can multiply its size.
+const TEXT_BYTES_MAX: usize = 64 * 1024;
+const LIST_PARAMETERS: [&str; 3] = ["object", "folder", "etags"];
 
 /// Anyone can send a login form, so it is much smaller.
 const LOGIN_FORM_BYTES_MAX: u64 = 32 * 1024;
@@ -64,6 +68,10 @@ fn parse_parameters(encoded: &[u8]) -> Result<Vec<(String, String)>> {
     let parameters: Vec<_> = form_urlencoded::parse(encoded).into_owned().take(FIELDS_MAX + 1).collect();
     if parameters.len() > FIELDS_MAX {
         return Err(Error::invalid("the form has too many fields"));
+    }
+    let texts = parameters.iter().filter(|(name, _)| !LIST_PARAMETERS.contains(&&**name));
+    if texts.map(|(_, value)| value.len()).sum::<usize>() > TEXT_BYTES_MAX {
+        return Err(Error::invalid(format!("the text of the form is longer than {TEXT_BYTES_MAX} bytes")));
     }
     match parameters.iter().find(|(name, value)| value.len() > KEY_BYTES_MAX && KEY_PARAMETERS.contains(&&**name)) {
         Some((name, _)) => Err(Error::invalid(format!("the {name} is longer than {KEY_BYTES_MAX} bytes"))),

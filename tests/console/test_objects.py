@@ -426,6 +426,7 @@ def test_oversized_parameters_are_refused(tab):
     post = "body => cairn.request('selection-plan?bucket=any', { method: 'POST', body }).catch(error => error.message)"
     tab.open("buckets")
     assert "longer than" in tab.evaluate(post, "object=?&prefix=" + "/" * 1025)
+    assert "longer than" in tab.evaluate(post, "policy=" + "a" * 70_000)
     assert "too many fields" in tab.evaluate(post, "object=?&" * 4000)
 
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::document::Document;
 use super::rule_targets::{self, RuleTargets};
 use super::setting::{self, State};
-use super::settings;
+use super::{json, settings};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::pages::transfers::target_form::{self, PUT_TARGET};
@@ -144,7 +144,11 @@ impl<'a> Change<'a> {
 
 /// The item that the review has shown.
 fn reviewed(cx: &Context<'_>) -> Result<Value> {
-    cx.required("item")?.parse().map_err(Error::invalid)
+    let item: Value = cx.required("item")?.parse().map_err(Error::invalid)?;
+    if !json::is_within_limits(&item) {
+        return Err(Error::invalid("this item is too large for the console; use the equivalent command"));
+    }
+    Ok(item)
 }
 
 /// Shows the fields of an item. Going back from the review posts the item, so that nothing has to be entered again.

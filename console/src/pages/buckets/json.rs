@@ -8,6 +8,27 @@ use serde_json::{Map, Value};
 
 pub type Object = Map<String, Value>;
 
+/// A tree can take over a hundred times the size of its text.
+const ITEM_VALUES_MAX: usize = 1000;
+
+/// XML repeats the name of an array for each of its elements.
+const NAME_BYTES_MAX: usize = 64;
+
+/// Whether an item that a client has sent is small enough to be kept and converted to XML.
+pub fn is_within_limits(item: &Value) -> bool {
+    let mut pending = vec![item];
+    for _ in 0..=ITEM_VALUES_MAX {
+        match pending.pop() {
+            None => return true,
+            Some(Value::Object(members)) if members.keys().any(|name| name.len() > NAME_BYTES_MAX) => return false,
+            Some(Value::Object(members)) => pending.extend(members.values()),
+            Some(Value::Array(elements)) => pending.extend(elements),
+            Some(_) => {}
+        }
+    }
+    false
+}
+
 /// A string or a number as text. A missing value is empty.
 pub fn text(value: &Value) -> String {
     match value {
@@ -37,4 +58,19 @@ pub fn set(object: &mut Object, name: &str, value: Option<impl Into<Value>>) {
         Some(value) => object.insert(name.to_owned(), value.into()),
         None => object.remove(name),
     };
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn item_with_a_long_name_or_many_values_is_refused() {
+        let item = |name: &str, count: usize| json!({ name: vec![0; count] });
+        assert!(is_within_limits(&item("AllowedOrigins", 100)));
+        assert!(!is_within_limits(&item("AllowedOrigins", ITEM_VALUES_MAX)));
+        assert!(!is_within_limits(&item(&"s".repeat(NAME_BYTES_MAX + 1), 1)));
+    }
 }

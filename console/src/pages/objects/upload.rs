@@ -12,6 +12,9 @@ use crate::ui::{self, icon};
 use crate::url::url;
 use crate::xml::XmlText;
 
+/// The limit of S3.
+const PARTS_MAX: usize = 10_000;
+
 pub fn buttons() -> Markup {
     html! {
         button type="button" data-choose="folder" { (icon("folder-up")) "Upload folder" }
@@ -86,7 +89,11 @@ pub async fn put_part(cx: &Context<'_>) -> Result<Reply> {
 pub async fn complete(cx: &Context<'_>) -> Result<Reply> {
     let request = with_condition(cx, Target::of(cx)?.request(cx, Method::POST));
     // One field, because a form cannot have 10,000.
-    complete_upload(request, cx.required("upload")?, cx.required("etags")?.split(' ').collect()).await?;
+    let etags: Vec<&str> = cx.required("etags")?.split(' ').take(PARTS_MAX + 1).collect();
+    if etags.len() > PARTS_MAX {
+        return Err(Error::invalid(format!("an upload has at most {PARTS_MAX} parts")));
+    }
+    complete_upload(request, cx.required("upload")?, etags).await?;
     Ok(Reply::Json(json!({})))
 }
 
