@@ -59,6 +59,9 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of times that a GET is re-executed after its response did not fit in the memory budget.
 const REPEATS_MAX: usize = 3;
 
+/// A parsed parameter takes about a hundred bytes outside the memory budgets. A presigned URL can have 500 fields of metadata.
+const QUERY_PARAMETERS_MAX: usize = 1000;
+
 #[derive(Debug)]
 pub struct Service {
     /// The s3s service that verifies SigV4 signatures and then dispatches.
@@ -165,6 +168,10 @@ impl Service {
         // The targets `host:port` and `*` are valid HTTP. Everything below assumes a path.
         if !head.uri.path().starts_with('/') {
             let error = response::from_error(s3_error!(InvalidURI, "The request target must have a path."));
+            return account(error).expect("an error is always sent");
+        }
+        if head.uri.query().is_some_and(|query| query.split('&').nth(QUERY_PARAMETERS_MAX).is_some()) {
+            let error = response::from_error(s3_error!(InvalidURI, "The query has too many parameters."));
             return account(error).expect("an error is always sent");
         }
         transfer::wait_if_throttled().await;

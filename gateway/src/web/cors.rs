@@ -35,7 +35,7 @@ pub struct CorsRequest {
 }
 
 impl CorsRequest {
-    /// Returns `None` if the request has no origin or no bucket.
+    /// Returns `None` if the request has no origin or no bucket. It leaves out the headers, which only a preflight needs.
     pub fn from_request(web: &WebContext, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<Self> {
         let text = |name| headers.get(name).and_then(|value| HeaderValue::to_str(value).ok());
         let origin = text(ORIGIN).filter(|origin| !origin.is_empty())?.to_owned();
@@ -45,10 +45,8 @@ impl CorsRequest {
             let first = uri.path().trim_start_matches('/').split('/').next().unwrap_or_default();
             (!first.is_empty()).then(|| first.to_owned())
         })?;
-        let named = text(ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default();
-        let names = named.split(',').map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty());
         let method = requested_method.unwrap_or(method.as_str()).to_owned();
-        Some(Self { bucket, origin, method, headers: names.collect() })
+        Some(Self { bucket, origin, method, headers: Vec::new() })
     }
 
     /// The first matching rule, and the value for `Access-Control-Allow-Origin`. Every requested header is compared
@@ -127,6 +125,10 @@ pub async fn preflight(
     if !headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD) {
         return Err(bad("Invalid Access-Control-Request-Method: null"));
     }
+    // The list can take much more memory than its text, so it is built after the last wait.
+    let named = headers.get(ACCESS_CONTROL_REQUEST_HEADERS).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let names = named.split(',').map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty());
+    let request = CorsRequest { headers: names.collect(), ..request };
     let (rule, origin) = request.allowed_by(&rules).ok_or_else(|| {
         forbidden(
             "CORSResponse: This CORS request is not allowed. This is usually because the evalution of Origin, request \
@@ -157,7 +159,6 @@ pub async fn annotate(
 ) {
     match request.rules(web, default).await {
         Ok(rules) => {
-            let request = CorsRequest { headers: Vec::new(), ..request.clone() };
             if let Some((rule, origin)) = request.allowed_by(&rules) {
                 add_cors_headers(rule, origin, response.headers_mut());
             }

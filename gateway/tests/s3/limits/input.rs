@@ -42,6 +42,14 @@ async fn request_target_without_path_is_rejected() {
 }
 
 #[tokio::test]
+async fn query_with_too_many_parameters_is_rejected() {
+    let server = Server::start().await;
+    let request = format!("GET /?{}Action=x HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n", "a&".repeat(1000));
+    let response = hostile::read_until_closed(&mut hostile::send(&server, 0, request.as_bytes()).await).await;
+    assert!(String::from_utf8(response).unwrap().contains("InvalidURI"));
+}
+
+#[tokio::test]
 async fn out_of_range_lifecycle_dates_are_rejected() {
     let server = Server::start().await.with_bucket().await;
     let put = |action: &str| {
