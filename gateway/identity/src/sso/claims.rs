@@ -18,6 +18,9 @@ const CLOCK_SKEW_SECONDS: f64 = 60.0;
 /// The most values in all claims together.
 const VALUES_MAX: usize = 1000;
 
+/// The limit of all names together. The name of a claim is copied into a condition key for each of its values.
+const NAMES_BYTES_MAX: usize = 128 * 1024;
+
 const TAGS_CLAIM: &str = "https://aws.amazon.com/tags";
 const TAGS_MAX: usize = 50;
 
@@ -48,7 +51,9 @@ impl Claims {
         if payload.get("nbf").is_some_and(|time| time.as_f64().is_none_or(|time| time > now + CLOCK_SKEW_SECONDS)) {
             return Err(invalid("it is not valid yet"));
         }
-        if payload.values().map(|value| value.as_array().map_or(1, Vec::len)).sum::<usize>() > VALUES_MAX {
+        let count = |value: &Value| value.as_array().map_or(1, Vec::len);
+        let names_bytes: usize = payload.iter().map(|(name, value)| name.len() * count(value)).sum();
+        if payload.values().map(count).sum::<usize>() > VALUES_MAX || names_bytes > NAMES_BYTES_MAX {
             return Err(invalid("it has too many claims"));
         }
         let subject = string(&payload, "sub").filter(|subject| is_user_name(subject));

@@ -12,6 +12,9 @@ use super::SsoError;
 /// The limit of AWS.
 const TOKEN_BYTES_MAX: usize = 20_000;
 
+/// The most objects and arrays in a token. Each takes hundreds of bytes once it is parsed. Brackets in strings count too.
+const BRACKETS_MAX: usize = 512;
+
 const KEYS_MAX: usize = 100;
 
 /// The modulus of an 8192-bit RSA key, the largest that is supported.
@@ -53,9 +56,19 @@ pub(super) struct Token<'t> {
     algorithm: Algorithm,
     algorithm_name: String,
     key_id: Option<String>,
-    payload: Object,
+    issuer: Option<String>,
+    /// Still encoded, because anyone can make a token wait for the keys of its provider.
+    payload: &'t str,
     signed: &'t str,
     signature: Vec<u8>,
+}
+
+fn decode_object(part: &str) -> Option<Object> {
+    let json = BASE64.decode(part).ok()?;
+    if json.iter().filter(|byte| matches!(byte, b'{' | b'[')).count() > BRACKETS_MAX {
+        return None;
+    }
+    serde_json::from_slice(&json).ok()
 }
 
 impl<'t> Token<'t> {
@@ -67,8 +80,7 @@ impl<'t> Token<'t> {
         // SDKs send the content of a token file with its final newline.
         let (signed, signature) = text.trim_ascii().rsplit_once('.').ok_or(MALFORMED)?;
         let (header, payload) = signed.split_once('.').ok_or(MALFORMED)?;
-        let object = |part: &str| serde_json::from_slice::<Object>(&BASE64.decode(part).ok()?).ok();
-        let (header, payload) = object(header).zip(object(payload)).ok_or(MALFORMED)?;
+        let (header, claims) = decode_object(header).zip(decode_object(payload)).ok_or(MALFORMED)?;
         if header.contains_key("crit") {
             return Err(SsoError::InvalidToken("it requires an unsupported extension"));
         }
@@ -77,6 +89,7 @@ impl<'t> Token<'t> {
             algorithm: Algorithm::from_name(name).ok_or(SsoError::InvalidToken("its algorithm is not accepted"))?,
             algorithm_name: name.to_owned(),
             key_id: string(&header, "kid").map(str::to_owned),
+            issuer: string(&claims, "iss").map(str::to_owned),
             payload,
             signed,
             signature: BASE64.decode(signature).map_err(|_| MALFORMED)?,
@@ -85,7 +98,7 @@ impl<'t> Token<'t> {
 
     /// Selects the provider whose keys must verify the token.
     pub fn unverified_issuer(&self) -> Option<&str> {
-        string(&self.payload, "iss")
+        self.issuer.as_deref()
     }
 
     /// The payload, if one of the keys signed it.
@@ -104,7 +117,7 @@ impl<'t> Token<'t> {
             }
             _ => None,
         });
-        results.take(CANDIDATES_MAX).any(|result| result.is_ok()).then(|| self.payload.clone())
+        results.take(CANDIDATES_MAX).any(|result| result.is_ok()).then_some(self.payload).and_then(decode_object)
     }
 }
 

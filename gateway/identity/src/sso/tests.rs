@@ -170,6 +170,8 @@ async fn issuer_audience_subject_and_times_are_checked() {
         (json!({"sub": null}), INVALID),
         (json!({"sub": "a\nb"}), INVALID),
         (json!({"groups": vec!["g"; 1001]}), INVALID),
+        (json!({"nested": vec![json!({}); 600]}), INVALID),
+        (json!({"x".repeat(1000): vec!["g"; 500]}), INVALID),
         (json!({"padding": "x".repeat(20_000)}), INVALID),
     ] {
         assert_eq!(fixture.code(&sign(1, &fixture.payload(changes.clone()))).await, expected, "{changes}");
