@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use cairn_iam::matching::{StepBudget, wildcard_match};
 use cairn_iam::policy::{Policy, PolicyKind, S3_ARN_PREFIX};
 use cairn_state_machine::rows::identity::EntityId;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 /// The actions of MinIO's predefined policies. Cairn has built-in policies with these names.
 const PREDEFINED: [(&str, &[&str]); 4] = [
@@ -46,6 +46,9 @@ const ACL_WRITES: [&str; 3] = ["s3:PutBucketAcl", "s3:PutObjectAcl", "s3:PutObje
 
 /// If a request lacks one of these condition keys, MinIO compares an empty string.
 const NEVER_ABSENT: [&str; 3] = ["aws:Referer", "aws:UserAgent", "s3:versionid"];
+
+/// The condition keys of MinIO that can have several values here.
+const MULTIVALUED: [&str; 3] = ["jwt:groups", "ldap:groups", "s3:RequestObjectTagKeys"];
 
 /// The values of an element that may be a list or a single value.
 fn list(value: &Value) -> &[Value] {
@@ -158,11 +161,39 @@ fn differing_result(operator: &str, values: &Value) -> Option<bool> {
     (if_absent != if_empty).then_some(if_absent)
 }
 
+/// MinIO negates the result for the whole set of values, and Cairn the result for each value. That exchanges the quantifiers.
+fn translate_operator(operator: &str, key: &str) -> String {
+    let (quantifier, comparison) = operator.split_once(':').unwrap_or(("", operator));
+    match quantifier {
+        _ if !comparison.starts_with("StringNot") => operator.to_owned(),
+        "ForAllValues" => format!("ForAnyValue:{comparison}"),
+        "ForAnyValue" => format!("ForAllValues:{comparison}"),
+        "" if MULTIVALUED.contains(&key) => format!("ForAllValues:{comparison}"),
+        _ => operator.to_owned(),
+    }
+}
+
+fn translate_operators(conditions: &Map<String, Value>) -> Result<Map<String, Value>, String> {
+    let mut translated = Map::new();
+    for (operator, tests) in conditions {
+        let tests = tests.as_object().filter(|tests| !tests.is_empty());
+        for (key, values) in tests.ok_or_else(|| format!("{operator} has no condition key"))? {
+            let merged = translated.entry(translate_operator(operator, key)).or_insert(Value::Null);
+            if merged.get(key).is_some() {
+                return Err(format!("{operator} and an equivalent operator both test {key}"));
+            }
+            merged[key] = values.clone();
+        }
+    }
+    Ok(translated)
+}
+
 /// Replaces MinIO's user id, which is the user's name. Fails if a condition would give more access here than in MinIO.
 fn translate_conditions(statement: &mut Value) -> Result<(), String> {
     let allows = statement["Effect"] == "Allow";
     let is_anonymous = statement.get("Principal").is_some();
     let Some(Value::Object(conditions)) = statement.get_mut("Condition") else { return Ok(()) };
+    *conditions = translate_operators(conditions)?;
     for (operator, tests) in conditions {
         let Value::Object(tests) = tests else { continue };
         if let Some(names) = tests.remove("aws:userid")
@@ -229,6 +260,9 @@ pub fn translate_bucket_policy(original: &Value) -> Result<Value, String> {
 /// Returns the statements for Cairn, and adds a note for each permission that is left out. Fails if a Deny would be lost.
 pub fn translate(original: &Value, notes: &mut Vec<String>) -> Result<Vec<Value>, String> {
     notes.extend(proxy_note(original));
+    if original.to_string().contains("\"ldap:groups\"") {
+        notes.push("ldap:groups as DNs; with --group-base, the conditions must use the short names".to_owned());
+    }
     let mut translated = Vec::new();
     for (number, statement) in (1..).zip(statements(original)) {
         // MinIO's user id is the user's name.

@@ -70,3 +70,17 @@ fn condition_on_the_ldap_name_also_restricts_local_users() {
     let translated = policy::translate(&allow, &mut Vec::new()).unwrap();
     assert_eq!(translated[0]["Condition"]["Null"], json!({"ldap:username": "false"}));
 }
+
+#[test]
+fn negated_operator_applies_to_the_whole_set() {
+    for (operator, expected) in [
+        ("StringNotEquals", "ForAllValues:StringNotEquals"),
+        ("ForAnyValue:StringNotLike", "ForAllValues:StringNotLike"),
+        ("ForAllValues:StringNotEquals", "ForAnyValue:StringNotEquals"),
+        ("ForAnyValue:StringEquals", "ForAnyValue:StringEquals"),
+    ] {
+        let original = conditional("Allow", &json!({operator: {"jwt:groups": "contractors"}}));
+        let translated = policy::translate(&original, &mut Vec::new()).unwrap();
+        assert_eq!(translated[0]["Condition"], json!({expected: {"jwt:groups": "contractors"}}));
+    }
+}
