@@ -12,6 +12,7 @@ use cairn_identity::Caller;
 use cairn_identity::sso::Sso;
 use cairn_metadata::principal;
 pub use cairn_objects::budget::Reservation;
+pub use cairn_objects::transfer::reserve_thread;
 use cairn_objects::transfer::{self, Transfer};
 use futures::channel::mpsc;
 use futures::future::BoxFuture;

@@ -115,7 +115,8 @@ impl<'a> Catalog<'a> {
         }
         let memory = self.reserve_for(bytes + request_bytes).await?;
         let file = self.store.get(&key, bytes).await?.content.ok_or_else(missing)??;
-        let mut metadata = run_long(|| Metadata::parse(kind, &file)).map_err(|error| Error::damaged(&key, error))?;
+        let mut metadata =
+            self.compute(|| Metadata::parse(kind, &file)).await.map_err(|error| Error::damaged(&key, error))?;
         metadata.relocate(&self.location(&entry.directory)).map_err(|error| Error::damaged(&key, error))?;
         Ok(Loaded { directory: entry.directory.clone(), metadata_url: Some(self.url(&key)), metadata, memory })
     }
@@ -123,6 +124,12 @@ impl<'a> Catalog<'a> {
     /// Reserves the memory for working on JSON documents of this total length.
     pub(crate) async fn reserve_for(&self, document_bytes: u64) -> Result<Memory> {
         self.store.transport.reserve(metadata::memory_for(document_bytes)).await
+    }
+
+    /// Runs work on documents outside the workers of the runtime, on a bounded number of threads.
+    pub(crate) async fn compute<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _thread = self.store.transport.reserve_thread().await;
+        run_long(work)
     }
 
     pub(crate) async fn retry<'f, T>(&self, attempt: &(dyn Fn() -> BoxFuture<'f, Result<T>> + Sync)) -> Result<T> {

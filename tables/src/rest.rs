@@ -3,7 +3,6 @@
 mod route;
 mod vending;
 
-use cairn_core::task::run_long;
 use cairn_core::units::{KIB, MIB};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -79,11 +78,12 @@ impl Reply {
         Self::with_field(&json!({ "next-page-token": page.next }), name, &items, page.memory)
     }
 
-    fn of_metadata(loaded: Loaded, mut others: Value) -> Result<Self> {
+    async fn of_metadata(catalog: Catalog<'_>, loaded: Loaded, mut others: Value) -> Result<Self> {
         if let Some(url) = loaded.metadata_url {
             others["metadata-location"] = url.into();
         }
-        Ok(Self::with_field(&others, "metadata", &run_long(|| loaded.metadata.to_json())?, loaded.memory))
+        let metadata = catalog.compute(|| loaded.metadata.to_json()).await?;
+        Ok(Self::with_field(&others, "metadata", &metadata, loaded.memory))
     }
 }
 
@@ -249,22 +249,22 @@ impl Call<'_> {
             true => vending::credentials(self.vendor, self.catalog.warehouse(), id, &loaded).await?,
             false => json!({ "config": {} }),
         };
-        Reply::of_metadata(loaded, others)
+        Reply::of_metadata(self.catalog, loaded, others).await
     }
 
     async fn commit(&self, kind: Kind) -> Result<Reply> {
         let id = self.route.identifier(kind)?;
-        let change = run_long(|| Change::parse(kind, self.body))?;
+        let change = self.catalog.compute(|| Change::parse(kind, self.body)).await?;
         if let Some(other) = identifier_of(&change)?.filter(|other| *other != id) {
             return Err(Error::Invalid(format!("The path names {id}, but the body names {other}")));
         }
         let loaded = self.catalog.commit(kind, &[(id, change)], self.body.len() as u64).await?;
-        after_commit(Reply::of_metadata(loaded, json!({})))
+        after_commit(Reply::of_metadata(self.catalog, loaded, json!({})).await)
     }
 
     async fn transaction(&self) -> Result<()> {
         let mut changes = Vec::new();
-        for change in run_long(|| Change::parse_transaction(self.body))? {
+        for change in self.catalog.compute(|| Change::parse_transaction(self.body)).await? {
             let id = identifier_of(&change)?.ok_or_else(|| Error::invalid("Each change needs an identifier"))?;
             changes.push((id, change));
         }

@@ -3,6 +3,7 @@
 use core::fmt::Debug;
 
 use bytes::Bytes;
+use cairn_core::share::FairPermit;
 use futures::future::BoxFuture;
 use http::{Method, Response};
 
@@ -40,5 +41,10 @@ pub trait Transport: Sync {
     /// Reserves memory for documents. It may wait, because the catalog never holds two reservations.
     fn reserve(&self, _bytes: u64) -> BoxFuture<'_, Result<Memory>> {
         Box::pin(async { Ok(Box::new(()) as Memory) })
+    }
+
+    /// Waits until a long computation may run. The catalog drops the permit before it waits for anything else.
+    fn reserve_thread(&self) -> BoxFuture<'_, Option<FairPermit>> {
+        Box::pin(async { None })
     }
 }

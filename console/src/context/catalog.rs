@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use cairn_core::entropy::SystemEntropy;
-use cairn_gateway::frontend::BodyError;
+use cairn_core::share::FairPermit;
+use cairn_gateway::frontend::{BodyError, reserve_thread};
 use cairn_tables::{Catalog, Memory, S3Request, Transport, TransportError};
 use futures::future::BoxFuture;
 use http::Response;
@@ -29,6 +30,10 @@ impl Transport for Detached {
                 error => TransportError::Failed(error.into()),
             })
         })
+    }
+
+    fn reserve_thread(&self) -> BoxFuture<'_, Option<FairPermit>> {
+        Box::pin(reserve_thread())
     }
 
     fn reserve(&self, bytes: u64) -> BoxFuture<'_, cairn_tables::Result<Memory>> {

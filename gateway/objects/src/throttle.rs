@@ -12,13 +12,16 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use cairn_core::admission::Source;
-use cairn_core::share::{FairSemaphore, Share};
+use cairn_core::share::{FairPermit, FairSemaphore, Share};
 
 /// Sources are hashed into this many cells. A collision only sends another source through the gate.
 const CELLS: usize = 16_384;
 
 /// For how many rounds of the watchdog a source stays throttled: 30 seconds.
 const THROTTLED_ROUNDS: u64 = 120;
+
+/// With fewer threads for long computations, one account could hold them all.
+const THREADS_MIN: usize = 8;
 
 #[derive(Debug)]
 pub struct Throttle {
@@ -29,6 +32,8 @@ pub struct Throttle {
     gate: tokio::sync::Mutex<()>,
     /// One permit for each thread of the runtime, so that listings can use all idle cores.
     turns: FairSemaphore,
+    /// For computations that run outside the workers, and still compete with them for the cores.
+    threads: FairSemaphore,
 }
 
 #[derive(Debug)]
@@ -40,8 +45,17 @@ pub struct SourceThrottle {
 impl Default for Throttle {
     fn default() -> Self {
         let until = (0..CELLS).map(|_| AtomicU64::new(0)).collect();
-        let turns = FairSemaphore::new(tokio::runtime::Handle::current().metrics().num_workers());
-        Self { round: AtomicU64::new(0), until, hasher: RandomState::new(), gate: tokio::sync::Mutex::new(()), turns }
+        let workers = tokio::runtime::Handle::current().metrics().num_workers();
+        let turns = FairSemaphore::new(workers);
+        let threads = FairSemaphore::new(workers.max(THREADS_MIN)).with_reserve();
+        Self {
+            round: AtomicU64::new(0),
+            until,
+            hasher: RandomState::new(),
+            gate: tokio::sync::Mutex::new(()),
+            turns,
+            threads,
+        }
     }
 }
 
@@ -69,6 +83,10 @@ impl SourceThrottle {
         tokio::task::yield_now().await;
     }
 
+    pub async fn reserve_thread(&self, share: Share) -> FairPermit {
+        self.throttle.threads.acquire(share, 1).await
+    }
+
     /// Waits at the gate if the source is throttled.
     pub async fn pass(&self) {
         if self.throttle.until[self.cell].load(Relaxed) > self.throttle.round.load(Relaxed) {
@@ -85,6 +103,15 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[tokio::test]
+    async fn one_account_cannot_take_all_threads() {
+        let source = Arc::new(Throttle::default()).of(IpAddr::from([10, 0, 0, 1]).into());
+        let reserve = |account, user| source.reserve_thread(Share::new(account, user)).now_or_never();
+        let held = Vec::from_iter((10..100).filter_map(|user| reserve(1, user)));
+        assert!(held.len() < THREADS_MIN);
+        assert!(reserve(2, 3).is_some());
+    }
 
     #[tokio::test]
     async fn only_a_recently_expensive_source_waits() {

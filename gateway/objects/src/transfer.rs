@@ -16,7 +16,7 @@ use std::time::Duration;
 use cairn_core::admission::{Activity, Occupant, Source};
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::request::{Authors, RequestScope};
-use cairn_core::share::Share;
+use cairn_core::share::{FairPermit, Share};
 use cairn_core::units::KIB;
 use futures::future::AbortHandle;
 use futures::task::AtomicWaker;
@@ -119,6 +119,13 @@ pub async fn take_turn() {
     {
         throttle.take_turn(transfer.share()).await;
     }
+}
+
+/// Waits until the current request may [run a long computation](cairn_core::task::run_long). The holder must wait for nothing.
+pub async fn reserve_thread() -> Option<FairPermit> {
+    let transfer = current()?;
+    let throttle = transfer.throttle.as_ref()?;
+    Some(throttle.reserve_thread(transfer.share()).await)
 }
 
 /// [Takes a turn](take_turn) whenever `read` resumes. It must not take turns itself, and must not write: a delayed proposal would

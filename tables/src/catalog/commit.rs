@@ -9,8 +9,6 @@
 
 use std::collections::BTreeSet;
 
-use cairn_core::task::run_long;
-
 use super::{Catalog, Found, Loaded};
 use crate::batch::{Action, Batch, Expected, MEMBERS_MAX};
 use crate::error::{Error, Result};
@@ -84,7 +82,7 @@ impl Catalog<'_> {
             let Some(manifest_list) = change.manifest_list() else { continue };
             drop(last);
             last = match self.load_owner_of(manifest_list).await? {
-                Some((name, table)) if run_long(|| change.is_contained_in(&table.metadata)) => {
+                Some((name, table)) if self.compute(|| change.is_contained_in(&table.metadata)).await => {
                     if name != *id {
                         return Err(Error::OutcomeUnknown(format!(
                             "the snapshots of this request are in the table {name}"
@@ -92,7 +90,7 @@ impl Catalog<'_> {
                     }
                     Some(table)
                 }
-                Some((name, table)) if run_long(|| change.may_have_expired_from(&table.metadata)) => {
+                Some((name, table)) if self.compute(|| change.may_have_expired_from(&table.metadata)).await => {
                     return Err(Error::OutcomeUnknown(format!(
                         "snapshots of {name} have been expired since it was loaded"
                     )));
@@ -152,7 +150,9 @@ impl Catalog<'_> {
         let found = self.find(kind, id).await?;
         let Loaded { directory, metadata, memory, .. } = self.load_found(kind, &found, request_bytes).await?;
         let mut url = self.url(&found.entry.metadata_key());
-        let applied = run_long(|| change.apply(Some((metadata, &url)), &self.environment(&self.location(&directory))))?;
+        let applied = self
+            .compute(|| change.apply(Some((metadata, &url)), &self.environment(&self.location(&directory))))
+            .await?;
         let mut action = Action::Check;
         if applied.is_changed {
             self.require_manifest_lists(&applied.manifest_lists, &directory).await?;
@@ -186,7 +186,7 @@ impl Catalog<'_> {
         let directory = staged.unwrap_or_else(|| Directory::new(id.namespace(), self.random()));
         self.claim_directory(&directory, &key, &mut transaction.batch).await?;
         let memory = self.reserve_for(request_bytes).await?;
-        let applied = run_long(|| change.apply(None, &self.environment(&self.location(&directory))))?;
+        let applied = self.compute(|| change.apply(None, &self.environment(&self.location(&directory)))).await?;
         self.require_manifest_lists(&applied.manifest_lists, &directory).await?;
         let entry = self.write_metadata(&directory, None, &applied.metadata, transaction).await?;
         transaction.batch.add(key, Expected::Absent, Action::Put(records::encode(&entry)));
@@ -220,7 +220,7 @@ impl Catalog<'_> {
         transaction: &mut Transaction,
     ) -> Result<Entry> {
         let entry = Entry { directory: directory.clone(), metadata: next_metadata_path(previous, self.random()) };
-        self.store.put(&entry.metadata_key(), run_long(|| metadata.to_json())?.into()).await?;
+        self.store.put(&entry.metadata_key(), self.compute(|| metadata.to_json()).await?.into()).await?;
         transaction.written.push(entry.metadata_key());
         Ok(entry)
     }

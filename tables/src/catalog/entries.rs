@@ -1,7 +1,5 @@
 //! Creates, registers, renames and drops tables and views. An entry and its owner record always change together.
 
-use cairn_core::task::run_long;
-
 use super::commit::Transaction;
 use super::{Catalog, Loaded};
 use crate::batch::{Action, Batch, Expected};
@@ -54,7 +52,8 @@ impl Catalog<'_> {
         self.claim_name(kind, id, &mut transaction.batch).await?;
         let memory = self.reserve_for(request.len() as u64).await?;
         let directory = Directory::new(id.namespace(), self.random());
-        let metadata = run_long(|| Metadata::create(kind, request, &self.environment(&self.location(&directory))))?;
+        let metadata =
+            self.compute(|| Metadata::create(kind, request, &self.environment(&self.location(&directory)))).await?;
         if is_staged {
             return Ok(Loaded { directory, metadata_url: None, metadata, memory });
         }

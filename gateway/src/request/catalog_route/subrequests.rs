@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::share::FairPermit;
 use cairn_identity::{Caller, IdentityError};
 use cairn_objects::transfer;
 use cairn_s3_client::signature::{Request, Signer};
@@ -106,6 +107,10 @@ impl Transport for Subrequests<'_> {
                 Err(error) => Err(TransportError::Failed(error.into())),
             }
         })
+    }
+
+    fn reserve_thread(&self) -> BoxFuture<'_, Option<FairPermit>> {
+        Box::pin(transfer::reserve_thread())
     }
 
     fn reserve(&self, bytes: u64) -> BoxFuture<'_, Result<Memory>> {
