@@ -149,7 +149,10 @@ impl Client {
 
     /// Reads the body of the client's request, subject to the listener's timeouts and the memory budgets.
     pub async fn read(&self, body: Body, bytes_max: u64) -> Result<Bytes, BodyError> {
-        document::read_form(body, &self.transfer, &self.service.budgets, bytes_max).await
+        let form = document::read_form(body, &self.transfer, &self.service.budgets, bytes_max).await?;
+        // A form can cost as much as a listing, and a client can complete many at the same moment.
+        transfer::take_turn().await;
+        Ok(form)
     }
 
     /// Charges the request to the share of a principal that has logged in. Called before the body is read.

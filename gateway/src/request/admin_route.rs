@@ -152,10 +152,14 @@ impl S3Route for AdminRoute {
         (*forwarded.method_mut(), *forwarded.uri_mut()) = (request.method, request.uri);
         *forwarded.headers_mut() = request.headers;
         // Administration of the cluster never waits for a turn.
-        let takes_turns = forwarded.method() == Method::GET
-            && self.api.permission(&Method::GET, forwarded.uri().path()) == AdminPermission::Identity;
+        let takes_turns = self.api.permission(forwarded.method(), forwarded.uri().path()) == AdminPermission::Identity;
+        let is_read = forwarded.method() == Method::GET;
+        if takes_turns && !is_read {
+            // Only once, because its proposal must not be delayed.
+            transfer::take_turn().await;
+        }
         let calling = self.api.call(forwarded);
-        let result = if takes_turns { transfer::in_turns(calling).await } else { calling.await };
+        let result = if takes_turns && is_read { transfer::in_turns(calling).await } else { calling.await };
         let (head, body) = result.into_parts();
         let mut response = S3Response::with_status(Body::from(body), head.status);
         response.headers = head.headers;
