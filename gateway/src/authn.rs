@@ -118,19 +118,16 @@ impl Authenticator {
         bodiless: bool,
         needs_s3s: fn(&Hosts, &Method, &Uri, &HeaderMap) -> bool,
     ) -> S3Result<Verification> {
-        // A malformed query carries no usable signature. s3s reports the error.
-        let parsed = query_string::pairs(head.uri.query().unwrap_or_default()).ok();
-        let pairs = parsed.as_deref().unwrap_or_default();
+        // s3s would accept a malformed query, and verify a signature in it that has not been validated.
+        let parsed = query_string::pairs(head.uri.query().unwrap_or_default())?;
+        let pairs = parsed.as_slice();
         sigv4::require_signed_stamp(&head.headers)?;
         match scheme::detect(head, pairs)? {
             AuthScheme::Form => return Ok(Verification::Form),
             AuthScheme::SigV2 => return Box::pin(self.verify_sigv2(head)).await.map(|()| Verification::SigV2),
             AuthScheme::SigV4OrAnonymous => {}
         }
-        if let Some(signature) = parsed
-            .as_deref()
-            .and_then(|pairs| SigV4Signature::from_request(head, pairs, self.signature_context(bodiless)))
-        {
+        if let Some(signature) = SigV4Signature::from_request(head, pairs, self.signature_context(bodiless)) {
             let uri = sigv4::fast_verify::query_without_signature(pairs)
                 .map_or_else(|| head.uri.clone(), |query| with_query(&head.uri, &query));
             if !needs_s3s(&self.hosts, &head.method, &uri, &head.headers)

@@ -4,6 +4,8 @@
 pub mod fast_verify;
 pub mod signing_key;
 
+use std::collections::BTreeSet;
+
 use cairn_state_machine::rows::replication::{Amendment, Stamp};
 use http::{HeaderMap, HeaderValue, header, request};
 use s3s::region::Region;
@@ -101,6 +103,8 @@ fn validate_header(sent: &str, headers: &HeaderMap, server_region: &str) -> S3Re
         missing.retain(|other| *other != name);
         if name == "Credential" {
             credential = Some(value);
+        } else if name == "SignedHeaders" && repeats_a_name(value) {
+            return Err(malformed("SignedHeaders names a header twice.".to_owned()));
         }
     }
     let credential = match (missing.first(), credential) {
@@ -128,6 +132,9 @@ fn validate_query(pairs: &[Pair<'_>], server_region: &str) -> S3Result<()> {
     if value("X-Amz-Algorithm") != ALGORITHM {
         return Err(malformed(format!("X-Amz-Algorithm only supports \"{ALGORITHM}\"")));
     }
+    if repeats_a_name(value("X-Amz-SignedHeaders")) {
+        return Err(malformed("X-Amz-SignedHeaders names a header twice".to_owned()));
+    }
     let credential_error = |what: String| malformed(format!("Error parsing the X-Amz-Credential parameter; {what}"));
     let day = validate_scope(value("X-Amz-Credential"), server_region, &credential_error)?;
     let sent = value("X-Amz-Date");
@@ -150,6 +157,12 @@ fn validate_query(pairs: &[Pair<'_>], server_region: &str) -> S3Result<()> {
         ))),
         Ok(_) => Ok(()),
     }
+}
+
+/// s3s copies a header into the canonical request each time that it is named, which can add up to hundreds of megabytes.
+fn repeats_a_name(signed_headers: &str) -> bool {
+    let mut seen = BTreeSet::new();
+    signed_headers.split(';').any(|name| !seen.insert(name.trim().to_ascii_lowercase()))
 }
 
 fn credential_date(credential: &str) -> String {
