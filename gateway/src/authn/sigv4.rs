@@ -103,8 +103,8 @@ fn validate_header(sent: &str, headers: &HeaderMap, server_region: &str) -> S3Re
         missing.retain(|other| *other != name);
         if name == "Credential" {
             credential = Some(value);
-        } else if name == "SignedHeaders" && repeats_a_name(value) {
-            return Err(malformed("SignedHeaders names a header twice.".to_owned()));
+        } else if name == "SignedHeaders" && repeats_too_many_names(value) {
+            return Err(malformed("SignedHeaders repeats too many names.".to_owned()));
         }
     }
     let credential = match (missing.first(), credential) {
@@ -132,8 +132,8 @@ fn validate_query(pairs: &[Pair<'_>], server_region: &str) -> S3Result<()> {
     if value("X-Amz-Algorithm") != ALGORITHM {
         return Err(malformed(format!("X-Amz-Algorithm only supports \"{ALGORITHM}\"")));
     }
-    if repeats_a_name(value("X-Amz-SignedHeaders")) {
-        return Err(malformed("X-Amz-SignedHeaders names a header twice".to_owned()));
+    if repeats_too_many_names(value("X-Amz-SignedHeaders")) {
+        return Err(malformed("X-Amz-SignedHeaders repeats too many names".to_owned()));
     }
     let credential_error = |what: String| malformed(format!("Error parsing the X-Amz-Credential parameter; {what}"));
     let day = validate_scope(value("X-Amz-Credential"), server_region, &credential_error)?;
@@ -160,9 +160,11 @@ fn validate_query(pairs: &[Pair<'_>], server_region: &str) -> S3Result<()> {
 }
 
 /// s3s copies a header into the canonical request each time that it is named, which can add up to hundreds of megabytes.
-fn repeats_a_name(signed_headers: &str) -> bool {
+fn repeats_too_many_names(signed_headers: &str) -> bool {
+    /// Release 0.1.0 accepted clients that name a header such as `host` twice.
+    const REPEATS_MAX: usize = 4;
     let mut seen = BTreeSet::new();
-    signed_headers.split(';').any(|name| !seen.insert(name.trim().to_ascii_lowercase()))
+    signed_headers.split(';').filter(|name| !seen.insert(name.trim().to_ascii_lowercase())).count() > REPEATS_MAX
 }
 
 fn credential_date(credential: &str) -> String {

@@ -110,14 +110,14 @@ fn malformed_presigned_url_gets_specific_error() {
 }
 
 #[test]
-fn header_cannot_be_signed_twice() {
-    let in_header = signed(&auth_header(SCOPE).replace("=host", "=a;host;A"));
+fn header_cannot_be_signed_many_times() {
+    let in_header = signed(&auth_header(SCOPE).replace("=host", "=a;a;a;a;a;host;A"));
     let in_query = Request::builder().uri(format!(
         "/b/k?X-Amz-Algorithm={ALGORITHM}&X-Amz-Credential={SCOPE}&X-Amz-Date=20260101T000000Z&X-Amz-Expires=1\
-         &X-Amz-Signature=abc&X-Amz-SignedHeaders=a%3Ba%3Bhost"
+         &X-Amz-Signature=abc&X-Amz-SignedHeaders=a%3Ba%3Ba%3Ba%3Ba%3Ba%3Bhost"
     ));
     for request in [in_header, in_query] {
         let (_, message) = check(request).unwrap_err();
-        assert!(message.contains("twice"), "{message}");
+        assert!(message.contains("repeats"), "{message}");
     }
 }
