@@ -90,7 +90,13 @@ fn migration_advice(backup: &BackupStatus) -> Option<String> {
 }
 
 fn lock_advice(backup: &BackupStatus) -> Option<String> {
-    let until = backup.lock.filter(|lock| lock.overdue && !backup.paused)?.until_ms?;
+    let until = backup.lock.filter(|lock| lock.overdue)?.until_ms?;
+    if backup.paused {
+        return Some(format!(
+            "This cluster does not renew its Object Lock meanwhile, which may end at {}",
+            timestamp(WallTime(until))
+        ));
+    }
     Some(format!(
         "The Object Lock on the external backup was not renewed in time, and ends at {}: see backup-lock in `cairn jobs`",
         timestamp(WallTime(until))
