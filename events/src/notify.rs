@@ -40,14 +40,12 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Result<(), WorkerError> {
     let id = (bucket, target.name.clone());
     let Some(row) = ConsumerRow::get(&deps.client.read().await?, &id)? else { return Ok(()) };
-    let (name, owner) = (row.bucket_name.as_str(), row.account.to_string());
     let worker = Worker {
         deps,
         target,
         share: Share::of_account(row.account.0),
         id,
         created: row.created,
-        format: EventFormat::new(Dialect::Aws, deps.region.as_deref(), name, &owner),
         progress: watch::Sender::new(ConsumerProgress {
             error: row.error.clone().map(|it| it.reason),
             ..ConsumerProgress::new(&row)
@@ -67,7 +65,6 @@ struct Worker<'a> {
     id: (BucketId, String),
     /// Tells the consumer from a later one with the same id.
     created: VersionId,
-    format: EventFormat,
     /// What has not been reported yet. Its `to` is the position.
     progress: watch::Sender<ConsumerProgress>,
 }
@@ -82,6 +79,11 @@ enum Next {
 }
 
 impl Worker<'_> {
+    /// The name in the row changes if the bucket is undeleted under another name.
+    fn format(&self, row: &ConsumerRow) -> EventFormat {
+        EventFormat::new(Dialect::Aws, self.deps.region.as_deref(), row.bucket_name.as_str(), &row.account.to_string())
+    }
+
     async fn deliver(&self) -> Result<(), WorkerError> {
         let (mut changes, mut progress) = (self.deps.client.watch_changes(self.id.0), self.progress.subscribe());
         let (mut backoff, mut limit) = (Backoff::new(self.deps.entropy.clone()), self.target.settings.batch_size());
@@ -123,7 +125,7 @@ impl Worker<'_> {
             Pending::Idle => Ok(Next::WaitForChange),
             Pending::Revoked => Ok(Next::BackOff(format!("target {name} no longer admits this bucket"))),
             Pending::Gap { next } => {
-                let record = self.format.gap(next, self.deps.clock.wall());
+                let record = self.format(&row).gap(next, self.deps.clock.wall());
                 match self.publish(&row, &[Message { id: format!("{name}.{bucket}.{next}.gap"), record }]).await {
                     // The row shows the gap even if the target refuses the event.
                     Ok(()) | Err(TargetError::Refused(_)) => {
@@ -144,8 +146,9 @@ impl Worker<'_> {
         limit: &mut usize,
     ) -> Next {
         let (bucket, name) = &self.id;
+        let format = self.format(row);
         let select = |(position, change): &(VersionId, ChangeRow)| {
-            let record = self.format.change(&row.notification_rule(change)?.id, *position, change);
+            let record = format.change(&row.notification_rule(change)?.id, *position, change);
             Some(((*position, change.key.clone()), Message { id: format!("{name}.{bucket}.{position}"), record }))
         };
         let (selected, messages): (Vec<_>, Vec<_>) = changes.iter().filter_map(select).unzip();
