@@ -9,6 +9,7 @@
 //! `rpc` lists the control RPCs. Each has its client and its server in one file.
 
 pub(crate) mod certificates;
+mod duplicate;
 pub(crate) mod formation;
 mod leave;
 pub(crate) mod links;
@@ -134,6 +135,12 @@ impl PeerNetwork {
         network: Arc<dyn Network>,
         (clock, entropy): (Arc<dyn Clock>, Arc<dyn Entropy>),
     ) -> anyhow::Result<Self> {
+        if options.protocol == MembershipProtocol::Gossip {
+            let temporary_id = NodeId(entropy.next_u64().max(1));
+            let keys = secrets.keys().for_generation(options.record.generation);
+            let pool = Pool::new(temporary_id, keys, network.clone(), entropy.clone());
+            duplicate::check(&pool, options.node, options.seeds.addresses().into_iter().collect()).await?;
+        }
         let (keys, starts) = (secrets.keys().for_generation(options.record.generation), options.record.starts);
         let pool = Pool::new(options.node, keys.clone(), network.clone(), entropy.clone());
         let (raft_server, registration) = (Arc::new(RaftServer::default()), RegistrationService::new());

@@ -199,3 +199,22 @@ async fn node_deletes_its_log_only_after_its_vote_has_moved() {
     wait_until(&mut testbed, "the cluster is healthy again", is_healthy);
     assert_readable(&s3, &bodies).await;
 }
+
+#[test]
+fn copy_of_a_running_node_does_not_start() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    let token = testbed.form(&["one", "two", "three"], DISKS, &[]);
+    for (machine, number) in [("four", 4), ("five", 5)] {
+        let address = format!("--peer-listen 10.0.0.{number}:7000");
+        testbed.run_ok(machine, &format!("cairn join {DISKS} {address} --roles storage --token {token}"));
+    }
+    testbed.start("four");
+    testbed.stop("four");
+    fs::remove_dir_all(testbed.path("five", "/srv")).unwrap();
+    crate::rollback::copy(&testbed.path("four", "/srv"), &testbed.path("five", "/srv"));
+    testbed.start("four");
+    wait_until(&mut testbed, "the original is back", is_healthy);
+    let error = testbed.start_expecting_failure("five");
+    assert!(error.contains("already running at 10.0.0.4:7000"), "{error}");
+}
