@@ -3,14 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::time::Duration;
 
-use cairn_core::DriveId;
+use cairn_core::{DriveId, NodeId};
 use cairn_metadata::MetadataNode;
 use cairn_storage_node::{DriveDir, device};
 use minicbor::{Decode, Encode};
 
 /// The name of every disk on a platform that cannot identify disks. Two filesystems may be on the same one.
 pub(super) const UNKNOWN_DISK: &str = "unknown";
+
+/// Several election timeouts, so that one slow sync does not change the verdict.
+const VOTER_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct StorageReport {
@@ -49,6 +53,10 @@ pub struct LogReport {
     /// The fewest copies of any run, if that is less than `copies`. Runs follow the log to a new drive in the background.
     #[n(6)]
     pub run_copies: Option<u8>,
+    /// On the leader, the voters that do not respond to Raft. One whose log hangs still responds to everything else.
+    #[n(7)]
+    #[cbor(default)]
+    pub silent_voters: BTreeSet<NodeId>,
 }
 
 impl LogReport {
@@ -63,6 +71,12 @@ impl LogReport {
             !(log.healthy.contains(drive) || is_full || is_only_read)
                 || problems.get(drive).is_some_and(|problem| !cairn_repair::is_out_of_space(problem))
         };
+        let is_silent = |member: u64| {
+            status.leader == Some(status.voter)
+                && member != status.voter
+                && status.member_contact_ages.get(&member).is_none_or(|age| *age >= VOTER_SILENCE_MAX)
+        };
+        let silent = status.members.iter().filter(|it| it.is_voter && is_silent(it.member));
         Self {
             copies: quorum.copies,
             drives: quorum.drive_set.iter().copied().collect(),
@@ -71,6 +85,7 @@ impl LogReport {
             under_replicated_parts: log.under_replicated as u64,
             runs_with_deleted_files: status.maintenance.runs_with_deleted_files as u64,
             run_copies: node.run_copies_below(quorum.copies),
+            silent_voters: silent.map(|it| it.node).collect(),
         }
     }
 }

@@ -52,7 +52,8 @@ pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanSto
     let id = super::id_of(node)?;
     let present = ready_nodes(cluster, &service.drives, &status.nodes, id).await;
     let ready: BTreeSet<NodeId> = present.keys().copied().collect();
-    let mut reasons = voters(&status.nodes, &ready, node);
+    let silent = silent_voters(&service, cluster, &status.nodes).await.unwrap_or_default();
+    let mut reasons = voters(&status.nodes, &(&ready - &silent), node);
     let view = service.client.read().await?;
     let states = drive_states(&view)?;
     let stays = |owner: &NodeId| *owner != id && ready.contains(owner);
@@ -94,6 +95,17 @@ async fn ready_nodes(cluster: &ClusterView, drives: &Drives, nodes: &[Node], sto
         info.ready.then_some((node, info.writable_drives))
     });
     join_all(probes).await.into_iter().flatten().collect()
+}
+
+/// The voters that do not respond to the Raft leader, if it reports them.
+async fn silent_voters(service: &StatusService, cluster: &ClusterView, nodes: &[Node]) -> Option<BTreeSet<NodeId>> {
+    let leader: NodeId = nodes.iter().find(|node| node.is_leader)?.id.parse().ok()?;
+    let report = if leader == cluster.local.node {
+        service.local_drives.report(Some(&service.node))
+    } else {
+        node_info::request(&cluster.pool, leader).await.ok()?.storage?
+    };
+    Some(report.log?.silent_voters)
 }
 
 /// The reasons why a remaining node could not write.

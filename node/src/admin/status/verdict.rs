@@ -149,6 +149,13 @@ impl Observations<'_> {
         self.margins.iter().flatten().map(|(&(profile, geometry), &margin)| (profile, geometry, margin))
     }
 
+    /// Only the current leader is asked: a former one whose log hangs may not know that it was replaced.
+    fn is_silent_voter(&self, node: &Node) -> bool {
+        let leader = self.status.nodes.iter().find(|node| node.is_leader);
+        let log = leader.and_then(|leader| self.reports.get(&leader.id)?.log.as_ref());
+        log.is_some_and(|log| log.silent_voters.iter().any(|voter| voter.to_string() == node.id))
+    }
+
     /// STANDARD, and the profiles that have stripes.
     fn profiles_in_use(&self) -> BTreeSet<ProfileId> {
         self.stripes().map(|(profile, ..)| profile).chain([ProfileId::STANDARD]).collect()
@@ -245,6 +252,10 @@ fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
         } else if node.is_voter && node.storage_only {
             let message = format!("node {name} is a voter, but runs as a storage-only node");
             findings.add_with_remedy(FindingKind::NodeDown, Degraded, message, "Start it with its previous roles.");
+        } else if seen.is_silent_voter(node) && !links::is_affected(seen, &node.id) {
+            let message = format!("node {name} is running, but acknowledges no log entries");
+            let remedy = format!("Check whether a disk of node {name} hangs (`dmesg`), and then restart that node.");
+            findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, remedy);
         } else if !seen.reports.contains_key(&node.id) {
             let message = format!("node {name} runs an earlier release, which does not report its disks and its log");
             findings.add_with_remedy(FindingKind::EarlierRelease, Unprotected, message, "See docs/how-to/upgrade.md.");

@@ -16,7 +16,7 @@ fn copies_left(seen: &Observations<'_>, node: &Node, also_failed: &BTreeSet<Driv
     if !node.is_voter || !node.is_alive() || node.storage_only || node.diverged.is_some() {
         return 0;
     }
-    if links::is_cut_from_leader(seen, node) {
+    if links::is_cut_from_leader(seen, node) || seen.is_silent_voter(node) {
         return 0;
     }
     // Release 0.1.0 does not report its copies.

@@ -4,6 +4,7 @@ use cairn_admin_api::api::node::{Liveness, Node};
 use cairn_admin_api::api::status::Fullness;
 use cairn_admin_api::format::causes::causes;
 use cairn_admin_api::format::safety::banner_lines;
+use cairn_core::NodeId;
 
 use super::*;
 use crate::drives::report::LogReport;
@@ -264,5 +265,20 @@ fn data_in_too_few_zones_is_reported_if_a_rebalance_would_help() {
             |seen| seen.margins.iter_mut().flatten().for_each(|(_, margin)| margin.zones = Some(0)),
         );
         assert_eq!(found.findings.iter().any(|it| it.message.contains("too few zones")), helps);
+    }
+}
+
+#[test]
+fn voter_that_does_not_respond_to_the_leader_is_not_counted() {
+    for (reporter, spare_voters) in [("0", 0), ("1", 1)] {
+        let found = verdict(
+            |status| {
+                status.nodes[0].is_leader = true;
+                status.nodes[2].id = NodeId(2).to_string();
+            },
+            |seen| log(seen, reporter).silent_voters = [NodeId(2)].into(),
+        );
+        assert_eq!(found.metadata.nodes, Some(spare_voters));
+        assert_eq!(found.needs_attention, spare_voters == 0);
     }
 }
