@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! remaining voters                 >= a majority             otherwise the quorum is lost
-//! drives that each node writes to  >= what STANDARD needs    otherwise that node refuses writes
+//! drives that each node writes to  >= what the profiles need otherwise that node refuses writes
 //! remaining chunks of each stripe  can be decoded            otherwise data is unreadable
 //! ```
 
@@ -15,10 +15,10 @@ use std::sync::Arc;
 use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, find_node};
 use cairn_cluster::Liveness;
 use cairn_core::{DriveId, Drives, Geometry, NodeId};
-use cairn_metadata::View;
+use cairn_metadata::{View, query};
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::row::{Row, Table, table_end};
-use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileLedgerRow};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveState;
 use cairn_state_machine::{RowError, RowSource};
@@ -65,9 +65,9 @@ pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanSto
         .collect();
     let left = states.iter().filter(|(id, row)| row.state == DriveState::Active && !unavailable.contains(id));
     let left: BTreeSet<DriveId> = left.map(|(id, _)| *id).collect();
-    if let Some(standard) = ProfileRow::get(&view, &ProfileId::STANDARD)? {
+    if let Some(geometry) = strongest_in_use(&view)? {
         let names = Names::read(&view)?;
-        reasons.extend(writers(standard.geometry, &left, &present).iter().map(|reason| names.replace_ids(reason)));
+        reasons.extend(writers(geometry, &left, &present).iter().map(|reason| names.replace_ids(reason)));
     }
     let unreadable = count_unreadable(view, unavailable).await?;
     if unreadable > 0 {
@@ -106,6 +106,17 @@ async fn silent_voters(service: &StatusService, cluster: &ClusterView, nodes: &[
         node_info::request(&cluster.pool, leader).await.ok()?.storage?
     };
     Some(report.log?.silent_voters)
+}
+
+/// The geometry whose writes need the most drives, among STANDARD and the profiles that have data.
+fn strongest_in_use(rows: &impl RowSource) -> Result<Option<Geometry>, RowError> {
+    let mut in_use = Vec::new();
+    for (id, profile) in query::profiles(rows)? {
+        if id == ProfileId::STANDARD || ProfileLedgerRow::get(rows, &id)?.is_some_and(|ledger| ledger.bytes > 0) {
+            in_use.push(profile.geometry);
+        }
+    }
+    Ok(in_use.into_iter().max_by_key(|geometry| geometry.tolerance()))
 }
 
 /// The reasons why a remaining node could not write.
