@@ -342,7 +342,10 @@ impl Supervisor {
         drop(view);
         self.status.update(|progress| progress.hold_reason = decision.hold_reason.as_ref().map(HoldReason::to_string));
         let full_nodes = cluster.iter().flat_map(ClusterRow::full_nodes);
-        for &node in full_nodes.filter(|node| liveness.get(node) == Some(&NodeLiveness::Dead)) {
+        // `liveness` lacks the nodes without the storage role.
+        let is_past_grace = self.clock.elapsed().since(started) >= self.config.unseen_node_grace;
+        let is_dead = |node: NodeId| observed.get(&node).map_or(is_past_grace, |state| *state == NodeLiveness::Dead);
+        for &node in full_nodes.filter(|node| **node != own && is_dead(**node)) {
             // If it returns and is still full, it reports that again.
             let outcomes = self.client.propose(vec![Operation::ReportFull(node, false)]).await?;
             tracing::warn!(%node, ?outcomes, "a full node is dead, so writes no longer wait for it to have space");

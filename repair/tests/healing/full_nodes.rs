@@ -26,3 +26,18 @@ fn report_of_a_full_node_is_withdrawn_when_it_is_dead() {
         daemon.daemon.stop().await;
     });
 }
+
+#[test]
+fn report_of_a_dead_node_without_drives_is_withdrawn() {
+    run(async |cluster| {
+        let daemon = cluster.daemon().await;
+        let node = NodeId(99);
+        propose(cluster, vec![Operation::RegisterNode { node, zone: String::new(), drives: Vec::new() }]).await;
+        propose(cluster, vec![Operation::ReportFull(node, true)]).await;
+        cluster.set_liveness(&[99], NodeLiveness::Dead);
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        let row = ClusterRow::get(&cluster.client.read_stale(), &()).unwrap().unwrap();
+        assert!(row.full_nodes().is_empty());
+        daemon.daemon.stop().await;
+    });
+}
