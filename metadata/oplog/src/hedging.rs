@@ -98,6 +98,11 @@ impl WriteTimers {
         })
     }
 
+    /// See [`crate::Stats::unacknowledged_for`].
+    pub fn unacknowledged_for(&self, now: MonotonicTime) -> Duration {
+        self.groups.first_key_value().map_or(Duration::ZERO, |(_, times)| now.since(times.since))
+    }
+
     /// Returns the expired timers. Call again after [`Due::wait`], and whenever a group is formed.
     pub fn due(&mut self, now: MonotonicTime, timeouts: Timeouts, acknowledged_up_to: GroupNumber) -> Due {
         let mut due = Due::default();
@@ -186,6 +191,14 @@ mod tests {
         assert_eq!(awaited(&timers), [(1, Duration::from_secs(9))]);
         timers.on_acknowledged(GroupNumber(1));
         assert_eq!(awaited(&timers), []);
+    }
+
+    #[test]
+    fn group_ages_until_it_is_acknowledged() {
+        let mut timers = sent_to_three();
+        assert_eq!(timers.unacknowledged_for(at(9000)), Duration::from_secs(9));
+        timers.on_acknowledged(GroupNumber(1));
+        assert_eq!(timers.unacknowledged_for(at(9000)), Duration::ZERO);
     }
 
     #[test]

@@ -379,6 +379,7 @@ impl OpLog {
             failed: pipeline.failed.iter().map(|failure| failure.drive).collect(),
             failures: pipeline.failed.clone(),
             awaited: awaited.map(|(drive, waited)| (id(&drive), waited)).collect(),
+            unacknowledged_for: pipeline.unacknowledged_for(self.shared.clock().elapsed()),
             stopped: pipeline.stopped().is_some(),
             under_replicated: pipeline.under_replicated + rewrites,
             copied: pipeline.counters.copied,

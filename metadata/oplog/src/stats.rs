@@ -21,6 +21,8 @@ pub struct Stats {
     pub failures: Vec<DriveFailure>,
     /// The members that hold up a group which another has synced, and for how long they have been writing it.
     pub awaited: Vec<(DriveId, Duration)>,
+    /// The age of the oldest group that is not acknowledged yet. Zero if there is none.
+    pub unacknowledged_for: Duration,
     /// Whether the log no longer accepts appends.
     pub stopped: bool,
     /// The groups that lack a copy, and the drives that a start would count as missing because of damage.

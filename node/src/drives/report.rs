@@ -53,7 +53,7 @@ pub struct LogReport {
     /// The fewest copies of any run, if that is less than `copies`. Runs follow the log to a new drive in the background.
     #[n(6)]
     pub run_copies: Option<u8>,
-    /// On the leader, the voters that do not respond to Raft. One whose log hangs still responds to everything else.
+    /// On the leader, the voters that acknowledge no entries. One whose log hangs still responds to everything else.
     #[n(7)]
     #[cbor(default)]
     pub silent_voters: BTreeSet<NodeId>,
@@ -71,12 +71,13 @@ impl LogReport {
             !(log.healthy.contains(drive) || is_full || is_only_read)
                 || problems.get(drive).is_some_and(|problem| !cairn_repair::is_out_of_space(problem))
         };
-        let is_silent = |member: u64| {
-            status.leader == Some(status.voter)
-                && member != status.voter
-                && status.member_contact_ages.get(&member).is_none_or(|age| *age >= VOTER_SILENCE_MAX)
+        let is_silent = |member: u64| match member == status.voter {
+            // A leader whose log hangs continues to commit through the other voters.
+            true => log.unacknowledged_for >= VOTER_SILENCE_MAX,
+            false => status.member_contact_ages.get(&member).is_none_or(|age| *age >= VOTER_SILENCE_MAX),
         };
-        let silent = status.members.iter().filter(|it| it.is_voter && is_silent(it.member));
+        let leads_others = status.leader == Some(status.voter) && status.members.len() > 1;
+        let silent = status.members.iter().filter(|it| leads_others && it.is_voter && is_silent(it.member));
         Self {
             copies: quorum.copies,
             drives: quorum.drive_set.iter().copied().collect(),

@@ -178,6 +178,10 @@ impl Pipeline {
         self.timers.awaited(now)
     }
 
+    pub fn unacknowledged_for(&self, now: MonotonicTime) -> Duration {
+        self.timers.unacknowledged_for(now)
+    }
+
     pub fn on_copy_submitted(&mut self, drive: usize, number: GroupNumber, now: MonotonicTime) {
         self.timers.on_sent(drive, number, now);
     }

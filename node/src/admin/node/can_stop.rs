@@ -97,7 +97,7 @@ async fn ready_nodes(cluster: &ClusterView, drives: &Drives, nodes: &[Node], sto
     join_all(probes).await.into_iter().flatten().collect()
 }
 
-/// The voters that do not respond to the Raft leader, if it reports them.
+/// The voters that acknowledge no entries, if the Raft leader reports them.
 async fn silent_voters(service: &StatusService, cluster: &ClusterView, nodes: &[Node]) -> Option<BTreeSet<NodeId>> {
     let leader: NodeId = nodes.iter().find(|node| node.is_leader)?.id.parse().ok()?;
     let report = if leader == cluster.local.node {
