@@ -144,7 +144,7 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<NodeRemoval> {
         let (name, size) = (node.name(), bytes(drives.iter().map(|drive| drive.bytes).sum()));
         eprintln!(
             "node {name} stores {} ({size}), which will be rebuilt on other nodes if enough drives remain; otherwise add drives. \
-             Its drives can rejoin only after they are erased.",
+             Do not erase its drives until it is removed: data that cannot be rebuilt is readable again if it returns.",
             counted(chunks, "chunk")
         );
         output::confirm(args.yes, "Declare its drives lost?")?;

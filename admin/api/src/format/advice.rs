@@ -95,6 +95,11 @@ fn for_node(status: &ClusterStatus, node: &Node) -> String {
         format!(
             "Start node {name}, or check the network and firewall if it is running. If it is permanently lost, run {remove}."
         )
+    } else if status.data.stripes_lost > 0 && status.drives.iter().any(|it| it.node == node.id && it.chunks > 0) {
+        format!(
+            "Start node {name} if its drives still work, even if you have begun to remove it: they may have data that cannot \
+             be rebuilt. If it is permanently lost, run {remove}."
+        )
     } else {
         format!("Start node {name}, unless you have begun to remove it. To remove it, or to finish that, run {remove}.")
     }
