@@ -76,7 +76,8 @@ impl LogReport {
             true => log.unacknowledged_for >= VOTER_SILENCE_MAX,
             false => status.member_contact_ages.get(&member).is_none_or(|age| *age >= VOTER_SILENCE_MAX),
         };
-        let leads_others = status.leader == Some(status.voter) && status.members.len() > 1;
+        let leads_others =
+            status.leader == Some(status.voter) && status.members.iter().filter(|it| it.is_voter).count() > 1;
         let silent = status.members.iter().filter(|it| leads_others && it.is_voter && is_silent(it.member));
         Self {
             copies: quorum.copies,
