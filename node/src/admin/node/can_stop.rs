@@ -13,6 +13,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, find_node};
+use cairn_admin_api::api::status::Fullness;
 use cairn_cluster::Liveness;
 use cairn_core::{DriveId, Drives, Geometry, NodeId};
 use cairn_metadata::{View, query};
@@ -64,7 +65,13 @@ pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanSto
         .map(|(id, _)| *id)
         .collect();
     let left = states.iter().filter(|(id, row)| row.state == DriveState::Active && !unavailable.contains(id));
-    let left: BTreeSet<DriveId> = left.map(|(id, _)| *id).collect();
+    let mut left: BTreeSet<DriveId> = left.map(|(id, _)| *id).collect();
+    // If writes are refused already, full drives must not prevent the restart that adds space.
+    if !status.capacity.data_refused {
+        for full in status.capacity.drives.iter().filter(|drive| drive.state == Fullness::Full) {
+            left.retain(|drive| drive.to_string() != full.id);
+        }
+    }
     if let Some(geometry) = strongest_in_use(&view)? {
         let names = Names::read(&view)?;
         reasons.extend(writers(geometry, &left, &present).iter().map(|reason| names.replace_ids(reason)));
