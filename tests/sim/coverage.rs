@@ -34,6 +34,8 @@ struct Coverage {
     /// Counts by operation and fault, and then by outcome.
     pairs: BTreeMap<(String, String), BTreeMap<String, u64>>,
     features: BTreeSet<String>,
+    /// The reasons for which Cairn refuses pairs of features.
+    refused: BTreeMap<(String, String), &'static str>,
     /// Counts by a feature, and a later feature or a fault.
     meetings: BTreeMap<(String, String), u64>,
     /// Counts by file and line.
@@ -87,14 +89,19 @@ pub fn declare_faults(faults: &[impl Debug]) {
     coverage().faults.extend(faults.iter().map(variant).chain([NO_FAULT.to_owned()]));
 }
 
-pub fn declare_features(features: &[impl Debug]) {
+pub fn declare_features<F: Debug>(features: &[F], refused: &[(F, F, &'static str)]) {
     coverage().features.extend(features.iter().map(variant));
+    coverage().refused.extend(refused.iter().map(|(one, other, reason)| (sorted_pair(one, other), *reason)));
+}
+
+fn sorted_pair(one: impl Debug, other: impl Debug) -> (String, String) {
+    let mut names = [variant(&one), variant(&other)];
+    names.sort();
+    names.into()
 }
 
 pub fn features_meet(one: impl Debug, other: impl Debug) {
-    let mut names = [variant(&one), variant(&other)];
-    names.sort();
-    *coverage().meetings.entry(names.into()).or_default() += 1;
+    *coverage().meetings.entry(sorted_pair(one, other)).or_default() += 1;
 }
 
 pub fn feature_meets_faults(feature: impl Debug) {
@@ -182,7 +189,10 @@ pub fn write_report() -> PathBuf {
 impl Coverage {
     fn meetings_section(&self, title: &str, others: &BTreeSet<String>, is_pair: fn(&str, &str) -> bool) -> String {
         let pairs = self.features.iter().flat_map(|one| others.iter().map(|other| (one.clone(), other.clone())));
-        let item = |pair: (String, String)| (format!("{} and {}", pair.0, pair.1), self.meetings.get(&pair).copied());
+        let item = |pair: (String, String)| {
+            let refusal = self.refused.get(&pair).map(|reason| format!(" (refused at the same time: {reason})"));
+            (format!("{} and {}{}", pair.0, pair.1, refusal.unwrap_or_default()), self.meetings.get(&pair).copied())
+        };
         section(title, pairs.filter(|(one, other)| is_pair(one, other)).map(item).collect())
     }
 

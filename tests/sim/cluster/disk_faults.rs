@@ -114,8 +114,8 @@ impl World {
     }
 
     /// Returns when the disk continues.
-    pub(super) fn hang_disk(&self) -> Instant {
-        let (machine, time) = (self.random_machine(), self.draw(|rng| rng.random_range(500..60_000)));
+    pub(super) fn hang_disk(&self, machine: &Machine) -> Instant {
+        let time = self.draw(|rng| rng.random_range(500..60_000));
         self.note(&format!("the disk of machine {} hangs for {time} ms", machine.number));
         let until = Instant::now() + Duration::from_millis(time);
         machine.latency.hang_until(until);
@@ -216,7 +216,8 @@ impl World {
     /// The final checks need machine 0 and five voters. Returns whether a machine was lost.
     pub(super) fn lose_a_machine(&self) -> bool {
         let Some(machine) = self.machine_to_lose() else { return false };
-        let is_lost = machine.number > 0 && self.machines.len() == 6;
+        let has_spare = self.machines.len() == 6 || self.faults.borrow().has_spare_member;
+        let is_lost = has_spare && machine.number > 0 && !machine.storage_only.get();
         self.note(&format!("machine {} loses power; for good: {is_lost}", machine.number));
         machine.is_lost.set(is_lost);
         is_lost

@@ -100,7 +100,7 @@ async fn wait_for_healthy_log(machine: &Machine) {
 }
 
 /// Adds a new drive, replacing `old` if given, and retries until that succeeds.
-async fn add_drive(world: &World, machine: &Machine, old: Option<&Path>) -> PathBuf {
+pub(super) async fn add_drive(world: &World, machine: &Machine, old: Option<&Path>) -> PathBuf {
     let name = old.and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
     let adding = async {
         let mut fresh = machine.add_disk();

@@ -12,7 +12,7 @@ use cairn_state_machine::rows::topology::DriveState;
 use futures::future::select;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, IteratorRandom};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::key_service::Outage;
@@ -63,6 +63,8 @@ pub enum FaultKind {
     KeyServiceOutage,
     /// Reads and writes at the location of the external backup fail. Only a run that uses the location adds this kind.
     BackupOutage,
+    /// One of several drives of a machine hangs. Only a run with such machines adds this kind.
+    HungDrive,
 }
 
 use FaultKind::*;
@@ -123,6 +125,8 @@ pub struct FaultState {
     /// Whether the run has kinds of faults that can destroy a node's log.
     pub may_destroy_logs: bool,
     pub has_lost_a_disk: bool,
+    /// Whether a member may be lost for good although the run has storage-only nodes.
+    pub has_spare_member: bool,
     /// A drive that returned errors stays failed until an operator restarts its node.
     pub needs_restart: BTreeSet<usize>,
     pub corrupt_reserves: BTreeSet<usize>,
@@ -276,7 +280,11 @@ impl World {
             FullDisk => self.full_disk(),
             FillingDisk => self.start_filling(),
             SlowDisk => self.slow_disk(),
-            HungDisk => return end.max(Some(self.hang_disk())),
+            HungDisk => return end.max(Some(self.hang_disk(self.random_machine()))),
+            HungDrive => {
+                let machines = self.machines.iter().filter(|machine| machine.has_several_drives());
+                return end.max(Some(self.hang_disk(self.draw(|rng| machines.choose(rng)).unwrap())));
+            }
             MisdirectedReads | StaleReads => self.false_reads(kind),
             RolledBack => Box::pin(self.roll_back_a_machine()).await,
             BitRot => self.bit_rot(),

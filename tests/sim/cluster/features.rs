@@ -4,6 +4,8 @@
 //! use the features -> random faults, and an upgrade -> full redundancy -> a disaster and its recovery -> use them again
 //!   -> read everything through every node -> restore the backup onto an empty machine, and read everything there
 //! ```
+//!
+//! In some seeds the disaster comes before the faults.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -18,7 +20,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::drive_replacement::add_drive;
 use super::faults::{FaultKind, FaultMix};
+use super::invariants::InvariantChecker;
+use super::machine::RunningNode;
 use super::model::ModelClient;
 use super::model::generator::{Generator, Kind};
 use super::model::wire::Call;
@@ -26,7 +31,8 @@ use super::recovery::{self, offsite};
 use super::{BUCKET, COOLDOWN, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, key_service, run, tables, upgrade};
 
 const MEMBERS: usize = 5;
-const STORAGE_ONLY_NODES: usize = 2;
+const MACHINES_WITH_STORAGE_ONLY: usize = 7;
+const TABLE_CLIENTS: usize = 3;
 
 /// Jobs whose work is left unfinished for a disaster.
 const PAUSED_JOBS: [&str; 7] =
@@ -42,11 +48,12 @@ pub fn simulate(seed: u64) -> Vec<String> {
     let generator = Generator::with_all_features(StdRng::seed_from_u64(!seed));
     let kinds = generator.kinds.clone();
     let has = |kind| kinds.contains(&kind);
-    let machines = MEMBERS + if has(Kind::StorageOnly) { STORAGE_ONLY_NODES } else { 0 };
+    let members = MEMBERS + usize::from(has(Kind::SpareMember));
+    let machines = if has(Kind::StorageOnly) { MACHINES_WITH_STORAGE_ONLY } else { members };
     let disks =
-        (!has(Kind::Upgrade)).then(|| [bootstrapped(MEMBERS), vec![Snapshot::default(); machines - MEMBERS]].concat());
+        (!has(Kind::Upgrade)).then(|| [bootstrapped(members), vec![Snapshot::default(); machines - members]].concat());
     let scenario = async |world: &World| {
-        let mix = Box::pin(start(world, &kinds)).await;
+        let mix = Box::pin(start(world, &kinds, members)).await;
         let mut model = ModelClient::new(world, generator);
         let upgrades_last = has(Kind::Upgrade) && world.draw(|rng| rng.random_ratio(1, 3));
         let upgrade = async |is_due: bool| {
@@ -55,15 +62,22 @@ pub fn simulate(seed: u64) -> Vec<String> {
                 world.within(2 * REPAIR_TIMEOUT, "all serve after the upgrade", world.wait_until_serving()).await;
             }
         };
+        // The recovery expects the consent of every machine, so it must precede the loss of one.
+        let recovers_first = has(Kind::Recovery) && (has(Kind::SpareMember) || world.draw(|rng| rng.random()));
+        if recovers_first {
+            Box::pin(model.run(&Cell::new(Some(Instant::now() + WARM_UP / 2)))).await;
+            world.within(5 * REPAIR_TIMEOUT, "the disaster is recovered", Box::pin(recover(world, &mut model))).await;
+        }
         let faults = async {
-            sleep(WARM_UP).await;
+            sleep(if recovers_first { WARM_UP / 4 } else { WARM_UP }).await;
             futures::join!(world.inject_faults(&mix), upgrade(has(Kind::Upgrade) && !upgrades_last));
             world.within(SERVE_TIMEOUT, "all serve after the faults", world.wait_until_serving()).await;
             world.until.set(Some(Instant::now() + COOLDOWN));
         };
+        let mut warehouse = tables::Warehouse::default();
         let tables = async {
             if has(Kind::Tables) {
-                tables::run_and_check(world, tables::create_warehouse(world).await).await;
+                warehouse = tables::run_and_check(world, tables::create_warehouse(world).await, TABLE_CLIENTS).await;
             }
         };
         tokio::select! {
@@ -72,32 +86,54 @@ pub fn simulate(seed: u64) -> Vec<String> {
             _ = Box::pin(async { futures::join!(faults, tables, model.run(&world.until)) }) => {}
         }
         Box::pin(world.check_final_state()).await;
-        if has(Kind::Recovery) {
+        let copies = if has(Kind::Tables) { model.copy_warehouse().await } else { Vec::new() };
+        let verify_tables = async |running: &RunningNode| {
+            for bucket in &copies {
+                world
+                    .within(REPAIR_TIMEOUT, "the tables are read", Box::pin(warehouse.verify(&running.s3, bucket)))
+                    .await;
+            }
+        };
+        if has(Kind::Recovery) && !recovers_first {
             world.within(5 * REPAIR_TIMEOUT, "the disaster is recovered", Box::pin(recover(world, &mut model))).await;
         }
         upgrade(upgrades_last).await;
         Box::pin(model.finish()).await;
+        verify_tables(&world.machines[0].wait_until_running().await).await;
         let view = world.machines[0].wait_until_running().await.log.read().await.unwrap();
         assert_eq!(cairn_state_machine::check::check(&view).unwrap(), []);
         drop(view);
         if has(Kind::Backup) {
-            Box::pin(offsite::restore_newest(world, async |running| model.verify(running).await)).await;
+            let verify = async |running: &RunningNode| {
+                model.verify(running).await;
+                verify_tables(running).await;
+            };
+            Box::pin(offsite::restore_newest(world, verify)).await;
         }
     };
     run(seed, machines, disks, scenario).0
 }
 
 /// Configures and starts the machines. Returns the faults for them.
-async fn start(world: &World, kinds: &[Kind]) -> FaultMix {
+async fn start(world: &World, kinds: &[Kind], members: usize) -> FaultMix {
     let has = |kind| kinds.contains(&kind);
     let has_location = has(Kind::Backup) || has(Kind::RemoteClass);
     let mut mix = world.draw_mix();
+    if has(Kind::SeveralDrives) {
+        // These faults, and the operator's response to them, treat the first disk as the whole machine.
+        mix.kinds.retain(|it| {
+            !it.affects_redundancy() && !matches!(it, FaultKind::ReplacedDirectory | FaultKind::SwappedDirectories)
+        });
+        mix.kinds.push(FaultKind::HungDrive);
+    }
+    world.faults.borrow_mut().has_spare_member = has(Kind::SpareMember);
+    mix.kinds.extend(has(Kind::SpareMember).then_some(FaultKind::LostMachine));
     mix.kinds.extend(has(Kind::KeyService).then_some(FaultKind::KeyServiceOutage));
     mix.kinds.extend(has_location.then_some(FaultKind::BackupOutage));
     mix.kinds.extend(world.draw(|rng| rng.random_ratio(1, 4)).then_some(FaultKind::HungDisk));
     recovery::mount_backup_location(world);
     for machine in &world.machines {
-        machine.storage_only.set(machine.number >= MEMBERS);
+        machine.storage_only.set(machine.number >= members);
         machine.has_small_runs.set(has(Kind::DeepMetadata));
         machine.default_key.set(has(Kind::KeyService).then_some(key_service::DEFAULT_KEY));
         machine.lifecycle_day.set(Day::from_seconds(1));
@@ -113,6 +149,11 @@ async fn start(world: &World, kinds: &[Kind]) -> FaultMix {
     }
     world.machines.iter().for_each(|machine| machine.start());
     world.within(SERVE_TIMEOUT, "all serve at first", world.wait_until_serving()).await;
+    if has(Kind::SeveralDrives) {
+        for number in [0, 1, 1] {
+            add_drive(world, &world.machines[number], None).await;
+        }
+    }
     if has(Kind::DeepMetadata) {
         let s3 = world.machines[0].wait_until_running().await.s3;
         let put = async |number| {
@@ -164,4 +205,6 @@ async fn recover(world: &World, model: &mut ModelClient<'_>) {
         until.set(Some(Instant::now() + COOLDOWN / 2));
     };
     futures::join!(operator, model.run(&until));
+    let view = chosen.wait_until_running().await.log.read().await.unwrap();
+    world.checker.replace(InvariantChecker::after_recovery(&view));
 }

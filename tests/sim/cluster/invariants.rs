@@ -23,9 +23,16 @@ pub struct InvariantChecker {
     index: u64,
     chunks: BTreeSet<(DriveId, ChunkName)>,
     pub checks: u64,
+    /// The rollback that a recovery has recorded, or zero.
+    recovered_at: u64,
 }
 
 impl InvariantChecker {
+    /// A recovery begins a new log, and records a rollback.
+    pub fn after_recovery(view: &View) -> Self {
+        Self { recovered_at: QuarantineRow::get(view, &()).unwrap().unwrap().rollback_before.0, ..Self::default() }
+    }
+
     /// Checks that a node's state hash and leadership agree with those of the other nodes.
     pub fn check_node(&mut self, number: usize, running: &RunningNode) {
         let status = running.metadata.status();
@@ -55,7 +62,10 @@ impl InvariantChecker {
 
     fn try_check_rows(&mut self, view: &View) -> Result<(), RowError> {
         let quarantine = QuarantineRow::get(view, &())?.unwrap_or_default();
-        assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was mistaken for a rollback");
+        assert!(
+            quarantine.rollback_before.0 <= self.recovered_at,
+            "a crash or a partition was mistaken for a rollback"
+        );
         let found = cairn_state_machine::check::check(view)?;
         assert!(found.is_empty(), "at {:?}: {found:#?}", view.index());
         let index = view.index().0;

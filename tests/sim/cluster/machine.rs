@@ -267,6 +267,10 @@ impl Machine {
         at
     }
 
+    pub fn has_several_drives(&self) -> bool {
+        self.drives.borrow().len() > 1
+    }
+
     /// Adds a drive to the node's configuration, replacing `old` if given.
     pub fn configure_drive(&self, old: Option<&Path>, fresh: &Path) {
         let mut drives = self.drives.borrow_mut();
@@ -423,6 +427,7 @@ impl Machine {
         self.cut_power();
         sleep(REBOOT_DELAY).await;
         self.disk().crash();
+        self.disks.crash();
         self.disk().stop_faults();
         result
     }
@@ -430,8 +435,8 @@ impl Machine {
     /// Deletes the log and the runs. The machine must be off.
     pub fn destroy_metadata(&self) {
         use cairn_journal::FileSystem as _;
-        let disk = self.disk();
-        for dir in ["log", "runs"].map(|dir| Path::new(DRIVE).join(dir)) {
+        for dir in self.drives.borrow().iter().flat_map(|drive| ["log", "runs"].map(|dir| drive.join(dir))) {
+            let disk = self.disks.disk_for(&dir).unwrap_or_else(|| self.disk());
             disk.list(&dir).unwrap().iter().for_each(|entry| disk.remove(&dir.join(&entry.name)).unwrap());
             disk.sync_dir(&dir).unwrap();
         }

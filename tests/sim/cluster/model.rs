@@ -8,15 +8,17 @@
 //!
 //! Meanwhile it changes [`settings`]. It takes its objects along into a [`fork`], or into a migration; [`remote`] connects that and
 //! replication to the same cluster. [`events`] checks notifications, and [`pairs`] records which features have met.
+//! [`deletion`] undeletes buckets and purges history.
 
 mod checker;
+mod deletion;
 mod events;
 mod fork;
 pub mod generator;
 mod pairs;
 mod reference;
 pub mod remote;
-mod request;
+pub mod request;
 mod settings;
 pub mod wire;
 
@@ -52,7 +54,7 @@ const POSSIBILITIES_MAX: usize = 32;
 /// Rounds that fill the source of a migration.
 const SOURCE_ROUNDS: usize = 16;
 
-/// The average number of turns between two forks, or two migrations.
+/// The average number of turns between two forks, two migrations, and so on.
 const TURNS_PER_MOVE: u32 = 30;
 
 /// When the client gives up on a request.
@@ -130,7 +132,7 @@ impl<'w> ModelClient<'w> {
     pub fn new(world: &'w World, generator: Generator) -> Self {
         coverage::declare(&generator::OPERATIONS);
         coverage::declare(&["SetHistory", "SetProfile", "SetCompression", "StartMigration", "ReplicateOrMigrate"]);
-        coverage::declare_features(&pairs::FEATURES);
+        coverage::declare_features(&pairs::FEATURES, &pairs::REFUSED);
         world.note(&format!("model: {:?}", generator.kinds));
         Self {
             world,
@@ -168,6 +170,7 @@ impl<'w> ModelClient<'w> {
 
     pub fn record_recovery(&mut self) {
         self.features.add(Kind::Recovery, self.checkers.values().flat_map(|checker| checker.state().labels()));
+        self.features.add_to_tables(Kind::Recovery);
     }
 
     /// A second call continues the work of the first.
@@ -184,16 +187,35 @@ impl<'w> ModelClient<'w> {
         while until.get().is_none_or(|until| Instant::now() < until) {
             Box::pin(self.move_objects()).await;
             Box::pin(self.turn(true)).await;
+            if self.generator.has(Kind::Revisit) {
+                Box::pin(self.revisit()).await;
+            }
             if self.turns.is_multiple_of(4) {
-                let running = random_node(self.world, &mut self.generator.rng).await;
-                // The disk may have an injected error.
-                drop(self.features.observe_rows(self.world, &running));
+                self.observe_rows().await;
             }
             sleep(Duration::from_millis(self.generator.rng.random_range(0..self.generator.pause_millis))).await;
         }
     }
 
-    /// Starts or advances a fork or a migration.
+    async fn observe_rows(&mut self) {
+        let running = random_node(self.world, &mut self.generator.rng).await;
+        // The disk may have an injected error.
+        drop(self.features.observe_rows(self.world, &running));
+    }
+
+    /// Reads from any bucket. The objects in earlier ones stay long enough for slow jobs, and for all faults.
+    async fn revisit(&mut self) {
+        let is_useful =
+            |it: &Checker| it.possibilities() <= POSSIBILITIES_MAX / 4 && it.state().labels().next().is_some();
+        let buckets = Vec::from_iter(self.checkers.iter().filter(|(_, checker)| is_useful(checker)));
+        let Some(&(&bucket, checker)) = buckets.choose(&mut self.generator.rng) else { return };
+        let reads = KEYS.map(|key| Request::Get(self.generator.target(key, checker.state()), None));
+        let in_use = std::mem::replace(&mut self.bucket, bucket);
+        self.round(reads.into(), false).await;
+        self.bucket = in_use;
+    }
+
+    /// Starts or advances an action that takes several requests.
     async fn move_objects(&mut self) {
         let generator = &mut self.generator;
         let is_used_up = self.checkers[&self.bucket].undecided() + 1 >= UNDECIDED_MAX;
@@ -205,6 +227,12 @@ impl<'w> ModelClient<'w> {
             self.poll_migration().await;
         } else if generator.has(Kind::Cutover) && self.migrating.is_none() && generator.one_in(TURNS_PER_MOVE / 2) {
             self.start_migration().await;
+        } else if generator.has(Kind::Undelete) && generator.one_in(TURNS_PER_MOVE / 3) {
+            self.delete_and_undelete().await;
+        } else if generator.has(Kind::Purge) && generator.one_in(TURNS_PER_MOVE / 3) {
+            self.purge().await;
+        } else if generator.has(Kind::RemoteClass) && generator.one_in(TURNS_PER_MOVE) {
+            self.offload().await;
         }
     }
 
@@ -232,13 +260,7 @@ impl<'w> ModelClient<'w> {
             requests.push(self.generator.request(kind, key, &state));
         }
         if requests.iter().any(|it| matches!(it, Request::DeleteBucket)) && self.generator.one_in(2) {
-            for (key, id) in state.versions.iter().filter_map(|(key, version)| Some((*key, version.id.as_deref()?))) {
-                let delete =
-                    Request::Delete { target: (key, Some(id.into())), bypass: true, condition: Condition::Always };
-                if !self.round(vec![delete], false).await.is_empty() {
-                    break;
-                }
-            }
+            self.delete_versions(&KEYS).await;
         }
         let mut unknown = self.round(requests, may_disconnect).await;
         if !unknown.is_empty() {
@@ -295,7 +317,14 @@ impl<'w> ModelClient<'w> {
         let (mut steps, mut unknown) = (Vec::new(), Vec::new());
         for (request, response) in exchanges {
             steps.extend(wire::decode(&request, response.as_ref()));
-            let outcome = &steps.last().unwrap().1;
+            let outcome = &mut steps.last_mut().unwrap().1;
+            // An object gets the default encryption only when it is imported. Reads after the migration check that.
+            if let (Request::Get(..), Outcome::Replied(reply)) = (&request, &mut *outcome)
+                && self.migrating == Some(bucket)
+                && self.checkers[&bucket].state().configs.contains_key("encryption")
+            {
+                reply.unchecked_field = Some("encryption");
+            }
             self.world.note(&format!("model-{bucket}: {request:?} -> {outcome:?}"));
             coverage::operation(generator::name(&request), describe(response.as_ref()));
             self.features.observe_request(&request, outcome, self.checkers[&bucket].state());
@@ -328,6 +357,7 @@ impl<'w> ModelClient<'w> {
         for machine in self.world.members() {
             self.verify(&machine.wait_until_running().await).await;
         }
+        self.observe_rows().await;
         Box::pin(self.check_replicas()).await;
         self.check_events().await;
     }

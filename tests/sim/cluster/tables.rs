@@ -24,12 +24,15 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::checker::Commit;
+pub(super) use self::checker::Warehouse;
 use self::connection::{Connection, Status};
+use super::model::generator::Kind;
+use super::model::request::Data;
 use super::workload::REQUEST_TIMEOUT;
 use super::{COOLDOWN, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, run};
 use crate::coverage;
 
-const WAREHOUSE: &str = "lake";
+pub const WAREHOUSE: &str = "lake";
 const CLIENTS: usize = 6;
 const PAUSE_MILLIS_MAX: u64 = 200;
 
@@ -82,18 +85,18 @@ pub fn simulate(seed: u64) -> Vec<String> {
             world.within(SERVE_TIMEOUT, "all serve after the faults", world.wait_until_serving()).await;
             world.until.set(Some(Instant::now() + COOLDOWN));
         };
-        futures::join!(faults, run_and_check(world, create_warehouse(world).await));
+        futures::join!(faults, run_and_check(world, create_warehouse(world).await, CLIENTS));
     };
     run(seed, 5, Some(bootstrapped(5)), scenario).0
 }
 
-/// Runs the clients until the world's deadline.
-pub(super) async fn run_and_check(world: &World, bucket: BucketId) {
+/// Runs the clients until the world's deadline. Returns the objects in the end.
+pub(super) async fn run_and_check(world: &World, bucket: BucketId, client_count: usize) -> Warehouse {
     let clients = Clients { world, commits: RefCell::default(), moments: RefCell::default() };
-    join_all((0..CLIENTS).map(|_| clients.run())).await;
+    join_all((0..client_count).map(|_| clients.run())).await;
     let commits = clients.commits.take();
     let checking = checker::check_every_index(world, bucket, &commits);
-    world.within(REPAIR_TIMEOUT, "the history of the warehouse is read", Box::pin(checking)).await;
+    world.within(REPAIR_TIMEOUT, "the history of the warehouse is read", Box::pin(checking)).await
 }
 
 pub(super) async fn create_warehouse(world: &World) -> BucketId {
@@ -150,6 +153,7 @@ impl Clients<'_> {
             if status == Some(200) {
                 self.moments.borrow_mut().push(node.metadata.status().applied_index);
             }
+            coverage::feature_meets_faults(Kind::Tables);
             coverage::request(&format!("tables: {action:?}"), status);
             world.note(&format!("tables: {action:?} {names:?} -> {status:?}"));
         }
@@ -213,6 +217,11 @@ impl Clients<'_> {
     }
 }
 
+/// Too large to be inline, even if it is compressed.
+fn snapshot_file() -> Bytes {
+    Data(vec![(0, 100_000)]).bytes()
+}
+
 /// Writes the file of a snapshot, and returns the change that adds it.
 async fn prepare(connection: &Connection, action: Action, name: &str, snapshot: u64) -> Result<Value, Status> {
     let is_staged = matches!(action, CreateStaged);
@@ -225,7 +234,7 @@ async fn prepare(connection: &Connection, action: Action, name: &str, snapshot: 
         connection.rest("GET", &table_route(name), None).await?
     };
     let metadata = &table["metadata"];
-    match connection.s3.send("PUT", &documents::manifest_list(metadata, snapshot), "", "rows".into()).await.0 {
+    match connection.s3.send("PUT", &documents::manifest_list(metadata, snapshot), "", snapshot_file()).await.0 {
         200 if is_staged => Ok(documents::create_staged(name, metadata, snapshot)),
         200 => Ok(documents::append(name, metadata, snapshot)),
         status => Err(Status(status)),

@@ -67,6 +67,11 @@ impl Checker {
         &self.possibilities.first().unwrap().state
     }
 
+    /// Whether the state is known, and changes only by a further request.
+    pub fn is_settled(&self) -> bool {
+        self.undecided() == 0 && !self.is_ambiguous() && self.state().background_steps().is_empty()
+    }
+
     pub fn is_ambiguous(&self) -> bool {
         self.possibilities.iter().any(|it| it.state != *self.state())
     }
@@ -168,7 +173,9 @@ fn agrees(request: &Request, expected: &Result<Fields, Code>, reply: &Reply) -> 
     use Request::{Complete, Delete, Write};
     let request = if let Request::At(_, inner) = request { &**inner } else { request };
     match (expected, reply.error.as_deref()) {
-        (Ok(fields), None) => fields.iter().all(|(name, value)| reply.fields.get(name).map_or("", |it| it) == value),
+        (Ok(fields), None) => fields.iter().all(|(name, value)| {
+            reply.unchecked_field == Some(*name) || reply.fields.get(name).map_or("", |it| it) == value
+        }),
         // If-Match reports a missing object as such.
         (Err("PreconditionFailed"), Some("NoSuchKey")) => matches!(
             request,

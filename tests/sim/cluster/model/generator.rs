@@ -53,10 +53,17 @@ pub enum Kind {
     StorageOnly,
     DeepMetadata,
     Tables,
+    Undelete,
+    Purge,
+    /// The client also reads the buckets that it has left, and changes their settings.
+    Revisit,
+    /// A sixth member, so that one can be lost for good.
+    SpareMember,
+    SeveralDrives,
 }
 
 /// Each kind, the percentages of seeds that select it beside other clients and with all features, and its weight among the requests.
-const KINDS: [(Kind, [u32; 2], u32); 37] = [
+const KINDS: [(Kind, [u32; 2], u32); 42] = [
     (Kind::Put, [100, 100], 4),
     (Kind::Read, [100, 100], 5),
     (Kind::Delete, [80, 80], 3),
@@ -89,15 +96,22 @@ const KINDS: [(Kind, [u32; 2], u32); 37] = [
     (Kind::KeyService, [0, 40], 0),
     (Kind::Rewrap, [0, 40], 0),
     (Kind::Backup, [0, 50], 0),
-    (Kind::Recovery, [0, 35], 0),
-    (Kind::Upgrade, [0, 25], 0),
-    (Kind::StorageOnly, [0, 30], 0),
+    (Kind::Recovery, [0, 45], 0),
+    (Kind::Upgrade, [0, 35], 0),
+    (Kind::StorageOnly, [0, 35], 0),
     (Kind::DeepMetadata, [0, 35], 0),
-    (Kind::Tables, [0, 10], 0),
+    (Kind::Tables, [0, 20], 0),
+    (Kind::Undelete, [0, 35], 0),
+    (Kind::Purge, [0, 35], 0),
+    (Kind::Revisit, [0, 100], 0),
+    (Kind::SpareMember, [0, 20], 0),
+    (Kind::SeveralDrives, [0, 20], 0),
 ];
 
 /// The first kind of each pair needs the second.
-const REQUIREMENTS: [(Kind, Kind); 6] = [
+const REQUIREMENTS: [(Kind, Kind); 8] = [
+    (Kind::Undelete, Kind::Rewind),
+    (Kind::Purge, Kind::Snapshot),
     (Kind::Rewind, Kind::Snapshot),
     (Kind::Snapshot, Kind::History),
     (Kind::Fork, Kind::History),
@@ -164,14 +178,14 @@ const VERSIONS_MAX: usize = 10;
 const SNAPSHOTS_MAX: usize = 2;
 
 const MODES: [&str; 3] = ["GOVERNANCE", "GOVERNANCE", "COMPLIANCE"];
-const ENCRYPTIONS: [&str; 2] = ["AES256", "aws:kms"];
+pub const ENCRYPTIONS: [&str; 2] = ["AES256", "aws:kms"];
 
 pub struct Generator {
     pub rng: StdRng,
     pub kinds: Vec<Kind>,
     /// The longest pause between two turns of the client.
     pub pause_millis: u64,
-    /// An import gets the default encryption of its time and needs quota, so these do not change during a migration.
+    /// An import gets the default encryption of its time and needs quota, so random requests change neither during a migration.
     pub is_migrating: bool,
     /// The number of the latest request.
     number: u32,
@@ -361,7 +375,7 @@ impl Generator {
         (key, Some(ids.choose(&mut self.rng).unwrap_or("null").into()))
     }
 
-    fn target(&mut self, key: Key, state: &State) -> Target {
+    pub fn target(&mut self, key: Key, state: &State) -> Target {
         if state.configs.contains_key("versioning") && self.one_in(2) { self.version(key, state) } else { (key, None) }
     }
 

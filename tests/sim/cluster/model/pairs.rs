@@ -1,7 +1,7 @@
-//! Records which features have acted on each object, for the coverage report. It checks nothing.
+//! Records which features have acted on each object, for the coverage report. It checks only that a refused pair does not occur.
 //!
 //! An object is identified by its label, which renames, forks, rewinds, migrations, replicas and plain copies preserve. A feature counts
-//! when a response or a row shows its effect, not when it is switched on.
+//! when a response or a row shows its effect, not when it is switched on. An object of the table catalog is identified by its key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -10,6 +10,7 @@ use cairn_metadata::query::{self, LocatedPlace, StoredAs, StoredVersion, VERSION
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::lifecycle::TABLES_PREFIX;
 use cairn_state_machine::{Row, RowError};
 
 use super::generator::Kind::{self, *};
@@ -22,14 +23,25 @@ use crate::cluster::{World, upgrade};
 use crate::coverage;
 
 #[rustfmt::skip]
-pub const FEATURES: [Kind; 27] = [
+pub const FEATURES: [Kind; 30] = [
     Versioning, Lock, Encryption, KeyService, Rewrap, Compression, Multipart, Copy, Rename, Commit, History, Snapshot, Fork, Rewind,
     Quota, Expiration, Tiers, RemoteClass, Profile, Notifications, Replication, Migration, Backup, Recovery, Upgrade, StorageOnly,
-    DeepMetadata,
+    DeepMetadata, Tables, Undelete, Purge,
 ];
+
+/// The pairs that Cairn refuses in this simulation, with the reason.
+pub const REFUSED: [(Kind, Kind, &str); 1] =
+    [(Lock, RemoteClass, "locked data can be remote only if the backup is locked, and a directory cannot be locked")];
+
+/// The labels of the catalog's objects begin here.
+const TABLE_LABELS: u32 = 1 << 31;
 
 /// Metadata counts as deep from this many levels on, if a merge has also filled one with several runs.
 const DEEP_LEVELS: usize = 3;
+
+fn table_label(key: &str) -> u32 {
+    TABLE_LABELS | u32::from_le_bytes(*blake3::hash(key.as_bytes()).as_bytes().first_chunk().unwrap())
+}
 
 #[derive(Debug, Default)]
 pub struct ObjectFeatures(BTreeMap<u32, BTreeSet<Kind>>);
@@ -42,6 +54,10 @@ impl ObjectFeatures {
                 kinds.iter().for_each(|other| coverage::features_meet(kind, *other));
             }
         }
+    }
+
+    pub fn add_to_tables(&mut self, kind: Kind) {
+        self.add(kind, Vec::from_iter(self.0.range(TABLE_LABELS..).map(|(label, _)| *label)));
     }
 
     /// `state` is from before the request.
@@ -88,13 +104,21 @@ impl ObjectFeatures {
         let mut storage_drives = drive_states(&view)?;
         storage_drives.retain(|_, row| world.machines.iter().any(|it| it.storage_node.get() == Some(row.node)));
         let tree = running.metadata.status().rows;
-        for StoredVersion { bucket, row, stored_as, .. } in versions {
+        for StoredVersion { bucket, key, row, stored_as } in versions {
             let Some((attributes, content)) = row.object() else { continue };
-            let Some((_, label)) = attributes.metadata.iter().find(|(name, _)| name == "label") else { continue };
+            let is_table = key.as_str().starts_with(TABLES_PREFIX);
+            let label = match attributes.metadata.iter().find(|(name, _)| name == "label") {
+                Some((_, label)) => label.parse().unwrap(),
+                None if is_table => table_label(key.as_str()),
+                None => continue,
+            };
             let has_config = |kind| BucketConfigRow::get(&view, &(bucket, kind)).map(|row| row.is_some());
             let master = attributes.encryption.as_ref().and_then(|it| it.master.as_deref());
             let tag = attributes.tags.iter().flatten().find_map(|(_, tag)| tag.parse::<u32>().ok());
             let mut found = vec![
+                (Tables, is_table),
+                // The catalog writes its entries only in atomic commits.
+                (Commit, key.as_str().contains("/@tables/")),
                 (Versioning, stored_as == StoredAs::Older),
                 (History, matches!(stored_as, StoredAs::Removed(_) | StoredAs::Superseded(_))),
                 (Lock, row.has_lock()),
@@ -111,6 +135,7 @@ impl ObjectFeatures {
                 (DeepMetadata, tree.levels >= DEEP_LEVELS && tree.runs > 2 * tree.levels),
             ];
             for range in query::locate(&view, content, 0..attributes.size, 1)? {
+                assert!(!row.has_lock() || range.place != LocatedPlace::Remote, "a locked version is remote: {row:?}");
                 found.extend([
                     (Compression, range.frames.is_some()),
                     (Backup, range.copy.is_some()),
@@ -121,7 +146,7 @@ impl ObjectFeatures {
                     found.push((StorageOnly, row.positions.iter().any(|it| storage_drives.contains_key(&it.drive))));
                 }
             }
-            found.into_iter().filter(|(_, holds)| *holds).for_each(|(kind, _)| self.add(kind, label.parse().ok()));
+            found.into_iter().filter(|(_, holds)| *holds).for_each(|(kind, _)| self.add(kind, [label]));
         }
         Ok(())
     }

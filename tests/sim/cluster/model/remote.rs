@@ -6,8 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::BucketName;
 use cairn_http_client::HttpError;
+use cairn_metadata::query;
 use cairn_s3_client::S3Transport;
+use cairn_state_machine::Row;
+use cairn_state_machine::rows::bucket::BucketLedgerRow;
 use cairn_state_machine::rows::clock::ClockRow;
 use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
@@ -18,7 +22,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::generator::Kind;
+use super::generator::{ENCRYPTIONS, Kind};
 use super::request::{KEYS, Outcome, Request};
 use super::wire::{self, Call, Response};
 use super::{Deadline, ModelClient, admin, bucket_name, describe, random_node, send};
@@ -26,6 +30,9 @@ use crate::cluster::upgrade;
 use crate::cluster::workload::REQUEST_TIMEOUT;
 use crate::cluster::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
 use crate::coverage;
+
+/// How long a migration runs with a quota that is too small.
+const QUOTA_TIME: Duration = Duration::from_secs(2);
 
 type Exchange = (Call, oneshot::Sender<Response>);
 
@@ -122,7 +129,7 @@ pub fn replication_setup(bucket: &str) -> [Call; 4] {
 }
 
 impl ModelClient<'_> {
-    async fn until_success(&mut self, call: &Call) -> Value {
+    pub(super) async fn until_success(&mut self, call: &Call) -> Value {
         let started = Instant::now();
         loop {
             match self.call(call).await {
@@ -158,6 +165,18 @@ impl ModelClient<'_> {
             self.round(vec![request], false).await;
             sleep(Duration::from_millis(20)).await;
         }
+        let quota = state.usage() / 2 + 1;
+        let encryption = self.generator.pick(&ENCRYPTIONS).to_owned();
+        for (kind, name, value) in
+            [(Kind::Encryption, "encryption", encryption), (Kind::Quota, "quota", quota.to_string())]
+        {
+            if self.generator.has(kind) && self.generator.one_in(2) {
+                self.round(vec![Request::Configure(name, Some(value))], false).await;
+                if !self.checker().is_settled() {
+                    return;
+                }
+            }
+        }
         let bucket = bucket_name(self.bucket);
         self.until_success(&add_target("source", "")).await;
         let start = admin(
@@ -180,6 +199,27 @@ impl ModelClient<'_> {
         self.checkers.get_mut(&self.bucket).unwrap().import(&state, keeps_ids);
         self.features.add(Kind::Migration, state.labels());
         self.migrating = Some(self.bucket);
+        if self.state().configs.contains_key("quota") {
+            self.check_and_remove_quota(quota as u64).await;
+        }
+    }
+
+    /// The model does not know which versions are imported and count against the quota, so the client only reads until it is removed.
+    async fn check_and_remove_quota(&mut self, quota: u64) {
+        sleep(QUOTA_TIME).await;
+        self.round(KEYS.map(|key| Request::Get((key, None), None)).into(), false).await;
+        let view = random_node(self.world, &mut self.generator.rng).await.log.read_stale();
+        if let Ok(Some((id, _))) = query::bucket_by_name(&view, &BucketName::new(bucket_name(self.bucket)).unwrap())
+            && let Ok(Some(ledger)) = BucketLedgerRow::get(&view, &id)
+        {
+            assert!(ledger.bytes <= quota, "a migration has exceeded the quota of {quota} bytes: {ledger:?}");
+        }
+        drop(view);
+        while self.state().configs.contains_key("quota") || self.checker().is_ambiguous() {
+            sleep(POLL_INTERVAL).await;
+            self.wait_for_quorum().await;
+            self.round(vec![Request::Configure("quota", None)], false).await;
+        }
     }
 
     /// Finishes the migration once it is verified.

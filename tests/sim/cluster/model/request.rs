@@ -183,6 +183,7 @@ pub struct Reply {
     /// The S3 error code, if any.
     pub error: Option<String>,
     pub fields: Fields,
+    pub unchecked_field: Option<&'static str>,
     /// The ids that the server chose: that of a new version or upload, or those in a listing.
     pub ids: Vec<String>,
 }

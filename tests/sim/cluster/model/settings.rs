@@ -1,14 +1,17 @@
 //! An operator's changes, which are concurrent with the model's requests. The model does not depend on whether they succeed.
 
-use cairn_repair::scan::drive_states;
-use rand::seq::IndexedRandom;
-use serde_json::json;
+use std::time::Duration;
 
-use super::generator::Kind;
-use super::request::{EXPIRES_IF_CURRENT, EXPIRES_IF_NONCURRENT};
-use super::wire::Call;
+use cairn_repair::scan::drive_states;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::generator::{ENCRYPTIONS, Kind};
+use super::request::{EXPIRES_IF_CURRENT, EXPIRES_IF_NONCURRENT, Request};
+use super::wire::{self, Call};
 use super::{ModelClient, admin, bucket_name, describe, random_node};
 use crate::cluster::recovery::{BACKUP_DIR, KEY};
+use crate::cluster::tables::WAREHOUSE;
 use crate::coverage;
 
 /// The classes into which a bucket is re-encoded, and to which lifecycle rules move versions.
@@ -21,6 +24,13 @@ const PAST: &str = "<Date>2020-01-01T00:00:00Z</Date>";
 #[rustfmt::skip]
 const KINDS: [Kind; 7] =
     [Kind::History, Kind::History, Kind::Profile, Kind::Compression, Kind::Expiration, Kind::Tiers, Kind::RemoteClass];
+
+/// The settings that change in the bucket of the table catalog.
+const WAREHOUSE_KINDS: [Kind; 6] =
+    [Kind::Versioning, Kind::Encryption, Kind::Profile, Kind::Compression, Kind::Tiers, Kind::RemoteClass];
+
+/// Enough for a pass of the lifecycle rules and a round of the backup.
+const OFFLOAD_TIME: Duration = Duration::from_secs(3);
 
 impl ModelClient<'_> {
     /// Queues the requests that the selected features need once.
@@ -44,9 +54,12 @@ impl ModelClient<'_> {
     }
 
     pub(super) async fn change_settings(&mut self) {
-        let kind = *KINDS.choose(&mut self.generator.rng).unwrap();
+        let (kind, bucket) = match self.generator.has(Kind::Tables) && self.generator.one_in(3) {
+            true => (self.generator.pick(&WAREHOUSE_KINDS), WAREHOUSE.into()),
+            false => (self.generator.pick(&KINDS), bucket_name(self.bucket)),
+        };
         if self.generator.has(kind) && self.generator.one_in(2) {
-            let call = self.setting(kind);
+            let call = self.setting(kind, &bucket);
             let response = self.call(&call).await;
             coverage::operation(&format!("Set{kind:?}"), describe(response.as_ref()));
         } else {
@@ -64,8 +77,35 @@ impl ModelClient<'_> {
         }
     }
 
-    fn setting(&mut self, kind: Kind) -> Call {
-        let bucket = bucket_name(self.bucket);
+    /// Selects the remote class and pauses. Otherwise few objects and rules would last until a transition.
+    pub(super) async fn offload(&mut self) {
+        if self.generator.has(Kind::Tables) {
+            self.call(&Self::lifecycle(WAREHOUSE, Some(CLOUD))).await;
+        }
+        if let Some((200, ..)) = self.call(&Self::lifecycle(&bucket_name(self.bucket), Some(CLOUD))).await {
+            sleep(OFFLOAD_TIME).await;
+            self.observe_rows().await;
+        }
+    }
+
+    /// Returns the names of the buckets that must have the warehouse's objects: its own, a snapshot's and a fork's.
+    pub async fn copy_warehouse(&mut self) -> Vec<String> {
+        let mut buckets = vec![WAREHOUSE.to_owned()];
+        for (kind, path, bucket) in [
+            (Kind::Snapshot, "history/snapshots", format!("{WAREHOUSE}--copy-s3alias")),
+            (Kind::Fork, "history/fork", "copy".into()),
+        ] {
+            if self.generator.has(kind) {
+                self.until_success(&admin("POST", path, &json!({"bucket": WAREHOUSE, "name": "copy"}))).await;
+                self.features.add_to_tables(kind);
+                buckets.push(bucket);
+            }
+        }
+        buckets
+    }
+
+    fn setting(&mut self, kind: Kind, bucket: &str) -> Call {
+        let configure = |name, value: &str| wire::encode(bucket, &Request::Configure(name, Some(value.into())));
         let generator = &mut self.generator;
         let is_rare = generator.one_in(3);
         let (path, request) = match kind {
@@ -73,6 +113,8 @@ impl ModelClient<'_> {
                 let settings = if generator.one_in(6) { json!({"off": true}) } else { json!({"window_seconds": 2}) };
                 ("history/settings", json!({"bucket": bucket, "settings": settings}))
             }
+            Kind::Versioning => return configure("versioning", if is_rare { "Suspended" } else { "Enabled" }),
+            Kind::Encryption => return configure("encryption", generator.pick(&ENCRYPTIONS)),
             Kind::Profile if is_rare => {
                 ("profiles", json!({"class": NARROW, "geometry": generator.pick(&["1+2", "2+2"])}))
             }
@@ -83,16 +125,16 @@ impl ModelClient<'_> {
                 let compression = generator.pick(&["off", "on", "encrypted", "encrypted"]);
                 ("buckets/compression", json!({"bucket": bucket, "compression": compression}))
             }
-            Kind::Tiers | Kind::RemoteClass if is_rare => return self.lifecycle(Some("STANDARD")),
-            Kind::Tiers => return self.lifecycle(Some(COLD)),
-            Kind::RemoteClass => return self.lifecycle(Some(CLOUD)),
-            _ => return self.lifecycle(None),
+            Kind::Tiers | Kind::RemoteClass if is_rare => return Self::lifecycle(bucket, Some("STANDARD")),
+            Kind::Tiers => return Self::lifecycle(bucket, Some(COLD)),
+            Kind::RemoteClass => return Self::lifecycle(bucket, Some(CLOUD)),
+            _ => return Self::lifecycle(bucket, None),
         };
         admin("POST", path, &request)
     }
 
     /// Expires the versions with two special tags, and moves all others to `class`.
-    fn lifecycle(&self, class: Option<&str>) -> Call {
+    fn lifecycle(bucket: &str, class: Option<&str>) -> Call {
         let rule = |tag: Option<u32>, actions: String| {
             let filter = tag.map(|tag| format!("<Tag><Key>t</Key><Value>{tag}</Value></Tag>")).unwrap_or_default();
             format!("<Rule><ID>{tag:?}</ID><Status>Enabled</Status><Filter>{filter}</Filter>{actions}</Rule>")
@@ -106,6 +148,6 @@ impl ModelClient<'_> {
             rules += &rule(None, format!("<Transition>{PAST}{class}</Transition>{}", noncurrent("Transition", &class)));
         }
         let document = format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>");
-        Call::new("PUT", format!("/{}", bucket_name(self.bucket)), "lifecycle=", document)
+        Call::new("PUT", format!("/{bucket}"), "lifecycle=", document)
     }
 }

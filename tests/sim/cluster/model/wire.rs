@@ -272,7 +272,7 @@ fn failure(code: &str) -> Outcome {
 fn outcome_of_key(result: &Element) -> Outcome {
     let (marker, id) = (result.text("DeleteMarker").unwrap_or_default(), result.text("DeleteMarkerVersionId"));
     let fields = [("marker", marker.into()), ("versioned", id.is_some_and(|id| id != "null").to_string())].into();
-    let reply = Reply { error: None, fields, ids: id.into_iter().map(Into::into).collect() };
+    let reply = Reply { fields, ids: id.into_iter().map(Into::into).collect(), ..Reply::default() };
     result.text("Code").map_or(Outcome::Replied(reply), failure)
 }
 

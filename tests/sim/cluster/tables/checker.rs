@@ -9,8 +9,8 @@ use cairn_metadata::query::{self, ChangesRequest};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::{WAREHOUSE, alias, documents};
-use crate::cluster::machine::Machine;
+use super::{WAREHOUSE, alias, documents, snapshot_file};
+use crate::client::Client;
 use crate::cluster::{POLL_INTERVAL, World};
 
 const CATALOG: &str = ".iceberg/catalog/";
@@ -24,7 +24,7 @@ pub struct Commit {
 
 /// The objects at one index. Those that are not JSON are null.
 #[derive(Clone, Default)]
-struct Warehouse {
+pub struct Warehouse {
     index: u64,
     objects: BTreeMap<String, std::rc::Rc<Value>>,
 }
@@ -36,6 +36,13 @@ struct Entry<'a> {
 }
 
 impl Warehouse {
+    /// Asserts that a bucket or an alias has these objects.
+    pub async fn verify(&self, s3: &Client, bucket: &str) {
+        for (key, content) in &self.objects {
+            assert_eq!(read(async || s3.clone(), bucket, key).await.as_ref(), Some(&**content), "{key} in {bucket}");
+        }
+    }
+
     fn has(&self, key: &str) -> bool {
         self.objects.contains_key(key)
     }
@@ -57,7 +64,7 @@ impl Warehouse {
     }
 }
 
-pub async fn check_every_index(world: &World, bucket: BucketId, commits: &[Commit]) {
+pub async fn check_every_index(world: &World, bucket: BucketId, commits: &[Commit]) -> Warehouse {
     let machine = world.members().next().unwrap();
     let changes = loop {
         if let Ok(view) = machine.wait_until_running().await.log.read().await {
@@ -74,7 +81,7 @@ pub async fn check_every_index(world: &World, bucket: BucketId, commits: &[Commi
         let before = now.clone();
         now.index = changes[0].0.index.0;
         for key in changes.iter().map(|(_, change)| change.key.as_str()) {
-            match read(machine, LogIndex(now.index), key).await {
+            match read(async || machine.wait_until_running().await.s3, &alias(LogIndex(now.index)), key).await {
                 Some(content) => now.objects.insert(key.to_owned(), content.into()),
                 None => now.objects.remove(key),
             };
@@ -87,12 +94,14 @@ pub async fn check_every_index(world: &World, bucket: BucketId, commits: &[Commi
     responses_match_outcomes(commits, &committed);
     assert!(!changes.is_empty(), "no operation has succeeded");
     world.note(&format!("tables: checked {} changes and {} commits", changes.len(), committed.len()));
+    now
 }
 
-async fn read(machine: &Machine, index: LogIndex, key: &str) -> Option<Value> {
-    let path = format!("/{}/{}", alias(index), cairn_s3_client::encode_path(key));
+async fn read(connect: impl AsyncFn() -> Client, bucket: &str, key: &str) -> Option<Value> {
+    let path = format!("/{bucket}/{}", cairn_s3_client::encode_path(key));
     loop {
-        match machine.wait_until_running().await.s3.send("GET", &path, "", Bytes::new()).await {
+        match connect().await.send("GET", &path, "", Bytes::new()).await {
+            (200, body) if key.ends_with(".avro") && body != snapshot_file() => panic!("{path} is corrupt"),
             (200, body) => return Some(serde_json::from_slice(&body).unwrap_or_default()),
             (404, _) => return None,
             (503, _) => sleep(POLL_INTERVAL).await,

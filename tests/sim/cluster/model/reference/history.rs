@@ -5,6 +5,9 @@ use std::rc::Rc;
 use super::super::request::{Attributes, Condition, EXPIRES_IF_CURRENT, EXPIRES_IF_NONCURRENT, KEYS, Key};
 use super::{Code, Object, State, Version, require};
 
+/// What a fork or an undeleted bucket keeps.
+const INHERITED_CONFIGS: [&str; 3] = ["versioning", "encryption", "quota"];
+
 /// A key that a rewind has yet to visit.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PendingKey {
@@ -31,11 +34,24 @@ impl State {
 
     pub fn fork(&self, snapshot: Option<u32>) -> Option<Self> {
         let Self { mut configs, mut versions, .. } = snapshot.map_or(Ok(self.clone()), |it| self.at(it)).ok()?;
-        configs.retain(|name, _| ["versioning", "encryption", "quota"].contains(name));
+        configs.retain(|name, _| INHERITED_CONFIGS.contains(name));
         for object in versions.iter_mut().filter_map(|(_, version)| version.object.as_mut()) {
             *object = Rc::new(Object { is_public: false, ..object.restored() });
         }
         Some(Self { exists: true, configs, versions, ..Self::default() })
+    }
+
+    /// This empty bucket, after it was deleted and brought back.
+    pub fn undeleted(mut self) -> Self {
+        self.configs.retain(|name, _| INHERITED_CONFIGS.contains(name) || *name == "object-lock");
+        Self { uploads: Vec::new(), ..self }
+    }
+
+    /// Removes the past of a key that has no versions.
+    pub fn purge(&mut self, key: Key) {
+        for versions in self.snapshots.values_mut() {
+            *versions = versions.iter().filter(|(it, _)| *it != key).cloned().collect();
+        }
     }
 
     pub(super) fn start_rewind(&mut self, snapshot: u32) -> Result<(), Code> {
