@@ -30,7 +30,8 @@ pub fn from_header(text: &str) -> S3Result<Tags> {
         )
     };
     let mut tags = Tags::new();
-    for pair in text.split('&').filter(|pair| !pair.is_empty()) {
+    // One tag more than the limit is enough to refuse the header, and bounds the search for duplicates.
+    for pair in text.split('&').filter(|pair| !pair.is_empty()).take(OBJECT_TAGS_MAX + 1) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let name = url_encoding::decode(name).ok_or_else(malformed)?;
         let value = url_encoding::decode(value).filter(|_| !value.contains('=')).ok_or_else(malformed)?;

@@ -53,3 +53,10 @@ fn invalid_tags_are_rejected() {
     let nameless = vec![Tag { key: None, value: None }];
     assert_eq!(code(from_tag_set(nameless, OBJECT_TAGS_MAX)).as_deref(), Some("MalformedXML"));
 }
+
+#[test]
+fn header_is_not_parsed_beyond_the_limit() {
+    let header = |count: usize| (0..count).map(|number| format!("{number}=a&")).collect::<String>();
+    assert_eq!(from_header(&header(OBJECT_TAGS_MAX)).unwrap().len(), OBJECT_TAGS_MAX);
+    assert_eq!(code(from_header(&format!("{}%zz", header(OBJECT_TAGS_MAX + 1)))).as_deref(), Some("BadRequest"));
+}
