@@ -36,6 +36,12 @@ use crate::http::rate_limit::Pacer;
 /// collects frames, as s3s does for a signed chunk.
 const SHARED_FRAME_BYTES_MIN: usize = 1024;
 
+/// Later frames of a signed chunk are copied whatever their length, because padding can give each its own read buffer.
+const SHARED_CHUNK_FRAMES_MAX: u64 = 2;
+
+/// s3s keeps about 70 bytes for each frame of a signed chunk. The largest chunk has half as many TCP segments of 536 bytes.
+const CHUNK_FRAMES_MAX: u64 = 4096;
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
     /// The body or the connection ended before the declared length. The client should retry.
@@ -128,6 +134,8 @@ pub struct BodyMonitor {
     is_upload: AtomicBool,
     /// How much had been received when s3s last passed on data of an upload. Unset if s3s does not decode the body.
     decoded_at: OnceLock<AtomicU64>,
+    /// The frames that have arrived since `decoded_at`.
+    undecoded_frames: AtomicU64,
     /// The memory of a body that is kept whole, for as long as its request lives.
     memory: OnceLock<(u64, Reservation)>,
     query_call: OnceLock<QueryCall>,
@@ -177,6 +185,7 @@ impl BodyMonitor {
     /// Records that s3s starts to decode an upload, or has passed on a piece of it.
     pub fn record_decoded(&self) {
         self.decoded_at.get_or_init(AtomicU64::default).store(self.received_bytes(), Ordering::Relaxed);
+        self.undecoded_frames.store(0, Ordering::Relaxed);
     }
 
     fn undecoded_bytes(&self) -> u64 {
@@ -318,6 +327,11 @@ impl<B: Body<Data = Bytes>> MonitoredBody<B> {
         if self.declared.is_some_and(|declared| self.received > declared) {
             return Err(BodyError::Overlong);
         }
+        if self.monitor.decoded_at.get().is_some()
+            && self.monitor.undecoded_frames.fetch_add(1, Ordering::Relaxed) >= CHUNK_FRAMES_MAX
+        {
+            return Err(BodyError::Framing);
+        }
         if self.declared == Some(self.received) {
             self.monitor.end();
         }
@@ -342,7 +356,8 @@ impl<B: Body<Data = Bytes>> MonitoredBody<B> {
     }
 
     fn detached(&self, data: Bytes) -> Bytes {
-        let shared = data.len() >= SHARED_FRAME_BYTES_MIN || self.declared == Some(self.received);
+        let is_early = self.monitor.undecoded_frames.load(Ordering::Relaxed) <= SHARED_CHUNK_FRAMES_MAX;
+        let shared = (is_early && data.len() >= SHARED_FRAME_BYTES_MIN) || self.declared == Some(self.received);
         if shared { data } else { Bytes::copy_from_slice(&data) }
     }
 }

@@ -125,3 +125,32 @@ fn classify_finds_nested_errors() {
     assert_eq!(BodyError::classify(&AwsChunkedStreamError::LengthMismatch), BodyError::Overlong);
     assert_eq!(BodyError::classify(&std::io::Error::other("reset")), BodyError::Incomplete);
 }
+
+#[tokio::test]
+async fn frames_that_the_decoder_holds_back_are_bounded() {
+    for (is_held_back, expected) in [(true, Some(&BodyError::Framing)), (false, None)] {
+        let monitor = Arc::new(BodyMonitor::default());
+        let frames = DeclaredLengthBody { length: 5000, parts: vec![Bytes::from_static(b"a"); 5000] };
+        let mut body = MonitoredBody::new(frames, Arc::clone(&monitor), Arc::default());
+        monitor.record_decoded();
+        while let Some(Ok(_)) = body.frame().await {
+            if !is_held_back {
+                monitor.record_decoded();
+            }
+        }
+        assert_eq!(monitor.error(), expected);
+    }
+}
+
+#[tokio::test]
+async fn only_the_first_frames_of_a_chunk_share_their_read_buffer() {
+    let monitor = Arc::new(BodyMonitor::default());
+    let buffer = Bytes::from(vec![0; 2000]);
+    let frames = DeclaredLengthBody { length: 8000, parts: vec![buffer.clone(); 4] };
+    let mut body = MonitoredBody::new(frames, Arc::clone(&monitor), Arc::default());
+    monitor.record_decoded();
+    for is_shared in [true, true, false] {
+        let data = body.frame().await.unwrap().unwrap().into_data().unwrap();
+        assert_eq!(core::ptr::eq(data.as_ptr(), buffer.as_ptr()), is_shared);
+    }
+}
