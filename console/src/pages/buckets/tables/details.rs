@@ -2,6 +2,7 @@
 
 use cairn_admin_api::format::bytes;
 use cairn_core::task::run_long;
+use cairn_gateway::frontend::reserve_thread;
 use cairn_tables::metadata::{Column, Summary};
 use cairn_tables::{Error, Identifier, Kind, Loaded, Namespace};
 use maud::{Markup, html};
@@ -33,7 +34,10 @@ async fn page(cx: &Context<'_>, kind: Kind) -> Result<Reply> {
     let header = header(cx, bucket, "Tables", html! {}).await;
     let restore = restore_card(cx, bucket, &id).await?;
     let content = match cx.detach().catalog(bucket)?.load(kind, &id).await {
-        Ok(loaded) => html! { (describe(bucket, kind, &loaded)) (snippets::card(cx, bucket, kind, &id)) },
+        Ok(loaded) => {
+            let _thread = reserve_thread().await;
+            html! { (describe(bucket, kind, &loaded)) (snippets::card(cx, bucket, kind, &id)) }
+        }
         Err(Error::Damaged { key, reason }) => {
             ui::notice(Tone::Danger, html! { "The object " code { (cell(&key)) } " is damaged: " (cell(&reason)) })
         }
