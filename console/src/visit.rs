@@ -23,7 +23,9 @@ const FORM_BYTES_MAX: u64 = 512 * 1024;
 
 /// The limit of all fields together, except [`LIST_PARAMETERS`]. Parsing and showing text can multiply its size.
 const TEXT_BYTES_MAX: usize = 64 * 1024;
-const LIST_PARAMETERS: [&str; 3] = ["object", "folder", "etags"];
+
+/// A row number may follow these names.
+const LIST_PARAMETERS: [&str; 4] = ["object", "folder", "etags", "pending"];
 
 /// Anyone can send a login form, so it is much smaller.
 const LOGIN_FORM_BYTES_MAX: u64 = 32 * 1024;
@@ -69,7 +71,8 @@ fn parse_parameters(encoded: &[u8]) -> Result<Vec<(String, String)>> {
     if parameters.len() > FIELDS_MAX {
         return Err(Error::invalid("the form has too many fields"));
     }
-    let texts = parameters.iter().filter(|(name, _)| !LIST_PARAMETERS.contains(&&**name));
+    let texts =
+        parameters.iter().filter(|(name, _)| !LIST_PARAMETERS.contains(&name.trim_end_matches(char::is_numeric)));
     if texts.map(|(_, value)| value.len()).sum::<usize>() > TEXT_BYTES_MAX {
         return Err(Error::invalid(format!("the text of the form is longer than {TEXT_BYTES_MAX} bytes")));
     }

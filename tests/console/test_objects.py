@@ -427,6 +427,7 @@ def test_oversized_parameters_are_refused(tab):
     tab.open("buckets")
     assert "longer than" in tab.evaluate(post, "object=?&prefix=" + "/" * 1025)
     assert "longer than" in tab.evaluate(post, "policy=" + "a" * 70_000)
+    assert "longer than" not in str(tab.evaluate(post, "&".join(f"pending{row}={'a' * 3000}" for row in range(50))))
     assert "too many fields" in tab.evaluate(post, "object=?&" * 4000)
 
 

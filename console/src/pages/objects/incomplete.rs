@@ -62,7 +62,7 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     let (uploads, has_more) = list(cx, bucket, prefix).await?;
     let (mut command, mut rows) = (Command::new(""), Vec::new());
     for (index, Upload { key, id, started_ms }) in uploads.iter().enumerate() {
-        let (name, value) = (format!("upload{index}"), format!("{}?{id}", encode(key)));
+        let (name, value) = (format!("pending{index}"), format!("{}?{id}", encode(key)));
         command = command.when(&name, &value, |command| {
             let command = Target::new(bucket, key).options(command.words("aws s3api abort-multipart-upload"));
             command.option("--upload-id", id).words("\n")
@@ -90,7 +90,7 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
 pub async fn abort(cx: &Context<'_>) -> Result<Reply> {
     let bucket = cx.required("bucket")?;
     let selected: Vec<_> =
-        (0..UPLOADS_MAX).filter_map(|index| cx.optional(&format!("upload{index}"))?.split_once('?')).collect();
+        (0..UPLOADS_MAX).filter_map(|index| cx.optional(&format!("pending{index}"))?.split_once('?')).collect();
     if selected.is_empty() {
         return Err(Error::invalid("select at least one upload"));
     }
