@@ -16,7 +16,8 @@ const PREDEFINED: [(&str, &[&str]); 4] = [
 ];
 
 /// An action, and another one whose requests MinIO also refuses if the first is denied.
-const DENIED_TOGETHER: [(&str, &str); 10] = [
+const DENIED_TOGETHER: [(&str, &str); 11] = [
+    ("s3:GetBucketPolicy", "s3:GetBucketAcl"),
     ("s3:ListBucket", "s3:ListBucketVersions"),
     ("s3:GetObject", "s3:GetObjectVersion"),
     ("s3:GetObject", "s3:GetObjectAttributes"),
@@ -131,8 +132,11 @@ fn with_denials(mut statement: Value) -> Vec<Value> {
             .map(|it| it.trim_end_matches('*').strip_suffix('/').unwrap_or(it))
             .filter(|it| !it.contains('/'));
         if statement.get("Resource").is_some() {
-            statement["Resource"] =
-                json!(BTreeSet::from_iter(resources.iter().map(String::as_str).chain(buckets.clone())));
+            // MinIO removes the final slash of a key before it compares it with a resource that has no wildcard.
+            let keys = resources.iter().filter(|it| it.contains('/') && !it.ends_with('/') && !it.contains(['*', '?']));
+            let mut denied = BTreeSet::from_iter(keys.map(|key| format!("{key}/")));
+            denied.extend(resources.iter().cloned().chain(buckets.clone().map(str::to_owned)));
+            statement["Resource"] = json!(denied);
         }
         if covers_action(&statement, "s3:PutBucketPolicy") {
             acl_resources.extend(buckets.clone().filter(|it| !it.ends_with('*')).map(|it| format!("{it}/*")));

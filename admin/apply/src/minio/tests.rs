@@ -84,3 +84,15 @@ fn negated_operator_applies_to_the_whole_set() {
         assert_eq!(translated[0]["Condition"], json!({expected: {"jwt:groups": "contractors"}}));
     }
 }
+
+#[test]
+fn deny_also_covers_the_folder_of_a_key_and_the_acl_of_a_bucket() {
+    let translate = |action: &str, resource: &str| {
+        let original = json!({"Statement": {"Effect": "Deny", "Action": action, "Resource": resource}});
+        policy::translate(&original, &mut Vec::new()).unwrap().remove(0)
+    };
+    let of_key = translate("s3:PutObject", "arn:aws:s3:::b/k");
+    assert_eq!(of_key["Resource"], json!(["arn:aws:s3:::b/k", "arn:aws:s3:::b/k/"]));
+    let of_bucket = translate("s3:GetBucketPolicy", "arn:aws:s3:::b");
+    assert_eq!(of_bucket["Action"], json!(["s3:GetBucketAcl", "s3:GetBucketPolicy"]));
+}
