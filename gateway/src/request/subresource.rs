@@ -16,7 +16,7 @@ use crate::authz::{AccessRequest, Authorization};
 use crate::context::Context;
 use crate::http::body::{BodyMonitor, document};
 use crate::http::{query_string, url_encoding};
-use crate::operations::{OperationSpec, Route, extensions};
+use crate::operations::{BodyKind, OperationSpec, Route, extensions};
 use crate::protocol::error::GatewayError;
 use crate::request::admission::{self, Admission};
 use crate::s3::atomic;
@@ -67,7 +67,11 @@ impl Subresources {
 
     /// Serves a request whose signature, if it has one, has been verified.
     pub async fn call(&self, spec: &OperationSpec, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        let S3Request { input: body, method, uri, headers, extensions, credentials, .. } = request;
+        let S3Request { input: mut body, method, uri, headers, extensions, credentials, .. } = request;
+        if matches!(spec.body, BodyKind::None) {
+            // HTTP/2 would queue its frames during a long poll, and each can keep a whole read buffer alive.
+            body = Body::empty();
+        }
         let host_bucket = self.admission.authenticator.hosts.bucket_name(&headers, &uri);
         let path = url_encoding::decode(uri.path()).ok_or_else(|| s3_error!(InvalidURI))?;
         let operation = spec.name;
