@@ -204,6 +204,14 @@ impl Worker<'_> {
         Ok((is_covered && row.is_replica() && rollback.is_after(row.version)).then_some(rollback))
     }
 
+    /// Whether the key has an object whose deletion the rules would have sent.
+    fn may_have_lost_delete(&self, key: &ObjectKey) -> Result<bool, WorkerError> {
+        let view = self.deps.client.read_stale();
+        let has_object = query::newest(&view, self.id.0, key)?.is_some_and(|row| row.object().is_some());
+        let consumer = self.row(&view)?;
+        Ok(has_object && consumer.replication_rule(key.as_str(), None).is_some())
+    }
+
     /// A failure that lasts until an administrator repairs the replica. The command for that follows `advice`.
     fn needs_repair(&self, advice: &str) -> Result<AttemptError, WorkerError> {
         let (bucket, target) = &self.id;
@@ -222,7 +230,9 @@ impl Worker<'_> {
                 false => Ok(true),
             };
         }
-        let remote = match self.remote.head(ObjectRef::current(key.as_str())).await {
+        let head = self.remote.head(ObjectRef::current(key.as_str())).await;
+        let has_delete_marker = head.as_ref().is_err_and(|error| error.is_delete_marker);
+        let remote = match head {
             Err(error) if error.kind == ErrorKind::NotFound => None,
             result => Some(result?),
         };
@@ -234,6 +244,11 @@ impl Worker<'_> {
             if recovery.zip(sent).is_some_and(|(recovery, sent)| recovery.has_undone(sent.revision)) {
                 task.difference = Some(DifferenceKind::Different);
                 return Err(AttemptError::Permanent(LOST_OVERWRITE.to_owned()));
+            }
+            // This is not listed as a failure, because the marker may be the other site's own, and still on its way.
+            if recovery.is_some() && has_delete_marker && self.may_have_lost_delete(key)? {
+                task.difference = Some(DifferenceKind::Missing);
+                return Ok(false);
             }
             return Ok(true);
         };

@@ -110,12 +110,13 @@ async fn sites_converge_before_the_upgrade_is_finalized() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lost_overwrite_of_a_received_object_is_reported() {
+async fn lost_changes_of_received_objects_are_reported() {
     let a = Site::standalone(true, true).await;
     let b = Site::start(true).await;
     let home = a.home.path().display();
     a.cli(&format!("backup enable {home}/backup --key-file {home}/backup.key"), 0).await;
     b.bucket.put("key", "old", &[]).await;
+    b.bucket.put("lost-delete", "old", &[]).await;
     for (from, to) in [(&b, &a), (&a, &b)] {
         let url = format!("{}/data", to.server.endpoint().trim_end_matches('/'));
         from.replicate_to("copy", &url, &to.bucket, "").await;
@@ -123,14 +124,16 @@ async fn lost_overwrite_of_a_received_object_is_reported() {
     }
     let point = a.cli("backup status --wait", 0).await["backups"][1]["last"]["index"].as_u64().unwrap();
     a.bucket.put("key", "only copy", &[]).await;
+    a.bucket.delete("lost-delete").await;
     a.catch_up(0).await;
 
     let a = a.restore(point);
     a.server.cli_async(&["recover", "status", "--wait"]).await;
     a.cli("recover finish --yes", 0).await;
     a.catch_up(3).await;
-    assert_eq!(a.verify("", 3).await, ["different key"]);
+    assert_eq!(a.verify("", 3).await, ["different key", "missing lost-delete"]);
     a.bucket.put("key", "only copy", &[]).await;
+    a.bucket.delete("lost-delete").await;
     a.server.cli_async(&["replication", "status", "--wait"]).await;
     a.verify("", 0).await;
 }
