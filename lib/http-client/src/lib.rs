@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt, Full};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -78,12 +78,18 @@ impl HttpClient {
         }
         let exchange = async {
             let response = self.client.request(request.map(Full::new)).await.map_err(|error| transport(&error))?;
-            let (head, body) = response.into_parts();
-            match Limited::new(body, bytes_max).collect().await {
-                Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
-                Err(error) if error.is::<LengthLimitError>() => Err(HttpError::TooLarge(bytes_max)),
-                Err(error) => Err(transport(&*error)),
+            let (head, mut body) = response.into_parts();
+            // Each frame is copied at once, because even a tiny one keeps a whole read buffer alive.
+            let mut bytes = Vec::new();
+            while let Some(frame) = body.frame().await {
+                let Ok(data) = frame.map_err(|error| transport(&error))?.into_data() else { continue };
+                if data.len() > bytes_max - bytes.len() {
+                    return Err(HttpError::TooLarge(bytes_max));
+                }
+                bytes.extend_from_slice(&data);
             }
+            bytes.shrink_to_fit();
+            Ok(Response::from_parts(head, Bytes::from(bytes)))
         };
         tokio::time::timeout(timeout, exchange).await.map_err(|_| HttpError::Timeout(timeout))?
     }
