@@ -19,6 +19,7 @@ impl Scope for DevSettings {
                 "memory",
                 "connections_max",
                 "signature_v2",
+                "http2",
                 "domains",
                 "region",
                 "cors_origins",

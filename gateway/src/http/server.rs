@@ -93,6 +93,7 @@ pub struct Limits {
     pub transfer_timeout: Duration,
     /// How long running requests may take to finish at shutdown.
     pub shutdown_grace: Duration,
+    pub http2: bool,
 }
 
 pub trait Handler: Send + Sync + 'static {
@@ -229,6 +230,7 @@ impl Server {
         });
         let large = self.large_connections.try_acquire();
         let builder = builder(if large.is_ok() { LARGE_BUFFERS } else { SMALL_BUFFERS });
+        let builder = if self.limits.http2 { builder } else { builder.http1_only() };
         let ended = match &self.tls {
             None => watcher.watch(builder.serve_connection(TokioIo::new(stream), hyper_service).into_owned()).await,
             Some(tls) => match tls.accept(stream).await {

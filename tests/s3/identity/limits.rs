@@ -13,7 +13,21 @@ fn rate_limits_and_quotas() {
 fn tenant_that_attacks_every_pool_does_not_disturb_another_account() {
     // The longer interval lets the log buffers fill.
     let interval = if cairn_harness::long() { "60" } else { "1" };
-    super::script_with("hostile_tenant.py", &["--memory", "1GiB", "--bucket-logging-seconds", interval]);
+    super::script_with("hostile_tenant.py", &["--memory", "1GiB", "--http2", "--bucket-logging-seconds", interval]);
+}
+
+#[test]
+fn http2_needs_its_setting() {
+    use std::io::{Read as _, Write as _};
+    const SETTINGS_FRAME: u8 = 4;
+    for (args, is_accepted) in [(&[][..], false), (&["--http2"], true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let server = cairn_harness::server::Launch::dev(env!("CARGO_BIN_EXE_cairn"), dir.path()).args(args).start();
+        let mut stream = std::net::TcpStream::connect(server.endpoint().trim_start_matches("http://")).unwrap();
+        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
+        let mut header = [0; 4];
+        assert_eq!(stream.read_exact(&mut header).is_ok() && header[3] == SETTINGS_FRAME, is_accepted);
+    }
 }
 
 /// The statuses of a PUT with each pair of forwarding headers, under a policy that requires TLS and an address in 192.0.2.0/24.
