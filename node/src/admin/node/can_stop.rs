@@ -6,6 +6,7 @@
 //! remaining voters                 >= a majority             otherwise the quorum is lost
 //! drives that each node writes to  >= what the profiles need otherwise that node refuses writes
 //! remaining chunks of each stripe  can be decoded            otherwise data is unreadable
+//! links between remaining nodes    all work                  otherwise these counts are too high
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,8 +29,8 @@ use futures::future::join_all;
 use crate::admin::error::Result;
 use crate::admin::status::StatusService;
 use crate::drives::names::Names;
-use crate::peers::node_info;
 use crate::peers::view::ClusterView;
+use crate::peers::{links, node_info};
 use cairn_admin_api::format::{counted, counted_phrase};
 
 /// The number of stripes that one blocking task examines, in a few milliseconds.
@@ -55,7 +56,12 @@ pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanSto
     let ready: BTreeSet<NodeId> = present.keys().copied().collect();
     let silent = silent_voters(&service, cluster, &status.nodes).await.unwrap_or_default();
     let mut reasons = voters(&status.nodes, &(&ready - &silent), node);
+    let voter_ids: BTreeSet<NodeId> =
+        status.nodes.iter().filter(|node| node.is_voter).filter_map(|node| node.id.parse().ok()).collect();
+    let broken = links::broken(&cluster.pool, &ready, &voter_ids).await;
     let view = service.client.read().await?;
+    let names = Names::read(&view)?;
+    reasons.extend(broken_links(&broken).map(|reason| names.replace_ids(&reason)));
     let states = drive_states(&view)?;
     let stays = |owner: &NodeId| *owner != id && ready.contains(owner);
     let failed = status.verdict().failed_drives;
@@ -73,7 +79,6 @@ pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanSto
         }
     }
     if let Some(geometry) = strongest_in_use(&view)? {
-        let names = Names::read(&view)?;
         reasons.extend(writers(geometry, &left, &present).iter().map(|reason| names.replace_ids(reason)));
     }
     let unreadable = count_unreadable(view, unavailable).await?;
@@ -113,6 +118,12 @@ async fn silent_voters(service: &StatusService, cluster: &ClusterView, nodes: &[
         node_info::request(&cluster.pool, leader).await.ok()?.storage?
     };
     Some(report.log?.silent_voters)
+}
+
+/// Names only the first link, because the status lists them.
+fn broken_links(broken: &BTreeSet<(NodeId, NodeId)>) -> Option<String> {
+    let (one, other) = broken.first()?;
+    Some(format!("there is no connection between the remaining nodes {one} and {other}"))
 }
 
 /// The geometry whose writes need the most drives, among STANDARD and the profiles that have data.
@@ -251,6 +262,13 @@ mod tests {
         assert_eq!(voters(&nodes, &ready(&[1, 2, 3]), &nodes[3]), Vec::<String>::new());
         let reasons = voters(&nodes, &ready(&[2, 4]), &nodes[0]);
         assert!(reasons[0].starts_with("1 of 3 voters") && reasons[0].contains(&NodeId(3).to_string()), "{reasons:?}");
+    }
+
+    #[test]
+    fn remaining_nodes_must_reach_each_other() {
+        assert_eq!(broken_links(&BTreeSet::new()), None);
+        let reason = broken_links(&[(NodeId(2), NodeId(3))].into()).unwrap();
+        assert!(reason.ends_with(&format!("{} and {}", NodeId(2), NodeId(3))), "{reason}");
     }
 
     #[test]
