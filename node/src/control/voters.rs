@@ -20,14 +20,18 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::control::voters::leader_zone::Handover;
-use crate::control::voters::plan::{Snapshot, Step, next_step, unfinished_removal};
+use crate::control::voters::plan::{Snapshot, Step, ends_quorum, next_step, unfinished_removal};
 use crate::drives::names::registered_nodes;
+use crate::drives::report::is_silent;
 use crate::peers::view::LocalNode;
 use crate::peers::{links, node_info};
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A demotion does not count on a voter that has been silent for this long. Short, because a mistake only delays it.
+const DEMOTION_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 pub fn target(
     members: &[MemberStatus],
@@ -131,6 +135,10 @@ pub async fn reconcile(
             step = stop.run_until_cancelled(successor).await.flatten().map(Step::TransferLeadership);
         }
         let Some(step) = step else { continue };
+        if ends_quorum(step, &status.members, |member| is_silent(&status, member, DEMOTION_SILENCE_MAX)) {
+            tracing::debug!(?step, "too few of the remaining voters acknowledge entries");
+            continue;
+        }
         let change = async {
             match step {
                 Step::Promote(member) => client.promote(member).await,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_core::{DriveId, NodeId};
-use cairn_metadata::MetadataNode;
+use cairn_metadata::{MetadataNode, MetadataStatus};
 use cairn_storage_node::{DriveDir, device};
 use minicbor::{Decode, Encode};
 
@@ -71,14 +71,12 @@ impl LogReport {
             !(log.healthy.contains(drive) || is_full || is_only_read)
                 || problems.get(drive).is_some_and(|problem| !cairn_repair::is_out_of_space(problem))
         };
-        let is_silent = |member: u64| match member == status.voter {
-            // A leader whose log hangs continues to commit through the other voters.
-            true => log.unacknowledged_for >= VOTER_SILENCE_MAX,
-            false => status.member_contact_ages.get(&member).is_none_or(|age| *age >= VOTER_SILENCE_MAX),
-        };
         let leads_others =
             status.leader == Some(status.voter) && status.members.iter().filter(|it| it.is_voter).count() > 1;
-        let silent = status.members.iter().filter(|it| leads_others && it.is_voter && is_silent(it.member));
+        let silent = status
+            .members
+            .iter()
+            .filter(|it| leads_others && it.is_voter && is_silent(&status, it.member, VOTER_SILENCE_MAX));
         Self {
             copies: quorum.copies,
             drives: quorum.drive_set.iter().copied().collect(),
@@ -89,6 +87,15 @@ impl LogReport {
             run_copies: node.run_copies_below(quorum.copies),
             silent_voters: silent.map(|it| it.node).collect(),
         }
+    }
+}
+
+/// Whether a member has acknowledged nothing for this long. `status` must be the leader's.
+pub(crate) fn is_silent(status: &MetadataStatus, member: u64, duration: Duration) -> bool {
+    match member == status.voter {
+        // A leader whose log hangs continues to commit through the other voters.
+        true => status.log.unacknowledged_for >= duration,
+        false => status.member_contact_ages.get(&member).is_none_or(|age| *age >= duration),
     }
 }
 

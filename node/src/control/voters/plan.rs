@@ -12,6 +12,7 @@
 //!   target either: a learner that is down is waited for, and a dead voter keeps its vote.
 //! - A voter whose node now runs as storage-only counts as dead, because that node runs no Raft member. So does one that gossip
 //!   has not listed for the grace period.
+//! - A demotion waits until a majority of the remaining voters acknowledges entries.
 //! - A member id is removed once its node announces a later one, so that no log is retained for it. An id later than
 //!   the announced one stays: it may have just been assigned, and gossip is slower than the log.
 
@@ -219,6 +220,14 @@ pub(super) fn next_step(snapshot: &Snapshot<'_>) -> Option<Step> {
     rejoined.or(in_other_zone).map(|status| Step::Promote(status.member))
 }
 
+/// Whether the step demotes a voter that the quorum needs. Gossip lists a voter as alive although its log hangs, or the leader
+/// cannot reach it.
+pub(super) fn ends_quorum(step: Step, members: &[MemberStatus], is_silent: impl Fn(u64) -> bool) -> bool {
+    let Step::Demote(demoted) = step else { return false };
+    let remaining: Vec<&MemberStatus> = members.iter().filter(|it| it.is_voter && it.member != demoted).collect();
+    2 * remaining.iter().filter(|voter| is_silent(voter.member)).count() >= remaining.len()
+}
+
 fn node_entry(member: &cairn_cluster::Member) -> (NodeId, Node) {
     let profile = member.info.as_ref();
     let node = Node {
@@ -264,6 +273,14 @@ mod tests {
             zones: BTreeMap::new(),
             excluded,
         })
+    }
+
+    #[test]
+    fn demotion_waits_if_the_quorum_would_need_a_silent_voter() {
+        let is_silent = |member: u64| member == 30;
+        assert!(ends_quorum(Step::Demote(20), &members(4, 3), is_silent));
+        assert!(!ends_quorum(Step::Demote(30), &members(4, 3), is_silent));
+        assert!(!ends_quorum(Step::Demote(20), &members(4, 4), is_silent));
     }
 
     #[test]
