@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use cairn::commands::Cli;
 use cairn::commands::pasteable::with_connection;
+use cairn_node::peers::duplicate::AlreadyRunning;
 
 // On macOS, jemalloc has no background thread to return memory (ADR 0122).
 #[cfg(target_os = "linux")]
@@ -17,7 +18,8 @@ fn main() -> ExitCode {
     Cli::from_arguments().run().unwrap_or_else(|error| {
         // Standard error may be closed.
         writeln!(std::io::stderr(), "cairn: {}", with_connection(&one_line(&error))).unwrap_or_default();
-        ExitCode::FAILURE
+        // The systemd unit does not retry after this code.
+        if error.is::<AlreadyRunning>() { ExitCode::from(3) } else { ExitCode::FAILURE }
     })
 }
 

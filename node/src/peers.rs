@@ -9,7 +9,7 @@
 //! `rpc` lists the control RPCs. Each has its client and its server in one file.
 
 pub(crate) mod certificates;
-mod duplicate;
+pub mod duplicate;
 pub(crate) mod formation;
 mod leave;
 pub(crate) mod links;

@@ -217,4 +217,6 @@ fn copy_of_a_running_node_does_not_start() {
     wait_until(&mut testbed, "the original is back", is_healthy);
     let error = testbed.start_expecting_failure("five");
     assert!(error.contains("already running at 10.0.0.4:7000"), "{error}");
+    testbed.start_without_waiting("five");
+    assert_eq!(testbed.wait_for_exit("five").code(), Some(3), "the systemd unit must not retry");
 }

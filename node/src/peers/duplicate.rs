@@ -18,10 +18,11 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "node {node} is already running at {address}, so these drives are copies of its drives. To add this machine to the \
-     cluster, give it empty drives and a new state directory. To test the copy, use a network that cannot reach the cluster"
+    "node {node} is already running at {address}, so one of the two machines has copies of the other's drives. The running one \
+     receives the node's new data: do not erase either until you know which is the copy. See \"A clone of a running node\" in \
+     docs/reliability.md"
 )]
-pub(super) struct AlreadyRunning {
+pub struct AlreadyRunning {
     node: NodeId,
     address: String,
 }
