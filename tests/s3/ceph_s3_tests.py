@@ -11,7 +11,8 @@ in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
 The suite needs several users (main, alt, tenant, iam, ...). Each is the root of its own account, except that test_iam.py and
 test_sts.py put policies on `alt`: for these files, it is an IAM user with AmazonS3FullAccess in the account of `iam` and `main`.
 The web identity tests get their tokens from an issuer on port 8080, which needs the `openssl` program. There is no other setup
-and no per-test workaround. `-p ceph_s3_tests_dialect` lets more of test_sts.py run; see that file.
+and no per-test workaround. `-p ceph_s3_tests_dialect` lets more of test_sts.py run; see that file. The committed table needs it.
+Repeat `test_list_buckets_paginated` alone if it fails: a naming test on the same server can leave the bucket `foo.-bar` behind.
 
 The lifecycle tests run only with `--lifecycle`, which runs no others. They get days of ten seconds and two more storage classes on drives of
 their own. These tests mostly sleep, so use more `--jobs` than there are cores. One further server, with real days, runs the tests of

@@ -355,6 +355,13 @@ impl World {
             machine.key_service.set_outage(None);
         }
         self.backup_location.set_plan(FaultPlan::default());
+        // The log does not return to a drive that has timed out, and the status advises a restart.
+        for machine in self.machines.iter().filter(|machine| machine.has_several_drives()) {
+            let failures = machine.running().map(|it| it.metadata.status().log.failures).unwrap_or_default();
+            if failures.iter().any(|failure| !failure.is_full()) {
+                self.faults.borrow_mut().needs_restart.insert(machine.number);
+            }
+        }
         self.faults.borrow().needs_restart.iter().for_each(|&number| self.machines[number].cut_power());
         sleep(POLL_INTERVAL).await;
         self.erase_drives_with_corrupt_member_record();
