@@ -267,6 +267,17 @@ impl ModelClient<'_> {
                     .await;
                 }
                 let status = self.until_success(&admin("GET", &format!("consumers?{query}"), &Value::Null)).await;
+                // After a recovery, what only the replica has stays there until the operator discards it.
+                let comparison = &status["consumers"][0]["comparison"];
+                let is_extra = |difference: &Value| difference["kind"] == "extra";
+                if self.generator.has(Kind::Recovery)
+                    && comparison["after_rollback"] == true
+                    && comparison["finished"] == true
+                    && comparison["differences"].as_array().is_some_and(|all| all.iter().any(is_extra))
+                {
+                    let repair = json!({"bucket": bucket, "target": replica, "repair": true});
+                    self.call(&admin("POST", "consumers/verify", &repair)).await;
+                }
                 // If the clocks of both sites were ahead, a key waits until the time has caught up with its replica.
                 let clock =
                     ClockRow::read(&self.world.machines[0].wait_until_running().await.log.read_stale()).unwrap();
