@@ -77,9 +77,11 @@ pub(super) fn plan_segment(segment: u32, cached: &Scan, on_device: &Scan, newest
     plan
 }
 
-/// The highest durable end recorded in the segment's own groups.
+/// The highest durable end recorded in the segment's own groups, or the end of an intact record that it would divide.
 pub(super) fn durable_end(cached: &Scan) -> u64 {
-    cached.durable.max(BLOCK_BYTES)
+    let durable = cached.durable.max(BLOCK_BYTES);
+    let intact = cached.pieces.iter().filter(|piece| piece.state == State::Intact && piece.entry.offset < durable);
+    intact.map(|piece| piece.entry.end()).fold(durable, u64::max)
 }
 
 impl SegmentPlan {

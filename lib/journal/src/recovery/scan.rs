@@ -344,6 +344,7 @@ impl<'a> Scanner<'a> {
         if let Some(last) = self.scan.pieces.last_mut()
             && last.entry.name.is_none()
             && last.state == state
+            && last.entry.offset.is_multiple_of(BLOCK_BYTES)
             && last.entry.offset + last.entry.length == at
         {
             last.entry.length += BLOCK_BYTES;
