@@ -20,7 +20,7 @@ use cairn_jobs::catalog;
 use cairn_metadata::{Client, View, query};
 use cairn_migration::Source;
 use cairn_s3_client::xml::Element;
-use cairn_s3_client::{RemoteBucket, Request, S3Client, S3Error};
+use cairn_s3_client::{ErrorKind, Listed, RemoteBucket, Request, S3Client, S3Error};
 use cairn_state_machine::operation::{MigrationChange, PruneChange};
 use cairn_state_machine::rows::background::PausedJobsRow;
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
@@ -111,12 +111,35 @@ pub(super) async fn plan(deps: Deps, request: PlanMigrationRequest) -> Result<Mi
     let versioning = plan.configuration.get("versioning").and_then(|it| Element::parse(it.body.as_bytes()));
     let all_versions = !request.current_only && versioning.is_some_and(|it| it.text("Status").is_some());
     let (mut keys, deadline) = (source.keys(all_versions, None), Instant::now() + COUNT_TIMEOUT);
+    let mut unsampled = if let Source::S3(bucket) = &source { Some(bucket) } else { None };
     while let Ok(next) = timeout_at(deadline, from_source(keys.next())).await {
         let Some(key) = next? else { return Ok(MigrationPlan { is_complete: true, ..plan }) };
         plan.volume.versions += key.versions.len() as u64;
         plan.volume.bytes = plan.volume.bytes.saturating_add(key.bytes());
+        if let Some(sample) = key.versions.iter().find(|version| !version.is_delete_marker)
+            && let Some(bucket) = unsampled.take()
+        {
+            let has_locks = plan.configuration.get("object-lock").is_some_and(|it| it.status == 200);
+            plan.denied = from_source(denied_subresources(bucket, sample, has_locks)).await?;
+        }
     }
     Ok(plan)
+}
+
+/// A source omits the tags and locks that a key may not read from its responses, so the copy cannot notice their absence.
+async fn denied_subresources(source: &RemoteBucket, sample: &Listed, has_locks: bool) -> Result<Vec<String>, S3Error> {
+    let subresources: &[_] = if has_locks { &["tagging", "retention", "legal-hold"] } else { &["tagging"] };
+    let mut denied = Vec::new();
+    for &subresource in subresources {
+        let request = source.object_request(Method::GET, &sample.key).query_if("versionId", sample.version.as_deref());
+        match Box::pin(source.client().send(request.query(subresource, ""))).await {
+            Err(error) if error.status == 403 => denied.push(subresource.to_owned()),
+            Err(error) if error.kind == ErrorKind::Transient => return Err(error),
+            // Other errors mean that the object has none, or that the source lacks the feature.
+            _ => {}
+        }
+    }
+    Ok(denied)
 }
 
 async fn s3_configuration(source: &RemoteBucket, name: &str) -> Result<MigrationPlan> {

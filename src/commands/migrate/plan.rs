@@ -87,6 +87,7 @@ async fn plan(
             .as_ref()
             .or(plan.configuration.get("quota"))
             .and_then(|quota| omitted_quota(&quota.body, bucket));
+        let denied = plan.denied.iter().map(|it| format!("the {it} of objects, which the source's key may not read"));
         plans.push(BucketPlan {
             source_bucket: source.into(),
             bucket: bucket.into(),
@@ -95,7 +96,7 @@ async fn plan(
             is_started: existing.is_some(),
             is_finished: existing.is_some_and(|it| it.state == MigrationState::Finished),
             copied: copy.copied(),
-            omitted: copy.omitted.iter().cloned().chain(quota).collect(),
+            omitted: copy.omitted.iter().cloned().chain(quota).chain(denied).collect(),
             copy,
         });
     }

@@ -46,6 +46,9 @@ pub struct MigrationPlan {
     /// Whether the source consists of files. `configuration` then has only what is set, and that may include `quota`.
     #[serde(default)]
     pub is_from_files: bool,
+    /// The subresources of a sample object that the source's key may not read: `tagging`, `retention` or `legal-hold`.
+    #[serde(default)]
+    pub denied: Vec<String>,
 }
 
 /// A response of the source.
