@@ -6,9 +6,9 @@
 //!          above       extra  beneath: v2, v1
 //! ```
 
-use cairn_core::VersionId;
+use cairn_core::{VersionId, WallTime};
 use cairn_s3_client::Listed;
-use cairn_state_machine::rows::migration::{Finding, MigrationKeyRow, MigrationRow, rank_of};
+use cairn_state_machine::rows::migration::{Finding, MigrationKeyRow, MigrationRow, RANKS_MAX, rank_of};
 use cairn_state_machine::rows::object::ObjectRow;
 
 use crate::object::parse_etag;
@@ -38,7 +38,7 @@ impl Difference<'_> {
         match self.above.len() + self.beneath.len() + self.extra.len() + usize::from(self.has_conflict) {
             0 => None,
             _ if source.is_empty() => Some(Finding::Extra),
-            _ if local.versions.is_empty() => Some(Finding::Missing),
+            _ if local.versions.is_empty() && !self.has_conflict => Some(Finding::Missing),
             _ => Some(Finding::Different),
         }
     }
@@ -49,7 +49,7 @@ pub fn is_null(version: &Listed) -> bool {
 }
 
 pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &LocalKey) -> Difference<'a> {
-    let MigrationKeyRow { changed, null_replaced, next_rank, changed_at } = local.state;
+    let MigrationKeyRow { changed, null_replaced, next_rank, changed_at, latest_removed, last_rank_time } = local.state;
     let rank = |row: &ObjectRow| rank_of(migration.id, row.version).map(usize::from);
     // A listing of current versions does not say which ones are null.
     let is_wanted = |version: &&Listed| !(null_replaced && (!migration.settings.all_versions || is_null(version)));
@@ -74,15 +74,25 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
     }
     let free_rank =
         local.versions.iter().filter_map(rank).map(|rank| rank + 1).fold(usize::from(next_rank), usize::max);
-    let unmatched = (0..rest).filter(|at| matched.binary_search(at).is_err());
+    let unmatched = |end| (0..end).filter(|at| matched.binary_search(at).is_err()).map(|at| &source[at]);
     if changed {
-        // A version that is not here may be one that the client removed.
-        difference.has_conflict = next_rank == 0 && unmatched.map(|at| &source[at]).any(|it| is_wanted(&it));
         difference.extra.clear();
-        rest = source.len().min(rest + free_rank - rest_rank);
+        let last_ranked = local.versions.last().filter(|row| rank(row).is_some_and(|rank| rank + 1 == free_rank));
+        let last_time = last_ranked.map(|row| row.modified.displayed()).or(last_rank_time);
+        let last_time = last_time.filter(|_| rest_rank < free_rank && next_rank < RANKS_MAX);
+        rest += count_ranked(&source[rest..], free_rank - rest_rank, last_time);
+        difference.has_conflict = unmatched(rest).any(|version| match is_wanted(&version) {
+            true => !may_be_removed(migration, &local.state, version),
+            // The source has overwritten the object since the copy that a client replaced.
+            false => !migration.settings.all_versions && latest_removed.is_some_and(|time| is_after(version, time)),
+        });
+        // The added versions have shifted the positions, so the next ones may be those that the client removed.
+        if difference.has_conflict && matched.is_empty() && last_time.is_none() {
+            rest = source.len();
+        }
     } else if !local.versions.is_empty() {
         let top = matched.first().copied().unwrap_or(source.len());
-        difference.has_conflict = unmatched.count() > top;
+        difference.has_conflict = unmatched(rest).count() > top;
         difference.above = source[..top].iter().rev().collect();
         rest = rest.max(top);
         // The current version has replaced an earlier one, which the listing of current versions cannot show.
@@ -93,6 +103,30 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
     }
     difference.beneath = (free_rank..).zip(&source[rest..]).filter(|(_, version)| is_wanted(version)).collect();
     difference
+}
+
+/// Whether a version that is not here may be one that a client removed, as opposed to one that the source has added since.
+fn may_be_removed(migration: &MigrationRow, state: &MigrationKeyRow, version: &Listed) -> bool {
+    match state.latest_removed {
+        Some(latest) => !is_after(version, latest),
+        // State machine version 10 records no time, so this depends on the clocks of both sides.
+        None => state.next_rank > 0 && !is_after(version, migration.started),
+    }
+}
+
+/// How many of `versions` have had one of the next `ranks`. `last` is the time of the version that had the last of them.
+fn count_ranked(versions: &[Listed], ranks: usize, last: Option<WallTime>) -> usize {
+    let is_in_place = |time| versions.get(ranks - 1).is_some_and(|it| it.modified >= time && !is_after(it, time));
+    match last {
+        // The source has added or deleted versions.
+        Some(time) if !is_in_place(time) => versions.iter().rposition(|it| it.modified >= time).map_or(0, |at| at + 1),
+        _ => ranks.min(versions.len()),
+    }
+}
+
+/// `time` may lack its milliseconds; see [`is_same`].
+fn is_after(version: &Listed, time: WallTime) -> bool {
+    version.modified > time && version.modified.0 / 1000 * 1000 != time.0
 }
 
 /// Read-through may import a version with the time from an HTTP header, which has no milliseconds.
@@ -109,7 +143,7 @@ pub fn is_same(row: &ObjectRow, is_ranked: bool, version: &Listed) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::{LogIndex, WallTime};
+    use cairn_core::LogIndex;
     use cairn_state_machine::rows::migration::{MigrationSettings, MigrationState};
     use cairn_state_machine::rows::object::VersionKind;
 

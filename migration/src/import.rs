@@ -107,7 +107,7 @@ impl Importer {
             let mut listed =
                 Listed { key: name, version, is_latest, is_delete_marker, size, etag, modified, class: None };
             // Clients order versions and delete markers by time, so it must not appear older than its predecessors.
-            if listed.version.is_some() && self.migration.settings.unversioned != Some(true) {
+            if listed.version.is_some() {
                 listed.modified = self.source.exact_time(&listed).await?.unwrap_or(modified);
             }
             match self.import(key, &listed, ImportPlace::Rank(0)).await {

@@ -354,7 +354,8 @@ async fn process(importer: &Importer, source: SourceKey) -> KeyResult {
             Err(_) => return Ok((false, Some(Finding::Missing))),
         };
         if let Some(problem) = problem {
-            let is_replaced = importer.retry(|| importer.local(&key, false)).await?.state.next_rank == RANKS_MAX;
+            let state = importer.retry(|| importer.local(&key, false)).await?.state;
+            let is_replaced = state.next_rank == RANKS_MAX && state.null_replaced && !migration.settings.all_versions;
             return if is_replaced { Ok((true, None)) } else { Err(ImportError::Refused(problem)) };
         }
         if is_copying {

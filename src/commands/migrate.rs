@@ -185,7 +185,7 @@ async fn change(args: ControlArgs, action: MigrationAction) -> anyhow::Result<Ex
     if action == MigrationAction::Finish
         && let Some(it) = wait_for_verification(&client, &buckets).await?.iter().find(|it| it.differences() > 0)
     {
-        anyhow::bail!("{}\n{}\nTo finish with these differences, add --force", describe(it), advice(it).join("\n"));
+        anyhow::bail!("{}. {}. To finish with these differences, add --force", describe(it), advice(it).join(". "));
     }
     Ok(output::exit_code(follow(&connection, &buckets, wait).await? || !wait))
 }
@@ -299,7 +299,10 @@ fn advice(migration: &Migration) -> Vec<String> {
             let copy = (missing + different > 0).then(|| format!("To copy what the source has added: {repair}"));
             let delete =
                 (extra + different > 0).then(|| format!("To delete what the source has deleted: {repair} --delete"));
-            [format!("To list the keys: cairn migrate report {bucket}")].into_iter().chain(copy).chain(delete).collect()
+            let by_hand =
+                (*different > 0).then(|| "A key that both sides have changed must be resolved by hand".to_owned());
+            let list = Some(format!("To list the keys: cairn migrate report {bucket}"));
+            [list, copy, delete, by_hand].into_iter().flatten().collect()
         }
         MigrationState::Verifying if migration.finishes => vec!["It ends if no difference is found".to_owned()],
         MigrationState::Copying => vec![format!("To follow it: cairn migrate status {bucket} --wait")],

@@ -203,6 +203,68 @@ async fn verification_finds_changes_of_the_source_and_repair_keeps_those_of_clie
 }
 
 #[tokio::test]
+async fn version_that_the_source_adds_is_not_taken_for_one_that_a_client_removed() {
+    let home = tempfile::tempdir().unwrap();
+    let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
+    let (source, s3) = (old.s3(), server.s3());
+    for bucket in ["data", "plain"] {
+        source.make_bucket(bucket).await.ok();
+    }
+    send(&source, "PUT", "/data", "versioning=", VERSIONING).await;
+    let put = async |path: &'static str| {
+        let response = source.exchange("PUT", path, "", &[], "source".into()).await.unwrap();
+        (path, response.headers().get("x-amz-version-id").map(|id| format!("versionId={}", id.to_str().unwrap())))
+    };
+    let mut removed = Vec::new();
+    for path in ["/data/oldest", "/data/only", "/data/repaired", "/plain/deleted"] {
+        removed.push(put(path).await);
+    }
+    for path in ["/data/oldest", "/plain/later", "/plain/tagged"] {
+        put(path).await;
+    }
+    // A time without milliseconds stands for its whole second.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    set_source(&server, old.endpoint(), old.credentials(), None).await;
+    migrate(&server, "start old --yes --wait", 0).await;
+    removed.push(put("/data/repaired").await);
+    migrate(&server, "verify --repair --wait", 0).await;
+
+    for (path, query) in removed {
+        send(&s3, "DELETE", path, &query.unwrap_or_default(), "").await;
+    }
+    let tags = "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>";
+    send(&s3, "PUT", "/plain/tagged", "tagging=", tags).await;
+    s3.put("plain", "later", "client".into()).await.ok();
+    migrate(&server, "verify --wait", 0).await;
+
+    let before = versions(&s3, "data").await;
+    for path in ["/data/oldest", "/data/only", "/plain/deleted", "/plain/later", "/plain/tagged"] {
+        put(path).await;
+    }
+    assert_eq!(migrate(&server, "verify data --repair --wait", 3).await["different"], 2);
+    assert_eq!(migrate(&server, "verify plain --repair --wait", 3).await["different"], 3);
+    assert_eq!(versions(&s3, "data").await, before);
+    assert_refused(&server, "migrate finish data", "resolved by hand");
+}
+
+#[tokio::test]
+async fn plan_names_the_tags_and_locks_that_the_source_withholds() {
+    let home = tempfile::tempdir().unwrap();
+    let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
+    let source = old.s3();
+    source.request("PUT", "/data", "", &[("x-amz-bucket-object-lock-enabled", "true")], Bytes::new()).await.ok();
+    source.put("data", "key", "data".into()).await.ok();
+    let user = serde_json::from_value(cli(&old, "user add reader --policy AmazonS3FullAccess").await.0).unwrap();
+    set_source(&server, old.endpoint(), user, None).await;
+    let denied = async || server.cli_async(&["migrate", "plan", "old"]).await.0.matches("key may not read").count();
+    assert_eq!(denied().await, 0);
+    let actions = ["s3:GetObjectVersionTagging", "s3:GetObjectRetention", "s3:GetObjectLegalHold"];
+    let statement = json!({"Effect": "Deny", "Principal": "*", "Action": actions, "Resource": "arn:aws:s3:::data/*"});
+    send(&source, "PUT", "/data", "policy=", json!({"Statement": statement}).to_string()).await;
+    assert_eq!(denied().await, 3);
+}
+
+#[tokio::test]
 async fn request_with_a_version_id_imports_its_key_or_gets_503() {
     let home = tempfile::tempdir().unwrap();
     let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());

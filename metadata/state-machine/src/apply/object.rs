@@ -608,7 +608,7 @@ impl<'k> ObjectUpdate<'k> {
                 return Err(Rejection::Locked.into());
             }
         }
-        self.key_changes.iter_mut().for_each(|changes| changes.remove(row.version));
+        self.key_changes.iter_mut().for_each(|changes| changes.remove(context, row));
         self.charges.remove([self.account, row.writer], row.usage())?;
         self.ledger.versions.decrease(1)?;
         self.ledger.bytes.decrease(row.usage().bytes)?;

@@ -275,12 +275,19 @@ pub struct MigrationKeyRow {
     #[n(1)]
     pub null_replaced: bool,
     /// Lower ranks are not imported: one more than the highest rank that was removed, or [`RANKS_MAX`] after a client's write or
-    /// delete without versioning.
+    /// delete without versioning. From version 11, also after a client has removed an import without a rank, which follows all ranks.
     #[n(2)]
     pub next_rank: u16,
     /// The position of a client's first change. Versions from there on are not imports, even if they look like one.
     #[n(3)]
     pub changed_at: Option<VersionId>,
+    /// From version 11, the latest time among the imported versions that were removed. It is by the source's clock, so a later
+    /// version of the source is not one of them.
+    #[n(4)]
+    pub latest_removed: Option<WallTime>,
+    /// From version 11, the time of the removed version with the highest rank.
+    #[n(5)]
+    pub last_rank_time: Option<WallTime>,
 }
 
 impl Row for MigrationKeyRow {

@@ -13,6 +13,7 @@ use super::{ObjectUpdate, older_key};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::arithmetic::Arithmetic;
+use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{Import, ImportPlace, Operation, VersionChoice};
 use crate::outcome::Rejection;
 use crate::rows::bucket::Versioning;
@@ -80,7 +81,8 @@ impl ObjectUpdate<'_> {
 pub(super) struct KeyChanges {
     migration: VersionId,
     before: MigrationKeyRow,
-    next_rank: u16,
+    /// With the removals of this operation.
+    current: MigrationKeyRow,
     is_unversioned: bool,
 }
 
@@ -92,11 +94,28 @@ impl KeyChanges {
         versioning: Versioning,
     ) -> Result<Self, Stop> {
         let before = rows.get::<MigrationKeyRow>(&(bucket, key.clone()))?.as_deref().copied().unwrap_or_default();
-        Ok(Self { migration, before, next_rank: before.next_rank, is_unversioned: versioning == Versioning::Off })
+        Ok(Self { migration, before, current: before, is_unversioned: versioning == Versioning::Off })
     }
 
-    pub(super) fn remove(&mut self, version: VersionId) {
-        self.next_rank = self.next_rank.max(rank_of(self.migration, version).map_or(0, |rank| rank.saturating_add(1)));
+    pub(super) fn remove(&mut self, context: &Context<'_>, row: &ObjectRow) {
+        let (state, rank) = (&mut self.current, rank_of(self.migration, row.version));
+        if state.changed_at.is_some_and(|at| row.version >= at) {
+            return;
+        }
+        let time = (context.machine_version >= RELEASE_0_2_VERSION).then(|| row.modified.displayed());
+        // After a client's removal under version 10, the latest time stays unknown.
+        if state.latest_removed.is_some() || !state.changed || state.next_rank == 0 {
+            state.latest_removed = state.latest_removed.max(time);
+        }
+        match rank {
+            Some(rank) if rank >= state.next_rank => {
+                (state.next_rank, state.last_rank_time) = (rank.saturating_add(1), time)
+            }
+            None if context.import.is_none() && context.machine_version >= RELEASE_0_2_VERSION => {
+                state.next_rank = RANKS_MAX
+            }
+            _ => {}
+        }
     }
 
     /// `replaces_null` says whether the operation wrote or deleted the null version.
@@ -113,8 +132,9 @@ impl KeyChanges {
         let after = MigrationKeyRow {
             changed: self.before.changed || by_client,
             null_replaced: self.before.null_replaced || (by_client && replaces_null),
-            next_rank: if replaces_all { RANKS_MAX } else { self.next_rank },
+            next_rank: if replaces_all { RANKS_MAX } else { self.current.next_rank },
             changed_at: self.before.changed_at.or(by_client.then(|| context.version())),
+            ..self.current
         };
         if after == self.before { Ok(()) } else { rows.put(&(bucket, key.clone()), after) }
     }

@@ -68,7 +68,7 @@ fn run(versioning: Versioning, markers: &[bool], null: usize, steps: &[Step]) {
             .map(|(rank, marker)| (WallTime(100 - rank as u64), rank == null, *marker))
             .collect(),
     };
-    let (mut model, mut next, mut past) = (source.clone(), 0, Vec::new());
+    let (mut model, mut next, mut past, mut removed) = (source.clone(), 0, Vec::new(), Vec::new());
     for step in steps.iter().copied().chain(source.iter().map(|_| Step::Import(usize::MAX))) {
         let (now, is_null) = (WallTime(harness.time().0 + 1000), versioning != Versioning::Enabled);
         let operation = match step {
@@ -96,8 +96,14 @@ fn run(versioning: Versioning, markers: &[bool], null: usize, steps: &[Step]) {
                 delete_version(bucket, "a", VersionChoice::Exactly(row.version))
             }
         };
+        let before = versions(&harness, bucket);
         let outcome = harness.one(GATEWAY, operation);
         assert!(rejection(&outcome).is_none_or(|it| *it == Rejection::Conflict && matches!(step, Step::Import(_))));
+        let was_removed = |time: &WallTime| *time <= source[0].0 && model.iter().all(|version| version.0 != *time);
+        removed.extend(before.iter().map(|row| row.modified.displayed()).filter(was_removed));
+        let state = harness.get::<MigrationKeyRow>(&(bucket, key("a"))).unwrap_or_default();
+        assert_eq!(state.latest_removed.as_ref(), removed.iter().max());
+        assert_eq!(state.last_rank_time.as_ref(), removed.iter().min());
         past.push((harness.index, harness.get::<ObjectRow>(&(bucket, key("a")))));
     }
     let stored =

@@ -82,9 +82,11 @@ pub(super) fn rows(on: &mut impl Examples) {
     on.row("prune", &BUCKET, PruneRow { state: PruneState::Stopped, step: version(), progress: prune_progress() });
     on.row("takeover", &(), TakeoverRow { stamps: UsageStamps(vec![1, 2]) });
     on.row("migration", &BUCKET, migration());
-    let changed = MigrationKeyRow { changed: true, null_replaced: false, next_rank: 3, changed_at: None };
+    let changed = MigrationKeyRow { changed: true, next_rank: 3, ..MigrationKeyRow::default() };
     on.row("migration_key", &(BUCKET, key()), changed);
     on.row("migration_key_changed_at", &(BUCKET, key()), MigrationKeyRow { changed_at: Some(version()), ..changed });
+    let removed = MigrationKeyRow { latest_removed: Some(TIME), last_rank_time: Some(TIME), ..changed };
+    on.row("migration_key_removed", &(BUCKET, key()), removed);
     let mut unversioned = migration();
     unversioned.settings.unversioned = Some(true);
     on.row("migration_unversioned", &BUCKET, unversioned);
