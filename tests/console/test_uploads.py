@@ -117,6 +117,9 @@ def test_folder_is_chosen_or_dropped(server, tab):
     for kind in ["dragEnter", "dragOver", "drop"]:
         devtools.send("Input.dispatchDragEvent", {"type": kind, "x": 600, "y": 400, "data": data})
         expect(tab.get_by_text("Drop to upload to dropped/")).to_be_visible(visible=kind != "drop")
+    # On a busy machine, thousands of files take longer than one timeout.
+    for tenths in range(1, 10):
+        wait_for(lambda: tab.locator("#uploads .card > progress").evaluate("bar => bar.value") >= tenths / 10)
     expect_title(tab, f"Uploaded {len(files) + 1:,} files")
     expect(tab.locator("#uploads li")).to_have_count(50)
     listed = server.s3.get_paginator("list_objects_v2").paginate(Bucket="dropped").search("Contents[].[Key, Size]")
