@@ -15,11 +15,13 @@
 //! - A demotion waits until a majority of the remaining voters acknowledges entries.
 //! - A member id is removed once its node announces a later one, so that no log is retained for it. An id later than
 //!   the announced one stays: it may have just been assigned, and gossip is slower than the log.
+//! - A later id is removed if the announced one has acknowledged the entry that assigned it. The node then failed before it
+//!   recorded that id, and could use its old log after all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_cluster::{Liveness, Members};
-use cairn_core::NodeId;
+use cairn_core::{LogIndex, NodeId};
 use cairn_metadata::MemberStatus;
 
 use crate::peers::view::LocalNode;
@@ -167,7 +169,12 @@ pub(super) fn next_step(snapshot: &Snapshot<'_>) -> Option<Step> {
         let state = snapshot.nodes.get(&status.node).filter(|node| node.liveness == Liveness::Alive);
         !status.is_voter && state.is_some_and(|node| node.member.is_some_and(|member| member > status.member))
     });
-    if let Some(obsolete) = obsolete {
+    // A member id is the index of the entry that assigned it.
+    let abandoned = snapshot.members.iter().filter(|status| !status.is_voter).find(|later| {
+        let mut earlier = snapshot.members.iter().filter(|it| it.node == later.node && it.member < later.member);
+        earlier.any(|it| announced(&it) && it.matched >= Some(LogIndex(later.member)))
+    });
+    if let Some(obsolete) = obsolete.or(abandoned) {
         return Some(Step::Remove(obsolete.member));
     }
     if let Some(successor) = snapshot.successor() {
@@ -432,6 +439,10 @@ mod tests {
         assert_eq!(step(&list, &nodes, 2), Some(Step::Remove(99)));
         nodes.get_mut(&NodeId(4)).unwrap().member = Some(40);
         assert_eq!(step(&list, &nodes, 2), None, "a newly assigned id is not removed");
+        list[3].matched = Some(LogIndex(98));
+        assert_eq!(step(&list, &nodes, 2), None);
+        list[3].matched = Some(LogIndex(99));
+        assert_eq!(step(&list, &nodes, 2), Some(Step::Remove(99)), "the node has continued under its old id");
     }
 
     #[test]
