@@ -14,7 +14,7 @@ pub(super) fn session_state_is_consistent(rows: &Loaded, violations: &mut Vec<St
     for ((session, slot), row) in &rows.slots {
         match rows.sessions.get(session) {
             None => violations.push(format!("{session:?} has ended but has a slot")),
-            Some(session) if row.number >= session.completed_below + SESSION_SLOTS => {
+            Some(session) if row.number.saturating_sub(session.completed_below) >= SESSION_SLOTS => {
                 violations.push(format!("slot {slot} holds request {}, above the window", row.number));
             }
             Some(_) => {}
