@@ -72,6 +72,15 @@ impl Client {
         })
     }
 
+    /// Removes a recorded member that is not in Raft, and returns whether it did. An interrupted removal leaves that state, in which
+    /// the member receives no entries. This node's list of members can lag, so commit an entry and read linearizably first.
+    pub async fn finish_removal(&self, member: u64) -> Result<bool, MembershipError> {
+        if self.node().raft.members().iter().any(|known| known.member == member) {
+            return Ok(false);
+        }
+        self.remove_member(member).await.map(|()| true)
+    }
+
     pub async fn propose_one(&self, operation: Operation) -> Result<Outcome, ProposeError> {
         let mut outcomes = self.propose(vec![operation]).await?;
         assert_eq!(outcomes.len(), 1, "one outcome per operation");

@@ -5,9 +5,9 @@ use std::time::Duration;
 use cairn_core::LogIndex;
 use cairn_metadata::MembershipError;
 use cairn_metadata::client::view::RowsAt;
-use cairn_state_machine::Row;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::topology::{NodeRow, VoterRow};
+use cairn_state_machine::{Operation, Outcome, Row};
 
 use super::cluster::{Cluster, node_id};
 use super::world::{value_of, within, write};
@@ -116,6 +116,22 @@ fn leadership_transfers_on_request_and_on_removal() {
         client.remove_member(member).await.unwrap();
         client.propose(vec![write("a", 1)]).await.unwrap();
         assert!(cluster.node(old).status().leader != Some(member));
+    });
+}
+
+#[test]
+fn recorded_member_is_removed_only_if_raft_lacks_it() {
+    Cluster::run(24, async |cluster| {
+        let client = cluster.bootstrap(1).await;
+        let machine = cluster.join(&client).await;
+        let learner = cluster.machines[machine].member;
+        // A row without a Raft member is also what an interrupted removal leaves.
+        let added = client.propose_one(Operation::AddMember { node: node_id(machine) }).await.unwrap();
+        let Outcome::MemberAdded { member } = added else { panic!("{added:?}") };
+        for (member, is_removed) in [(1, false), (learner, false), (member, true)] {
+            assert_eq!(client.finish_removal(member).await.unwrap(), is_removed);
+            assert_eq!(VoterRow::get(&client.read().await.unwrap(), &member).unwrap().is_none(), is_removed);
+        }
     });
 }
 

@@ -134,7 +134,9 @@ async fn register_member(client: &Client, registration: RegistrationRequest) -> 
     register_node(client, registration).await?;
     if let Some(member) = member {
         let view = client.read().await.map_err(RegistryError::unavailable)?;
-        if VoterRow::get(&view, &member).map_err(RegistryError::unavailable)?.is_some() {
+        let is_recorded = VoterRow::get(&view, &member).map_err(RegistryError::unavailable)?.is_some();
+        drop(view);
+        if is_recorded && !client.finish_removal(member).await.map_err(RegistryError::unavailable)? {
             return Ok(member);
         }
     }

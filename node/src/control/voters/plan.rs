@@ -154,8 +154,8 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-/// Finds a voter that has left Raft but is still `recorded` in the rows, because its removal was interrupted. Its node receives
-/// no entries, and gets no new member id while the row exists.
+/// Finds a voter that has left Raft but is still `recorded` in the rows, because its removal was interrupted. The row holds
+/// back garbage collection.
 pub(super) fn unfinished_removal(recorded: impl IntoIterator<Item = u64>, members: &[MemberStatus]) -> Option<Step> {
     recorded.into_iter().find(|id| members.iter().all(|status| status.member != *id)).map(Step::Remove)
 }
