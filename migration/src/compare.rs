@@ -5,20 +5,52 @@
 //! here             v3  x
 //!          above       extra  beneath: v2, v1
 //! ```
+//! An import that a client has removed counts as if it were still here.
+
+use core::cmp::Reverse;
 
 use cairn_core::{VersionId, WallTime};
 use cairn_s3_client::Listed;
-use cairn_state_machine::rows::migration::{Finding, MigrationKeyRow, MigrationRow, RANKS_MAX, rank_of};
+use cairn_state_machine::rows::migration::{
+    Finding, ImportedVersion, MigrationKeyRow, MigrationRow, RANKS_MAX, rank_of,
+};
 use cairn_state_machine::rows::object::ObjectRow;
 
 use crate::object::parse_etag;
+
+const BOTH_CHANGED: &str = "both a client here and the source have changed it; resolve it by hand";
+
+const LATE_VERSION: &str = "a client has written or deleted it here, and the source has a version that may have been \
+    written after the migration began; resolve it by hand";
+
+const UNRECORDED_REMOVAL: &str = "the source has versions that are not here, and a client may have removed them before the \
+    upgrade from 0.1.0 was finalized; resolve it by hand";
+
+/// Whether the reason of a [`Finding::Failed`] describes a difference that no repair resolves. The reports of 0.1.0 have no
+/// other finding with a reason.
+pub fn is_conflict(reason: &str) -> bool {
+    [BOTH_CHANGED, LATE_VERSION, UNRECORDED_REMOVAL].contains(&reason)
+}
 
 /// A key in the destination.
 #[derive(Debug, Default)]
 pub struct LocalKey {
     /// Newest first, with the ETags that clients see.
     pub versions: Vec<ObjectRow>,
+    /// The imports that clients have removed.
+    pub removed: Vec<(VersionId, ImportedVersion)>,
     pub state: MigrationKeyRow,
+}
+
+impl LocalKey {
+    /// Newest first, including the removed ones.
+    fn imports(&self) -> Vec<(VersionId, ImportedVersion)> {
+        let present = self.versions.iter().filter(|row| self.state.changed_at.is_none_or(|at| row.version < at));
+        let mut imports = self.removed.clone();
+        imports.extend(present.map(|row| (row.version, ImportedVersion::of(row))));
+        imports.sort_unstable_by_key(|(position, _)| Reverse(*position));
+        imports
+    }
 }
 
 #[derive(Debug, Default)]
@@ -27,15 +59,25 @@ pub struct Difference<'a> {
     pub above: Vec<&'a Listed>,
     /// Versions that remain to be imported, newest first, each with its rank.
     pub beneath: Vec<(usize, &'a Listed)>,
-    /// Imported versions that the source no longer has.
+    /// Imported versions that the source no longer has, newest first.
     pub extra: Vec<VersionId>,
     /// Whether the source has a version that cannot be inserted, because its place is taken.
-    pub has_conflict: bool,
+    has_conflict: bool,
+    /// The versions that a client's change has superseded before their copy: the time of each by the source's clock, and the
+    /// latest time that it may have by the cluster's clock.
+    superseded: Vec<(WallTime, WallTime)>,
+    /// Whether versions are absent from a key whose removals have no records.
+    is_uncertain: bool,
 }
 
 impl Difference<'_> {
-    pub fn finding(&self, source: &[Listed], local: &LocalKey) -> Option<Finding> {
+    /// `clock_lag` is the number of milliseconds by which the source's clock may be behind.
+    pub fn finding(&self, source: &[Listed], local: &LocalKey, clock_lag: u64) -> Option<Finding> {
+        let is_late = self.superseded.iter().any(|(time, limit)| time.0.saturating_add(clock_lag) > limit.0);
         match self.above.len() + self.beneath.len() + self.extra.len() + usize::from(self.has_conflict) {
+            1 if self.has_conflict && local.state.changed => Some(Finding::Failed(BOTH_CHANGED.to_owned())),
+            0 if is_late => Some(Finding::Failed(LATE_VERSION.to_owned())),
+            0 if self.is_uncertain => Some(Finding::Failed(UNRECORDED_REMOVAL.to_owned())),
             0 => None,
             _ if source.is_empty() => Some(Finding::Extra),
             _ if local.versions.is_empty() && !self.has_conflict => Some(Finding::Missing),
@@ -49,54 +91,76 @@ pub fn is_null(version: &Listed) -> bool {
 }
 
 pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &LocalKey) -> Difference<'a> {
-    let MigrationKeyRow { changed, null_replaced, next_rank, changed_at, latest_removed, last_rank_time } = local.state;
-    let rank = |row: &ObjectRow| rank_of(migration.id, row.version).map(usize::from);
+    let MigrationKeyRow { changed, null_replaced, next_rank, changed_at, records_removals } = local.state;
+    let all_versions = migration.settings.all_versions;
+    let rank = |position: VersionId| rank_of(migration.id, position).map(usize::from);
     // A listing of current versions does not say which ones are null.
-    let is_wanted = |version: &&Listed| !(null_replaced && (!migration.settings.all_versions || is_null(version)));
+    let is_wanted = |version: &Listed| !(null_replaced && (!all_versions || is_null(version)));
+    let has_unrecorded = changed && records_removals.is_none();
+    let imports = local.imports();
     let (mut difference, mut matched) = (Difference::default(), Vec::new());
     // `rest` is the first source version after the last match, and `rest_rank` is the rank that it would have got.
     let (mut rest, mut rest_rank) = (0, 0);
-    for row in local.versions.iter().filter(|row| changed_at.is_none_or(|at| row.version < at)) {
-        let kept_id = row.foreign_id.as_ref().filter(|_| migration.keeps_ids.is_some());
-        let has_id =
-            |version: &Listed| kept_id.zip(version.version.as_ref()).is_none_or(|(kept, id)| kept.as_str() == id);
-        let is_match = |version: &Listed| has_id(version) && is_same(row, rank(row).is_some(), version);
-        // Versions with the same time can look alike. If a client has removed one of them, only the rank tells which.
-        let by_rank = rank(row).filter(|_| changed).and_then(|rank| rank.checked_sub(rest_rank));
+    for (position, import) in &imports {
+        let rank = rank(*position);
+        let is_match =
+            |version: &Listed| has_id(migration, import, version) && is_same(import, rank.is_some(), version);
+        // Versions with the same time can look alike. If one of them was removed without a record, only the rank tells which.
+        let by_rank = rank.filter(|_| has_unrecorded).and_then(|rank| rank.checked_sub(rest_rank));
         let by_rank = by_rank.filter(|skipped| source.get(rest + skipped).is_some_and(is_match));
         match by_rank.or_else(|| source[rest..].iter().position(is_match)) {
             Some(skipped) => {
                 matched.push(rest + skipped);
-                (rest, rest_rank) = (rest + skipped + 1, rank(row).map_or(0, |rank| rank + 1));
+                (rest, rest_rank) = (rest + skipped + 1, rank.map_or(0, |rank| rank + 1));
             }
-            None => difference.extra.push(row.version),
+            None => difference.extra.push(*position),
         }
     }
-    let free_rank =
-        local.versions.iter().filter_map(rank).map(|rank| rank + 1).fold(usize::from(next_rank), usize::max);
+    let ranks = imports.iter().filter_map(|(position, _)| rank(*position));
+    let free_rank = ranks.map(|rank| rank + 1).fold(usize::from(next_rank), usize::max);
     let unmatched = |end| (0..end).filter(|at| matched.binary_search(at).is_err()).map(|at| &source[at]);
     if changed {
-        difference.extra.clear();
-        let last_ranked = local.versions.last().filter(|row| rank(row).is_some_and(|rank| rank + 1 == free_rank));
-        let last_time = last_ranked.map(|row| row.modified.displayed()).or(last_rank_time);
-        let last_time = last_time.filter(|_| rest_rank < free_rank && next_rank < RANKS_MAX);
-        rest += count_ranked(&source[rest..], free_rank - rest_rank, last_time);
-        difference.has_conflict = unmatched(rest).any(|version| match is_wanted(&version) {
-            true => !may_be_removed(migration, &local.state, version),
-            // The source has overwritten the object since the copy that a client replaced.
-            false => !migration.settings.all_versions && latest_removed.is_some_and(|time| is_after(version, time)),
-        });
-        // The added versions have shifted the positions, so the next ones may be those that the client removed.
-        if difference.has_conflict && matched.is_empty() && last_time.is_none() {
-            rest = source.len();
+        if has_unrecorded {
+            // Read-through copies the whole key before a delete by id, so only a replaced null version interrupts a copy. In
+            // other cases the source may have changed, and the next versions may be those that the client removed.
+            let removed = &source[rest..source.len().min(rest + free_rank - rest_rank)];
+            let is_settled = source.first().is_some_and(|version| migration.progress.settled.covers(&version.key));
+            let may_continue = !is_settled && difference.extra.is_empty() && !removed.iter().any(is_wanted);
+            rest = if may_continue { rest + removed.len() } else { source.len() };
+            difference.is_uncertain = unmatched(rest).any(is_wanted);
+        } else {
+            if next_rank == RANKS_MAX {
+                rest = source.len();
+            } else if let (Some((_, oldest)), []) = (imports.last(), &matched[..]) {
+                // The source has deleted or replaced all that was copied. Only older versions belong beneath that.
+                let is_added = |version: &Listed| !all_versions || version.modified >= oldest.modified;
+                rest = source.iter().rposition(is_added).map_or(0, |at| at + 1);
+            }
+            difference.has_conflict = unmatched(rest).any(is_wanted);
         }
+        if let Some(replaced) = unmatched(source.len()).find(|version| !is_wanted(version)) {
+            // The client has replaced another version than this one.
+            difference.has_conflict |= imports.iter().any(|(_, import)| import.null || !all_versions);
+            difference.superseded.push((replaced.modified, migration.started));
+        }
+        // The copy may have put a later write to the source beneath the client's version.
+        let (own, copies) =
+            local.versions.split_at(local.versions.partition_point(|row| Some(row.version) >= changed_at));
+        let is_at_source =
+            |row: &&ObjectRow| difference.extra.binary_search_by(|extra| row.version.cmp(extra)).is_err();
+        if let (Some(first), Some(hidden)) = (own.last(), copies.iter().find(is_at_source))
+            && hidden.since > changed_at
+        {
+            difference.superseded.push((hidden.modified.displayed(), first.modified.displayed()));
+        }
+        difference.extra.clear();
     } else if !local.versions.is_empty() {
         let top = matched.first().copied().unwrap_or(source.len());
         difference.has_conflict = unmatched(rest).count() > top;
         difference.above = source[..top].iter().rev().collect();
         rest = rest.max(top);
         // The current version has replaced an earlier one, which the listing of current versions cannot show.
-        if !migration.settings.all_versions && !source.is_empty() {
+        if !all_versions && !source.is_empty() {
             let is_current = matched.is_empty() || !difference.extra.contains(&local.versions[0].version);
             difference.extra.retain(|_| !is_current);
         }
@@ -105,99 +169,20 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
     difference
 }
 
-/// Whether a version that is not here may be one that a client removed, as opposed to one that the source has added since.
-fn may_be_removed(migration: &MigrationRow, state: &MigrationKeyRow, version: &Listed) -> bool {
-    match state.latest_removed {
-        Some(latest) => !is_after(version, latest),
-        // State machine version 10 records no time, so this depends on the clocks of both sides.
-        None => state.next_rank > 0 && !is_after(version, migration.started),
-    }
-}
-
-/// How many of `versions` have had one of the next `ranks`. `last` is the time of the version that had the last of them.
-fn count_ranked(versions: &[Listed], ranks: usize, last: Option<WallTime>) -> usize {
-    let is_in_place = |time| versions.get(ranks - 1).is_some_and(|it| it.modified >= time && !is_after(it, time));
-    match last {
-        // The source has added or deleted versions.
-        Some(time) if !is_in_place(time) => versions.iter().rposition(|it| it.modified >= time).map_or(0, |at| at + 1),
-        _ => ranks.min(versions.len()),
-    }
-}
-
-/// `time` may lack its milliseconds; see [`is_same`].
-fn is_after(version: &Listed, time: WallTime) -> bool {
-    version.modified > time && version.modified.0 / 1000 * 1000 != time.0
+fn has_id(migration: &MigrationRow, import: &ImportedVersion, version: &Listed) -> bool {
+    let kept = import.foreign_id.as_ref().filter(|_| migration.keeps_ids.is_some());
+    (!migration.settings.all_versions || import.null == is_null(version))
+        && kept.zip(version.version.as_ref()).is_none_or(|(kept, id)| kept.as_str() == id)
 }
 
 /// Read-through may import a version with the time from an HTTP header, which has no milliseconds.
-pub fn is_same(row: &ObjectRow, is_ranked: bool, version: &Listed) -> bool {
-    let is_same_time = row.modified.displayed() == version.modified
-        || (is_ranked && row.modified.displayed().0 == version.modified.0 / 1000 * 1000);
+pub fn is_same(import: &ImportedVersion, is_ranked: bool, version: &Listed) -> bool {
+    let is_same_time =
+        import.modified == version.modified || (is_ranked && import.modified.0 == version.modified.0 / 1000 * 1000);
     is_same_time
-        && row.object().map_or(version.is_delete_marker, |(attributes, _)| {
-            !version.is_delete_marker
-                && attributes.size == version.size
-                && parse_etag(&version.etag).is_none_or(|etag| etag == attributes.etag)
-        })
+        && import.size == (!version.is_delete_marker).then_some(version.size)
+        && import.etag.zip(parse_etag(&version.etag)).is_none_or(|(here, there)| here == there)
 }
 
 #[cfg(test)]
-mod tests {
-    use cairn_core::LogIndex;
-    use cairn_state_machine::rows::migration::{MigrationSettings, MigrationState};
-    use cairn_state_machine::rows::object::VersionKind;
-
-    use super::*;
-
-    #[test]
-    fn version_of_a_client_is_not_taken_for_an_import_that_looks_alike() {
-        let (id, version) = [5, 9].map(|index| VersionId { index: LogIndex(index), ordinal: 0 }).into();
-        let (modified, text) = (WallTime(1000), String::new);
-        let migration = MigrationRow {
-            id,
-            settings: MigrationSettings {
-                target: text(),
-                source_bucket: text(),
-                all_versions: true,
-                read_through: true,
-                expected: None,
-                files: None,
-                unversioned: None,
-            },
-            state: MigrationState::Copying,
-            pass: 1,
-            step: id,
-            started: modified,
-            updated: modified,
-            progress: Default::default(),
-            deletes: false,
-            finishes: None,
-            keeps_ids: None,
-        };
-        let source = [false, true].map(|is_delete_marker| Listed {
-            key: text(),
-            version: Some(is_delete_marker.to_string()),
-            is_latest: !is_delete_marker,
-            is_delete_marker,
-            size: 0,
-            etag: text(),
-            modified,
-            class: None,
-        });
-        let kind = VersionKind::DeleteMarker;
-        let marker = ObjectRow {
-            version,
-            null: false,
-            modified: modified.into(),
-            kind,
-            older_null: None,
-            writer: None,
-            since: None,
-            origin: None,
-            foreign_id: None,
-        };
-        let state = MigrationKeyRow { changed: true, changed_at: Some(version), ..MigrationKeyRow::default() };
-        let difference = compare(&migration, &source, &LocalKey { versions: vec![marker], state });
-        assert_eq!(Vec::from_iter(difference.beneath.iter().map(|(rank, _)| *rank)), [0, 1]);
-    }
-}
+mod tests;

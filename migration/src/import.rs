@@ -14,7 +14,7 @@ use cairn_s3_client::{ErrorKind, Listed, ObjectRef};
 use cairn_state_machine::operation::{Conditions, Import, ImportPlace, Operation, VersionChoice};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::foreign_id::ForeignId;
-use cairn_state_machine::rows::migration::{MigrationKeyRow, MigrationRow, RANKS_MAX};
+use cairn_state_machine::rows::migration::{MigrationKeyRow, MigrationRow, RANKS_MAX, RemovedImportRow};
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
 use cairn_state_machine::rows::upload::UploadRow;
 use cairn_state_machine::{Outcome, Rejection, Row};
@@ -106,10 +106,8 @@ impl Importer {
             let (name, is_latest, is_delete_marker) = (key.as_str().to_owned(), true, false);
             let mut listed =
                 Listed { key: name, version, is_latest, is_delete_marker, size, etag, modified, class: None };
-            // Clients order versions and delete markers by time, so it must not appear older than its predecessors.
-            if listed.version.is_some() {
-                listed.modified = self.source.exact_time(&listed).await?.unwrap_or(modified);
-            }
+            // Clients order versions by time, and the comparison must distinguish it from a successor in the same second.
+            listed.modified = self.source.exact_time(&listed).await?.unwrap_or(modified);
             match self.import(key, &listed, ImportPlace::Rank(0)).await {
                 Err(ImportError::Changed) => {}
                 result => return result.map(drop),
@@ -162,13 +160,20 @@ impl Importer {
             };
             match step.await {
                 Err(ImportError::Changed) => {}
+                // An importer with a newer listing may have put a version with the same id on top.
+                Err(error @ ImportError::Refused(_)) => {
+                    let current = self.retry(|| self.local(key, true)).await?;
+                    if current.versions.first().map(|row| row.version) == newest {
+                        return Err(error);
+                    }
+                }
                 result => return result,
             }
         }
         Err(ImportError::Changed)
     }
 
-    /// If MinIO has run again and written a key that a client has changed here, the ranks no longer show which versions that removed.
+    /// If MinIO has run again and written a key that a client has changed here, it is not known which change should take precedence.
     pub(crate) async fn require_one_writer(&self, source: &[Listed], local: &LocalKey) -> Result<(), ImportError> {
         if let (Source::Files(bucket), Some(files)) = (&self.source, &self.migration.settings.files)
             && local.state.changed
@@ -328,5 +333,13 @@ pub(crate) fn read_key(view: &View, bucket: BucketId, key: &ObjectKey) -> Result
             if versions.len() < 2 * usize::from(RANKS_MAX) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
     }
-    Ok(LocalKey { versions, state: MigrationKeyRow::get(view, &name)?.unwrap_or_default() })
+    let state = MigrationKeyRow::get(view, &name)?.unwrap_or_default();
+    let mut removed = Vec::new();
+    if state.changed {
+        RemovedImportRow::scan(view, &RemovedImportRow::prefix(bucket, key), |(_, _, position), row| {
+            removed.push((position, row.0));
+            if removed.len() < 2 * usize::from(RANKS_MAX) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+    }
+    Ok(LocalKey { versions, removed, state })
 }

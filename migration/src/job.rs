@@ -18,9 +18,11 @@ use cairn_core::{BucketId, ObjectKey};
 use cairn_events::window::Window;
 use cairn_events::{Assignment, Deps, Target, TargetError, Transfer, Work, WorkerError};
 use cairn_metadata::View;
+use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::{MigrationChange, Operation};
 use cairn_state_machine::row::{Table, prefix_end};
 use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::history::bucket_prefix;
 use cairn_state_machine::rows::migration::{
     FINDINGS_MAX, Finding, MESSAGE_BYTES_MAX, MigrationProgress, MigrationReportRow, MigrationRow, MigrationState,
@@ -109,7 +111,7 @@ async fn run(job: &Migrations, deps: &Deps, target: &Arc<Target>, bucket: Bucket
                 let last_key = row.progress.cursor.as_ref().map_or("", ObjectKey::as_str).to_owned();
                 let window = Window::new(FIXED_PLACES, target.s3().ok().cloned(), deps.window_pool.clone(), share);
                 Pass { importer, saved: (row.clone(), report.clone()), saved_at, last_key, row, report }
-                    .run(window, job.space.clone())
+                    .run(deps, window, job.space.clone())
                     .await?;
             }
             MigrationState::Finishing | MigrationState::Cancelling => clean(deps, bucket).await?,
@@ -162,8 +164,9 @@ struct Pass {
 
 impl Pass {
     /// Also returns if another operation has changed the row.
-    async fn run(mut self, window: Arc<Window>, space: Arc<SpaceBudget>) -> Result<(), WorkerError> {
+    async fn run(mut self, deps: &Deps, window: Arc<Window>, space: Arc<SpaceBudget>) -> Result<(), WorkerError> {
         let importer = self.importer.clone();
+        let Some(clock_lag) = self.measure_clock_lag(deps).await? else { return Ok(()) };
         let start = async {
             let turn = importer.target.migrations.acquire(importer.share, 1).await;
             // The verification aborts those that were not resumed, or whose proposal committed after the next pass had begun.
@@ -183,7 +186,7 @@ impl Pass {
                 let space = reserve(&importer, &space, &key).await?;
                 let task = tokio::spawn(async move {
                     let _held = (place, space);
-                    process(&importer, key).await
+                    process(&importer, key, clock_lag).await
                 });
                 Ok(AbortOnDropHandle::new(task).map_err(stopped))
             }
@@ -215,6 +218,28 @@ impl Pass {
                 },
             }
         }
+    }
+
+    /// The milliseconds by which the source's clock may have been behind. `None` if another operation has changed the row.
+    async fn measure_clock_lag(&mut self, deps: &Deps) -> Result<Option<u64>, WorkerError> {
+        let importer = self.importer.clone();
+        // The time of the log may be ahead of this node's.
+        let now = || deps.clock.wall().max(importer.migration.started);
+        let mut measure = Box::pin(importer.retry(|| async { Ok(importer.source.clock_lag(now()).await?) }));
+        let lag = loop {
+            if let Ok(lag) = tokio::time::timeout(CHECKPOINT_INTERVAL, &mut measure).await {
+                break lag.map_err(TargetError::unavailable)?.max(self.row.progress.clock_lag);
+            }
+            if !self.save(false).await? {
+                return Ok(None);
+            }
+        };
+        // The clock may be corrected before the last verification.
+        let cluster = ClusterRow::get(&deps.client.read_stale(), &())?;
+        if cluster.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION) {
+            self.row.progress.clock_lag = lag;
+        }
+        Ok(Some(lag.unwrap_or(0)))
     }
 
     fn record(&mut self, KeyResult { key, volume, is_changed, finding }: KeyResult) {
@@ -342,7 +367,7 @@ async fn reserve(
     }
 }
 
-async fn process(importer: &Importer, source: SourceKey) -> KeyResult {
+async fn process(importer: &Importer, source: SourceKey, clock_lag: u64) -> KeyResult {
     let bytes = source.bytes();
     let SourceKey { name: key, ref versions, problem, has_leftovers } = source;
     let migration = &importer.migration;
@@ -366,7 +391,7 @@ async fn process(importer: &Importer, source: SourceKey) -> KeyResult {
             return Ok((local.state.changed, None));
         }
         importer.require_one_writer(versions, &local).await?;
-        Ok((local.state.changed, compare::compare(migration, versions, &local).finding(versions, &local)))
+        Ok((local.state.changed, compare::compare(migration, versions, &local).finding(versions, &local, clock_lag)))
     };
     let failed = |error: ImportError| (false, Some(Finding::Failed(truncate(error.to_string(), MESSAGE_BYTES_MAX))));
     let (is_changed, finding) = result.await.unwrap_or_else(failed);

@@ -4,8 +4,9 @@ use core::ops::Range;
 
 use cairn_core::WallTime;
 use cairn_events::{Target, TargetError};
-use cairn_s3_client::{Listed, ObjectRef, RemoteBucket, S3Error};
+use cairn_s3_client::{ListQuery, Listed, ObjectRef, RemoteBucket, S3Error};
 use cairn_state_machine::rows::migration::MigrationSettings;
+use tokio::time::Instant;
 
 use crate::file_keys::{Entry, FileKeys};
 use crate::files::{FileBucket, Files};
@@ -35,6 +36,15 @@ impl Source {
         }
     }
 
+    /// An upper bound of the milliseconds by which the source's clock is behind `now`. `None` if it may agree, or is ahead.
+    pub(crate) async fn clock_lag(&self, now: WallTime) -> Result<Option<u64>, S3Error> {
+        let Self::S3(bucket) = self else { return Ok(None) };
+        let sent = Instant::now();
+        let lag = bucket.server_time().await?.map(|time| now.0.saturating_sub(time.0));
+        let latency = u64::try_from(sent.elapsed().as_millis()).unwrap_or(u64::MAX);
+        Ok(lag.filter(|lag| *lag >= 1000).map(|lag| lag.saturating_add(latency)))
+    }
+
     pub fn keys(&self, all_versions: bool, after: Option<String>) -> SourceKeys {
         match self {
             Self::S3(bucket) => SourceKeys::S3(Box::new(S3Keys::new(bucket.clone(), all_versions, after))),
@@ -53,10 +63,14 @@ impl Source {
     /// The time of a key's newest version with the milliseconds that an HTTP header lacks, unless it is no longer the newest.
     pub(crate) async fn exact_time(&self, newest: &Listed) -> Result<Option<WallTime>, S3Error> {
         let Self::S3(bucket) = self else { return Ok(Some(newest.modified)) };
-        let page = bucket.list_versions(&newest.key, None, Some(1)).await?;
+        let current = ListQuery { prefix: &newest.key, max_keys: Some(1), ..ListQuery::default() };
+        let versions = match newest.version {
+            Some(_) => bucket.list_versions(&newest.key, None, Some(1)).await?.versions,
+            None => bucket.list(current).await?.objects,
+        };
         let is_same = |it: &&Listed| (&it.key, &it.version) == (&newest.key, &newest.version);
         // A null version may have been replaced.
-        let time = page.versions.iter().find(is_same).map(|it| it.modified);
+        let time = versions.iter().find(is_same).map(|it| it.modified);
         Ok(time.filter(|time| time.0 / 1000 == newest.modified.0 / 1000))
     }
 

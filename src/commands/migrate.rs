@@ -297,10 +297,11 @@ fn advice(migration: &Migration) -> Vec<String> {
         MigrationState::Verified => {
             let repair = format!("cairn migrate verify {bucket} --repair");
             let copy = (missing + different > 0).then(|| format!("To copy what the source has added: {repair}"));
-            let delete =
-                (extra + different > 0).then(|| format!("To delete what the source has deleted: {repair} --delete"));
-            let by_hand =
-                (*different > 0).then(|| "A key that both sides have changed must be resolved by hand".to_owned());
+            let delete = (extra + different > 0 && migration.pruning.is_none())
+                .then(|| format!("To delete what the source has deleted: {repair} --delete"));
+            let by_hand = "Stop all writes to the source. Keys that still differ after a repair must be resolved by hand: \
+                           see docs/how-to/migrate.md#keys-that-both-sides-change";
+            let by_hand = (*different > 0).then(|| by_hand.to_owned());
             let list = Some(format!("To list the keys: cairn migrate report {bucket}"));
             [list, copy, delete, by_hand].into_iter().flatten().collect()
         }

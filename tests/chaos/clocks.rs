@@ -236,3 +236,22 @@ async fn replica_gets_the_corrected_retention() {
     assert_retained_until(&replica.s3(), &version, 7 * DAY).await;
     machine.testbed.run_ok("one", "cairn replication verify locked copy --wait");
 }
+
+#[tokio::test]
+async fn migration_finds_a_late_write_to_a_source_whose_clock_was_behind() {
+    let machine = Machine::new(-600);
+    let (old, new) = (machine.start(), Launch::dev(CAIRN, &machine.home.path().join("new")).start());
+    old.s3().make_bucket("data").await.ok();
+    let key = old.credentials();
+    let target = serde_json::json!({
+        "name": "old", "kind": "s3", "url": old.endpoint(), "user": key.access_key, "secret": key.secret_key,
+    });
+    new.s3().post_admin("targets", &target).await;
+    assert_eq!(new.cli_async(&["migrate", "start", "old", "--yes", "--wait"]).await.1, 0);
+    for server in [&new, &old] {
+        server.s3().put("data", "key", Bytes::new()).await.ok();
+    }
+    machine.set_clock(0);
+    let (text, code) = new.cli_async(&["migrate", "verify", "--wait"]).await;
+    assert!(code == 3 && text.contains("1 different"), "{text}");
+}

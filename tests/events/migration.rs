@@ -222,8 +222,6 @@ async fn version_that_the_source_adds_is_not_taken_for_one_that_a_client_removed
     for path in ["/data/oldest", "/plain/later", "/plain/tagged"] {
         put(path).await;
     }
-    // A time without milliseconds stands for its whole second.
-    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     set_source(&server, old.endpoint(), old.credentials(), None).await;
     migrate(&server, "start old --yes --wait", 0).await;
     removed.push(put("/data/repaired").await);
@@ -235,16 +233,23 @@ async fn version_that_the_source_adds_is_not_taken_for_one_that_a_client_removed
     let tags = "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>";
     send(&s3, "PUT", "/plain/tagged", "tagging=", tags).await;
     s3.put("plain", "later", "client".into()).await.ok();
+    s3.put("plain", "new", "client".into()).await.ok();
     migrate(&server, "verify --wait", 0).await;
 
     let before = versions(&s3, "data").await;
-    for path in ["/data/oldest", "/data/only", "/plain/deleted", "/plain/later", "/plain/tagged"] {
+    for path in ["/data/oldest", "/data/only", "/plain/deleted", "/plain/later", "/plain/new", "/plain/tagged"] {
         put(path).await;
     }
     assert_eq!(migrate(&server, "verify data --repair --wait", 3).await["different"], 2);
-    assert_eq!(migrate(&server, "verify plain --repair --wait", 3).await["different"], 3);
+    assert_eq!(migrate(&server, "verify plain --repair --wait", 3).await["different"], 4);
     assert_eq!(versions(&s3, "data").await, before);
     assert_refused(&server, "migrate finish data", "resolved by hand");
+
+    // The source's later version is copied beneath the client's.
+    s3.put("data", "new", "client".into()).await.ok();
+    migrate(&server, "verify data --wait", 3).await;
+    put("/data/new").await;
+    assert_eq!(migrate(&server, "verify data --repair --wait", 3).await["different"], 3);
 }
 
 #[tokio::test]

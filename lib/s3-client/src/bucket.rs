@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use cairn_core::WallTime;
 use http::Method;
-use http::header::SERVER;
+use http::header::{DATE, SERVER};
 
+use crate::object::parse_http_time;
 use crate::{ListQuery, Request, S3Client, S3Error};
 
 /// Whether a server may take this key for another one, which the caller was not authorized for. MinIO serves `a` for `/a`, and stores
@@ -38,6 +40,12 @@ impl RemoteBucket {
     /// Checks that the bucket exists and can be listed.
     pub async fn check(&self) -> Result<(), S3Error> {
         self.list(ListQuery { max_keys: Some(1), ..ListQuery::default() }).await.map(drop)
+    }
+
+    /// The time by the server's clock, in whole seconds, if it reports that.
+    pub async fn server_time(&self) -> Result<Option<WallTime>, S3Error> {
+        let response = self.client.send(self.list_request("", Some(1)).query("list-type", 2)).await?;
+        Ok(response.headers().get(DATE).and_then(|date| parse_http_time(date.to_str().ok()?)))
     }
 
     /// Whether the server is known to treat every key as an opaque string. A test with such keys could itself overwrite an object.

@@ -70,12 +70,11 @@ impl ObjectHead {
         let mode = text("x-amz-object-lock-mode").filter(|mode| !mode.is_empty());
         let until = text("x-amz-object-lock-retain-until-date").unwrap_or_default();
         let retention = mode.map(|mode| RemoteRetention::parse(&mode, &until)).transpose()?;
-        let modified = text("last-modified").and_then(|date| httpdate::parse_http_date(&date).ok());
-        let modified = modified.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let modified = text("last-modified").and_then(|date| parse_http_time(&date));
         Ok(Self {
             size: size.or_else(|| text("content-length")?.parse().ok()).ok_or_else(|| S3Error::malformed("size"))?,
             etag: text("etag").ok_or_else(|| S3Error::malformed("ETag"))?.trim_matches('"').to_owned(),
-            modified: WallTime(modified.ok_or_else(|| S3Error::malformed("Last-Modified"))?.as_secs() * 1000),
+            modified: modified.ok_or_else(|| S3Error::malformed("Last-Modified"))?,
             version: text("x-amz-version-id"),
             parts: text("x-amz-mp-parts-count").and_then(|count| count.parse().ok()),
             tag_count: text("x-amz-tagging-count").and_then(|count| count.parse().ok()),
@@ -85,6 +84,10 @@ impl ObjectHead {
             headers,
         })
     }
+}
+
+pub(crate) fn parse_http_time(text: &str) -> Option<WallTime> {
+    Some(WallTime(httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs() * 1000))
 }
 
 impl RemoteRetention {

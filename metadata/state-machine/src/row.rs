@@ -126,6 +126,8 @@ pub enum Table {
     /// The deletion of a migration's source files.
     Prune = 0x94,
     Takeover = 0x95,
+    /// The imported versions that clients have removed during a migration.
+    RemovedImport = 0x96,
     /// Usage counters.
     ProfileLedger = 0x98,
     PausedJobs = 0xA0,

@@ -1,7 +1,7 @@
 //! Decides whether the source files of one key may be deleted.
 //!
-//! Each version at the source must be here with the same bytes. One that a client has removed is no exception, because it cannot
-//! be distinguished from one that was never copied.
+//! Each version at the source must be here with the same bytes. One that a client has removed is no exception, because its bytes
+//! cannot be compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +14,12 @@ use cairn_objects::encryption::EncryptionMode;
 use cairn_objects::{ObjectError, ReadSource};
 use cairn_s3_client::{ErrorKind, ObjectRef, S3Error};
 use cairn_state_machine::operation::VersionChoice;
-use cairn_state_machine::rows::migration::MigrationRow;
+use cairn_state_machine::rows::migration::{Finding, ImportedVersion, MigrationRow};
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
 use cairn_state_machine::rows::takeover::UsageStamps;
 use futures::TryStreamExt;
 
-use crate::compare::is_same;
+use crate::compare::{compare, is_same};
 use crate::files::{FileBucket, listed, version_id};
 use crate::import::read_key;
 use crate::object::{SourceObject, attributes};
@@ -113,7 +113,7 @@ impl Checker<'_> {
             let rows = by_time.entry(listed.modified).or_default();
             match rows
                 .iter()
-                .position(|row| has_id(row) && is_same(row, false, &listed))
+                .position(|row| has_id(row) && is_same(&ImportedVersion::of(row), false, &listed))
                 .map(|position| rows.remove(position))
             {
                 Some(row) => self.compare_version(key, version, row, &mut stripes).await?,
@@ -124,6 +124,13 @@ impl Checker<'_> {
                     )));
                 }
             }
+        }
+        // Without its files, the verification would no longer report the conflict.
+        let versions = listed(name, &source.versions, self.migration.settings.all_versions);
+        if let Some(Finding::Failed(conflict)) =
+            compare(self.migration, &versions, &local).finding(&versions, &local, 0)
+        {
+            return Err(keep(conflict));
         }
         Ok(Decision::Remove { fingerprint: source.fingerprint, stripes })
     }

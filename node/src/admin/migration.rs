@@ -272,6 +272,7 @@ pub(super) async fn report(client: Client, MigrationRequest { bucket }: Migratio
                 Finding::Leftover => (api::LEFTOVER, Some(LEFTOVER_REASON.to_owned())),
                 Finding::Extra => ("extra", None),
                 Finding::Different => ("different", None),
+                Finding::Failed(reason) if cairn_migration::is_conflict(&reason) => ("different", Some(reason)),
                 Finding::Failed(reason) => ("failed", Some(reason)),
             };
             MigrationFinding { key, kind: kind.into(), reason }

@@ -265,6 +265,6 @@ pub struct MigrationFinding {
     pub key: String,
     /// `missing`, `extra`, `different`, `failed` or `leftover`; `kept` in pruning.
     pub kind: String,
-    /// Why the key could not be copied.
+    /// Why the key could not be copied, or must be resolved by hand.
     pub reason: Option<String>,
 }

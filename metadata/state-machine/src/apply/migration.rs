@@ -16,13 +16,16 @@ use crate::rows::foreign_id::IdPrefix;
 use crate::rows::history::{HistoryRow, bucket_prefix};
 use crate::rows::migration::{
     FINDINGS_MAX, Finding, MESSAGE_BYTES_MAX, MigrationKeyRow, MigrationPeriod, MigrationProgress, MigrationReportRow,
-    MigrationRow, MigrationSettings, MigrationState, Verification, Volume,
+    MigrationRow, MigrationSettings, MigrationState, RemovedImportRow, Verification, Volume,
 };
 use crate::rows::takeover::PruneRow;
 use crate::rows::target::TargetKind;
 
 /// How many per-key rows one operation removes. With the longest keys, that is half of its budget.
 const CLEANED_KEYS_MAX: usize = 400;
+
+/// How many [`RemovedImportRow`]s one operation removes. They fit in the other half of its budget.
+const CLEANED_IMPORTS_MAX: usize = 100;
 
 /// How many earlier migrations a bucket's history tells apart. Beyond that, the oldest two count as one.
 const PERIODS_MAX: usize = 16;
@@ -206,12 +209,31 @@ fn put_report(rows: &mut Transaction<'_>, bucket: BucketId, report: MigrationRep
 
 /// The cursor keeps each step from scanning the tombstones of the earlier ones.
 fn clean(rows: &mut Transaction<'_>, bucket: BucketId, row: &mut MigrationRow) -> Result<(), Stop> {
+    let cursor = row.progress.cursor.take();
+    let prefix = bucket_prefix(Table::RemovedImport, bucket);
+    let from = cursor.as_ref().map_or(prefix.clone(), |key| RemovedImportRow::prefix(bucket, key));
+    let imports = rows.first_from::<RemovedImportRow>(&prefix, &from, CLEANED_IMPORTS_MAX)?;
     let prefix = bucket_prefix(Table::MigrationKey, bucket);
-    let from = row.progress.cursor.take().map_or(prefix.clone(), |key| MigrationKeyRow::lookup_key(&(bucket, key)));
-    let page = rows.first_from::<MigrationKeyRow>(&prefix, &from, CLEANED_KEYS_MAX)?;
-    page.iter().try_for_each(|(key, _)| rows.remove_at::<MigrationKeyRow>(key))?;
-    if let Some((last, _)) = page.get(CLEANED_KEYS_MAX - 1) {
-        row.progress.cursor = Some(MigrationKeyRow::parse_key(last)?.1);
+    let from = cursor.map_or(prefix.clone(), |key| MigrationKeyRow::lookup_key(&(bucket, key)));
+    let keys = rows.first_from::<MigrationKeyRow>(&prefix, &from, CLEANED_KEYS_MAX)?;
+
+    // Both tables advance to the end of the full page that ends first.
+    let imports_end = imports.get(CLEANED_IMPORTS_MAX - 1).map(|(last, _)| Ok(RemovedImportRow::parse_key(last)?.1));
+    let keys_end = keys.get(CLEANED_KEYS_MAX - 1).map(|(last, _)| MigrationKeyRow::parse_key(last).map(|it| it.1));
+    let end = imports_end.into_iter().chain(keys_end).collect::<Result<Vec<_>, _>>()?.into_iter().min();
+    let is_due = |key| end.as_ref().is_none_or(|end| *end >= key);
+    for (key, _) in &imports {
+        if is_due(RemovedImportRow::parse_key(key)?.1) {
+            rows.remove_at::<RemovedImportRow>(key)?;
+        }
+    }
+    for (key, _) in &keys {
+        if is_due(MigrationKeyRow::parse_key(key)?.1) {
+            rows.remove_at::<MigrationKeyRow>(key)?;
+        }
+    }
+    if end.is_some() {
+        row.progress.cursor = end;
         return Ok(());
     }
     row.state =

@@ -608,7 +608,9 @@ impl<'k> ObjectUpdate<'k> {
                 return Err(Rejection::Locked.into());
             }
         }
-        self.key_changes.iter_mut().for_each(|changes| changes.remove(context, row));
+        if let Some(changes) = &mut self.key_changes {
+            changes.remove(rows, context, (self.bucket, self.key), row)?;
+        }
         self.charges.remove([self.account, row.writer], row.usage())?;
         self.ledger.versions.decrease(1)?;
         self.ledger.bytes.decrease(row.usage().bytes)?;

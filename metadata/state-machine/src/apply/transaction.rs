@@ -41,7 +41,7 @@ use crate::rows::job::JobRow;
 use crate::rows::limit::{HistoryUsageRow, LimitRow};
 use crate::rows::login::RevokedLoginRow;
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
-use crate::rows::migration::{MigrationKeyRow, MigrationReportRow, MigrationRow};
+use crate::rows::migration::{MigrationKeyRow, MigrationReportRow, MigrationRow, RemovedImportRow};
 use crate::rows::object::{ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
 use crate::rows::pack::{CopyLedgerRow, CopyQueueRow, PackRow};
@@ -210,6 +210,7 @@ tables! {
     foreign_ids: ForeignIdRow,
     prunes: PruneRow,
     takeover: TakeoverRow,
+    removed_imports: RemovedImportRow,
     profile_ledgers: ProfileLedgerRow,
     paused_jobs: PausedJobsRow,
     job_cursors: JobCursorRow,

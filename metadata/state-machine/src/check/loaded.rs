@@ -26,7 +26,7 @@ use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
 use crate::rows::job::JobRow;
 use crate::rows::limit::{HistoryUsageRow, LimitRow};
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
-use crate::rows::migration::{MigrationKeyRow, MigrationReportRow, MigrationRow};
+use crate::rows::migration::{MigrationKeyRow, MigrationReportRow, MigrationRow, RemovedImportRow};
 use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
 use crate::rows::pack::{CopyLedgerRow, CopyQueueRow, PackRow};
@@ -72,6 +72,7 @@ pub struct Loaded {
     pub(super) failures: BTreeMap<(BucketId, String, [u8; 16]), FailureRow>,
     pub(super) migrations: BTreeMap<BucketId, MigrationRow>,
     pub(super) migration_keys: BTreeMap<(BucketId, ObjectKey), MigrationKeyRow>,
+    pub(super) removed_imports: BTreeMap<(BucketId, ObjectKey, VersionId), RemovedImportRow>,
     pub(super) migration_reports: BTreeMap<BucketId, MigrationReportRow>,
     pub(super) prunes: BTreeMap<BucketId, PruneRow>,
     pub(super) manifests: BTreeMap<ManifestId, ManifestRow>,
@@ -152,6 +153,7 @@ impl Loaded {
             failures: table(rows)?,
             migrations: table(rows)?,
             migration_keys: table(rows)?,
+            removed_imports: table(rows)?,
             migration_reports: table(rows)?,
             prunes: table(rows)?,
             manifests: table(rows)?,

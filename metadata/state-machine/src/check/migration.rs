@@ -28,7 +28,8 @@ pub(super) fn migrations_mark_their_buckets(rows: &Loaded, violations: &mut Vec<
             violations.push(format!("the migrations of {id:?} overlap: {periods:?}"));
         }
     }
-    for (id, key) in rows.migration_keys.keys() {
+    let removed = rows.removed_imports.keys().map(|(id, key, _)| (id, key));
+    for (id, key) in rows.migration_keys.keys().map(|(id, key)| (id, key)).chain(removed) {
         if rows.migrations.get(id).is_none_or(|migration| migration.state.has_ended()) {
             violations.push(format!("nothing will remove the migration row of {key:?} in {id:?}"));
         }

@@ -34,6 +34,9 @@ impl Operation {
             | Self::Migration(_, MigrationChange::Prune(_))
             | Self::SetLeaderZone(_) => RELEASE_0_2_VERSION,
             Self::Migration(_, MigrationChange::Start(settings)) if settings.files.is_some() => RELEASE_0_2_VERSION,
+            Self::Migration(_, MigrationChange::Advance { progress, .. }) if progress.clock_lag.is_some() => {
+                RELEASE_0_2_VERSION
+            }
             Self::Target(_, TargetChange::Add(row) | TargetChange::Replace(_, row))
                 if row.kind == TargetKind::Files =>
             {

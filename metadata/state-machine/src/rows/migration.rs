@@ -13,8 +13,9 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::bucket::BucketRow;
-use crate::rows::history::HistoryRow;
-use crate::rows::object::ObjectRow;
+use crate::rows::foreign_id::ForeignId;
+use crate::rows::history::{HistoryRow, NEWEST};
+use crate::rows::object::{Etag, ObjectRow, POSITION_BYTES};
 use crate::rows::takeover::UsageStamps;
 use crate::source::{RowError, RowSource};
 
@@ -48,7 +49,7 @@ pub enum MigrationState {
     /// The report is complete. An administrator finishes the migration or starts another pass.
     #[n(2)]
     Verified,
-    /// The [`MigrationKeyRow`]s are being removed.
+    /// The [`MigrationKeyRow`]s and [`RemovedImportRow`]s are being removed.
     #[n(3)]
     Finishing,
     #[n(4)]
@@ -186,6 +187,9 @@ pub struct MigrationProgress {
     /// The size of a source of files, once the job has counted it.
     #[n(6)]
     pub counted: Option<Volume>,
+    /// From version 11, the largest measured lag of the source's clock, in milliseconds.
+    #[n(7)]
+    pub clock_lag: Option<u64>,
 }
 
 /// The latest migration into a bucket.
@@ -281,18 +285,68 @@ pub struct MigrationKeyRow {
     /// The position of a client's first change. Versions from there on are not imports, even if they look like one.
     #[n(3)]
     pub changed_at: Option<VersionId>,
-    /// From version 11, the latest time among the imported versions that were removed. It is by the source's clock, so a later
-    /// version of the source is not one of them.
+    /// `Some(true)` if that change came under version 11 or later, so that every import that a client removed has a [`RemovedImportRow`].
     #[n(4)]
-    pub latest_removed: Option<WallTime>,
-    /// From version 11, the time of the removed version with the highest rank.
-    #[n(5)]
-    pub last_rank_time: Option<WallTime>,
+    pub records_removals: Option<bool>,
 }
 
 impl Row for MigrationKeyRow {
     const TABLE: Table = Table::MigrationKey;
     type Key = (BucketId, ObjectKey);
+
+    cbor_row!();
+}
+
+/// What identifies an imported version in a listing of the source.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ImportedVersion {
+    #[n(0)]
+    pub modified: WallTime,
+    #[n(1)]
+    pub null: bool,
+    /// `None` for a delete marker.
+    #[n(2)]
+    pub size: Option<u64>,
+    #[n(3)]
+    pub etag: Option<Etag>,
+    #[n(4)]
+    pub foreign_id: Option<ForeignId>,
+}
+
+impl ImportedVersion {
+    pub fn of(row: &ObjectRow) -> Self {
+        let (size, etag) = row.object().map(|(attributes, _)| (attributes.size, attributes.etag)).unzip();
+        Self { modified: row.modified.displayed(), null: row.null, size, etag, foreign_id: row.foreign_id.clone() }
+    }
+}
+
+/// From version 11, an imported version that a client has removed. It distinguishes that version from one that was never copied.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub struct RemovedImportRow(#[n(0)] pub ImportedVersion);
+
+impl RemovedImportRow {
+    /// The ETag of an encrypted version is omitted, because it cannot be read without the version's key.
+    pub fn of(row: &ObjectRow) -> Self {
+        let plain = row.object().filter(|(attributes, _)| attributes.encryption.is_none());
+        Self(ImportedVersion { etag: plain.map(|(attributes, _)| attributes.etag), ..ImportedVersion::of(row) })
+    }
+
+    /// The common prefix of the rows of one key.
+    pub fn prefix(bucket: BucketId, key: &ObjectKey) -> Vec<u8> {
+        let mut prefix = Self::lookup_key(&(bucket, key.clone(), NEWEST));
+        prefix.truncate(prefix.len().saturating_sub(POSITION_BYTES));
+        prefix
+    }
+}
+
+impl Row for RemovedImportRow {
+    const TABLE: Table = Table::RemovedImport;
+    type Key = (BucketId, ObjectKey, VersionId);
+
+    fn weight(&self) -> usize {
+        64 + ForeignId::weight(self.0.foreign_id.as_ref())
+    }
 
     cbor_row!();
 }

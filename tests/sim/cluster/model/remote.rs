@@ -199,6 +199,7 @@ impl ModelClient<'_> {
         self.checkers.get_mut(&self.bucket).unwrap().import(&state, keeps_ids);
         self.features.add(Kind::Migration, state.labels());
         self.migrating = Some(self.bucket);
+        self.migrated_before_upgrade = !keeps_ids;
         if self.state().configs.contains_key("quota") {
             self.check_and_remove_quota(quota as u64).await;
         }
@@ -231,10 +232,24 @@ impl ModelClient<'_> {
         match migration["state"].as_str().unwrap() {
             "finished" => self.migrating = None,
             "verified" => {
+                // The machines' clocks differ, so an object that the client replaced may seem newer than the migration. Removals
+                // before an upgrade have no record. The model still checks the content of those keys.
+                let is_undecided = |finding: &&Value| {
+                    finding["reason"].as_str().is_some_and(|it| {
+                        it.contains("after the migration began")
+                            || (it.contains("0.1.0") && self.migrated_before_upgrade)
+                    })
+                };
+                let undecided = report["findings"].as_array().unwrap().iter().filter(is_undecided).count() as u64;
                 // Keys may fail while the source is unreliable. They are reported, and an administrator repairs them.
-                let action = if migration["failed"] == 0 { "finish" } else { "repair" };
-                let has_differences = ["missing", "extra", "different"].iter().any(|name| migration[name] != 0);
-                assert!(action == "repair" || !has_differences, "the migration is incomplete: {report}");
+                let action = match undecided {
+                    _ if migration["failed"] != 0 => "repair",
+                    0 => "finish",
+                    _ => "force_finish",
+                };
+                let differences: u64 =
+                    ["missing", "extra", "different"].iter().map(|it| migration[it].as_u64().unwrap()).sum();
+                assert!(action == "repair" || differences == undecided, "the migration is incomplete: {report}");
                 self.call(&admin("POST", "migrations/control", &json!({"bucket": bucket, "action": action}))).await;
             }
             _ => {}

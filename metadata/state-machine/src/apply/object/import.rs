@@ -18,7 +18,7 @@ use crate::operation::{Import, ImportPlace, Operation, VersionChoice};
 use crate::outcome::Rejection;
 use crate::rows::bucket::Versioning;
 use crate::rows::change::VersionSummary;
-use crate::rows::migration::{MigrationKeyRow, RANKS_MAX, rank_of, ranked_version};
+use crate::rows::migration::{MigrationKeyRow, RANKS_MAX, RemovedImportRow, rank_of, ranked_version};
 use crate::rows::object::{ObjectRow, OlderVersionRow};
 
 /// Checks that `operation` may be applied as this import.
@@ -82,7 +82,7 @@ pub(super) struct KeyChanges {
     migration: VersionId,
     before: MigrationKeyRow,
     /// With the removals of this operation.
-    current: MigrationKeyRow,
+    next_rank: u16,
     is_unversioned: bool,
 }
 
@@ -94,28 +94,29 @@ impl KeyChanges {
         versioning: Versioning,
     ) -> Result<Self, Stop> {
         let before = rows.get::<MigrationKeyRow>(&(bucket, key.clone()))?.as_deref().copied().unwrap_or_default();
-        Ok(Self { migration, before, current: before, is_unversioned: versioning == Versioning::Off })
+        Ok(Self { migration, before, next_rank: before.next_rank, is_unversioned: versioning == Versioning::Off })
     }
 
-    pub(super) fn remove(&mut self, context: &Context<'_>, row: &ObjectRow) {
-        let (state, rank) = (&mut self.current, rank_of(self.migration, row.version));
-        if state.changed_at.is_some_and(|at| row.version >= at) {
-            return;
+    pub(super) fn remove(
+        &mut self,
+        rows: &mut Transaction<'_>,
+        context: &Context<'_>,
+        (bucket, key): (BucketId, &ObjectKey),
+        row: &ObjectRow,
+    ) -> Result<(), Stop> {
+        let rank = rank_of(self.migration, row.version);
+        if let Some(rank) = rank {
+            self.next_rank = self.next_rank.max(rank.saturating_add(1));
         }
-        let time = (context.machine_version >= RELEASE_0_2_VERSION).then(|| row.modified.displayed());
-        // After a client's removal under version 10, the latest time stays unknown.
-        if state.latest_removed.is_some() || !state.changed || state.next_rank == 0 {
-            state.latest_removed = state.latest_removed.max(time);
-        }
-        match rank {
-            Some(rank) if rank >= state.next_rank => {
-                (state.next_rank, state.last_rank_time) = (rank.saturating_add(1), time)
+        let was_imported = self.before.changed_at.is_none_or(|at| row.version < at);
+        if was_imported && context.import.is_none() && context.machine_version >= RELEASE_0_2_VERSION {
+            rows.put(&(bucket, key.clone(), row.version), RemovedImportRow::of(row))?;
+            // An importer with an older listing may still be copying the same version under a rank.
+            if rank.is_none() {
+                self.next_rank = RANKS_MAX;
             }
-            None if context.import.is_none() && context.machine_version >= RELEASE_0_2_VERSION => {
-                state.next_rank = RANKS_MAX
-            }
-            _ => {}
         }
+        Ok(())
     }
 
     /// `replaces_null` says whether the operation wrote or deleted the null version.
@@ -129,12 +130,13 @@ impl KeyChanges {
         let by_client = context.import.is_none();
         // Without versioning, that replaces everything that the source has, even if versioning is enabled before the import.
         let replaces_all = by_client && replaces_null && self.is_unversioned;
+        let starts_record = by_client && !self.before.changed && context.machine_version >= RELEASE_0_2_VERSION;
         let after = MigrationKeyRow {
             changed: self.before.changed || by_client,
             null_replaced: self.before.null_replaced || (by_client && replaces_null),
-            next_rank: if replaces_all { RANKS_MAX } else { self.current.next_rank },
+            next_rank: if replaces_all { RANKS_MAX } else { self.next_rank },
             changed_at: self.before.changed_at.or(by_client.then(|| context.version())),
-            ..self.current
+            records_removals: self.before.records_removals.or(starts_record.then_some(true)),
         };
         if after == self.before { Ok(()) } else { rows.put(&(bucket, key.clone()), after) }
     }

@@ -5,7 +5,9 @@ use cairn_state_machine::past::{AsOf, PastRows};
 use cairn_state_machine::rows::bucket::{Quota, Versioning};
 use cairn_state_machine::rows::foreign_id::ForeignId;
 use cairn_state_machine::rows::lock::{BucketLock, DefaultRetention, Period, RetentionMode};
-use cairn_state_machine::rows::migration::{MigrationKeyRow, MigrationRow, MigrationState, ranked_version};
+use cairn_state_machine::rows::migration::{
+    MigrationKeyRow, MigrationRow, MigrationState, RemovedImportRow, ranked_version,
+};
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
 use cairn_state_machine::rows::target::{TargetKind, TargetRow};
 use proptest::prelude::*;
@@ -101,9 +103,9 @@ fn run(versioning: Versioning, markers: &[bool], null: usize, steps: &[Step]) {
         assert!(rejection(&outcome).is_none_or(|it| *it == Rejection::Conflict && matches!(step, Step::Import(_))));
         let was_removed = |time: &WallTime| *time <= source[0].0 && model.iter().all(|version| version.0 != *time);
         removed.extend(before.iter().map(|row| row.modified.displayed()).filter(was_removed));
-        let state = harness.get::<MigrationKeyRow>(&(bucket, key("a"))).unwrap_or_default();
-        assert_eq!(state.latest_removed.as_ref(), removed.iter().max());
-        assert_eq!(state.last_rank_time.as_ref(), removed.iter().min());
+        removed.sort_unstable();
+        let recorded = all::<RemovedImportRow>(&harness.rows).into_iter().map(|(_, row)| row.0.modified);
+        assert_eq!(Vec::from_iter(recorded), removed);
         past.push((harness.index, harness.get::<ObjectRow>(&(bucket, key("a")))));
     }
     let stored =
@@ -185,6 +187,46 @@ fn import_obeys_the_quota_and_gets_no_default_retention() {
     let outcomes = harness.propose(GATEWAY, imports.into());
     assert!(matches!(outcomes[..], [Outcome::Put { .. }, Outcome::Rejected(Rejection::QuotaExceeded { .. })]));
     assert!(!versions(&harness, bucket)[0].has_lock());
+}
+
+#[test]
+fn removed_import_without_a_rank_cannot_return_under_one() {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    harness.one(GATEWAY, Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled });
+    assert_eq!(start(&mut harness, bucket), Outcome::Done);
+    let copy = |harness: &mut Harness, place| {
+        let operation = import(harness, bucket, place).of(put_empty(bucket, "a"));
+        harness.one(GATEWAY, operation)
+    };
+    let Outcome::Put { version, .. } = copy(&mut harness, ImportPlace::Rank(0)) else { panic!() };
+    let Outcome::Put { version, .. } = copy(&mut harness, ImportPlace::After(version)) else { panic!() };
+    harness.one(GATEWAY, delete_version(bucket, "a", VersionChoice::Exactly(version)));
+    assert_eq!(copy(&mut harness, ImportPlace::Rank(1)), Outcome::Rejected(Rejection::Conflict));
+}
+
+#[test]
+fn largest_records_of_removed_imports_are_cleaned_in_steps() {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    harness.one(GATEWAY, Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled });
+    assert_eq!(start(&mut harness, bucket), Outcome::Done);
+    // A zero byte takes two bytes in the key of a record.
+    let name = |number: usize| format!("{number:\0>1024}");
+    harness.propose(GATEWAY, (0..450).map(|number| delete(bucket, &name(number))).collect());
+    let mut operations = Vec::new();
+    for (number, rank) in (0..120).flat_map(|rank| [(398, rank), (440, rank)]) {
+        let foreign_id = ForeignId::new(&format!("{rank:01024}")).ok();
+        let import = Import { foreign_id, null: false, ..import(&harness, bucket, ImportPlace::Rank(rank)) };
+        let version = VersionChoice::Exactly(ranked_version(import.migration, rank));
+        operations
+            .extend([import.of(put_empty(bucket, &name(number))), delete_version(bucket, &name(number), version)]);
+    }
+    harness.propose(GATEWAY, operations);
+    assert_eq!(all::<RemovedImportRow>(&harness.rows).len(), 240);
+    assert_eq!(change(&mut harness, bucket, MigrationChange::Cancel), Outcome::Done);
+    for outcome in [Outcome::Unfinished, Outcome::Unfinished, Outcome::Done] {
+        assert_eq!(change(&mut harness, bucket, MigrationChange::Clean), outcome);
+    }
+    assert_eq!(all::<RemovedImportRow>(&harness.rows).len() + all::<MigrationKeyRow>(&harness.rows).len(), 0);
 }
 
 #[test]

@@ -4,11 +4,13 @@ use cairn_core::{BucketId, WallTime};
 use cairn_state_machine::Conditions;
 use cairn_state_machine::operation::{Import, ImportPlace, MigrationChange, Operation, PruneChange, VersionChoice};
 use cairn_state_machine::rows::change::ChangeRow;
+use cairn_state_machine::rows::foreign_id::ForeignId;
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::migration::{
-    FileSource, Finding, MigrationKeyRow, MigrationPeriod, MigrationProgress, MigrationReportRow, MigrationRow,
-    MigrationSettings, MigrationState, Settled, Verification, Volume,
+    FileSource, Finding, ImportedVersion, MigrationKeyRow, MigrationPeriod, MigrationProgress, MigrationReportRow,
+    MigrationRow, MigrationSettings, MigrationState, RemovedImportRow, Settled, Verification, Volume,
 };
+use cairn_state_machine::rows::object::Etag;
 use cairn_state_machine::rows::takeover::{PruneProgress, PruneRow, PruneState, TakeoverRow, UsageStamps};
 
 use super::{Examples, key, version};
@@ -33,6 +35,7 @@ pub(crate) fn migration() -> MigrationRow {
         settled: Settled::Through(key()),
         done: volume,
         counted: None,
+        clock_lag: None,
         failed: 6,
         verification: Verification { equal: 1, changed: 2, missing: 3, extra: 4, different: 5 },
         error: Some("down".into()),
@@ -85,8 +88,13 @@ pub(super) fn rows(on: &mut impl Examples) {
     let changed = MigrationKeyRow { changed: true, next_rank: 3, ..MigrationKeyRow::default() };
     on.row("migration_key", &(BUCKET, key()), changed);
     on.row("migration_key_changed_at", &(BUCKET, key()), MigrationKeyRow { changed_at: Some(version()), ..changed });
-    let removed = MigrationKeyRow { latest_removed: Some(TIME), last_rank_time: Some(TIME), ..changed };
-    on.row("migration_key_removed", &(BUCKET, key()), removed);
+    on.row("migration_key_recorded", &(BUCKET, key()), MigrationKeyRow { records_removals: Some(true), ..changed });
+    let (etag, foreign_id) = (Some(Etag { md5: [1; 16], parts: None }), ForeignId::new("id").ok());
+    let removed = ImportedVersion { modified: TIME, null: false, size: Some(7), etag, foreign_id };
+    on.row("removed_import", &(BUCKET, key(), version()), RemovedImportRow(removed));
+    let mut lagging = migration();
+    lagging.progress.clock_lag = Some(9);
+    on.row("migration_clock_lag", &BUCKET, lagging);
     let mut unversioned = migration();
     unversioned.settings.unversioned = Some(true);
     on.row("migration_unversioned", &BUCKET, unversioned);

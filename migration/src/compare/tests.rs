@@ -1,0 +1,156 @@
+//! Keys that a client has changed. A version is written as its id and time, such as `a5`; the id `n` is the null version.
+
+use cairn_core::LogIndex;
+use cairn_state_machine::rows::foreign_id::ForeignId;
+use cairn_state_machine::rows::migration::{MigrationSettings, MigrationState, ranked_version};
+use cairn_state_machine::rows::object::VersionKind;
+
+use super::*;
+
+const START: VersionId = VersionId { index: LogIndex(5), ordinal: 0 };
+const STARTED: WallTime = WallTime(7000);
+const FIRST_CHANGE: VersionId = VersionId { index: LogIndex(9), ordinal: 0 };
+
+fn migration() -> MigrationRow {
+    MigrationRow {
+        id: START,
+        settings: MigrationSettings {
+            target: String::new(),
+            source_bucket: String::new(),
+            all_versions: true,
+            read_through: true,
+            expected: None,
+            files: None,
+            unversioned: None,
+        },
+        state: MigrationState::Copying,
+        pass: 1,
+        step: START,
+        started: STARTED,
+        updated: STARTED,
+        progress: Default::default(),
+        deletes: false,
+        finishes: None,
+        keeps_ids: Some(true),
+    }
+}
+
+/// Delete markers differ only in their ids and times.
+fn listed(name: &str) -> Listed {
+    let (id, seconds) = name.split_at(1);
+    Listed {
+        key: name.to_owned(),
+        version: Some(id.replace('n', "null")),
+        is_latest: false,
+        is_delete_marker: true,
+        size: 0,
+        etag: String::new(),
+        modified: WallTime(1000 * seconds.parse::<u64>().unwrap()),
+        class: None,
+    }
+}
+
+fn row(version: VersionId, name: &str) -> ObjectRow {
+    let listed = listed(name);
+    ObjectRow {
+        version,
+        null: is_null(&listed),
+        modified: listed.modified.into(),
+        kind: VersionKind::DeleteMarker,
+        older_null: None,
+        writer: None,
+        since: None,
+        origin: None,
+        foreign_id: ForeignId::new(&listed.version.unwrap()).ok(),
+    }
+}
+
+/// The client has removed the `imports` that begin with a minus sign.
+fn local(imports: &str) -> LocalKey {
+    let state = MigrationKeyRow {
+        changed: true,
+        null_replaced: imports.contains("-n"),
+        next_rank: 0,
+        changed_at: Some(FIRST_CHANGE),
+        records_removals: Some(true),
+    };
+    let mut local = LocalKey { state, ..LocalKey::default() };
+    for (rank, name) in (0..).zip(imports.split_whitespace()) {
+        let row = row(ranked_version(START, rank), name.trim_start_matches('-'));
+        if name.starts_with('-') {
+            local.removed.push((row.version, ImportedVersion::of(&row)));
+            local.state.next_rank = rank + 1;
+        } else {
+            local.versions.push(row);
+        }
+    }
+    local
+}
+
+/// The versions that would be copied, and whether the key would pass the verification afterwards.
+fn outcome(source: &str, local: &LocalKey) -> (String, bool) {
+    let source = Vec::from_iter(source.split_whitespace().map(listed));
+    let mut difference = compare(&migration(), &source, local);
+    let copied = Vec::from_iter(difference.beneath.drain(..).map(|(_, version)| version.key.as_str()));
+    (copied.join(" "), difference.finding(&source, local, 0).is_none())
+}
+
+#[test]
+fn only_the_removed_versions_may_be_absent() {
+    for (imports, source, copied, passes) in [
+        ("-a5 b5 -c5", "a5 b5 c5 d5", "d5", true),
+        // The source adds a version that is dated later, in the same second, or earlier.
+        ("-a5", "x9 a5", "", false),
+        ("-a5", "x5 a5", "", false),
+        ("-a5 b4", "x1 a5 b4 c3", "c3", false),
+        // It deletes versions of a partly copied key.
+        ("-a5 -b5", "b5 c5", "c5", true),
+        ("-a5", "b4", "b4", true),
+        ("-a5", "x9 b4", "b4", false),
+        // It writes the null version again.
+        ("-n5", "n6 b4", "b4", false),
+        ("a5 -n4", "n1 a5 b3", "b3", false),
+    ] {
+        assert_eq!(outcome(source, &local(imports)), (copied.to_owned(), passes), "{imports} against {source}");
+    }
+}
+
+#[test]
+fn null_version_that_was_replaced_before_its_copy_must_be_older_than_the_migration() {
+    let mut local = local("");
+    local.state.null_replaced = true;
+    assert_eq!(outcome("n6 b4", &local), ("b4".to_owned(), true));
+    assert_eq!(outcome("n8 b4", &local), ("b4".to_owned(), false));
+}
+
+#[test]
+fn version_that_is_copied_beneath_that_of_a_client_must_be_older() {
+    let later = VersionId { ordinal: 1, ..FIRST_CHANGE };
+    for (source, since, passes) in [("a8", later, true), ("a10", later, false), ("a10", FIRST_CHANGE, true)] {
+        let mut local = local(&format!("y12 x11 {source}"));
+        local.versions[2].since = Some(since);
+        local.versions.splice(..0, [row(later, "d20"), row(FIRST_CHANGE, "c9")]);
+        assert_eq!(outcome(source, &local).1, passes, "{source} since {since}");
+    }
+}
+
+#[test]
+fn removal_without_a_record_is_reported_and_not_undone() {
+    for (imports, source, copied, passes) in [
+        ("-a5 b5 -c5", "a5 b5 c5", "", false),
+        ("-n5", "n5 b4", "b4", true),
+        ("-a5", "x1 a5", "", false),
+        ("-n5", "b4 c3", "", false),
+        ("-n5 b4", "n5 c3", "", false),
+    ] {
+        let mut local = LocalKey { removed: Vec::new(), ..local(imports) };
+        local.state.records_removals = None;
+        assert_eq!(outcome(source, &local), (copied.to_owned(), passes), "{imports} against {source}");
+    }
+}
+
+#[test]
+fn version_of_a_client_is_not_taken_for_an_import_that_looks_alike() {
+    let local = LocalKey { versions: vec![row(FIRST_CHANGE, "b5")], ..local("") };
+    assert_eq!(outcome("a5 b5", &local), ("a5 b5".to_owned(), true));
+}
