@@ -515,7 +515,7 @@ impl<'k> ObjectUpdate<'k> {
                     older_null: None,
                     writer,
                     since: None,
-                    origin: None,
+                    origin: stamp::imported(context),
                     foreign_id,
                 };
                 return self.add_beneath(rows, context, row);
@@ -545,6 +545,7 @@ impl<'k> ObjectUpdate<'k> {
         }
         let is_ahead = |origin: &Origin| *origin != Origin::Changed(context.time);
         let origin = self.recorder.replica.map(Origin::Replica).or(self.changed_now(rows, context)?.filter(is_ahead));
+        let origin = origin.or(stamp::imported(context));
         let foreign_id = self.new_foreign_id(context, version, null);
         let row = ObjectRow { version, null, modified, kind, older_null, writer, since: None, origin, foreign_id };
         self.ledger.objects.increase(u64::from(row.object().is_some()))?;

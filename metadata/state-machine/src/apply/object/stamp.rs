@@ -26,6 +26,9 @@ impl ObjectUpdate<'_> {
 
     fn changed_after(&self, clock: &ClockRow, context: &Context<'_>) -> Option<Origin> {
         let earliest = match self.newest.as_ref().and_then(|it| Some((it.origin?, it.corrected_stamp(clock).time))) {
+            // The position is enough. A time ahead of the log's would be forgotten with the key's last version, and the replica
+            // would then reject the next write.
+            Some((Origin::Local(stamp), time)) if stamp.position < context.version() => time,
             Some((Origin::Replica(_) | Origin::Local(_), time)) => WallTime(time.0.saturating_add(1)),
             Some((Origin::Changed(_), time)) => time,
             None => context.time,
@@ -56,4 +59,10 @@ pub(super) fn unchanged(context: &Context<'_>, row: &ObjectRow) -> Option<Origin
     } else {
         Some(Origin::Local(row.stamp()))
     }
+}
+
+/// The origin of an import that is dated in the future. Its date would outrank the key's next changes.
+pub(super) fn imported(context: &Context<'_>) -> Option<Origin> {
+    let is_ahead = context.import.as_ref().is_some_and(|import| import.modified > context.time);
+    (is_ahead && context.machine_version >= RELEASE_0_2_VERSION).then_some(Origin::Changed(context.time))
 }

@@ -270,6 +270,16 @@ fn completed_upload_is_a_replica_unless_it_is_superseded() {
     assert_eq!(harness.consumer(bucket, "site").replication_rule("a", Some(&row)), None, "it would be sent back");
 }
 
+#[test]
+fn stamp_rises_within_one_millisecond_although_the_key_loses_its_row() {
+    let (mut harness, bucket) = with_targets();
+    // The write of `b` stands for one of `a` after its removal.
+    let amend = tag(bucket, "a", VersionChoice::Newest, "tag");
+    harness.succeed(vec![put_empty(bucket, "a"), amend, put_empty(bucket, "a"), put_empty(bucket, "b")]);
+    let stamp = |name| harness.get::<ObjectRow>(&(bucket, key(name))).unwrap().stamp();
+    assert!(stamp("a") < stamp("b"));
+}
+
 fn found_marker(bucket: BucketId, token: Option<MarkerToken>) -> Operation {
     Operation::Consumer(bucket, "site".into(), ConsumerChange::FoundMarker { token, is_explained: false })
 }

@@ -205,6 +205,19 @@ fn removed_import_without_a_rank_cannot_return_under_one() {
 }
 
 #[test]
+fn write_outranks_an_import_that_is_dated_in_the_future() {
+    let (mut harness, bucket) = Harness::bootstrapped();
+    assert_eq!(start(&mut harness, bucket), Outcome::Done);
+    let modified = WallTime(harness.time().0 + 600_000);
+    let copy = Import { modified, ..import(&harness, bucket, ImportPlace::Rank(0)) }.of(put_empty(bucket, "a"));
+    let [imported, written] = [copy, put_empty(bucket, "a")].map(|operation| {
+        harness.one(GATEWAY, operation);
+        versions(&harness, bucket)[0].stamp()
+    });
+    assert!(imported < written);
+}
+
+#[test]
 fn largest_records_of_removed_imports_are_cleaned_in_steps() {
     let (mut harness, bucket) = Harness::bootstrapped();
     harness.one(GATEWAY, Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled });
