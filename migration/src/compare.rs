@@ -91,12 +91,12 @@ pub fn is_null(version: &Listed) -> bool {
 }
 
 pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &LocalKey) -> Difference<'a> {
-    let MigrationKeyRow { changed, null_replaced, next_rank, changed_at, records_removals } = local.state;
+    let MigrationKeyRow { changed, null_replaced, next_rank, changed_at, changed_time } = local.state;
     let all_versions = migration.settings.all_versions;
     let rank = |position: VersionId| rank_of(migration.id, position).map(usize::from);
     // A listing of current versions does not say which ones are null.
     let is_wanted = |version: &Listed| !(null_replaced && (!all_versions || is_null(version)));
-    let has_unrecorded = changed && records_removals.is_none();
+    let has_unrecorded = changed && changed_time.is_none();
     let imports = local.imports();
     let (mut difference, mut matched) = (Difference::default(), Vec::new());
     // `rest` is the first source version after the last match, and `rest_rank` is the rank that it would have got.
@@ -151,7 +151,9 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
         if let (Some(first), Some(hidden)) = (own.last(), copies.iter().find(is_at_source))
             && hidden.since > changed_at
         {
-            difference.superseded.push((hidden.modified.displayed(), first.modified.displayed()));
+            difference
+                .superseded
+                .push((hidden.modified.displayed(), changed_time.unwrap_or(first.modified.displayed())));
         }
         difference.extra.clear();
     } else if !local.versions.is_empty() {

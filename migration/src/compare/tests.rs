@@ -72,7 +72,7 @@ fn local(imports: &str) -> LocalKey {
         null_replaced: imports.contains("-n"),
         next_rank: 0,
         changed_at: Some(FIRST_CHANGE),
-        records_removals: Some(true),
+        changed_time: Some(WallTime(9000)),
     };
     let mut local = LocalKey { state, ..LocalKey::default() };
     for (rank, name) in (0..).zip(imports.split_whitespace()) {
@@ -129,7 +129,7 @@ fn version_that_is_copied_beneath_that_of_a_client_must_be_older() {
     for (source, since, passes) in [("a8", later, true), ("a10", later, false), ("a10", FIRST_CHANGE, true)] {
         let mut local = local(&format!("y12 x11 {source}"));
         local.versions[2].since = Some(since);
-        local.versions.splice(..0, [row(later, "d20"), row(FIRST_CHANGE, "c9")]);
+        local.versions.insert(0, row(later, "d20"));
         assert_eq!(outcome(source, &local).1, passes, "{source} since {since}");
     }
 }
@@ -144,7 +144,7 @@ fn removal_without_a_record_is_reported_and_not_undone() {
         ("-n5 b4", "n5 c3", "", false),
     ] {
         let mut local = LocalKey { removed: Vec::new(), ..local(imports) };
-        local.state.records_removals = None;
+        local.state.changed_time = None;
         assert_eq!(outcome(source, &local), (copied.to_owned(), passes), "{imports} against {source}");
     }
 }

@@ -13,8 +13,10 @@ use cairn_minio_drives::{Fingerprint, Version};
 use cairn_objects::encryption::EncryptionMode;
 use cairn_objects::{ObjectError, ReadSource};
 use cairn_s3_client::{ErrorKind, ObjectRef, S3Error};
+use cairn_state_machine::Row as _;
 use cairn_state_machine::operation::VersionChoice;
-use cairn_state_machine::rows::migration::{Finding, ImportedVersion, MigrationRow};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::migration::{ImportedVersion, MigrationRow};
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
 use cairn_state_machine::rows::takeover::UsageStamps;
 use futures::TryStreamExt;
@@ -101,7 +103,11 @@ impl Checker<'_> {
         if let Some(reason) = source.versions.iter().find_map(|version| version.unreadable.as_ref()) {
             return Err(keep(reason));
         }
-        let mut local = read_key(&self.deps.client.read().await.map_err(failed)?, self.bucket, key).map_err(failed)?;
+        let view = self.deps.client.read().await.map_err(failed)?;
+        let mut local = read_key(&view, self.bucket, key).map_err(failed)?;
+        let is_migrating =
+            BucketRow::get(&view, &self.bucket).map_err(failed)?.is_some_and(|row| row.migration.is_some());
+        drop(view);
         self.deps.objects.keys().reveal_etags(local.versions.iter_mut().collect()).await?;
         let mut by_time = BTreeMap::<_, Vec<_>>::new();
         for row in &local.versions {
@@ -125,12 +131,11 @@ impl Checker<'_> {
                 }
             }
         }
-        // Without its files, the verification would no longer report the conflict.
+        // Without its files, the verification would no longer report a difference.
         let versions = listed(name, &source.versions, self.migration.settings.all_versions);
-        if let Some(Finding::Failed(conflict)) =
-            compare(self.migration, &versions, &local).finding(&versions, &local, 0)
-        {
-            return Err(keep(conflict));
+        let finding = compare(self.migration, &versions, &local).finding(&versions, &local, 0);
+        if is_migrating && !versions.is_empty() && finding.is_some() {
+            return Err(keep("it counts as different; see `cairn migrate verify`"));
         }
         Ok(Decision::Remove { fingerprint: source.fingerprint, stripes })
     }

@@ -285,9 +285,9 @@ pub struct MigrationKeyRow {
     /// The position of a client's first change. Versions from there on are not imports, even if they look like one.
     #[n(3)]
     pub changed_at: Option<VersionId>,
-    /// `Some(true)` if that change came under version 11 or later, so that every import that a client removed has a [`RemovedImportRow`].
+    /// The time of that change, if it came under version 11 or later. Every import that a client removed then has a [`RemovedImportRow`].
     #[n(4)]
-    pub records_removals: Option<bool>,
+    pub changed_time: Option<WallTime>,
 }
 
 impl Row for MigrationKeyRow {

@@ -136,7 +136,7 @@ impl KeyChanges {
             null_replaced: self.before.null_replaced || (by_client && replaces_null),
             next_rank: if replaces_all { RANKS_MAX } else { self.next_rank },
             changed_at: self.before.changed_at.or(by_client.then(|| context.version())),
-            records_removals: self.before.records_removals.or(starts_record.then_some(true)),
+            changed_time: self.before.changed_time.or(starts_record.then_some(context.time)),
         };
         if after == self.before { Ok(()) } else { rows.put(&(bucket, key.clone()), after) }
     }

@@ -88,7 +88,7 @@ pub(super) fn rows(on: &mut impl Examples) {
     let changed = MigrationKeyRow { changed: true, next_rank: 3, ..MigrationKeyRow::default() };
     on.row("migration_key", &(BUCKET, key()), changed);
     on.row("migration_key_changed_at", &(BUCKET, key()), MigrationKeyRow { changed_at: Some(version()), ..changed });
-    on.row("migration_key_recorded", &(BUCKET, key()), MigrationKeyRow { records_removals: Some(true), ..changed });
+    on.row("migration_key_recorded", &(BUCKET, key()), MigrationKeyRow { changed_time: Some(TIME), ..changed });
     let (etag, foreign_id) = (Some(Etag { md5: [1; 16], parts: None }), ForeignId::new("id").ok());
     let removed = ImportedVersion { modified: TIME, null: false, size: Some(7), etag, foreign_id };
     on.row("removed_import", &(BUCKET, key(), version()), RemovedImportRow(removed));
