@@ -47,11 +47,17 @@ pub async fn run(world: &World) {
 
 /// Every member must respond, so the guide tells the operator to remove a failed one. A lost voter is removed automatically.
 async fn remove_lost_learner(world: &World) {
-    let Some(lost) = world.machines.iter().find(|machine| machine.is_lost.get()) else { return };
-    let Some(running) = world.random_machine().running() else { return };
-    for learner in running.metadata.status().members.iter().filter(|member| !member.is_voter) {
+    let Some(running) = world.machines.iter().find_map(|machine| machine.running()) else { return };
+    let members = running.metadata.status().members;
+    for learner in members.iter().filter(|member| !member.is_voter) {
         let Ok(Some(row)) = NodeRow::get(&running.log.read_stale(), &learner.node) else { continue };
-        if row.address == Some(address(lost.number).to_string()) {
+        let Some(lost) = world.machines.iter().find(|it| row.address == Some(address(it.number).to_string())) else {
+            continue;
+        };
+        // A machine that has lost its only disk returns as another node.
+        let current = lost.running().map(|it| it.metadata.status().voter);
+        let is_replaced = members.iter().any(|it| Some(it.member) == current && it.node != learner.node);
+        if lost.is_lost.get() || is_replaced {
             tokio::select! {
                 biased;
                 () = running.power.wait_until_off() => {}
