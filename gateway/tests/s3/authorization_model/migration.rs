@@ -49,7 +49,10 @@ impl S3Transport for Source {
                 return std::future::pending().await;
             }
             let key = request.uri().path().strip_prefix("/bucket/").unwrap_or_default();
-            self.requested.lock().unwrap().insert(key.to_owned());
+            // The job reads the source's clock with this listing. A client causes it only after a HEAD, which is recorded.
+            if !query.contains("max-keys=1&prefix=&") {
+                self.requested.lock().unwrap().insert(key.to_owned());
+            }
             let (head, body) = self.gateway.get().unwrap().handle(request.map(Full::new)).await.into_parts();
             Ok(http::Response::from_parts(head, BodyExt::collect(body).await.unwrap().to_bytes()))
         })
