@@ -12,7 +12,7 @@ use core::cmp::Reverse;
 use cairn_core::{VersionId, WallTime};
 use cairn_s3_client::Listed;
 use cairn_state_machine::rows::migration::{
-    Finding, ImportedVersion, MigrationKeyRow, MigrationRow, RANKS_MAX, rank_of,
+    Finding, ImportedVersion, MigrationKeyRow, MigrationRow, RANKS_MAX, RemovedImportRow, rank_of,
 };
 use cairn_state_machine::rows::object::ObjectRow;
 
@@ -32,13 +32,13 @@ pub fn is_conflict(reason: &str) -> bool {
     [BOTH_CHANGED, LATE_VERSION, UNRECORDED_REMOVAL].contains(&reason)
 }
 
-/// A key in the destination.
+/// A key in the destination. Its ETags must be revealed before a comparison.
 #[derive(Debug, Default)]
 pub struct LocalKey {
-    /// Newest first, with the ETags that clients see.
+    /// Newest first.
     pub versions: Vec<ObjectRow>,
     /// The imports that clients have removed.
-    pub removed: Vec<(VersionId, ImportedVersion)>,
+    pub removed: Vec<(VersionId, RemovedImportRow)>,
     pub state: MigrationKeyRow,
 }
 
@@ -46,7 +46,7 @@ impl LocalKey {
     /// Newest first, including the removed ones.
     fn imports(&self) -> Vec<(VersionId, ImportedVersion)> {
         let present = self.versions.iter().filter(|row| self.state.changed_at.is_none_or(|at| row.version < at));
-        let mut imports = self.removed.clone();
+        let mut imports = Vec::from_iter(self.removed.iter().map(|(position, row)| (*position, row.version.clone())));
         imports.extend(present.map(|row| (row.version, ImportedVersion::of(row))));
         imports.sort_unstable_by_key(|(position, _)| Reverse(*position));
         imports
@@ -63,11 +63,13 @@ pub struct Difference<'a> {
     pub extra: Vec<VersionId>,
     /// Whether the source has a version that cannot be inserted, because its place is taken.
     has_conflict: bool,
-    /// The versions that a client's change has superseded before their copy: the time of each by the source's clock, and the
-    /// latest time that it may have by the cluster's clock.
+    /// The versions that a client's change has superseded, and that only their dates show to be older: the time of each by the
+    /// source's clock, and the latest time that it may have by the cluster's clock.
     superseded: Vec<(WallTime, WallTime)>,
     /// Whether versions are absent from a key whose removals have no records.
     is_uncertain: bool,
+    /// Whether the source has a version that is not here, and that may never have been.
+    is_assumed: bool,
 }
 
 impl Difference<'_> {
@@ -78,7 +80,7 @@ impl Difference<'_> {
             1 if self.has_conflict && local.state.changed => Some(Finding::Failed(BOTH_CHANGED.to_owned())),
             0 if is_late => Some(Finding::Failed(LATE_VERSION.to_owned())),
             0 if self.is_uncertain => Some(Finding::Failed(UNRECORDED_REMOVAL.to_owned())),
-            0 => None,
+            0 => self.is_assumed.then_some(Finding::AssumedOlder),
             _ if source.is_empty() => Some(Finding::Extra),
             _ if local.versions.is_empty() && !self.has_conflict => Some(Finding::Missing),
             _ => Some(Finding::Different),
@@ -111,6 +113,15 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
         match by_rank.or_else(|| source[rest..].iter().position(is_match)) {
             Some(skipped) => {
                 matched.push(rest + skipped);
+                // Without an ETag or an id, a rewrite in the same second looks like the version that was copied.
+                if import.size.is_some()
+                    && import.etag.is_none()
+                    && import.foreign_id.is_none()
+                    && import.modified.0.is_multiple_of(1000)
+                {
+                    difference.superseded.push((import.modified, migration.started));
+                    difference.is_assumed = true;
+                }
                 (rest, rest_rank) = (rest + skipped + 1, rank.map_or(0, |rank| rank + 1));
             }
             None => difference.extra.push(*position),
@@ -125,7 +136,9 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
             // other cases the source may have changed, and the next versions may be those that the client removed.
             let removed = &source[rest..source.len().min(rest + free_rank - rest_rank)];
             let is_settled = source.first().is_some_and(|version| migration.progress.settled.covers(&version.key));
-            let may_continue = !is_settled && difference.extra.is_empty() && !removed.iter().any(is_wanted);
+            let has_grown = !removed.is_empty() && source.iter().any(|version| version.modified > migration.started);
+            let may_continue =
+                !is_settled && !has_grown && difference.extra.is_empty() && !removed.iter().any(is_wanted);
             rest = if may_continue { rest + removed.len() } else { source.len() };
             difference.is_uncertain = unmatched(rest).any(is_wanted);
         } else {
@@ -142,6 +155,7 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
             // The client has replaced another version than this one.
             difference.has_conflict |= imports.iter().any(|(_, import)| import.null || !all_versions);
             difference.superseded.push((replaced.modified, migration.started));
+            difference.is_assumed = true;
         }
         // The copy may have put a later write to the source beneath the client's version.
         let (own, copies) =

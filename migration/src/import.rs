@@ -9,7 +9,10 @@ use cairn_core::{BucketId, Entropy, ObjectKey, VersionId};
 use cairn_events::backoff::Backoff;
 use cairn_events::{Deps, Target, TargetError};
 use cairn_metadata::{Client, View};
-use cairn_objects::{ObjectStore, UploadRef, last_or_first_rejection};
+use cairn_objects::encryption::EncryptionError;
+use cairn_objects::encryption::digests::DigestView;
+use cairn_objects::encryption::key_service::KeyServiceError;
+use cairn_objects::{ObjectError, ObjectStore, UploadRef, last_or_first_rejection};
 use cairn_s3_client::{ErrorKind, Listed, ObjectRef};
 use cairn_state_machine::operation::{Conditions, Import, ImportPlace, Operation, VersionChoice};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
@@ -195,7 +198,7 @@ impl Importer {
         let view = if is_linearizable { self.client.read().await? } else { self.client.read_stale() };
         let mut local = read_key(&view, self.bucket, key)?;
         drop(view);
-        self.objects.keys().reveal_etags(local.versions.iter_mut().collect()).await?;
+        reveal_etags(&self.objects, &mut local).await?;
         Ok(local)
     }
 
@@ -337,9 +340,28 @@ pub(crate) fn read_key(view: &View, bucket: BucketId, key: &ObjectKey) -> Result
     let mut removed = Vec::new();
     if state.changed {
         RemovedImportRow::scan(view, &RemovedImportRow::prefix(bucket, key), |(_, _, position), row| {
-            removed.push((position, row.0));
+            removed.push((position, row));
             if removed.len() < 2 * usize::from(RANKS_MAX) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
     }
     Ok(LocalKey { versions, removed, state })
+}
+
+/// Replaces the stored ETags with those that clients see. A removed import loses its ETag if its master key was retired.
+pub(crate) async fn reveal_etags(objects: &ObjectStore, local: &mut LocalKey) -> Result<(), ObjectError> {
+    for (_, RemovedImportRow { version, encryption }) in &mut local.removed {
+        let Some(encryption) = encryption.as_ref().filter(|it| it.master.is_some()) else { continue };
+        version.etag = match objects.keys().digest_view(Some(encryption), None).await {
+            Ok(DigestView::KeyUnavailable)
+            | Err(ObjectError::Encryption(EncryptionError::KeyService {
+                source: KeyServiceError::Denied { .. },
+                ..
+            })) => None,
+            digests => {
+                let digests = digests?;
+                version.etag.map(|stored| digests.etag(stored))
+            }
+        };
+    }
+    objects.keys().reveal_etags(local.versions.iter_mut().collect()).await
 }

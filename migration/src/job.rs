@@ -100,6 +100,7 @@ async fn run(job: &Migrations, deps: &Deps, target: &Arc<Target>, bucket: Bucket
         let row = MigrationRow::get(&view, &bucket)?;
         let report = MigrationReportRow::get(&view, &bucket)?;
         let share = BucketRow::get(&view, &bucket)?.map_or(Share::SERVER, |row| Share::of_account(row.account().0));
+        let is_upgraded = ClusterRow::get(&view, &())?.is_some_and(|row| row.machine_version >= RELEASE_0_2_VERSION);
         drop(view);
         let Some(row) = row.filter(|row| row.settings.target == target.name) else { return Ok(()) };
         let importer =
@@ -110,7 +111,7 @@ async fn run(job: &Migrations, deps: &Deps, target: &Arc<Target>, bucket: Bucket
                 let saved_at = Instant::now();
                 let last_key = row.progress.cursor.as_ref().map_or("", ObjectKey::as_str).to_owned();
                 let window = Window::new(FIXED_PLACES, target.s3().ok().cloned(), deps.window_pool.clone(), share);
-                Pass { importer, saved: (row.clone(), report.clone()), saved_at, last_key, row, report }
+                Pass { importer, saved: (row.clone(), report.clone()), saved_at, last_key, row, report, is_upgraded }
                     .run(deps, window, job.space.clone())
                     .await?;
             }
@@ -160,6 +161,8 @@ struct Pass {
     saved_at: Instant,
     /// The cursor, or a later key that is not valid here.
     last_key: String,
+    /// Whether the rows may have the fields and findings of version 11.
+    is_upgraded: bool,
 }
 
 impl Pass {
@@ -235,33 +238,42 @@ impl Pass {
             }
         };
         // The clock may be corrected before the last verification.
-        let cluster = ClusterRow::get(&deps.client.read_stale(), &())?;
-        if cluster.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION) {
+        if self.is_upgraded {
             self.row.progress.clock_lag = lag;
         }
         Ok(Some(lag.unwrap_or(0)))
     }
 
-    fn record(&mut self, KeyResult { key, volume, is_changed, finding }: KeyResult) {
+    fn record(&mut self, KeyResult { key, volume, is_changed, mut finding }: KeyResult) {
         let progress = &mut self.row.progress;
         let findings = &mut self.report.findings;
         progress.cursor = ObjectKey::new(key.as_str()).ok().or(progress.cursor.take());
         let counts = &mut progress.verification;
-        let is_leftover = finding == Some(Finding::Leftover);
+        let is_remark = finding.as_ref().is_some_and(|finding| !finding.is_difference());
         match (self.row.state, &finding) {
             (MigrationState::Copying, _) => {
                 progress.done.versions += volume.versions;
                 progress.done.bytes = progress.done.bytes.saturating_add(volume.bytes);
-                progress.failed += u64::from(finding.is_some() && !is_leftover);
+                progress.failed += u64::from(finding.is_some() && !is_remark);
                 if progress.failed == 0 && !progress.settled.covers(&key) {
                     progress.settled = progress.cursor.clone().map_or(Settled::Nothing, Settled::Through);
                 }
             }
-            (_, None | Some(Finding::Leftover)) if is_changed => counts.changed += 1,
+            (_, Some(Finding::AssumedOlder)) => counts.changed += 1,
+            (_, None | Some(Finding::Leftover)) if is_changed => {
+                counts.changed += 1;
+                counts.compared = self.is_upgraded.then(|| counts.compared.unwrap_or(0) + 1);
+            }
             (_, None | Some(Finding::Leftover)) => counts.equal += 1,
             (_, Some(Finding::Missing)) => counts.missing += 1,
             (_, Some(Finding::Extra)) => counts.extra += 1,
             (_, Some(Finding::Different | Finding::Failed(_))) => counts.different += 1,
+        }
+        if finding == Some(Finding::AssumedOlder) {
+            // The report has room for only a few, and the next verification replaces it.
+            let source = format!("{}/{}", self.row.settings.target, self.row.settings.source_bucket);
+            tracing::warn!(?source, ?key, "the source's object is assumed to be older than a client's change");
+            finding.take_if(|_| !self.is_upgraded || findings.len() >= FINDINGS_MAX / 4);
         }
         let key = truncate(key, OBJECT_KEY_BYTES_MAX);
         // A key that failed may have gone since. Otherwise its reason says more than the difference that results.
@@ -269,9 +281,9 @@ impl Pass {
         self.last_key.clone_from(&key);
         match (findings.binary_search_by(|(other, _)| other.cmp(&key)), finding) {
             (Ok(at), None) => drop(findings.remove(at)),
-            (Ok(at), Some(finding)) if is_leftover || findings[at].1 == Finding::Leftover => findings[at].1 = finding,
-            // They must leave room for the failures.
-            (Err(_), _) if is_leftover && findings.len() >= FINDINGS_MAX / 2 => {}
+            (Ok(at), Some(finding)) if is_remark || !findings[at].1.is_difference() => findings[at].1 = finding,
+            // Remarks must leave room for the failures.
+            (Err(_), _) if is_remark && findings.len() >= FINDINGS_MAX / 2 => {}
             (Err(at), Some(finding)) if findings.len() < FINDINGS_MAX => findings.insert(at, (key, finding)),
             _ => {}
         }
@@ -381,7 +393,8 @@ async fn process(importer: &Importer, source: SourceKey, clock_lag: u64) -> KeyR
         if let Some(problem) = problem {
             let state = importer.retry(|| importer.local(&key, false)).await?.state;
             let is_replaced = state.next_rank == RANKS_MAX && state.null_replaced && !migration.settings.all_versions;
-            return if is_replaced { Ok((true, None)) } else { Err(ImportError::Refused(problem)) };
+            let finding = (!is_copying).then_some(Finding::AssumedOlder);
+            return if is_replaced { Ok((true, finding)) } else { Err(ImportError::Refused(problem)) };
         }
         if is_copying {
             return importer.synchronize(&key, Some(versions), migration.deletes).await.map(|()| (false, None));

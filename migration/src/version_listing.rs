@@ -16,7 +16,7 @@ use cairn_state_machine::rows::object::{Attributes, Content, ObjectRow, VersionK
 use crate::compare::{compare, is_null};
 use crate::failure::ImportError;
 use crate::file_keys::{Entry, FileKeys};
-use crate::import::{Importer, read_key};
+use crate::import::{Importer, read_key, reveal_etags};
 use crate::object::etag;
 use crate::source::Source;
 
@@ -109,7 +109,7 @@ async fn uncopied(importer: &Importer, view: &View, versions: &[Listed]) -> Resu
     let key = versions.first().and_then(|version| ObjectKey::new(version.key.as_str()).ok());
     let Some(key) = key.filter(|key| !migration.progress.settled.covers(key.as_str())) else { return Ok(Vec::new()) };
     let mut local = read_key(view, importer.bucket, &key)?;
-    importer.objects.keys().reveal_etags(local.versions.iter_mut().collect()).await?;
+    reveal_etags(&importer.objects, &mut local).await?;
     let mut entries = Vec::new();
     for (rank, version) in compare(migration, versions, &local).beneath {
         let attributes = Attributes::new(version.size, etag(&version.etag));

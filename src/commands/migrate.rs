@@ -8,7 +8,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use cairn_admin_api::api::migration::{
-    ControlMigrationRequest, LEFTOVER, Migration, MigrationAction, MigrationReport, MigrationRequest, MigrationState,
+    ASSUMED, ControlMigrationRequest, LEFTOVER, Migration, MigrationAction, MigrationReport, MigrationRequest,
+    MigrationState,
 };
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::{bytes, counted};
@@ -61,7 +62,7 @@ pub enum MigrateCommand {
         #[command(flatten)]
         connection: ConnectionArgs,
     },
-    /// List the keys that failed or differ
+    /// List the keys that failed, differ, or whose object at the source is only assumed to be older
     ///
     /// Exit code: 0 if there are none, 3 if there are, 1 on failure.
     #[command(after_help = "Examples:\n  cairn migrate report photos\n  cairn migrate report photos --json")]
@@ -89,7 +90,7 @@ pub enum MigrateCommand {
         #[arg(long, requires = "repair")]
         delete: bool,
     },
-    /// End a verified migration. The source is no longer needed, and lifecycle rules begin to apply
+    /// End a verified migration. The source is no longer read, and lifecycle rules begin to apply
     ///
     /// The server first compares with the source once more, which lists both sides. The command fails if they differ. If it is
     /// interrupted, the server continues.
@@ -259,7 +260,7 @@ async fn follow(connection: &ConnectionArgs, buckets: &[String], wait: bool) -> 
     let mut text = Text::default();
     for migration in &migrations {
         text.line(describe(migration));
-        advice(migration).into_iter().for_each(|advice| text.line(format!("  {advice}")));
+        assumption(migration).into_iter().chain(advice(migration)).for_each(|advice| text.line(format!("  {advice}")));
     }
     if migrations.is_empty() {
         text.line("There are no migrations. See `cairn migrate start --help`.");
@@ -286,6 +287,17 @@ fn describe(migration: &Migration) -> String {
     text.extend(migration.last_error.as_ref().map(|error| format!("; retrying: {}", output::escape(error))));
     text.extend(migration.pruning.as_ref().map(|pruning| output::escape(&format!("; pruning: {pruning}"))));
     text
+}
+
+/// What the verification could not establish.
+fn assumption(Migration { bucket, assumed, .. }: &Migration) -> Option<String> {
+    (*assumed > 0).then(|| {
+        format!(
+            "For up to {} changed here, the source's object is only assumed to be older. If the source was written to after the start, \
+             see whether you need those objects before you delete the source: cairn migrate report {bucket}",
+            counted(*assumed, "key")
+        )
+    })
 }
 
 fn advice(migration: &Migration) -> Vec<String> {
@@ -323,9 +335,16 @@ async fn report(bucket: String, connection: &ConnectionArgs) -> anyhow::Result<E
         let reason = finding.reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
         text.line(output::escape(&format!("  {:<9} {}{reason}", finding.kind, finding.key)));
     }
-    let differences = findings.iter().filter(|finding| finding.kind != LEFTOVER).count() as u64;
+    let differences =
+        findings.iter().filter(|finding| ![LEFTOVER, ASSUMED].contains(&finding.kind.as_str())).count() as u64;
     if let more @ 1.. = migration.differences().max(migration.failed).saturating_sub(differences) {
         text.line(format!("  and {more} more"));
+    }
+    let listed = findings.iter().filter(|finding| finding.kind == ASSUMED).count() as u64;
+    if let more @ 1.. = migration.assumed.saturating_sub(listed) {
+        text.line(format!(
+            "  Assumed, but not listed: up to {more}. Search the servers' logs for \"assumed to be older\""
+        ));
     }
     output::print(connection.json, &report, text.into())?;
     Ok(output::exit_code(differences == 0 && migration.differences() == 0))

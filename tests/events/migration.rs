@@ -1,6 +1,7 @@
 //! The migration job: crashes, a source that is down or changes, and objects that cannot be copied.
 
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use cairn_core::Clock as _;
@@ -250,6 +251,43 @@ async fn version_that_the_source_adds_is_not_taken_for_one_that_a_client_removed
     migrate(&server, "verify data --wait", 3).await;
     put("/data/new").await;
     assert_eq!(migrate(&server, "verify data --repair --wait", 3).await["different"], 3);
+}
+
+#[tokio::test]
+async fn only_an_object_that_was_replaced_before_its_copy_is_assumed_older() {
+    let home = tempfile::tempdir().unwrap();
+    let tree = home.path().join("tree");
+    std::fs::create_dir_all(tree.join("data")).unwrap();
+    let backdate = |key| std::fs::File::create(tree.join("data").join(key)).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    backdate("copied");
+    let options = ["--import-dir", tree.to_str().unwrap(), "--import-reserve-percent", "0"];
+    let server = Launch::server(CAIRN, &home.path().join("state"), &[home.path().join("drive")]).args(&options).start();
+    assert_eq!(cli(&server, &format!("target add old files {}", tree.display())).await.1, 0);
+    migrate(&server, "start old --yes --wait", 0).await;
+    for key in ["copied", "late", "new"] {
+        server.s3().put("data", key, "client".into()).await.ok();
+    }
+    backdate("late");
+    let finished = migrate(&server, "finish data --wait", 0).await;
+    assert_eq!([&finished["changed"], &finished["assumed"]], [3, 1]);
+    let (report, code) = server.cli_async(&["migrate", "report", "data"]).await;
+    assert!(code == 0 && report.contains("assumed   late"), "{report}");
+}
+
+#[tokio::test]
+async fn removed_import_is_recognized_by_its_encrypted_etag() {
+    let home = tempfile::tempdir().unwrap();
+    let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
+    let (source, s3) = (old.s3(), server.s3());
+    source.make_bucket("data").await.ok();
+    source.request("PUT", "/data/key", "", &[("x-amz-server-side-encryption", "AES256")], "data".into()).await.ok();
+    set_source(&server, old.endpoint(), old.credentials(), None).await;
+    migrate(&server, "start old --yes --wait", 0).await;
+    let copy = s3.exchange("HEAD", "/data/key", "", &[], Bytes::new()).await.unwrap();
+    assert_eq!(copy.headers()["x-amz-server-side-encryption"], "AES256");
+    s3.delete("data", "key").await.ok();
+    let verified = migrate(&server, "verify --wait", 0).await;
+    assert_eq!([&verified["changed"], &verified["assumed"]], [1, 0]);
 }
 
 #[tokio::test]

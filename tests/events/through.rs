@@ -312,7 +312,9 @@ async fn minio_is_migrated_while_its_clients_use_cairn() {
     minio.s3().put("plain", "zeta", "planted".into()).await.ok();
     assert_eq!(cli(&server, "migrate verify plain --wait").await.1, 3);
     let report = cli(&server, "migrate report plain").await.0;
-    assert_eq!(report["findings"], json!([{"key": "zeta", "kind": "different", "reason": null}]), "{report}");
+    let differences =
+        Vec::from_iter(report["findings"].as_array().unwrap().iter().filter(|it| it["kind"] != "assumed"));
+    assert_eq!(differences, [&json!({"key": "zeta", "kind": "different", "reason": null})], "{report}");
     run("migrate verify plain --repair --wait").await;
     model.insert("zeta".to_owned(), "planted".into());
     run("migrate finish plain --wait").await;

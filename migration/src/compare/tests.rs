@@ -78,7 +78,7 @@ fn local(imports: &str) -> LocalKey {
     for (rank, name) in (0..).zip(imports.split_whitespace()) {
         let row = row(ranked_version(START, rank), name.trim_start_matches('-'));
         if name.starts_with('-') {
-            local.removed.push((row.version, ImportedVersion::of(&row)));
+            local.removed.push((row.version, RemovedImportRow::of(&row)));
             local.state.next_rank = rank + 1;
         } else {
             local.versions.push(row);
@@ -92,7 +92,7 @@ fn outcome(source: &str, local: &LocalKey) -> (String, bool) {
     let source = Vec::from_iter(source.split_whitespace().map(listed));
     let mut difference = compare(&migration(), &source, local);
     let copied = Vec::from_iter(difference.beneath.drain(..).map(|(_, version)| version.key.as_str()));
-    (copied.join(" "), difference.finding(&source, local, 0).is_none())
+    (copied.join(" "), difference.finding(&source, local, 0).is_none_or(|it| !it.is_difference()))
 }
 
 #[test]
@@ -141,6 +141,9 @@ fn removal_without_a_record_is_reported_and_not_undone() {
         ("-n5", "n5 b4", "b4", true),
         ("-a5", "x1 a5", "", false),
         ("-n5", "b4 c3", "", false),
+        ("a8", "a8 b4", "b4", true),
+        // The removed version may have been `b4`.
+        ("-n5", "n8 b4", "", false),
         ("-n5 b4", "n5 c3", "", false),
     ] {
         let mut local = LocalKey { removed: Vec::new(), ..local(imports) };
@@ -153,4 +156,20 @@ fn removal_without_a_record_is_reported_and_not_undone() {
 fn version_of_a_client_is_not_taken_for_an_import_that_looks_alike() {
     let local = LocalKey { versions: vec![row(FIRST_CHANGE, "b5")], ..local("") };
     assert_eq!(outcome("a5 b5", &local), ("a5 b5".to_owned(), true));
+}
+
+#[test]
+fn result_that_rests_on_a_date_is_reported() {
+    let finding = |source: &[Listed], local: &LocalKey| compare(&migration(), source, local).finding(source, local, 0);
+    let mut local = local("-n6");
+    assert_eq!(finding(&[listed("n6")], &local), None);
+
+    // The master key of the removed object is gone.
+    let removed = &mut local.removed[0].1.version;
+    removed.size = Some(0);
+    removed.foreign_id = None;
+    assert_eq!(finding(&[Listed { is_delete_marker: false, ..listed("n6") }], &local), Some(Finding::AssumedOlder));
+
+    local.removed.clear();
+    assert_eq!(finding(&[listed("n6")], &local), Some(Finding::AssumedOlder));
 }

@@ -23,7 +23,7 @@ use futures::TryStreamExt;
 
 use crate::compare::{compare, is_same};
 use crate::files::{FileBucket, listed, version_id};
-use crate::import::read_key;
+use crate::import::{read_key, reveal_etags};
 use crate::object::{SourceObject, attributes};
 
 /// How much of a copy is read in one view, and in how many extents at most.
@@ -108,7 +108,7 @@ impl Checker<'_> {
         let is_migrating =
             BucketRow::get(&view, &self.bucket).map_err(failed)?.is_some_and(|row| row.migration.is_some());
         drop(view);
-        self.deps.objects.keys().reveal_etags(local.versions.iter_mut().collect()).await?;
+        reveal_etags(&self.deps.objects, &mut local).await?;
         let mut by_time = BTreeMap::<_, Vec<_>>::new();
         for row in &local.versions {
             by_time.entry(row.modified.displayed()).or_default().push(row);
@@ -134,7 +134,7 @@ impl Checker<'_> {
         // Without its files, the verification would no longer report a difference.
         let versions = listed(name, &source.versions, self.migration.settings.all_versions);
         let finding = compare(self.migration, &versions, &local).finding(&versions, &local, 0);
-        if is_migrating && !versions.is_empty() && finding.is_some() {
+        if is_migrating && !versions.is_empty() && finding.is_some_and(|finding| finding.is_difference()) {
             return Err(keep("it counts as different; see `cairn migrate verify`"));
         }
         Ok(Decision::Remove { fingerprint: source.fingerprint, stripes })

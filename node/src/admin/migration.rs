@@ -41,6 +41,8 @@ use crate::imports::TAKEOVER_ADDRESS;
 const LEFTOVER_REASON: &str =
     "some of its files are on too few drives, as after an interrupted write or delete. They are not copied";
 
+const ASSUMED_REASON: &str = "a client has written or deleted it here, and the source's object is assumed to be older";
+
 /// How long a plan counts the source's objects.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -270,6 +272,7 @@ pub(super) async fn report(client: Client, MigrationRequest { bucket }: Migratio
             let (kind, reason) = match finding {
                 Finding::Missing => ("missing", None),
                 Finding::Leftover => (api::LEFTOVER, Some(LEFTOVER_REASON.to_owned())),
+                Finding::AssumedOlder => (api::ASSUMED, Some(ASSUMED_REASON.to_owned())),
                 Finding::Extra => ("extra", None),
                 Finding::Different => ("different", None),
                 Finding::Failed(reason) if cairn_migration::is_conflict(&reason) => ("different", Some(reason)),
@@ -300,7 +303,7 @@ fn describe(
     let has_work = state != MigrationState::Verified && !state.has_ended();
     let pause = (has_work && paused_jobs.contains(job)).then(|| StalledJob::paused(job).message);
     let volume = |Volume { versions, bytes }| MigrationVolume { versions, bytes };
-    let Verification { equal, changed, missing, extra, different } = progress.verification;
+    let Verification { equal, changed, missing, extra, different, compared } = progress.verification;
     Migration {
         bucket: bucket.to_owned(),
         target: settings.target,
@@ -326,6 +329,7 @@ fn describe(
         failed: progress.failed,
         equal,
         changed,
+        assumed: changed.saturating_sub(compared.unwrap_or(0)),
         missing,
         extra,
         different,

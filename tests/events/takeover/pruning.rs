@@ -13,7 +13,7 @@ use cairn_journal::files::real::RealFs;
 use super::content::{LARGE, SMALL, add_keys, body};
 use super::{COPYING, PAUSED, Site, Snapshot, assert_same, files, is_finished, is_paused, migrations, prune, stop};
 use crate::CAIRN;
-use crate::migration::{assert_refused, cli};
+use crate::migration::{VERSIONING, assert_refused, cli, send};
 
 #[tokio::test]
 async fn plain_tree_is_migrated_and_only_equal_files_are_pruned() {
@@ -40,13 +40,22 @@ async fn plain_tree_is_migrated_and_only_equal_files_are_pruned() {
         assert_eq!(s3.get("data", key).await.status(), Some(503), "{key}");
     }
 
+    s3.put("data", "replaced", "by a client".into()).await.ok();
+
+    // This file is copied, but beneath an earlier write of a client. Only the file shows that conflict.
+    send(&s3, "PUT", "/data", "versioning=", VERSIONING).await;
+    s3.put("data", "late", "by a client".into()).await.ok();
+    let late = fs::File::create(file("late")).unwrap();
+    late.set_modified(late.metadata().unwrap().modified().unwrap() + Duration::from_secs(60)).unwrap();
+    assert_eq!(cli(&server, "migrate verify data --repair --wait").await.1, 3);
+    s3.request("GET", "/data/late", "versionId=null", &[], "".into()).await.ok();
+
     // With the same size and time, only the bytes show this change.
     let modified = file("altered").metadata().unwrap().modified().unwrap();
     fs::write(file("altered"), vec![0; LARGE]).unwrap();
     fs::File::open(file("altered")).unwrap().set_modified(modified).unwrap();
     fs::write(file("new"), "after the copy").unwrap();
-    s3.put("data", "replaced", "by a client".into()).await.ok();
-    let kept = ["altered", "hard-link", "link", "nested/xl.meta", "new", "replaced"];
+    let kept = ["altered", "hard-link", "late", "link", "nested/xl.meta", "new", "replaced"];
     assert_eq!(prune(&server).await, kept);
     assert_eq!(files(&tree), kept.map(file));
     assert_refused(&server, "migrate verify data --repair --delete", "pruned");

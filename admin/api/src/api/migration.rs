@@ -7,8 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::{bytes, counted};
 
-/// The kind of finding that is not a difference: files that MinIO would not serve either.
+/// A kind of finding that is not a difference: files that MinIO would not serve either.
 pub const LEFTOVER: &str = "leftover";
+
+/// A kind of finding that is not a difference: see [`Migration::assumed`].
+pub const ASSUMED: &str = "assumed";
 
 /// Names a bucket of a source.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -171,6 +174,10 @@ pub struct Migration {
     pub equal: u64,
     /// Verified keys that a client has written or deleted here.
     pub changed: u64,
+    /// Those of the `changed` keys whose object at the source is only assumed to be older than the client's change. Until an
+    /// upgrade from 0.1.0 is finalized, all of them count.
+    #[serde(default)]
+    pub assumed: u64,
     /// Verified keys that only the source has.
     pub missing: u64,
     /// Verified keys that were copied, and that the source no longer has.
@@ -263,7 +270,7 @@ pub struct MigrationReport {
 pub struct MigrationFinding {
     /// The key.
     pub key: String,
-    /// `missing`, `extra`, `different`, `failed` or `leftover`; `kept` in pruning.
+    /// `missing`, `extra`, `different`, `failed`, `assumed` or `leftover`; `kept` in pruning.
     pub kind: String,
     /// Why the key could not be copied, or must be resolved by hand.
     pub reason: Option<String>,

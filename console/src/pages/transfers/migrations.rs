@@ -47,6 +47,12 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
             dt { "Started" } dd { (ui::time(it.started_ms)) }
             dt { "Copied" } dd { (counted(it.done.versions, "version")) ", " (counted(it.failed, "failed key")) }
             dt { "Verified" } dd { (it.equal) " equal, " (it.changed) " changed here, " (counted(it.differences(), "difference")) }
+            @if it.assumed > 0 {
+                dt { "Assumed" } dd {
+                    "For up to " (counted(it.assumed, "changed key")) ", the source's object is only assumed to be older. "
+                    "The servers' logs name all of them."
+                }
+            }
             @if let Some(pruning) = &it.pruning { dt { "Pruning" } dd { (text(&pruning.to_string())) } }
         }
         (key_table("Findings", findings))

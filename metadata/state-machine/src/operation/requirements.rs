@@ -5,6 +5,7 @@ use crate::batch::{HISTORY_VERSION, LOCAL_GROUPS_VERSION, RELEASE_0_2_VERSION, T
 use crate::rows::config::BucketConfig;
 use crate::rows::identity::Detail;
 use crate::rows::identity::provider::Provider;
+use crate::rows::migration::Finding;
 use crate::rows::session::Lease;
 use crate::rows::target::TargetKind;
 
@@ -34,7 +35,10 @@ impl Operation {
             | Self::Migration(_, MigrationChange::Prune(_))
             | Self::SetLeaderZone(_) => RELEASE_0_2_VERSION,
             Self::Migration(_, MigrationChange::Start(settings)) if settings.files.is_some() => RELEASE_0_2_VERSION,
-            Self::Migration(_, MigrationChange::Advance { progress, .. }) if progress.clock_lag.is_some() => {
+            Self::Migration(_, MigrationChange::Advance { progress, report, .. })
+                if progress.clock_lag.or(progress.verification.compared).is_some()
+                    || report.iter().flat_map(|report| &report.findings).any(|it| it.1 == Finding::AssumedOlder) =>
+            {
                 RELEASE_0_2_VERSION
             }
             Self::Target(_, TargetChange::Add(row) | TargetChange::Replace(_, row))

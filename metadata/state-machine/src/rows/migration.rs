@@ -13,6 +13,7 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::bucket::BucketRow;
+use crate::rows::encryption::Encryption;
 use crate::rows::foreign_id::ForeignId;
 use crate::rows::history::{HistoryRow, NEWEST};
 use crate::rows::object::{Etag, ObjectRow, POSITION_BYTES};
@@ -156,6 +157,9 @@ pub struct Verification {
     pub extra: u64,
     #[n(4)]
     pub different: u64,
+    /// From version 11, those of the `changed` keys that are not [`Finding::AssumedOlder`].
+    #[n(5)]
+    pub compared: Option<u64>,
 }
 
 impl Verification {
@@ -322,14 +326,19 @@ impl ImportedVersion {
 
 /// From version 11, an imported version that a client has removed. It distinguishes that version from one that was never copied.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-#[cbor(transparent)]
-pub struct RemovedImportRow(#[n(0)] pub ImportedVersion);
+pub struct RemovedImportRow {
+    /// With the stored ETag.
+    #[n(0)]
+    pub version: ImportedVersion,
+    /// Decrypts that ETag. It is not rewrapped, and does not keep its master key in use.
+    #[n(1)]
+    pub encryption: Option<Encryption>,
+}
 
 impl RemovedImportRow {
-    /// The ETag of an encrypted version is omitted, because it cannot be read without the version's key.
     pub fn of(row: &ObjectRow) -> Self {
-        let plain = row.object().filter(|(attributes, _)| attributes.encryption.is_none());
-        Self(ImportedVersion { etag: plain.map(|(attributes, _)| attributes.etag), ..ImportedVersion::of(row) })
+        let encryption = row.object().and_then(|(attributes, _)| attributes.encryption.clone());
+        Self { version: ImportedVersion::of(row), encryption }
     }
 
     /// The common prefix of the rows of one key.
@@ -345,7 +354,8 @@ impl Row for RemovedImportRow {
     type Key = (BucketId, ObjectKey, VersionId);
 
     fn weight(&self) -> usize {
-        64 + ForeignId::weight(self.0.foreign_id.as_ref())
+        64 + ForeignId::weight(self.version.foreign_id.as_ref())
+            + self.encryption.as_ref().map_or(0, Encryption::weight)
     }
 
     cbor_row!();
@@ -367,6 +377,16 @@ pub enum Finding {
     /// Too few of MinIO's drives have some files of the key, so MinIO would not serve them. That is not a difference.
     #[n(4)]
     Leftover,
+    /// From version 11: a client's change has replaced a version of the source that may never have been copied. At most
+    /// its date shows that it is the older one. That is not a difference.
+    #[n(5)]
+    AssumedOlder,
+}
+
+impl Finding {
+    pub fn is_difference(&self) -> bool {
+        !matches!(self, Self::Leftover | Self::AssumedOlder)
+    }
 }
 
 /// The first [`FINDINGS_MAX`] keys that failed or differ. It is absent if there are none.

@@ -4,6 +4,7 @@ use cairn_core::{BucketId, WallTime};
 use cairn_state_machine::Conditions;
 use cairn_state_machine::operation::{Import, ImportPlace, MigrationChange, Operation, PruneChange, VersionChoice};
 use cairn_state_machine::rows::change::ChangeRow;
+use cairn_state_machine::rows::encryption::{Encryption, KeyHolder};
 use cairn_state_machine::rows::foreign_id::ForeignId;
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::migration::{
@@ -37,7 +38,7 @@ pub(crate) fn migration() -> MigrationRow {
         counted: None,
         clock_lag: None,
         failed: 6,
-        verification: Verification { equal: 1, changed: 2, missing: 3, extra: 4, different: 5 },
+        verification: Verification { equal: 1, changed: 2, missing: 3, extra: 4, different: 5, compared: None },
         error: Some("down".into()),
     };
     let (id, state, step) = (version(), MigrationState::Verifying, version());
@@ -91,7 +92,13 @@ pub(super) fn rows(on: &mut impl Examples) {
     on.row("migration_key_recorded", &(BUCKET, key()), MigrationKeyRow { changed_time: Some(TIME), ..changed });
     let (etag, foreign_id) = (Some(Etag { md5: [1; 16], parts: None }), ForeignId::new("id").ok());
     let removed = ImportedVersion { modified: TIME, null: false, size: Some(7), etag, foreign_id };
-    on.row("removed_import", &(BUCKET, key(), version()), RemovedImportRow(removed));
+    let encryption =
+        Some(Encryption { holder: KeyHolder::Server, master: Some("m".into()), wrapped_key: vec![2].into() });
+    on.row("removed_import", &(BUCKET, key(), version()), RemovedImportRow { version: removed, encryption });
+    on.row("migration_assumed", &BUCKET, MigrationReportRow { findings: vec![("a".into(), Finding::AssumedOlder)] });
+    let mut compared = migration();
+    compared.progress.verification.compared = Some(1);
+    on.row("migration_compared", &BUCKET, compared);
     let mut lagging = migration();
     lagging.progress.clock_lag = Some(9);
     on.row("migration_clock_lag", &BUCKET, lagging);
