@@ -7,6 +7,7 @@
 //! ```
 
 mod compare;
+mod crossing;
 mod error;
 mod key;
 mod marker;
@@ -173,13 +174,32 @@ impl Worker<'_> {
         let view = self.deps.client.read_stale();
         let mut pending = self.pending(&view, after, PAGE_CHANGES)?;
         if let Pending::Changes { changes, .. } = &mut pending {
-            for (position, change) in std::mem::take(changes) {
+            for (position, mut change) in std::mem::take(changes) {
+                // A received change may have crossed an earlier one of this site, whose step checks that. It may also resolve that.
+                if change.replica.is_some()
+                    && query::newest(&view, self.id.0, &change.key)?.is_some_and(|row| row.is_replica())
+                {
+                    change.replica = None;
+                    let is_busy = self.busy_keys().contains(&change.key);
+                    if (is_busy || self.is_listed_as_crossed(&change.key)?)
+                        && changes.iter().all(|(_, kept)| kept.key != change.key)
+                    {
+                        changes.push((position, change));
+                    }
+                    continue;
+                }
                 let is_relevant = match change.event {
                     // ACLs are not replicated, but a site that kept a raised stamp to itself would refuse the other's changes.
                     Event::Acl => query::newest(&view, self.id.0, &change.key)?
                         .is_some_and(|row| row.stamp().last_position() == position),
                     // Removing a delete marker that hid nothing must not delete what another site has written since.
-                    Event::Delete => change.subject.size.is_some() || change.current().is_some(),
+                    Event::Delete if change.subject.size.is_none() => change.current().is_some(),
+                    // A change beneath a marker must not take the place of the one that sends the marker.
+                    Event::Delete | Event::Tags | Event::TagsRemoved | Event::Retention | Event::LegalHold => {
+                        !query::newest(&view, self.id.0, &change.key)?.is_some_and(|row| {
+                            row.object().is_none() && !row.is_replica() && row.stamp().last_position() < position
+                        })
+                    }
                     _ => true,
                 };
                 changes.extend(is_relevant.then_some((position, change)));
@@ -204,10 +224,9 @@ impl Worker<'_> {
             let row = self.row(&self.deps.client.read().await?)?;
             if let Some(retry) = row.retry {
                 let failures = query::failures(&self.deps.client.read_stale(), self.id.0, &self.id.1)?;
-                let retries = failures.into_iter().map(|failure| async move {
-                    let stamp = Stamp::new(failure.time, failure.position);
-                    self.replicate(&failure.key, Cause::Change(stamp)).await
-                });
+                let retries = failures
+                    .into_iter()
+                    .map(|failure| async move { self.replicate(&failure.key, Cause::Change(failure.stamp())).await });
                 futures::future::try_join_all(retries).await?;
                 self.report(|progress| progress.retried = Some(retry)).await?;
             } else if let Some(pass) = row.running_comparison() {
@@ -251,7 +270,7 @@ fn steps_of(changes: Vec<(VersionId, ChangeRow)>, next: VersionId) -> Vec<Step> 
     let last: BTreeMap<_, _> = changes.iter().map(|(position, it)| ((&it.key, it.imported), position)).collect();
     let own = changes.iter().filter(|(position, it)| last[&(&it.key, it.imported)] == position && it.replica.is_none());
     let step = |&(position, ref change): &(VersionId, ChangeRow)| {
-        let stamp = Stamp::new(change.time.displayed(), position);
+        let stamp = Stamp::new(change.stamp_time.unwrap_or(change.time.displayed()), position);
         // The target may be the source of the migration, and have the object already.
         let cause =
             if change.imported.is_some() { Cause::Comparison(stamp, Repair::Objects) } else { Cause::Change(stamp) };

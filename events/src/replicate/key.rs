@@ -16,6 +16,7 @@ use cairn_state_machine::rows::migration::MigrationKeyRow;
 use cairn_state_machine::rows::object::{Attributes, ObjectRow};
 use cairn_state_machine::rows::replication::{ReplicationRule, Stamp};
 
+use super::crossing::CROSSED;
 use super::error::AttemptError;
 use super::state::{self, Source};
 use super::upload::{Commit, PART_BYTES, is_lock_missing};
@@ -82,6 +83,7 @@ struct Local {
     /// Another copy of this cluster has written to the replica. This one may be the clone, so it repairs nothing unasked.
     has_rival: bool,
     clock: ClockRow,
+    stamp_floor: Option<Stamp>,
 }
 
 /// What the attempts for one key share.
@@ -93,7 +95,16 @@ struct Task<'k> {
     overrides: bool,
     /// Whether the result may be reported only after the replica marker has been renewed.
     needs_renewal: bool,
+    /// The stamp of the last write or delete that may have reached the target.
+    sent: Option<Stamp>,
     permit: Option<Attempt<'k>>,
+}
+
+impl Task<'_> {
+    fn crossed(&mut self) -> AttemptError {
+        self.difference.get_or_insert(DifferenceKind::Different);
+        AttemptError::Permanent(CROSSED.to_owned())
+    }
 }
 
 impl Worker<'_> {
@@ -101,7 +112,8 @@ impl Worker<'_> {
     pub(super) async fn replicate(&self, key: &ObjectKey, cause: Cause) -> Result<Finding, WorkerError> {
         let _lock = self.lock_key(key).await;
         let (Cause::Change(stamp) | Cause::Comparison(stamp, _)) = cause;
-        let mut task = Task { key, cause, difference: None, overrides: false, needs_renewal: false, permit: None };
+        let mut task =
+            Task { key, cause, difference: None, overrides: false, needs_renewal: false, sent: None, permit: None };
         let mut backoff = Backoff::new(self.deps.entropy.clone());
         let (mut suspicions, mut delivered_before, mut has_object) = (0, None, false);
         let mut waits = 0;
@@ -109,7 +121,7 @@ impl Worker<'_> {
         let (failure, is_repaired) = loop {
             let size_of = |local: Local| Some(local.newest?.object()?.0.size);
             let selected = self.local(&self.deps.client.read_stale(), key)?.map(size_of);
-            if selected.is_none() && self.recovery_of_received(key, cause)?.is_none() {
+            if selected.is_none() && task.sent.is_none() && !self.must_check_received(key, cause)? {
                 break (None, true);
             }
             let size = selected.flatten();
@@ -175,7 +187,8 @@ impl Worker<'_> {
             Cause::Comparison(..) => is_repaired || failure.is_some() && (has_object || task.difference.is_some()),
         };
         if is_recorded {
-            self.reporter.settle(key, failure.map(|reason| FailureRow::new(key.clone(), stamp.position, reason)));
+            let row = |reason| FailureRow { time: stamp.time, ..FailureRow::new(key.clone(), stamp.position, reason) };
+            self.reporter.settle(key, failure.map(row));
         }
         Ok(difference.map(|kind| (kind, is_repaired)))
     }
@@ -184,12 +197,32 @@ impl Worker<'_> {
         let newest = query::newest(view, self.id.0, key)?;
         let consumer = self.row(view)?;
         let rule = consumer.replication_rule(key.as_str(), newest.as_ref()).cloned();
-        let may_await_import = BucketRow::get(view, &self.id.0)?.is_none_or(|bucket| bucket.migration.is_some())
+        let bucket = BucketRow::get(view, &self.id.0)?;
+        let stamp_floor = bucket.as_ref().and_then(|bucket| bucket.stamp_floor);
+        let may_await_import = bucket.is_none_or(|bucket| bucket.migration.is_some())
             && !MigrationKeyRow::get(view, &(self.id.0, key.clone()))?.is_some_and(|row| row.changed);
         let rollback = Rollback::of_replica(view, &consumer)?;
         let has_rival = consumer.mismatch().is_some_and(|it| it.is_foreign);
         let clock = ClockRow::read(view)?;
-        Ok(rule.map(|rule| Local { newest, rule, may_await_import, rollback, has_rival, clock }))
+        Ok(rule.map(|rule| Local { newest, rule, may_await_import, rollback, has_rival, clock, stamp_floor }))
+    }
+
+    /// Whether a key that no rule selects must be compared nevertheless, because another site has sent its state.
+    fn must_check_received(&self, key: &ObjectKey, cause: Cause) -> Result<bool, WorkerError> {
+        let view = self.deps.client.read_stale();
+        Ok(self.is_listed_as_crossed(key)?
+            || match cause {
+                Cause::Comparison(..) => self.recovery_of_received(key, cause)?.is_some(),
+                Cause::Change(_) => {
+                    query::newest(&view, self.id.0, key)?.is_some_and(|row| row.is_replica())
+                        && self.covers(&view, key)?
+                }
+            })
+    }
+
+    fn covers(&self, view: &cairn_metadata::View, key: &ObjectKey) -> Result<bool, WorkerError> {
+        let Rules::Replication(rules) = self.row(view)?.rules else { return Ok(false) };
+        Ok(rules.iter().any(|rule| key.as_str().starts_with(rule.filter.prefix())))
     }
 
     /// The recovery that has brought back a state which another site had sent. If this cluster had overwritten that, each site now
@@ -199,9 +232,7 @@ impl Worker<'_> {
         let view = self.deps.client.read_stale();
         let Some(rollback) = Rollback::last(&view)?.filter(|it| it.recovery.is_some()) else { return Ok(None) };
         let Some(row) = query::newest(&view, self.id.0, key)? else { return Ok(None) };
-        let Rules::Replication(rules) = self.row(&view)?.rules else { return Ok(None) };
-        let is_covered = rules.iter().any(|rule| key.as_str().starts_with(rule.filter.prefix()));
-        Ok((is_covered && row.is_replica() && rollback.is_after(row.version)).then_some(rollback))
+        Ok((self.covers(&view, key)? && row.is_replica() && rollback.is_after(row.version)).then_some(rollback))
     }
 
     /// Whether the key has an object whose deletion the rules would have sent.
@@ -230,6 +261,8 @@ impl Worker<'_> {
                 false => Ok(true),
             };
         }
+        let had_row =
+            query::newest(&self.deps.client.read_stale(), self.id.0, key).map_err(WorkerError::from)?.is_some();
         let head = self.remote.head(ObjectRef::current(key.as_str())).await;
         let has_delete_marker = head.as_ref().is_err_and(|error| error.is_delete_marker);
         let remote = match head {
@@ -237,9 +270,15 @@ impl Worker<'_> {
             result => Some(result?),
         };
         let mismatches = self.marker.mismatches();
+        // Not this node's clock, and not later than the view: a delete marker would supersede the key's next changes.
+        let present = Stamp::new(self.deps.client.applied_time(), end_of(self.deps.client.applied_index()));
         let local = self.local(&self.deps.client.read().await.map_err(WorkerError::from)?, key)?;
         let sent = remote.as_ref().and_then(|remote| Source::of(self.deps.cluster, remote));
-        let Some(Local { newest, rule, may_await_import, rollback, has_rival, clock }) = local else {
+        let Some(Local { newest, rule, may_await_import, rollback, has_rival, clock, stamp_floor }) = local else {
+            // An earlier attempt may have delivered the change.
+            if Box::pin(self.has_crossed(key, cause, task.sent)).await? {
+                return Err(task.crossed());
+            }
             let recovery = self.recovery_of_received(key, cause)?;
             if recovery.zip(sent).is_some_and(|(recovery, sent)| recovery.has_undone(sent.revision)) {
                 task.difference = Some(DifferenceKind::Different);
@@ -270,9 +309,13 @@ impl Worker<'_> {
         });
         let difference = match (&object, &remote, cause) {
             // A new marker is sent regardless, so that a Cairn target can reject a late write.
-            (None, None, Cause::Change(stamp)) if newest.as_ref().is_some_and(|it| it.revision() == stamp.position) => {
+            (None, None, Cause::Change(stamp))
+                if newest.as_ref().is_some_and(|it| it.stamp().last_position() == stamp.position) =>
+            {
                 DifferenceKind::Extra
             }
+            // That row may have rejected a write which the HEAD did not see yet.
+            (None, None, _) if had_row && newest.is_none() => return Err(AttemptError::Raced),
             (None, None, _) => return Ok(true),
             (None, Some(_), _) => DifferenceKind::Extra,
             (Some(_), None, _) => DifferenceKind::Missing,
@@ -349,9 +392,10 @@ impl Worker<'_> {
         // A recovery has undone the deletes up to its time, which left markers in a versioned replica.
         let recovery = undone.and_then(|it| it.recovery).filter(|_| remote.is_none() && object.is_some());
         if task.overrides && may_override {
-            // Not this node's clock: if it is ahead of the log, a delete marker would supersede the key's next changes.
-            let present = Stamp::new(self.deps.client.applied_time(), end_of(self.deps.client.applied_index()));
             stamp.time = stamp.time.max(clock.stamp(present).time);
+            if let Some(floor) = stamp_floor.filter(|_| newest.is_none()) {
+                stamp = stamp.max(Stamp { time: clock.stamp(floor).time, ..present });
+            }
         } else if let Some((_, began)) = recovery.filter(|_| task.overrides) {
             stamp.time = stamp.time.max(began);
         }
@@ -365,6 +409,7 @@ impl Worker<'_> {
             return Err(AttemptError::Raced);
         }
         task.needs_renewal = true;
+        task.sent = Some(stamp);
         // Other keys wait for the probe of an open breaker, so a long upload must not be part of it.
         if let Some(permit) = task.permit.take_if(|_| object.as_ref().is_some_and(|it| it.1.size > PART_BYTES)) {
             permit.succeeded();
@@ -382,8 +427,14 @@ impl Worker<'_> {
             if undone.is_some() && !task.overrides && !is_contested && is_present {
                 return Err(self.needs_repair(NEWER_THAN_ROLLBACK)?);
             }
+            if !task.overrides && repair.is_none() && Box::pin(self.stays_superseded(key, newest.as_ref())).await? {
+                return Err(task.crossed());
+            }
         }
         self.reporter.delivered(result?);
+        if Box::pin(self.has_crossed(key, cause, task.sent)).await? {
+            return Err(task.crossed());
+        }
         if let Some(row) = row {
             self.offer_witness(key, row.stamp().last_position(), true).await;
         }

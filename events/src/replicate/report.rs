@@ -40,6 +40,8 @@ struct State {
     /// How often the replica marker was unreachable.
     interruptions: u64,
     unreported: Unreported,
+    /// The failures in the latest report, which the local rows may not have yet.
+    reported: Vec<FailureRow>,
     is_dirty: bool,
 }
 
@@ -64,6 +66,7 @@ impl Reporter {
             delivered_total: 0,
             interruptions: 0,
             unreported: Unreported::default(),
+            reported: Vec::new(),
             is_dirty: true,
         };
         Self { state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
@@ -97,6 +100,12 @@ impl Reporter {
 
     pub(super) fn settle(&self, key: &ObjectKey, failure: Option<FailureRow>) {
         self.change(|state| drop(state.unreported.failures.insert(key.clone(), failure)));
+    }
+
+    pub(super) fn recent_failure(&self, key: &ObjectKey) -> Option<FailureRow> {
+        let state = self.state();
+        let reported = || state.reported.iter().find(|failure| failure.key == *key).cloned();
+        state.unreported.failures.get(key).cloned().unwrap_or_else(reported)
     }
 
     pub(super) fn failed(&self, mut reason: String) {
@@ -147,6 +156,7 @@ impl Worker<'_> {
         let (cursor, Unreported { unmarked_since, gap, delivered, bytes, failures }) = {
             let mut state = self.reporter.state();
             state.is_dirty = false;
+            state.reported = state.unreported.failures.values().flatten().cloned().collect();
             (state.cursor, take(&mut state.unreported))
         };
         if let Some(interruptions) = unmarked_since {

@@ -145,6 +145,23 @@ pub(super) fn is_being_replicated(remote: &ObjectHead) -> bool {
 
 /// Whether another Cairn is about to send a change of this object that its own client has made.
 pub(super) fn is_in_transit(remote: &ObjectHead) -> bool {
+    has_cairn_status(remote, "PENDING")
+}
+
+pub(super) fn is_cairn_replica(remote: &ObjectHead) -> bool {
+    has_cairn_status(remote, "REPLICA")
+}
+
+/// Whether another Cairn has finished sending this object to its own targets.
+pub(super) fn is_delivered(remote: &ObjectHead) -> bool {
+    has_cairn_status(remote, "COMPLETED")
+}
+
+pub(super) fn has_source(remote: &ObjectHead) -> bool {
+    remote.metadata.iter().any(|(name, _)| name == SOURCE_ENTRY)
+}
+
+fn has_cairn_status(remote: &ObjectHead, status: &str) -> bool {
     let has = |name: &str, value: &str| remote.headers.get(name).is_some_and(|found| found == value);
-    has("server", "Cairn") && has("x-amz-replication-status", "PENDING")
+    has("server", "Cairn") && has("x-amz-replication-status", status)
 }

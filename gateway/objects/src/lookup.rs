@@ -82,6 +82,7 @@ pub fn find(
         return Err(ObjectError::DeleteMarker {
             version_id: version_id.unwrap_or_default(),
             named: named.then_some(modified.displayed()),
+            is_replica,
         });
     };
     if let Some(lock) = &mut attributes.lock {

@@ -47,6 +47,8 @@ pub struct S3Error {
     /// The S3 error code, or empty. A response to HEAD usually has none.
     pub code: String,
     pub is_delete_marker: bool,
+    /// Whether that marker is a replica from another site.
+    pub is_replica: bool,
     /// The response exceeded its bound.
     pub is_too_large: bool,
     message: String,
@@ -59,6 +61,7 @@ impl S3Error {
             status: 0,
             code: String::new(),
             is_delete_marker: false,
+            is_replica: false,
             is_too_large: false,
             message: message.to_string(),
         }
@@ -107,6 +110,7 @@ impl S3Error {
             text if text.is_empty() => format!("{} {code}", response.status()).trim_end().to_owned() + advice,
             text => format!("{status} {code}: {text}{advice}"),
         };
-        Self { kind, status, code, is_delete_marker, is_too_large: false, message }
+        let is_replica = is_delete_marker && header("x-amz-replication-status") == Some("REPLICA");
+        Self { kind, status, code, is_delete_marker, is_replica, is_too_large: false, message }
     }
 }

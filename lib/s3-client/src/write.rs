@@ -68,10 +68,11 @@ impl RemoteBucket {
         response.headers().get("etag").map(drop).ok_or_else(|| S3Error::malformed("ETag"))
     }
 
-    /// Succeeds also if the key does not exist.
+    /// Succeeds also if the key does not exist, unless `If-Match` requires it.
     pub async fn delete(&self, key: &str, headers: Vec<(String, String)>) -> Result<(), S3Error> {
+        let is_conditional = headers.iter().any(|(name, _)| name == "if-match");
         match self.client.send(self.object_request(Method::DELETE, key).headers(headers)).await {
-            Err(error) if error.kind != ErrorKind::NotFound => Err(error),
+            Err(error) if is_conditional || error.kind != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
     }

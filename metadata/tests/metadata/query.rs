@@ -104,6 +104,7 @@ fn buckets_are_found_and_listed_by_name() {
             access_changed: None,
             rate_limit: None,
             has_offloaded: None,
+            stamp_floor: None,
             filling: None,
             migration: None,
             id_prefix: None,

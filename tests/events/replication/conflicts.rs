@@ -2,7 +2,9 @@
 
 use std::process::Command;
 
-use super::{Bucket, Proxy, Site};
+use cairn_core::{Clock as _, LogIndex, VersionId};
+
+use super::{Bucket, Proxy, Site, SystemClock};
 use crate::long;
 
 /// An address that refuses connections.
@@ -107,6 +109,69 @@ async fn sites_converge_before_the_upgrade_is_finalized() {
         amend_while_apart(false, false).await;
         amend_while_apart(false, true).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_win_over_a_removed_version_from_a_faster_clock() {
+    let (a, b) = tokio::join!(Site::start(true), Site::start(true));
+    a.replicate_to("copy", &format!("{}/data", b.server.endpoint().trim_end_matches('/')), &b.bucket, "").await;
+    let stamp =
+        format!("{}-{}", SystemClock::start().wall().0 + 1_800_000, VersionId { index: LogIndex(1), ordinal: 0 });
+    for (key, is_marked_first) in [("removed", false), ("marked", true)] {
+        for site in [&a, &b] {
+            site.bucket.put(key, "ahead", &[("x-cairn-replica", &stamp)]).await;
+        }
+        a.cli("jobs pause replication", 0).await;
+        let s3 = a.server.s3();
+        let path = format!("/data/{key}");
+        let mut versions = vec![a.bucket.head(key).await.version.unwrap()];
+        if is_marked_first {
+            let response = s3.exchange("DELETE", &path, "", &[], "".into()).await.unwrap();
+            versions.push(response.headers()["x-amz-version-id"].to_str().unwrap().to_owned());
+        }
+        for version in versions {
+            s3.request("DELETE", &path, &format!("versionId={version}"), &[], "".into()).await.ok();
+        }
+        a.cli("jobs resume replication", 0).await;
+        a.catch_up(0).await;
+        assert_eq!(b.text(key).await, None, "{key}");
+        a.bucket.put(key, "new", &[]).await;
+        a.catch_up(0).await;
+        assert_eq!(b.text(key).await.as_deref(), Some("new"), "{key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn key_with_a_replica_at_both_sites_is_failed_until_it_is_written() {
+    let (a, b) = tokio::join!(Site::start(true), Site::start(true));
+    a.replicate_to("copy", &format!("{}/data", b.server.endpoint().trim_end_matches('/')), &b.bucket, "").await;
+    a.bucket.put("other", "", &[]).await;
+    a.catch_up(0).await;
+    let (_, source) = b.bucket.head("other").await.metadata.remove(0);
+    let cluster = source.split('/').next().unwrap();
+
+    // The state after a worker has delivered its write and stopped, while that of the other site arrived.
+    a.cli("jobs pause replication", 0).await;
+    a.bucket.put("key", "from a", &[]).await;
+    let version = a.bucket.head("key").await.version.unwrap();
+    let stamp = format!("{}-{version}", SystemClock::start().wall().0 + 1000);
+    let source = format!("{cluster}/{version}/{version}");
+    b.bucket.put("key", "from a", &[("x-cairn-replica", &stamp), ("x-amz-meta-cairn-source", &source)]).await;
+    a.bucket.put("key", "from b", &[("x-cairn-replica", &stamp)]).await;
+    a.cli("jobs resume replication", 0).await;
+    assert_eq!(a.catch_up(3).await["failures"], 1);
+    assert_eq!(a.verify(" --repair", 3).await, ["different key"]);
+
+    a.bucket.put("key", "resolved", &[]).await;
+    a.server.cli_async(&["replication", "status", "--wait"]).await;
+    a.verify("", 0).await;
+    assert_eq!(b.text("key").await.as_deref(), Some("resolved"));
+
+    // A marker that is a replica will not come back to replace the write that it rejects.
+    let ahead = format!("{}-{version}", SystemClock::start().wall().0 + 1_800_000);
+    b.bucket.s3.delete("key", vec![("x-cairn-replica".into(), ahead)]).await.unwrap();
+    a.bucket.put("key", "rejected", &[]).await;
+    assert_eq!(a.catch_up(3).await["failures"], 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -48,6 +48,7 @@ pub(crate) fn create(
         access_changed: None,
         rate_limit: None,
         has_offloaded: None,
+        stamp_floor: None,
         filling: None,
         migration: None,
         id_prefix: None,

@@ -316,7 +316,12 @@ fn record_failures(
             }
             row.failures.increase(1)?;
         }
-        rows.put(&at, FailureRow { time: context.time, reason: truncate(&failure.reason), ..failure.clone() })?;
+        let is_ahead = failure.time > context.time && context.machine_version >= RELEASE_0_2_VERSION;
+        let stamp_time = is_ahead.then_some(failure.time);
+        rows.put(
+            &at,
+            FailureRow { time: context.time, stamp_time, reason: truncate(&failure.reason), ..failure.clone() },
+        )?;
     }
     Ok(())
 }

@@ -36,6 +36,7 @@ use crate::apply::session::check_alive;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{bucket, capacity, clock, content};
 use crate::arithmetic::Arithmetic;
+use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{Conditions, ImportPlace, NewContent, VersionChoice};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -48,7 +49,7 @@ use crate::rows::identity::EntityId;
 use crate::rows::lock::{BucketLock, Bypass, Retention, VersionLock};
 use crate::rows::migration::ranked_version;
 use crate::rows::object::{Attributes, ObjectRow, OlderVersionRow, VersionKind};
-use crate::rows::replication::Origin;
+use crate::rows::replication::{Origin, Stamp};
 use crate::rows::upload::{UploadId, UploadRow};
 
 /// The limit for the headers, metadata and tags of one version; well above the S3 request limits.
@@ -398,6 +399,7 @@ struct ObjectUpdate<'k> {
     lock: Option<BucketLock>,
     quota: Option<Quota>,
     id_prefix: Option<IdPrefix>,
+    stamp_floor: Option<Stamp>,
     before: BucketLedgerRow,
     ledger: BucketLedgerRow,
     account: Option<EntityId>,
@@ -430,6 +432,7 @@ impl<'k> ObjectUpdate<'k> {
             lock,
             quota,
             id_prefix: row.id_prefix,
+            stamp_floor: row.stamp_floor,
             before: ledger,
             ledger,
             account,
@@ -545,7 +548,10 @@ impl<'k> ObjectUpdate<'k> {
         }
         let is_ahead = |origin: &Origin| *origin != Origin::Changed(context.time);
         let origin = self.recorder.replica.map(Origin::Replica).or(self.changed_now(rows, context)?.filter(is_ahead));
-        let origin = origin.or(stamp::imported(context));
+        let origin = match (origin, stamp::imported(context)) {
+            (Some(Origin::Changed(inherited)), Some(Origin::Changed(own))) => Some(Origin::Changed(inherited.max(own))),
+            (origin, imported) => origin.or(imported),
+        };
         let foreign_id = self.new_foreign_id(context, version, null);
         let row = ObjectRow { version, null, modified, kind, older_null, writer, since: None, origin, foreign_id };
         self.ledger.objects.increase(u64::from(row.object().is_some()))?;
@@ -662,6 +668,7 @@ impl<'k> ObjectUpdate<'k> {
             _ => rows.first::<OlderVersionRow>(&prefix, 1)?.pop(),
         };
         let Some((key, next)) = next else {
+            self.keep_last_stamp(rows, context)?;
             return rows.remove_at::<ObjectRow>(&self.newest_key).map(|()| removed);
         };
         rows.remove_at::<OlderVersionRow>(&key)?;
@@ -671,7 +678,12 @@ impl<'k> ObjectUpdate<'k> {
             self.ledger.objects.increase(1)?;
         }
         let older_null = newest.older_null.filter(|&null| null != next.version);
-        let origin = self.changed_now(rows, context)?;
+        // A key that stays deleted is not sent again, so its stamp must not rise.
+        let stays_deleted = row.object().is_none() && next.object().is_none();
+        let origin = match stays_deleted && context.machine_version >= RELEASE_0_2_VERSION {
+            true => stamp::unchanged(context, row),
+            false => self.changed_now(rows, context)?,
+        };
         rows.put_at(&self.newest_key, ObjectRow { older_null, since: context.since(), origin, ..next.clone() })
             .map(|()| removed)
     }

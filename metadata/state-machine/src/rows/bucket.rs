@@ -10,6 +10,7 @@ use crate::rows::foreign_id::IdPrefix;
 use crate::rows::identity::EntityId;
 use crate::rows::limit::RateLimit;
 use crate::rows::lock::BucketLock;
+use crate::rows::replication::Stamp;
 use crate::rows::upload::BucketUploadsRow;
 
 /// The implicit quota of every bucket, user and account: 16 PiB. Copies and forks share their data, so the drives do not bound a
@@ -156,6 +157,10 @@ pub struct BucketRow {
     /// Set once a transition has moved data of the bucket to a remote storage class.
     #[n(12)]
     pub has_offloaded: Option<bool>,
+    /// From version 11, the highest stamp of a delete that left no row and was ahead of the log's time. No later change of that key
+    /// gets a lower one, which the site with the faster clock would reject (invariant 27).
+    #[n(13)]
+    pub stamp_floor: Option<Stamp>,
 }
 
 impl BucketRow {
@@ -174,7 +179,8 @@ impl Row for BucketRow {
     type Key = BucketId;
 
     fn weight(&self) -> usize {
-        152 + self.name.as_str().len() + self.owner.len() + self.id_prefix.map_or(0, |_| 10)
+        let optional = self.id_prefix.map_or(0, |_| 10) + self.stamp_floor.map_or(0, |_| 32);
+        152 + self.name.as_str().len() + self.owner.len() + optional
     }
 
     cbor_row!();

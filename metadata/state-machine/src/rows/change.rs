@@ -2,7 +2,7 @@
 //!
 //! The rows are also history's index by time and its expiry queue. They hold no reference to content.
 
-use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId};
+use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
@@ -114,6 +114,10 @@ pub struct ChangeRow {
     pub imported: Option<bool>,
     #[n(11)]
     pub payers: Option<HistoryPayers>,
+    /// From version 11, the time in the key's stamp after a local change, if it is later than `time`. The key may have no row
+    /// when the change is replicated.
+    #[n(12)]
+    pub stamp_time: Option<WallTime>,
 }
 
 impl ChangeRow {

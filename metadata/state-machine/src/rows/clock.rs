@@ -207,12 +207,13 @@ impl ClockRow {
     }
 
     /// What a stamp of this site counts as. At a set-back, no replica has accepted a stamp beyond a limit. Earlier stamps are lowered
-    /// to it, so that they are accepted, and later ones raised to it, so that they still win.
+    /// to it, so that they are accepted. Later ones are raised to the previous time, up to that limit, so that they still win.
     pub fn stamp(&self, mut stamp: Stamp) -> Stamp {
         for correction in self.corrections.iter().filter(|correction| correction.is_set_back()) {
-            let limit = correction.previous.min(WallTime(correction.date.0.saturating_add(STAMP_AHEAD_MS_MAX)));
+            let limit = WallTime(correction.date.0.saturating_add(STAMP_AHEAD_MS_MAX));
             let is_earlier = stamp.position.index < correction.index;
-            stamp.time = if is_earlier { stamp.time.min(limit) } else { stamp.time.max(limit) };
+            stamp.time =
+                if is_earlier { stamp.time.min(limit) } else { stamp.time.max(correction.previous.min(limit)) };
         }
         stamp
     }

@@ -16,7 +16,7 @@ use crate::rows::identity::EntityId;
 use crate::rows::notification::NotificationRule;
 use crate::rows::object::ObjectRow;
 use crate::rows::replica_marker::{Mismatch, ReplicaMarker};
-use crate::rows::replication::ReplicationRule;
+use crate::rows::replication::{ReplicationRule, Stamp};
 
 /// The most targets of one bucket. One operation reads and writes all their rows.
 pub const CONSUMERS_MAX: usize = 8;
@@ -275,16 +275,24 @@ pub struct FailureRow {
     /// The position of the change, or the revision of the version.
     #[n(1)]
     pub position: VersionId,
-    /// The state machine sets it.
+    /// Replication reports the time in the stamp of the change. The state machine replaces it with its own.
     #[n(2)]
     pub time: WallTime,
     #[n(3)]
     pub reason: String,
+    /// From version 11, the reported time, if it is later. The retry of a delete needs it.
+    #[n(4)]
+    pub stamp_time: Option<WallTime>,
 }
 
 impl FailureRow {
     pub fn new(key: ObjectKey, position: VersionId, reason: String) -> Self {
-        Self { key, position, time: WallTime(0), reason }
+        Self { key, position, time: WallTime(0), reason, stamp_time: None }
+    }
+
+    /// The stamp with which a delete that left no row is retried.
+    pub fn stamp(&self) -> Stamp {
+        Stamp::new(self.stamp_time.unwrap_or(self.time), self.position)
     }
 
     /// The row key has a digest of the object key, so that removing all failures fits in one operation.
@@ -306,7 +314,7 @@ impl Row for FailureRow {
     type Key = (BucketId, String, [u8; 16]);
 
     fn weight(&self) -> usize {
-        48 + self.key.as_str().len() + self.reason.len()
+        48 + self.key.as_str().len() + self.reason.len() + self.stamp_time.map_or(0, |_| 9)
     }
 
     cbor_row!();

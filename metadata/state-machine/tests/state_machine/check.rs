@@ -89,6 +89,7 @@ pub(crate) fn consistent_rows() -> MapRows {
         access_changed: None,
         rate_limit: None,
         has_offloaded: None,
+        stamp_floor: None,
         filling: None,
         migration: None,
         id_prefix: None,

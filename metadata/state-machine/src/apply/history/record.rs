@@ -1,12 +1,13 @@
 //! Saves the rows that an operation replaces in the version tables, and writes its change row.
 
-use cairn_core::{BucketId, ObjectKey};
+use cairn_core::{BucketId, ObjectKey, WallTime};
 
 use super::usage;
-use crate::apply::content;
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
+use crate::apply::{clock, content};
 use crate::arithmetic::Arithmetic;
+use crate::batch::RELEASE_0_2_VERSION;
 use crate::outcome::Rejection;
 use crate::rows::bucket::USAGE_BYTES_MAX;
 use crate::rows::change::{ChangeRow, Current, Event, VersionSummary};
@@ -41,6 +42,8 @@ pub(crate) struct Recorder<'k> {
     past: Vec<PastId>,
     /// Set if another site sent the change.
     pub(crate) replica: Option<Stamp>,
+    /// The time in the stamp of a delete that leaves no row.
+    pub(crate) stamp_time: Option<WallTime>,
 }
 
 impl<'k> Recorder<'k> {
@@ -51,7 +54,8 @@ impl<'k> Recorder<'k> {
         key: &'k ObjectKey,
     ) -> Result<Self, Stop> {
         let history = rows.get::<HistoryRow>(&bucket)?.filter(|history| history.records_changes());
-        Ok(Self { bucket, account, key, history: history.as_deref().cloned(), past: Vec::new(), replica: None })
+        let history = history.as_deref().cloned();
+        Ok(Self { bucket, account, key, history, past: Vec::new(), replica: None, stamp_time: None })
     }
 
     pub(crate) fn is_recording(&self) -> bool {
@@ -111,8 +115,13 @@ impl<'k> Recorder<'k> {
         newest_key: &[u8],
     ) -> Result<(), Stop> {
         let Some(mut history) = self.history else { return Ok(()) };
-        let newest = rows.get_at::<ObjectRow>(newest_key)?.as_deref().map(VersionSummary::of);
-        let current = match newest.filter(|newest| newest.size.is_some()) {
+        let newest = rows.get_at::<ObjectRow>(newest_key)?;
+        let own = newest.as_deref().filter(|row| !row.is_replica() && context.machine_version >= RELEASE_0_2_VERSION);
+        let stamp_time = match own.filter(|row| row.stamp().time > context.time) {
+            Some(row) => Some(row.corrected_stamp(&*clock::read(rows, context)?).time),
+            None => self.stamp_time,
+        };
+        let current = match newest.as_deref().map(VersionSummary::of).filter(|newest| newest.size.is_some()) {
             None => Current::Absent,
             Some(newest) if newest == subject => Current::Subject,
             Some(other) => Current::Other(other),
@@ -128,6 +137,7 @@ impl<'k> Recorder<'k> {
             author: context.proposal.author(context.position).map(str::to_owned),
             group: context.group,
             replica: self.replica,
+            stamp_time: stamp_time.filter(|time| *time > context.time && self.replica.is_none()),
             imported: context.import.as_ref().map(|_| true),
             payers: usage::payers(context, self.account, context.writer),
         };

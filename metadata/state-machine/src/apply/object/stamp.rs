@@ -7,7 +7,8 @@ use crate::apply::clock;
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
 use crate::batch::RELEASE_0_2_VERSION;
-use crate::rows::clock::ClockRow;
+use crate::rows::bucket::BucketRow;
+use crate::rows::clock::{ClockRow, STAMP_AHEAD_MS_MAX};
 use crate::rows::object::ObjectRow;
 use crate::rows::replication::{Amendment, Origin, Stamp};
 
@@ -18,16 +19,48 @@ impl ObjectUpdate<'_> {
         rows: &mut Transaction<'_>,
         context: &Context<'_>,
     ) -> Result<Option<Origin>, Stop> {
-        if self.newest.as_ref().is_none_or(|newest| newest.origin.is_none()) {
-            return Ok(self.changed_after(&ClockRow::default(), context));
+        let origin = match self.newest.as_ref().map(|newest| newest.origin) {
+            Some(None) => return Ok(self.changed_after(&ClockRow::default(), context)),
+            Some(Some(_)) => self.changed_after(&*clock::read(rows, context)?, context),
+            None => self.changed_after(&ClockRow::default(), context),
+        };
+        // A key with a row needs the floor too, because an older replica may have arrived after the removal of all its rows.
+        let Some(Origin::Changed(time)) = origin else { return Ok(origin) };
+        Ok(Some(Origin::Changed(time.max(self.earliest_time(rows, context)?))))
+    }
+
+    /// Must be called when the key's last row is removed. Another site may have that row, and its stamp may be ahead of the log's
+    /// time. Both this delete and the key's next version must outrank it.
+    pub(super) fn keep_last_stamp(&mut self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
+        if context.machine_version < RELEASE_0_2_VERSION {
+            return Ok(());
         }
-        Ok(self.changed_after(&*clock::read(rows, context)?, context))
+        let time = match (self.recorder.replica, self.changed_now(rows, context)?) {
+            (Some(received), _) => WallTime(received.time.0.saturating_add(1)),
+            (None, Some(Origin::Changed(time))) => time,
+            (None, _) => context.time,
+        };
+        self.recorder.stamp_time = Some(time);
+        // A stamp that targets refuse must not spread to other keys.
+        if is_acceptable(context, time) && time > self.earliest_time(rows, context)? {
+            let bucket = rows.require::<BucketRow>(&self.bucket)?;
+            let stamp_floor = Some(Stamp::new(time, context.version()));
+            rows.put(&self.bucket, BucketRow { stamp_floor, ..(*bucket).clone() })?;
+        }
+        Ok(())
+    }
+
+    /// The time that outranks every delete which has left no row in the bucket.
+    fn earliest_time(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<WallTime, Stop> {
+        match self.stamp_floor.filter(|floor| floor.time > context.time) {
+            Some(floor) => Ok(clock::read(rows, context)?.stamp(floor).time.max(context.time)),
+            None => Ok(context.time),
+        }
     }
 
     fn changed_after(&self, clock: &ClockRow, context: &Context<'_>) -> Option<Origin> {
         let earliest = match self.newest.as_ref().and_then(|it| Some((it.origin?, it.corrected_stamp(clock).time))) {
-            // The position is enough. A time ahead of the log's would be forgotten with the key's last version, and the replica
-            // would then reject the next write.
+            // The position is enough.
             Some((Origin::Local(stamp), time)) if stamp.position < context.version() => time,
             Some((Origin::Replica(_) | Origin::Local(_), time)) => WallTime(time.0.saturating_add(1)),
             Some((Origin::Changed(_), time)) => time,
@@ -52,6 +85,11 @@ impl ObjectUpdate<'_> {
     }
 }
 
+/// Whether a target with the same clock accepts a stamp with this time.
+fn is_acceptable(context: &Context<'_>, time: WallTime) -> bool {
+    time.0.saturating_sub(context.time.0) <= STAMP_AHEAD_MS_MAX
+}
+
 /// The origin with which a row keeps its stamp under a new revision.
 pub(super) fn unchanged(context: &Context<'_>, row: &ObjectRow) -> Option<Origin> {
     if context.machine_version < RELEASE_0_2_VERSION || row.is_replica() {
@@ -61,8 +99,11 @@ pub(super) fn unchanged(context: &Context<'_>, row: &ObjectRow) -> Option<Origin
     }
 }
 
-/// The origin of an import that is dated in the future. Its date would outrank the key's next changes.
+/// The origin of an import that is dated in the future. The key's next changes inherit its time, so that they also win at the
+/// source, which may become a replica.
 pub(super) fn imported(context: &Context<'_>) -> Option<Origin> {
-    let is_ahead = context.import.as_ref().is_some_and(|import| import.modified > context.time);
-    (is_ahead && context.machine_version >= RELEASE_0_2_VERSION).then_some(Origin::Changed(context.time))
+    let import = context.import.as_ref().filter(|_| context.machine_version >= RELEASE_0_2_VERSION)?;
+    let later = WallTime(import.modified.0.saturating_add(1));
+    let time = if is_acceptable(context, later) { later } else { context.time };
+    (import.modified > context.time).then_some(Origin::Changed(time))
 }

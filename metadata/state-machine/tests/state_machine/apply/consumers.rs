@@ -254,6 +254,29 @@ fn replica_of(bucket: BucketId, row: &ObjectRow) -> Operation {
 }
 
 #[test]
+fn stamp_from_a_faster_clock_outlives_the_last_version_of_its_key() {
+    let (mut harness, bucket) = with_targets();
+    harness.succeed(vec![replicate(bucket, "site"), put_empty(bucket, "a")]);
+    let newest = |harness: &Harness| harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap();
+    let mut received = newest(&harness);
+    received.modified = WallTime(received.stamp().time.0 + 60_000).into();
+    harness.succeed(vec![replica_of(bucket, &received), delete(bucket, "a")]);
+    let ((_, position), change) = all::<ChangeRow>(&harness.rows).pop().unwrap();
+    let deleted = Stamp::new(change.stamp_time.unwrap(), position);
+    assert!(deleted > received.stamp());
+
+    let failed = vec![FailureRow { time: deleted.time, ..FailureRow::new(key("a"), position, String::new()) }];
+    let report = harness.advance(bucket, "site", |progress| progress.failed = failed);
+    harness.succeed(vec![report, put_empty(bucket, "a")]);
+    assert_eq!(all::<FailureRow>(&harness.rows)[0].1.stamp_time, Some(deleted.time));
+    assert!(newest(&harness).stamp() > deleted);
+
+    harness.index.0 += 60;
+    harness.succeed(vec![delete(bucket, "a"), put_empty(bucket, "a")]);
+    assert_eq!(newest(&harness).origin, None);
+}
+
+#[test]
 fn completed_upload_is_a_replica_unless_it_is_superseded() {
     let (mut harness, bucket) = with_targets();
     harness.succeed(vec![replicate(bucket, "site"), put_empty(bucket, "a")]);
@@ -533,7 +556,9 @@ proptest! {
             let after = newest(site);
             prop_assert!(after.as_ref().map(ObjectRow::stamp) >= before.as_ref().map(ObjectRow::stamp));
             let is_raised = after.as_ref().map(ObjectRow::stamp) != before.as_ref().map(ObjectRow::stamp);
-            prop_assert!(kind != 5 || !is_raised);
+            let stays_deleted = [&before, &after].iter().all(|row| row.as_ref().is_some_and(|it| it.object().is_none()));
+            let is_unsent = kind == 5 || (kind == 4 && stays_deleted && after.as_ref().map(|it| it.version) < before.map(|it| it.version));
+            prop_assert!(!is_unsent || !is_raised);
             newest_content = newest_content.max(after.as_ref().filter(|_| matches!(kind, 0..=2 | 4)).map(content));
             sent[at].extend(after.filter(|row| is_raised && !row.is_replica()));
         }

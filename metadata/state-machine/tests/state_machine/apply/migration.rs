@@ -104,7 +104,7 @@ fn run(versioning: Versioning, markers: &[bool], null: usize, steps: &[Step]) {
         let was_removed = |time: &WallTime| *time <= source[0].0 && model.iter().all(|version| version.0 != *time);
         removed.extend(before.iter().map(|row| row.modified.displayed()).filter(was_removed));
         removed.sort_unstable();
-        let recorded = all::<RemovedImportRow>(&harness.rows).into_iter().map(|(_, row)| row.0.modified);
+        let recorded = all::<RemovedImportRow>(&harness.rows).into_iter().map(|(_, row)| row.version.modified);
         assert_eq!(Vec::from_iter(recorded), removed);
         past.push((harness.index, harness.get::<ObjectRow>(&(bucket, key("a")))));
     }
@@ -209,12 +209,14 @@ fn write_outranks_an_import_that_is_dated_in_the_future() {
     let (mut harness, bucket) = Harness::bootstrapped();
     assert_eq!(start(&mut harness, bucket), Outcome::Done);
     let modified = WallTime(harness.time().0 + 600_000);
-    let copy = Import { modified, ..import(&harness, bucket, ImportPlace::Rank(0)) }.of(put_empty(bucket, "a"));
+    let first = Import { modified: WallTime(modified.0 - 60_000), ..import(&harness, bucket, ImportPlace::Rank(0)) };
+    let Outcome::Put { version, .. } = harness.one(GATEWAY, first.of(put_empty(bucket, "a"))) else { panic!() };
+    let copy = Import { modified, place: ImportPlace::After(version), ..first }.of(put_empty(bucket, "a"));
     let [imported, written] = [copy, put_empty(bucket, "a")].map(|operation| {
         harness.one(GATEWAY, operation);
         versions(&harness, bucket)[0].stamp()
     });
-    assert!(imported < written);
+    assert!(imported < written && modified < written.time);
 }
 
 #[test]

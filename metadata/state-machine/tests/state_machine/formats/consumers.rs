@@ -108,7 +108,7 @@ fn uploads() -> Vec<ReplicaUpload> {
 }
 
 fn failure() -> FailureRow {
-    FailureRow { key: key(), position: LATER, time: TIME, reason: "refused".into() }
+    FailureRow { key: key(), position: LATER, time: TIME, reason: "refused".into(), stamp_time: None }
 }
 
 pub(super) fn rows(on: &mut impl Examples) {
@@ -128,6 +128,11 @@ pub(super) fn rows(on: &mut impl Examples) {
         ConsumerRow { comparison, worker: Some(cairn_core::SessionId(5)), uploads: Some(uploads()), ..consumer() };
     on.row("consumer_claimed", &(BUCKET, "site".to_owned()), claimed);
     on.row("failure", &FailureRow::id(BUCKET, "site", &key()), failure());
+    on.row(
+        "failure_with_stamp_time",
+        &FailureRow::id(BUCKET, "site", &key()),
+        FailureRow { stamp_time: Some(TIME), ..failure() },
+    );
     on.row("events_lease", &Lease::Events, LeaseRow { holder: cairn_core::SessionId(5), since: LogIndex(6) });
     let rules = vec![NotificationRule {
         id: "new".into(),

@@ -17,6 +17,7 @@ use cairn_state_machine::rows::job::{JobCounts, JobKind, JobRow, JobState};
 use cairn_state_machine::rows::limit::{HistoryPayers, HistoryUsageRow};
 use cairn_state_machine::rows::manifest::ManifestId;
 use cairn_state_machine::rows::object::{Content, ObjectRow, VersionKind};
+use cairn_state_machine::rows::replication::Stamp;
 
 use super::{Examples, attributes, key, locked, object, version, write};
 
@@ -50,6 +51,7 @@ pub(crate) fn change() -> ChangeRow {
         group: Some(4),
         replica: None,
         imported: None,
+        stamp_time: None,
         payers: None,
     }
 }
@@ -107,6 +109,9 @@ pub(super) fn rows(on: &mut impl Examples) {
     );
     on.row("snapshot_name", &(BUCKET, "daily".into()), SnapshotNameRow { index: INDEX });
     let row = bucket();
+    let stamp_floor = Some(Stamp::new(TIME, version()));
+    on.row("bucket_with_stamp_floor", &BUCKET, BucketRow { stamp_floor, ..row.clone() });
+    on.row("change_with_stamp_time", &(BUCKET, version()), ChangeRow { stamp_time: Some(TIME), ..self::change() });
     on.row("bucket_filling", &BUCKET, BucketRow { filling: Some(true), ..row.clone() });
     let configs = vec![BucketConfig::Ownership(Ownership::OwnerPreferred)];
     on.row("deleted_bucket", &BUCKET, DeletedBucketRow { row, deleted: TIME, configs });
@@ -198,6 +203,7 @@ pub(super) fn bucket() -> BucketRow {
         access_changed: None,
         rate_limit: None,
         has_offloaded: None,
+        stamp_floor: None,
         filling: None,
         migration: None,
         id_prefix: None,
