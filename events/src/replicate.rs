@@ -27,6 +27,7 @@ use cairn_metadata::query::{self, Pending};
 use cairn_s3_client::RemoteBucket;
 use cairn_state_machine::rows::change::{ChangeRow, Event};
 use cairn_state_machine::rows::consumer::{ConsumerRow, ReplicaUpload};
+use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::rows::replication::Stamp;
 use cairn_state_machine::{Rejection, Row, RowSource};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -175,30 +176,30 @@ impl Worker<'_> {
         let mut pending = self.pending(&view, after, PAGE_CHANGES)?;
         if let Pending::Changes { changes, .. } = &mut pending {
             for (position, mut change) in std::mem::take(changes) {
-                // A received change may have crossed an earlier one of this site, whose step checks that. It may also resolve that.
-                if change.replica.is_some()
-                    && query::newest(&view, self.id.0, &change.key)?.is_some_and(|row| row.is_replica())
-                {
-                    change.replica = None;
-                    let is_busy = self.busy_keys().contains(&change.key);
-                    if (is_busy || self.is_listed_as_crossed(&change.key)?)
-                        && changes.iter().all(|(_, kept)| kept.key != change.key)
-                    {
-                        changes.push((position, change));
-                    }
-                    continue;
-                }
+                let newest = query::newest(&view, self.id.0, &change.key)?;
+                let is_received = newest.as_ref().is_some_and(ObjectRow::is_replica);
                 let is_relevant = match change.event {
+                    // Without versioning, this cancels the key's earlier changes.
+                    Event::Delete if change.replica.is_some() => !is_received,
+                    // Any other received change needs a step only if it may resolve a failure.
+                    _ if change.replica.is_some() => {
+                        change.replica = None;
+                        let is_busy = self.busy_keys().contains(&change.key);
+                        is_received
+                            && (is_busy || self.is_listed_as_crossed(&change.key)?)
+                            && changes.iter().all(|(_, kept)| kept.key != change.key)
+                    }
+                    // A change beneath a replica must not take the place of an earlier one, which may have crossed that replica.
+                    _ if is_received && newest.as_ref().is_some_and(|row| row.revision() <= position) => false,
                     // ACLs are not replicated, but a site that kept a raised stamp to itself would refuse the other's changes.
-                    Event::Acl => query::newest(&view, self.id.0, &change.key)?
-                        .is_some_and(|row| row.stamp().last_position() == position),
+                    Event::Acl => newest.is_some_and(|row| row.stamp().last_position() == position),
                     // Removing a delete marker that hid nothing must not delete what another site has written since.
                     Event::Delete if change.subject.size.is_none() => change.current().is_some(),
                     // A change beneath a marker must not take the place of the one that sends the marker.
                     Event::Delete | Event::Tags | Event::TagsRemoved | Event::Retention | Event::LegalHold => {
-                        !query::newest(&view, self.id.0, &change.key)?.is_some_and(|row| {
-                            row.object().is_none() && !row.is_replica() && row.stamp().last_position() < position
-                        })
+                        is_received
+                            || !newest
+                                .is_some_and(|row| row.object().is_none() && row.stamp().last_position() < position)
                     }
                     _ => true,
                 };

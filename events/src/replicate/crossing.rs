@@ -41,7 +41,7 @@ impl Worker<'_> {
     ) -> Result<bool, AttemptError> {
         let Some(received) = self.newest(key).await?.filter(ObjectRow::is_replica) else { return Ok(false) };
         let own = match cause {
-            Cause::Change(stamp) if stamp.position < received.version => sent.or(Some(stamp)),
+            Cause::Change(stamp) if stamp.position < received.revision() => sent.or(Some(stamp)),
             Cause::Change(_) | Cause::Comparison(..) => sent,
         };
         let is_suspect = Some(received.stamp()) < own || self.is_listed_as_crossed(key)?;
