@@ -12,7 +12,6 @@ use cairn_s3_client::{ErrorKind, ObjectRef};
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::consumer::FailureRow;
 use cairn_state_machine::rows::object::ObjectRow;
-use cairn_state_machine::rows::replication::Stamp;
 
 use super::Worker;
 use super::error::AttemptError;
@@ -32,33 +31,26 @@ impl Worker<'_> {
         Ok(failure.is_some_and(|failure| failure.reason == CROSSED))
     }
 
-    /// Whether both sides have a replica since this change. `sent` is the stamp of a request that may have reached the target.
+    /// Whether both sides have a replica since this change. `was_sent` says whether a request may have reached the target.
     pub(super) async fn has_crossed(
         &self,
         key: &ObjectKey,
         cause: Cause,
-        sent: Option<Stamp>,
+        was_sent: bool,
     ) -> Result<bool, AttemptError> {
         let Some(received) = self.newest(key).await?.filter(ObjectRow::is_replica) else { return Ok(false) };
-        let own = match cause {
-            Cause::Change(stamp) if stamp.position < received.revision() => sent.or(Some(stamp)),
-            Cause::Change(_) | Cause::Comparison(..) => sent,
-        };
-        let is_suspect = Some(received.stamp()) < own || self.is_listed_as_crossed(key)?;
-        if !is_suspect && own.is_none() {
+        let was_pending = matches!(cause, Cause::Change(stamp) if stamp.position < received.revision());
+        if !was_sent && !was_pending && !self.is_listed_as_crossed(key)? {
             return Ok(false);
         }
-        let (is_replica, source) = match self.remote.head(ObjectRef::current(key.as_str())).await {
+        match self.remote.head(ObjectRef::current(key.as_str())).await {
             Ok(remote) => {
-                let source = Source::of(self.deps.cluster, &remote);
-                (state::is_cairn_replica(&remote) && (source.is_some() || !state::has_source(&remote)), source)
+                let may_be_own = Source::of(self.deps.cluster, &remote).is_some() || !state::has_source(&remote);
+                Ok(state::is_cairn_replica(&remote) && may_be_own)
             }
-            Err(error) if error.kind == ErrorKind::NotFound => (error.is_replica && received.object().is_some(), None),
-            Err(error) => return Err(error.into()),
-        };
-        // An earlier replica is expected at the target if a third site has sent the key here.
-        let is_earlier = source.zip(own).is_some_and(|(source, own)| source.revision < own.last_position());
-        Ok(is_replica && (is_suspect || !is_earlier))
+            Err(error) if error.kind == ErrorKind::NotFound => Ok(error.is_replica && received.object().is_some()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Whether the target, which has rejected this state of the key, has one that it will not send here.

@@ -95,8 +95,8 @@ struct Task<'k> {
     overrides: bool,
     /// Whether the result may be reported only after the replica marker has been renewed.
     needs_renewal: bool,
-    /// The stamp of the last write or delete that may have reached the target.
-    sent: Option<Stamp>,
+    /// Whether a write or delete may have reached the target.
+    was_sent: bool,
     permit: Option<Attempt<'k>>,
 }
 
@@ -112,8 +112,15 @@ impl Worker<'_> {
     pub(super) async fn replicate(&self, key: &ObjectKey, cause: Cause) -> Result<Finding, WorkerError> {
         let _lock = self.lock_key(key).await;
         let (Cause::Change(stamp) | Cause::Comparison(stamp, _)) = cause;
-        let mut task =
-            Task { key, cause, difference: None, overrides: false, needs_renewal: false, sent: None, permit: None };
+        let mut task = Task {
+            key,
+            cause,
+            difference: None,
+            overrides: false,
+            needs_renewal: false,
+            was_sent: false,
+            permit: None,
+        };
         let mut backoff = Backoff::new(self.deps.entropy.clone());
         let (mut suspicions, mut delivered_before, mut has_object) = (0, None, false);
         let mut waits = 0;
@@ -121,7 +128,7 @@ impl Worker<'_> {
         let (failure, is_repaired) = loop {
             let size_of = |local: Local| Some(local.newest?.object()?.0.size);
             let selected = self.local(&self.deps.client.read_stale(), key)?.map(size_of);
-            if selected.is_none() && task.sent.is_none() && !self.must_check_received(key, cause)? {
+            if selected.is_none() && !task.was_sent && !self.must_check_received(key, cause)? {
                 break (None, true);
             }
             let size = selected.flatten();
@@ -276,7 +283,7 @@ impl Worker<'_> {
         let sent = remote.as_ref().and_then(|remote| Source::of(self.deps.cluster, remote));
         let Some(Local { newest, rule, may_await_import, rollback, has_rival, clock, stamp_floor }) = local else {
             // An earlier attempt may have delivered the change.
-            if Box::pin(self.has_crossed(key, cause, task.sent)).await? {
+            if Box::pin(self.has_crossed(key, cause, task.was_sent)).await? {
                 return Err(task.crossed());
             }
             let recovery = self.recovery_of_received(key, cause)?;
@@ -409,7 +416,7 @@ impl Worker<'_> {
             return Err(AttemptError::Raced);
         }
         task.needs_renewal = true;
-        task.sent = Some(stamp);
+        task.was_sent = true;
         // Other keys wait for the probe of an open breaker, so a long upload must not be part of it.
         if let Some(permit) = task.permit.take_if(|_| object.as_ref().is_some_and(|it| it.1.size > PART_BYTES)) {
             permit.succeeded();
@@ -432,7 +439,7 @@ impl Worker<'_> {
             }
         }
         self.reporter.delivered(result?);
-        if Box::pin(self.has_crossed(key, cause, task.sent)).await? {
+        if Box::pin(self.has_crossed(key, cause, task.was_sent)).await? {
             return Err(task.crossed());
         }
         if let Some(row) = row {
