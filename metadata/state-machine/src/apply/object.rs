@@ -36,7 +36,6 @@ use crate::apply::session::check_alive;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{bucket, capacity, clock, content};
 use crate::arithmetic::Arithmetic;
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{Conditions, ImportPlace, NewContent, VersionChoice};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -49,7 +48,7 @@ use crate::rows::identity::EntityId;
 use crate::rows::lock::{BucketLock, Bypass, Retention, VersionLock};
 use crate::rows::migration::ranked_version;
 use crate::rows::object::{Attributes, ObjectRow, OlderVersionRow, VersionKind};
-use crate::rows::replication::{Origin, Stamp};
+use crate::rows::replication::Stamp;
 use crate::rows::upload::{UploadId, UploadRow};
 
 /// The limit for the headers, metadata and tags of one version; well above the S3 request limits.
@@ -546,12 +545,7 @@ impl<'k> ObjectUpdate<'k> {
                 self.ledger.objects.decrease(1)?;
             }
         }
-        let is_ahead = |origin: &Origin| *origin != Origin::Changed(context.time);
-        let origin = self.recorder.replica.map(Origin::Replica).or(self.changed_now(rows, context)?.filter(is_ahead));
-        let origin = match (origin, stamp::imported(context)) {
-            (Some(Origin::Changed(inherited)), Some(Origin::Changed(own))) => Some(Origin::Changed(inherited.max(own))),
-            (origin, imported) => origin.or(imported),
-        };
+        let origin = self.added_now(rows, context)?;
         let foreign_id = self.new_foreign_id(context, version, null);
         let row = ObjectRow { version, null, modified, kind, older_null, writer, since: None, origin, foreign_id };
         self.ledger.objects.increase(u64::from(row.object().is_some()))?;
@@ -678,12 +672,7 @@ impl<'k> ObjectUpdate<'k> {
             self.ledger.objects.increase(1)?;
         }
         let older_null = newest.older_null.filter(|&null| null != next.version);
-        // A key that stays deleted is not sent again, so its stamp must not rise.
-        let stays_deleted = row.object().is_none() && next.object().is_none();
-        let origin = match stays_deleted && context.machine_version >= RELEASE_0_2_VERSION {
-            true => stamp::unchanged(context, row),
-            false => self.changed_now(rows, context)?,
-        };
+        let origin = self.uncovered_now(rows, context, row, next)?;
         rows.put_at(&self.newest_key, ObjectRow { older_null, since: context.since(), origin, ..next.clone() })
             .map(|()| removed)
     }

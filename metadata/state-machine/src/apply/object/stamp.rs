@@ -13,12 +13,33 @@ use crate::rows::object::ObjectRow;
 use crate::rows::replication::{Amendment, Origin, Stamp};
 
 impl ObjectUpdate<'_> {
-    /// The origin of a row that a client changes. Its stamp exceeds that of the key, even if another site's clock is ahead.
-    pub(super) fn changed_now(
+    /// The origin of a version that is added on top of its key.
+    pub(super) fn added_now(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<Option<Origin>, Stop> {
+        let is_ahead = |origin: &Origin| *origin != Origin::Changed(context.time);
+        let origin = self.recorder.replica.map(Origin::Replica).or(self.changed_now(rows, context)?.filter(is_ahead));
+        Ok(match (origin, imported(context)) {
+            (Some(Origin::Changed(inherited)), Some(Origin::Changed(own))) => Some(Origin::Changed(inherited.max(own))),
+            (origin, imported) => origin.or(imported),
+        })
+    }
+
+    /// The origin of the `next` version when the newest one is removed.
+    pub(super) fn uncovered_now(
         &self,
         rows: &mut Transaction<'_>,
         context: &Context<'_>,
+        removed: &ObjectRow,
+        next: &ObjectRow,
     ) -> Result<Option<Origin>, Stop> {
+        // A key that stays deleted is not sent again, so its stamp must not rise.
+        if removed.object().is_none() && next.object().is_none() && context.machine_version >= RELEASE_0_2_VERSION {
+            return Ok(unchanged(context, removed));
+        }
+        self.changed_now(rows, context)
+    }
+
+    /// The origin of a row that a client changes. Its stamp exceeds that of the key, even if another site's clock is ahead.
+    fn changed_now(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<Option<Origin>, Stop> {
         let origin = match self.newest.as_ref().map(|newest| newest.origin) {
             Some(None) => return Ok(self.changed_after(&ClockRow::default(), context)),
             Some(Some(_)) => self.changed_after(&*clock::read(rows, context)?, context),
