@@ -75,7 +75,9 @@ pub struct Difference<'a> {
 impl Difference<'_> {
     /// `clock_lag` is the number of milliseconds by which the source's clock may be behind.
     pub fn finding(&self, source: &[Listed], local: &LocalKey, clock_lag: u64) -> Option<Finding> {
-        let is_late = self.superseded.iter().any(|(time, limit)| time.0.saturating_add(clock_lag) > limit.0);
+        // AWS and Cairn list whole seconds, so such a version may have been written at the end of its second.
+        let latest = |time: WallTime| time.0.saturating_add(if time == whole_seconds(time) { 999 } else { 0 });
+        let is_late = self.superseded.iter().any(|(time, limit)| latest(*time).saturating_add(clock_lag) > limit.0);
         match self.above.len() + self.beneath.len() + self.extra.len() + usize::from(self.has_conflict) {
             1 if self.has_conflict && local.state.changed => Some(Finding::Failed(BOTH_CHANGED.to_owned())),
             0 if is_late => Some(Finding::Failed(LATE_VERSION.to_owned())),
@@ -98,6 +100,7 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
     let rank = |position: VersionId| rank_of(migration.id, position).map(usize::from);
     // A listing of current versions does not say which ones are null.
     let is_wanted = |version: &Listed| !(null_replaced && (!all_versions || is_null(version)));
+    let is_s3 = migration.settings.files.is_none();
     let has_unrecorded = changed && changed_time.is_none();
     let imports = local.imports();
     let (mut difference, mut matched) = (Difference::default(), Vec::new());
@@ -105,8 +108,7 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
     let (mut rest, mut rest_rank) = (0, 0);
     for (position, import) in &imports {
         let rank = rank(*position);
-        let is_match =
-            |version: &Listed| has_id(migration, import, version) && is_same(import, rank.is_some(), version);
+        let is_match = |version: &Listed| has_id(migration, import, version) && is_same(import, is_s3, version);
         // Versions with the same time can look alike. If one of them was removed without a record, only the rank tells which.
         let by_rank = rank.filter(|_| has_unrecorded).and_then(|rank| rank.checked_sub(rest_rank));
         let by_rank = by_rank.filter(|skipped| source.get(rest + skipped).is_some_and(is_match));
@@ -146,7 +148,9 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
                 rest = source.len();
             } else if let (Some((_, oldest)), []) = (imports.last(), &matched[..]) {
                 // The source has deleted or replaced all that was copied. Only older versions belong beneath that.
-                let is_added = |version: &Listed| !all_versions || version.modified >= oldest.modified;
+                let is_added = |version: &Listed| {
+                    !all_versions || version.modified >= oldest.modified || is_same_time(oldest, is_s3, version)
+                };
                 rest = source.iter().rposition(is_added).map_or(0, |at| at + 1);
             }
             difference.has_conflict = unmatched(rest).any(is_wanted);
@@ -191,11 +195,18 @@ fn has_id(migration: &MigrationRow, import: &ImportedVersion, version: &Listed) 
         && kept.zip(version.version.as_ref()).is_none_or(|(kept, id)| kept.as_str() == id)
 }
 
-/// Read-through may import a version with the time from an HTTP header, which has no milliseconds.
-pub fn is_same(import: &ImportedVersion, is_ranked: bool, version: &Listed) -> bool {
-    let is_same_time =
-        import.modified == version.modified || (is_ranked && import.modified.0 == version.modified.0 / 1000 * 1000);
-    is_same_time
+fn whole_seconds(time: WallTime) -> WallTime {
+    WallTime(time.0 / 1000 * 1000)
+}
+
+/// An S3 server may report one time with and without milliseconds: in a listing and in a header, or before and after its upgrade.
+fn is_same_time(import: &ImportedVersion, is_s3: bool, version: &Listed) -> bool {
+    let (here, there) = (import.modified, version.modified);
+    here == there || (is_s3 && (here == whole_seconds(there) || whole_seconds(here) == there))
+}
+
+pub fn is_same(import: &ImportedVersion, is_s3: bool, version: &Listed) -> bool {
+    is_same_time(import, is_s3, version)
         && import.size == (!version.is_delete_marker).then_some(version.size)
         && import.etag.zip(parse_etag(&version.etag)).is_none_or(|(here, there)| here == there)
 }

@@ -109,7 +109,7 @@ impl Importer {
             let (name, is_latest, is_delete_marker) = (key.as_str().to_owned(), true, false);
             let mut listed =
                 Listed { key: name, version, is_latest, is_delete_marker, size, etag, modified, class: None };
-            // Clients order versions by time, and the comparison must distinguish it from a successor in the same second.
+            // If the source lists milliseconds, the comparison can distinguish it from a successor in the same second.
             listed.modified = self.source.exact_time(&listed).await?.unwrap_or(modified);
             match self.import(key, &listed, ImportPlace::Rank(0)).await {
                 Err(ImportError::Changed) => {}

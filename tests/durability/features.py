@@ -50,6 +50,10 @@ def call(client, operation, arguments):
     del response["ResponseMetadata"]
     if "Body" in response:
         response["Body"] = digest(response["Body"].read())
+    # Releases up to 0.2.0 listed milliseconds.
+    for name in "Contents", "Versions", "DeleteMarkers":
+        for entry in response.get(name, []):
+            entry["LastModified"] = entry["LastModified"].replace(microsecond=0)
     return response
 
 

@@ -52,12 +52,17 @@ pub async fn send(s3: &S3, method: &str, path: &str, query: &str, body: impl Int
     Element::parse(&s3.request(method, path, query, &[], body.into()).await.ok()).unwrap_or_default()
 }
 
+/// A listed time without its milliseconds, which MinIO reports and Cairn does not.
+pub fn listed_second(entry: &Element) -> &str {
+    entry.text("LastModified").unwrap().split_once('.').unwrap().0
+}
+
 /// Every version with its id, date, ETag and the digest of its bytes, newest first.
 async fn versions(s3: &S3, bucket: &str) -> Vec<Vec<String>> {
     let (listing, mut versions) = (send(s3, "GET", &format!("/{bucket}"), "versions=", "").await, Vec::new());
     for entry in listing.children.iter().filter(|it| matches!(&*it.name, "Version" | "DeleteMarker")) {
-        let mut facts =
-            Vec::from_iter(["Key", "VersionId", "LastModified"].map(|it| entry.text(it).unwrap().to_owned()));
+        let mut facts = Vec::from_iter(["Key", "VersionId"].map(|it| entry.text(it).unwrap().to_owned()));
+        facts.push(listed_second(entry).to_owned());
         if entry.name == "Version" {
             let (path, query) =
                 (format!("/{bucket}/{}", facts[0]), format!("versionId={}", entry.text("VersionId").unwrap()));
@@ -129,6 +134,31 @@ async fn migration_resumes_after_a_crash_and_an_outage_of_the_source() {
     assert_eq!(migrate(&server, "finish data --wait", 0).await["state"], "finished");
     assert_refused(&server, "migrate start old data --yes", "is finished");
     assert_eq!((cli(&server, "target rm old").await.1, cli(&server, "audit").await.1), (0, 0));
+}
+
+#[tokio::test]
+async fn versions_and_delete_markers_of_one_second_keep_their_order() {
+    let home = tempfile::tempdir().unwrap();
+    let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
+    let source = old.s3();
+    // The names are the histories. A listing with two runs looks like that of a server which sends the markers separately.
+    let buckets = ["vvvdd", "dddvv", "vdvddv"];
+    for bucket in buckets {
+        source.make_bucket(bucket).await.ok();
+        send(&source, "PUT", &format!("/{bucket}"), "versioning=", VERSIONING).await;
+        for change in bucket.chars() {
+            match change {
+                'v' => source.put(bucket, "key", "same".into()).await.ok(),
+                _ => source.delete(bucket, "key").await.ok(),
+            };
+        }
+    }
+    set_source(&server, old.endpoint(), old.credentials(), None).await;
+    migrate(&server, "start old --yes --wait", 0).await;
+    for bucket in buckets {
+        let expected = versions(&source, bucket).await;
+        assert_eq!((expected.len(), versions(&server.s3(), bucket).await), (bucket.len(), expected));
+    }
 }
 
 #[tokio::test]

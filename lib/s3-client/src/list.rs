@@ -156,20 +156,32 @@ impl RemoteBucket {
     }
 }
 
-/// Some servers list versions and delete markers as two groups, which are merged by time. Any other order is the server's
-/// own, and more reliable than the times.
+/// Some servers list the versions and the delete markers of a page as two groups. Others keep the true order, which is more reliable
+/// than the times: those may be equal, or come from a clock that was set back. A page with two runs can come from either kind.
 ///
-/// If a version and a delete marker have the same time, only a page boundary between them shows their order. The page is then
-/// requested again, so that it ends with the first entry of that time.
+/// A page boundary shows the order at any server, so such a page is first requested again with the length of its first run. Only
+/// a server that groups then sends both kinds, and only its groups are merged by time. If a version and a delete marker have the
+/// same time, the page is shortened again, so that it ends with the first entry of that time.
 async fn ordered_page<F: Future<Output = Result<VersionPage, S3Error>>>(
     mut max_keys: Option<usize>,
     mut request: impl FnMut(Option<usize>) -> F,
 ) -> Result<VersionPage, S3Error> {
+    let mut is_repeated = false;
     loop {
         let mut page = request(max_keys).await?;
-        if page.versions.chunk_by(|a, b| a.is_delete_marker == b.is_delete_marker).count() != 2 {
-            return Ok(page);
+        let runs = Vec::from_iter(page.versions.chunk_by(|a, b| a.is_delete_marker == b.is_delete_marker));
+        let [first, second] = runs[..] else { return Ok(page) };
+        if page.versions.is_sorted_by_key(place) {
+            if first.last().map(place) != second.first().map(place) {
+                return Ok(page);
+            }
+            if !is_repeated {
+                max_keys = Some(first.len());
+                is_repeated = true;
+                continue;
+            }
         }
+        is_repeated = true;
         page.versions = interleave(page.versions);
         match first_tie(&page.versions) {
             // The limit must decrease, because a server may ignore it.
@@ -179,8 +191,13 @@ async fn ordered_page<F: Future<Output = Result<VersionPage, S3Error>>>(
     }
 }
 
-fn order(entry: &Listed) -> (&str, bool, Reverse<WallTime>) {
-    (entry.key.as_str(), !entry.is_latest, Reverse(entry.modified))
+/// What is known about the position of an entry without its time.
+fn place(entry: &Listed) -> (&str, bool) {
+    (entry.key.as_str(), !entry.is_latest)
+}
+
+fn order(entry: &Listed) -> ((&str, bool), Reverse<WallTime>) {
+    (place(entry), Reverse(entry.modified))
 }
 
 /// The position of the first entry that [`order`] cannot tell from one of the other kind.
@@ -208,31 +225,52 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn versions_and_delete_markers_with_the_same_time_keep_their_order() {
-        for markers in 0..32_u32 {
-            let entry = |at: u32| Listed {
-                key: "a".into(),
-                version: Some(at.to_string()),
-                is_latest: at == 0,
-                is_delete_marker: (markers >> at) & 1 == 1,
-                size: 0,
-                etag: String::new(),
-                modified: WallTime(1000),
-                class: None,
+    /// The versions of a key, newest first. Each bit of `markers` makes one of them a delete marker.
+    fn history(markers: u32, times: [u64; 5]) -> Vec<Listed> {
+        let entry = |(at, time): (u32, u64)| Listed {
+            key: "a".into(),
+            version: Some(at.to_string()),
+            is_latest: at == 0,
+            is_delete_marker: (markers >> at) & 1 == 1,
+            size: 0,
+            etag: String::new(),
+            modified: WallTime(time),
+            class: None,
+        };
+        (0..).zip(times).map(entry).collect()
+    }
+
+    /// Reads all pages from a server, which may send the delete markers of each page first.
+    fn list_all(source: &[Listed], groups: bool) -> Vec<Listed> {
+        let mut listed: Vec<Listed> = Vec::new();
+        while listed.len() < source.len() {
+            let rest = &source[listed.len()..];
+            let request = |max_keys: Option<usize>| {
+                let mut versions: Vec<Listed> = rest.iter().take(max_keys.unwrap_or(1000)).cloned().collect();
+                versions.sort_by_key(|entry| groups && !entry.is_delete_marker);
+                std::future::ready(Ok::<_, S3Error>(VersionPage { versions, next: None }))
             };
-            let source: Vec<Listed> = (0..5).map(entry).collect();
-            let mut listed: Vec<Listed> = Vec::new();
-            while listed.len() < source.len() {
-                let rest = &source[listed.len()..];
-                let request = |max_keys: Option<usize>| {
-                    let mut versions: Vec<Listed> = rest.iter().take(max_keys.unwrap_or(1000)).cloned().collect();
-                    versions.sort_by_key(|entry| !entry.is_delete_marker);
-                    std::future::ready(Ok::<_, S3Error>(VersionPage { versions, next: None }))
-                };
-                listed.extend(ordered_page(None, request).now_or_never().unwrap().unwrap().versions);
+            listed.extend(ordered_page(None, request).now_or_never().unwrap().unwrap().versions);
+        }
+        listed
+    }
+
+    #[test]
+    fn grouped_versions_and_delete_markers_are_merged_in_their_order() {
+        for times in [[1, 1, 1, 1, 1], [3, 2, 2, 1, 1], [5, 4, 3, 2, 1]] {
+            for source in (0..32).map(|markers| history(markers, times)) {
+                assert_eq!(list_all(&source, true), source);
             }
-            assert_eq!(listed, source);
+        }
+    }
+
+    #[test]
+    fn order_of_a_server_that_does_not_group_is_kept_whatever_the_times() {
+        for digits in 0..3_u64.pow(5) {
+            let times = [1, 3, 9, 27, 81].map(|place| digits / place % 3);
+            for source in (0..32).map(|markers| history(markers, times)) {
+                assert_eq!(list_all(&source, false), source);
+            }
         }
     }
 }

@@ -40,7 +40,7 @@ pub struct ObjectHead {
     pub size: u64,
     /// Without quotes.
     pub etag: String,
-    /// In whole seconds. Listings are more precise.
+    /// In whole seconds. MinIO's listings are more precise.
     pub modified: WallTime,
     pub version: Option<String>,
     /// The number of parts, if a part was requested.

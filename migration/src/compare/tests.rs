@@ -120,13 +120,16 @@ fn null_version_that_was_replaced_before_its_copy_must_be_older_than_the_migrati
     let mut local = local("");
     local.state.null_replaced = true;
     assert_eq!(outcome("n6 b4", &local), ("b4".to_owned(), true));
+    assert_eq!(outcome("n7 b4", &local), ("b4".to_owned(), false), "it may be later in the same second");
     assert_eq!(outcome("n8 b4", &local), ("b4".to_owned(), false));
 }
 
 #[test]
 fn version_that_is_copied_beneath_that_of_a_client_must_be_older() {
     let later = VersionId { ordinal: 1, ..FIRST_CHANGE };
-    for (source, since, passes) in [("a8", later, true), ("a10", later, false), ("a10", FIRST_CHANGE, true)] {
+    for (source, since, passes) in
+        [("a8", later, true), ("a9", later, false), ("a10", later, false), ("a10", FIRST_CHANGE, true)]
+    {
         let mut local = local(&format!("y12 x11 {source}"));
         local.versions[2].since = Some(since);
         local.versions.insert(0, row(later, "d20"));
@@ -156,6 +159,15 @@ fn removal_without_a_record_is_reported_and_not_undone() {
 fn version_of_a_client_is_not_taken_for_an_import_that_looks_alike() {
     let local = LocalKey { versions: vec![row(FIRST_CHANGE, "b5")], ..local("") };
     assert_eq!(outcome("a5 b5", &local), ("a5 b5".to_owned(), true));
+}
+
+/// Cairn listed milliseconds up to release 0.2.0, and a source may be upgraded during a migration.
+#[test]
+fn import_with_milliseconds_matches_a_listing_without_them() {
+    let mut local = local("a5 b4");
+    local.versions.iter_mut().for_each(|row| row.modified = WallTime(row.modified.displayed().0 + 250).into());
+    assert_eq!(outcome("a5 b4 c3", &local), ("c3".to_owned(), true));
+    assert_eq!(outcome("x4", &local), (String::new(), false));
 }
 
 #[test]

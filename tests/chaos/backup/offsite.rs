@@ -445,7 +445,10 @@ async fn locked_backup_is_restored_as_of_before_an_attack() {
     let mut production = Site::server(&target, "");
     let mix = ObjectMix::write(&production.s3()).await;
     production.back_up("--data --lock 1d");
-    let before = cairn_admin_api::format::timestamp(cairn_core::WallTime(production.status().as_of_ms));
+    // The attack begins in the second that the restore names.
+    let next_second = (production.status().as_of_ms / 1000 + 1) * 1000;
+    production.wait_until("the next second has begun", |status| status.as_of_ms >= next_second);
+    let before = cairn_admin_api::format::timestamp(cairn_core::WallTime(next_second));
 
     mix.delete_half(&production.s3()).await;
     production.catch_up();

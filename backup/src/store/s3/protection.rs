@@ -27,7 +27,7 @@ const CHOSEN_DATE: &str = "x-minio-source-mtime";
 /// 2001-09-09.
 const DATE_CHECK_TIME: WallTime = WallTime(1_000_000_000_000);
 
-/// The versions of one file that are not later than [`Protection::as_of`].
+/// The versions of one file that are earlier than [`Protection::as_of`].
 struct Versions {
     name: String,
     /// It may be a delete marker.
@@ -215,7 +215,8 @@ impl S3Store {
                 else {
                     continue;
                 };
-                if self.location.protection.as_of.is_some_and(|as_of| version.modified > as_of) {
+                // A listing may have whole seconds, so only the seconds that have ended are certainly earlier.
+                if self.location.protection.as_of.is_some_and(|as_of| version.modified.0 / 1000 >= as_of.0 / 1000) {
                     continue;
                 }
                 let original = Some(version.clone()).filter(|it| !it.is_delete_marker);
