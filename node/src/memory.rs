@@ -33,7 +33,7 @@ pub struct MemoryPlan {
     pub total: u64,
     /// Each of the gateway's budgets for uploads and for downloads.
     pub transfers: u64,
-    /// Each of the gateway's budgets for parsing and for buffered responses.
+    /// Each of the gateway's budgets for parsing, for buffered responses and for the metadata of tables.
     pub documents: u64,
     /// Requests from other nodes. These and the transfers also bound what the drives have queued.
     pub peer_requests: u64,
@@ -84,8 +84,9 @@ impl MemoryPlan {
         let up_to = |standard: u64, divisor: u64| standard.min(total / divisor);
         let mut plan = Self {
             total,
-            transfers: up_to(256 * MIB, 6).max(total / 32),
-            documents: up_to(256 * MIB, 24).max(BUDGET_BYTES_MIN),
+            // Below 720 MiB, these give up what the budgets for documents need to reach their minimum.
+            transfers: up_to(256 * MIB, 6).min(total / 4 - 60 * MIB).max(total / 32),
+            documents: up_to(256 * MIB, 32).max(BUDGET_BYTES_MIN),
             peer_requests: up_to(256 * MIB, 12),
             repair: up_to(160 * MIB, 9).max(total / 64).min(GIB),
             log_cache: up_to(32 * MIB, 48),
@@ -120,11 +121,12 @@ impl MemoryPlan {
     }
 
     /// The parts by name. They add up to the total.
-    pub fn parts(&self) -> [(&'static str, u64); 11] {
+    pub fn parts(&self) -> [(&'static str, u64); 12] {
         [
             ("uploads", self.transfers),
             ("downloads", self.transfers),
             ("documents", 2 * self.documents),
+            ("tables", self.documents),
             ("peer_requests", self.peer_requests),
             ("repair", self.repair),
             ("log", self.log_cache + self.log_queue),
@@ -233,6 +235,13 @@ mod tests {
             assert!(plan.transfers >= 2 * BUDGET_BYTES_MIN, "large and small uploads have a budget each");
             assert!(plan.peer_requests >= cairn_cluster::ListenerOptions::MEMORY_BYTES_MIN as u64, "{plan:?}");
             assert_eq!(plan.warning(&Stored { rows: 100_000, drives: 6, chunks: 100_000, ..Stored::default() }), None);
+        }
+    }
+
+    #[test]
+    fn memory_of_the_catalog_is_a_part_of_the_budget() {
+        for (total, tables) in [(MEMORY_BYTES_MIN, BUDGET_BYTES_MIN), (8 * GIB, 256 * MIB)] {
+            assert!(MemoryPlan::new(total).parts().contains(&("tables", tables)));
         }
     }
 

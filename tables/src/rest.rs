@@ -68,9 +68,12 @@ impl From<Value> for Reply {
 }
 
 impl Reply {
-    /// Adds a large field, which is already serialized, to an object that has at least one other.
+    /// Adds a large field, which is already serialized, to an object that has at least one other. The client decides how long the
+    /// reply is kept, so only the memory of its text stays reserved.
     fn with_field(others: &Value, name: &str, value: &str, memory: Memory) -> Self {
-        Self { body: ["{\"", name, "\":", value, ",", &others.to_string()[1..]].concat(), _memory: Some(memory) }
+        let body = ["{\"", name, "\":", value, ",", &others.to_string()[1..]].concat();
+        memory.shrink(body.len() as u64);
+        Self { body, _memory: Some(memory) }
     }
 
     fn of_page<T: Serialize>(name: &str, page: Page<T>) -> Self {

@@ -1,7 +1,5 @@
 //! How the catalog reaches S3. The gateway, the `cairn` command and the console each send its requests as their user.
 
-use core::fmt::Debug;
-
 use bytes::Bytes;
 use cairn_core::share::FairPermit;
 use futures::future::BoxFuture;
@@ -31,7 +29,20 @@ pub enum TransportError {
 }
 
 /// Reserved memory, which is released on drop.
-pub type Memory = Box<dyn Debug + Send + Sync>;
+pub struct Memory(Box<dyn Fn(u64) + Send + Sync>);
+
+cairn_core::opaque_debug!(Memory);
+
+impl Memory {
+    /// `shrink` owns the reservation, and releases all but the given number of bytes.
+    pub fn new(shrink: impl Fn(u64) + Send + Sync + 'static) -> Self {
+        Self(Box::new(shrink))
+    }
+
+    pub(crate) fn shrink(&self, bytes: u64) {
+        self.0(bytes);
+    }
+}
 
 pub trait Transport: Sync {
     /// Returns the response, whatever its status. It must not repeat a POST: the refusal of the repetition would hide that the
@@ -40,7 +51,7 @@ pub trait Transport: Sync {
 
     /// Reserves memory for documents. It may wait, because the catalog never holds two reservations.
     fn reserve(&self, _bytes: u64) -> BoxFuture<'_, Result<Memory>> {
-        Box::pin(async { Ok(Box::new(()) as Memory) })
+        Box::pin(async { Ok(Memory::new(|_| {})) })
     }
 
     /// Waits until a long computation may run. The catalog drops the permit before it waits for anything else.

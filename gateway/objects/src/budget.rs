@@ -5,11 +5,13 @@
 //! Downloads, large uploads, other request bodies, parsing and buffered responses have a budget each, so that none
 //! starves another.
 //!
-//! - `usage`: the limits of an account, of a user or role, and of all anonymous requests
+//! - `usage`: the limits of an account, of a user or role, and of all anonymous requests; the pool for small requests
 //! - `state`: the wait queue, ordered by how little the request's [`Share`] holds, then by arrival
 //! - `eviction`: reclaims memory from slow clients when others wait for it
+//! - `overdue`: reclaims it from any large holder when a request would otherwise time out
 
 mod eviction;
+mod overdue;
 mod state;
 mod usage;
 
@@ -22,7 +24,7 @@ use cairn_core::units::MIB;
 use tokio::sync::oneshot;
 
 pub use self::state::Contention;
-use self::state::{Claim, State};
+use self::state::{Claim, Pool, State};
 use crate::transfer;
 
 /// A budget of bytes. Cheap to clone.
@@ -45,6 +47,11 @@ impl core::fmt::Debug for Reservation {
 }
 
 impl Reservation {
+    /// Releases all but `bytes`. A reservation never grows.
+    pub fn shrink(&self, bytes: u64) {
+        lock(&self.state).shrink(self.id, bytes);
+    }
+
     pub(crate) fn contention(&self) -> Contention {
         lock(&self.state).contention(self.id)
     }
@@ -83,7 +90,7 @@ fn claim(bytes: u64) -> Claim {
 impl MemoryBudget {
     /// Creates a budget of `total` bytes, at least [`BUDGET_BYTES_MIN`]. Reservations wait for at most `timeout`.
     pub fn new(total: u64, timeout: Duration) -> Self {
-        Self { state: Arc::new(Mutex::new(State::new(total.max(BUDGET_BYTES_MIN)))), timeout }
+        Self { state: Arc::new(Mutex::new(State::new(total.max(BUDGET_BYTES_MIN), timeout))), timeout }
     }
 
     /// Reserves bytes, waiting if necessary. More than the limit of a user or role is cut down to that limit, or it could never
@@ -97,8 +104,8 @@ impl MemoryBudget {
         let (reservation, granted) = {
             let mut state = lock(&self.state);
             claim.bytes = bytes.min(state.usage.entity_limit(claim.client));
-            if state.is_available(&claim) {
-                return Ok(self.reservation(state.grant(claim)));
+            if let Some(pool) = state.available(&claim) {
+                return Ok(self.reservation(state.grant(claim, pool)));
             }
             let (grant, granted) = oneshot::channel();
             (self.reservation(state.enqueue(claim, grant)), granted)
@@ -114,7 +121,7 @@ impl MemoryBudget {
         let mut claim = claim(bytes);
         let mut state = lock(&self.state);
         claim.bytes = bytes.min(state.usage.entity_limit(claim.client));
-        state.is_available(&claim).then(|| self.reservation(state.grant(claim)))
+        state.available(&claim).map(|pool| self.reservation(state.grant(claim, pool)))
     }
 
     /// Reserves bytes for optional work such as read-ahead, but only if half of the budget stays free. It never waits,
@@ -122,8 +129,9 @@ impl MemoryBudget {
     pub fn try_reserve_optional(&self, bytes: u64) -> Option<Reservation> {
         let claim = claim(bytes);
         let mut state = lock(&self.state);
-        let available = state.is_available(&claim) && state.usage.free - bytes >= state.usage.total / 2;
-        available.then(|| self.reservation(state.grant(claim)))
+        let fits = !state.is_contended(claim.client) && state.usage.fits(claim.client, bytes);
+        let available = fits && state.usage.free - bytes >= state.usage.total / 2;
+        available.then(|| self.reservation(state.grant(claim, Pool::Main)))
     }
 
     fn reservation(&self, id: u64) -> Reservation {
@@ -133,7 +141,7 @@ impl MemoryBudget {
     /// Cancels requests whose memory other clients are waiting for, and returns their number. Called once per `interval`.
     pub fn reclaim(&self, interval: Duration) -> u64 {
         let mut examined = Vec::new();
-        let victims = lock(&self.state).victims(interval, self.timeout / 4, &mut examined);
+        let victims = lock(&self.state).victims(interval, &mut examined);
         victims.iter().for_each(|victim| victim.cancel());
         victims.len() as u64
     }
@@ -149,7 +157,7 @@ impl MemoryBudget {
 
     /// The number of free bytes. Only a hint, because it can change at any time.
     pub fn free(&self) -> u64 {
-        lock(&self.state).usage.free
+        lock(&self.state).free()
     }
 
     /// Whether three quarters are free. Only a hint, like [`Self::free`].
@@ -163,8 +171,8 @@ impl MemoryBudget {
     }
 
     pub fn reserved(&self) -> u64 {
-        let usage = &lock(&self.state).usage;
-        usage.total - usage.free
+        let state = lock(&self.state);
+        state.usage.total - state.free()
     }
 
     /// Suggests a buffer size: the free memory divided by `shares`, rounded down to a multiple of `min` and clamped to
@@ -237,7 +245,7 @@ mod tests {
         let mut waiting = Box::pin(reserve_as(&budget, "az", 4 * MIB));
         assert!((&mut waiting).now_or_never().is_none());
         assert!(reserve_as(&budget, "ax", MIB).now_or_never().is_none(), "the smaller user is not overtaken");
-        let _other = reserve_as(&budget, "b", 14 * MIB).now_or_never().unwrap().unwrap();
+        let _other = reserve_as(&budget, "b", 10 * MIB).now_or_never().unwrap().unwrap();
         drop(rest);
         waiting.now_or_never().unwrap().unwrap();
     }
@@ -254,7 +262,7 @@ mod tests {
     #[tokio::test]
     async fn account_with_least_usage_is_served_first() {
         let budget = MemoryBudget::new(64 * MIB, Duration::from_secs(60));
-        let _held = (reserve_as(&budget, "a", 30 * MIB).await, reserve_as(&budget, "b", 30 * MIB).await);
+        let _held = (reserve_as(&budget, "a", 28 * MIB).await, reserve_as(&budget, "b", 28 * MIB).await);
         let last = reserve_as(&budget, "b", 4 * MIB).await;
         let mut earlier = Box::pin(reserve_as(&budget, "a", 4 * MIB));
         let mut later = Box::pin(reserve_as(&budget, "c", 4 * MIB));
@@ -283,8 +291,8 @@ mod tests {
         let reserve = |name, bytes| reserve_as(&budget, name, bytes);
         let greedy = reserve("greedy", 1 << 40).await.unwrap();
         assert_eq!(reserve("greedy", MIB).await.unwrap_err(), OutOfMemory, "its share is used up");
-        let modest = reserve("modest", 16 * MIB).await.unwrap();
-        assert_eq!(budget.free(), 0);
+        let modest = reserve("modest", 12 * MIB).await.unwrap();
+        assert_eq!(budget.free(), 4 * MIB, "only the small pool is left");
         drop((greedy, modest));
         drop(reserve("greedy", 48 * MIB).await.unwrap());
         assert_eq!(budget.free(), 64 * MIB);
@@ -310,6 +318,18 @@ mod tests {
         small.await.unwrap().unwrap();
     }
 
+    #[tokio::test]
+    async fn shrinking_serves_a_waiter_and_never_grows() {
+        let budget = MemoryBudget::new(64 * MIB, Duration::from_secs(60));
+        let held = reserve_as(&budget, "a", 40 * MIB).await.unwrap();
+        let mut waiting = Box::pin(reserve_as(&budget, "b", 40 * MIB));
+        assert!((&mut waiting).now_or_never().is_none());
+        held.shrink(MIB);
+        drop(waiting.now_or_never().unwrap().unwrap());
+        held.shrink(2 * MIB);
+        assert_eq!(budget.reserved(), MIB);
+    }
+
     #[test]
     fn optional_reservations_leave_half_free() {
         let budget = MemoryBudget::new(64 * MIB, Duration::ZERO);
@@ -329,7 +349,7 @@ mod tests {
         assert_eq!(budget.suggested_size(8, MIB, 16 * MIB), 16 * MIB);
         let _held = (reserve_as(&budget, "a", 100 * MIB).await, reserve_as(&budget, "b", 100 * MIB).await);
         assert_eq!(budget.suggested_size(8, MIB, 16 * MIB), 7 * MIB);
-        let _more = reserve_as(&budget, "c", 55 * MIB).await;
-        assert_eq!(budget.suggested_size(8, MIB, 16 * MIB), MIB);
+        let _more = reserve_as(&budget, "c", 40 * MIB).await;
+        assert_eq!(budget.suggested_size(32, MIB, 16 * MIB), MIB);
     }
 }

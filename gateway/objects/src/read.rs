@@ -44,7 +44,7 @@ use self::window::Window;
 use crate::budget::{MemoryBudget, Reservation};
 use crate::compression::{self, InvalidFrame};
 use crate::error::ObjectError;
-use crate::transfer::spawn_for_request;
+use crate::transfer::{self, spawn_for_request};
 
 /// Reads up to this size are buffered, without a task or a queue.
 const BUFFERED_BYTES_MAX: u64 = 64 * KIB;
@@ -133,6 +133,8 @@ pub enum ReadAborted {
     /// The version was deleted or overwritten, and the client did not finish in the time that remained.
     #[error("the object was deleted and not read in time")]
     TooSlow,
+    #[error("another account needed the memory of this request")]
+    Evicted,
 }
 
 impl ObjectReader {
@@ -445,7 +447,12 @@ impl Stream for ObjectStream {
                 return Poll::Ready(None);
             }
             let Some(steps) = &mut self.steps else { return Poll::Ready(None) };
-            match steps.poll_recv(cx) {
+            // Cancelling ends a download with its connection, but a copy only here.
+            let step = match transfer::current().is_some_and(|transfer| transfer.is_cancelled()) {
+                true => Poll::Ready(Some(Err(ReadAborted::Evicted))),
+                false => steps.poll_recv(cx),
+            };
+            match step {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Some(Ok(parts))) => self.ready = parts.into(),
                 Poll::Ready(ended) => {
@@ -474,6 +481,16 @@ mod tests {
         drop(sender);
         assert!(matches!(stream.next().await, Some(Err(ReadAborted::Unreadable))));
         assert!(stream.next().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn stream_of_a_cancelled_request_fails() {
+        let (sender, steps) = mpsc::channel(1);
+        let mut stream = ObjectStream { left: 1, ready: VecDeque::new(), steps: Some(steps), _memory: None };
+        sender.send(Ok(vec![Bytes::from_static(b"a")])).await.unwrap();
+        let transfer = std::sync::Arc::new(transfer::Transfer::default());
+        transfer.cancel();
+        assert!(matches!(transfer::scope(transfer).run(stream.next()).await, Some(Err(ReadAborted::Evicted))));
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
 //! No client can starve the others: connections, memory, timeouts, and input that is expensive or out of range.
 
+mod accounts;
 mod connections;
 mod downloads;
 mod flood;

@@ -1,4 +1,8 @@
 //! The reservations of one budget and the queue of requests that wait for one.
+//!
+//! The next request holds up those behind it, so that released memory accumulates for it. That is useless if it does not fit
+//! beside the **lasting** reservations, which are older than a quarter of the timeout. It is then **stuck**, and any request may
+//! pass whose account would hold less than its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -9,7 +13,8 @@ use cairn_core::share::{Share, ShareAccount};
 use tokio::sync::oneshot;
 
 use crate::budget::eviction::{self, Candidate, Demand};
-use crate::budget::usage::Usage;
+use crate::budget::overdue::{self, Holder, POSITIONS_MAX, Waiter};
+use crate::budget::usage::{SmallPool, Usage};
 use crate::transfer::Transfer;
 
 /// The most clients for which memory is reclaimed in one round. Bounds the time for which the budget is locked.
@@ -28,9 +33,24 @@ struct Entry {
     claim: Claim,
     /// When it was granted, or requested if it is still waiting.
     since: Duration,
-    /// Present while it is waiting.
-    granted: Option<oneshot::Sender<()>>,
+    status: Status,
     is_evictable: bool,
+    /// As of the last call of [`State::victims`] that found waiters.
+    is_lasting: bool,
+}
+
+#[derive(Debug)]
+enum Status {
+    /// Dropping the sender fails the request.
+    Waiting(Option<oneshot::Sender<()>>),
+    Granted(Pool),
+}
+
+/// The part of the budget from which a claim is granted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pool {
+    Main,
+    Small,
 }
 
 /// Whether other requests wait for the memory of a reservation.
@@ -56,6 +76,8 @@ type Rank = ([u64; 3], u64, u64);
 #[derive(Debug)]
 pub struct State {
     pub usage: Usage,
+    small: SmallPool,
+    timeout: Duration,
     entries: BTreeMap<u64, Entry>,
     /// By user or role, which is a share without a source.
     waiting: BTreeMap<Share, BTreeMap<Option<Source>, Queue>>,
@@ -63,8 +85,15 @@ pub struct State {
     account_turns: BTreeMap<ShareAccount, u64>,
     /// The accounts whose next request waits for the account's limit. No other request of that account may overtake it.
     blocked_accounts: BTreeSet<ShareAccount>,
-    /// The next request is within its share and waits for free memory. No other request may overtake it.
-    blocked: bool,
+    /// Set if a request is within its share and waits for free memory. Another may overtake it only if its account would then hold
+    /// less than this, which is zero unless the first is stuck.
+    ceiling: Option<u64>,
+    /// The sum of the entries that are marked as lasting.
+    lasting_bytes: u64,
+    /// The requests in the line of [`overdue`], and when they joined it.
+    line: Vec<(u64, Duration)>,
+    /// The one whose turn it is.
+    overdue: Option<u64>,
     /// Whether the last call of [`Self::victims`] found an urgent waiter.
     is_urgent: bool,
     sequence: u64,
@@ -77,41 +106,85 @@ impl State {
         !self.waiting.is_empty()
     }
 
-    pub fn new(total: u64) -> Self {
+    pub fn new(total: u64, timeout: Duration) -> Self {
         let (entries, waiting) = (BTreeMap::new(), BTreeMap::new());
         Self {
             usage: Usage::new(total),
+            small: SmallPool::default(),
+            timeout,
             entries,
             waiting,
             account_turns: BTreeMap::new(),
             blocked_accounts: BTreeSet::new(),
-            blocked: false,
+            ceiling: None,
+            lasting_bytes: 0,
+            line: Vec::new(),
+            overdue: None,
             is_urgent: false,
             sequence: 0,
             now: Duration::ZERO,
         }
     }
 
-    /// Whether a claim can be granted without overtaking a waiting one.
-    pub fn is_available(&self, Claim { client, bytes, .. }: &Claim) -> bool {
-        !self.is_contended(*client) && self.usage.fits(*client, *bytes)
+    pub fn free(&self) -> u64 {
+        self.usage.free - self.small.used
+    }
+
+    /// The pool from which a new claim can be granted at once.
+    pub fn available(&self, claim: &Claim) -> Option<Pool> {
+        let may_pass = !self.has_own_waiter(claim.client) && self.is_below_ceiling(claim);
+        self.pool_for(claim, may_pass)
+    }
+
+    fn pool_for(&self, &Claim { client, bytes, .. }: &Claim, may_pass: bool) -> Option<Pool> {
+        if may_pass && self.usage.fits(client, bytes) {
+            return Some(Pool::Main);
+        }
+        self.small.fits(&self.usage, client, bytes).then_some(Pool::Small)
+    }
+
+    /// What the account of a claim would hold with it.
+    fn level(&self, claim: &Claim) -> u64 {
+        self.usage.held.of_account(claim.client) + claim.bytes
+    }
+
+    fn is_below_ceiling(&self, claim: &Claim) -> bool {
+        self.ceiling.is_none_or(|ceiling| self.level(claim) < ceiling)
+    }
+
+    fn has_own_waiter(&self, client: Share) -> bool {
+        self.blocked_accounts.contains(&client.account) || self.waiting.contains_key(&client.at(None))
     }
 
     /// Whether a request waits for memory that this client holds or could take.
-    fn is_contended(&self, client: Share) -> bool {
-        self.blocked || self.blocked_accounts.contains(&client.account) || self.waiting.contains_key(&client.at(None))
+    pub fn is_contended(&self, client: Share) -> bool {
+        self.ceiling.is_some() || self.has_own_waiter(client)
     }
 
     /// Grants an available claim and returns its id.
-    pub fn grant(&mut self, claim: Claim) -> u64 {
-        self.usage.take(claim.client, claim.bytes);
-        self.insert(claim, None)
+    pub fn grant(&mut self, claim: Claim, pool: Pool) -> u64 {
+        self.take(pool, claim.client, claim.bytes);
+        self.insert(claim, Status::Granted(pool))
+    }
+
+    fn take(&mut self, pool: Pool, client: Share, bytes: u64) {
+        match pool {
+            Pool::Main => self.usage.take(client, bytes),
+            Pool::Small => self.small.take(client, bytes),
+        }
+    }
+
+    fn release(&mut self, pool: Pool, client: Share, bytes: u64) {
+        match pool {
+            Pool::Main => self.usage.release(client, bytes),
+            Pool::Small => self.small.release(client, bytes),
+        }
     }
 
     /// Queues a claim and returns its id.
     pub fn enqueue(&mut self, claim: Claim, granted: oneshot::Sender<()>) -> u64 {
         let client = claim.client;
-        let id = self.insert(claim, Some(granted));
+        let id = self.insert(claim, Status::Waiting(Some(granted)));
         let queues = self.waiting.entry(client.at(None)).or_default();
         queues.entry(client.source).or_insert(Queue { turn: id, ids: [].into() }).ids.insert(id);
         self.dispatch();
@@ -120,14 +193,30 @@ impl State {
 
     /// Releases a granted claim or withdraws a waiting one.
     pub fn remove(&mut self, id: u64) {
-        let Entry { claim, granted, .. } = self.entries.remove(&id).expect("a reservation is removed once");
-        match granted {
-            Some(_) => self.dequeue(claim.client, id, None),
-            None => self.usage.release(claim.client, claim.bytes),
+        let Entry { claim, status, is_lasting, .. } = self.entries.remove(&id).expect("a reservation is removed once");
+        match status {
+            Status::Waiting(_) => self.dequeue(claim.client, id, None),
+            Status::Granted(pool) => self.release(pool, claim.client, claim.bytes),
         }
+        self.lasting_bytes -= if is_lasting { claim.bytes } else { 0 };
+        self.dispatch_after_release(claim.client);
+    }
+
+    /// Releases what a granted claim has beyond `bytes`.
+    pub fn shrink(&mut self, id: u64, bytes: u64) {
+        let entry = self.entries.get_mut(&id).expect("a reservation has an entry");
+        let Status::Granted(pool) = entry.status else { unreachable!("only a granted reservation is handed out") };
+        let (client, excess) = (entry.claim.client, entry.claim.bytes.saturating_sub(bytes));
+        entry.claim.bytes -= excess;
+        self.lasting_bytes -= if entry.is_lasting { excess } else { 0 };
+        self.release(pool, client, excess);
+        self.dispatch_after_release(client);
+    }
+
+    fn dispatch_after_release(&mut self, client: Share) {
         // Clients that wait for their own limit do not slow down the others. Only anonymous requests depend on what is free.
         let borrowable = self.usage.free > self.usage.total / 2 && !self.waiting.is_empty();
-        if borrowable || self.is_contended(claim.client) {
+        if borrowable || self.is_contended(client) {
             self.dispatch();
         }
     }
@@ -144,9 +233,10 @@ impl State {
         self.entries.get_mut(&id).expect("a reservation has an entry").is_evictable = is_evictable;
     }
 
-    fn insert(&mut self, claim: Claim, granted: Option<oneshot::Sender<()>>) -> u64 {
+    fn insert(&mut self, claim: Claim, status: Status) -> u64 {
         self.sequence += 1;
-        self.entries.insert(self.sequence, Entry { claim, since: self.now, granted, is_evictable: true });
+        self.entries
+            .insert(self.sequence, Entry { claim, since: self.now, status, is_evictable: true, is_lasting: false });
         self.sequence
     }
 
@@ -154,6 +244,7 @@ impl State {
         let queues = self.waiting.get_mut(&client.at(None)).expect("a waiting claim is queued");
         let queue = queues.get_mut(&client.source).expect("a waiting claim is queued");
         queue.ids.remove(&id);
+        self.overdue.take_if(|overdue| *overdue == id);
         queue.turn = next_turn.unwrap_or(queue.turn);
         if queue.ids.is_empty() {
             queues.remove(&client.source);
@@ -186,46 +277,133 @@ impl State {
         heads
     }
 
+    /// The next waiting claim that can be granted. If there is none, `blocked_accounts` and `ceiling` say what holds up new ones.
+    fn select(&mut self) -> Option<(u64, Pool)> {
+        self.blocked_accounts.clear();
+        self.ceiling = None;
+        let mut heads = Vec::new();
+        for (account, ([held, ..], turn, id)) in self.account_heads() {
+            let claim = &self.entries[&id].claim;
+            if claim.bytes > self.usage.account_allowance(claim.client) {
+                self.blocked_accounts.insert(account);
+            } else {
+                heads.push((held, self.account_turns.get(&account).map_or(turn, |last| turn.max(*last)), id));
+            }
+        }
+        heads.sort_unstable();
+        for id in self.overdue.into_iter().chain(heads.into_iter().map(|(.., id)| id)) {
+            let claim = &self.entries[&id].claim;
+            let may_pass = self.is_below_ceiling(claim);
+            if let Some(pool) = self.pool_for(claim, may_pass) {
+                return Some((id, pool));
+            }
+            if may_pass {
+                let is_stuck = self.overdue != Some(id) && self.lasting_bytes + claim.bytes > self.usage.capacity();
+                self.ceiling = Some(if is_stuck { self.level(claim) } else { 0 });
+            }
+        }
+        None
+    }
+
     /// Grants waiting claims in order, skipping accounts that are at their limit.
     fn dispatch(&mut self) {
-        loop {
-            self.blocked_accounts.clear();
-            let mut next = None;
-            for (account, ([held, ..], turn, id)) in self.account_heads() {
-                let head = (held, self.account_turns.get(&account).map_or(turn, |last| turn.max(*last)), id);
-                let claim = &self.entries[&id].claim;
-                if claim.bytes > self.usage.account_allowance(claim.client) {
-                    self.blocked_accounts.insert(account);
-                } else if next.is_none_or(|next| head < next) {
-                    next = Some(head);
-                }
-            }
-            self.blocked = next.is_some_and(|(.., id)| self.entries[&id].claim.bytes > self.usage.free);
-            let Some((.., id)) = next.filter(|_| !self.blocked) else { return };
+        while let Some((id, pool)) = self.select() {
             let entry = self.entries.get_mut(&id).expect("a queued claim has an entry");
             entry.since = self.now;
-            let client = entry.claim.client;
-            let granted = entry.granted.take();
-            self.usage.take(client, entry.claim.bytes);
+            let Claim { client, bytes, .. } = entry.claim;
+            if let Status::Waiting(Some(granted)) = std::mem::replace(&mut entry.status, Status::Granted(pool)) {
+                // A waiter that has just timed out releases the claim by dropping its reservation.
+                granted.send(()).unwrap_or_default();
+            }
+            self.take(pool, client, bytes);
             self.sequence += 1;
             self.account_turns.insert(client.account, self.sequence);
             self.dequeue(client, id, Some(self.sequence));
-            // A waiter that has just timed out releases the claim by dropping its reservation.
-            granted.expect("a queued claim is waiting").send(()).unwrap_or_default();
         }
     }
 
-    /// Advances the time by `interval` and returns the transfers to cancel. After `urgent`, a waiter may evict requests that make
-    /// progress and have held their memory for as long.
+    /// Advances the time by `interval` and returns the transfers to cancel.
     ///
     /// The caller drops `examined` after unlocking the state, because dropping a transfer releases the reservations that it holds.
-    pub fn victims(
-        &mut self,
-        interval: Duration,
-        urgent: Duration,
-        examined: &mut Vec<Arc<Transfer>>,
-    ) -> Vec<Arc<Transfer>> {
+    pub fn victims(&mut self, interval: Duration, examined: &mut Vec<Arc<Transfer>>) -> Vec<Arc<Transfer>> {
         self.now += interval;
+        if self.waiting.is_empty() {
+            self.is_urgent = false;
+            return Vec::new();
+        }
+        let (usage, holders) = self.examine(examined);
+        let demands = self.demands(interval);
+        self.is_urgent = demands.iter().any(|demand| demand.urgent);
+        let line = self.update_line();
+        let turn = overdue::plan(&usage, &line, &holders, self.timeout);
+        self.overdue = turn.as_ref().map(|turn| self.line[turn.waiter].0);
+        let victims = match turn {
+            Some(turn) if !turn.victims.is_empty() => turn.victims,
+            _ => self.ordinary_victims(usage, &demands, &holders),
+        };
+        self.mark_lasting(&holders, &victims);
+        self.dispatch();
+        victims.iter().filter_map(|id| self.entries[id].claim.transfer.upgrade()).collect()
+    }
+
+    /// Victims are not lasting, so that their memory is kept for the request that has evicted them.
+    fn mark_lasting(&mut self, holders: &[Holder], victims: &[u64]) {
+        let old = holders.iter().filter(|holder| holder.age >= self.timeout / 4).map(|holder| holder.id);
+        let lasting = &BTreeSet::from_iter(old) - &BTreeSet::from_iter(victims.iter().copied());
+        self.entries.iter_mut().for_each(|(id, entry)| entry.is_lasting = lasting.contains(id));
+        self.lasting_bytes = lasting.iter().map(|id| self.entries[id].claim.bytes).sum();
+    }
+
+    /// The usage and the holders of the main pool, without cancelled requests.
+    ///
+    /// Also fails the waits of cancelled requests. They may hold memory of another budget, and their own client could prolong the wait.
+    fn examine(&mut self, examined: &mut Vec<Arc<Transfer>>) -> (Usage, Vec<Holder>) {
+        let (mut usage, mut holders) = (self.usage.clone(), Vec::new());
+        for (&id, entry) in &mut self.entries {
+            let Claim { client, bytes, .. } = entry.claim;
+            let transfer = entry.claim.transfer.upgrade();
+            let is_cancelled = transfer.as_deref().is_some_and(Transfer::is_cancelled);
+            match &mut entry.status {
+                Status::Waiting(granted) if is_cancelled => *granted = None,
+                Status::Waiting(_) | Status::Granted(Pool::Small) => {}
+                Status::Granted(Pool::Main) if is_cancelled => usage.release(client, bytes),
+                Status::Granted(Pool::Main) => holders.push(Holder {
+                    id,
+                    client,
+                    bytes,
+                    age: self.now - entry.since,
+                    is_evictable: entry.is_evictable && transfer.is_some(),
+                    is_slow: transfer.as_deref().and_then(Transfer::slowness).is_some(),
+                    is_waiting: transfer.as_deref().is_some_and(Transfer::is_waiting),
+                }),
+            }
+            examined.extend(transfer);
+        }
+        (usage, holders)
+    }
+
+    /// Removes from the line what has been served or withdrawn, adds the next request of the other accounts, and returns its front.
+    fn update_line(&mut self) -> Vec<Waiter> {
+        let is_eligible = |id: u64| {
+            let entry = self.entries.get(&id).filter(|entry| matches!(entry.status, Status::Waiting(_)));
+            entry.is_some_and(|Entry { claim, .. }| overdue::is_eligible(&self.usage, claim.client, claim.bytes))
+        };
+        let mut line = Vec::from_iter(self.line.iter().copied().filter(|(id, _)| is_eligible(*id)));
+        let mut heads = self.account_heads();
+        for (id, _) in &line {
+            heads.remove(&self.entries[id].claim.client.account);
+        }
+        let joining = BTreeSet::from_iter(heads.into_values().map(|(.., id)| id).filter(|id| is_eligible(*id)));
+        line.extend(joining.into_iter().map(|id| (id, self.now)));
+        self.line = line;
+        let waiter = |&(id, joined): &(u64, Duration)| {
+            let Claim { client, bytes, .. } = self.entries[&id].claim;
+            Waiter { client, bytes, waited: self.now - joined }
+        };
+        self.line.iter().take(POSITIONS_MAX).map(waiter).collect()
+    }
+
+    fn demands(&self, interval: Duration) -> Vec<Demand> {
         let mut heads: Vec<Rank> = self.waiting.keys().flat_map(|entity| self.heads(*entity)).collect();
         heads.sort_unstable();
         // Most waits end by themselves within one interval.
@@ -233,25 +411,19 @@ impl State {
         let demand = |Entry { claim, since, .. }: &Entry| Demand {
             client: claim.client,
             bytes: claim.bytes,
-            urgent: self.now - *since >= urgent,
+            urgent: self.now - *since >= self.timeout / 4,
         };
-        let demands: Vec<Demand> = heads.take(DEMANDS_MAX).map(demand).collect();
-        self.is_urgent = demands.iter().any(|demand| demand.urgent);
-        if demands.is_empty() {
-            return Vec::new();
-        }
-        let (mut usage, mut candidates, mut transfers) = (self.usage.clone(), Vec::new(), Vec::new());
-        for Entry { claim, since, is_evictable, .. } in self.entries.values().filter(|entry| entry.granted.is_none()) {
-            let Some(transfer) = claim.transfer.upgrade() else { continue };
-            examined.push(Arc::clone(&transfer));
-            let slow = transfer.slowness().is_some();
-            if transfer.is_cancelled() {
-                usage.release(claim.client, claim.bytes);
-            } else if *is_evictable && transfer.is_waiting() && (slow || self.now - *since >= urgent) {
-                candidates.push(Candidate { client: claim.client, bytes: claim.bytes, slow });
-                transfers.push(transfer);
-            }
-        }
-        eviction::plan(usage, &demands, &candidates).into_iter().map(|at| Arc::clone(&transfers[at])).collect()
+        heads.take(DEMANDS_MAX).map(demand).collect()
+    }
+
+    /// The ids of the reservations that [`eviction`] takes from those that are slow or lasting.
+    fn ordinary_victims(&self, usage: Usage, demands: &[Demand], holders: &[Holder]) -> Vec<u64> {
+        let is_candidate =
+            |it: &&Holder| it.is_evictable && it.is_waiting && (it.is_slow || it.age >= self.timeout / 4);
+        let holders = Vec::from_iter(holders.iter().filter(is_candidate));
+        let candidate =
+            |holder: &&Holder| Candidate { client: holder.client, bytes: holder.bytes, slow: holder.is_slow };
+        let candidates = Vec::from_iter(holders.iter().map(candidate));
+        eviction::plan(usage, demands, &candidates).into_iter().map(|at| holders[at].id).collect()
     }
 }

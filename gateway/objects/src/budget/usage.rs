@@ -1,13 +1,17 @@
 //! How much of a budget each share holds, and how much more it may take.
 //!
 //! A user or role leaves a sixteenth of the budget to the rest of its account. An account and all anonymous requests together,
-//! which the same tenant can send, leave a sixteenth to the other accounts.
+//! which the same tenant can send, leave a sixteenth to the other accounts. That last sixteenth is the [`SmallPool`].
 
 use cairn_core::share::{Holdings, Share, ShareAccount};
+
+/// The accounts for which waits are bounded: eight hostile ones, their anonymous requests, and one more.
+pub const ACCOUNTS_MAX: u64 = 10;
 
 #[derive(Debug, Clone)]
 pub struct Usage {
     pub total: u64,
+    /// Includes all of the small pool.
     pub free: u64,
     pub held: Holdings,
 }
@@ -15,6 +19,11 @@ pub struct Usage {
 impl Usage {
     pub fn new(total: u64) -> Self {
         Self { total, free: total, held: Holdings::default() }
+    }
+
+    /// The total without the small pool.
+    pub fn capacity(&self) -> u64 {
+        self.total - self.total / 16
     }
 
     /// The limit of one user or role, or of all anonymous requests.
@@ -35,8 +44,12 @@ impl Usage {
         (self.total / 16 * 13).saturating_sub(self.held.of_account(share))
     }
 
+    pub fn is_allowed(&self, share: Share, bytes: u64) -> bool {
+        bytes <= self.entity_allowance(share) && bytes <= self.account_allowance(share)
+    }
+
     pub fn fits(&self, share: Share, bytes: u64) -> bool {
-        bytes <= self.free && bytes <= self.entity_allowance(share) && bytes <= self.account_allowance(share)
+        self.is_allowed(share, bytes) && self.total - self.free + bytes <= self.capacity()
     }
 
     pub fn take(&mut self, share: Share, bytes: u64) {
@@ -46,6 +59,33 @@ impl Usage {
 
     pub fn release(&mut self, share: Share, bytes: u64) {
         self.free += bytes;
+        self.held.remove(share, bytes);
+    }
+}
+
+/// Serves small requests that would otherwise wait. It has no queue and no eviction, because each of [`ACCOUNTS_MAX`] accounts can
+/// hold its part at the same time.
+#[derive(Debug, Default)]
+pub struct SmallPool {
+    pub used: u64,
+    held: Holdings,
+}
+
+impl SmallPool {
+    pub fn fits(&self, usage: &Usage, share: Share, bytes: u64) -> bool {
+        let size = usage.total - usage.capacity();
+        usage.is_allowed(share, bytes)
+            && self.held.of_account(share) + bytes <= size / ACCOUNTS_MAX
+            && self.used + bytes <= size
+    }
+
+    pub fn take(&mut self, share: Share, bytes: u64) {
+        self.used += bytes;
+        self.held.add(share, bytes);
+    }
+
+    pub fn release(&mut self, share: Share, bytes: u64) {
+        self.used -= bytes;
         self.held.remove(share, bytes);
     }
 }

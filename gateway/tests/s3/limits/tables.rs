@@ -8,11 +8,14 @@ use super::{metric, requests_seen, small_budget, start, until, user, well_behave
 use crate::support::client::HttpClient;
 use crate::tables::{documents, post, rest};
 
+/// Parsing metadata of this length takes all the memory of its user.
+const WHOLE_SHARE_BYTES: usize = 400_000;
+
 /// Its request and its metadata both need reservations.
-async fn create_large_table(http: &HttpClient, bucket: &str) {
+async fn create_large_table(http: &HttpClient, bucket: &str, bytes: usize) {
     post(http, &format!("{bucket}/namespaces"), &json!({"namespace": ["n"]})).await.ok();
     let mut table = documents::table("t");
-    table["properties"] = json!({"comment": "c".repeat(100_000)});
+    table["properties"] = json!({"comment": "c".repeat(bytes)});
     within("a table is created", post(http, &format!("{bucket}/namespaces/n/tables"), &table)).await.ok();
 }
 
@@ -34,7 +37,7 @@ async fn stalled_bodies_stay_within_the_anonymous_share() {
     until("the bodies are counted", || metric(&server, "reserved_bytes") >= 4 * MIB).await;
     assert!(metric(&server, "reserved_bytes") <= 24 * MIB);
     // The stalled requests name the same key, but have not proved that they have it.
-    create_large_table(&server.http, "honest").await;
+    create_large_table(&server.http, "honest", 100_000).await;
     well_behaved(&server.http, "honest").await;
     drop(held);
     until("all memory is released", || metric(&server, "reserved_bytes") == 0).await;
@@ -44,12 +47,25 @@ async fn stalled_bodies_stay_within_the_anonymous_share() {
 async fn unread_metadata_is_bounded_and_evicted() {
     let server = start(small_budget()).await;
     let user = user(&server);
-    create_large_table(&user, "open").await;
+    create_large_table(&user, "open", WHOLE_SHARE_BYTES).await;
     let load = || rest(&user, "GET", "open/namespaces/n/tables/t");
     let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
-    let _streams = Vec::from_iter((0..20).map(|_| connection.send(load())));
-    until("the share is used up", || metric(&server, "reserved_bytes") > 18 * MIB).await;
-    create_large_table(&server.http, "honest").await;
+    let _unread = within("the response begins", connection.send(load())).await.unwrap();
+    let _waiting = Vec::from_iter((0..20).map(|_| connection.send(load())));
     within("the same key loads from another address", load().send()).await.ok();
     assert!(metric(&server, "evictions_total{resource=\"memory\"}") > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_metadata_keeps_only_the_memory_of_its_text() {
+    let server = start(small_budget()).await;
+    let user = user(&server);
+    create_large_table(&user, "open", WHOLE_SHARE_BYTES).await;
+    let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
+    let load = connection.send(rest(&user, "GET", "open/namespaces/n/tables/t"));
+    let unread = within("the response begins", load).await.unwrap();
+    create_large_table(&server.http, "honest", WHOLE_SHARE_BYTES).await;
+    assert_eq!(metric(&server, "evictions_total"), 0, "the other account had to wait for an eviction");
+    let length: u64 = unread.headers()["content-length"].to_str().unwrap().parse().unwrap();
+    until("only the text is reserved", || metric(&server, "reserved_bytes") == length).await;
 }
