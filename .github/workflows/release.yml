@@ -1,6 +1,8 @@
 # Pushing a tag publishes a release. A manual run builds and tests the same files, but publishes nothing. See RELEASING.md.
 #
-# The jobs that compile or run the code of dependencies have no permission to write.
+# The jobs that compile or run the code of dependencies have no permission to write. Any job can replace an artifact of this run, but
+# not the outputs of another job. So a job that uploads runs no test dependency, uses no cache, and reports the digest of each artifact
+# as an output, which the jobs that build on it or publish it verify. tests/deploy/workflows checks this.
 name: Release
 
 on:
@@ -51,6 +53,11 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --init
+    outputs:
+      dist-linux-X64: ${{ steps.digests.outputs.dist-linux-X64 }}
+      dist-linux-ARM64: ${{ steps.digests.outputs.dist-linux-ARM64 }}
+      tree-X64: ${{ steps.digests.outputs.tree-X64 }}
+      tree-ARM64: ${{ steps.digests.outputs.tree-ARM64 }}
     env:
       IMAGE: ${{ needs.prepare.outputs.image }}
     steps:
@@ -59,13 +66,21 @@ jobs:
           persist-credentials: false
       # The files of the archives get the time of the commit, and the checkout belongs to another user.
       - run: git config --global --add safe.directory "$PWD"
-      - run: apt-get update -qq && apt-get install -y -qq --no-install-recommends python3-pip python3-venv
+      - run: apt-get update -qq && apt-get install -y -qq --no-install-recommends python3-pip
       # The chart is the same for all platforms.
       - if: runner.arch == 'X64'
         uses: azure/setup-helm@v4
+        with:
+          version: v3.19.0
       - run: deploy/release --image "$IMAGE" --glibc 2.34 tarball sbom deb wheel ${{ runner.arch == 'X64' && 'chart' || '' }}
       # An artifact does not preserve permissions and empty directories, but an archive in it does.
-      - run: deploy/assemble-image target/installed/cairn target/image && tar -C target -cf tree.tar image
+      - run: |
+          deploy/assemble-image target/installed/cairn target/image
+          mkdir tree && tar -C target -cf tree/tree.tar image
+      - id: digests
+        run: |
+          deploy/artifact-digests record "dist-linux-$RUNNER_ARCH" target/dist
+          deploy/artifact-digests record "tree-$RUNNER_ARCH" tree
       - uses: actions/upload-artifact@v4
         with:
           name: dist-linux-${{ runner.arch }}
@@ -74,14 +89,14 @@ jobs:
       - uses: actions/upload-artifact@v4
         with:
           name: tree-${{ runner.arch }}
-          path: tree.tar
-      # This runs code from PyPI, so it follows the uploads.
-      - run: tests/deploy/wheel target/dist/*.whl
+          path: tree
 
   macos:
     needs: prepare
     runs-on: macos-15
     timeout-minutes: 180
+    outputs:
+      dist-macos-ARM64: ${{ steps.digests.outputs.dist-macos-ARM64 }}
     env:
       MACOSX_DEPLOYMENT_TARGET: "11.0"
     steps:
@@ -96,12 +111,37 @@ jobs:
           brew install bash coreutils gnu-tar
           printf '%s\n' "$(brew --prefix)"/opt/{coreutils,gnu-tar}/libexec/gnubin >>"$GITHUB_PATH"
       - run: deploy/release tarball sbom wheel
+      - id: digests
+        run: deploy/artifact-digests record "dist-macos-$RUNNER_ARCH" target/dist
       - uses: actions/upload-artifact@v4
         with:
           name: dist-macos-${{ runner.arch }}
           path: target/dist
           if-no-files-found: error
-      - run: tests/deploy/wheel target/dist/*.whl
+
+  # This runs unpinned code from PyPI, which could change the outputs of its own job.
+  wheel:
+    needs: [linux, macos]
+    strategy:
+      matrix:
+        include:
+          - { runner: ubuntu-24.04, system: linux }
+          - { runner: ubuntu-24.04-arm, system: linux }
+          - { runner: macos-15, system: macos }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist-${{ matrix.system }}-${{ runner.arch }}
+          path: dist
+      - run: tests/deploy/wheel dist/*.whl
 
   image:
     needs: linux
@@ -110,6 +150,9 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 20
+    outputs:
+      image-X64: ${{ steps.digests.outputs.image-X64 }}
+      image-ARM64: ${{ steps.digests.outputs.image-ARM64 }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -117,26 +160,32 @@ jobs:
       - uses: actions/download-artifact@v5
         with:
           name: tree-${{ runner.arch }}
+          path: artifacts/tree-${{ runner.arch }}
+      - run: deploy/artifact-digests verify artifacts
+        env:
+          NEEDS: ${{ toJSON(needs) }}
       - name: Build the image and wait until it is healthy
         run: |
           image=cairn:$(dpkg --print-architecture)
-          mkdir tree
-          tar -C tree -xpf tree.tar
+          mkdir tree image
+          tar -C tree -xpf "artifacts/tree-$RUNNER_ARCH/tree.tar"
           docker buildx build --file deploy/Dockerfile --build-context build=tree --provenance=false --load --tag "$image" \
             --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
             --label "org.opencontainers.image.revision=$GITHUB_SHA" .
           docker run --detach --name cairn --volume data:/data "$image"
           trap 'docker logs cairn' ERR
           timeout 120 sh -c 'until docker exec cairn cairn health; do sleep 1; done'
-          docker save --output image.tar "$image"
+          docker save --output image/image.tar "$image"
+      - id: digests
+        run: deploy/artifact-digests record "image-$RUNNER_ARCH" image
       - uses: actions/upload-artifact@v4
         with:
           name: image-${{ runner.arch }}
-          path: image.tar
+          path: image
 
   publish:
     if: github.event_name == 'push'
-    needs: [prepare, test, linux, macos, image]
+    needs: [prepare, test, linux, macos, wheel, image]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     environment: release
@@ -159,7 +208,11 @@ jobs:
           if grep -qxF "$GITHUB_REF_NAME" tags; then echo "release $GITHUB_REF_NAME exists" >&2 && exit 1; fi
       - uses: actions/download-artifact@v5
         with:
+          pattern: "{dist,image}-*"
           path: artifacts
+      - run: deploy/artifact-digests verify artifacts
+        env:
+          NEEDS: ${{ toJSON(needs) }}
       - run: deploy/merge-artifacts dist artifacts/dist-{linux-X64,linux-ARM64,macos-ARM64}
       - uses: actions/attest-build-provenance@v3
         with:
@@ -196,17 +249,24 @@ jobs:
 
   pypi:
     if: vars.PUBLISH_TO_PYPI == 'true'
-    needs: publish
+    needs: [linux, macos, publish]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     environment: pypi
     permissions:
+      contents: read
       id-token: write # trusted publishing
     steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
       - uses: actions/download-artifact@v5
         with:
           pattern: dist-*
           path: artifacts
+      - run: deploy/artifact-digests verify artifacts
+        env:
+          NEEDS: ${{ toJSON(needs) }}
       - run: mkdir dist && cp artifacts/dist-{linux-X64,linux-ARM64,macos-ARM64}/*.whl dist
       - uses: pypa/gh-action-pypi-publish@release/v1
         with:
