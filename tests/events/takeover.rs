@@ -13,7 +13,8 @@ use std::process::Command;
 
 use cairn_harness::minio::MinioOptions;
 use cairn_harness::server::Launch;
-use cairn_harness::{Minio, Server, long_or_selected, skip};
+use cairn_harness::{Minio, S3, Server, long_or_selected, skip};
+use cairn_node::config::credentials::Credentials;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -223,6 +224,38 @@ async fn mc_prints_the_same_before_the_copy() {
         assert_eq!(content::run(mc, line).replace(" STANDARD", ""), printed.replace(" STANDARD", ""));
     }
     expected.assert_all(&server, "before the copy").await;
+}
+
+#[tokio::test]
+async fn setup_file_grants_nothing_to_a_name_from_minio() {
+    let Some(mut site) = Site::start(&[1], None) else { return };
+    let (policy, file) = (site.home.path().join("any.json"), site.home.path().join("setup.toml"));
+    let any = r#"{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "s3:*", "Resource": "arn:aws:s3:::*"}]}"#;
+    fs::write(&policy, any).unwrap();
+    for line in [
+        "admin user add minio eve eve-secret",
+        "admin policy attach minio writeonly --user eve",
+        &format!(
+            "admin user svcacct add minio eve --access-key ops --secret-key ops-secret --policy {}",
+            policy.display()
+        ),
+    ] {
+        content::run(site.minio.mc(), line);
+    }
+    site.minio.kill();
+    let launch = site.cairn(COPYING).env("CAIRN_APPLY", file.to_str().unwrap());
+    let administrator = |name| format!("[buckets.plain]\n[users.{name}]\npolicies = ['AdministratorAccess']");
+
+    fs::write(&file, administrator("ops")).unwrap();
+    let server = launch.start();
+    let key = Credentials { access_key: "ops".to_owned(), secret_key: "ops-secret".to_owned() };
+    let service_account = S3::new(server.endpoint(), key);
+    service_account.put("plain", "top", "x".into()).await.ok();
+    assert_eq!(service_account.get("plain", "top").await.status(), Some(403));
+    stop(server);
+
+    fs::write(&file, administrator("eve")).unwrap();
+    assert_start_refused(&launch, "user eve: it was imported");
 }
 
 #[test]

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use self::identities::client;
 use crate::CAIRN;
+use crate::migration::listed_second;
 
 const ODD_KEYS: [&str; 7] = ["a b", "a+b", "a%2Fb", "q?x=1&y#z", "<&>\"'", "ünï/çødé 🪨", "folder/"];
 
@@ -93,8 +94,7 @@ async fn history(s3: &S3) -> Vec<Vec<String>> {
     let (listing, mut versions) = (document(s3, "GET /locked encoding-type=url&versions=").await, Vec::new());
     for entry in listing.children.iter().filter(|it| matches!(&*it.name, "Version" | "DeleteMarker")) {
         let (key, id) = (name(entry, "Key"), entry.text("VersionId").unwrap());
-        let mut facts =
-            vec![key.clone(), entry.text("LastModified").unwrap().to_owned(), entry.name.clone(), id.to_owned()];
+        let mut facts = vec![key.clone(), listed_second(entry).to_owned(), entry.name.clone(), id.to_owned()];
         if entry.name == "Version" {
             facts.extend(["IsLatest", "ETag", "Size"].map(|field| entry.text(field).unwrap().to_owned()));
             let get = async |query| {

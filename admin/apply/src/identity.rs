@@ -1,4 +1,7 @@
 //! One policy, group, user or role of a file. A field that is `None` is omitted in the file, and is not changed.
+//!
+//! A name does not show that an identity of the server is the one that is meant, because MinIO's names were chosen by someone
+//! else. So an import marks what it creates, and the mark must match too (ADR 0142).
 
 mod parse;
 
@@ -26,10 +29,25 @@ pub const TABLES: [(Kind, &str); 4] =
 /// The most changes that the admin API accepts in one request.
 const CHANGES_MAX: usize = 100;
 
+/// The inline policy of a user that stands for a service account of MinIO.
+pub const SERVICE_ACCOUNT_POLICY: &str = "minio-service-account";
+
+/// Which existing identity of the same name is the one that is wanted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// One that was not imported.
+    Local,
+    /// One that was imported.
+    Imported,
+    /// Any, because the operator has said so. It is then marked as imported.
+    Adopted,
+}
+
 #[derive(Debug)]
 pub struct WantedIdentity {
     pub kind: Kind,
     pub name: String,
+    pub origin: Origin,
     /// The document of a policy, or the trust policy of a role.
     pub document: Option<Value>,
     pub description: Option<String>,
@@ -41,7 +59,7 @@ pub struct WantedIdentity {
     pub has_access: bool,
     pub has_inline_policies: bool,
     pub keys: Vec<ImportedKey>,
-    /// For a key's id, the user from which the key may be moved to this one.
+    /// For the id of a service account, the other user to which an earlier import may have given its key.
     pub former_holders: BTreeMap<String, String>,
     /// What a plan shows in place of a secret that it sets.
     pub secret_label: &'static str,
@@ -91,6 +109,13 @@ fn missing(names: &[String], others: &[String]) -> Vec<String> {
     names.iter().filter(|name| !others.iter().any(|other| other.eq_ignore_ascii_case(name))).cloned().collect()
 }
 
+/// Release 0.2.0 set no mark, but the users that it named after service accounts can be recognized.
+fn is_imported(identity: &Identity) -> bool {
+    let has_policy = identity.inline_policies.iter().any(|policy| policy.name == SERVICE_ACCOUNT_POLICY);
+    let has_key = identity.keys.iter().any(|key| key.access_key.eq_ignore_ascii_case(&identity.summary.name));
+    identity.imported || (has_policy && has_key)
+}
+
 async fn read(server: &dyn Transport, kind: Kind, name: &str) -> Result<Option<Identity>> {
     let request = IdentityRequest { kind, name: name.to_owned(), account: None };
     optional(transport::admin(server, endpoints::GET_IDENTITY, &request).await)
@@ -104,6 +129,7 @@ impl WantedIdentity {
         Self {
             kind,
             name,
+            origin: Origin::Local,
             document,
             description,
             session_seconds_max,
@@ -123,6 +149,7 @@ impl WantedIdentity {
         let current = read(server, kind, name).await?;
         let (exists, current) = (current.is_some(), current.unwrap_or_default());
         let (mut plan, mut changes) = (Plan::new(kind, name, exists), Vec::new());
+        changes.extend(self.plan_origin(&mut plan, exists.then_some(&current))?);
         self.plan_fixed_fields(&mut plan, exists.then_some(&current));
         let document = self.document.as_ref().map(|document| Document::Text(document.to_string()));
         let [before, after] = [&read_document(&current)?, &self.document].map(|it| it.as_ref().map(document::display));
@@ -162,6 +189,32 @@ impl WantedIdentity {
             plan.push(admin_request(endpoints::CHANGE_IDENTITY, &request)?);
         }
         Ok(plan)
+    }
+
+    fn plan_origin(&self, plan: &mut Plan, current: Option<&Identity>) -> Result<Option<Change>> {
+        let refuse = |reason: &str| Err(ServerError::Impossible(reason.to_owned()));
+        match (self.origin, current.map(is_imported)) {
+            (Origin::Local, Some(true)) => refuse(
+                "it was imported from MinIO, where someone else may have chosen its name. Use another name in the file. If the \
+                 imported one is meant, add `imported = true` to its table",
+            ),
+            (Origin::Imported, Some(false)) => refuse(
+                "it exists here, and is not marked as imported. Rename or remove it on one side. If both are the same, as after an \
+                 import with release 0.2.0, add --adopt and check each line of the plan that begins with ~",
+            ),
+            (Origin::Local, _) | (_, Some(true)) => Ok(None),
+            (Origin::Imported | Origin::Adopted, _) => {
+                plan.differs("imported", None, Some(true.into()));
+                Ok(Some(Change::MarkImported))
+            }
+        }
+    }
+
+    /// Whether an earlier import of the same service account has given its key to another user, `holder`.
+    fn may_move_key(&self, id: &str, holder: &str, same_secret: bool) -> bool {
+        // Release 0.2.0 named the user after the id. Anyone could choose that id, so only the secret shows whose key it is.
+        let is_named_after_id = id.eq_ignore_ascii_case(holder) && same_secret;
+        self.former_holders.get(id).is_some_and(|former| former.eq_ignore_ascii_case(holder) || is_named_after_id)
     }
 
     /// The admin API sets these fields only when it creates an identity.
@@ -210,15 +263,19 @@ impl WantedIdentity {
         if let Some(current) = &current {
             match &current.key.user {
                 Some(user) if user.eq_ignore_ascii_case(&self.name) => {}
-                Some(user) if self.former_holders.get(id).is_some_and(|it| it.eq_ignore_ascii_case(user)) => {
+                Some(user) if self.may_move_key(id, user, current.same_secret) => {
                     let (before, after) = (user.as_str().into(), self.name.as_str().into());
                     differs = plan.differs(&format!("{field}.user"), Some(before), Some(after));
                     let (access_key, action) = (id.clone(), KeyAction::Remove);
                     let request = ChangeKeyRequest { access_key, action, force: false, dry_run: false };
                     plan.push(admin_request(endpoints::CHANGE_ACCESS_KEY, &request)?);
                 }
-                Some(user) => return Err(ServerError::Impossible(format!("access key {id} belongs to user {user}"))),
-                None => return Err(ServerError::Impossible(format!("access key {id} is a root key"))),
+                holder => {
+                    let taken =
+                        holder.as_ref().map_or("is a root key".into(), |user| format!("belongs to user {user}"));
+                    let reason = format!("access key {id} {taken}. Remove one of the two keys with this id");
+                    return Err(ServerError::Impossible(reason));
+                }
             }
             if (!current.key.active && !key.disabled) || (current.key.expired && key.expires_ms.is_none()) {
                 plan.warnings.push(format!("access key {id} is {}, and stays so", current.key.status()));
@@ -253,6 +310,7 @@ pub async fn export(
 ) -> Result<Option<Vec<String>>> {
     let Some(identity) = read(server, kind, name).await? else { return Ok(None) };
     let fields = [
+        ("imported", is_imported(&identity).then_some(Value::Bool(true))),
         ("description", Some(&*identity.summary.description).filter(|it| !it.is_empty()).map(Value::from)),
         ("session_seconds_max", identity.session_seconds_max.map(Value::from)),
         ("policies", name_list(&identity.policies)),

@@ -21,7 +21,7 @@ use cairn_state_machine::rows::identity::{ATTACHED_POLICIES_MAX, EntityKind, GRO
 use serde_json::{Value, json};
 
 pub(crate) use self::policy::{proxy_note, translate_bucket_policy};
-use crate::identity::{Inline, WantedIdentity};
+use crate::identity::{Inline, Origin, SERVICE_ACCOUNT_POLICY, WantedIdentity};
 use crate::setup::{InvalidFile, Setup};
 
 const TABLES: [&str; 7] =
@@ -74,6 +74,13 @@ fn key(id: &str, entry: &Value) -> Imported<ImportedKey> {
     let secret_key = text(entry, "secretKey").to_owned();
     names::access_key(id).and(names::secret_key(&secret_key)).map_err(|error| error.to_string())?;
     Ok(ImportedKey { access_key: id.to_owned(), secret_key, expires_ms: None, disabled: !is_enabled(entry) })
+}
+
+/// The name of the user that stands for a service account. Any user of MinIO can choose `id`, so no part of it may appear in a
+/// name that a file, a principal or `${aws:username}` could match. The result has at most 64 characters.
+fn service_account_user(parent: &str, id: &str) -> String {
+    let readable: String = parent.chars().filter(|it| it.is_ascii_alphanumeric() || "_.@-".contains(*it)).collect();
+    format!("minio-{readable:.41}-{}", &blake3::hash(format!("{parent}/{id}").as_bytes()).to_hex()[..16])
 }
 
 impl MinioImport {
@@ -156,7 +163,8 @@ impl Importer {
     }
 
     fn insert(&mut self, kind: EntityKind, identity: WantedIdentity) -> Imported {
-        let identity = WantedIdentity { secret_label: "(the same secret as in MinIO)", ..identity };
+        let secret_label = "(the same secret as in MinIO)";
+        let identity = WantedIdentity { origin: Origin::Imported, secret_label, ..identity };
         names::entity_name(kind, &identity.name).map_err(|error| error.to_string())?;
         let position = Self::position(identity.kind, &identity.name);
         require(!self.identities.contains_key(&position), format!("another {kind} has this name; names ignore case"))?;
@@ -244,6 +252,7 @@ impl Importer {
         let expiry = expiry.map(|it| parse_timestamp(it).ok_or("its expiry time is malformed")).transpose()?;
         require(expiry.is_none_or(|expiry| expiry > now), "it has expired")?;
         key.expires_ms = expiry.map(WallTime::as_millis);
+        let user_name = service_account_user(parent, id);
         let own_policy = &account["sessionPolicy"];
         // MinIO ignores only a completely blank policy. One with a version and no statement allows nothing.
         if !policy::statements(own_policy).is_empty() || !text(own_policy, "Version").is_empty() {
@@ -252,7 +261,7 @@ impl Importer {
             && holder.keys.len() < KEYS_PER_USER_MAX
         {
             holder.keys.push(key);
-            holder.former_holders.insert(id.to_owned(), id.to_owned());
+            holder.former_holders.insert(id.to_owned(), user_name);
             return Ok(());
         }
         require(statements.iter().any(|it| it["Effect"] == "Allow"), "it has no permission that its parent has too")?;
@@ -260,9 +269,10 @@ impl Importer {
         let text = policy::document(&statements)?.to_string().replace("${aws:username}", parent);
         require(!text.to_lowercase().contains("\"aws:user"), "a condition tests the name of its parent")?;
         let document = text.parse().map_err(|_| "the name of its parent is invalid")?;
-        let mut identity = WantedIdentity { keys: vec![key], ..WantedIdentity::named(Kind::User, id) };
-        identity.former_holders.insert(id.to_owned(), parent.to_owned());
-        let name = "minio-service-account".to_owned();
+        let mut identity = WantedIdentity { keys: vec![key], ..WantedIdentity::named(Kind::User, &user_name) };
+        // MinIO's root is not imported, so a user with its name is someone else.
+        identity.former_holders.insert(id.to_owned(), if user.is_some() { parent.to_owned() } else { user_name });
+        let name = SERVICE_ACCOUNT_POLICY.to_owned();
         identity.inline.insert(name.clone(), Inline { name, document });
         self.insert(EntityKind::User, identity)
     }

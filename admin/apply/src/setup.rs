@@ -8,7 +8,7 @@ use std::path::Path;
 use cairn_core::BucketName;
 
 use crate::bucket::WantedBucket;
-use crate::identity::{Names, TABLES, WantedIdentity};
+use crate::identity::{Names, Origin, TABLES, WantedIdentity};
 use crate::plan::{Plan, Report, Stage};
 use crate::source::{self, Node, Parsed, Problem};
 use crate::transport::{Result, ServerError, Transport};
@@ -129,6 +129,15 @@ impl Setup {
     /// Each identity may refer only to earlier ones.
     pub(crate) fn of_identities(identities: impl Iterator<Item = WantedIdentity>) -> Self {
         Self { resources: identities.map(Resource::Identity).collect() }
+    }
+
+    /// Lets an import treat existing identities with its names as its own, and mark them.
+    pub fn adopt_identities(&mut self) {
+        for resource in &mut self.resources {
+            if let Resource::Identity(identity) = resource {
+                identity.origin = Origin::Adopted;
+            }
+        }
     }
 
     /// Adds a bucket without settings, unless the file has it.

@@ -25,6 +25,9 @@ const PAGE_MAX: usize = 1000;
 
 const CHANGES_MAX: usize = 100;
 
+/// The key of the tag that marks what was imported from MinIO (ADR 0142).
+const IMPORTED_TAG: &str = "cairn:imported";
+
 /// The result of one attempt within `Directory::run`.
 pub(super) type Attempt<T> = cairn_identity::Result<T>;
 
@@ -107,6 +110,7 @@ pub(super) fn describe(access: &mut Access<'_>, kind: Kind, name: &str) -> Attem
         policies: names(&stored.attached_policies)?,
         inline_policies: inline.collect(),
         sessions_revoked_ms: stored.row.sessions_revoked.map(|(_, time)| time.as_millis()),
+        imported: stored.tags.iter().any(|(key, _)| key.eq_ignore_ascii_case(IMPORTED_TAG)),
         ..Identity::default()
     };
     match &stored.detail {
@@ -219,6 +223,9 @@ fn apply_all(access: &mut Access<'_>, (kind, name): (Kind, &str), arn: String, c
             }
             Change::RevokeSessions if matches!(kind, Kind::User | Kind::Role) => {
                 access.revoke_sessions(holder, name)?
+            }
+            Change::MarkImported if kind != Kind::Role => {
+                access.tag(holder, name, &[(IMPORTED_TAG.to_owned(), "minio".to_owned())])?
             }
             _ => return refuse(format!("one of the changes cannot be applied to this {kind}")),
         }

@@ -138,7 +138,7 @@ struct InProcess(Gateway);
 impl S3Transport for InProcess {
     fn send(&self, mut request: http::Request<Bytes>) -> BoxFuture<'_, Result<http::Response<Bytes>, HttpError>> {
         request.headers_mut().insert(header::USER_AGENT, header::HeaderValue::from_static("cairn-startup"));
-        request.extensions_mut().insert(Peer { address: Ipv4Addr::LOCALHOST.into(), secure: true });
+        request.extensions_mut().insert(Peer::new(Ipv4Addr::LOCALHOST.into(), true));
         Box::pin(async move {
             let (head, body) = self.0.handle(request.map(Full::new)).await.into_parts();
             let body = read_response(body, Default::default(), RESPONSE_BYTES_MAX).await;

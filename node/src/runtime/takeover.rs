@@ -59,7 +59,7 @@ impl Plan {
         Ok(Self { drives, identities, buckets })
     }
 
-    async fn apply(self, runtime: &NodeRuntime) -> anyhow::Result<()> {
+    async fn apply(mut self, runtime: &NodeRuntime) -> anyhow::Result<()> {
         let print = |line: String| terminal::print(line.replace(char::is_control, " "));
         print(format!(
             "Taking over MinIO's drives: {}; {}",
@@ -67,6 +67,8 @@ impl Plan {
             counted(self.buckets.len(), "bucket")
         ));
         let stamps = UsageStamps(self.drives.usage_stamps()?);
+        // The store is new, so any identity in it is from an interrupted takeover. One of release 0.2.0 has not marked it.
+        self.identities.setup.adopt_identities();
         let report = self.identities.setup.apply(runtime, false).await.context("cannot import the identities")?;
         print(format!("  identities   {}", report.summary()));
         self.identities.omitted.iter().for_each(|omission| print(format!("  not copied   {omission}")));

@@ -47,6 +47,7 @@ pub fn identity(identity: &Identity) -> String {
         ("id", id.clone()),
         ("arn", arn.clone()),
         ("created", time(*created_ms)),
+        ("imported", if identity.imported { "from MinIO".to_owned() } else { String::new() }),
         ("about", output::escape(description)),
         ("groups", identity.groups.join(", ")),
         ("policies", identity.policies.join(", ")),

@@ -22,6 +22,10 @@ pub struct IamArgs {
     /// MinIO's root user. Its service accounts become users with access to all buckets [default: they are left out]
     #[arg(long, value_name = "NAME")]
     root_user: Option<String>,
+    /// Treat existing users, groups and policies with MinIO's names as imported, such as those that release 0.2.0 imported.
+    /// MinIO's users then get their permissions [default: such a name is refused]
+    #[arg(long)]
+    adopt: bool,
     /// Show the changes without making them
     #[arg(long)]
     dry_run: bool,
@@ -46,14 +50,17 @@ impl Outcome<'_> {
     }
 }
 
-pub async fn run(IamArgs { file, root_user, dry_run, yes, connection }: IamArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(IamArgs { file, root_user, adopt, dry_run, yes, connection }: IamArgs) -> anyhow::Result<ExitCode> {
     let now = SystemClock::start().wall();
-    let MinioImport { setup, omitted } = match &file[..] {
+    let MinioImport { mut setup, omitted } = match &file[..] {
         [archive] if !archive.is_dir() && !archive.to_string_lossy().contains('{') => {
             MinioImport::read(archive, root_user.as_deref(), now)?
         }
         drives => imports::read_identities(drives, root_user.as_deref(), now)?,
     };
+    if adopt {
+        setup.adopt_identities();
+    }
     let client = connection.client()?;
     let mut outcome = Outcome { report: setup.apply(&client, dry_run || !yes).await?, omitted: &omitted };
     if !dry_run && !yes && !outcome.report.changes.is_empty() {

@@ -8,7 +8,7 @@ use cairn_s3_client::encode_path;
 use cairn_s3_client::xml::Element;
 
 use super::content::customer_key;
-use crate::migration::send;
+use crate::migration::{listed_second, send};
 
 /// The beginnings of the names of the headers that are compared.
 const HEADERS: &str = "cache-control content- etag expires last-modified x-amz-meta- x-amz-mp-parts-count x-amz-object-lock- \
@@ -133,7 +133,11 @@ async fn listings(s3: &S3, page_keys: usize, is_minio: bool) -> Facts {
                     ("CommonPrefixes", "Prefix"),
                 ] {
                     for (position, entry) in listing.all(name).enumerate() {
-                        let values = Vec::from_iter(fields.split(' ').map(|field| entry.text(field).unwrap()));
+                        let value = |field| match field {
+                            "LastModified" => listed_second(entry),
+                            _ => entry.text(field).unwrap(),
+                        };
+                        let values = Vec::from_iter(fields.split(' ').map(value));
                         facts.insert(format!("{bucket} {parameters:?} {name} {position}"), values.join(" "));
                     }
                 }

@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cairn_harness::server::Launch;
-use cairn_harness::{Minio, S3, skip};
+use cairn_harness::{Minio, S3, Server, skip};
 use cairn_node::config::credentials::Credentials;
 use serde_json::{Value, json};
 
 use super::{cli, send};
 use crate::CAIRN;
+use crate::migration::assert_refused;
 
 /// Starts MinIO, unless it or `mc` is missing.
 pub fn minio() -> Option<Minio> {
@@ -203,4 +204,99 @@ async fn translated_policies_deny_what_minio_denied() {
             assert_eq!(response.status(), Some(expected), "{endpoint}: {path}");
         }
     }
+}
+
+/// Creates a user with `AdministratorAccess` and these further changes.
+async fn add_administrator(server: &Server, name: &str, changes: &[Value]) {
+    let changes = [&[json!({"attach": "AdministratorAccess"})], changes].concat();
+    server.s3().post_admin("identities", &json!({"kind": "user", "name": name, "changes": changes})).await;
+}
+
+fn import_key(id: &str, secret: &str) -> Value {
+    json!({"import_key": {"access_key": id, "secret_key": secret}})
+}
+
+/// Returns the command that applies this text.
+fn apply_command(dir: &Path, text: &str) -> String {
+    std::fs::write(dir.join("setup.toml"), text).unwrap();
+    format!("apply {}", dir.join("setup.toml").display())
+}
+
+#[tokio::test]
+async fn id_of_a_service_account_gives_it_no_access() {
+    let (Some(minio), home) = (minio(), tempfile::tempdir().unwrap()) else { return };
+    write_policy(home.path(), "any", &[statement("Allow", &["s3:*"], "*")]);
+    let more = "
+        user svcacct add minio carol --access-key ops --secret-key ops-secret --policy any
+        user svcacct add minio carol --access-key named --secret-key named-secret --policy any
+        user svcacct add minio carol --access-key app --secret-key app-secret";
+    let import = format!("migrate iam {} --yes", export_three_users(&minio, home.path(), more).display());
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let root = server.s3();
+    add_administrator(&server, "ops", &[]).await;
+    root.make_bucket("plain").await.ok();
+    let mut grants = ["plain/top", "plain/${aws:username}"].map(|key| statement("Allow", &["s3:GetObject"], key));
+    grants[0]["Principal"] = json!({"AWS": "arn:aws:iam:::user/named"});
+    grants[1]["Principal"] = json!("*");
+    let policy = json!({"Version": "2012-10-17", "Statement": grants}).to_string();
+    send(&root, "PUT /plain policy=", &[], policy).await.ok();
+
+    // Nor does the service account take the key of a user that has its id as a name.
+    add_administrator(&server, "app", &[import_key("app", "another-secret")]).await;
+    for flags in ["", " --adopt"] {
+        assert_refused(&server, &format!("{import}{flags}"), "access key app belongs to user app");
+    }
+    root.post_admin("identities/remove", &json!({"kind": "user", "name": "app"})).await;
+
+    assert_eq!(cli(&server, &import).await.1, 0);
+    for id in ["ops", "named"] {
+        let service_account = client(server.endpoint(), id);
+        for key in ["top", id] {
+            service_account.put("plain", key, "x".into()).await.ok();
+            assert_eq!(service_account.get("plain", key).await.status(), Some(403), "{id} reads {key}");
+        }
+    }
+    assert_eq!(cli(&server, "user show ops").await.0["keys"], json!([]));
+}
+
+#[tokio::test]
+async fn imported_and_local_identities_merge_only_on_request() {
+    let (Some(minio), home) = (minio(), tempfile::tempdir().unwrap()) else { return };
+    let more = "\nuser svcacct add minio carol --access-key ops --secret-key ops-secret --policy uploader";
+    let import = format!("migrate iam {} --yes", export_three_users(&minio, home.path(), more).display());
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let (root, apply) = (server.s3(), |text: &str| apply_command(home.path(), text));
+    let document = std::fs::read_to_string(home.path().join("uploader")).unwrap();
+    let tables = [
+        ("user BOB", "[users.BOB]".to_owned()),
+        ("group team", "[groups.team]".to_owned()),
+        ("policy reader", format!("[policies.reader]\ndocument = '{document}'")),
+    ];
+    for (subject, table) in &tables {
+        assert_eq!(cli(&server, &apply(table)).await.1, 0);
+        assert_refused(&server, &import, &format!("{}: it exists here", subject.to_lowercase()));
+    }
+
+    // Release 0.2.0 gave the key of a service account to the user with its id as a name.
+    let inline = json!({"put_inline": {"name": "minio-service-account", "document": document}});
+    add_administrator(&server, "ops", &[inline, import_key("ops", "ops-secret")]).await;
+    assert_refused(&server, &apply("[users.ops]"), "user ops: it was imported");
+    let service_account = client(server.endpoint(), "ops");
+    root.make_bucket("plain").await.ok();
+    root.put("plain", "top", "x".into()).await.ok();
+    service_account.get("plain", "top").await.ok();
+
+    assert_eq!(cli(&server, &format!("{import} --adopt")).await.1, 0);
+    assert_eq!(cli(&server, &import).await.0["changes"], json!([]));
+    assert_eq!(service_account.get("plain", "top").await.status(), Some(403));
+    service_account.put("plain", "top", "x".into()).await.ok();
+    assert_eq!(cli(&server, &apply("[users.ops]")).await.1, 0);
+
+    for (subject, table) in &tables {
+        assert_refused(&server, &apply(table), &format!("{subject}: it was imported"));
+    }
+    let (exported, _) = server.cli_async(&["export"]).await;
+    assert_eq!(cli(&server, &apply(&exported)).await.0["changes"], json!([]));
+    assert_eq!(cli(&server, &apply("[users.carol]\nimported = true\npolicies = ['readonly']")).await.1, 0);
+    client(server.endpoint(), "carol").get("plain", "top").await.ok();
 }

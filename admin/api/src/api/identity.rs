@@ -111,6 +111,9 @@ pub struct Identity {
     pub session_seconds_max: Option<u32>,
     /// When its temporary credentials were last revoked, in milliseconds since the Unix epoch.
     pub sessions_revoked_ms: Option<u64>,
+    /// Whether it is marked as imported from MinIO.
+    #[serde(default)]
+    pub imported: bool,
 }
 
 /// A policy that is part of a user, group or role.
@@ -198,6 +201,8 @@ pub enum Change {
     SetDocument(Document),
     /// Invalidates the temporary credentials that have been derived from a user or role.
     RevokeSessions,
+    /// Marks a user, group or policy as imported from MinIO, with the tag `cairn:imported`.
+    MarkImported,
 }
 
 /// What a grant allows.

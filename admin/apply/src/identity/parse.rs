@@ -14,7 +14,7 @@ use cairn_identity::{INLINE_BYTES_MAX, names};
 use cairn_state_machine::rows::identity::{ATTACHED_POLICIES_MAX, EntityKind, GROUPS_PER_USER_MAX, KEYS_PER_USER_MAX};
 use serde_json::{Value, json};
 
-use super::{Inline, WantedIdentity, document_field};
+use super::{Inline, Origin, WantedIdentity, document_field};
 use crate::document;
 use crate::source::{Fields, Node, Parsed};
 
@@ -53,9 +53,9 @@ impl WantedIdentity {
     /// The paths of secrets are relative to `directory`.
     pub fn parse(kind: Kind, node: &Node<'_>, defined: &mut Names, directory: &Path) -> Parsed<Self> {
         let (entity_kind, known) = match kind {
-            Kind::Policy => (EntityKind::Policy, "document description"),
-            Kind::Group => (EntityKind::Group, "access policies inline_policies"),
-            Kind::User => (EntityKind::User, "access policies inline_policies groups keys"),
+            Kind::Policy => (EntityKind::Policy, "document description imported"),
+            Kind::Group => (EntityKind::Group, "access policies inline_policies imported"),
+            Kind::User => (EntityKind::User, "access policies inline_policies groups keys imported"),
             Kind::Role => (
                 EntityKind::Role,
                 "access policies inline_policies trust trusted_users description session_seconds_max",
@@ -68,7 +68,10 @@ impl WantedIdentity {
         let fields = node.fields(known)?;
         let keys = fields.entries("keys")?;
         node.require(keys.len() <= KEYS_PER_USER_MAX, format!("a user has at most {KEYS_PER_USER_MAX} keys"))?;
+        let imported =
+            fields.parse("imported", |it| it.value.as_bool().ok_or_else(|| it.problem("expected true or false")))?;
         Ok(Self {
+            origin: if imported == Some(true) { Origin::Adopted } else { Origin::Local },
             document: parse_document(kind, node, &fields, defined)?,
             description: fields.parse("description", |field| {
                 field.check(names::description(field.string()?)).and(field.string()).map(str::to_owned)

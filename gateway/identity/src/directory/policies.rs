@@ -4,6 +4,7 @@ use cairn_iam::builtin;
 use cairn_iam::condition_keys::KeyValues;
 use cairn_iam::entity::{self, Arn, Stored};
 use cairn_iam::policy::{Policy, PolicyKind};
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::identity::{Detail, EntityKind, ManagedPolicy, PolicyVersion};
 
 use super::Access;
@@ -26,7 +27,9 @@ pub enum PolicyRef<'a> {
 
 impl Access<'_> {
     pub fn parse_policy(&self, document: &str, kind: PolicyKind<'_>) -> Result<Policy> {
-        Ok(Policy::parse(document, kind, self.account, self.directory.meter)?)
+        let policy = Policy::parse(document, kind, self.account, self.directory.meter)?;
+        policy.check_version(ClusterRow::version(self.view())?)?;
+        Ok(policy)
     }
 
     /// The ARN that a reference stands for, and the policy if it exists. Not authorized.
