@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use cairn_core::{BucketId, WallTime};
-use cairn_metadata::View;
+use cairn_metadata::{View, query};
 use cairn_metadata_jobs::Due;
 use cairn_repair::{RepairError, RewriteContext};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
@@ -51,6 +51,7 @@ pub struct Policy {
     pub bucket: BucketId,
     pub versioning: Versioning,
     pub has_object_lock: bool,
+    pub has_catalog: bool,
     pub rules: Vec<LifecycleRule>,
     pub day: Day,
     /// The quorum-confirmed time.
@@ -76,6 +77,7 @@ impl Policy {
             bucket,
             versioning: row.versioning,
             has_object_lock: row.lock.is_some(),
+            has_catalog: query::has_catalog(&view, bucket)?,
             rules,
             day: context.config.lifecycle_day,
             now,

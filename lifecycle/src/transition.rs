@@ -7,6 +7,7 @@
 //!
 //! A version thus reports its new class only when all its data has that profile. One whose shared extents would lose redundancy
 //! keeps its class, and is examined again the next day. One in a degraded stripe is examined again when the drives change.
+//! A transition to an instant access class that has no profile moves nothing, and only changes the name that the version reports.
 
 mod interrupted;
 mod remote;
@@ -28,7 +29,7 @@ use cairn_state_machine::operation::{ProfileChange, VersionChoice};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::lifecycle::{LifecycleRule, due_transition};
 use cairn_state_machine::rows::migration::Volume;
-use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::profile::{INSTANT_ACCESS_CLASSES, ProfileId, ProfileRow};
 use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use tokio::time::Instant;
 
@@ -131,12 +132,14 @@ fn has_transitions(rule: &LifecycleRule) -> bool {
     rule.transitions.is_some()
 }
 
-/// The versions that are due, by their target.
-fn due_versions(
-    rows: &impl RowSource,
-    policy: &Policy,
-    versions: &[Version],
-) -> Result<BTreeMap<ProfileId, Versions>, RowError> {
+#[derive(Default)]
+struct DueVersions {
+    /// The versions whose data must move, by their target.
+    moves: BTreeMap<ProfileId, Versions>,
+    renames: Vec<Operation>,
+}
+
+fn due_versions(rows: &impl RowSource, policy: &Policy, versions: &[Version]) -> Result<DueVersions, RowError> {
     let profiles = query::storage_classes(rows)?;
     let by_id = |wanted: ProfileId| profiles.iter().find(|(id, _)| *id == wanted).map(|(_, profile)| profile);
     // Object Lock may have been enabled, or a geometry changed, since the rules were accepted.
@@ -146,7 +149,8 @@ fn due_versions(
             targets.insert(profile.class.as_str(), *id);
         }
     }
-    let mut due = BTreeMap::<ProfileId, Versions>::new();
+    let has_no_profile = |class: &&str| profiles.iter().all(|(_, profile)| profile.class != *class);
+    let mut due = DueVersions::default();
     let has_offloaded = BucketRow::get(rows, &policy.bucket)?.is_some_and(|row| row.has_offloaded.is_some());
     for version in versions {
         let Version { key, row, newer, .. } = version;
@@ -157,7 +161,9 @@ fn due_versions(
         }
         let class = by_id(attributes.profile).filter(|_| attributes.headers.class.is_none());
         let is_local = class.is_some_and(|profile| !profile.is_remote());
-        let class = class.map_or("", |profile| profile.class.as_str());
+        // If a profile has taken the name of a version's class since, the data still has to move there.
+        let name = attributes.headers.class.as_deref().filter(has_no_profile);
+        let class = class.map(|profile| profile.class.as_str()).or(name).unwrap_or_default();
         let time = (policy.day, policy.now);
         let mut to = due_transition(&policy.rules, time, (key.as_str(), class), version.info(), *newer);
         // After an interrupted offload, a version has the class of the rule that must bring its data back.
@@ -169,7 +175,18 @@ fn due_versions(
             to = Some(class);
         }
         if let Some(id) = to.and_then(|to| targets.get(to)) {
-            due.entry(*id).or_default().push_back((key.clone(), row.version));
+            due.moves.entry(*id).or_default().push_back((key.clone(), row.version));
+        } else if let Some(class) = to.filter(|to| INSTANT_ACCESS_CLASSES.contains(to) && has_no_profile(to))
+            // The name of a remote class tells users where the only copy of the data is.
+            && by_id(attributes.profile).is_some_and(|profile| !profile.is_remote())
+        {
+            let (bucket, key, version) = (policy.bucket, key.clone(), row.version);
+            due.renames.push(Operation::Profile(ProfileChange::RenameClass {
+                bucket,
+                key,
+                version,
+                class: class.into(),
+            }));
         }
     }
     Ok(due)
@@ -204,10 +221,15 @@ impl Transition {
             };
             let reading = Instant::now();
             let page = from.page(&view, &policy, has_transitions)?;
-            for (profile, versions) in due_versions(&view, &policy, &page.versions)? {
+            let DueVersions { moves, renames } = due_versions(&view, &policy, &page.versions)?;
+            for (profile, versions) in moves {
                 due.entry(profile).or_default().extend(versions);
             }
             drop(view);
+            if !renames.is_empty() {
+                // A version that was deleted meanwhile is rejected.
+                self.context.stripes.client.propose(renames).await.map_err(RepairError::from)?;
+            }
             examined.add(page.examined.into());
             next = page.next;
             cx.yield_to_clients(reading).await;

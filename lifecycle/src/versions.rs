@@ -4,7 +4,7 @@ use cairn_core::{LogIndex, ObjectKey, VersionId, WallTime};
 use cairn_metadata::query::{self, VersionEntry, VersionRequest, VersionStart};
 use cairn_state_machine::rows::clock::StoredDate;
 use cairn_state_machine::rows::lifecycle::{
-    FilterInput, LifecycleRule, LifecycleVersion, TransitionTime, current_expiration, next_transition,
+    FilterInput, LifecycleRule, LifecycleVersion, TABLES_PREFIX, TransitionTime, current_expiration, next_transition,
     noncurrent_expiration,
 };
 use cairn_state_machine::rows::migration::Volume;
@@ -41,6 +41,7 @@ impl Version {
     pub fn expiry(&self, policy: &Policy) -> Option<WallTime> {
         let key = self.key.as_str();
         match self.newer {
+            None if policy.has_catalog && key.starts_with(TABLES_PREFIX) && self.row.object().is_some() => None,
             None => current_expiration(&policy.rules, policy.day, key, self.info()).map(|(time, _)| time),
             Some(newer) => noncurrent_expiration(&policy.rules, policy.day, key, self.info(), newer),
         }

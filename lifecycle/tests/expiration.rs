@@ -17,6 +17,7 @@ fn policy(rules: &[LifecycleRule]) -> Policy {
         bucket: BUCKET,
         versioning: Versioning::Enabled,
         has_object_lock: false,
+        has_catalog: false,
         rules: rules.to_vec(),
         day: Day::default(),
         now: WallTime(1 << 40),

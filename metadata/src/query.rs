@@ -43,7 +43,7 @@ pub use consumers::{
 };
 pub use deleted::{DeletedEntry, deleted_objects};
 pub use diff::{DiffEntry, DiffPage, DiffRequest, DiffStart, diff};
-pub use listing::{ListEntry, ListPage, ListRequest, ListStart, list};
+pub use listing::{ListEntry, ListPage, ListRequest, ListStart, has_catalog, list};
 pub use locate::{LocatedPlace, LocatedRange, locate};
 pub use moment::{InvalidMoment, Moment, MomentError, history_has_work, resolve_moment, snapshots};
 pub use objects::{newest, resolve_version, version};

@@ -2,6 +2,7 @@
 
 use cairn_core::{BucketId, ObjectKey};
 use cairn_state_machine::row::{Row, Table, prefix_end};
+use cairn_state_machine::rows::lifecycle::CATALOG_PREFIX;
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::{Cursor, RowError, RowSource};
 
@@ -65,6 +66,13 @@ impl ListEntry {
             Self::CommonPrefix(prefix) => ListStart::CommonPrefix(prefix.clone()),
         }
     }
+}
+
+/// Whether a bucket has an Iceberg catalog. If that cannot be decided within one page, the answer is the one that keeps data.
+pub fn has_catalog<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<bool, RowError> {
+    let page =
+        list(rows, &ListRequest { bucket, prefix: CATALOG_PREFIX, delimiter: None, start_after: None, limit: 1 })?;
+    Ok(!page.entries.is_empty() || page.next.is_some())
 }
 
 /// Lists the keys whose current version is not a delete marker.

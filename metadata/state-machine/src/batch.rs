@@ -8,7 +8,9 @@ use crate::operation::Operation;
 use crate::row::{read_cbor, write_cbor};
 
 /// The newest state machine version that this release supports.
-pub const STATE_MACHINE_VERSION: u8 = 11;
+pub const STATE_MACHINE_VERSION: u8 = 12;
+/// The version of everything that release 0.3.0 adds. It can change until that release.
+pub const RELEASE_0_3_VERSION: u8 = 12;
 /// The version of everything that release 0.2.0 added. It is frozen: a change of behavior or format needs a new version.
 pub const RELEASE_0_2_VERSION: u8 = 11;
 

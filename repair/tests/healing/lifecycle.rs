@@ -88,6 +88,23 @@ fn objects_expire_after_their_days() {
 }
 
 #[test]
+fn files_of_tables_are_exempt_only_in_a_bucket_with_a_catalog() {
+    run(async |cluster| {
+        let tables = [(".iceberg/catalog/sales/@namespace", KIB), (".iceberg/files/sales/data", KIB)];
+        cluster.put(Packing::Packed, &[(".iceberg/file", KIB)]).await;
+        configure(cluster, vec![LifecycleRule { expiration: Some(Expiration::Days(1)), ..rule("") }]).await;
+        let daemon = daemon(cluster).await;
+        days(3).await;
+        assert_eq!(versions(cluster).await, []);
+        cluster.put(Packing::Packed, &[tables[0], tables[1], ("file", KIB)]).await;
+        days(3).await;
+        assert_eq!(versions(cluster).await, listed(&tables.map(|(key, size)| (key, Some(size)))));
+        cluster.objects.retain(|key, _| tables.iter().any(|(kept, _)| kept == key));
+        daemon.stop().await;
+    });
+}
+
+#[test]
 fn versions_expire_in_stages() {
     run(async |cluster| {
         propose(cluster, Operation::SetVersioning { id: cluster.bucket, versioning: Versioning::Enabled }).await;

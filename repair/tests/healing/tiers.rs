@@ -162,6 +162,30 @@ fn rebalance_narrows_stripes_to_a_small_class_and_they_widen_only_with_it() {
 }
 
 #[test]
+fn transition_to_a_class_without_a_profile_changes_only_the_name() {
+    run(async |cluster| {
+        tiers(cluster, "4+2").await;
+        cluster.put(Packing::Packed, &[("a", KIB)]).await;
+        let to = |class: &str, days| Transition { class: class.into(), time: TransitionTime::Days(days), bytes_min: 0 };
+        let transitions = Some(vec![to("STANDARD_IA", 1), to("COLD", 5), to("GLACIER_IR", 10)]);
+        configure(cluster, vec![LifecycleRule { transitions, ..rule("") }]).await;
+        let daemon = daemon(cluster).await;
+        for (passed, name, placed) in [
+            (3, Some("STANDARD_IA"), "STANDARD on flash"),
+            (5, None, "COLD on hdd"),
+            (5, Some("GLACIER_IR"), "COLD on hdd"),
+        ] {
+            days(passed).await;
+            let row = query::newest(&cluster.client.read_stale(), cluster.bucket, &ObjectKey::new("a").unwrap());
+            assert_eq!(row.unwrap().unwrap().object().unwrap().0.headers.class.as_deref(), name);
+            assert_eq!(placement(cluster, ""), [placed]);
+        }
+        cluster.read_all().await;
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
 fn insufficient_class_does_not_cost_redundancy() {
     run(async |cluster| {
         classify(cluster, "flash", 1..=2).await;

@@ -60,7 +60,7 @@ impl Session<'_> {
     pub async fn send(&mut self, request: &[u8]) -> Option<Response> {
         let (gateway, raw) = (self.server.node.gateway(), self.encode(request));
         let service = hyper::service::service_fn(|mut request| async move {
-            request.extensions_mut().insert(Peer { address: [10, 0, 0, 9].into(), secure: true });
+            request.extensions_mut().insert(Peer::new([10, 0, 0, 9].into(), true));
             Ok::<_, Infallible>(gateway.handle(request).await)
         });
         let ((mut client, server), mut response) = (tokio::io::duplex(raw.len() + (1 << 16)), Vec::new());

@@ -14,7 +14,7 @@ use crate::rows::bucket::BucketRow;
 use crate::rows::config::{BucketConfig, BucketConfigRow, BucketProfile, ConfigKind};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::object::{ObjectRow, OlderVersionRow, VersionKind};
-use crate::rows::profile::{ProfileId, ProfileLedgerRow, ProfileRow};
+use crate::rows::profile::{INSTANT_ACCESS_CLASSES, ProfileId, ProfileLedgerRow, ProfileRow};
 use crate::rows::stripe::StripeRow;
 use crate::rows::topology::DriveRow;
 
@@ -46,7 +46,14 @@ pub(crate) fn change(
         ProfileChange::SetDriveClass { drive, drive_class } => set_drive_class(rows, *drive, drive_class.clone()),
         ProfileChange::SetDrives { class, drive_class } => set_drives(rows, class, drive_class.clone()),
         ProfileChange::Transition { bucket, key, version, profile } => {
-            transition(rows, context, *bucket, key, *version, *profile)
+            must_exist(rows, *profile)?;
+            set_class(rows, context, *bucket, key, *version, NewClass::Profile(*profile))
+        }
+        ProfileChange::RenameClass { bucket, key, version, class } => {
+            if !INSTANT_ACCESS_CLASSES.contains(&class.as_str()) {
+                return Err(malformed("this storage class needs a profile"));
+            }
+            set_class(rows, context, *bucket, key, *version, NewClass::Name(class))
         }
     }
 }
@@ -118,22 +125,31 @@ fn set_drives(rows: &mut Transaction<'_>, class: &str, drive_class: Option<Strin
     Ok(Outcome::Done)
 }
 
-fn transition(
+enum NewClass<'a> {
+    Profile(ProfileId),
+    Name(&'a str),
+}
+
+fn set_class(
     rows: &mut Transaction<'_>,
     context: &Context<'_>,
     bucket: BucketId,
     key: &ObjectKey,
     version: VersionId,
-    profile: ProfileId,
+    class: NewClass<'_>,
 ) -> Result<Outcome, Stop> {
-    must_exist(rows, profile)?;
     let mut row = (*object::find(rows, bucket, key, version)?.ok_or(Rejection::NoSuchVersion)?).clone();
     let VersionKind::Object { attributes, content } = &mut row.kind else {
         return Err(Rejection::IsDeleteMarker.into());
     };
-    (attributes.profile, attributes.headers.class) = (profile, None);
-    if context.machine_version >= RELEASE_0_2_VERSION && !rows.require::<ProfileRow>(&profile)?.is_remote() {
-        manifest::set_offloaded(rows, content, false)?;
+    match class {
+        NewClass::Name(name) => attributes.headers.class = Some(name.to_owned()),
+        NewClass::Profile(profile) => {
+            (attributes.profile, attributes.headers.class) = (profile, None);
+            if context.machine_version >= RELEASE_0_2_VERSION && !rows.require::<ProfileRow>(&profile)?.is_remote() {
+                manifest::set_offloaded(rows, content, false)?;
+            }
+        }
     }
     if rows.require::<ObjectRow>(&(bucket, key.clone()))?.version == version {
         rows.put(&(bucket, key.clone()), row)?;

@@ -226,6 +226,10 @@ impl Operation {
                 let detail = format!("version={version} profile={}", profile.0);
                 Description { key: Some(key), ..for_bucket("Transition", bucket, detail) }
             }
+            Self::Profile(ProfileChange::RenameClass { bucket, key, version, class }) => {
+                let detail = format!("version={version} class={class}");
+                Description { key: Some(key), ..for_bucket("RenameClass", bucket, detail) }
+            }
             Self::Condemn { chunk, drive } => plain("Condemn", format!("chunk={chunk} drive={drive}")),
             Self::SetLimits(scope, limits) => {
                 let text = |limit: Option<u64>| limit.map_or_else(|| "none".to_owned(), |limit| limit.to_string());

@@ -88,4 +88,17 @@ pub enum ProfileChange {
         #[n(1)]
         class: String,
     },
+    /// Like [`Self::Transition`], but to one of the [instant access classes](crate::rows::profile::INSTANT_ACCESS_CLASSES) that has no
+    /// profile. The version keeps its profile.
+    #[n(8)]
+    RenameClass {
+        #[n(0)]
+        bucket: BucketId,
+        #[n(1)]
+        key: ObjectKey,
+        #[n(2)]
+        version: VersionId,
+        #[n(3)]
+        class: String,
+    },
 }

@@ -1,7 +1,9 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
 use super::{Conditions, IdentityChange, MigrationChange, NewContent, Operation, ProfileChange, TargetChange};
-use crate::batch::{HISTORY_VERSION, LOCAL_GROUPS_VERSION, RELEASE_0_2_VERSION, TIERS_VERSION, ZONES_VERSION};
+use crate::batch::{
+    HISTORY_VERSION, LOCAL_GROUPS_VERSION, RELEASE_0_2_VERSION, RELEASE_0_3_VERSION, TIERS_VERSION, ZONES_VERSION,
+};
 use crate::rows::config::BucketConfig;
 use crate::rows::identity::Detail;
 use crate::rows::identity::provider::Provider;
@@ -26,6 +28,7 @@ impl Operation {
             Self::SetZone(..) => ZONES_VERSION,
             Self::Consumer(_, _, change) => change.min_version(),
             Self::Backup(change) => change.min_version(),
+            Self::Profile(ProfileChange::RenameClass { .. }) => RELEASE_0_3_VERSION,
             Self::CorrectTime(_)
             | Self::Profile(ProfileChange::AddRemote { .. })
             | Self::PauseJob(..)
@@ -67,7 +70,7 @@ impl Operation {
             {
                 TIERS_VERSION
             }
-            Self::PutBucketConfig { config, .. } => config.kind().min_version(),
+            Self::PutBucketConfig { config, .. } => config.min_version(),
             Self::RemoveBucketConfig { kind, .. } => kind.min_version(),
             Self::PutObject { conditions, .. }
             | Self::DeleteObject { conditions, .. }

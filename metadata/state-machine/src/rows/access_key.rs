@@ -22,7 +22,7 @@ pub struct AccessKeyRow {
     pub owner: EntityId,
     #[n(2)]
     pub created: WallTime,
-    /// The index at which its secret was set, or it was last enabled or disabled. Requests and temporary credentials from
+    /// The index at which its secret was set, or it was last enabled or disabled. Logins and temporary credentials from
     /// before that index are invalid.
     #[n(5)]
     pub generation: LogIndex,

@@ -5,6 +5,7 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::history::HistorySettings;
+use crate::source::{RowError, RowSource};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
@@ -31,6 +32,11 @@ pub struct ClusterRow {
 }
 
 impl ClusterRow {
+    /// The state machine version in use, or 0 before the cluster is bootstrapped.
+    pub fn version(rows: &impl RowSource) -> Result<u8, RowError> {
+        Ok(Self::get(rows, &())?.map_or(0, |cluster| cluster.machine_version))
+    }
+
     /// The nodes whose metadata drives are full. While there is one, operations that add rows are rejected.
     pub fn full_nodes(&self) -> &[NodeId] {
         self.full.as_deref().unwrap_or_default()

@@ -3,14 +3,14 @@
 use cairn_core::BucketId;
 use minicbor::{Decode, Encode};
 
-use crate::batch::{HISTORY_VERSION, RELEASE_0_2_VERSION};
+use crate::batch::{HISTORY_VERSION, RELEASE_0_2_VERSION, RELEASE_0_3_VERSION};
 use crate::key::Key;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::acl::Acl;
 use crate::rows::cors::{CORS_RULES_MAX, CorsRule};
 use crate::rows::encryption::DefaultEncryption;
 use crate::rows::lifecycle::{LIFECYCLE_RULES_MAX, LifecycleRule};
-use crate::rows::logging::BucketLogging;
+use crate::rows::logging::{BucketLogging, LogKeyFormat};
 use crate::rows::notification::{NOTIFICATION_RULES_MAX, NotificationRule};
 use crate::rows::profile::ProfileId;
 use crate::rows::replica_marker::StoredMarker;
@@ -55,6 +55,10 @@ pub enum ConfigKind {
     ReplicaMarkers = 15,
     #[n(16)]
     Compression = 16,
+    #[n(17)]
+    AccelerationSuspended = 17,
+    #[n(18)]
+    MfaDeleteDisabled = 18,
 }
 
 impl Key for ConfigKind {
@@ -84,6 +88,8 @@ impl ConfigKind {
         Self::Replication,
         Self::ReplicaMarkers,
         Self::Compression,
+        Self::AccelerationSuspended,
+        Self::MfaDeleteDisabled,
     ];
 
     /// The kinds that the gateway reads when it admits a request. It caches them until [`BucketRow::access_changed`]
@@ -112,6 +118,7 @@ impl ConfigKind {
             | Self::Logging => 1,
             Self::Notification | Self::Replication => HISTORY_VERSION,
             Self::ReplicaMarkers | Self::Compression => RELEASE_0_2_VERSION,
+            Self::AccelerationSuspended | Self::MfaDeleteDisabled => RELEASE_0_3_VERSION,
         }
     }
 
@@ -210,9 +217,24 @@ pub enum BucketConfig {
     /// Requires version 11.
     #[n(16)]
     Compression(#[n(0)] BucketCompression),
+    /// A client has turned off a feature that Cairn does not have, and expects to read that back. Requires version 12.
+    #[n(17)]
+    AccelerationSuspended,
+    /// Like [`Self::AccelerationSuspended`].
+    #[n(18)]
+    MfaDeleteDisabled,
 }
 
 impl BucketConfig {
+    /// The lowest state machine version that can store this value.
+    pub fn min_version(&self) -> u8 {
+        match self {
+            Self::Encryption(DefaultEncryption { blocks_customer_keys: Some(_), .. })
+            | Self::Logging(BucketLogging { key_format: LogKeyFormat::Unspecified, .. }) => RELEASE_0_3_VERSION,
+            _ => self.kind().min_version(),
+        }
+    }
+
     /// Why the state machine refuses this value, apart from [`CONFIG_BYTES_MAX`].
     pub(crate) fn violation(&self) -> Option<&'static str> {
         match self {
@@ -236,7 +258,9 @@ impl BucketConfig {
             | Self::Profile(_)
             | Self::Logging(_)
             | Self::ReplicaMarkers(_)
-            | Self::Compression(_) => None,
+            | Self::Compression(_)
+            | Self::AccelerationSuspended
+            | Self::MfaDeleteDisabled => None,
         }
     }
 
@@ -257,6 +281,8 @@ impl BucketConfig {
             Self::Replication(_) => ConfigKind::Replication,
             Self::ReplicaMarkers(_) => ConfigKind::ReplicaMarkers,
             Self::Compression(_) => ConfigKind::Compression,
+            Self::AccelerationSuspended => ConfigKind::AccelerationSuspended,
+            Self::MfaDeleteDisabled => ConfigKind::MfaDeleteDisabled,
         }
     }
 }
@@ -301,7 +327,9 @@ impl Row for BucketConfigRow {
             BucketConfig::PublicAccess(_)
             | BucketConfig::Ownership(_)
             | BucketConfig::Profile(_)
-            | BucketConfig::Compression(_) => 32,
+            | BucketConfig::Compression(_)
+            | BucketConfig::AccelerationSuspended
+            | BucketConfig::MfaDeleteDisabled => 32,
         }
     }
 

@@ -3,8 +3,13 @@
 //! Each object or upload is encrypted with its own random data key. The row stores that key wrapped with a master key
 //! or with the customer's key.
 
+use cairn_core::BucketId;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
+
+use crate::row::Row;
+use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use crate::source::{RowError, RowSource};
 
 pub const MASTER_KEY_NAME_BYTES_MAX: usize = 128;
 
@@ -41,19 +46,22 @@ pub struct Encryption {
     pub wrapped_key: ByteVec,
 }
 
-/// The encryption of new objects whose request specifies none.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+/// A bucket's rule for the encryption of new objects.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct DefaultEncryption {
-    /// Never [`KeyHolder::Customer`].
+    /// Applies to requests that specify no encryption. Never [`KeyHolder::Customer`].
     #[n(0)]
-    pub holder: KeyHolder,
+    pub holder: Option<KeyHolder>,
     /// The key id as the client sent it.
     #[n(1)]
     pub key: Option<String>,
     /// `BucketKeyEnabled`. It is only echoed back: requests to a key service are always shared between objects.
     #[n(2)]
     pub bucket_key: bool,
+    /// Whether writes with SSE-C are refused, if a client has said so either way. Requires version 12.
+    #[n(3)]
+    pub blocks_customer_keys: Option<bool>,
 }
 
 impl Encryption {
@@ -71,6 +79,14 @@ impl Encryption {
 }
 
 impl DefaultEncryption {
+    /// The rule of a bucket. Without one, all its fields are unset.
+    pub fn read<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<Self, RowError> {
+        Ok(match BucketConfigRow::get(rows, &(bucket, ConfigKind::Encryption))? {
+            Some(BucketConfigRow { config: BucketConfig::Encryption(encryption) }) => encryption,
+            _ => Self::default(),
+        })
+    }
+
     /// The estimated encoded size.
     pub fn weight(&self) -> usize {
         16 + self.key.as_ref().map_or(0, String::len)
@@ -78,6 +94,7 @@ impl DefaultEncryption {
 
     pub fn is_valid(&self) -> bool {
         let name_bytes = self.key.as_ref().map_or(0, String::len);
-        self.holder != KeyHolder::Customer && name_bytes <= KEY_ID_BYTES_MAX
+        let is_empty = self.holder.is_none() && self.blocks_customer_keys.is_none();
+        self.holder != Some(KeyHolder::Customer) && !is_empty && name_bytes <= KEY_ID_BYTES_MAX
     }
 }

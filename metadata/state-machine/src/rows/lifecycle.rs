@@ -226,8 +226,12 @@ impl LifecycleRule {
     }
 }
 
-/// The objects of the Iceberg catalog. The age of a file does not show whether a table still needs it, so they never expire.
+/// The objects of the Iceberg catalog. The age of a file does not show whether a table still needs it, so in a bucket that has a
+/// catalog, they never expire.
 pub const TABLES_PREFIX: &str = ".iceberg/";
+
+/// The records of namespaces, tables and views. A bucket has a catalog if it has an object with this prefix.
+pub const CATALOG_PREFIX: &str = ".iceberg/catalog/";
 
 /// The earliest expiration of a key's current version and its rule; the first rule wins if several are equal. For a
 /// delete marker, the result applies only if the key has no other version.
@@ -237,9 +241,6 @@ pub fn current_expiration<'r>(
     key: &str,
     newest: LifecycleVersion<'_>,
 ) -> Option<(WallTime, &'r LifecycleRule)> {
-    if newest.object.is_some() && key.starts_with(TABLES_PREFIX) {
-        return None;
-    }
     let due = rules.iter().filter_map(|rule| Some((rule.current_expiration(day, key, newest)?, rule)));
     due.min_by_key(|(time, _)| *time)
 }

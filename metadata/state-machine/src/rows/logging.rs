@@ -30,6 +30,9 @@ pub enum LogKeyFormat {
     /// Partitioned by account, region, source bucket and the date of delivery.
     #[n(2)]
     DeliveryTime,
+    /// Like [`Self::Simple`], but the client named no format and expects none when it reads the configuration. Requires version 12.
+    #[n(3)]
+    Unspecified,
 }
 
 impl BucketLogging {

@@ -9,6 +9,12 @@ use crate::row::{Row, Table, cbor_row};
 use crate::rows::backup::{BackupRow, BackupTarget};
 use crate::source::{RowError, RowSource};
 
+/// AWS classes with immediate access, which clients often use by default. They guarantee nothing beyond STANDARD, so unless a profile
+/// has such a name, the name is only stored with the version and returned. Archive classes are not among them, because their clients
+/// expect RestoreObject.
+pub const INSTANT_ACCESS_CLASSES: [&str; 5] =
+    ["REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR"];
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct ProfileId(#[n(0)] pub u16);

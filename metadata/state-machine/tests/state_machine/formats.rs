@@ -21,6 +21,7 @@ mod outcomes;
 mod profiles;
 mod repair;
 mod round_trip;
+mod version_12;
 mod website;
 
 use core::fmt::{Debug, Write};
@@ -401,6 +402,7 @@ fn every_row(on: &mut impl Examples) {
     identity::rows(on);
     profiles::rows(on);
     encryption::rows(on);
+    version_12::rows(on);
     history::rows(on);
     consumers::rows(on);
     migration::rows(on);
@@ -598,6 +600,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
     all.extend([repair::operations(), clock::operations(), backup::operations(), profiles::operations()].concat());
     all.extend(administration::operations().into_iter().chain(identity::operations()));
     all.extend(encryption::operations());
+    all.extend(version_12::operations());
     all.push(("move_drive", Operation::MoveDrive(DriveMove { drive: DriveId(4), from: NodeId(10), to: NodeId(11) })));
     all.extend(history::operations());
     all.extend(consumers::operations());

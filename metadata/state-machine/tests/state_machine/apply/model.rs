@@ -84,8 +84,8 @@ enum Background {
         drive: u64,
         to: DriveState,
     },
-    /// Changes the class of a key's nth version.
-    Transition(usize, usize),
+    /// Changes the class of a key's nth version, or if the flag is set, only the name that it reports.
+    Transition(usize, usize, bool),
     HalfWritten,
     /// A node is full while an object is written to this key.
     Full(usize),
@@ -143,7 +143,7 @@ fn background() -> impl Strategy<Value = Background> {
             .prop_map(|(stripe, position, drive)| Background::Move { stripe, position, drive }),
         2 => prop::collection::vec(0usize..12, 1..5).prop_map(|extents| Background::Rewrite { extents }),
         1 => (3..DRIVES, state).prop_map(|(drive, to)| Background::State { drive, to }),
-        3 => (0..KEYS.len(), 0usize..2).prop_map(|(key, nth)| Background::Transition(key, nth)),
+        3 => (0..KEYS.len(), 0usize..2, prop::bool::ANY).prop_map(|(key, nth, renames)| Background::Transition(key, nth, renames)),
         1 => Just(Background::HalfWritten),
         1 => (0..KEYS.len()).prop_map(Background::Full),
         1 => prop::bool::ANY.prop_map(|rolled_back| Background::Orphan { rolled_back }),
@@ -208,6 +208,7 @@ struct Model {
     keys: BTreeMap<usize, Vec<Version>>,
     uploads: uploads::Uploads,
     transitioned: BTreeSet<VersionId>,
+    renamed: BTreeSet<VersionId>,
     last: Option<(Proposal, Vec<Outcome>)>,
 }
 
@@ -224,6 +225,7 @@ impl Model {
             keys: BTreeMap::new(),
             uploads: Default::default(),
             transitioned: BTreeSet::new(),
+            renamed: BTreeSet::new(),
             last: None,
         }
     }
@@ -475,7 +477,7 @@ impl Model {
                     self.harness.set_state(*drive, from, *to);
                 }
             }
-            Background::Transition(at, nth) => {
+            Background::Transition(at, nth, renames) => {
                 let found = self.keys.get(at).and_then(|versions| versions.get(*nth));
                 let version = found.map_or(VersionId { index: LogIndex(1), ordinal: 77 }, |version| version.id);
                 let expected = match found.map(|version| &version.object) {
@@ -483,10 +485,16 @@ impl Model {
                     Some(None) => Outcome::Rejected(Rejection::IsDeleteMarker),
                     None => Outcome::Rejected(Rejection::NoSuchVersion),
                 };
-                let change =
-                    ProfileChange::Transition { bucket: self.bucket, key: key(KEYS[*at]), version, profile: COLD };
+                let (bucket, key) = (self.bucket, key(KEYS[*at]));
+                let change = if *renames {
+                    self.renamed.insert(version);
+                    ProfileChange::RenameClass { bucket, key, version, class: "STANDARD_IA".into() }
+                } else {
+                    self.renamed.remove(&version);
+                    self.transitioned.insert(version);
+                    ProfileChange::Transition { bucket, key, version, profile: COLD }
+                };
                 assert_eq!(self.harness.one(REPAIR, Operation::Profile(change)), expected);
-                self.transitioned.insert(version);
             }
             Background::Full(key) => {
                 assert_eq!(self.harness.without_session(Operation::ReportFull(NODE, true)), Outcome::Done);
@@ -579,6 +587,7 @@ impl Model {
                 let object = Object { bytes: self.bytes_of(content), parts: self.parts_of(content), tags, upload };
                 assert_eq!(object.size(), attributes.size);
                 assert_eq!(attributes.profile == COLD, self.transitioned.contains(&row.version));
+                assert_eq!(attributes.headers.class.is_some(), self.renamed.contains(&row.version));
                 object
             }),
         };

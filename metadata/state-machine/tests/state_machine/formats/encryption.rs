@@ -20,7 +20,12 @@ fn encryption(holder: KeyHolder) -> Encryption {
 
 fn default() -> BucketConfig {
     let key = Some("alias/first".into());
-    BucketConfig::Encryption(DefaultEncryption { holder: KeyHolder::Named, key, bucket_key: true })
+    BucketConfig::Encryption(DefaultEncryption {
+        holder: Some(KeyHolder::Named),
+        key,
+        bucket_key: true,
+        blocks_customer_keys: None,
+    })
 }
 
 fn empty(holder: KeyHolder) -> Attributes {
@@ -86,10 +91,11 @@ fn invalid_encryption_metadata_is_detected() {
         let master = if valid.master.is_some() { None } else { Some("first".to_owned()) };
         assert!(!Encryption { master, ..valid.clone() }.is_valid(), "{holder:?}");
         assert!(!Encryption { wrapped_key: vec![0; 1025].into(), ..valid }.is_valid(), "{holder:?}");
-        let default = DefaultEncryption { holder, key: None, bucket_key: false };
+        let default = DefaultEncryption { holder: Some(holder), ..DefaultEncryption::default() };
         assert_eq!(default.is_valid(), holder != KeyHolder::Customer);
         assert!(!DefaultEncryption { key: Some("k".repeat(2049)), ..default }.is_valid());
     }
     let long = Encryption { master: Some("k".repeat(129)), ..encryption(KeyHolder::Server) };
     assert!(!long.is_valid());
+    assert!(!DefaultEncryption::default().is_valid());
 }

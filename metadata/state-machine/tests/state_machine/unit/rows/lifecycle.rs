@@ -62,7 +62,6 @@ fn earliest_expiration_wins_then_first_rule() {
     let dated = [LifecycleRule { expiration: Some(Expiration::Date(midnight(1))), ..rule("d") }];
     assert_eq!(current_expiration(&dated, day, "k", object(5, &[])).unwrap().0, midnight(1));
     assert_eq!(current_expiration(&dated, day, "k", MARKER), None);
-    assert_eq!(current_expiration(&dated, day, ".iceberg/k", object(5, &[])), None);
     let markers = [LifecycleRule { expiration: Some(Expiration::ExpiredDeleteMarkers), ..rule("m") }];
     assert_eq!(current_expiration(&markers, day, "k", MARKER).unwrap().0, PUT);
     assert_eq!(current_expiration(&markers, day, "k", object(5, &[])), None);

@@ -1,0 +1,45 @@
+//! Examples of what state machine version 12 can newly store.
+
+use cairn_core::{BucketId, BucketName, LogIndex, VersionId};
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
+use cairn_state_machine::operation::{Operation, ProfileChange};
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
+use cairn_state_machine::rows::encryption::DefaultEncryption;
+use cairn_state_machine::rows::logging::{BucketLogging, LogKeyFormat};
+
+use super::{Examples, key};
+
+const BUCKET: BucketId = BucketId(9 << 16);
+
+fn configs() -> [(&'static str, BucketConfig); 4] {
+    let blocked = DefaultEncryption { blocks_customer_keys: Some(true), ..DefaultEncryption::default() };
+    let target_name = BucketName::new("logs").unwrap();
+    let logging =
+        BucketLogging { target: BUCKET, target_name, prefix: "a/".into(), key_format: LogKeyFormat::Unspecified };
+    [
+        ("bucket_config_blocked_customer_keys", BucketConfig::Encryption(blocked)),
+        ("bucket_config_logging_without_format", BucketConfig::Logging(logging)),
+        ("bucket_config_acceleration_suspended", BucketConfig::AccelerationSuspended),
+        ("bucket_config_mfa_delete_disabled", BucketConfig::MfaDeleteDisabled),
+    ]
+}
+
+pub(super) fn rows(on: &mut impl Examples) {
+    for (name, config) in configs() {
+        on.row(name, &(BUCKET, config.kind()), BucketConfigRow { config });
+    }
+}
+
+pub(super) fn operations() -> Vec<(&'static str, Operation)> {
+    let version = VersionId { index: LogIndex(12), ordinal: 1 };
+    let change = ProfileChange::RenameClass { bucket: BUCKET, key: key(), version, class: "STANDARD_IA".into() };
+    vec![("rename_class", Operation::Profile(change))]
+}
+
+#[test]
+fn nothing_new_is_proposed_before_version_12() {
+    let puts = configs().map(|(name, config)| (name, Operation::PutBucketConfig { id: BUCKET, config }));
+    for (name, operation) in operations().into_iter().chain(puts) {
+        assert_eq!(operation.min_version(), RELEASE_0_3_VERSION, "{name}");
+    }
+}
