@@ -25,7 +25,7 @@ use cairn_core::Clock;
 use cairn_iam::{CredentialError, Principal};
 use cairn_metadata::principal;
 use cairn_objects::transfer;
-use http::{HeaderMap, Method, Uri, header, request};
+use http::{Extensions, HeaderMap, Method, Uri, header, request};
 use s3s::auth::SecretKey;
 use s3s::{S3Result, s3_error};
 
@@ -38,6 +38,7 @@ use self::sigv2::SigV2Signature;
 use self::sigv4::fast_verify::{SigV4Signature, SignatureContext};
 use crate::http::budgets::{Budgets, principal_bytes};
 use crate::http::host::Hosts;
+use crate::http::peer::{self, Signature, SignaturePlace};
 use crate::http::query_string::{self, with_query};
 use crate::http::request_notes;
 use crate::protocol::error::GatewayError;
@@ -57,8 +58,9 @@ pub enum Verification {
     SigV4,
     /// A valid SigV2 signature has been replaced by a [`VerifiedKey`].
     SigV2,
-    /// The request is unsigned, or s3s has to verify its SigV4 signature.
+    /// s3s has to verify a SigV4 signature.
     Deferred,
+    Anonymous,
     /// The request is a POST form, for [`Authenticator::verify_form`].
     Form,
 }
@@ -127,12 +129,16 @@ impl Authenticator {
             AuthScheme::SigV2 => return Box::pin(self.verify_sigv2(head)).await.map(|()| Verification::SigV2),
             AuthScheme::SigV4OrAnonymous => {}
         }
-        if let Some(signature) = SigV4Signature::from_request(head, pairs, self.signature_context(bodiless)) {
+        let described = sigv4::describe(&head.headers, pairs);
+        peer::set_signature(&mut head.extensions, described);
+        let mut is_confirmed = false;
+        if let Some(signature) = SigV4Signature::parse(head, pairs, self.signature_context(bodiless))
+            && self.keys.verify_signature(&signature).await?
+        {
+            is_confirmed = true;
             let uri = sigv4::fast_verify::query_without_signature(pairs)
                 .map_or_else(|| head.uri.clone(), |query| with_query(&head.uri, &query));
-            if !needs_s3s(&self.hosts, &head.method, &uri, &head.headers)
-                && self.keys.verify_signature(&signature).await?
-            {
+            if signature.is_eligible && !needs_s3s(&self.hosts, &head.method, &uri, &head.headers) {
                 let access_key = signature.access_key.to_owned();
                 head.headers.remove(header::AUTHORIZATION);
                 head.uri = uri;
@@ -141,17 +147,32 @@ impl Authenticator {
             }
         }
         sigv4::validate(head, pairs, self.region.as_deref().unwrap_or(DEFAULT_REGION))?;
+        if described.is_none() {
+            return Ok(Verification::Anonymous);
+        }
+        // s3s has only one attempt, so it must not refuse a signature because this node lacks the key's new secret.
+        if !is_confirmed {
+            Box::pin(self.keys.read_linearizable()).await?;
+        }
         sigv4::fill_date_header(&mut head.headers);
+        sigv4::fill_trailer_header(&mut head.headers, pairs)?;
         Ok(Verification::Deferred)
     }
 
     /// Verifies the signature of a POST form, and returns its key and policy. Returns `None` for an unsigned form.
-    pub async fn verify_form(&self, form: &Form) -> S3Result<Option<(VerifiedKey, PostPolicy)>> {
+    pub async fn verify_form(
+        &self,
+        form: &Form,
+        extensions: &mut Extensions,
+    ) -> S3Result<Option<(VerifiedKey, PostPolicy)>> {
         let Some(signed) = post_signature::from_form(form)? else { return Ok(None) };
         if signed.is_version_2() {
             self.require_sigv2()?;
         }
         signed.verify(self.secret(signed.access_key()).await?.expose(), self.region.as_deref())?;
+        let signed_at = form.field(sigv4::DATE_HEADER).and_then(sigv2::parse_date);
+        let described = Signature { is_version_2: signed.is_version_2(), place: SignaturePlace::Form, signed_at };
+        peer::set_signature(extensions, Some(described));
         Ok(Some((VerifiedKey { access_key: signed.access_key().to_owned() }, post_policy::parse(signed.policy)?)))
     }
 
@@ -166,8 +187,11 @@ impl Authenticator {
         let signature = SigV2Signature::from_request(head, bucket.as_deref(), self.clock.wall())?;
         signature.verify(self.secret(&signature.access_key).await?.expose())?;
         head.extensions.insert(VerifiedKey { access_key: signature.access_key.clone() });
+        let in_header = head.headers.contains_key(header::AUTHORIZATION);
+        let place = if in_header { SignaturePlace::Header } else { SignaturePlace::Query };
+        peer::set_signature(&mut head.extensions, Some(Signature { is_version_2: true, place, signed_at: None }));
         signature.strip(head);
-        Ok(())
+        scheme::reject_form(&head.method, &head.headers)
     }
 
     fn require_sigv2(&self) -> S3Result<()> {

@@ -114,7 +114,9 @@ impl Authorizer {
         let redirect = redirect(&principal, operation)?;
         let path = (redirect.as_deref().unwrap_or(path.0), path.1);
         let mut request_context = RequestContext::new(operation, uri, headers, &principal, peer, received);
-        request_context.provisional = has_document && operation == "PutObjectTagging";
+        // Conditions can test the bodies of these operations.
+        request_context.provisional =
+            matches!(operation, "PutObjectTagging" | "PutObjectRetention" | "PutObjectLegalHold");
         let provisional = self.decide_provisionally(path, &request_context);
         let is_provisional = provisional.is_some();
         let decision = match provisional {

@@ -73,6 +73,8 @@ pub struct GatewayConfig {
     pub cors_origins: Vec<String>,
     /// Base domains for virtual-hosted requests, in addition to `localhost`.
     pub domains: Vec<String>,
+    /// Whether anyone knows the root key. The admin APIs then accept only known host names.
+    pub has_public_key: bool,
     /// Whether SigV2 is accepted. Older clients use it for presigned URLs.
     pub signature_v2: bool,
     /// Whether HTTP/2 is accepted. A node enables it only on request (ADR 0134).
@@ -126,6 +128,7 @@ impl Default for GatewayConfig {
             accepts_other_regions: false,
             cors_origins: Vec::new(),
             domains: Vec::new(),
+            has_public_key: false,
             signature_v2: true,
             http2: true,
             trusted_proxies: Vec::new(),
@@ -303,6 +306,7 @@ impl Gateway {
             shutdown,
             clock,
             hosts,
+            has_public_key: config.has_public_key,
             console: config.console,
             default_cors: cors::default_rule(config.cors_origins),
             trusted_proxies: config.trusted_proxies,

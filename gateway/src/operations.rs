@@ -1,4 +1,4 @@
-//! The table of S3 operations (ADR 0112). A request for an operation, a parameter or a header that is not listed is rejected.
+//! The table of S3 operations (ADR 0112). An operation or a header that is not listed is rejected, and so are most parameters.
 //!
 //! ```text
 //! Name: requires(IAM action and ACL permission).subresource(..).headers(..).body(..) => {
@@ -27,6 +27,7 @@ macro_rules! table {
 pub(crate) mod buckets;
 pub(crate) mod extensions;
 pub(crate) mod objects;
+pub mod parameters;
 pub mod requirements;
 pub(crate) mod settings;
 mod spec;

@@ -32,7 +32,12 @@ pub fn run(args: &ConnectionArgs) -> anyhow::Result<ExitCode> {
 pub fn server_variables(args: &ConnectionArgs, target: &Target) -> anyhow::Result<BTreeMap<&'static str, String>> {
     let nodes = if args.endpoint.is_some() { Vec::new() } else { read_nodes(&args.directory())? };
     let region = nodes.into_iter().find_map(|node| node.region).unwrap_or_else(|| REGION.to_owned());
-    let mut variables = BTreeMap::from([("AWS_ENDPOINT_URL", target.endpoint.clone()), ("AWS_DEFAULT_REGION", region)]);
+    // boto3 reads the region only from the first variable, and the SDKs for JavaScript and Java only from the second.
+    let mut variables = BTreeMap::from([
+        ("AWS_DEFAULT_REGION", region.clone()),
+        ("AWS_REGION", region),
+        ("AWS_ENDPOINT_URL", target.endpoint.clone()),
+    ]);
     if let Some(path) = ca_bundle(target) {
         variables.insert("AWS_CA_BUNDLE", std::path::absolute(path)?.display().to_string());
     }

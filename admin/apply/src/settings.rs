@@ -34,6 +34,7 @@ pub const OBJECT_LOCK: &str = "object_lock";
 pub const PUBLIC_ACCESS_BLOCK: &str = "public_access_block";
 pub const LOGGING: &str = "logging";
 const TAGS: &str = "tags";
+const BLOCKED: &str = "BlockedEncryptionTypes";
 
 const BLOCK_KEYS: &str = "BlockPublicAcls BlockPublicPolicy IgnorePublicAcls RestrictPublicBuckets";
 
@@ -73,13 +74,24 @@ fn form_in_file(kind: BucketSetting) -> Option<Setting> {
             expected: r#"true or a table such as { SSEAlgorithm = "aws:kms", KMSMasterKeyID = "NAME" }"#,
             encode: |value| {
                 let mut default = if value == true { json!({"SSEAlgorithm": "AES256"}) } else { value };
-                let bucket_key = default.as_object_mut()?.remove("BucketKeyEnabled").unwrap_or(false.into());
-                Some(json!({"Rule": {"ApplyServerSideEncryptionByDefault": default, "BucketKeyEnabled": bucket_key}}))
+                let members = default.as_object_mut()?;
+                let mut rule = json!({
+                    "BucketKeyEnabled": members.remove("BucketKeyEnabled").unwrap_or(false.into()),
+                    // A request without this element would keep an earlier block.
+                    BLOCKED: {"EncryptionType": members.remove(BLOCKED).unwrap_or("NONE".into())},
+                });
+                if !members.is_empty() {
+                    rule["ApplyServerSideEncryptionByDefault"] = default;
+                }
+                Some(json!({"Rule": rule}))
             },
             decode: |root| {
                 let mut default = root["Rule"]["ApplyServerSideEncryptionByDefault"].clone();
-                if let (Some(members), true) = (default.as_object_mut(), root["Rule"]["BucketKeyEnabled"] == true) {
-                    members.insert("BucketKeyEnabled".to_owned(), true.into());
+                if root["Rule"]["BucketKeyEnabled"] == true {
+                    default["BucketKeyEnabled"] = true.into();
+                }
+                if root["Rule"][BLOCKED]["EncryptionType"] == "SSE-C" {
+                    default[BLOCKED] = "SSE-C".into();
                 }
                 if default == json!({"SSEAlgorithm": "AES256"}) { true.into() } else { default }
             },
@@ -163,7 +175,14 @@ fn form_in_file(kind: BucketSetting) -> Option<Setting> {
             root: "BucketLoggingStatus",
             expected: r#"a table such as { TargetBucket = "logs", TargetPrefix = "photos/" }"#,
             encode: |value| value.is_object().then(|| json!({"LoggingEnabled": value})),
-            decode: |root| root["LoggingEnabled"].clone(),
+            decode: |root| {
+                let mut logging = root["LoggingEnabled"].clone();
+                // The simple format is the default, so naming it is no difference.
+                if let Some(members) = logging.as_object_mut() {
+                    members.retain(|_, value| value.get("SimplePrefix").is_none());
+                }
+                logging
+            },
         },
         // The module `bucket` handles these, because they depend on other keys of the file.
         BucketSetting::Versioning | BucketSetting::Policy => return None,
@@ -180,7 +199,7 @@ fn block_all() -> Value {
 fn known_keys(table: &str) -> Option<&'static str> {
     Some(match table {
         OBJECT_LOCK => "Mode Days Years",
-        "encryption" => "SSEAlgorithm KMSMasterKeyID BucketKeyEnabled",
+        "encryption" => "SSEAlgorithm KMSMasterKeyID BucketKeyEnabled BlockedEncryptionTypes",
         "lifecycle" => "ID Status Prefix Filter Expiration NoncurrentVersionExpiration AbortIncompleteMultipartUpload",
         "Filter" => "Prefix Tag ObjectSizeGreaterThan ObjectSizeLessThan And",
         "And" => "Prefix Tags ObjectSizeGreaterThan ObjectSizeLessThan",

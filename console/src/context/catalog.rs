@@ -39,7 +39,7 @@ impl Transport for Detached {
     fn reserve(&self, bytes: u64) -> BoxFuture<'_, cairn_tables::Result<Memory>> {
         Box::pin(async move {
             match self.visit.client.reserve_for_tables(bytes).await {
-                Ok(reservation) => Ok(Box::new(reservation) as Memory),
+                Ok(reservation) => Ok(Memory::new(move |bytes| reservation.shrink(bytes))),
                 Err(error) => Err(cairn_tables::Error::Unavailable(error.to_string())),
             }
         })

@@ -64,6 +64,25 @@ const KEYS: &str = "aws:currenttime aws:epochtime aws:multifactorauthpresent aws
     s3:versionid sts:externalid sts:rolesessionname sts:transitivetagkeys \
     jwt:aud jwt:email jwt:groups jwt:iss jwt:preferred_username jwt:sub ldap:groups ldap:user ldap:username";
 
+/// The keys that release 0.2.0 does not know, in lower case. It does not know [`ALWAYS_ABSENT_KEYS`] either.
+const RELEASE_0_3_KEYS: &str = "aws:principalisawsservice aws:principalservicename aws:viaawsservice s3:authtype s3:if-match \
+    s3:if-none-match s3:object-lock-legal-hold s3:object-lock-mode s3:object-lock-remaining-retention-days \
+    s3:object-lock-retain-until-date s3:objectcreationoperation s3:signatureage s3:signatureversion s3:tlsversion";
+
+/// The keys for what Cairn does not have: VPCs, organizations, access points, MFA, and services that call on behalf of a user.
+const ALWAYS_ABSENT_KEYS: &str = "aws:calledvia aws:calledviafirst aws:calledvialast aws:multifactorauthage aws:principalorgid \
+    aws:principalorgpaths aws:resourceorgid aws:resourceorgpaths aws:sourceorgid aws:sourceorgpaths aws:sourcevpc aws:sourcevpcarn \
+    aws:sourcevpce aws:vpceaccount aws:vpceorgid aws:vpceorgpaths aws:vpcsourceip s3:accesspointnetworkorigin \
+    s3:dataaccesspointaccount s3:dataaccesspointarn";
+
+pub(crate) fn is_always_absent(key: &str) -> bool {
+    ALWAYS_ABSENT_KEYS.split(' ').any(|known| known.eq_ignore_ascii_case(key))
+}
+
+pub(crate) fn needs_release_0_3(key: &str) -> bool {
+    is_always_absent(key) || RELEASE_0_3_KEYS.split(' ').any(|known| known.eq_ignore_ascii_case(key))
+}
+
 /// Whether a policy may use this key. Unknown keys are rejected, because their conditions could not be enforced.
 pub fn is_supported(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
@@ -73,6 +92,7 @@ pub fn is_supported(key: &str) -> bool {
         None => &key,
     };
     KEYS.split(' ').any(|known| known == stem)
+        || needs_release_0_3(&key)
         || key.strip_prefix("s3:").is_some_and(|name| HEADER_KEYS.contains(&name) || QUERY_KEYS.contains(&name))
 }
 

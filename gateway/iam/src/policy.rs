@@ -16,6 +16,7 @@ mod principals;
 use core::fmt;
 use std::sync::Arc;
 
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::rows::identity::EntityId;
 use serde_json::{Map, Value};
 
@@ -311,6 +312,16 @@ impl Policy {
         Ok(Self { statements, is_trust_policy: kind == PolicyKind::Trust, reads_object_tags, meter })
     }
 
+    /// Checks that the policy may be stored at this state machine version. A node of an earlier release would refuse every request
+    /// that depends on a policy which it cannot parse.
+    pub fn check_version(&self, machine_version: u8) -> Result<(), PolicyError> {
+        let mut keys = self.statements.iter().flat_map(Statement::condition_keys);
+        match keys.find(|key| machine_version < RELEASE_0_3_VERSION && condition_keys::needs_release_0_3(key)) {
+            Some(key) => Err(malformed(format!("the condition key {key} is available after `cairn upgrade finalize`"))),
+            None => Ok(()),
+        }
+    }
+
     /// Whether an `Allow` statement matches an action in lower case, whatever its resources and conditions are.
     pub(crate) fn has_allow_for(&self, action: &str) -> bool {
         let mut steps = StepBudget::new(self.meter);
@@ -364,12 +375,12 @@ impl Policy {
         allowing.any(|statement| statement.matches_action(&action, &mut steps)) && !steps.is_exhausted()
     }
 
-    /// Whether some statement allows access to everyone without restricting the source address.
+    /// Whether some statement allows access to everyone without a condition that restricts the callers.
     pub fn is_public(&self) -> bool {
         self.statements.iter().any(|statement| {
             statement.allows
                 && statement.principals.iter().any(|principals| principals.values.contains(&Named::Everyone))
-                && !statement.conditions.iter().any(Condition::restricts_source_ip)
+                && !statement.conditions.iter().any(Condition::restricts_callers)
         })
     }
 

@@ -336,8 +336,10 @@ impl Principal {
             return Ok(self.clone());
         }
         let new = Authenticated::load(rows, index, old.credential.clone(), old.meter)?;
-        // The signature was verified with the secret of the old generation.
-        if new.key.as_ref().map(|key| key.generation) != old.key.as_ref().map(|key| key.generation) {
+        // The signature was verified with the old secret. The generation does not decide, because it also changes when the key is
+        // enabled again, and `old` may come from rows that lacked a change from before the request. Loading checks a session.
+        let keys = old.key.as_ref().zip(new.key.as_ref()).filter(|_| old.session().is_none());
+        if keys.is_some_and(|(old, new)| old.encrypted_secret != new.encrypted_secret || old.owner != new.owner) {
             return Err(CredentialError::UnknownKey);
         }
         Ok(Self(Some(Arc::new(new))))

@@ -184,11 +184,13 @@ impl ExpectedDigests {
         let (kind, computed) = &digests.checksum;
         assert_eq!(*kind, self.kind(), "the hasher was created for these expected digests");
         let matches = match &self.checksum {
-            None | Some(ExpectedChecksum::Computed(_)) => true,
-            Some(ExpectedChecksum::Header(_, digest)) => digest == computed,
             Some(ExpectedChecksum::Trailer(_)) => {
                 trailer.ok_or(ChecksumError::MissingTrailer)?.as_ref().map_err(|error| *error)? == computed
             }
+            // The client would take its data for verified.
+            _ if trailer.is_some() => return Err(ChecksumError::UndeclaredTrailer),
+            None | Some(ExpectedChecksum::Computed(_)) => true,
+            Some(ExpectedChecksum::Header(_, digest)) => digest == computed,
         };
         if !matches {
             return Err(ChecksumError::Mismatch(*kind));
@@ -209,6 +211,8 @@ pub enum ChecksumError {
     Mismatch(ChecksumKind),
     #[error("the trailing checksum is missing")]
     MissingTrailer,
+    #[error("the trailing checksum was not declared")]
+    UndeclaredTrailer,
     #[error("the trailing {0:?} checksum is malformed")]
     MalformedTrailer(ChecksumKind),
 }

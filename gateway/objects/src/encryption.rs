@@ -15,9 +15,8 @@ pub mod rewrap;
 use std::sync::Arc;
 
 use cairn_core::{BucketId, DataKey, Entropy};
-use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::encryption::{DefaultEncryption, Encryption, KeyHolder};
-use cairn_state_machine::{Row, RowError, RowSource};
+use cairn_state_machine::{RowError, RowSource};
 
 use self::key_service::{Envelope, KeyServiceError};
 use self::keys::{MasterKeys, WrappingKey, is_valid_name};
@@ -194,14 +193,11 @@ pub fn master_key_name(id: &str) -> &str {
 impl EncryptionMode {
     /// The bucket's default encryption, which applies to requests that specify none.
     pub fn bucket_default<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<Option<Self>, RowError> {
-        let row = BucketConfigRow::get(rows, &(bucket, ConfigKind::Encryption))?;
-        let Some(BucketConfig::Encryption(DefaultEncryption { holder, key, .. })) = row.map(|row| row.config) else {
-            return Ok(None);
-        };
+        let DefaultEncryption { holder, key, .. } = DefaultEncryption::read(rows, bucket)?;
         Ok(match holder {
-            KeyHolder::Server => Some(Self::Server),
-            KeyHolder::Named => Some(Self::Named(key)),
-            KeyHolder::Customer => None,
+            Some(KeyHolder::Server) => Some(Self::Server),
+            Some(KeyHolder::Named) => Some(Self::Named(key)),
+            Some(KeyHolder::Customer) | None => None,
         })
     }
 }

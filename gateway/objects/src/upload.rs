@@ -16,8 +16,8 @@ use crate::transfer::{self, UNRESERVED_BYTES};
 
 pub type ByteStream = Pin<Box<dyn Stream<Item = Result<Bytes, BoxError>> + Send + Sync>>;
 
-/// Returns the trailing checksum of the given kind. It is called after the stream has ended.
-pub type TrailerSource = Box<dyn FnOnce(ChecksumKind) -> TrailingChecksum + Send + Sync>;
+/// Returns the trailing checksum of the given kind, or `None` if there is none of any kind. It is called after the stream has ended.
+pub type TrailerSource = Box<dyn FnOnce(ChecksumKind) -> Option<TrailingChecksum> + Send + Sync>;
 
 pub struct UploadBody {
     stream: ByteStream,
@@ -245,7 +245,7 @@ impl UploadBody {
                 Err(error) => return Err(UploadError::Stream(error).into()),
             }
         }
-        let trailers = self.trailers.map(|trailer| trailer(self.expected_digests.kind()));
+        let trailers = self.trailers.and_then(|trailer| trailer(self.expected_digests.kind()));
         Ok(FinishedUpload { expected_digests: self.expected_digests, trailers })
     }
 }

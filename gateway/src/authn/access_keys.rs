@@ -4,7 +4,7 @@
 //! a node as soon as that node applies the log entry.
 //!
 //! A partitioned node applies nothing. Local rows are therefore trusted for only [`KEY_CACHE_TTL`] after the last
-//! linearizable read. If the next such read fails, no key is accepted.
+//! linearizable read. If the next such read fails, no key is accepted. Local rows never refuse a key or a signature (ADR 0140).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -98,8 +98,8 @@ impl AccessKeyCache {
         last_sync.is_some_and(|last_sync| self.clock.elapsed().since(last_sync) < KEY_CACHE_TTL)
     }
 
-    /// Performs a linearizable read and records its time.
-    async fn read_linearizable(&self) -> S3Result<View> {
+    /// Performs a linearizable read, which brings the local rows up to date, and records its time.
+    pub(super) async fn read_linearizable(&self) -> S3Result<View> {
         let now = self.clock.elapsed();
         let view = self.client.read().await.map_err(|error| s3_error!(ServiceUnavailable, "{error}"))?;
         let mut last_sync = self.last_sync.write();
@@ -108,16 +108,18 @@ impl AccessKeyCache {
     }
 
     /// Returns the principal of a key. Uses the local rows while they are fresh, but confirms with a linearizable read before
-    /// it rejects the key.
+    /// it rejects the key or returns an expired one.
     pub async fn principal(&self, id: &str, token: Option<&SessionToken>) -> Result<Principal, GatewayError> {
         let cached = self.cached.read().by_id.get(id).and_then(|entry| entry.principal.clone());
         let cached = cached.filter(|(_, cached)| cached.as_ref() == token).map(|(principal, _)| principal);
         if self.is_fresh() {
-            if let Some(principal) = cached.as_ref().filter(|cached| cached.is_current_at(self.client.applied_index()))
+            let local = match cached.as_ref().filter(|cached| cached.is_current_at(self.client.applied_index())) {
+                Some(current) => Ok(current.clone()),
+                None => self.resolve(&self.client.read_stale(), id, token, cached.as_ref()),
+            };
+            if let Ok(principal) = local
+                && principal.check_expiry(self.clock.wall()).is_ok()
             {
-                return Ok(principal.clone());
-            }
-            if let Ok(principal) = self.resolve(&self.client.read_stale(), id, token, cached.as_ref()) {
                 return Ok(principal);
             }
         }
@@ -157,7 +159,7 @@ impl AccessKeyCache {
         if self.sessions.is_temporary(id) { Ok(None) } else { self.principal(id, None).await.map(Some) }
     }
 
-    /// Returns false for an unknown key, too.
+    /// Whether the local rows confirm a signature. If not, they may lack the key's new secret.
     pub async fn verify_signature(&self, signature: &SigV4Signature<'_>) -> S3Result<bool> {
         let SigV4Signature { access_key: id, day, region, .. } = *signature;
         let owner = match self.secret_owner(id).await {
@@ -175,7 +177,7 @@ impl AccessKeyCache {
         if let Some(key) = cached_key {
             return Ok(signature.verify(&key));
         }
-        let secret = self.secret_of(id, owner.as_ref())?;
+        let Ok(secret) = self.secret_of(id, owner.as_ref()) else { return Ok(false) };
         let key = SigningKey::derive(secret.expose(), day, region);
         let valid = signature.verify(&key);
         if valid {
@@ -185,7 +187,13 @@ impl AccessKeyCache {
         Ok(valid)
     }
 
+    /// The current secret of a key, with which a signature can be refused.
     pub async fn secret(&self, id: &str) -> Result<SecretKey, GatewayError> {
+        Box::pin(self.read_linearizable()).await?;
+        self.local_secret(id).await
+    }
+
+    async fn local_secret(&self, id: &str) -> Result<SecretKey, GatewayError> {
         let owner = self.secret_owner(id).await?;
         request_notes::access_key(id);
         Ok(self.secret_of(id, owner.as_ref())?)
@@ -215,12 +223,13 @@ fn generation(owner: Option<&Principal>) -> Option<LogIndex> {
 
 cairn_core::opaque_debug!(AccessKeyCache);
 
+/// Gives s3s the local secret. `Authenticator::verify` has confirmed the signature with it, or has brought it up to date.
 #[derive(Debug, Clone)]
 pub struct SecretProvider(pub Arc<AccessKeyCache>);
 
 #[async_trait::async_trait]
 impl S3Auth for SecretProvider {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        Ok(self.0.secret(access_key).await?)
+        Ok(self.0.local_secret(access_key).await?)
     }
 }

@@ -13,14 +13,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_core::WallTime;
 use cairn_core::units::PUT_BYTES_MAX;
-use cairn_objects::checksum;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::protocol::form::Form;
-use crate::protocol::names;
+use crate::protocol::{checksum_headers, names};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Condition {
@@ -106,7 +105,7 @@ impl PostPolicy {
                     ("eq" | "starts-with", Value::String(field), Value::String(value)) => {
                         let field = field
                             .strip_prefix('$')
-                            .ok_or_else(|| invalid("Invalid Condition: a field name must begin with a dollar sign."))?;
+                            .ok_or_else(|| policy_violation("A field name must begin with a dollar sign."))?;
                         self.add_condition(field, value, operator == "starts-with");
                         Ok(())
                     }
@@ -132,6 +131,8 @@ impl PostPolicy {
             let sent = if field == "bucket" { Some(bucket) } else { form.field(field) };
             // A field with an empty `starts-with` condition may be omitted.
             let holds = sent.map_or(*prefix && value.is_empty(), |sent| match prefix {
+                // A browser takes the last item of a list, so `image/png,text/html` would be rendered as HTML.
+                true if field == "content-type" => sent.split(',').all(|item| item.trim_start().starts_with(value)),
                 true => sent.starts_with(value),
                 false => sent == value,
             });
@@ -154,8 +155,7 @@ impl PostPolicy {
 /// Signature fields, `x-ignore-*` fields and checksums need no condition. A checksum can only cause a file to be
 /// rejected.
 fn needs_no_condition(name: &str) -> bool {
-    let checksum = name.strip_prefix("x-amz-checksum-").and_then(checksum::parse_kind).is_some();
     matches!(name, "awsaccesskeyid" | "signature" | "x-amz-signature" | "policy")
         || name.starts_with("x-ignore-")
-        || checksum
+        || checksum_headers::kind_of_header(name).is_some()
 }

@@ -43,16 +43,10 @@ pub fn detect(head: &request::Parts, pairs: &[Pair<'_>]) -> S3Result<AuthScheme>
              the Authorization header should be specified"
         ));
     }
-    if head.method == Method::POST && is_form(&head.headers) {
-        // s3s would buffer the whole form in memory, regardless of its signature.
-        return match schemes {
-            0 => Ok(AuthScheme::Form),
-            _ => Err(s3_error!(
-                InvalidRequest,
-                "A POST form must be signed in its fields, not in a header or the query string."
-            )),
-        };
+    if schemes == 0 && is_form(&head.method, &head.headers) {
+        return Ok(AuthScheme::Form);
     }
+    reject_form(&head.method, &head.headers)?;
     let Some(by_header) = by_header else {
         return Ok(if in_query_2 { AuthScheme::SigV2 } else { AuthScheme::SigV4OrAnonymous });
     };
@@ -74,10 +68,22 @@ fn validate_method(method: &Method) -> S3Result<()> {
     }
 }
 
-fn is_form(headers: &HeaderMap) -> bool {
+/// Keeps a form from reaching s3s, which would buffer all of it in memory. Its content type may have come from the query.
+pub fn reject_form(method: &Method, headers: &HeaderMap) -> S3Result<()> {
+    if is_form(method, headers) {
+        return Err(s3_error!(
+            InvalidRequest,
+            "A POST form must be signed in its fields, not in a header or the query string."
+        ));
+    }
+    Ok(())
+}
+
+fn is_form(method: &Method, headers: &HeaderMap) -> bool {
     let types = headers.get_all(header::CONTENT_TYPE).iter();
-    types.filter_map(|value| value.to_str().ok()).any(|value| {
-        let kind = value.split(';').next().unwrap_or_default();
-        kind.trim().eq_ignore_ascii_case("multipart/form-data")
-    })
+    *method == Method::POST
+        && types.filter_map(|value| value.to_str().ok()).any(|value| {
+            let kind = value.split(';').next().unwrap_or_default();
+            kind.trim().eq_ignore_ascii_case("multipart/form-data")
+        })
 }

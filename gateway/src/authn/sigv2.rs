@@ -2,7 +2,7 @@
 //!
 //! SigV2 covers the method, the path, and only some headers and parameters. Anything it does not cover must have no
 //! effect, or the holder of a presigned URL could turn it into a different request. Unsigned parameters are therefore
-//! rejected unless they only filter a listing, and signed ones must not be repeated. s3s cannot be used here: it
+//! rejected unless they only filter a listing or a read of an object ignores them, and signed ones must not be repeated. s3s cannot be used here: it
 //! dispatches on more subresources than it signs, and it ignores duplicates.
 //!
 //! This module does no I/O. Call [`SigV2Signature::from_request`], [`SigV2Signature::verify`] and
@@ -15,11 +15,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_core::WallTime;
 use hmac::{Hmac, KeyInit, Mac};
-use http::{HeaderMap, HeaderName, HeaderValue, header, request};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request};
 use s3s::{S3Error, S3Result, s3_error};
 use sha1::Sha1;
 
 use crate::http::query_string::{self, Pair, with_query};
+use crate::operations::parameters::{self, Role};
 use crate::protocol::names;
 
 const SKEW_MAX: Duration = Duration::from_secs(15 * 60);
@@ -114,8 +115,11 @@ impl SigV2Signature {
     /// Extracts the signature and performs all checks that need no secret. `bucket` is the bucket of a virtual-hosted
     /// request.
     pub fn from_request(head: &request::Parts, bucket: Option<&str>, now: WallTime) -> S3Result<Self> {
-        let pairs = query_string::pairs(head.uri.query().unwrap_or_default())?;
+        let mut pairs = query_string::pairs(head.uri.query().unwrap_or_default())?;
         let presigned = pairs.iter().any(|pair| pair.name == SIGNATURE);
+        if reads_object(head, bucket) {
+            pairs.retain(|pair| is_meaningful_for_object(&pair.name));
+        }
         validate_headers(&head.headers)?;
         let mut by_name: BTreeMap<&str, &Pair<'_>> = BTreeMap::new();
         let (mut hoisted, mut hoisted_names) = (Vec::new(), BTreeSet::new());
@@ -205,9 +209,26 @@ impl SigV2Signature {
     /// Removes the signature from the request, and turns hoisted query parameters into headers.
     pub fn strip(self, head: &mut request::Parts) {
         head.headers.remove(header::AUTHORIZATION);
-        self.hoisted.into_iter().for_each(|(name, value)| _ = head.headers.insert(name, value));
+        for (name, value) in self.hoisted {
+            if parameters::role(&head.method, name.as_str(), value.to_str().unwrap_or_default()) == Role::Header {
+                head.headers.insert(name, value);
+            }
+        }
         head.uri = with_query(&head.uri, &self.query);
     }
+}
+
+fn reads_object(head: &request::Parts, bucket: Option<&str>) -> bool {
+    let path = head.uri.path().strip_prefix('/').unwrap_or_default();
+    let key = if bucket.is_some() { path } else { path.split_once('/').map_or("", |(_, key)| key) };
+    matches!(head.method, Method::GET | Method::HEAD) && !key.is_empty()
+}
+
+/// A read of an object ignores all other parameters, so it does not matter that they are unsigned.
+fn is_meaningful_for_object(name: &str) -> bool {
+    [SIGNED, UNSIGNED_ALLOWED, &[ACCESS_KEY, EXPIRES, SIGNATURE]].iter().any(|names| names.contains(&name))
+        || is_hoisted(name)
+        || parameters::is_subresource(name)
 }
 
 fn denied(message: &str) -> S3Error {

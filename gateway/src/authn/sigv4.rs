@@ -14,7 +14,10 @@ use time::format_description::FormatItem;
 use time::macros::format_description;
 use time::{Date, OffsetDateTime, PrimitiveDateTime};
 
+use crate::authn::sigv2::parse_date;
+use crate::http::peer::{Signature, SignaturePlace};
 use crate::http::query_string::Pair;
+use crate::protocol::anonymous_body::{PAYLOAD_HEADER, UNSIGNED_CHUNKS};
 use crate::protocol::names;
 
 pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -36,6 +39,8 @@ pub const TIMESTAMP_FORMAT: &[FormatItem<'_>] = format_description!("[year][mont
 
 pub const DATE_HEADER: &str = "x-amz-date";
 
+pub const TRAILER_HEADER: &str = "x-amz-trailer";
+
 /// The required parameters of a presigned URL.
 const PARAMETERS: [&str; 6] =
     ["X-Amz-Algorithm", "X-Amz-Credential", "X-Amz-Signature", "X-Amz-Date", "X-Amz-SignedHeaders", "X-Amz-Expires"];
@@ -43,7 +48,7 @@ const PARAMETERS: [&str; 6] =
 /// Values of `x-amz-content-sha256` other than a hash.
 const PAYLOADS: &[&str] = &[
     UNSIGNED,
-    "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+    UNSIGNED_CHUNKS,
     "STREAMING-AWS4-HMAC-SHA256-PAYLOAD",
     "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER",
     "STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD",
@@ -62,13 +67,32 @@ pub fn validate(head: &request::Parts, pairs: &[Pair<'_>], server_region: &str) 
     Ok(())
 }
 
+/// What policies can test about the SigV4 signature of a request. `None` if the request has none.
+pub fn describe(headers: &HeaderMap, pairs: &[Pair<'_>]) -> Option<Signature> {
+    if headers.contains_key(header::AUTHORIZATION) {
+        return Some(Signature { is_version_2: false, place: SignaturePlace::Header, signed_at: None });
+    }
+    parameter(pairs, "X-Amz-Signature")?;
+    let signed_at = parameter(pairs, "X-Amz-Date").and_then(parse_date);
+    Some(Signature { is_version_2: false, place: SignaturePlace::Query, signed_at })
+}
+
+fn parameter<'p>(pairs: &'p [Pair<'_>], name: &str) -> Option<&'p str> {
+    pairs.iter().find(|pair| pair.name == name).map(|pair| &*pair.value)
+}
+
+/// The names of the headers that a signature in the `Authorization` header covers.
+fn signed_headers(headers: &HeaderMap) -> Option<&str> {
+    let components = headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix(ALGORITHM)?;
+    components.split(',').find_map(|it| it.trim().strip_prefix("SignedHeaders="))
+}
+
 /// The holder of a presigned URL could otherwise mark a write as a replica, and so exempt it from replication.
 pub fn require_signed_stamp(headers: &HeaderMap) -> S3Result<()> {
     if !headers.contains_key(Stamp::HEADER) {
         return Ok(());
     }
-    let components = headers.get(header::AUTHORIZATION).and_then(|sent| sent.to_str().ok()?.strip_prefix(ALGORITHM));
-    let signed = components.unwrap_or_default().split(',').find_map(|it| it.trim().strip_prefix("SignedHeaders="));
+    let signed = signed_headers(headers);
     for name in [Stamp::HEADER, Amendment::HEADER] {
         if headers.contains_key(name) && !signed.unwrap_or_default().split(';').any(|signed| signed == name) {
             return Err(s3_error!(AccessDenied, "The header {name} must be signed in the Authorization header."));
@@ -120,7 +144,7 @@ fn validate_header(sent: &str, headers: &HeaderMap, server_region: &str) -> S3Re
 
 fn validate_query(pairs: &[Pair<'_>], server_region: &str) -> S3Result<()> {
     let malformed = |what: String| s3_error!(AuthorizationQueryParametersError, "{what}");
-    let value = |name: &str| pairs.iter().find(|pair| pair.name == name).map(|pair| pair.value.as_ref());
+    let value = |name: &str| parameter(pairs, name);
     if PARAMETERS.iter().any(|name| value(name).is_none_or(str::is_empty)) {
         return Err(malformed(
             "Query-string authentication version 4 requires the X-Amz-Algorithm, X-Amz-Credential, X-Amz-Signature, \
@@ -226,6 +250,20 @@ pub fn fill_date_header(headers: &mut HeaderMap) {
     if let Some(stamp) = stamp.and_then(|stamp| HeaderValue::try_from(stamp).ok()) {
         headers.insert(DATE_HEADER, stamp);
     }
+}
+
+/// Declares an empty list of trailers for unsigned chunks that have none, because s3s requires the header. s3s therefore accepts
+/// that header without a signature, and this function checks that one from the client is signed.
+pub fn fill_trailer_header(headers: &mut HeaderMap, pairs: &[Pair<'_>]) -> S3Result<()> {
+    if headers.contains_key(TRAILER_HEADER) {
+        let signed = signed_headers(headers).or(parameter(pairs, "X-Amz-SignedHeaders")).unwrap_or_default();
+        if !signed.split(';').any(|name| name.eq_ignore_ascii_case(TRAILER_HEADER)) {
+            return Err(s3_error!(AccessDenied, "The header {TRAILER_HEADER} must be signed."));
+        }
+    } else if headers.get(PAYLOAD_HEADER).is_some_and(|payload| payload == UNSIGNED_CHUNKS) {
+        headers.insert(TRAILER_HEADER, HeaderValue::from_static(""));
+    }
+    Ok(())
 }
 
 fn validate_payload_hash(headers: &HeaderMap) -> S3Result<()> {

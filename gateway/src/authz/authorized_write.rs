@@ -9,6 +9,7 @@ use cairn_objects::ObjectError;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
+use cairn_state_machine::rows::lock::VersionLock;
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use http::{HeaderMap, Uri};
 
@@ -53,6 +54,8 @@ pub struct AuthorizedWrite {
     rate_limits: Vec<(LimitScope, RateLimit)>,
     /// The tags in the body of PutObjectTagging. Until they are set, conditions on them allow nothing.
     pub body_tags: Option<Tags>,
+    /// The same for the body of PutObjectRetention or PutObjectLegalHold.
+    pub body_lock: Option<VersionLock>,
 }
 
 impl AuthorizedWrite {
@@ -69,6 +72,7 @@ impl AuthorizedWrite {
             decisions: 0,
             rate_limits,
             body_tags: None,
+            body_lock: None,
         }
     }
 
@@ -108,7 +112,7 @@ impl AuthorizedWrite {
     pub fn request_context(&self) -> RequestContext<'_> {
         let RequestHead { principal, operation, uri, headers, peer, received, .. } = &*self.head;
         let context = RequestContext::new(operation, uri, headers, principal, *peer, *received);
-        RequestContext { new_tags: self.body_tags.clone(), ..context }
+        RequestContext { new_tags: self.body_tags.clone(), new_lock: self.body_lock, ..context }
     }
 
     /// Returns a current decision: the first one if it is still unused, and otherwise a new one.
@@ -191,6 +195,15 @@ impl AuthorizedWrite {
     pub async fn put_config(&mut self, config: BucketConfig) -> Result<(), GatewayError> {
         self.change_bucket(|decision| Ok(Operation::PutBucketConfig { id: decision.bucket(), config: config.clone() }))
             .await
+    }
+
+    /// Stores a configuration that has no effect, and that clients only expect to read back. Until an upgrade is finalized, the request
+    /// succeeds without it, as it did in the earlier release.
+    pub async fn put_inert_config(&mut self, config: BucketConfig) -> Result<(), GatewayError> {
+        if self.peek().await?.machine_version()? < config.min_version() {
+            return Ok(());
+        }
+        self.put_config(config).await
     }
 
     /// Removes one of the bucket's configurations. It is not an error if there is none.

@@ -437,7 +437,7 @@ impl BucketAccess {
         };
         // No bucket policy can lock out the root of the owning account.
         let is_exempt =
-            is_owner && principal.kind() == PrincipalKind::Account && requirements::is_always_allowed_to_owner(action);
+            is_owner && principal.kind() == PrincipalKind::Account && requirements::is_policy_action(action);
         let policy = self.policy().filter(|_| !is_exempt);
         let only_deny = !is_owner && self.block.restrict && policy.is_some_and(Policy::is_public);
         let context = request_context.for_object(subject.and_then(|object_ref| object_ref.version), attributes);

@@ -12,6 +12,7 @@ use cairn_metadata::View;
 use cairn_state_machine::rows::bucket::BucketRow;
 
 use crate::authz::bucket_access::AccessConfig;
+use crate::authz::request_context::CONNECTION_KEYS;
 use crate::operations::requirements::{
     DELETE, DELETE_OBJECT_TAGS, GET, GET_OBJECT_TAGS, LIST, LIST_VERSIONS, PUT, PUT_OBJECT_ACL, PUT_OBJECT_TAGS,
 };
@@ -30,7 +31,12 @@ struct AnyObject<'a>(&'a KeyValues);
 
 impl ConditionContext for AnyObject<'_> {
     fn get(&self, key: &str) -> ConditionValue {
-        if key.to_ascii_lowercase().starts_with("s3:") { ConditionValue::Unknown } else { self.0.get(key) }
+        let is_of_connection = CONNECTION_KEYS.iter().any(|known| known.eq_ignore_ascii_case(key));
+        if !is_of_connection && key.to_ascii_lowercase().starts_with("s3:") {
+            ConditionValue::Unknown
+        } else {
+            self.0.get(key)
+        }
     }
 
     fn parsed_bytes(&self) -> usize {

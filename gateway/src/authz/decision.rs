@@ -11,13 +11,18 @@ use cairn_metadata::query::Moment;
 use cairn_metadata::{View, query};
 use cairn_objects::remote::RemoteObject;
 use cairn_objects::{ObjectError, ObjectVersion, lookup};
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::operation::{Guard, ObjectGuard, VersionChoice};
 use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::encryption::DefaultEncryption;
 use cairn_state_machine::rows::history::DeletedBucketRow;
+use cairn_state_machine::rows::lifecycle::CATALOG_PREFIX;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use cairn_state_machine::rows::migration::{self, MigrationRow};
 use cairn_state_machine::rows::object::Attributes;
+use cairn_state_machine::rows::replication::Stamp;
 use cairn_state_machine::{Rejection, Row};
 use s3s::dto::CopySource;
 use s3s::s3_error;
@@ -28,9 +33,10 @@ use crate::authz::request_context::RequestContext;
 use crate::http::headers::text;
 use crate::http::query_string;
 use crate::http::request_notes::{self, LoggedBucket};
+use crate::operations;
 use crate::operations::requirements::{self, RequiredGrant, Requirement};
 use crate::protocol::alias::{self, Alias, AliasBucket};
-use crate::protocol::error::GatewayError;
+use crate::protocol::error::{GatewayError, signature_required};
 use crate::protocol::names;
 
 /// A bucket that a request names, with the object, version and upload that it names in that bucket.
@@ -267,10 +273,23 @@ impl Decision {
             withheld_headers: Vec::new(),
         };
         decision.check_owner(&decision.target, text(request_context.headers, "x-amz-expected-bucket-owner"))?;
-        let requirement = requirements::for_operation(request_context.operation).ok_or_else(denied)?;
+        let spec = operations::find(request_context.operation).map_err(|_| denied())?;
+        if spec.needs_signature && principal.account().is_none() {
+            return Err(signature_required().into());
+        }
         // The destination is checked even if the source is missing, so that an unauthorized client always gets 403.
         let source = decision.authorize_source(&mut request_context);
-        decision.inputs = decision.authorize_target(&requirement, &request_context)?;
+        decision.inputs = decision.authorize_target(&spec.requirement, &request_context)?;
+        // Otherwise a policy that allows `s3:*` to everyone would let everyone replace it.
+        let is_foreign = !principal.is_root() && principal.owner_id() != Some(&decision.target.row.owner);
+        if is_foreign && requirements::is_policy_action(spec.requirement.action) {
+            return Err(
+                s3_error!(MethodNotAllowed, "Only the account that owns a bucket has access to its policy.").into()
+            );
+        }
+        if spec.requirement.action == requirements::PUT.action {
+            decision.authorize_new_object(&request_context)?;
+        }
         opened?;
         decision.source = source?;
         if let Some(as_of) = decision.view().as_of() {
@@ -338,6 +357,28 @@ impl Decision {
             }
         }
         Ok(inputs)
+    }
+
+    /// The rules for a new object that are not in policies. They apply to root too.
+    fn authorize_new_object(&self, request_context: &RequestContext<'_>) -> Result<(), GatewayError> {
+        let headers = request_context.headers;
+        if headers.contains_key("x-amz-server-side-encryption-customer-algorithm")
+            && DefaultEncryption::read(&self.view, self.bucket())?.blocks_customer_keys == Some(true)
+        {
+            let reason =
+                "This bucket blocks uploads with SSE-C; see BlockedEncryptionTypes in its encryption settings.";
+            request_notes::denial(&reason);
+            return Err(s3_error!(AccessDenied, "{reason}").into());
+        }
+        // The first record of a catalog exempts its files from lifecycle rules, which not every writer may do. A replica needs a
+        // permission of its own.
+        if self.target.key.as_deref().is_some_and(|key| key.starts_with(CATALOG_PREFIX))
+            && !headers.contains_key(Stamp::HEADER)
+            && !query::has_catalog(&self.view, self.bucket())?
+        {
+            self.principal.authorize_bucket(history::COMMIT, &self.target.row, request_context)?;
+        }
+        Ok(())
     }
 
     /// Notes the response headers that describe tags or a lock which the caller may not read.
@@ -487,6 +528,20 @@ impl Decision {
 
     pub fn config(&self, kind: ConfigKind) -> Result<Option<BucketConfig>, GatewayError> {
         Ok(BucketConfigRow::get(&self.view, &(self.bucket(), kind))?.map(|row| row.config))
+    }
+
+    pub fn machine_version(&self) -> Result<u8, GatewayError> {
+        Ok(ClusterRow::version(&self.view)?)
+    }
+
+    /// Refuses what release 0.2.0 could not read, until the upgrade is finalized. `what` is the subject of the message.
+    pub fn require_release_0_3(&self, what: &str) -> Result<(), GatewayError> {
+        if self.machine_version()? < RELEASE_0_3_VERSION {
+            return Err(
+                ObjectError::NeedsOperator(format!("{what} is available after `cairn upgrade finalize`")).into()
+            );
+        }
+        Ok(())
     }
 
     pub fn bucket_access(&self) -> Result<BucketAccess, GatewayError> {

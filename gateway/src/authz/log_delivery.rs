@@ -40,6 +40,8 @@ pub fn authorize(
     context.add("aws:SourceArn", format!("{S3_ARN_PREFIX}{}", source.name));
     context.add("aws:SourceAccount", source.account.to_string());
     context.add("aws:SecureTransport", "true");
+    context.add("aws:PrincipalIsAWSService", "true");
+    context.add("aws:PrincipalServiceName", SERVICE);
     context.add("aws:CurrentTime", &seconds);
     context.add("aws:EpochTime", seconds);
     context.add("s3:x-amz-acl", "bucket-owner-full-control");

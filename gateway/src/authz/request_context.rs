@@ -3,13 +3,35 @@
 use cairn_core::WallTime;
 use cairn_iam::Principal;
 use cairn_iam::condition_keys::{ConditionContext, ConditionValue, HEADER_KEYS, KeyValues, QUERY_KEYS};
+use cairn_state_machine::rows::lock::{Retention, VersionLock};
 use cairn_state_machine::rows::object::Attributes;
 use http::{HeaderMap, Uri};
 use percent_encoding::percent_decode;
+use s3s::dto::{Timestamp, TimestampFormat};
 
-use crate::http::peer::Peer;
+use crate::authn::sigv4::ALGORITHM;
+use crate::http::headers::text;
+use crate::http::peer::{Peer, Signature, SignaturePlace};
 use crate::http::query_string;
+use crate::operations::parameters;
+use crate::protocol::names::retention_mode_name;
 use crate::protocol::tags;
+
+/// The condition keys that describe the connection and the signature, whatever the API.
+pub const CONNECTION_KEYS: [&str; 10] = [
+    "aws:CurrentTime",
+    "aws:EpochTime",
+    "aws:Referer",
+    "aws:SecureTransport",
+    "aws:SourceIp",
+    "aws:UserAgent",
+    "s3:TlsVersion",
+    "s3:authType",
+    "s3:signatureAge",
+    "s3:signatureversion",
+];
+
+const DAY_MILLIS: u64 = 24 * 3600 * 1000;
 
 /// The properties of a request that policy conditions can test.
 #[derive(Debug, Clone)]
@@ -27,13 +49,15 @@ pub struct RequestContext<'r> {
     pub version: Option<String>,
     /// The tags that a copy takes over from its source, or those in the body of PutObjectTagging, in place of `x-amz-tagging`.
     pub new_tags: Option<tags::Tags>,
+    /// What the body of PutObjectRetention or PutObjectLegalHold sets, once it has arrived.
+    pub new_lock: Option<VersionLock>,
     /// The names of what a copy reads, once its source is resolved. The first is `s3:x-amz-copy-source`; a `Deny` applies to all.
     pub copy_sources: Vec<String>,
     /// For a hypothetical request, the values that replace those of the connection, the query and the headers.
     pub given: Option<&'r KeyValues>,
     /// The attributes of the target, if it is still at the source of a migration.
     pub remote: Option<&'r Attributes>,
-    /// Whether this only checks that the request could be allowed, with some tags in its body or on the `remote` object.
+    /// Whether this only checks that the request could be allowed, with some body, or with some tags on the `remote` object.
     pub provisional: bool,
 }
 
@@ -57,6 +81,7 @@ impl<'r> RequestContext<'r> {
             list_prefix: None,
             version: None,
             new_tags: None,
+            new_lock: None,
             copy_sources: Vec::new(),
             given: None,
             remote: None,
@@ -92,11 +117,61 @@ impl<'r> RequestContext<'r> {
     fn depends_on_import(&self, name: &str) -> bool {
         self.provisional
             && matches!(self.operation, "CopyObject" | "UploadPartCopy" | "RenameObject" | "Commit")
-            && (HEADER_KEYS.contains(&name) || name.starts_with("requestobjecttag"))
+            && (HEADER_KEYS.contains(&name)
+                || name.starts_with("requestobjecttag")
+                || matches!(name, "if-match" | "if-none-match" | "objectcreationoperation"))
+    }
+
+    /// A parameter that an operation ignores must not affect its authorization.
+    fn query(&self) -> &str {
+        self.uri.query().filter(|_| !parameters::ignores_unknown(self.operation)).unwrap_or_default()
+    }
+
+    /// The value of `s3:authType`, `s3:signatureAge` or `s3:signatureversion`.
+    fn signature(&self, name: &str) -> ConditionValue {
+        let Some(Signature { is_version_2, place, signed_at }) = self.peer.and_then(|peer| peer.signature) else {
+            return ConditionValue::Absent;
+        };
+        let value = match (name, place, signed_at) {
+            ("signatureversion", ..) => if is_version_2 { "AWS" } else { ALGORITHM }.to_owned(),
+            ("authtype", SignaturePlace::Header, _) => "REST-HEADER".to_owned(),
+            ("authtype", SignaturePlace::Query, _) => "REST-QUERY-STRING".to_owned(),
+            ("authtype", SignaturePlace::Form, _) => "POST".to_owned(),
+            // As on AWS, the age applies only to URLs and forms, which are signed before they are used.
+            (_, SignaturePlace::Header, _) => return ConditionValue::Absent,
+            (_, _, Some(signed_at)) => self.now.as_millis().saturating_sub(signed_at.as_millis()).to_string(),
+            // A SigV2 URL can have any age, so it must not pass a limit.
+            (_, _, None) => return ConditionValue::Unknown,
+        };
+        Some(value).into()
+    }
+
+    /// The value of `s3:object-lock-NAME`, from the body of a request that changes a lock, and otherwise from the headers.
+    fn requested_lock(&self, name: &str) -> ConditionValue {
+        let until = match (self.new_lock, name) {
+            (None, _) if matches!(self.operation, "PutObjectRetention" | "PutObjectLegalHold") => {
+                return ConditionValue::Unknown;
+            }
+            (None, "mode" | "legal-hold") => return self.header(&format!("x-amz-object-lock-{name}")),
+            (None, _) => match text(self.headers, "x-amz-object-lock-retain-until-date").map(parse_retain_until) {
+                Some(None) => return ConditionValue::Unknown,
+                until => until.flatten(),
+            },
+            (Some(lock), "mode") => return lock.retention.map(|it| retention_mode_name(it.mode).to_owned()).into(),
+            (Some(lock), "legal-hold") => {
+                return lock.legal_hold.map(|is_held| if is_held { "ON" } else { "OFF" }.to_owned()).into();
+            }
+            (Some(lock), _) => lock.retention.map(|Retention { until, .. }| until.as_millis()),
+        };
+        let value = |until: u64| match name {
+            "retain-until-date" => until / 1000,
+            _ => until.saturating_sub(self.now.as_millis()).div_ceil(DAY_MILLIS),
+        };
+        until.map(|until| value(until).to_string()).into()
     }
 
     fn parameter(&self, name: &str) -> ConditionValue {
-        let pairs = query_string::pairs(self.uri.query().unwrap_or_default()).unwrap_or_default();
+        let pairs = query_string::pairs(self.query()).unwrap_or_default();
         pairs.into_iter().filter(|pair| pair.name == name).map(|pair| pair.value.into_owned()).collect()
     }
 
@@ -115,13 +190,17 @@ impl<'r> RequestContext<'r> {
     }
 }
 
-/// The condition keys that every request has, whatever its API.
+/// Parses the date of a header as s3s does, into milliseconds since 1970.
+fn parse_retain_until(text: &str) -> Option<u64> {
+    let time = time::OffsetDateTime::from(Timestamp::parse(TimestampFormat::DateTime, text).ok()?);
+    u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()
+}
+
+/// The values of [`CONNECTION_KEYS`].
 pub fn connection_keys(headers: &HeaderMap, peer: Option<Peer>, now: WallTime) -> KeyValues {
     let (uri, principal, mut keys) = (Uri::default(), Principal::ANONYMOUS, KeyValues::default());
     let context = RequestContext::new("", &uri, headers, &principal, peer, now);
-    for key in
-        ["aws:SourceIp", "aws:SecureTransport", "aws:Referer", "aws:UserAgent", "aws:CurrentTime", "aws:EpochTime"]
-    {
+    for key in CONNECTION_KEYS {
         if let ConditionValue::Values(values) = context.get(key) {
             values.into_iter().for_each(|value| keys.add(key, value));
         }
@@ -147,8 +226,21 @@ impl ConditionContext for RequestContext<'_> {
             ("aws", "currenttime" | "epochtime") => {
                 ConditionValue::from(Some((self.now.as_millis() / 1000).to_string()))
             }
+            ("s3", "tlsversion") => self.peer.and_then(|peer| peer.tls_version).map(str::to_owned).into(),
+            ("s3", known @ ("authtype" | "signatureage" | "signatureversion")) => self.signature(known),
             ("s3", "versionid") => ConditionValue::from(self.version.clone()),
             ("s3", known) if self.depends_on_import(known) => ConditionValue::Unknown,
+            ("s3", "if-match") => self.header("if-match"),
+            // Cairn also accepts an ETag here. That allows an overwrite, which policies with this key are meant to prevent.
+            ("s3", "if-none-match") => {
+                text(self.headers, "if-none-match").filter(|it| *it == "*").map(str::to_owned).into()
+            }
+            ("s3", "objectcreationoperation") => match self.operation {
+                "PutObject" | "CopyObject" | "CompleteMultipartUpload" => Some("true".to_owned()).into(),
+                "CreateMultipartUpload" | "UploadPart" | "UploadPartCopy" => Some("false".to_owned()).into(),
+                _ => ConditionValue::Absent,
+            },
+            ("s3", known) if known.starts_with("object-lock-") => self.requested_lock(&known["object-lock-".len()..]),
             ("s3", "x-amz-copy-source") if !self.copy_sources.is_empty() => self.copy_sources.first().cloned().into(),
             ("s3", "requestobjecttagkeys") => {
                 self.requested_tags(|tags| tags.into_iter().map(|(name, _)| name).collect())
@@ -177,7 +269,7 @@ impl ConditionContext for RequestContext<'_> {
     }
 
     fn parsed_bytes(&self) -> usize {
-        self.uri.query().map_or(0, str::len) + self.headers.get("x-amz-tagging").map_or(0, |tags| tags.len())
+        self.query().len() + self.headers.get("x-amz-tagging").map_or(0, |tags| tags.len())
     }
 
     fn is_provisional(&self) -> bool {

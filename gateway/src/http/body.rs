@@ -20,6 +20,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use cairn_core::lock::Mutex;
+use cairn_objects::ReadAborted;
 use cairn_objects::budget::Reservation;
 use cairn_objects::checksum::{BodyHasher, ChecksumError, ExpectedDigests};
 use cairn_objects::transfer::Transfer;
@@ -96,6 +97,10 @@ impl BodyError {
                 Some(UploadStreamError::LengthMismatch) => return Self::Overlong,
                 Some(UploadStreamError::Incomplete) => return Self::Incomplete,
                 Some(UploadStreamError::Underlying(_)) | None => {}
+            }
+            // The body of a copy is a read.
+            if matches!(error.downcast_ref(), Some(ReadAborted::Evicted)) {
+                return Self::OutOfMemory;
             }
             if error.is::<BodySizeLimitExceeded>() {
                 return Self::TooLarge;

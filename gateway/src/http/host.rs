@@ -4,6 +4,8 @@
 //! `bucket.s3-website.localhost` is the website endpoint of the bucket. Any other host, such as an IP address or an
 //! unknown name, means a path-style request.
 
+use std::net::IpAddr;
+
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Uri, Version, header, request};
 use s3s::S3Result;
@@ -42,6 +44,17 @@ impl Hosts {
             end.eq_ignore_ascii_case(domain).then_some(bucket)
         })?;
         (!bucket.is_empty()).then(|| bucket.to_ascii_lowercase())
+    }
+
+    /// Whether this is an address, a base domain or a name without a dot, like that of a container. The owner of a web site can
+    /// make none of these resolve to this server.
+    pub fn is_known(&self, host: &str) -> bool {
+        let name = without_port(host);
+        match name.trim_matches(['[', ']']).parse::<IpAddr>() {
+            // These two forms reach loopback, but browsers do not treat them as loopback, and so send no `Sec-Fetch-Site`.
+            Ok(address) => !address.is_unspecified() && address == address.to_canonical(),
+            Err(_) => !name.contains('.') || self.domains.iter().any(|domain| domain.eq_ignore_ascii_case(name)),
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use cairn_core::WallTime;
 use http::{Extensions, HeaderMap};
 use ipnet::IpNet;
 
@@ -11,9 +12,38 @@ pub struct Peer {
     pub address: IpAddr,
     /// Whether the client's connection is encrypted.
     pub secure: bool,
+    /// `1.2` or `1.3`. `None` also if a proxy terminates the client's connection.
+    pub tls_version: Option<&'static str>,
+    /// How the client has signed this request. Authentication sets it.
+    pub signature: Option<Signature>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Signature {
+    pub is_version_2: bool,
+    pub place: SignaturePlace,
+    /// When a URL or a form was signed. SigV2 does not say.
+    pub signed_at: Option<WallTime>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SignaturePlace {
+    Header,
+    Query,
+    Form,
+}
+
+pub fn set_signature(extensions: &mut Extensions, signature: Option<Signature>) {
+    if let Some(peer) = extensions.get_mut::<Peer>() {
+        peer.signature = signature;
+    }
 }
 
 impl Peer {
+    pub fn new(address: IpAddr, secure: bool) -> Self {
+        Self { address, secure, tls_version: None, signature: None }
+    }
+
     /// The client behind this peer if it is a trusted proxy, and otherwise the peer itself.
     ///
     /// Each proxy appends the address of its own peer to `X-Forwarded-For`. The client is the rightmost address that is not a
@@ -36,7 +66,7 @@ impl Peer {
             }
         }
         let protocol = from_right(headers, "x-forwarded-proto").next();
-        Self { address, secure: protocol.map_or(self.secure, |protocol| protocol.eq_ignore_ascii_case(b"https")) }
+        Self::new(address, protocol.map_or(self.secure, |protocol| protocol.eq_ignore_ascii_case(b"https")))
     }
 }
 

@@ -34,7 +34,7 @@ use crate::http::budgets::Budgets;
 use crate::http::metrics::{RequestMetrics, Resource};
 use crate::http::peer::Peer;
 use crate::http::response_batching::ResponseBatcher;
-use crate::http::tls::Tls;
+use crate::http::tls::{self, Tls};
 
 /// How often the watchdog runs. It counts rounds and not time, so a stall of the server is not held against clients.
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(250);
@@ -216,7 +216,7 @@ impl Server {
         let (server, batching) = (Arc::clone(&self), self.batcher.register());
         let unread_body = UnreadBody::default();
         let stream = LingeringStream::new(stream, unread_body.clone(), self.stopping.clone());
-        let hyper_service = service_fn(move |request: Request<Incoming>| {
+        let respond = move |request: Request<Incoming>, peer: Peer| {
             // HTTP/2 resets only the stream of a rejected request.
             let has_body = request.version() != Version::HTTP_2 && !request.body().is_end_stream();
             let unread_body = unread_body.clone();
@@ -227,15 +227,17 @@ impl Server {
                 yield_point.await;
                 Ok::<_, Infallible>(response)
             }
-        });
+        };
+        let service_for = move |peer: Peer| service_fn(move |request: Request<Incoming>| respond(request, peer));
         let large = self.large_connections.try_acquire();
         let builder = builder(if large.is_ok() { LARGE_BUFFERS } else { SMALL_BUFFERS });
         let builder = if self.limits.http2 { builder } else { builder.http1_only() };
         let ended = match &self.tls {
-            None => watcher.watch(builder.serve_connection(TokioIo::new(stream), hyper_service).into_owned()).await,
+            None => watcher.watch(builder.serve_connection(TokioIo::new(stream), service_for(peer)).into_owned()).await,
             Some(tls) => match tls.accept(stream).await {
                 Ok(stream) => {
-                    watcher.watch(builder.serve_connection(TokioIo::new(stream), hyper_service).into_owned()).await
+                    let service = service_for(Peer { tls_version: tls::version(&stream), ..peer });
+                    watcher.watch(builder.serve_connection(TokioIo::new(stream), service).into_owned()).await
                 }
                 Err(error) => Err(error.into()),
             },
@@ -345,7 +347,7 @@ async fn accept(listener: &TcpListener, secure: bool) -> (TcpStream, Peer) {
                 if let Err(error) = cairn_platform::network::limit_unsent_bytes(&stream, UNSENT_BYTES_MAX) {
                     tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT");
                 }
-                return (stream, Peer { address: peer.ip(), secure });
+                return (stream, Peer::new(peer.ip(), secure));
             }
             Err(error) => {
                 // Out of file descriptors, or the client reset the connection. Neither is fatal, and the pause prevents

@@ -213,3 +213,12 @@ fn parse(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsEr
     let found = found.map_err(|error| malformed(error.to_string()))?;
     if found.is_empty() { Err(malformed("file contains no certificate".to_owned())) } else { Ok(found) }
 }
+
+/// The protocol version of a connection, as `s3:TlsVersion` spells it.
+pub fn version<S>(stream: &TlsStream<S>) -> Option<&'static str> {
+    match stream.get_ref().1.protocol_version()? {
+        rustls::ProtocolVersion::TLSv1_2 => Some("1.2"),
+        rustls::ProtocolVersion::TLSv1_3 => Some("1.3"),
+        _ => None,
+    }
+}

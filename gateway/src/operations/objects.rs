@@ -174,6 +174,7 @@ table! {
         }
     }
     CopyObject: requires(PUT)
+        .needs_signature()
         .headers(&[
             "x-amz-acl",
             "x-amz-checksum-algorithm",
@@ -252,6 +253,7 @@ table! {
         |_, Read(decision), _| ok(acl::get_object_acl(&decision)?)
     }
     PutObjectAcl: requires(PUT_OBJECT_ACL)
+        .needs_signature()
         .subresource("acl")
         .logged_as("ACL")
         .parameters(&["versionId"])
@@ -280,6 +282,7 @@ table! {
     }
     // Some clients send the conditions of an upload with each of its requests. Only the completion evaluates them.
     CreateMultipartUpload: requires(PUT)
+        .needs_signature()
         .subresource("uploads")
         .logged_as("UPLOADS")
         .headers(&[

@@ -95,7 +95,8 @@ pub fn for_action(action: &str) -> Option<Requirement> {
         .or(Some(Requirement { object: action.contains("Object"), ..bucket(action, Owner) }))
 }
 
-/// Actions that a policy cannot deny to the root of the owning account, so that a lockout can always be undone.
-pub fn is_always_allowed_to_owner(action: &str) -> bool {
+/// Actions that a policy cannot grant to another account, or deny to the root of the owning account. A lockout can thus always
+/// be undone.
+pub fn is_policy_action(action: &str) -> bool {
     matches!(action, "s3:GetBucketPolicy" | "s3:PutBucketPolicy" | "s3:DeleteBucketPolicy")
 }

@@ -157,17 +157,21 @@ table! {
         fn delete_bucket_website(DeleteBucketWebsiteInput) -> DeleteBucketWebsiteOutput;
         |_, Write(write), _| empty(bucket::website::delete(write).await)
     }
-    GetBucketOwnershipControls: requires(bucket("s3:GetBucketOwnershipControls", Owner)).setting(Ownership) => {
+    GetBucketOwnershipControls: requires(bucket("s3:GetBucketOwnershipControls", Owner))
+        .setting(Ownership).needs_signature()
+    => {
         fn get_bucket_ownership_controls(GetBucketOwnershipControlsInput) -> GetBucketOwnershipControlsOutput;
         |_, Read(decision), _| ok(bucket::ownership::get(&decision)?)
     }
     PutBucketOwnershipControls: requires(bucket("s3:PutBucketOwnershipControls", Owner))
-        .setting(Ownership).body(CONFIGURATION)
+        .setting(Ownership).needs_signature().body(CONFIGURATION)
     => {
         fn put_bucket_ownership_controls(PutBucketOwnershipControlsInput) -> PutBucketOwnershipControlsOutput;
         |_, Write(write), request| empty(bucket::ownership::put(write, request.input).await)
     }
-    DeleteBucketOwnershipControls: requires(bucket("s3:PutBucketOwnershipControls", Owner)).setting(Ownership) => {
+    DeleteBucketOwnershipControls: requires(bucket("s3:PutBucketOwnershipControls", Owner))
+        .setting(Ownership).needs_signature()
+    => {
         fn delete_bucket_ownership_controls(DeleteBucketOwnershipControlsInput) -> DeleteBucketOwnershipControlsOutput;
         |_, Write(write), _| remove(write, ConfigKind::Ownership).await
     }
@@ -205,6 +209,7 @@ table! {
         |_, Read(decision), _| ok(acl::get_bucket_acl(&decision)?)
     }
     PutBucketAcl: requires(bucket("s3:PutBucketAcl", Bucket(WriteAcl)))
+        .needs_signature()
         .setting(Acl)
         .headers(&["x-amz-acl", "x-amz-grant-*"])
         .body(CONFIGURATION)

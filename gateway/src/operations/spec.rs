@@ -31,6 +31,8 @@ pub struct OperationSpec {
     pub existing_object: ExistingObject,
     /// An alias serves the operations that read objects, and those that clients send before they do.
     pub serves_alias: bool,
+    /// As on AWS, no policy or ACL can allow it to an anonymous caller.
+    pub needs_signature: bool,
 }
 
 /// How a request for an operation is recognized.
@@ -69,6 +71,23 @@ pub enum ExistingObject {
 /// The HTTP headers that restrict a write.
 pub const ALL_CONDITIONS: &[&str] = &["if-match", "if-none-match", "if-unmodified-since"];
 
+/// Headers that every operation supports or that have no effect. `x-amz-cf-id` is CloudFront's request id.
+const COMMON_HEADERS: &[&str] = &[
+    "x-amz-api-version",
+    "x-amz-cf-id",
+    "x-amz-content-sha256",
+    "x-amz-date",
+    "x-amz-expected-bucket-owner",
+    "x-amz-security-token",
+    "x-amz-user-agent",
+];
+
+/// Whether a header concerns the body's checksum. Unsupported algorithms are rejected when the header is parsed.
+fn is_body_header(name: &str) -> bool {
+    let checksum = name.strip_prefix("x-amz-checksum-").is_some_and(|kind| !matches!(kind, "mode" | "type"));
+    checksum || matches!(name, "x-amz-sdk-checksum-algorithm" | "x-amz-trailer")
+}
+
 pub(super) const PAYER: &[&str] = &["x-amz-request-payer"];
 
 const SHORT_DOCUMENT: DocumentLimits = DocumentLimits::new(64 * KIB, 2);
@@ -97,10 +116,26 @@ pub(super) const fn requires(requirement: Requirement) -> OperationSpec {
         body: BodyKind::None,
         existing_object: ExistingObject::Used,
         serves_alias: false,
+        needs_signature: false,
     }
 }
 
 impl OperationSpec {
+    pub fn is_read(&self) -> bool {
+        ["Get", "Head", "List"].iter().any(|verb| self.name.starts_with(verb))
+    }
+
+    /// `name` is that of an `x-amz-*` or `x-cairn-*` header.
+    pub fn supports_header(&self, name: &str) -> bool {
+        let for_body = !matches!(self.body, BodyKind::None) && is_body_header(name);
+        let for_object = matches!(self.body, BodyKind::Object) && name.starts_with("x-amz-meta-");
+        let for_operation = self.headers.iter().any(|supported| match supported.strip_suffix('*') {
+            Some(begin) => name.starts_with(begin),
+            None => *supported == name,
+        });
+        COMMON_HEADERS.contains(&name) || for_operation || for_body || for_object
+    }
+
     pub(super) const fn setting(self, setting: BucketSetting) -> Self {
         self.subresource(setting.subresource()).logged_as(setting.log_name())
     }
@@ -143,5 +178,9 @@ impl OperationSpec {
 
     pub(super) const fn serves_alias(self) -> Self {
         Self { serves_alias: true, ..self }
+    }
+
+    pub(super) const fn needs_signature(self) -> Self {
+        Self { needs_signature: true, ..self }
     }
 }

@@ -24,8 +24,10 @@ table! {
     => {
         fn put_bucket_accelerate_configuration(PutBucketAccelerateConfigurationInput)
             -> PutBucketAccelerateConfigurationOutput;
-        |_, Write(write), request| {
-            validate_only(write, bucket::noop_put::acceleration(&request.input.accelerate_configuration)).await
+        |_, Write(mut write), request| {
+            write.peek().await?;
+            bucket::noop_put::acceleration(&request.input.accelerate_configuration)?;
+            empty(write.put_inert_config(BucketConfig::AccelerationSuspended).await)
         }
     }
     GetBucketAccelerateConfiguration: requires(bucket("s3:GetAccelerateConfiguration", Owner))
@@ -33,7 +35,11 @@ table! {
     => {
         fn get_bucket_accelerate_configuration(GetBucketAccelerateConfigurationInput)
             -> GetBucketAccelerateConfigurationOutput;
-        |_, Read(_), _| ok(GetBucketAccelerateConfigurationOutput::default())
+        |_, Read(decision), _| {
+            let suspended = BucketAccelerateStatus::from_static(BucketAccelerateStatus::SUSPENDED);
+            let status = decision.config(ConfigKind::AccelerationSuspended)?.map(|_| suspended);
+            ok(GetBucketAccelerateConfigurationOutput { status, request_charged: None })
+        }
     }
     ListBucketAnalyticsConfigurations: requires(bucket("s3:GetAnalyticsConfiguration", Owner))
         .subresource("analytics").headers(PAYER)

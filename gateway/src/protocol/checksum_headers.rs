@@ -8,7 +8,7 @@ use cairn_objects::checksum::{
     ChecksumError, ExpectedChecksum, ExpectedDigests, TrailingChecksum, name_and_length, parse_kind,
 };
 use cairn_state_machine::rows::object::ChecksumKind;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use s3s::{S3Error, S3Result, s3_error};
 
 /// Parses the expected digests of a request. Rejects contradictory headers and unsupported algorithms.
@@ -21,7 +21,7 @@ pub fn from_headers(headers: &HeaderMap) -> S3Result<ExpectedDigests> {
             continue;
         }
         let (kind, length) =
-            parse_kind(suffix).ok_or_else(|| s3_error!(NotImplemented, "The checksum {suffix} is not implemented."))?;
+            parse_kind(suffix).ok_or_else(|| s3_error!(InvalidRequest, "The algorithm of {name} is not valid."))?;
         let digest = decode(value.as_bytes(), length)
             .ok_or_else(|| s3_error!(InvalidRequest, "Value for {name} header is invalid."))?;
         if checksum.replace(ExpectedChecksum::Header(kind, digest)).is_some() {
@@ -29,10 +29,8 @@ pub fn from_headers(headers: &HeaderMap) -> S3Result<ExpectedDigests> {
         }
     }
     for name in trailer_names(headers)? {
-        let suffix = name.strip_prefix("x-amz-checksum-");
-        let (kind, _) = suffix
-            .and_then(parse_kind)
-            .ok_or_else(|| s3_error!(NotImplemented, "The trailer {name} is not implemented."))?;
+        let kind =
+            kind_of_header(&name).ok_or_else(|| s3_error!(NotImplemented, "The trailer {name} is not implemented."))?;
         if checksum.replace(ExpectedChecksum::Trailer(kind)).is_some() {
             return Err(multiple_checksums());
         }
@@ -42,35 +40,40 @@ pub fn from_headers(headers: &HeaderMap) -> S3Result<ExpectedDigests> {
     Ok(expected_digests)
 }
 
+/// The algorithm of the checksum in a header or a form field of this name, which is in lower case.
+pub fn kind_of_header(name: &str) -> Option<ChecksumKind> {
+    name.strip_prefix("x-amz-checksum-").and_then(parse_kind).map(|(kind, _)| kind)
+}
+
 /// Parses only `Content-MD5`, for requests whose checksum headers describe something other than the body.
 pub fn md5_only(headers: &HeaderMap) -> S3Result<ExpectedDigests> {
     let md5 = headers.get("content-md5").map(|value| decode_md5(value.as_bytes())).transpose()?;
     Ok(ExpectedDigests { md5, checksum: None })
 }
 
-/// Applies the two algorithm headers. `x-amz-sdk-checksum-algorithm` requires a matching checksum, whereas
-/// `x-amz-checksum-algorithm` has it computed if it is absent.
+/// Applies the two algorithm headers. `x-amz-sdk-checksum-algorithm` requires a matching checksum. `x-amz-checksum-algorithm` has one
+/// computed if none is sent. AWS ignores that header here, so no value of it is an error.
 fn apply_algorithm_headers(expected_digests: &mut ExpectedDigests, headers: &HeaderMap) -> S3Result<()> {
-    for header in ["x-amz-sdk-checksum-algorithm", "x-amz-checksum-algorithm"] {
-        let Some(announced) = headers.get(header).filter(|value| !value.is_empty()) else { continue };
-        let kind = announced.to_str().ok().and_then(parse_kind).map(|(kind, _)| kind);
-        let kind = kind.ok_or_else(unsupported_algorithm)?;
+    let kind_of = |value: &HeaderValue| Some(parse_kind(value.to_str().ok()?)?.0);
+    if let Some(announced) = headers.get("x-amz-sdk-checksum-algorithm").filter(|value| !value.is_empty()) {
+        let kind = kind_of(announced).ok_or_else(unsupported_algorithm)?;
         match expected_digests.checksum.as_ref().map(ExpectedChecksum::kind) {
             Some(sent) if sent == kind => {}
             // Older clients announce a checksum but send Content-MD5, which protects the body too.
             None if expected_digests.md5.is_some() => {
                 expected_digests.checksum = Some(ExpectedChecksum::Computed(kind))
             }
-            None if header == "x-amz-checksum-algorithm" => {
-                expected_digests.checksum = Some(ExpectedChecksum::Computed(kind))
-            }
             _ => {
                 return Err(s3_error!(
                     InvalidRequest,
-                    "{header} specified, but no corresponding x-amz-checksum-* or x-amz-trailer headers were found."
+                    "x-amz-sdk-checksum-algorithm specified, but no corresponding x-amz-checksum-* or x-amz-trailer headers \
+                     were found."
                 ));
             }
         }
+    }
+    if let Some(kind) = headers.get("x-amz-checksum-algorithm").and_then(kind_of) {
+        expected_digests.checksum.get_or_insert(ExpectedChecksum::Computed(kind));
     }
     Ok(())
 }

@@ -150,7 +150,7 @@ pub fn gone(code: &'static str, message: String, (name, oldest): (&'static str, 
 /// The error for an unsigned request that no policy could allow.
 pub fn signature_required() -> S3Error {
     request_notes::denial(&"the request is not signed, and this operation is never allowed to anonymous callers");
-    s3_error!(AccessDenied)
+    s3_error!(AccessDenied, "Access Denied. This operation needs a signed request.")
 }
 
 pub fn unexpected(operation: &str, outcome: &Outcome) -> GatewayError {
@@ -314,6 +314,11 @@ fn checksum_error(error: ChecksumError) -> S3Error {
             s3_error!(BadDigest, "The {name} you specified did not match the calculated checksum.")
         }
         ChecksumError::MissingTrailer => missing_trailer(),
+        ChecksumError::UndeclaredTrailer => {
+            let mut error = missing_trailer();
+            error.set_message("The body ends with a checksum that x-amz-trailer does not declare.");
+            error
+        }
         ChecksumError::MalformedTrailer(kind) => {
             s3_error!(InvalidRequest, "Value for x-amz-checksum-{} trailing header is invalid.", name(kind))
         }

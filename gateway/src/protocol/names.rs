@@ -2,6 +2,7 @@
 
 use cairn_core::names::InvalidName;
 use cairn_core::{BucketName, ObjectKey, WallTime};
+use cairn_state_machine::rows::lock::RetentionMode;
 use cairn_state_machine::rows::object::{Checksum, ChecksumKind, Etag};
 use s3s::dto::{
     ChecksumType, CompleteMultipartUploadOutput, CopyObjectResult, CopyPartResult, ETag, Part, Timestamp,
@@ -40,6 +41,11 @@ pub fn etag(etag: &Etag) -> ETag {
 
 pub fn timestamp(time: WallTime) -> Timestamp {
     Timestamp::from(time.to_system())
+}
+
+/// The time at which something was created or modified. As on AWS, it has whole seconds, so that it equals `Last-Modified`.
+pub fn whole_seconds(time: WallTime) -> Timestamp {
+    timestamp(WallTime(time.0 / 1000 * 1000))
 }
 
 /// Whether a text can be written in XML 1.0, however it is escaped.
@@ -127,3 +133,10 @@ put_checksum_of_part! {
 
 /// The region where AWS leaves the location of a bucket empty.
 pub const DEFAULT_REGION: &str = "us-east-1";
+
+pub fn retention_mode_name(mode: RetentionMode) -> &'static str {
+    match mode {
+        RetentionMode::Governance => "GOVERNANCE",
+        RetentionMode::Compliance => "COMPLIANCE",
+    }
+}

@@ -16,6 +16,7 @@ use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::peer::Peer;
 use crate::http::query_string;
 use crate::http::request_notes;
+use crate::operations::parameters::RESPONSE_OVERRIDES;
 use crate::operations::{BodyKind, OperationSpec};
 use crate::protocol::checksum_headers;
 use crate::protocol::error::GatewayError;
@@ -35,7 +36,7 @@ pub struct Admission {
 /// Rejects `response-*` overrides, which anonymous requests may not use.
 fn reject_response_overrides(uri: &Uri) -> S3Result<()> {
     let overrides = query_string::pairs(uri.query().unwrap_or_default());
-    if overrides.is_ok_and(|pairs| pairs.iter().any(|pair| pair.name.starts_with("response-"))) {
+    if overrides.is_ok_and(|pairs| pairs.iter().any(|pair| RESPONSE_OVERRIDES.contains(&&*pair.name))) {
         return Err(s3_error!(
             InvalidRequest,
             "Request specific response headers cannot be used for anonymous GET requests."
@@ -56,7 +57,7 @@ impl Admission {
         let AccessRequest { operation, method, uri, headers, .. } = request;
         let principal = self.authenticator.authenticate(key, token).await;
         let principal = principal.inspect_err(|_| request_notes::operation(operation))?;
-        if principal.kind() == PrincipalKind::Anonymous {
+        if principal.kind() == PrincipalKind::Anonymous && matches!(operation, "GetObject" | "HeadObject") {
             reject_response_overrides(uri)?;
         }
         let spec = validate::validate(operation, uri, headers)?;
@@ -119,7 +120,10 @@ pub fn expect_document(spec: &OperationSpec, headers: &HeaderMap, monitor: Optio
     };
     let sha256 = match headers.get("x-amz-content-sha256").map(|value| value.as_bytes()) {
         Some(value) if value.starts_with(b"STREAMING-") => {
-            return Err(s3_error!(NotImplemented, "aws-chunked XML bodies are not implemented."));
+            return Err(s3_error!(
+                InvalidRequest,
+                "x-amz-content-sha256 can declare chunks only for an object or a part."
+            ));
         }
         Some(value) if value != b"UNSIGNED-PAYLOAD" => {
             let mut sha256 = [0; 32];

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_state_machine::rows::config::ConfigKind;
+use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
 use futures::future::BoxFuture;
 use http::StatusCode;
 use s3s::dto::*;

@@ -1,7 +1,7 @@
 //! Rewrites valid requests that s3s would reject or misinterpret.
 //!
 //! s3s accepts only one ETag where HTTP allows a list, and rejects malformed ranges and dates that AWS ignores. It does
-//! not support repeated list headers, non-ASCII content headers, headers in the query of a presigned URL, or `+` as
+//! not support repeated list headers, non-ASCII content headers, headers in the query, or `+` as
 //! a space or a long alias in a copy source.
 //!
 //! A request must not change before its signature is verified. These requests therefore take a custom route: s3s
@@ -17,22 +17,14 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, header};
 use s3s::dto::{ETagCondition, Range, Timestamp, TimestampFormat};
 use s3s::{Body, S3Request, S3Result, s3_error};
 
-use crate::authn::VerifiedKey;
+use crate::authn::sigv4::UNSIGNED;
+use crate::authn::sigv4::fast_verify::EMPTY_SHA256;
+use crate::authn::{VerifiedKey, scheme};
 use crate::http::query_string::{self, Pair, with_query};
-use crate::protocol::alias;
-use crate::s3::object::raw_headers::{CONTENT_HEADERS, NonAsciiHeaders, OriginalHeaders, non_ascii_value};
-
-/// The SigV4 query parameters, in lower case.
-const SIGNATURE_PARAMETERS: &[&str] = &[
-    "x-amz-algorithm",
-    "x-amz-content-sha256",
-    "x-amz-credential",
-    "x-amz-date",
-    "x-amz-expires",
-    "x-amz-security-token",
-    "x-amz-signature",
-    "x-amz-signedheaders",
-];
+use crate::operations::parameters::{self, Role};
+use crate::protocol::anonymous_body::{self, PAYLOAD_HEADER};
+use crate::protocol::{alias, names};
+use crate::s3::object::raw_headers::{self, CONTENT_HEADERS, NonAsciiHeaders, OriginalHeaders, non_ascii_value};
 
 /// Headers of GET and HEAD that the gateway parses itself, and that s3s might reject.
 const READ_HEADERS: [HeaderName; 5] =
@@ -85,17 +77,22 @@ pub fn is_needed(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     if !read && CONTENT_HEADERS.iter().any(|name| non_ascii_value(headers, name).is_some()) {
         return true;
     }
-    let query = uri.query().unwrap_or_default();
-    let has_override = |pairs: Vec<Pair<'_>>| pairs.iter().any(|pair| non_ascii_override(pair).is_some());
-    if *method == Method::GET && query.contains("response-") && query_string::pairs(query).is_ok_and(has_override) {
+    if !read && headers.iter().any(|(name, value)| raw_headers::is_undecodable_metadata(name, value)) {
         return true;
     }
-    // Most requests have no query at all, and most queries no signature.
-    if !query.contains("X-Amz-Signature") {
-        return false;
-    }
+    let needs_change = |pair: &Pair<'_>| match parameters::role(method, &pair.name, &pair.value) {
+        Role::Header | Role::Discarded => true,
+        Role::Signature => payload_hash(pair).is_some(),
+        Role::Parameter => *method == Method::GET && non_ascii_override(pair).is_some(),
+    };
     // A malformed query is left for s3s to reject.
-    query_string::pairs(query).is_ok_and(|pairs| pairs.iter().any(is_header))
+    query_string::pairs(uri.query().unwrap_or_default()).is_ok_and(|pairs| pairs.iter().any(needs_change))
+}
+
+/// The SHA-256 that a parameter requires of the body. s3s verifies it only if it is in a header.
+fn payload_hash<'p>(pair: &'p Pair<'_>) -> Option<&'p str> {
+    let is_hash = pair.name.eq_ignore_ascii_case(PAYLOAD_HEADER) && !matches!(&*pair.value, UNSIGNED | EMPTY_SHA256);
+    is_hash.then_some(&pair.value)
 }
 
 /// Adds quotes to an ETag that s3s cannot parse without them.
@@ -151,16 +148,6 @@ fn is_parsable(headers: &HeaderMap, name: &HeaderName) -> bool {
     }
 }
 
-fn is_signature_parameter(pair: &Pair<'_>) -> bool {
-    SIGNATURE_PARAMETERS.iter().any(|name| pair.name.eq_ignore_ascii_case(name))
-}
-
-/// Whether a parameter of a presigned URL represents a header. Newer clients move headers into the query.
-fn is_header(pair: &Pair<'_>) -> bool {
-    let begin = pair.name.get(.."x-amz-".len());
-    begin.is_some_and(|begin| begin.eq_ignore_ascii_case("x-amz-")) && !is_signature_parameter(pair)
-}
-
 /// Normalizes a request. Its signature, if any, must have been verified.
 pub fn normalize(request: S3Request<Body>) -> S3Result<Request<Body>> {
     let S3Request { input, method, uri, mut headers, mut extensions, credentials, trailing_headers, .. } = request;
@@ -176,14 +163,20 @@ pub fn normalize(request: S3Request<Body>) -> S3Result<Request<Body>> {
     }
     let (mut kept, mut texts) = (Vec::new(), Vec::new());
     for pair in query_string::pairs(uri.query().unwrap_or_default())? {
-        if is_header(&pair) {
+        if let Some(hash) = payload_hash(&pair) {
+            anonymous_body::expect_sha256(&extensions, hash)?;
             hoist(&pair, &mut headers)?;
-        } else if let Some(name) = non_ascii_override(&pair).filter(|_| may_override) {
-            texts.push((name, pair.value.into_owned()));
-        } else if !is_signature_parameter(&pair) {
-            kept.push(pair.raw);
+        }
+        match parameters::role(&method, &pair.name, &pair.value) {
+            Role::Header => hoist(&pair, &mut headers)?,
+            Role::Signature | Role::Discarded => {}
+            Role::Parameter => match non_ascii_override(&pair).filter(|_| may_override) {
+                Some(name) => texts.push((name, pair.value.into_owned())),
+                None => kept.push(pair.raw),
+            },
         }
     }
+    scheme::reject_form(&method, &headers)?;
     headers.remove(header::AUTHORIZATION);
     if !texts.is_empty() {
         extensions.insert(NonAsciiHeaders(texts));
@@ -193,6 +186,7 @@ pub fn normalize(request: S3Request<Body>) -> S3Result<Request<Body>> {
         READ_HEADERS.iter().for_each(|name| while headers.remove(name).is_some() {});
     } else {
         join_lists(&mut headers);
+        raw_headers::escape_metadata(&mut headers);
         if let Some(source) = normalize_copy_source(&headers) {
             headers.insert(COPY_SOURCE, source);
         }
@@ -218,10 +212,13 @@ pub fn normalize(request: S3Request<Body>) -> S3Result<Request<Body>> {
 }
 
 fn hoist(pair: &Pair<'_>, headers: &mut HeaderMap) -> S3Result<()> {
-    let malformed = || s3_error!(InvalidArgument, "The parameter {} is not a valid header.", pair.name);
+    let malformed = || {
+        s3_error!(InvalidArgument, "The parameter {} is not a valid header.", names::xml_text(pair.name.to_string()))
+    };
     let name = HeaderName::try_from(&*pair.name).map_err(|_| malformed())?;
     let value = HeaderValue::try_from(&*pair.value).map_err(|_| malformed())?;
-    if headers.insert(&name, value.clone()).is_some_and(|sent| sent != value) {
+    // A browser sends a `Content-Type` of its own unless the page sets one. The value that the signer chose takes precedence.
+    if headers.insert(&name, value.clone()).is_some_and(|sent| sent != value && name != header::CONTENT_TYPE) {
         return Err(s3_error!(InvalidArgument, "{name} was sent with two values."));
     }
     Ok(())

@@ -19,7 +19,7 @@ use cairn_objects::transfer::{self, Transfer};
 use cairn_state_machine::rows::cors::CorsRule;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header, request};
+use http::{HeaderValue, Method, Request, Version, header, request};
 use hyper::body::Incoming;
 use ipnet::IpNet;
 use s3s::service::S3Service;
@@ -29,7 +29,7 @@ use crate::authn::session_token::SessionToken;
 use crate::authn::{Authenticator, Verification};
 use crate::http::body::document::MaybeDocument;
 use crate::http::body::paced::Paced;
-use crate::http::body::{BodyMonitor, MonitoredBody};
+use crate::http::body::{BodyError, BodyMonitor, MonitoredBody};
 use crate::http::budgets::Budgets;
 use crate::http::buffered;
 use crate::http::host::{self, Hosts};
@@ -38,6 +38,7 @@ use crate::http::peer::Peer;
 use crate::http::request_id::RequestIds;
 use crate::http::server::Handler;
 use crate::http::shutdown::Shutdown;
+use crate::protocol::anonymous_body;
 use crate::protocol::error::GatewayError;
 use crate::protocol::error_document::{RequestSummary, ResponseContext};
 use crate::protocol::names::DEFAULT_REGION;
@@ -49,7 +50,7 @@ use crate::request::fast_path::{FastPath, SimpleRead};
 use crate::request::health::HealthCheck;
 use crate::request::query_route::{self, QueryRoute};
 use crate::request::{admin_route, normalize, route};
-use crate::s3::object::raw_headers::NonAsciiHeaders;
+use crate::s3::object::raw_headers::{self, NonAsciiHeaders};
 use crate::s3::post_object;
 use crate::web::console::{self, ConsoleAddress};
 use crate::web::{WebContext, cors, website};
@@ -61,6 +62,17 @@ const REPEATS_MAX: usize = 3;
 
 /// A parsed parameter takes about a hundred bytes outside the memory budgets. A presigned URL can have 500 fields of metadata.
 const QUERY_PARAMETERS_MAX: usize = 1000;
+
+/// The APIs that share the port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Api {
+    S3,
+    /// IAM and STS.
+    Query,
+    Catalog,
+    /// Cairn's admin API and MinIO's.
+    Admin,
+}
 
 #[derive(Debug)]
 pub struct Service {
@@ -80,6 +92,8 @@ pub struct Service {
     pub client: Client,
     pub clock: Arc<dyn Clock>,
     pub hosts: Hosts,
+    /// Whether anyone knows the root key.
+    pub has_public_key: bool,
     pub console: Option<ConsoleAddress>,
     /// The rule of the buckets that have none.
     pub default_cors: Option<CorsRule>,
@@ -176,8 +190,7 @@ impl Service {
         }
         transfer::wait_if_throttled().await;
         let cors_request = cors::CorsRequest::from_request(&self.web, &head.method, &head.uri, &head.headers);
-        let cors_request = cors_request.filter(|_| head.method != Method::OPTIONS);
-        let default_cors = cors_request.as_ref().and_then(|_| self.default_cors(&head.uri, &head.headers));
+        let cors_request = cors_request.filter(|_| head.method != Method::OPTIONS && self.api(&head) == Api::S3);
         let repeatable = buffered::repeatable(&head, monitor);
         // Nothing may wait between building a response and accounting for it.
         let accounted = account(self.route(Request::from_parts(head, body), monitor).await);
@@ -191,7 +204,7 @@ impl Service {
             },
         };
         if let Some(cors_request) = cors_request {
-            Box::pin(cors::annotate(&self.web, &cors_request, default_cors, &mut http_response)).await;
+            Box::pin(cors::annotate(&self.web, &cors_request, self.default_cors.as_ref(), &mut http_response)).await;
         }
         // A website's error page is an object, so the status does not decide. A short error document is not worth delaying.
         if monitor.pacer().is_some() && (http_response.status().is_success() || http_response.body().bytes().is_none())
@@ -238,8 +251,11 @@ impl Service {
             }
             None if *request.method() == Method::OPTIONS => {
                 monitor.set_operation(metrics::PREFLIGHT);
-                let default_cors = self.default_cors(request.uri(), request.headers());
-                Box::pin(cors::preflight(&self.web, request.uri(), request.headers(), default_cors))
+                let (head, _body) = request.into_parts();
+                if self.api(&head) != Api::S3 {
+                    return response::from_error(cors::forbidden("CORSResponse: CORS applies only to the S3 API."));
+                }
+                Box::pin(cors::preflight(&self.web, &head.uri, &head.headers, self.default_cors.as_ref()))
                     .await
                     .unwrap_or_else(response::from_error)
             }
@@ -299,9 +315,18 @@ impl Service {
         recording.finish(http_response)
     }
 
-    /// The path of MinIO's admin API is also that of a bucket named `minio`, whose default rule must not open that API to browsers.
-    fn default_cors(&self, uri: &Uri, headers: &HeaderMap) -> Option<&CorsRule> {
-        self.default_cors.as_ref().filter(|_| !admin_route::is_match(&self.hosts, uri, headers))
+    /// Decides both the routing and whether CORS rules apply. A request for another API than S3 can seem to name a bucket: one
+    /// for IAM by its host, and one for MinIO's admin API by its path.
+    fn api(&self, head: &request::Parts) -> Api {
+        if query_route::is_match(&self.hosts, head) {
+            Api::Query
+        } else if catalog_route::is_match(&self.hosts, head) {
+            Api::Catalog
+        } else if admin_route::is_match(&self.hosts, &head.uri, &head.headers) {
+            Api::Admin
+        } else {
+            Api::S3
+        }
     }
 
     pub fn region(&self) -> &str {
@@ -310,17 +335,18 @@ impl Service {
 
     async fn s3(&self, request: Request<Body>, monitor: &BodyMonitor) -> HttpResponse {
         let (mut head, body) = request.into_parts();
-        if query_route::is_match(&self.hosts, &head) {
-            return Box::pin(self.query.serve(head, body, monitor)).await;
-        }
-        if catalog_route::is_match(&self.hosts, &head) {
-            return Box::pin(catalog_route::serve(self, head, body, monitor)).await;
+        let api = self.api(&head);
+        match api {
+            Api::Query => return Box::pin(self.query.serve(head, body, monitor)).await,
+            Api::Catalog => return Box::pin(catalog_route::serve(self, head, body, monitor)).await,
+            Api::Admin | Api::S3 => {}
         }
         if let Some(response) = admin_route::refuse_minio(&*self.diagnostics.api, &self.hosts, &head) {
             monitor.set_operation(metrics::ADMINISTRATION);
             return response.map(Body::from);
         }
-        if let Err(error) = admin_route::signature::check(&self.hosts, &head, monitor.has_ended()) {
+        if let Err(error) = admin_route::signature::check(&self.hosts, &head, monitor.has_ended(), self.has_public_key)
+        {
             monitor.set_operation(metrics::ADMINISTRATION);
             return response::from_error(error);
         }
@@ -328,18 +354,27 @@ impl Service {
             head.extensions.insert(token);
         }
         if diagnostics::is_match(&head)
-            && admin_route::is_match(&self.hosts, &head.uri, &head.headers)
+            && api == Api::Admin
             && let Some(response) = Box::pin(diagnostics::serve(self, &head, monitor)).await
         {
             return response;
         }
         let http_response = match self.authenticator.verify(&mut head, monitor.has_ended(), route::is_routed).await {
+            Ok(verification)
+                if verification != Verification::Form
+                    && head.method == Method::POST
+                    && head.uri.query().is_none_or(str::is_empty)
+                    && !route::is_routed(&self.hosts, &head.method, &head.uri, &head.headers) =>
+            {
+                Err(post_object::not_a_form(&self.hosts, &head))
+            }
             Ok(Verification::SigV4) => match SimpleRead::from_request(&head, &self.hosts) {
                 Some(read) => Box::pin(self.fast_path.serve(read, &head, monitor)).await,
                 None => Ok(call(&self.verified, Request::from_parts(head, body)).await),
             },
             Ok(Verification::SigV2) => {
                 normalize::join_lists(&mut head.headers);
+                raw_headers::escape_metadata(&mut head.headers);
                 // The content headers of a read are not stored, and must not be mistaken for `response-*` overrides.
                 if !matches!(head.method, Method::GET | Method::HEAD)
                     && let Some(texts) = NonAsciiHeaders::take(&mut head.headers)
@@ -349,6 +384,10 @@ impl Service {
                 Ok(call(&self.verified, Request::from_parts(head, body)).await)
             }
             Ok(Verification::Deferred) => Ok(call(&self.s3, Request::from_parts(head, body)).await),
+            Ok(Verification::Anonymous) => match anonymous_body::decode(&mut head, body) {
+                Ok(body) => Ok(call(&self.s3, Request::from_parts(head, body)).await),
+                Err(error) => Err(error),
+            },
             Ok(Verification::Form) => {
                 // The fields before the file are shorter than what any request may hold without a reservation.
                 monitor.stream();
@@ -359,6 +398,10 @@ impl Service {
         let http_response = http_response.unwrap_or_else(response::from_error);
         // s3s reports every unreadable body as an internal error. The monitor has the real cause.
         match monitor.error() {
+            // The monitor limits only documents.
+            Some(BodyError::TooLarge) if http_response.status().is_server_error() => {
+                response::from_error(s3_error!(MaxMessageLengthExceeded))
+            }
             Some(body_error) if http_response.status().is_server_error() => {
                 response::from_error(body_error.clone().into())
             }

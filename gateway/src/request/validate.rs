@@ -1,9 +1,9 @@
-//! Rejects requests for anything that is not implemented, so that nothing is silently ignored.
+//! Rejects requests for anything that is not implemented, so that no subresource, condition or protection is silently ignored.
 //!
 //! s3s dispatches an unknown subresource to the nearest operation (`DELETE /bucket?madeUp` would delete the bucket),
 //! and it accepts headers that no handler reads. Every authenticated request is therefore checked before its body is
-//! read. The operation must be supported, and so must each query parameter and `x-amz-*` header. Anything else fails
-//! with NotImplemented.
+//! read. The operation must be supported, and so must each `x-amz-*` header, and each query parameter that could change
+//! its meaning. Anything else fails with NotImplemented.
 //!
 //! - [`query`]: parameters and subresources
 //! - [`headers`]: `x-amz-*` headers and their values

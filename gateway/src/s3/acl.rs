@@ -94,11 +94,12 @@ fn requested_acl(headers: &HeaderMap, document: Option<&AccessControlPolicy>, ow
         (Some(requested_acl), None) => Ok(requested_acl),
         (None, None) => Err(s3_error!(MissingSecurityHeader)),
         (None, Some(document)) => {
-            let named = document.owner.as_ref().and_then(|owner| owner.id.as_deref());
-            if named.is_some_and(|named| named != owner) {
-                return Err(s3_error!(AccessDenied, "The owner in an ACL cannot be changed."));
+            let grants = grants::from_document(document)?;
+            match document.owner.as_ref().and_then(|owner| owner.id.as_deref()) {
+                None => Err(s3_error!(MalformedACLError, "The ACL must have an Owner with an ID.")),
+                Some(named) if named != owner => Err(s3_error!(AccessDenied, "The owner in an ACL cannot be changed.")),
+                Some(_) => Ok(RequestedAcl::Grants(grants)),
             }
-            Ok(RequestedAcl::Grants(grants::from_document(document)?))
         }
     }
 }

@@ -238,7 +238,8 @@ pub async fn list(
             .filter(|max| (1..=BUCKETS_MAX).contains(max))
             .ok_or_else(|| s3_error!(InvalidArgument, "max-buckets must be between 1 and {BUCKETS_MAX}."))?,
     };
-    let after = input.continuation_token.as_deref().map(continuation_token::decode_bucket).transpose()?;
+    let token = listing::non_empty_parameter(input.continuation_token.as_deref());
+    let after = token.map(continuation_token::decode_bucket).transpose()?;
     let prefix = input.prefix.as_deref().unwrap_or_default();
     let is_visible = |row: &BucketRow| access.is_visible(row, all);
     // All buckets are in the gateway's region.
@@ -248,10 +249,10 @@ pub async fn list(
     rows.truncate(max);
     let continuation_token = rows.last().filter(|_| more).map(|(name, ..)| continuation_token::encode_bucket(name));
     let buckets = rows.into_iter().map(|(name, _, row)| Bucket {
-        bucket_region: input.bucket_region.clone(),
-        creation_date: Some(names::timestamp(row.created)),
+        bucket_arn: Some(arn(&name)),
+        bucket_region: Some(context.region_name().to_owned()),
+        creation_date: Some(names::whole_seconds(row.created)),
         name: Some(name.as_str().to_owned()),
-        ..Bucket::default()
     });
     Ok(ListBucketsOutput {
         buckets: Some(buckets.collect()),

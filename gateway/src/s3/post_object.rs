@@ -20,8 +20,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, request};
 use http_body_util::BodyExt;
 use s3s::dto::Tagging;
 use s3s::service::S3Service;
-use s3s::xml::{Deserialize, Deserializer};
-use s3s::{Body, HttpResponse, S3Result, s3_error};
+use s3s::xml::{DeError, Deserialize, Deserializer};
+use s3s::{Body, HttpResponse, S3Error, S3Result, s3_error};
 
 use crate::authn::Authenticator;
 use crate::authn::session_token::{self, SessionToken};
@@ -34,7 +34,7 @@ use crate::http::url_encoding;
 use crate::protocol::form::{self, Form, FormProgress, HEAD_BYTES_MAX};
 use crate::protocol::form_file::FileBody;
 use crate::protocol::{response, tags};
-use crate::s3::object::raw_headers::NonAsciiHeaders;
+use crate::s3::object::raw_headers::{NonAsciiHeaders, literal_metadata};
 use crate::s3::object::request_body::UnknownLength;
 
 /// Fields that become headers of the same name.
@@ -48,13 +48,13 @@ pub async fn post(
     verified: &S3Service,
     request: Request<Body>,
 ) -> S3Result<HttpResponse> {
-    let (head, mut body) = request.into_parts();
+    let (mut head, mut body) = request.into_parts();
     let bucket = bucket_name(&authenticator.hosts, &head)?;
     let boundary = form::boundary(&head.headers)?;
     let declared = content_length(&head.headers).ok_or_else(|| s3_error!(MissingContentLength))?;
     let (form, rest) = read_fields(&mut body, &boundary).await?;
     let key = key_of(&form)?;
-    let (caller, range) = match authenticator.verify_form(&form).await? {
+    let (caller, range) = match authenticator.verify_form(&form, &mut head.extensions).await? {
         Some((caller, policy)) => {
             policy.evaluate(&form, &bucket, authenticator.clock.wall())?;
             (Some(caller), policy.length)
@@ -93,6 +93,14 @@ pub async fn post(
         &form,
         &success::CreatedObject { bucket: &bucket, key: &key, location: &location },
     ))
+}
+
+/// The error for a POST that has no subresource and is not a form.
+pub fn not_a_form(hosts: &Hosts, head: &request::Parts) -> S3Error {
+    match bucket_name(hosts, head) {
+        Ok(_) => s3_error!(PreconditionFailed, "The Content-Type of a POST to a bucket must be multipart/form-data."),
+        Err(error) => error,
+    }
 }
 
 /// The target bucket. The URL of a form never includes a key.
@@ -182,7 +190,10 @@ fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
         };
         let header = HeaderName::try_from(header)
             .map_err(|_| s3_error!(InvalidArgument, "{name} is not a valid header name."))?;
-        headers.insert(header, header_value(name, value)?);
+        // Unlike a header, a field is not in RFC 2047 encoding, and may contain control characters.
+        let is_metadata = name.starts_with("x-amz-meta-");
+        let value = if is_metadata { literal_metadata(value.as_bytes()) } else { header_value(name, value)? };
+        headers.insert(header, value);
     }
     Ok(headers)
 }
@@ -196,6 +207,12 @@ fn header_value(name: &str, value: &str) -> S3Result<HeaderValue> {
 fn tagging(document: &str) -> S3Result<String> {
     check_xml(document.as_bytes()).map_err(|_| s3_error!(MalformedXML))?;
     let malformed = |_| s3_error!(MalformedXML);
+    // AWS accepts a document without a `TagSet`. Here it must be empty, so that no tag is dropped.
+    let mut xml = Deserializer::new(document.as_bytes());
+    let empty = xml.element(|root, _| root.for_each_element(|_, _| Err(DeError::UnexpectedStart)));
+    if empty.is_ok() && xml.expect_eof().is_ok() {
+        return Ok(String::new());
+    }
     let mut xml = Deserializer::new(document.as_bytes());
     let tagging = Tagging::deserialize(&mut xml).map_err(malformed)?;
     xml.expect_eof().map_err(malformed)?;

@@ -19,6 +19,7 @@ use s3s::{Body, HttpResponse, S3Error, S3ErrorCode, S3Result, s3_error};
 
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
+use crate::s3::bucket::cors::METHODS;
 use crate::web::WebContext;
 
 const VARY_VALUE: HeaderValue =
@@ -112,6 +113,9 @@ pub async fn preflight(
     }
     let request =
         CorsRequest::from_request(web, &Method::OPTIONS, uri, headers).ok_or_else(|| s3_error!(MethodNotAllowed))?;
+    if headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD) && !METHODS.contains(&request.method.as_str()) {
+        return Err(bad("Invalid Access-Control-Request-Method: it must be GET, PUT, POST, DELETE or HEAD."));
+    }
     let rules = match request.rules(web, default).await {
         Ok(rules) => rules,
         Err(GatewayError::Object(ObjectError::NoSuchBucket)) => {
@@ -144,7 +148,7 @@ pub async fn preflight(
     Ok(response)
 }
 
-fn forbidden(message: &'static str) -> S3Error {
+pub fn forbidden(message: &'static str) -> S3Error {
     let mut error = S3Error::with_message(S3ErrorCode::Custom("AccessForbidden".into()), message);
     error.set_status_code(StatusCode::FORBIDDEN);
     error

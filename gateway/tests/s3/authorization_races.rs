@@ -65,7 +65,7 @@ GetBucketCors | GET | /{b}?cors= | |
 PutBucketCors | PUT | /{b}?cors= | | <CORSConfiguration><CORSRule><AllowedMethod>GET</AllowedMethod><AllowedOrigin>*</AllowedOrigin></CORSRule></CORSConfiguration>
 DeleteBucketCors | DELETE | /{b}?cors= | |
 GetBucketAcl | GET | /{b}?acl= | |
-PutBucketAcl | PUT | /{b}?acl= | | <AccessControlPolicy><AccessControlList></AccessControlList></AccessControlPolicy>
+PutBucketAcl | PUT | /{b}?acl= | | <AccessControlPolicy><Owner><ID>000000000000</ID></Owner><AccessControlList></AccessControlList></AccessControlPolicy>
 GetObjectLockConfiguration | GET | /{b}?object-lock= | |
 PutObjectLockConfiguration | PUT | /{b}?object-lock= | | <ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>
 GetBucketLogging | GET | /{b}?logging= | |
@@ -111,7 +111,7 @@ GetObjectTagging | GET | /{b}/k?tagging= | |
 PutObjectTagging | PUT | /{b}/k?tagging= | | <Tagging><TagSet></TagSet></Tagging>
 DeleteObjectTagging | DELETE | /{b}/k?tagging= | |
 GetObjectAcl | GET | /{b}/k?acl= | |
-PutObjectAcl | PUT | /{b}/k?acl= | | <AccessControlPolicy><AccessControlList></AccessControlList></AccessControlPolicy>
+PutObjectAcl | PUT | /{b}/k?acl= | | <AccessControlPolicy><Owner><ID>000000000000</ID></Owner><AccessControlList></AccessControlList></AccessControlPolicy>
 GetObjectRetention | GET | /{b}/k?retention= | |
 PutObjectRetention | PUT | /{b}/k?retention= | | <Retention></Retention>
 GetObjectLegalHold | GET | /{b}/k?legal-hold= | |
@@ -149,9 +149,9 @@ pub struct Case {
 }
 
 impl Case {
-    /// A bucket policy cannot grant `cairn:` actions to another account.
+    /// A bucket policy cannot grant `cairn:` actions to another account, or access to itself.
     fn needs_own_bucket(self) -> bool {
-        self.target.contains("?cairn-")
+        self.target.contains("?cairn-") || self.operation.ends_with("BucketPolicy")
     }
 }
 

@@ -6,6 +6,7 @@ use cairn_state_machine::Operation;
 use cairn_state_machine::operation::HistoryChange;
 
 use crate::support::client::{HttpClient, TestResponse};
+use crate::support::signer::Signer;
 use crate::support::{Server, md5};
 
 const RULES: &str = "<CORSConfiguration><CORSRule><ID>one</ID><AllowedMethod>GET</AllowedMethod>\
@@ -134,4 +135,20 @@ async fn default_origins_apply_only_to_buckets_without_rules() {
     }
     put(http, RULES).await.ok();
     preflight(http, "/bucket/k", &request).await.assert_error(403, "AccessForbidden");
+}
+
+#[tokio::test]
+async fn rules_of_the_bucket_in_the_host_do_not_apply_to_iam_and_sts() {
+    let server = server().await;
+    put(&server.http, RULES).await.ok();
+    for (service, target) in [
+        ("s3", "/"),
+        ("iam", "/?Action=ListUsers&Version=2010-05-08"),
+        ("sts", "/?Action=GetCallerIdentity&Version=2011-06-15"),
+    ] {
+        let signer = Signer { service: service.into(), ..server.http.signer.clone() };
+        let request = server.http.request("GET", target).signer(signer).header("host", "bucket.localhost");
+        let response = request.header("origin", "https://a.example.org").send().await.ok();
+        assert_eq!(response.headers.contains_key("access-control-allow-origin"), service == "s3", "{service}");
+    }
 }

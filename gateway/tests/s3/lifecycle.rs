@@ -94,7 +94,9 @@ async fn transitions_are_validated_and_read_back() {
     let noncurrent = "<NoncurrentVersionTransition><NewerNoncurrentVersions>2</NewerNoncurrentVersions>\
         <NoncurrentDays>5</NoncurrentDays><StorageClass>COLD</StorageClass></NoncurrentVersionTransition>";
     let header = "x-amz-transition-default-minimum-object-size";
-    for (current, minimum) in [(&cold, None), (&to("COLD", date), Some("all_storage_classes_128K"))] {
+    for (current, minimum) in
+        [(&cold, None), (&to("STANDARD_IA", date), None), (&to("COLD", date), Some("all_storage_classes_128K"))]
+    {
         let request = http.request("PUT", target).body(rule(&[current, noncurrent]));
         minimum.into_iter().fold(request, |request, minimum| request.header(header, minimum)).send().await.ok();
         let fetched = http.get(target).await.ok();
@@ -106,7 +108,7 @@ async fn transitions_are_validated_and_read_back() {
     for (actions, code) in [
         ([&to("COLD", ""), ""], "MalformedXML"),
         ([&to("COLD", "<Days>-1</Days>"), ""], "InvalidArgument"),
-        ([&to("STANDARD_IA", date), ""], "InvalidStorageClass"),
+        ([&to("DEEP_ARCHIVE", date), ""], "InvalidStorageClass"),
         ([&cold, &to("COLD", "<Days>1</Days>")], "InvalidRequest"),
         ([&cold, &to("STANDARD", "<Days>0</Days>")], "InvalidArgument"),
         ([&cold, &to("STANDARD", date)], "InvalidRequest"),
@@ -117,4 +119,22 @@ async fn transitions_are_validated_and_read_back() {
     }
     http.request("PUT", "/locked").header("x-amz-bucket-object-lock-enabled", "true").send().await.ok();
     http.put("/locked?lifecycle=", rule(&[&cold])).await.assert_error(400, "InvalidRequest");
+}
+
+#[tokio::test]
+async fn only_a_catalog_exempts_keys_from_expiration_and_not_every_writer_can_start_one() {
+    let server = Server::start().await.with_bucket().await;
+    let all = "<Rule><Filter/><Status>Enabled</Status><Expiration><Days>3</Days></Expiration></Rule>";
+    server.http.put("/bucket?lifecycle=", rules(all)).await.ok();
+    let writer = server.user_allowed(&["s3:*"], "*").await;
+    let expires = async |key: &str| {
+        writer.put(&format!("/bucket/{key}"), "x").await.ok().headers.contains_key("x-amz-expiration")
+    };
+    assert!(expires(".iceberg/file").await);
+    let record = "/bucket/.iceberg/catalog/sales/%40namespace";
+    writer.put(record, "{}").await.assert_error(403, "AccessDenied");
+    let copy = writer.request("PUT", record).header("x-amz-copy-source", "bucket/.iceberg/file");
+    copy.send().await.assert_error(403, "AccessDenied");
+    server.user_allowed(&["s3:PutObject", "cairn:Commit"], "*").await.put(record, "{}").await.ok();
+    assert!(!expires(".iceberg/file").await && !expires(".iceberg/catalog/other").await && expires("file").await);
 }

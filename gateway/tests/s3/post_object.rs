@@ -10,7 +10,7 @@ use crate::support::{ACCESS_KEY, SECRET_KEY, Server, signer_v2};
 const BOUNDARY: &str = "----boundary of a form";
 
 /// Builds a form with these fields, then the file, then `suffix`.
-fn form(fields: &[(&str, &str)], name: &str, file: &[u8], suffix: &str) -> Vec<u8> {
+pub fn form(fields: &[(&str, &str)], name: &str, file: &[u8], suffix: &str) -> Vec<u8> {
     let mut body = Vec::new();
     for (field, value) in fields {
         let part = format!("--{BOUNDARY}\r\nContent-Disposition: form-data; name=\"{field}\"\r\n\r\n{value}\r\n");
@@ -23,12 +23,12 @@ fn form(fields: &[(&str, &str)], name: &str, file: &[u8], suffix: &str) -> Vec<u
     body
 }
 
-async fn post(http: &HttpClient, target: &str, body: impl Into<Bytes>) -> TestResponse {
+pub async fn post(http: &HttpClient, target: &str, body: impl Into<Bytes>) -> TestResponse {
     let kind = format!("multipart/form-data; boundary=\"{BOUNDARY}\"");
     http.request("POST", target).anonymous().header("content-type", &kind).body(body).send().await
 }
 
-fn policy(conditions: &str) -> String {
+pub fn policy(conditions: &str) -> String {
     BASE64.encode(format!("{{\"expiration\": \"2100-01-01T00:00:00Z\", \"conditions\": {conditions}}}"))
 }
 
@@ -40,6 +40,20 @@ fn signed<'a>(fields: &[(&'a str, &'a str)], policy: &'a str, signature: &'a str
 const CONDITIONS: &str = r#"[{"bucket": "bucket"}, ["starts-with", "$key", "user/"], ["starts-with", "$Content-Type", "text/"],
     ["starts-with", "$x-amz-meta-colour", ""], ["starts-with", "$tagging", ""], ["starts-with", "$success_action_status", ""],
     ["content-length-range", 0, 3000000]]"#;
+
+/// A browser would render the object as the last type of the list.
+#[tokio::test]
+async fn every_item_of_a_content_type_must_have_the_prefix() {
+    let server = Server::start().await.with_bucket().await;
+    let policy = policy(r#"[{"bucket": "bucket"}, {"key": "k"}, ["starts-with", "$Content-Type", "image/"]]"#);
+    let signature = signer_v2::sign(SECRET_KEY, &policy);
+    for (kind, status) in
+        [("image/png,text/html", 403), ("image/png;a=b, text/html", 403), ("image/png, image/gif", 204)]
+    {
+        let body = form(&signed(&[("key", "k"), ("Content-Type", kind)], &policy, &signature), "name", b"x", "--\r\n");
+        assert_eq!(post(&server.http, "/bucket", body).await.status, status, "{kind}");
+    }
+}
 
 #[tokio::test]
 async fn signed_form_creates_object() {
@@ -98,6 +112,29 @@ async fn policy_applies_to_key_after_filename_substitution() {
     send(r#"{"key": "foo"}"#, "${filename}", "").await.assert_error(400, "InvalidArgument");
     http.get("/bucket/bar.txt").await.assert_error(404, "NoSuchKey");
     server.check_invariants();
+}
+
+#[tokio::test]
+async fn metadata_fields_are_literal_and_tagging_may_be_empty() {
+    let server = Server::start().await.with_bucket().await;
+    let http = &server.http;
+    let policy = policy(CONDITIONS);
+    let signature = signer_v2::sign(SECRET_KEY, &policy);
+    let send = |colour: &str, tagging: &str| {
+        let fields =
+            [("key", "user/k"), ("Content-Type", "text/plain"), ("x-amz-meta-colour", colour), ("tagging", tagging)];
+        post(http, "/bucket", form(&signed(&fields, &policy, &signature), "f", b"x", "--"))
+    };
+    for (colour, returned) in [("a\r\nb", "=?UTF-8?B?YQ0KYg==?="), ("=?UTF-8?Q?red?=", "=?UTF-8?Q?red?="), ("", "")] {
+        send(colour, "<Tagging><TagSet/></Tagging>").await.ok();
+        assert_eq!(http.get("/bucket/user/k").await.ok().header("x-amz-meta-colour"), returned);
+    }
+    for tagging in ["<Tagging/>", "<Other></Other>"] {
+        send("red", tagging).await.ok();
+    }
+    for tagging in ["text", "<Tagging><Tag><Key>a</Key><Value>1</Value></Tag></Tagging>"] {
+        send("red", tagging).await.assert_error(400, "MalformedXML");
+    }
 }
 
 #[tokio::test]

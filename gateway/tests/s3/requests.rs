@@ -57,7 +57,7 @@ async fn unimplemented_requests_return_501_without_effect() {
         ("DELETE", "/bucket?metadataTable="),
         ("PUT", "/bucket/k?x-id=PutObject&torrent="),
         ("GET", "/bucket/k?torrent="),
-        ("POST", "/bucket/k"),
+        ("POST", "/bucket/k?madeUp="),
     ] {
         http.request(method, target).send().await.assert_error(501, "NotImplemented");
     }

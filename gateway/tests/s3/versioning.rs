@@ -272,3 +272,31 @@ async fn delete_conditions_apply_to_selected_version() {
     }
     server.check_invariants();
 }
+
+#[tokio::test]
+async fn listed_times_have_the_whole_seconds_of_last_modified() {
+    let server = versioned().await;
+    let http = &server.http;
+    put(http, "source", "data").await;
+    let copy = |target: &str| http.request("PUT", target).header("x-amz-copy-source", "/bucket/source").send();
+    let copied = copy("/bucket/k").await;
+    let modified = httpdate::parse_http_date(http.get("/bucket/k").await.ok().header("last-modified")).unwrap();
+    let expected = humantime::format_rfc3339_millis(modified).to_string();
+    assert_eq!(copied.ok().xml("LastModified").unwrap(), expected);
+    for query in ["prefix=k", "list-type=2&prefix=k", "prefix=k&versions="] {
+        assert_eq!(http.get(&format!("/bucket?{query}")).await.ok().xml("LastModified").unwrap(), expected, "{query}");
+    }
+
+    http.delete("/bucket/k").await.ok();
+    let upload = http.request("POST", "/bucket/k?uploads=").send().await.ok().xml("UploadId").unwrap();
+    for (response, element) in [
+        (copy(&format!("/bucket/k?partNumber=1&uploadId={upload}")).await, "LastModified"),
+        (http.get(&format!("/bucket/k?uploadId={upload}")).await, "LastModified"),
+        (http.get("/bucket?uploads=").await, "Initiated"),
+        (http.get("/bucket?versions=").await, "LastModified"),
+        (http.get("/").await, "CreationDate"),
+    ] {
+        let times = response.ok().xml_all(element);
+        assert!(!times.is_empty() && times.iter().all(|time| time.ends_with(".000Z")), "{element}: {times:?}");
+    }
+}

@@ -34,6 +34,9 @@ pub const DEFAULT_STATE_DIR: &str = "/var/lib/cairn";
 /// The value of `CAIRN_STATE` in the container image.
 pub const IMAGE_STATE_DIR: &str = "/data/state";
 
+/// The default secret key of a temporary server's root.
+pub(crate) const PUBLIC_SECRET_KEY: &str = "cairn-secret";
+
 const DEFAULT_S3_PORT: u16 = 9000;
 
 const DEFAULT_PEER_PORT: u16 = 7000;
@@ -447,6 +450,7 @@ impl NodeConfig {
             signature_v2: self.signature_v2,
             http2: self.http2,
             domains: self.domains.clone(),
+            has_public_key: self.root_secret_key.as_ref().is_some_and(|key| key.expose() == PUBLIC_SECRET_KEY),
             region: self.region.clone(),
             // The `cairn` command, the console and `mc admin` sign without knowing the region.
             accepts_other_regions: true,

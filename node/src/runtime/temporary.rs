@@ -11,11 +11,10 @@ pub(super) use self::directory::require_permanent;
 pub use self::parent::Parent;
 pub use self::seed::Seed;
 use crate::config::console::ConsoleListen;
-use crate::config::node::NodeConfig;
+use crate::config::node::{NodeConfig, PUBLIC_SECRET_KEY};
 use crate::terminal;
 
 const ACCESS_KEY: &str = "cairn";
-const SECRET_KEY: &str = "cairn-secret";
 
 /// The usual default assumes that the server has the machine to itself.
 const MEMORY: &str = "1GiB";
@@ -33,7 +32,7 @@ pub fn configure(config: &mut NodeConfig, dir: &TemporaryDir) -> anyhow::Result<
     config.is_temporary = true;
     config.state = dir.path().to_owned();
     config.root_access_key.get_or_insert_with(|| ACCESS_KEY.into());
-    config.root_secret_key.get_or_insert_with(|| SECRET_KEY.into());
+    config.root_secret_key.get_or_insert_with(|| PUBLIC_SECRET_KEY.into());
     config.memory.get_or_insert_with(|| MEMORY.to_owned());
     config.timeouts.shutdown_delay_seconds = 0;
     // Another server may need the usual port. In a container the port must be known, so that it can be published.

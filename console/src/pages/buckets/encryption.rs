@@ -1,4 +1,4 @@
-//! The default encryption of a bucket.
+//! The default encryption of a bucket, and whether it blocks SSE-C.
 
 use maud::{Markup, html};
 
@@ -12,6 +12,10 @@ use crate::xml::XmlText;
 
 const ALGORITHM: &str = "Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm";
 const KEY: &str = "Rule/ApplyServerSideEncryptionByDefault/KMSMasterKeyID";
+const BLOCKED: &str = "Rule/BlockedEncryptionTypes/EncryptionType";
+
+const OPTION: &str = "--server-side-encryption-configuration";
+const BLOCKED_TEMPLATE: &str = "BlockedEncryptionTypes={EncryptionType=[{blocked}]}";
 
 pub async fn row(cx: &Context<'_>, bucket: &str) -> Markup {
     let state = setting::get(cx, bucket, "encryption").await.map(|configuration| {
@@ -27,6 +31,10 @@ pub async fn row(cx: &Context<'_>, bucket: &str) -> Markup {
             Some(_) => summary(Tone::Good, "SSE-KMS", key),
             None => summary(Tone::Neutral, "Off", "An object is encrypted only if its upload requests it."),
         };
+        let description = html! {
+            (description)
+            @if configuration.text(BLOCKED) == Some("SSE-C") { " Uploads with a key of the client (SSE-C) are refused." }
+        };
         let actions = setting::button(url!("bucket-encryption", bucket = bucket), "Edit", "default encryption");
         State { description, actions }
     });
@@ -40,11 +48,16 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     let put = |command: Command, key: &str| {
         let bucket_key = if bucket_key { ",BucketKeyEnabled=true" } else { "" };
         let rule = format!("ApplyServerSideEncryptionByDefault={{SSEAlgorithm={{algorithm}}{key}}}{bucket_key}");
-        command.template("--server-side-encryption-configuration", &format!("Rules=[{{{rule}}}]"))
+        command.template(OPTION, &format!("Rules=[{{{rule},{BLOCKED_TEMPLATE}}}]"))
     };
     let start = |command: Command| command.words("put-bucket-encryption").option("--bucket", bucket);
     let command = Command::new("aws s3api")
-        .when("algorithm", "", |it| it.words("delete-bucket-encryption").option("--bucket", bucket))
+        .when("algorithm", "", |it| {
+            let block = |it: Command| {
+                start(it.words("&& aws s3api")).template(OPTION, &format!("Rules=[{{{BLOCKED_TEMPLATE}}}]"))
+            };
+            it.words("delete-bucket-encryption").option("--bucket", bucket).when("blocked", "SSE-C", block)
+        })
         .when("algorithm", "AES256", |it| put(start(it), ""))
         .when("algorithm", "aws:kms", |it| put(start(it), ",KMSMasterKeyID={key}").when("key", "", |it| put(it, "")));
     let algorithms =
@@ -57,6 +70,9 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
                 .placeholder("The default master key")
                 .help("The name is not checked now. If there is no such key, uploads fail."))
         }
+        (Field::select("blocked", "Keys of the client (SSE-C)", [("NONE", "Allowed"), ("SSE-C", "Blocked")])
+            .value(configuration.text(BLOCKED).unwrap_or("NONE"))
+            .help("Only the client can read what it has encrypted with its own key. Existing objects stay readable."))
     };
     let form = Form::new(url!("bucket-encryption", bucket = bucket, bucket_key = bucket_key), "Save", command);
     Ok(Reply::dialog("Default encryption", form.fields(fields)))
@@ -64,20 +80,30 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
 
 pub async fn save(cx: &Context<'_>) -> Result<Reply> {
     let bucket = cx.required("bucket")?;
-    let Some(algorithm) = cx.optional("algorithm") else {
+    let algorithm = cx.optional("algorithm");
+    let blocked = cx.optional("blocked").unwrap_or("NONE");
+    // A rule without a default encryption would keep the earlier one.
+    if algorithm.is_none() {
         setting::delete(cx, bucket, "encryption").await?;
-        return Ok(Reply::done("New objects are no longer encrypted by default."));
-    };
-    let key = cx.optional("key").filter(|_| algorithm == "aws:kms");
+    }
+    let key = cx.optional("key").filter(|_| algorithm == Some("aws:kms"));
     let document = html! {
         ServerSideEncryptionConfiguration { Rule {
-            ApplyServerSideEncryptionByDefault {
-                SSEAlgorithm { (XmlText(algorithm)) }
-                @if let Some(key) = key { KMSMasterKeyID { (XmlText(key)) } }
+            @if let Some(algorithm) = algorithm {
+                ApplyServerSideEncryptionByDefault {
+                    SSEAlgorithm { (XmlText(algorithm)) }
+                    @if let Some(key) = key { KMSMasterKeyID { (XmlText(key)) } }
+                }
             }
+            BlockedEncryptionTypes { EncryptionType { (XmlText(blocked)) } }
             BucketKeyEnabled { (cx.flag("bucket_key")) }
         } }
     };
-    setting::put(cx, bucket, "encryption", document).await?;
-    Ok(Reply::done("New objects are now encrypted."))
+    if algorithm.is_some() || blocked != "NONE" {
+        setting::put(cx, bucket, "encryption", document).await?;
+    }
+    Ok(Reply::done(match algorithm {
+        Some(_) => "New objects are now encrypted.",
+        None => "New objects are no longer encrypted by default.",
+    }))
 }

@@ -286,20 +286,21 @@ impl Condition {
         })
     }
 
-    /// Whether the condition limits access to a range of source addresses.
-    pub fn restricts_source_ip(&self) -> bool {
-        let addresses = matches!(
-            self.operator,
-            Operator::Compare {
-                comparison: Comparison::Address,
-                negated: false,
-                if_exists: false,
-                quantifier: None | Some(Quantifier::Any)
-            }
-        );
-        // Any other key is chosen by the client, and `ForAllValues` holds for a key that is absent.
-        addresses
-            && self.key.eq_ignore_ascii_case("aws:SourceIp")
-            && self.values.iter().all(|value| value.literal().and_then(parse_network).is_some_and(is_restricted))
+    /// Whether the condition limits access to a range of source addresses, or to something that no request has, such as a VPC.
+    pub fn restricts_callers(&self) -> bool {
+        // The other operators hold for a key that is absent.
+        let Operator::Compare {
+            comparison,
+            negated: false,
+            if_exists: false,
+            quantifier: None | Some(Quantifier::Any),
+        } = self.operator
+        else {
+            return false;
+        };
+        // Any other key is chosen by the client.
+        let tests_address = comparison == Comparison::Address && self.key.eq_ignore_ascii_case("aws:SourceIp");
+        let is_narrow = |value: &Pattern| value.literal().and_then(parse_network).is_some_and(is_restricted);
+        (tests_address && self.values.iter().all(is_narrow)) || condition_keys::is_always_absent(&self.key)
     }
 }

@@ -115,11 +115,24 @@ impl Access<'_> {
             return Err(IdentityError::AlreadyExists(format!("access key {id}")));
         }
         let expires = expires.or(key.expires);
-        if self.has_secret(id, &key, secret) && expires == key.expires {
+        let is_same_secret = self.has_secret(id, &key, secret);
+        if is_same_secret && expires == key.expires {
             return Ok(());
         }
         self.delete_key(Some(KeyOwner::User(user)), id)?;
-        self.push_key(&owner, id, secret, expires);
+        if is_same_secret {
+            // Another ciphertext would fail the requests that were verified with this one.
+            let (id, encrypted_secret) = (id.to_owned(), key.encrypted_secret);
+            self.changes.push(IdentityChange::AddKey {
+                id,
+                owner: owner.id,
+                encrypted_secret,
+                created: self.now,
+                expires,
+            });
+        } else {
+            self.push_key(&owner, id, secret, expires);
+        }
         self.changes.extend((!key.active).then(|| IdentityChange::SetKeyActive(id.to_owned(), false)));
         Ok(())
     }

@@ -166,6 +166,11 @@ impl MasterKeys {
         external.or_else(|| Some(self.local().first()?.name.clone()))
     }
 
+    /// Whether there is neither a local key nor a key service.
+    pub fn is_empty(&self) -> bool {
+        self.external.is_none() && self.local().is_empty()
+    }
+
     /// A key from the key file.
     pub fn named(&self, name: &str) -> Option<WrappingKey> {
         self.local().iter().find(|key| key.name == name).map(|key| key.wrapping.clone())

@@ -35,13 +35,15 @@ pub struct SignatureContext<'a> {
     pub now: WallTime,
 }
 
-/// An eligible signature whose time and region are valid. It has not been verified yet.
+/// The signature of a head in canonical form, whose region is valid. It has not been verified yet.
 #[derive(Debug)]
 pub struct SigV4Signature<'r> {
     pub access_key: &'r str,
     pub day: &'r str,
     pub region: &'r str,
     pub signed: Vec<u8>,
+    /// Whether its time is valid and s3s has nothing else to check. Otherwise it can show only that the secret is right.
+    pub is_eligible: bool,
     signature: [u8; 32],
 }
 
@@ -52,6 +54,7 @@ struct SignatureFields<'r> {
     header_names: &'r str,
     payload: &'r str,
     signature: &'r str,
+    is_eligible: bool,
 }
 
 impl<'r> SigV4Signature<'r> {
@@ -62,6 +65,11 @@ impl<'r> SigV4Signature<'r> {
         pairs: &'r [Pair<'r>],
         context: SignatureContext<'_>,
     ) -> Option<Self> {
+        Self::parse(head, pairs, context).filter(|signature| signature.is_eligible)
+    }
+
+    /// Like [`Self::from_request`], but also returns a signature that is not eligible.
+    pub fn parse(head: &'r request::Parts, pairs: &'r [Pair<'r>], context: SignatureContext<'_>) -> Option<Self> {
         let signature_fields = match head.headers.contains_key(header::AUTHORIZATION) {
             true => SignatureFields::by_header(&head.headers, pairs, context.bodiless)?,
             false => SignatureFields::by_query(&head.headers, pairs)?,
@@ -74,7 +82,7 @@ impl<'r> SigV4Signature<'r> {
             i64::try_from(context.now.as_millis()).ok()?.checked_sub(1000 * unix_seconds(signature_fields.stamp)?)?;
         let is_current =
             (-1000 * i64::from(SKEW_SECONDS_MAX)..1000 * signature_fields.valid_for_seconds).contains(&age_ms);
-        if !region_matches || !is_current || signature_fields.stamp.get(..8) != Some(day) {
+        if !region_matches || signature_fields.stamp.get(..8) != Some(day) {
             return None;
         }
         let signature = signature(signature_fields.signature)?;
@@ -83,7 +91,8 @@ impl<'r> SigV4Signature<'r> {
         text.clear();
         [ALGORITHM, signature_fields.stamp, scope].into_iter().for_each(|part| line(&mut text, part));
         hex_simd::encode_append(hash, &mut text, AsciiCase::Lower);
-        Some(Self { access_key, day, region, signed: text, signature })
+        let is_eligible = is_current && signature_fields.is_eligible;
+        Some(Self { access_key, day, region, signed: text, is_eligible, signature })
     }
 
     pub fn verify(&self, key: &SigningKey) -> bool {
@@ -106,9 +115,6 @@ impl<'r> SignatureFields<'r> {
             UNSIGNED => bodiless || headers.contains_key(header::CONTENT_LENGTH),
             _ => false,
         };
-        if !leaves_nothing_to_check || pairs.iter().any(is_amz_parameter) {
-            return None;
-        }
         let components = single_header(headers, header::AUTHORIZATION)?.strip_prefix(ALGORITHM)?;
         let [credential, header_names, signature] = pieces(components, ',')?;
         Some(Self {
@@ -118,17 +124,13 @@ impl<'r> SignatureFields<'r> {
             header_names: header_names.trim_ascii_start().strip_prefix("SignedHeaders=")?,
             payload,
             signature: signature.trim_ascii_start().strip_prefix("Signature=")?,
+            is_eligible: leaves_nothing_to_check && !pairs.iter().any(is_amz_parameter),
         })
     }
 
     fn by_query(headers: &HeaderMap, pairs: &'r [Pair<'r>]) -> Option<Self> {
         // Any additional `x-amz-*` parameter represents a header.
-        if pairs.iter().filter(|pair| is_amz_parameter(pair) && pair.name != "X-Amz-Security-Token").count()
-            != PARAMETERS.len()
-            || headers.contains_key(PAYLOAD)
-        {
-            return None;
-        }
+        let parameters = pairs.iter().filter(|pair| is_amz_parameter(pair) && pair.name != "X-Amz-Security-Token");
         let value = |name: &str| pairs.iter().find(|pair| pair.name == name).map(|pair| &*pair.value);
         value("X-Amz-Algorithm").filter(|algorithm| *algorithm == ALGORITHM)?;
         let expires = value("X-Amz-Expires")?.parse::<u32>().ok().map(i64::from);
@@ -139,6 +141,7 @@ impl<'r> SignatureFields<'r> {
             header_names: value("X-Amz-SignedHeaders")?,
             payload: UNSIGNED,
             signature: value("X-Amz-Signature")?,
+            is_eligible: parameters.count() == PARAMETERS.len() && !headers.contains_key(PAYLOAD),
         })
     }
 }

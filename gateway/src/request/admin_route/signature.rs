@@ -19,7 +19,7 @@ const S3_HEADERS: [&str; 6] =
 const S3_AGENTS: [&str; 3] = ["aws-sdk-", "Botocore/", "minio-go/"];
 
 /// Refuses a request for an admin API that is presigned, has an unsigned body, or comes from an S3 client. The signature is verified later.
-pub fn check(hosts: &Hosts, head: &request::Parts, bodiless: bool) -> S3Result<()> {
+pub fn check(hosts: &Hosts, head: &request::Parts, bodiless: bool, has_public_key: bool) -> S3Result<()> {
     let path = head.uri.path();
     // A signature covers the decoded path, so another encoding must not take it to S3.
     let is_below = |prefix: &&str| percent_decode_str(path).take(prefix.len()).eq(prefix.bytes());
@@ -38,15 +38,29 @@ pub fn check(hosts: &Hosts, head: &request::Parts, bodiless: bool) -> S3Result<(
     if !bodiless && !signs_body(&head.headers) {
         return Err(s3_error!(AccessDenied, "An admin request needs the SHA-256 of its body in x-amz-content-sha256."));
     }
-    // The key of a temporary server is public, and a page can reach loopback by changing the address of its own host name.
-    if head.headers.contains_key(header::ORIGIN) {
-        return Err(s3_error!(AccessDenied, "An admin API cannot be used from a web page."));
-    }
+    check_not_from_page(hosts, &head.headers, has_public_key)?;
     if head.headers.keys().any(|name| S3_HEADERS.iter().any(|start| name.as_str().starts_with(start)))
         || S3_AGENTS.iter().any(|name| user_agent(&head.headers).contains(name))
         || head.uri.query().is_some_and(|query| query.split('&').any(|pair| pair.starts_with("x-id=")))
     {
         return Err(s3_error!(AccessDenied, "The path {prefix} belongs to an admin API, but this is an S3 request."));
+    }
+    Ok(())
+}
+
+/// A browser omits `Origin` from a GET to the page's own origin. A page gets this server's origin in two ways. It can be an object
+/// here, and its requests to loopback then have `Sec-Fetch-Site`. Or its own host name resolves to this server (DNS rebinding), which
+/// only `Host` reveals. With a public root key, the page can create further keys, so the key of the request does not matter.
+fn check_not_from_page(hosts: &Hosts, headers: &HeaderMap, has_public_key: bool) -> S3Result<()> {
+    if headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site") {
+        return Err(s3_error!(AccessDenied, "An admin API cannot be used from a web page."));
+    }
+    if has_public_key && !text(headers, header::HOST.as_str()).is_some_and(|host| hosts.is_known(host)) {
+        return Err(s3_error!(
+            AccessDenied,
+            "This server has the public default key, so its admin APIs refuse an unknown name in the Host header. Use its IP \
+             address, or start it with this name in --domains or with a root key of your own."
+        ));
     }
     Ok(())
 }

@@ -118,7 +118,7 @@ impl Transport for Subrequests<'_> {
             let memory = self.service.budgets.tables.reserve(bytes).await.map_err(|_| out_of_memory())?;
             // Parsing and serializing large metadata takes as long as a listing.
             transfer::take_turn().await;
-            Ok(Box::new(memory) as Memory)
+            Ok(Memory::new(move |bytes| memory.shrink(bytes)))
         })
     }
 }

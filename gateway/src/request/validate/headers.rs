@@ -8,19 +8,6 @@ use crate::operations::{ALL_CONDITIONS, BodyKind, OperationSpec};
 use crate::s3::object::preconditions;
 use crate::s3::sse::request::{KEY_ID_HEADER, METHOD_HEADER};
 
-/// Headers that every operation supports or that have no effect. `x-amz-cf-id` is CloudFront's request id.
-const COMMON_HEADERS: &[&str] = &[
-    "x-amz-api-version",
-    "x-amz-cf-id",
-    "x-amz-content-sha256",
-    "x-amz-date",
-    "x-amz-expected-bucket-owner",
-    "x-amz-security-token",
-    "x-amz-user-agent",
-];
-
-const BODY_HEADERS: &[&str] = &["x-amz-sdk-checksum-algorithm", "x-amz-trailer"];
-
 /// Prefixes of other vendors' snapshot and fork headers. If they were ignored, a read of a snapshot would return the present.
 const FOREIGN_HEADERS: [&str; 3] = ["x-tigris-enable-snapshot", "x-tigris-fork-", "x-tigris-snapshot"];
 
@@ -38,14 +25,14 @@ pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
                  the bucket BUCKET--SNAPSHOT-s3alias."
             ));
         }
-        if CONDITION_HEADERS.iter().any(|prefix| name.starts_with(prefix)) && is_write(spec) {
+        if CONDITION_HEADERS.iter().any(|prefix| name.starts_with(prefix)) && !spec.is_read() {
             preconditions::require_value(name, value.as_bytes())?;
         }
         if !name.starts_with("x-amz-") && !name.starts_with("x-cairn-") {
             validate_standard(spec, name, value)?;
             continue;
         }
-        if !is_supported(spec, name) {
+        if !spec.supports_header(name) {
             // As on AWS, encryption can be specified only when an object is created.
             if matches!(name, METHOD_HEADER | KEY_ID_HEADER) {
                 return Err(s3_error!(InvalidArgument, "{name} header is not supported for this operation."));
@@ -57,15 +44,11 @@ pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
     Ok(())
 }
 
-fn is_write(spec: &OperationSpec) -> bool {
-    !["Get", "Head", "List"].iter().any(|verb| spec.name.starts_with(verb))
-}
-
 /// Rejects the HTTP headers that restrict a write, where the operation would ignore them and overwrite or delete the object.
 fn validate_standard(spec: &OperationSpec, name: &str, value: &HeaderValue) -> S3Result<()> {
     let is_ignored = match name {
         "content-range" => spec.name == "PutObject" && is_whole_range(value) != Some(true),
-        _ => ALL_CONDITIONS.contains(&name) && is_write(spec) && !spec.conditions.contains(&name),
+        _ => ALL_CONDITIONS.contains(&name) && !spec.is_read() && !spec.conditions.contains(&name),
     };
     if is_ignored {
         return Err(s3_error!(NotImplemented, "The header {name} of {} is not implemented.", spec.name));
@@ -76,22 +59,6 @@ fn validate_standard(spec: &OperationSpec, name: &str, value: &HeaderValue) -> S
 fn is_whole_range(content_range: &HeaderValue) -> Option<bool> {
     let (last, size) = content_range.to_str().ok()?.strip_prefix("bytes 0-")?.split_once('/')?;
     Some(last.parse::<u64>().ok()?.checked_add(1)? == size.parse::<u64>().ok()?)
-}
-
-fn is_supported(spec: &OperationSpec, name: &str) -> bool {
-    let for_body = !matches!(spec.body, BodyKind::None) && is_body_header(name);
-    let for_object = matches!(spec.body, BodyKind::Object) && name.starts_with("x-amz-meta-");
-    let for_operation = spec.headers.iter().any(|supported| match supported.strip_suffix('*') {
-        Some(begin) => name.starts_with(begin),
-        None => *supported == name,
-    });
-    COMMON_HEADERS.contains(&name) || for_operation || for_body || for_object
-}
-
-/// Whether a header concerns the body's checksum. Unsupported algorithms are rejected when the header is parsed.
-fn is_body_header(name: &str) -> bool {
-    let checksum = name.strip_prefix("x-amz-checksum-").is_some_and(|kind| !matches!(kind, "mode" | "type"));
-    checksum || BODY_HEADERS.contains(&name)
 }
 
 /// Rejects non-default values of headers that are supported only with their default.

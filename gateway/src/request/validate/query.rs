@@ -1,13 +1,14 @@
-//! Checks that the operation supports every query parameter. Otherwise, a request for a subresource that s3s does not
-//! know would run the plain operation.
+//! Checks that the operation supports or may ignore every query parameter (ADR 0143). Otherwise, a request for a subresource that s3s
+//! does not know would run the plain operation.
 
 use s3s::{S3Result, s3_error};
 
 use crate::http::query_string::{self, Pair};
 use crate::operations::OperationSpec;
+use crate::operations::parameters::{self, RESPONSE_OVERRIDES};
 use crate::protocol::names;
 
-/// What a presigned URL adds, and the name of the operation that newer clients repeat in `x-id`.
+/// What a presigned URL adds.
 const SIGNATURE_PARAMETERS: &[&str] = &[
     "X-Amz-Algorithm",
     "X-Amz-Content-Sha256",
@@ -17,8 +18,20 @@ const SIGNATURE_PARAMETERS: &[&str] = &[
     "X-Amz-Security-Token",
     "X-Amz-Signature",
     "X-Amz-SignedHeaders",
-    "x-id",
 ];
+
+/// The prefixes with which servers extend S3. Any other name that starts with `x-` is the client's own, such as `x-id`.
+const VENDOR_PREFIXES: [&str; 4] = ["x-amz-", "x-cairn-", "x-minio-", "x-tigris-"];
+
+fn is_ignored(spec: &OperationSpec, name: &str) -> bool {
+    if parameters::ignores_unknown(spec.name) {
+        return !parameters::is_subresource(name);
+    }
+    let lower = name.to_ascii_lowercase();
+    let is_clients_own = lower.starts_with("x-") && !VENDOR_PREFIXES.iter().any(|prefix| lower.starts_with(prefix));
+    // Bun adds `response-content-type` to the URL of an upload.
+    is_clients_own || RESPONSE_OVERRIDES.contains(&name) || spec.ignored_parameters.contains(&name)
+}
 
 pub fn validate(spec: &OperationSpec, query: &str) -> S3Result<()> {
     for Pair { name, .. } in query_string::pairs(query)? {
@@ -31,7 +44,7 @@ pub fn validate(spec: &OperationSpec, query: &str) -> S3Result<()> {
                 "MinIO's replication metrics are not implemented. Use `cairn replication status`."
             ));
         }
-        if !supported && !spec.ignored_parameters.contains(&sent) {
+        if !supported && !is_ignored(spec, sent) {
             let name = names::xml_text(name.into_owned());
             return Err(s3_error!(NotImplemented, "The parameter {name} of {} is not implemented.", spec.name));
         }

@@ -221,13 +221,15 @@ impl RawMember {
         let source = self.source.as_ref();
         let source = source.map(|key| group::copy_source(source_bucket, key, self.source_version.as_deref()));
         let replace = |is_set: bool| (is_set && self.op == Action::Copy).then_some("REPLACE");
-        // This header makes authorization require read permission. Only `If-None-Match: *` on a new object works without it.
+        // A condition on the revision makes authorization require read permission. Only `If-None-Match: *` on a new object works without it.
         let reveals = self.if_match.is_some()
             || self.if_revision.is_some()
             || self.if_none_match.as_ref().is_some_and(|tag| tag != "*" || self.op == Action::Delete);
         group::headers([
             ("content-type", self.content_type.as_deref()),
-            ("if-match", reveals.then_some("*")),
+            ("if-match", self.if_match.as_deref()),
+            ("if-none-match", self.if_none_match.as_deref()),
+            ("x-cairn-if-revision", reveals.then_some("*")),
             ("x-amz-acl", self.acl.as_deref()),
             ("x-amz-copy-source", source.as_deref()),
             ("x-amz-copy-source-if-match", self.source_if_match.as_deref()),

@@ -18,6 +18,7 @@ use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
 use crate::authz::read_through::{Dependency, Import};
 use crate::context::Context;
+use crate::http::headers::text;
 use crate::http::{request_notes, url_encoding};
 use crate::operations::requirements::{DELETE, GET, PUT};
 use crate::protocol::error::GatewayError;
@@ -41,6 +42,8 @@ struct Rename {
     destination: ObjectKey,
     source_conditions: ReadConditions,
     conditions: ReadConditions,
+    /// The header as it was sent, for policy conditions.
+    if_match: Option<String>,
 }
 
 pub async fn rename(
@@ -85,6 +88,7 @@ impl Rename {
             destination: decision.target().key()?,
             source_conditions: ReadConditions::from_headers(headers, &SOURCE_HEADERS),
             conditions: ReadConditions::from_headers(headers, &READ_HEADERS),
+            if_match: text(headers, "if-match").map(str::to_owned),
         };
         if rename.source == rename.destination {
             return Err(s3_error!(InvalidRequest, "The source and the destination must be different keys.").into());
@@ -165,7 +169,10 @@ impl Rename {
             || if_none_match.as_ref().is_some_and(|tags| *tags != EtagCondition::Any)
             || if_modified_since.or(*if_unmodified_since).is_some();
         Ok(group::headers([
-            ("if-match", reveals.then_some("*")),
+            ("if-match", self.if_match.as_deref()),
+            ("if-none-match", (*if_none_match == Some(EtagCondition::Any)).then_some("*")),
+            // A condition on the revision makes authorization require read permission.
+            ("x-cairn-if-revision", reveals.then_some("*")),
             ("x-amz-copy-source", Some(&source)),
             ("x-amz-storage-class", class.as_ref().map(StorageClass::as_str)),
             ("x-amz-website-redirect-location", attributes.and_then(|it| it.headers.website_redirect.as_deref())),

@@ -11,7 +11,7 @@ use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 
-const METHODS: &[&str] = &["GET", "PUT", "POST", "DELETE", "HEAD"];
+pub const METHODS: &[&str] = &["GET", "PUT", "POST", "DELETE", "HEAD"];
 
 /// The S3 limit for a rule id.
 const ID_BYTES_MAX: usize = 255;

@@ -1,11 +1,13 @@
-//! The default encryption of a bucket: GetBucketEncryption and PutBucketEncryption.
+//! The default encryption of a bucket, and whether it blocks SSE-C: GetBucketEncryption and PutBucketEncryption.
 
 use cairn_objects::encryption::{AES256, KMS};
+use cairn_state_machine::Operation;
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
 use cairn_state_machine::rows::encryption::{DefaultEncryption, KeyHolder};
 use s3s::dto::{
-    GetBucketEncryptionOutput, PutBucketEncryptionInput, ServerSideEncryption, ServerSideEncryptionByDefault,
-    ServerSideEncryptionConfiguration, ServerSideEncryptionRule,
+    BlockedEncryptionTypes, EncryptionType, GetBucketEncryptionOutput, PutBucketEncryptionInput, ServerSideEncryption,
+    ServerSideEncryptionByDefault, ServerSideEncryptionConfiguration, ServerSideEncryptionRule,
 };
 use s3s::{S3ErrorCode, S3Result, s3_error};
 
@@ -30,16 +32,33 @@ pub fn get(decision: &Decision) -> Result<GetBucketEncryptionOutput, GatewayErro
     }
 }
 
+/// A rule can omit the default encryption or the blocked types. The bucket then keeps what it has, so that setting one protection does
+/// not remove the other.
 pub async fn put(
     context: &Context,
     mut authorized: AuthorizedWrite,
     input: PutBucketEncryptionInput,
 ) -> Result<(), GatewayError> {
-    let encryption = from_s3(input.server_side_encryption_configuration)?;
+    let sent = from_s3(input.server_side_encryption_configuration)?;
     // As on AWS, the key name is checked only when an object is written. Without any master key, every write would
     // fail.
-    context.objects.keys().default_master_key()?;
-    authorized.put_config(BucketConfig::Encryption(encryption)).await
+    if sent.holder.is_some() {
+        context.objects.keys().default_master_key()?;
+    }
+    let change = |decision: &Decision| {
+        let stored = DefaultEncryption::read(decision.view(), decision.bucket())?;
+        let mut blocks_customer_keys = sent.blocks_customer_keys.or(stored.blocks_customer_keys);
+        if blocks_customer_keys == Some(true) || sent.holder.is_none() {
+            decision.require_release_0_3("BlockedEncryptionTypes")?;
+        } else if decision.machine_version()? < RELEASE_0_3_VERSION {
+            // Release 0.2.0 accepted `NONE`, and did not store it.
+            blocks_customer_keys = None;
+        }
+        let default = if sent.holder.is_some() { sent.clone() } else { stored };
+        let config = BucketConfig::Encryption(DefaultEncryption { blocks_customer_keys, ..default });
+        Ok(Operation::PutBucketConfig { id: decision.bucket(), config })
+    };
+    authorized.change_bucket(change).await
 }
 
 pub(super) fn normalize(sent: ServerSideEncryptionConfiguration) -> S3Result<ServerSideEncryptionConfiguration> {
@@ -48,12 +67,17 @@ pub(super) fn normalize(sent: ServerSideEncryptionConfiguration) -> S3Result<Ser
 
 pub fn from_s3(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryption> {
     let [rule] = <[ServerSideEncryptionRule; 1]>::try_from(sent.rules).map_err(|_| s3_error!(MalformedXML))?;
-    // Blocking no type is the default behavior.
     let blocked = rule.blocked_encryption_types.and_then(|blocked| blocked.encryption_type).unwrap_or_default();
-    if blocked.iter().any(|kind| kind.as_str() != "NONE") {
-        return Err(s3_error!(NotImplemented, "BlockedEncryptionTypes is not implemented."));
-    }
-    let chosen = rule.apply_server_side_encryption_by_default.ok_or_else(|| s3_error!(MalformedXML))?;
+    let blocks_customer_keys = match Vec::from_iter(blocked.iter().map(EncryptionType::as_str))[..] {
+        [] => None,
+        [EncryptionType::NONE] => Some(false),
+        [EncryptionType::SSE_C] => Some(true),
+        _ => return Err(s3_error!(InvalidArgument, "BlockedEncryptionTypes must be either SSE-C or NONE.")),
+    };
+    let Some(chosen) = rule.apply_server_side_encryption_by_default else {
+        blocks_customer_keys.ok_or_else(|| s3_error!(MalformedXML))?;
+        return Ok(DefaultEncryption { blocks_customer_keys, ..DefaultEncryption::default() });
+    };
     let key = chosen.kms_master_key_id;
     let holder = match chosen.sse_algorithm.as_str() {
         AES256 if key.is_some() => {
@@ -69,20 +93,23 @@ pub fn from_s3(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncry
         }
         _ => return Err(s3_error!(MalformedXML)),
     };
-    Ok(DefaultEncryption { holder, key, bucket_key: rule.bucket_key_enabled.unwrap_or(false) })
+    let bucket_key = rule.bucket_key_enabled.unwrap_or(false);
+    Ok(DefaultEncryption { holder: Some(holder), key, bucket_key, blocks_customer_keys })
 }
 
-pub fn to_s3(DefaultEncryption { holder, key, bucket_key }: DefaultEncryption) -> ServerSideEncryptionRule {
-    let method = match holder {
-        KeyHolder::Named => KMS,
-        KeyHolder::Server | KeyHolder::Customer => AES256,
-    };
+pub fn to_s3(stored: DefaultEncryption) -> ServerSideEncryptionRule {
+    let DefaultEncryption { holder, key, bucket_key, blocks_customer_keys } = stored;
+    let default = holder.map(|holder| ServerSideEncryptionByDefault {
+        kms_master_key_id: key,
+        sse_algorithm: ServerSideEncryption::from_static(if holder == KeyHolder::Named { KMS } else { AES256 }),
+    });
+    let blocked = blocks_customer_keys.map(|blocks| {
+        let name = if blocks { EncryptionType::SSE_C } else { EncryptionType::NONE };
+        BlockedEncryptionTypes { encryption_type: Some(vec![EncryptionType::from_static(name)]) }
+    });
     ServerSideEncryptionRule {
-        apply_server_side_encryption_by_default: Some(ServerSideEncryptionByDefault {
-            kms_master_key_id: key,
-            sse_algorithm: ServerSideEncryption::from_static(method),
-        }),
-        blocked_encryption_types: None,
+        apply_server_side_encryption_by_default: default,
+        blocked_encryption_types: blocked,
         bucket_key_enabled: Some(bucket_key),
     }
 }

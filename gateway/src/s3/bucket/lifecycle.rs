@@ -13,7 +13,7 @@ use cairn_state_machine::rows::clock::{ClockRow, StoredDate};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, CONFIG_BYTES_MAX, ConfigKind};
 use cairn_state_machine::rows::lifecycle::{
     Expiration, FilterForm, FilterInput, LIFECYCLE_RULES_MAX, LifecycleFilter, LifecycleRule, LifecycleVersion,
-    NoncurrentExpiration, current_expiration, upload_expiration,
+    NoncurrentExpiration, TABLES_PREFIX, current_expiration, upload_expiration,
 };
 use cairn_state_machine::rows::object::Attributes;
 use cairn_state_machine::{RowError, RowSource};
@@ -107,7 +107,7 @@ impl Context {
         version: VersionId,
     ) -> Result<Option<String>, RowError> {
         let rules = rules(rows, bucket)?;
-        if rules.is_empty() {
+        if rules.is_empty() || (key.as_str().starts_with(TABLES_PREFIX) && query::has_catalog(rows, bucket)?) {
             return Ok(None);
         }
         let since = ClockRow::read(rows)?.corrected(modified, version.index);

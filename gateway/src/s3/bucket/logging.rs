@@ -3,6 +3,7 @@
 use cairn_core::{BucketName, ObjectKey, WallTime};
 use cairn_metadata::query;
 use cairn_state_machine::Operation;
+use cairn_state_machine::batch::RELEASE_0_3_VERSION;
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
 use cairn_state_machine::rows::logging::{BucketLogging, LogKeyFormat};
 use s3s::dto::{
@@ -34,7 +35,7 @@ pub fn get(decision: &Decision) -> Result<GetBucketLoggingOutput, GatewayError> 
 
 fn to_s3(target: &BucketName, prefix: String, key_format: LogKeyFormat) -> LoggingEnabled {
     let date_source = match key_format {
-        LogKeyFormat::Simple => None,
+        LogKeyFormat::Simple | LogKeyFormat::Unspecified => None,
         LogKeyFormat::EventTime => Some(PartitionDateSource::from_static(PartitionDateSource::EVENT_TIME)),
         LogKeyFormat::DeliveryTime => Some(PartitionDateSource::from_static(PartitionDateSource::DELIVERY_TIME)),
     };
@@ -45,7 +46,7 @@ fn to_s3(target: &BucketName, prefix: String, key_format: LogKeyFormat) -> Loggi
     LoggingEnabled {
         target_bucket: target.to_string(),
         target_grants: None,
-        target_object_key_format: Some(format),
+        target_object_key_format: (key_format != LogKeyFormat::Unspecified).then_some(format),
         target_prefix: prefix,
     }
 }
@@ -61,6 +62,10 @@ pub async fn put(
     let build = |decision: &Decision| {
         let (view, id, now) = (decision.view(), decision.bucket(), context.clock.wall());
         let (target, _) = query::bucket_by_name(view, &target_name)?.ok_or_else(no_such_target)?;
+        // Release 0.2.0 stored a missing format as the simple one, which names the logs in the same way.
+        let is_finalized = decision.machine_version()? >= RELEASE_0_3_VERSION;
+        let key_format =
+            if key_format == LogKeyFormat::Unspecified && !is_finalized { LogKeyFormat::Simple } else { key_format };
         let config = BucketLogging { target, target_name: target_name.clone(), prefix: prefix.clone(), key_format };
         let (name, account) = (decision.target().row.name.clone(), decision.bucket_access()?.account);
         let source = LoggedBucket { id, name, account, config };
@@ -77,7 +82,8 @@ pub(super) fn normalize(sent: BucketLoggingStatus) -> S3Result<BucketLoggingStat
 
 /// Returns the target bucket, the prefix and the key format.
 fn parse(enabled: LoggingEnabled) -> S3Result<(BucketName, String, LogKeyFormat)> {
-    let key_format = enabled.target_object_key_format.as_ref().map_or(Ok(LogKeyFormat::Simple), parse_key_format)?;
+    let key_format =
+        enabled.target_object_key_format.as_ref().map_or(Ok(LogKeyFormat::Unspecified), parse_key_format)?;
     let prefix = enabled.target_prefix;
     if prefix.len() > PREFIX_BYTES_MAX {
         return Err(s3_error!(InvalidArgument, "The target prefix is longer than {PREFIX_BYTES_MAX} bytes."));
@@ -105,7 +111,7 @@ pub fn log_key(context: &Context, source: &LoggedBucket, event: WallTime, unique
     };
     let second = format_time(now, format_description!("[year]-[month]-[day]-[hour]-[minute]-[second]"));
     let name = match key_format {
-        LogKeyFormat::Simple => second,
+        LogKeyFormat::Simple | LogKeyFormat::Unspecified => second,
         LogKeyFormat::DeliveryTime => partition(now) + &second,
         LogKeyFormat::EventTime => {
             partition(event) + &format_time(event, format_description!("[year]-[month]-[day]-00-00-00"))

@@ -35,6 +35,7 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketPolicyInput) -
         let (kind, bucket_access) =
             (PolicyKind::Bucket(decision.target().row.name.as_str()), decision.bucket_access()?);
         let policy = Policy::parse(&input.policy, kind, bucket_access.account, transfer::charge)?;
+        policy.check_version(decision.machine_version()?)?;
         if bucket_access.block.block_policy && policy.is_public() {
             return Err(s3_error!(AccessDenied, "Public policies are blocked by the BlockPublicPolicy setting.").into());
         }

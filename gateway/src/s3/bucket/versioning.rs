@@ -2,9 +2,11 @@
 
 use cairn_state_machine::operation::Operation;
 use cairn_state_machine::rows::bucket::Versioning;
+use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
 use cairn_state_machine::{Outcome, Rejection};
 use s3s::dto::{
-    BucketVersioningStatus, GetBucketVersioningOutput, MFADelete, PutBucketVersioningInput, VersioningConfiguration,
+    BucketVersioningStatus, GetBucketVersioningOutput, MFADelete, MFADeleteStatus, PutBucketVersioningInput,
+    VersioningConfiguration,
 };
 use s3s::{S3Result, s3_error};
 
@@ -14,6 +16,9 @@ use crate::protocol::error::{GatewayError, unexpected};
 
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketVersioningInput) -> Result<(), GatewayError> {
     let versioning = from_s3(&input.versioning_configuration)?;
+    if input.versioning_configuration.mfa_delete.is_some() {
+        authorized.put_inert_config(BucketConfig::MfaDeleteDisabled).await?;
+    }
     match authorized.propose(|decision| Ok(Operation::SetVersioning { id: decision.bucket(), versioning })).await? {
         Outcome::Done => Ok(()),
         Outcome::Rejected(Rejection::VersioningRequired) => Err(s3_error!(
@@ -39,7 +44,7 @@ pub fn from_s3(configuration: &VersioningConfiguration) -> S3Result<Versioning> 
     }
 }
 
-/// The status is absent if versioning has never been enabled.
+/// The status is absent if versioning has never been enabled, and `MfaDelete` if no client has sent it.
 pub fn get(decision: &Decision) -> Result<GetBucketVersioningOutput, GatewayError> {
     let row = &decision.target().row;
     let status = match row.versioning {
@@ -47,5 +52,8 @@ pub fn get(decision: &Decision) -> Result<GetBucketVersioningOutput, GatewayErro
         Versioning::Enabled => Some(BucketVersioningStatus::ENABLED),
         Versioning::Suspended => Some(BucketVersioningStatus::SUSPENDED),
     };
-    Ok(GetBucketVersioningOutput { status: status.map(BucketVersioningStatus::from_static), mfa_delete: None })
+    let mfa_delete = decision
+        .config(ConfigKind::MfaDeleteDisabled)?
+        .map(|_| MFADeleteStatus::from_static(MFADeleteStatus::DISABLED));
+    Ok(GetBucketVersioningOutput { status: status.map(BucketVersioningStatus::from_static), mfa_delete })
 }

@@ -177,7 +177,7 @@ fn to_s3(
         };
         let key = Some(encoded(key.as_str(), url));
         let version_id = Some(row.id());
-        let last_modified = Some(names::timestamp(row.modified.displayed()));
+        let last_modified = Some(names::whole_seconds(row.modified.displayed()));
         let is_latest = Some(latest);
         match row.object() {
             None => {

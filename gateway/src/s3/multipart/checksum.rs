@@ -25,7 +25,7 @@ pub fn requested(algorithm: Option<&str>, kind: Option<&str>) -> S3Result<Option
     };
     let (checksum, _) = checksum::parse_kind(algorithm).ok_or_else(checksum_headers::unsupported_algorithm)?;
     let combines = combine::can_combine(checksum);
-    let full_object = match kind {
+    let full_object = match kind.map(str::to_ascii_uppercase).as_deref() {
         None => checksum == ChecksumKind::Crc64Nvme,
         Some(ChecksumType::FULL_OBJECT) => true,
         Some(ChecksumType::COMPOSITE) => false,
@@ -102,7 +102,7 @@ pub fn to_s3(upload_checksum: Option<UploadChecksum>) -> (Option<ChecksumAlgorit
 }
 
 macro_rules! claimed_checksums {
-    ($($(#[$doc:meta])* $function:ident($sent:ty);)*) => { $(
+    ($($(#[$doc:meta])* $function:ident($sent:ty) or $code:ident;)*) => { $(
         $(#[$doc])*
         pub fn $function(sent: &$sent) -> S3Result<Option<(ChecksumKind, &str)>> {
             let mut claimed = [
@@ -121,7 +121,7 @@ macro_rules! claimed_checksums {
             .filter_map(|(kind, text)| text.as_deref().map(|text| (kind, text)));
             let first = claimed.next();
             if claimed.next().is_some() {
-                return Err(s3_error!(InvalidRequest, "Multiple checksum Types are not allowed."));
+                return Err(s3_error!($code, "Multiple checksum Types are not allowed."));
             }
             Ok(first)
         }
@@ -129,6 +129,6 @@ macro_rules! claimed_checksums {
 }
 
 claimed_checksums! {
-    claimed_for_object(CompleteMultipartUploadInput);
-    claimed_for_part(CompletedPart);
+    claimed_for_object(CompleteMultipartUploadInput) or InvalidRequest;
+    claimed_for_part(CompletedPart) or InvalidArgument;
 }

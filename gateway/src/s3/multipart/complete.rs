@@ -13,6 +13,8 @@
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, OBJECT_BYTES_MAX, PARTS_MAX};
 use cairn_md5::Md5;
 use cairn_metadata::{View, query};
@@ -67,6 +69,9 @@ impl RequestedPart {
         let (Some(number), Some(tag)) = (part.part_number, &part.e_tag) else { return Err(s3_error!(MalformedXML)) };
         let tag = preconditions::parse(tag.value()).filter(|tag| tag.parts.is_none());
         let checksum = checksum::claimed_for_part(part)?.map(|(kind, text)| (kind, text.to_owned()));
+        if checksum.as_ref().is_some_and(|(_, text)| BASE64.decode(text).is_err()) {
+            return Err(s3_error!(InvalidArgument, "The checksum of part {number} is not valid base64."));
+        }
         Ok(Self { number: parse_part_number(number)?, md5: tag.map(|tag| tag.md5), checksum })
     }
 }
@@ -273,6 +278,13 @@ impl Completion {
                 // Without the key only the ETag can be compared. It identifies a part whose checksum was verified on upload.
                 let requested_checksum =
                     requested.checksum.as_ref().filter(|_| !matches!(digests, DigestView::KeyUnavailable));
+                if let (Some((kind, _)), Some(required)) = (requested_checksum, upload.checksum)
+                    && *kind != required.kind
+                {
+                    let (name, number) = (cairn_objects::checksum::name_and_length(*kind).0, requested.number);
+                    let message = format!("The {name} you specified for part {number} did not match what we received.");
+                    return Err(s3_error!(BadDigest, "{message}").into());
+                }
                 let same = requested.number == number
                     && requested.md5 == Some(part_md5)
                     && requested_checksum

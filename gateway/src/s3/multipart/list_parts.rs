@@ -86,7 +86,7 @@ fn to_s3((number, row): (u16, PartRow), digests: &DigestView) -> Part {
     let mut part = Part {
         part_number: Some(i32::from(number)),
         e_tag: Some(names::etag(&digests.etag(Etag { md5: row.md5, parts: None }))),
-        last_modified: Some(names::timestamp(row.modified)),
+        last_modified: Some(names::whole_seconds(row.modified)),
         size: Some(i64::try_from(row.size).expect("a part has at most 5 GiB")),
         ..Part::default()
     };

@@ -80,7 +80,7 @@ fn to_s3(
                 uploads.push(MultipartUpload {
                     key: Some(encoded(key.as_str(), url)),
                     upload_id: Some(upload.to_string()),
-                    initiated: Some(names::timestamp(row.initiated.displayed())),
+                    initiated: Some(names::whole_seconds(row.initiated.displayed())),
                     initiator: Some(initiator(&row)),
                     owner: Some(listing::owner_for(row.acl.as_ref(), bucket_owner)),
                     storage_class: Some(storage_class::display_name(view, row.profile, &row.headers)?.into()),
@@ -91,14 +91,15 @@ fn to_s3(
         }
     }
     let (next_key_marker, next_upload_id_marker) = match &page.next {
-        None => (None, None),
+        // As on AWS, the last page also has markers. They name its last upload, or are empty.
+        None => uploads.last().map_or((None, None), |last| (last.key.clone(), last.upload_id.clone())),
         Some(UploadsStart::Upload { key, upload }) => (Some(encoded(key, url)), Some(upload.to_string())),
         Some(UploadsStart::Key(text) | UploadsStart::CommonPrefix(text)) => (Some(encoded(text, url)), None),
     };
     Ok(ListMultipartUploadsOutput {
         is_truncated: Some(page.next.is_some()),
-        next_key_marker,
-        next_upload_id_marker,
+        next_key_marker: Some(next_key_marker.unwrap_or_default()),
+        next_upload_id_marker: Some(next_upload_id_marker.unwrap_or_default()),
         uploads: non_empty(uploads),
         common_prefixes: non_empty(prefixes),
         ..ListMultipartUploadsOutput::default()

@@ -150,10 +150,11 @@ impl Copy {
         };
         let mut result = CopyPartResult {
             e_tag: Some(names::etag(&digests.etag(etag))),
-            last_modified: Some(names::timestamp(modified)),
+            last_modified: Some(names::whole_seconds(modified)),
             ..CopyPartResult::default()
         };
-        if let Some(checksum) = &digests.checksum(checksum) {
+        // As on AWS, the default checksum is not reported.
+        if let Some(checksum) = &digests.checksum(checksum).filter(|_| upload.checksum.is_some()) {
             names::set_part_copy_checksum(checksum, &mut result);
         }
         let mut output = UploadPartCopyOutput {

@@ -280,7 +280,7 @@ impl Copy {
         };
         let mut result = CopyObjectResult {
             e_tag: Some(names::etag(&digests.etag(etag))),
-            last_modified: Some(names::timestamp(modified)),
+            last_modified: Some(names::whole_seconds(modified)),
             ..CopyObjectResult::default()
         };
         if let Some(checksum) = &digests.checksum(checksum) {

@@ -16,6 +16,7 @@ use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::bucket_access::ObjectRef;
 use crate::authz::decision::Decision;
 use crate::authz::read_through::Dependency;
+use crate::authz::request_context::RequestContext;
 use crate::context::Context;
 use crate::http::headers::text;
 use crate::http::request_notes;
@@ -209,7 +210,15 @@ async fn authorize_each(
         // The result of a condition reveals something about the existing object.
         required.extend((!conditions.is_empty()).then_some(requirements::GET));
         let object_ref = ObjectRef { key: &object.key, version: object.version_id.as_deref(), upload: None };
-        let guard = decision.authorize_key(&bucket_access, &required, object_ref, &request_context);
+        // Policies see the ETag of a key as `s3:if-match`.
+        let headers = object.e_tag.as_ref().and_then(|etag| etag.to_http_header().ok()).map(|etag| {
+            let mut headers = request_context.headers.clone();
+            headers.insert(http::header::IF_MATCH, etag);
+            headers
+        });
+        let headers = headers.as_ref().unwrap_or(request_context.headers);
+        let of_key = RequestContext { headers, ..request_context.clone() };
+        let guard = decision.authorize_key(&bucket_access, &required, object_ref, &of_key);
         if !decision.principal().is_root() {
             // Policies are evaluated for each of up to a thousand keys; other requests must not wait for all of them.
             tokio::task::yield_now().await;

@@ -25,15 +25,8 @@ pub fn parse_mode(name: Option<&str>) -> S3Result<RetentionMode> {
     }
 }
 
-fn name_of(mode: RetentionMode) -> &'static str {
-    match mode {
-        RetentionMode::Governance => ObjectLockRetentionMode::GOVERNANCE,
-        RetentionMode::Compliance => ObjectLockRetentionMode::COMPLIANCE,
-    }
-}
-
 pub fn mode_to_s3(mode: RetentionMode) -> ObjectLockRetentionMode {
-    ObjectLockRetentionMode::from_static(name_of(mode))
+    ObjectLockRetentionMode::from_static(names::retention_mode_name(mode))
 }
 
 fn parse_hold(status: Option<&str>) -> Option<bool> {
@@ -135,7 +128,6 @@ pub async fn put_retention(
     mut authorized: AuthorizedWrite,
     input: PutObjectRetentionInput,
 ) -> Result<Option<String>, GatewayError> {
-    let decision = authorized.peek().await?;
     let retention = match input.retention {
         None => return Err(s3_error!(MissingRequestBodyError).into()),
         Some(ObjectLockRetention { mode: None, retain_until_date: None }) => None,
@@ -145,7 +137,9 @@ pub async fn put_retention(
         }
         Some(_) => return Err(s3_error!(MalformedXML).into()),
     };
-    require_future_date(Some(&VersionLock { retention, legal_hold: None }), context.clock.wall())?;
+    authorized.body_lock = Some(VersionLock { retention, legal_hold: None });
+    require_future_date(authorized.body_lock.as_ref(), context.clock.wall())?;
+    let decision = authorized.peek().await?;
     let (bucket, key, version) = (decision.bucket(), decision.target().key()?, decision.version()?);
     let bypass = bypass(input.bypass_governance_retention);
     commit_lock_change(authorized, Operation::SetRetention { bucket, key, version, retention, bypass }).await
@@ -156,10 +150,11 @@ pub async fn put_hold(
     mut authorized: AuthorizedWrite,
     input: PutObjectLegalHoldInput,
 ) -> Result<Option<String>, GatewayError> {
-    let decision = authorized.peek().await?;
     let status = input.legal_hold.ok_or_else(|| s3_error!(MissingRequestBodyError))?.status;
     let held = parse_hold(status.as_ref().map(ObjectLockLegalHoldStatus::as_str));
     let held = held.ok_or_else(|| s3_error!(MalformedXML))?;
+    authorized.body_lock = Some(VersionLock { retention: None, legal_hold: Some(held) });
+    let decision = authorized.peek().await?;
     let (bucket, key, version) = (decision.bucket(), decision.target().key()?, decision.version()?);
     commit_lock_change(authorized, Operation::SetLegalHold { bucket, key, version, held }).await
 }

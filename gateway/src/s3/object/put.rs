@@ -59,7 +59,7 @@ pub async fn put(
     let mut request = PutRequest { context, authorized, headers, object_headers, conditions, chosen: None };
     let WritePlan { to, entry } = match request.plan().await {
         // The bucket may have just been given a default encryption, and even a rejected write reaches the drives.
-        Ok(plan) if plan.to.cipher.is_none() && context.objects.keys().master_keys().default_name().is_some() => {
+        Ok(plan) if plan.to.cipher.is_none() && !context.objects.keys().master_keys().is_empty() => {
             request.replan().await?.unwrap_or(plan)
         }
         Ok(plan) => plan,

@@ -11,7 +11,8 @@ use crate::protocol::error::GatewayError;
 pub fn from_headers(headers: &HeaderMap) -> Option<S3Range> {
     let mut values = headers.get_all(header::RANGE).iter();
     let (only, None) = (values.next()?, values.next()) else { return None };
-    S3Range::parse(only.to_str().ok()?).ok()
+    // s3s reads a suffix without a length as one of 0 bytes.
+    S3Range::parse(only.to_str().ok().filter(|text| *text != "bytes=-")?).ok()
 }
 
 /// Resolves a range against the object's size. `None` selects the whole object.

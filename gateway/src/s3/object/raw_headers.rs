@@ -1,6 +1,8 @@
 //! Header values that s3s cannot parse. They bypass it in the extensions of the request.
 
-use http::{HeaderMap, HeaderName, header};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 use s3s::S3Request;
 
 use crate::s3::object::attributes::HasObjectHeaders;
@@ -55,4 +57,22 @@ pub fn non_ascii_value(headers: &HeaderMap, name: &HeaderName) -> Option<String>
         return None;
     }
     std::str::from_utf8(only.as_bytes()).ok().map(str::to_owned)
+}
+
+/// A value for an `x-amz-meta-*` header that s3s decodes to exactly this text.
+pub fn literal_metadata(text: &[u8]) -> HeaderValue {
+    HeaderValue::try_from(format!("=?UTF-8?B?{}?=", BASE64.encode(text))).expect("base64 is a valid header value")
+}
+
+/// Whether a header is user metadata that resembles RFC 2047 but cannot be decoded. s3s rejects it, and AWS does not.
+pub fn is_undecodable_metadata(name: &HeaderName, value: &HeaderValue) -> bool {
+    name.as_str().starts_with("x-amz-meta-")
+        && std::str::from_utf8(value.as_bytes()).is_ok_and(|text| s3s_rfc2047::decode(text).is_err())
+}
+
+/// Makes s3s store such metadata as it was sent.
+pub fn escape_metadata(headers: &mut HeaderMap) {
+    for (_, value) in headers.iter_mut().filter(|(name, value)| is_undecodable_metadata(name, value)) {
+        *value = literal_metadata(value.as_bytes());
+    }
 }

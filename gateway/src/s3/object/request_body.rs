@@ -10,6 +10,7 @@ use s3s::dto::StreamingBlob;
 use s3s::{TrailingHeaders, s3_error};
 
 use crate::http::body::{BodyError, BodyMonitor};
+use crate::protocol::anonymous_body;
 use crate::protocol::checksum_headers;
 use crate::protocol::error::GatewayError;
 
@@ -38,8 +39,14 @@ pub fn with_declared_length(
     monitor.record_decoded();
     let stream = stream.inspect(move |_| monitor.record_decoded());
     let body = UploadBody::new(Box::pin(stream), length, checksum_headers::from_headers(headers)?)?;
-    let Some(trailers) = trailers.or_else(|| extensions.get().cloned()) else { return Ok(body) };
+    let signed = trailers.or_else(|| extensions.get().cloned());
+    let anonymous = extensions.get::<anonymous_body::Trailers>().cloned();
+    if signed.is_none() && anonymous.is_none() {
+        return Ok(body);
+    }
     Ok(body.with_trailer(Box::new(move |kind| {
-        checksum_headers::from_trailers(&trailers.take().unwrap_or_default(), kind)
+        let received = signed.as_ref().and_then(TrailingHeaders::take).or_else(|| anonymous?.0.get().cloned())?;
+        let has_checksum = received.keys().any(|name| name.as_str().starts_with("x-amz-checksum-"));
+        has_checksum.then(|| checksum_headers::from_trailers(&received, kind))
     })))
 }

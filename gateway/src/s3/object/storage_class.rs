@@ -5,24 +5,13 @@ use cairn_metadata::query;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::object::ContentHeaders;
-use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::profile::{INSTANT_ACCESS_CLASSES, ProfileId, ProfileRow};
 use cairn_state_machine::{RowError, RowSource};
 use s3s::dto::StorageClass;
 use s3s::s3_error;
 
 use crate::protocol::error::GatewayError;
 use crate::s3::object::attributes::ObjectHeaders;
-
-/// AWS classes with immediate access, which clients often send by default. They guarantee nothing beyond STANDARD, so
-/// they use the bucket's profile unless a profile has that name. The class is stored and returned, because clients
-/// compare it. Archive classes are not accepted, because their clients expect RestoreObject.
-const INSTANT_ACCESS_CLASSES: &[&str] = &[
-    StorageClass::REDUCED_REDUNDANCY,
-    StorageClass::STANDARD_IA,
-    StorageClass::ONEZONE_IA,
-    StorageClass::INTELLIGENT_TIERING,
-    StorageClass::GLACIER_IR,
-];
 
 /// Selects the profile of a new object. A class that differs from the profile's name is stored with the object.
 pub fn choose<S: RowSource + ?Sized>(

@@ -360,6 +360,13 @@ impl World {
 
     fn allows_s3(&self, request: &Request) -> Truth {
         let Request { operation, place, .. } = request;
+        let needs_signature = operation.ends_with("OwnershipControls")
+            || matches!(*operation, "CopyObject" | "CreateMultipartUpload" | "PutBucketAcl" | "PutObjectAcl");
+        let who = self.credentials[request.caller].who;
+        let is_foreign = who != Who::Root(0) && who.account() != Some(self.buckets[place.bucket].stored.acl.owner);
+        if (needs_signature && who == Who::Anyone) || (is_foreign && operation.ends_with("BucketPolicy")) {
+            return No;
+        }
         let need = |action: &str, place| {
             let (object, indirect) = (self.object(place), !std::ptr::eq(place, &request.place));
             Need { action: versioned(action, place), request, place, object, indirect, prefix: request.prefix }

@@ -105,6 +105,7 @@ pub fn results(request: &Request, response: &TestResponse) -> Vec<(Request, Resu
     let result = match response.status.as_u16() {
         200..300 => Result::Served,
         403 => Result::Denied,
+        405 if request.operation.ends_with("BucketPolicy") => Result::Denied,
         400 if request.operation == "AdminCluster" && contains("invalid_request") => Result::Served,
         400 if contains("InvalidIdentityToken") => Result::Denied,
         // The keys of other accounts are hidden.

@@ -72,7 +72,12 @@ async fn composite_checksum_covers_part_checksums() {
     wrong[0].2 = format!("<ChecksumSHA256>{}</ChecksumSHA256>", sha256(b"other"));
     upload.complete_request_with(&wrong).send().await.assert_error(400, "InvalidPart");
     wrong[0].2 = format!("<ChecksumCRC32>{}</ChecksumCRC32>", crc32(&bodies[0]));
-    upload.complete_request_with(&wrong).send().await.assert_error(400, "InvalidPart");
+    upload.complete_request_with(&wrong).send().await.assert_error(400, "BadDigest");
+    for malformed in [format!("{}{}", parts[0].2, wrong[0].2), "<ChecksumSHA256>no base64</ChecksumSHA256>".to_owned()]
+    {
+        wrong[0].2 = malformed;
+        upload.complete_request_with(&wrong).send().await.assert_error(400, "InvalidArgument");
+    }
     let right = upload.complete_request_with(&parts).header("x-amz-checksum-sha256", &composite);
     let completed = right.header("x-amz-checksum-type", "COMPOSITE").send().await.ok();
     assert_eq!(

@@ -122,7 +122,7 @@ async fn copied_parts_use_storage_class_of_upload() {
     // The whole object, a range, an inline range, and an empty object.
     let copied = upload.copy(1, "/bucket/source", None).await.ok();
     assert_eq!(copied.xml("ETag"), Some(etag_of(&body)));
-    assert!(copied.xml("LastModified").is_some() && copied.xml("ChecksumCRC64NVME").is_some());
+    assert!(copied.xml("LastModified").is_some() && copied.xml("ChecksumCRC64NVME").is_none());
     let large = server.count_stripes("1+2");
     assert!(large > 0, "the part uses the upload's geometry");
     let copied = upload.copy(2, "/bucket/source", Some((3, PART_BYTES_MIN as u64 + 2))).await.ok();

@@ -5,6 +5,7 @@ use std::mem::discriminant;
 use cairn_core::units::KIB;
 use cairn_metadata::query;
 use cairn_state_machine::rows::lifecycle::{Expiration, LifecycleRule, Transition, TransitionTime};
+use cairn_state_machine::rows::profile::INSTANT_ACCESS_CLASSES;
 use s3s::dto::{
     NoncurrentVersionTransition, Transition as S3Transition, TransitionDefaultMinimumObjectSize as MinimumSize,
     TransitionStorageClass,
@@ -84,15 +85,18 @@ pub(super) fn validate_order(rule: &LifecycleRule) -> S3Result<()> {
     Ok(())
 }
 
-/// Checks that each target has a profile, and in a bucket with Object Lock one that is as durable as STANDARD.
+/// Checks that each target is a class that PutObject accepts, and in a bucket with Object Lock one that is as durable as STANDARD.
 pub(super) fn validate_classes(rules: &[LifecycleRule], decision: &Decision) -> Result<(), GatewayError> {
     let profiles = query::storage_classes(decision.view())?;
     for Transition { class, .. } in rules.iter().flat_map(LifecycleRule::transitions) {
         let Some((_, profile)) = profiles.iter().find(|(_, row)| row.class == *class) else {
-            let defined = profiles.iter().map(|(_, row)| row.class.as_str()).collect::<Vec<_>>().join(", ");
-            return Err(
-                s3_error!(InvalidStorageClass, "A transition must name a defined storage class: {defined}.").into()
-            );
+            if INSTANT_ACCESS_CLASSES.contains(&class.as_str()) {
+                decision.require_release_0_3(&format!("A transition to {class}, which has no profile,"))?;
+                continue;
+            }
+            let defined = profiles.iter().map(|(_, row)| row.class.as_str()).chain(INSTANT_ACCESS_CLASSES);
+            let (class, defined) = (names::xml_text(class.clone()), Vec::from_iter(defined).join(", "));
+            return Err(s3_error!(InvalidStorageClass, "The storage class {class} is not one of {defined}.").into());
         };
         if decision.target().row.lock.is_some() && !profile.suits_object_lock(decision.view())? {
             let reason = if profile.is_remote() {

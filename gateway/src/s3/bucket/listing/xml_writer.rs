@@ -110,14 +110,15 @@ impl ListingWriter {
         self.xml.push('>');
     }
 
+    /// Writes whole seconds, like [`names::whole_seconds`].
     fn timestamp(&mut self, timestamp: WallTime) {
         let at = UtcDateTime::from(timestamp.to_system());
-        let ((year, month, day), (hour, minute, second, milli)) = (at.to_calendar_date(), at.as_hms_milli());
+        let ((year, month, day), (hour, minute, second)) = (at.to_calendar_date(), at.as_hms());
         self.digits::<4>(year.unsigned_abs(), '-');
         for (number, separator) in [(month.into(), '-'), (day, 'T'), (hour, ':'), (minute, ':'), (second, '.')] {
             self.digits::<2>(u32::from(number), separator);
         }
-        self.digits::<3>(milli.into(), 'Z');
+        self.xml.push_str("000Z");
     }
 
     fn digits<const COUNT: u32>(&mut self, number: u32, separator: char) {

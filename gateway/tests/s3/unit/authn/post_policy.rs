@@ -48,7 +48,6 @@ fn malformed_policy_is_rejected() {
         "[{}]",
         "[{\"a\": \"1\", \"b\": \"2\"}]",
         "[{\"a\": 1}]",
-        "[[\"eq\", \"key\", \"a\"]]",
         "[[\"ends-with\", \"$key\", \"a\"]]",
         "[[\"eq\", \"$key\"]]",
         "[[\"content-length-range\", 0]]",
@@ -58,6 +57,7 @@ fn malformed_policy_is_rejected() {
     ] {
         assert_eq!(code(policy(conditions)).as_deref(), Some("InvalidPolicyDocument"), "{conditions}");
     }
+    assert_eq!(code(policy("[[\"eq\", \"key\", \"a\"]]")).as_deref(), Some("AccessDenied"));
     assert_eq!(code(parse("?")).as_deref(), Some("InvalidPolicyDocument"));
 }
 

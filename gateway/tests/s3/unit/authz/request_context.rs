@@ -56,10 +56,10 @@ const ALLOW: &str =
     r#"{"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::bucket/a*"}"#;
 
 fn request_context<'r>(uri: &'r Uri, headers: &'r HeaderMap, identity: &'r Principal) -> RequestContext<'r> {
-    let peer = Some(Peer { address: "10.1.2.3".parse().unwrap(), secure: false });
+    let peer = Some(Peer::new("10.1.2.3".parse().unwrap(), false));
     let now = WallTime(1_767_268_800_000);
     let tags = Some(vec![("team".into(), "a".into())]);
-    RequestContext { tags, ..RequestContext::new("GetObject", uri, headers, identity, peer, now) }
+    RequestContext { tags, ..RequestContext::new("ListObjects", uri, headers, identity, peer, now) }
 }
 
 fn effect(policy: &Policy, identity: &Principal, action: &str, resource: &str) -> Effect {
@@ -186,7 +186,7 @@ fn secure_transport_condition_denies_plaintext() {
     let deny = deny.replace(r#"a*""#, r#"a*", "Condition": {"Bool": {"aws:SecureTransport": "false"}}"#);
     let policy = policy(&[ALLOW, &deny].join(",")).unwrap();
     for (secure, expected) in [(true, Effect::Allow), (false, Effect::Deny)] {
-        let peer = Some(Peer { address: "10.1.2.3".parse().unwrap(), secure });
+        let peer = Some(Peer::new("10.1.2.3".parse().unwrap(), secure));
         let request_context = RequestContext { peer, ..request_context(&uri, &headers, &identity) };
         assert_eq!(effect_in(&policy, "GetObject", "bucket/a", &request_context), expected, "{secure}");
     }

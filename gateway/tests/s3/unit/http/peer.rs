@@ -9,7 +9,7 @@ fn client(peer: &str, forwarded_for: &[&str], protocol: &str) -> (String, bool) 
         headers.append("x-forwarded-for", value.parse().unwrap());
     }
     headers.append("x-forwarded-proto", protocol.parse().unwrap());
-    let peer = Peer { address: peer.parse().unwrap(), secure: false };
+    let peer = Peer::new(peer.parse().unwrap(), false);
     let client = peer.behind(&["10.0.0.0/8".parse().unwrap()], &headers);
     (client.address.to_string(), client.secure)
 }
@@ -30,4 +30,11 @@ fn client_is_the_rightmost_untrusted_address() {
 #[test]
 fn malformed_address_is_neither_the_proxy_nor_an_earlier_claim() {
     assert_eq!(client("10.0.0.1", &["192.0.2.1, unknown"], "http").0, "0.0.0.0");
+}
+
+#[test]
+fn tls_version_of_a_trusted_proxy_is_not_that_of_its_client() {
+    let proxy = Peer { tls_version: Some("1.3"), ..Peer::new([10, 0, 0, 1].into(), true) };
+    assert_eq!(proxy.behind(&[], &HeaderMap::new()).tls_version, Some("1.3"));
+    assert_eq!(proxy.behind(&["10.0.0.0/8".parse().unwrap()], &HeaderMap::new()).tls_version, None);
 }

@@ -107,7 +107,7 @@ fn contradictory_and_unsupported_checksums_are_rejected() {
         ),
         (&[("x-amz-checksum-crc32", "AAAA")], "InvalidRequest"),
         (&[("x-amz-checksum-xxhash3", "AAAA")], "InvalidRequest"),
-        (&[("x-amz-checksum-md4", "AAAA")], "NotImplemented"),
+        (&[("x-amz-checksum-md4", "AAAA")], "InvalidRequest"),
         (&[("x-amz-trailer", "x-amz-meta-late")], "NotImplemented"),
         (&[("x-amz-trailer", "x-amz-checksum-crc32"), ("x-amz-checksum-crc32", "y/Q5Jg==")], "InvalidRequest"),
         (&[("x-amz-sdk-checksum-algorithm", "CRC32")], "InvalidRequest"),

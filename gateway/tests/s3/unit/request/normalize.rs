@@ -98,13 +98,15 @@ fn non_ascii_response_override_needs_normalization() {
 }
 
 #[test]
-fn headers_in_presigned_query_need_normalization() {
+fn headers_in_the_query_need_normalization() {
     for (query, needed) in [
         ("X-Amz-Signature=s&X-Amz-Date=d&x-id=GetObject", false),
         ("X-Amz-Signature=s&x-amz-checksum-mode=ENABLED", true),
         ("X-Amz-Signature=s&X-Amz-Acl=private", true),
         ("X-Amz-Signature=s&X-Amz-Content-Sha256=UNSIGNED-PAYLOAD", false),
-        ("x-amz-checksum-mode=ENABLED", false),
+        ("x-amz-checksum-mode=ENABLED", true),
+        ("If-None-Match=*", true),
+        ("partNumber=1&uploadId=x", false),
     ] {
         let uri: Uri = format!("/b/k?{query}").parse().unwrap();
         assert_eq!(is_needed(&Method::PUT, &uri, &HeaderMap::new()), needed, "{query}");

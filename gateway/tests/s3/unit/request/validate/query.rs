@@ -18,7 +18,7 @@ fn unknown_subresource_is_rejected() {
         ("PutObject", "x-id=PutObject&partNumber=1&uploadId=x"),
         ("GetObject", "acl"),
         ("ListObjectsV2", "list-type=2&allow-unordered=true"),
-        ("GetObject", "metadata=true"),
+        ("GetObjectTagging", "metadata=true"),
         ("CreateBucket", "versioning"),
     ] {
         assert_eq!(code(operation, query), not_implemented, "{operation} ?{query}");

@@ -31,9 +31,11 @@ fn valid_configuration_round_trips() {
         }),
         ..rule(AES256, None)
     };
-    assert!(from_s3(ServerSideEncryptionConfiguration { rules: vec![blocking("NONE")] }).is_ok());
+    for sent in [blocking("NONE"), blocking("SSE-C")] {
+        assert_eq!(to_s3(from_s3(ServerSideEncryptionConfiguration { rules: vec![sent.clone()] }).unwrap()), sent);
+    }
     for (rules, code) in [
-        (vec![blocking("SSE-C")], "NotImplemented"),
+        (vec![blocking("SSE-KMS")], "InvalidArgument"),
         (vec![], "MalformedXML"),
         (vec![rule(AES256, None), rule(KMS, None)], "MalformedXML"),
         (vec![rule("aes256", None)], "MalformedXML"),

@@ -33,7 +33,7 @@ proptest! {
             checksum_type,
             e_tag: Some(names::etag(&attributes.etag)),
             key: Some(encoded(&text, url)),
-            last_modified: Some(names::timestamp(modified)),
+            last_modified: Some(names::whole_seconds(modified)),
             owner,
             size: Some(size as i64),
             storage_class: Some(text.clone().into()),

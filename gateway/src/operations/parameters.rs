@@ -1,0 +1,110 @@
+//! Classifies query parameters (ADR 0143). Presigners move headers into the query, and links to objects gain parameters that mean
+//! nothing to S3, such as `?v=2`.
+
+use cairn_objects::checksum::BodyHasher;
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
+
+use super::{ALL_CONDITIONS, all};
+use crate::protocol::checksum_headers;
+
+/// The parameters with which a signed read overrides headers of its response.
+pub const RESPONSE_OVERRIDES: [&str; 6] = [
+    "response-cache-control",
+    "response-content-disposition",
+    "response-content-encoding",
+    "response-content-language",
+    "response-content-type",
+    "response-expires",
+];
+
+/// The parameters of a SigV4 signature, in lower case.
+const SIGNATURE: &[&str] = &[
+    "x-amz-algorithm",
+    "x-amz-content-sha256",
+    "x-amz-credential",
+    "x-amz-date",
+    "x-amz-expires",
+    "x-amz-security-token",
+    "x-amz-signature",
+    "x-amz-signedheaders",
+];
+
+/// The headers of a write that presigners move into the query, other than `x-amz-*` and the conditions of HTTP.
+const WRITE_HEADERS: &[&str] = &[
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-length",
+    "content-md5",
+    "content-type",
+    "expires",
+    "x-cairn-if-revision",
+];
+
+/// The subresources of S3 that no operation in the table has.
+const UNIMPLEMENTED_SUBRESOURCES: &[&str] = &[
+    "metadataConfiguration",
+    "metadataInventoryTable",
+    "metadataJournalTable",
+    "metadataTable",
+    "restore",
+    "select",
+    "session",
+    "torrent",
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Signature,
+    /// It stands for the header of the same name.
+    Header,
+    /// It has the name of a header but does not describe this request, or is an empty number.
+    Discarded,
+    /// It stays in the query. Validation decides whether the operation supports, ignores or refuses it.
+    Parameter,
+}
+
+pub fn role(method: &Method, name: &str, value: &str) -> Role {
+    let name = name.to_ascii_lowercase();
+    let name = name.as_str();
+    if SIGNATURE.contains(&name) {
+        return Role::Signature;
+    }
+    // AWS treats these as absent, and s3s rejects them.
+    if value.is_empty() && matches!(name, "max-parts" | "part-number-marker") {
+        return Role::Discarded;
+    }
+    let is_amz = name.starts_with("x-amz-");
+    let is_header = match *method {
+        Method::GET | Method::HEAD => is_amz && all().any(|spec| spec.is_read() && spec.supports_header(name)),
+        _ => is_amz || ALL_CONDITIONS.contains(&name) || WRITE_HEADERS.contains(&name),
+    };
+    if !is_header {
+        return Role::Parameter;
+    }
+    // A presigner does not have the body. The AWS SDK for JavaScript announces a checksum all the same, and computes it over no bytes.
+    let is_placeholder = name == "x-amz-sdk-checksum-algorithm" || is_digest_of_empty_body(name, value);
+    // Bun adds its defaults for new objects to every URL.
+    let is_unused = *method == Method::DELETE && matches!(name, "x-amz-acl" | "x-amz-storage-class");
+    if is_placeholder || is_unused { Role::Discarded } else { Role::Header }
+}
+
+fn is_digest_of_empty_body(name: &str, value: &str) -> bool {
+    let is_digest = name == "content-md5" || checksum_headers::kind_of_header(name).is_some();
+    let (true, Ok(name), Ok(value)) = (is_digest, HeaderName::try_from(name), HeaderValue::try_from(value)) else {
+        return false;
+    };
+    checksum_headers::from_headers(&HeaderMap::from_iter([(name, value)]))
+        .is_ok_and(|expected| expected.verify(&BodyHasher::new(&expected).finish(), None).is_ok())
+}
+
+/// Whether S3 or Cairn selects an operation by this parameter.
+pub fn is_subresource(name: &str) -> bool {
+    UNIMPLEMENTED_SUBRESOURCES.contains(&name) || all().any(|spec| spec.subresource == Some(name))
+}
+
+/// Whether an operation ignores every parameter that it does not define, unless that is a subresource.
+pub fn ignores_unknown(operation: &str) -> bool {
+    matches!(operation, "GetObject" | "HeadObject")
+}
