@@ -2,7 +2,8 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::os::unix::process::CommandExt as _;
@@ -11,7 +12,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use cairn_core::Clock as _;
+use cairn_core::clock::SystemClock;
 use cairn_harness::S3;
+use cairn_s3_client::signature::{Request, Signer};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use crate::CAIRN;
@@ -235,6 +239,39 @@ fn settings_of_a_real_installation_are_ignored() {
     }
     assert!(!home.path("production").exists());
     assert_eq!(fs::read_dir(home.path("cairn-data")).unwrap().count(), 1);
+}
+
+/// Sends a signed GET with any `Host` to the server that printed `ready`. `more` is empty or further header lines.
+fn get_as_host(ready: &serde_json::Value, host: &str, path: &str, more: &str) -> String {
+    let [endpoint, id, secret] = ["endpoint", "access_key", "secret_key"].map(|name| ready[name].as_str().unwrap());
+    let request = Request { method: "GET", host, path, query: "", body: Some(&[]) };
+    let signed = Signer::new(id, secret).sign(request, &[], SystemClock::start().wall());
+    let headers = signed.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect::<Vec<_>>().concat();
+    let mut stream = TcpStream::connect(endpoint.trim_start_matches("http://")).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\n{headers}{more}connection: close\r\n\r\n").unwrap();
+    std::io::read_to_string(stream).unwrap()
+}
+
+#[test]
+fn web_page_cannot_use_the_public_key_on_the_admin_apis() {
+    let home = Home::new();
+    for (flags, is_public) in [("", true), ("--root-access-key own --root-secret-key 12345678", false)] {
+        let mut server = Running::spawn(&mut home.cairn(&format!("{TEMP} --domains s3.ci.test {flags}")));
+        let ready = server.lines().next().unwrap().parse().unwrap();
+        let is_ok = |host, path| get_as_host(&ready, host, path, "").starts_with("HTTP/1.1 200");
+        for path in ["/.cairn/v1/status", "/minio/admin/v3/info"] {
+            for host in ["localhost:9000", "127.0.0.1", "[::1]:9000", "s3:9000", "S3.ci.test:9000"] {
+                assert!(is_ok(host, path), "{host}{path}");
+            }
+            for host in ["page.example:9000", "127.0.0.1.page.example", "0.0.0.0:9000", "[::ffff:7f00:1]"] {
+                assert_eq!(is_ok(host, path), !is_public, "{host}{path}");
+                assert_eq!(get_as_host(&ready, host, path, "").contains("--domains"), is_public, "{host}{path}");
+            }
+            let of_stored_page = get_as_host(&ready, "127.0.0.1", path, "sec-fetch-site: same-origin\r\n");
+            assert!(of_stored_page.contains("cannot be used from a web page"), "{of_stored_page}");
+        }
+        assert!(is_ok("s3.default.svc:9000", "/"), "S3 accepts any host");
+    }
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ fn find_program(names: &[&str]) -> Option<PathBuf> {
 const ALWAYS_BEHIND_PROXY: [&str; 2] = ["login", "oidc"];
 
 /// Slow scripts for pages whose operations also have tests through the APIs.
-const SLOW: [&str; 7] = ["access", "activity", "buckets", "history", "rules", "tables", "uploads"];
+const SLOW: [&str; 8] = ["access", "activity", "buckets", "history", "rules", "tables", "uploads", "web_application"];
 
 fn run(script: &str, behind_proxy: bool) {
     if SLOW.contains(&script) && !cairn_harness::long_or_selected() {
@@ -38,6 +38,9 @@ fn run(script: &str, behind_proxy: bool) {
     }
     if script == "ldap" && find_program(&["slapd"]).is_none() {
         return cairn_harness::skip("OpenLDAP is not installed; on Debian, install the package slapd");
+    }
+    if script == "web_application" && find_program(&["npm"]).is_none() {
+        return cairn_harness::skip("Node.js is not installed; on Debian, install the package npm");
     }
     let clients = Clients::install(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("browser"), REQUIREMENTS).unwrap();
     let mut command = clients.python();
@@ -70,3 +73,9 @@ scripts!(
     access, activity, buckets, cluster, history, ldap, login, objects, oidc, overview, rules, selection, tables,
     transfers, uploads
 );
+
+/// This script does not use the console, so a proxy before it changes nothing.
+#[test]
+fn web_application() {
+    run("web_application", false);
+}

@@ -140,6 +140,15 @@ def test_versioning_lock_and_encryption(server, tab):
     server.shell(command)
     assert encryption() == {"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": "archive"}
 
+    tab.reload()
+    change(tab, "Edit default encryption", {"Encryption": "", "Keys of the client (SSE-C)": "SSE-C"})
+    command = tab.command()
+    save(tab, "Default encryption", "(SSE-C) are refused")
+    blocked = [{"BlockedEncryptionTypes": {"EncryptionType": ["SSE-C"]}, "BucketKeyEnabled": False}]
+    assert s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"]["Rules"] == blocked
+    server.shell(command)
+    assert s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"]["Rules"] == blocked
+
 
 def test_quota_and_profile(server, tab):
     def quota():

@@ -99,6 +99,19 @@ async fn applied_file_takes_effect_once_and_its_export_reproduces_it() {
 }
 
 #[tokio::test]
+async fn block_of_customer_keys_is_set_and_removed() {
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).start();
+    for (setting, exported) in
+        [(r#"{ BlockedEncryptionTypes = "SSE-C" }"#, json!({"BlockedEncryptionTypes": "SSE-C"})), ("true", json!(true))]
+    {
+        apply(&server, &format!("buckets.photos.encryption = {setting}"), &[]).unwrap();
+        let file: Value = server.cli(&["export", "--json"]).0.parse().unwrap();
+        assert_eq!(file["buckets"]["photos"]["encryption"], exported);
+    }
+}
+
+#[tokio::test]
 async fn stated_fields_are_set_exactly_and_omitted_ones_are_kept() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
@@ -147,8 +160,14 @@ async fn file_that_cannot_be_applied_changes_nothing() {
         ("[users.x]\npolicies = ['y']", "standard input:3:13: users.x.policies: policy y is not in the file"),
         ("[buckets.archive]\nobject_lock = false", "cannot be disabled; nothing was changed"),
         ("[buckets.archive]\nversioning = false", "cannot be suspended; nothing was changed"),
-        ("[users.x]\nkeys.app-key.secret_env = 'APP_SECRET'", "belongs to user app; nothing was changed"),
-        (&format!("[users.x]\nkeys.{root}.secret_env = 'APP_SECRET'"), "is a root key; nothing was changed"),
+        (
+            "[users.x]\nkeys.app-key.secret_env = 'APP_SECRET'",
+            "belongs to user app. Remove one of the two keys with this id; nothing was changed",
+        ),
+        (
+            &format!("[users.x]\nkeys.{root}.secret_env = 'APP_SECRET'"),
+            "is a root key. Remove one of the two keys with this id; nothing was changed",
+        ),
     ] {
         let error = apply(&server, &format!("[buckets.aaa]\n{rest}"), &[]).unwrap_err();
         assert!(error.contains(expected) && error.lines().count() == 1, "{error}");

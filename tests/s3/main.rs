@@ -24,14 +24,16 @@ mod rust_sdk;
 mod sdk;
 mod tables;
 mod tables_commands;
+mod terraform;
 mod tls;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use cairn_harness::clients::Clients;
-use cairn_harness::server::Launch;
+use cairn_harness::server::{Launch, Server};
 
 const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 
@@ -44,8 +46,24 @@ fn fresh(dir: &tempfile::TempDir) -> Launch {
     Launch::dev(CAIRN, &dir.path().join("data"))
 }
 
+/// Adds the server's credentials to a command's environment.
+fn with_key(mut command: Command, server: &Server) -> Command {
+    let key = server.credentials();
+    command
+        .env("AWS_ACCESS_KEY_ID", key.access_key)
+        .env("AWS_SECRET_ACCESS_KEY", key.secret_key)
+        .env("AWS_DEFAULT_REGION", "us-east-1")
+        .env("AWS_REGION", "us-east-1")
+        .env("AWS_CONFIG_FILE", "/dev/null")
+        .env("AWS_EC2_METADATA_DISABLED", "true")
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        // rclone rejects a CA bundle, and none is needed without TLS.
+        .env_remove("AWS_CA_BUNDLE");
+    command
+}
+
 /// Runs a client and returns its stdout. Panics with its full output if it fails.
-fn run(command: &mut std::process::Command) -> String {
+fn run(command: &mut Command) -> String {
     let output = command.output().expect("the client starts");
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{command:?} ended with {}\n{out}\n{err}", output.status);

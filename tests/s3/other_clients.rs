@@ -9,11 +9,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cairn_harness::server::Server;
 use cairn_harness::{Seed, seed};
 use rand::RngExt;
 
-use crate::{fresh, run, tree};
+use crate::{fresh, run, tree, with_key};
 
 /// Whether a client is enabled. Prints a notice if not.
 fn wanted(client: &str) -> bool {
@@ -31,22 +30,6 @@ fn sources() -> PathBuf {
 
 fn installed() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("other_clients")
-}
-
-/// Adds the server's credentials to a command's environment.
-fn with_key(mut command: Command, server: &Server) -> Command {
-    let key = server.credentials();
-    command
-        .env("AWS_ACCESS_KEY_ID", key.access_key)
-        .env("AWS_SECRET_ACCESS_KEY", key.secret_key)
-        .env("AWS_DEFAULT_REGION", "us-east-1")
-        .env("AWS_REGION", "us-east-1")
-        .env("AWS_CONFIG_FILE", "/dev/null")
-        .env("AWS_EC2_METADATA_DISABLED", "true")
-        .env("PYTHONDONTWRITEBYTECODE", "1")
-        // rclone rejects a CA bundle, and none is needed without TLS.
-        .env_remove("AWS_CA_BUNDLE");
-    command
 }
 
 /// Creates files of various sizes, some large enough for multipart upload.

@@ -114,6 +114,19 @@ fn certificate_is_verified_and_reloaded() {
 }
 
 #[test]
+fn anonymous_uploads_and_the_tls_version_of_a_policy() {
+    let Some(clients) = crate::clients() else { return };
+    let home = tempfile::tempdir().unwrap();
+    certify(home.path(), "authority.pem");
+    let [certificate, key] = ["tls.crt", "tls.key"].map(|name| home.path().join(name).to_str().unwrap().to_owned());
+    let server = crate::fresh(&home).args(&["--drives", "1", "--tls-cert", &certificate, "--tls-key", &key]).start();
+    let mut script = crate::with_key(clients.python(), &server);
+    script.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/s3/tls_clients.py"));
+    let printed = crate::run(script.arg(server.endpoint()).arg(home.path().join("authority.pem")));
+    assert!(printed.trim_end().ends_with("all checks passed"), "{printed}");
+}
+
+#[test]
 fn self_signed_authority_is_accepted_as_a_server_only_with_its_name_and_dates() {
     for (name, last_year, expected) in
         [("127.0.0.1", 4000, None), ("other", 4000, Some("not valid for")), ("127.0.0.1", 2000, Some("expired"))]

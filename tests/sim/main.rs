@@ -102,8 +102,18 @@ fn leader_avoids_a_preferred_zone_with_a_broken_link() {
 }
 
 #[test]
+fn put_through_a_lagging_node_without_a_default_key_writes_no_plaintext() {
+    with_large_stack(cluster::sites::stale_rows_let_no_plaintext_through_without_a_default_key);
+}
+
+#[test]
 fn put_through_a_lagging_node_sees_every_earlier_change() {
     with_large_stack(cluster::sites::stale_rows_decide_no_put);
+}
+
+#[test]
+fn lagging_node_refuses_no_key_that_is_valid() {
+    with_large_stack(cluster::sites::stale_rows_refuse_no_key);
 }
 
 #[test]

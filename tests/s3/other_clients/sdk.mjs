@@ -27,9 +27,8 @@ await upload.done();
 assert.ok((await read("large")).equals(large));
 assert.match((await s3.headObject({ Bucket, Key: "large" })).ETag, /-4"$/);
 
-// By default this SDK signs the checksum of an empty body into the URL, so any real upload would fail.
-const signer = new sdk.S3({ endpoint: process.argv.at(-1), forcePathStyle: true, requestChecksumCalculation: "WHEN_REQUIRED" });
-const put = await getSignedUrl(signer, new sdk.PutObjectCommand({ Bucket, Key: "by url" }), { expiresIn: 60 });
+// This SDK signs the checksum of an empty body into the URL.
+const put = await getSignedUrl(s3, new sdk.PutObjectCommand({ Bucket, Key: "by url" }), { expiresIn: 60 });
 assert.equal((await fetch(put, { method: "PUT", body: "by url" })).status, 200);
 const get = await getSignedUrl(s3, new sdk.GetObjectCommand({ Bucket, Key: "by url" }), { expiresIn: 60 });
 assert.equal(await (await fetch(get)).text(), "by url");

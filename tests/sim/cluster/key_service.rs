@@ -46,9 +46,9 @@ impl KeyServiceLink {
         *self.outage.lock() = outage;
     }
 
-    /// The key file and this service.
-    pub fn master_keys(&self, default_key: Option<&str>, clock: Arc<dyn Clock>) -> MasterKeys {
-        let mut keys = MasterKeys::parse(MASTER_KEYS).unwrap();
+    /// This service, with or without the key file.
+    pub fn master_keys(&self, has_key_file: bool, default_key: Option<&str>, clock: Arc<dyn Clock>) -> MasterKeys {
+        let mut keys = if has_key_file { MasterKeys::parse(MASTER_KEYS).unwrap() } else { MasterKeys::default() };
         let external = ExternalKeys::new(Box::new(self.clone()), default_key.map(Into::into), CACHE_TIME, clock);
         keys.external = Some(Arc::new(external));
         keys
@@ -88,7 +88,8 @@ impl KeyService for KeyServiceLink {
 /// One pass of a rewrap. The admin API's own would read the rows on another thread. Returns `None` after a fault.
 pub async fn rewrap(machine: &Machine, seed: u64) -> Option<()> {
     let log = machine.running()?.log;
-    let keys = KeyManager::new(machine.key_service.master_keys(None, machine.clock.clone()), SeededEntropy::new(seed));
+    let keys =
+        KeyManager::new(machine.key_service.master_keys(true, None, machine.clock.clone()), SeededEntropy::new(seed));
     let stored = KeyScan::default().step(&log.read_stale(), usize::MAX).ok()?;
     for stored in stored.into_iter().filter(|stored| stored.master.name != REWRAP_KEY) {
         log.propose(vec![keys.rewrap(stored, REWRAP_KEY).await.ok()?]).await.ok()?;

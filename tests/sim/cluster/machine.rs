@@ -101,6 +101,7 @@ pub struct Machine {
     pub key_service: KeyServiceLink,
     /// A key of that service. Takes effect at the next start.
     pub default_key: Cell<Option<&'static str>>,
+    pub has_key_file: Cell<bool>,
     /// Takes effect at the next start.
     pub lifecycle_day: Cell<Day>,
     /// The roles at the next start.
@@ -160,6 +161,7 @@ impl Machine {
             has_small_runs: Cell::new(false),
             key_service: KeyServiceLink::default(),
             default_key: Cell::new(None),
+            has_key_file: Cell::new(true),
             lifecycle_day: Cell::default(),
             storage_only: Cell::new(false),
             storage_node: Cell::new(None),
@@ -316,7 +318,11 @@ impl Machine {
             self.options(power),
             self.repair_config(),
             GatewayConfig {
-                master_keys: self.key_service.master_keys(self.default_key.get(), self.clock.clone()),
+                master_keys: self.key_service.master_keys(
+                    self.has_key_file.get(),
+                    self.default_key.get(),
+                    self.clock.clone(),
+                ),
                 ..GatewayConfig::default()
             },
         ));

@@ -257,6 +257,103 @@ pub fn stale_rows_decide_no_put() {
     run(2, MACHINES, Some(bootstrapped(MACHINES)), scenario);
 }
 
+/// A node that has not received the changes of a key must treat it as if it had.
+pub fn stale_rows_refuse_no_key() {
+    let scenario = async |world: &World| {
+        // Each node compares the expiry time with its own clock.
+        world.machines.iter().for_each(|machine| machine.clock.set_offset(0));
+        let leader = spread(world, 0).await;
+        let (current, lagging) = (client(world, leader).await, client(world, 1).await);
+        let import = async |secret: &str, expires_ms: Option<u64>| {
+            let key = json!({"access_key": "app", "secret_key": secret, "expires_ms": expires_ms});
+            let request = json!({"kind": "user", "name": "app", "changes": [{"import_key": key}]});
+            admin(&current, "identities/change", request).await;
+        };
+        let change =
+            async |action| admin(&current, "keys/change", json!({"access_key": "app", "action": action})).await;
+        let fall_behind = async || {
+            assert_eq!(lagging.send("HEAD", &format!("/{BUCKET}"), "", Bytes::new()).await.0, 200);
+            world.env.network.block(ip(leader), ip(1));
+        };
+        let send = async |method, secret: &str| {
+            let credentials = Credentials { access_key: "app".into(), secret_key: secret.into() };
+            let user = Client { credentials, ..lagging.clone() };
+            let body = Bytes::from(if method == "PUT" { "data" } else { "" });
+            let heal = async {
+                sleep(ROUND_TRIP).await;
+                world.env.network.heal();
+            };
+            let path = format!("/{BUCKET}/key");
+            futures::join!(user.send(method, &path, "", body), heal).0.0
+        };
+        let grant = json!({"grant": {"bucket": BUCKET, "access": "read-write"}});
+        admin(&current, "identities", json!({"kind": "user", "name": "app", "changes": [grant]})).await;
+        assert_eq!(current.send("PUT", &format!("/{BUCKET}/key"), "", "data".into()).await.0, 200);
+        let mut wrong = Vec::new();
+        for method in ["PUT", "GET"] {
+            let mut expect =
+                |case, status: u16, expected| wrong.extend((status != expected).then_some((method, case, status)));
+            import("first secret", None).await;
+            fall_behind().await;
+            change("disable").await;
+            change("enable").await;
+            expect("enabled again", send(method, "first secret").await, 200);
+
+            fall_behind().await;
+            import("second secret", None).await;
+            expect("the new secret", send(method, "second secret").await, 200);
+
+            fall_behind().await;
+            import("third secret", None).await;
+            expect("the old secret", send(method, "second secret").await, 403);
+
+            let status = world.status(&world.machines[leader].wait_until_running().await).await.unwrap();
+            let now_ms = status["as_of_ms"].as_u64().unwrap();
+            fall_behind().await;
+            import("third secret", Some(now_ms + 5_000)).await;
+            expect("a new expiry time", send(method, "third secret").await, 200);
+
+            sleep(Duration::from_secs(6)).await;
+            expect("expired", send(method, "third secret").await, 403);
+            fall_behind().await;
+            import("third secret", Some(now_ms + 3_600_000)).await;
+            expect("extended after its expiry", send(method, "third secret").await, 200);
+
+            fall_behind().await;
+            change("disable").await;
+            expect("disabled", send(method, "third secret").await, 403);
+            change("remove").await;
+        }
+        assert_eq!(wrong, []);
+    };
+    run(4, MACHINES, Some(bootstrapped(MACHINES)), scenario);
+}
+
+/// A node whose only source of keys is a key service cannot encrypt by default, and must not write plaintext instead.
+pub fn stale_rows_let_no_plaintext_through_without_a_default_key() {
+    let scenario = async |world: &World| {
+        world.machines[1].has_key_file.set(false);
+        let leader = spread(world, 0).await;
+        let (current, lagging) = (client(world, leader).await, client(world, 1).await);
+        assert_eq!(current.send("PUT", "/late", "", Bytes::new()).await.0, 200);
+        assert_eq!(lagging.send("HEAD", "/late", "", Bytes::new()).await.0, 200);
+        world.env.network.block(ip(leader), ip(1));
+        let encryption = document("encryption").replace('$', "AES256");
+        assert_eq!(current.send("PUT", "/late", "encryption=", encryption.into()).await.0, 200);
+        let heal = async {
+            sleep(ROUND_TRIP).await;
+            world.env.network.heal();
+        };
+        let ((status, _), ()) =
+            futures::join!(lagging.send("PUT", "/late/key", "", SECRET.repeat(10_000).into()), heal);
+        assert_eq!(status, 501);
+        for machine in &world.machines {
+            assert!(!has_secret(&*machine.disk().shared(), Path::new(DRIVE)), "plaintext has reached a drive");
+        }
+    };
+    run(2, MACHINES, Some(bootstrapped(MACHINES)), scenario);
+}
+
 /// Cuts off zones, or the link between two, under the whole workload. The leader returns to its zone afterwards.
 pub fn simulate(seed: u64) -> Vec<String> {
     let scenario = async |world: &World| {

@@ -1,26 +1,15 @@
-# A manual check that the AWS provider of OpenTofu or Terraform works unchanged. With a running `cairn dev`:
-#
-#     eval "$(cairn env)"
-#     tofu init && tofu apply && tofu plan -detailed-exitcode && tofu apply -var 'actions=["s3:*"]' && tofu destroy
-#
-# The provider sends S3 Control requests to 000000000000.localhost, which must resolve.
+# The provider, and IAM resources. `tests/s3/terraform.rs` applies this directory.
 
 terraform {
   required_providers {
     aws = {
-      source = "hashicorp/aws"
+      source = "registry.terraform.io/hashicorp/aws"
     }
   }
 }
 
 variable "endpoint" {
   default = "http://localhost:9000"
-}
-
-variable "actions" {
-  description = "Changing this creates a new version of the policy."
-  type        = list(string)
-  default     = ["s3:GetObject", "s3:ListBucket"]
 }
 
 provider "aws" {
@@ -59,7 +48,7 @@ resource "aws_iam_policy" "photos" {
     Version = "2012-10-17"
     Statement = [{
       Effect   = "Allow"
-      Action   = var.actions
+      Action   = ["s3:GetObject", "s3:ListBucket"]
       Resource = [aws_s3_bucket.photos.arn, "${aws_s3_bucket.photos.arn}/*"]
     }]
   })
