@@ -321,6 +321,30 @@ async fn removed_import_is_recognized_by_its_encrypted_etag() {
 }
 
 #[tokio::test]
+async fn bucket_that_blocks_customer_keys_still_does_after_its_migration() {
+    let home = tempfile::tempdir().unwrap();
+    let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());
+    let blocked = "<BlockedEncryptionTypes><EncryptionType>SSE-C</EncryptionType></BlockedEncryptionTypes>";
+    let kms =
+        "<ApplyServerSideEncryptionByDefault><SSEAlgorithm>aws:kms</SSEAlgorithm></ApplyServerSideEncryptionByDefault>";
+    let buckets = [("plain", "", None), ("encrypted", kms, Some("AES256"))];
+    for (bucket, default, _) in buckets {
+        old.s3().make_bucket(bucket).await.ok();
+        let rule = format!(
+            "<ServerSideEncryptionConfiguration><Rule>{default}{blocked}</Rule></ServerSideEncryptionConfiguration>"
+        );
+        send(&old.s3(), "PUT", &format!("/{bucket}"), "encryption=", rule).await;
+    }
+    set_source(&server, old.endpoint(), old.credentials(), None).await;
+    migrate(&server, "start old --yes --wait", 0).await;
+    for (bucket, _, algorithm) in buckets {
+        let copied = send(&server.s3(), "GET", &format!("/{bucket}"), "encryption=", "").await;
+        assert_eq!(copied.text("Rule/BlockedEncryptionTypes/EncryptionType"), Some("SSE-C"), "{bucket}");
+        assert_eq!(copied.text("Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm"), algorithm, "{bucket}");
+    }
+}
+
+#[tokio::test]
 async fn plan_names_the_tags_and_locks_that_the_source_withholds() {
     let home = tempfile::tempdir().unwrap();
     let [old, server] = ["old", "new"].map(|name| Launch::dev(CAIRN, &home.path().join(name)).start());

@@ -255,7 +255,7 @@ async fn setup_file_grants_nothing_to_a_name_from_minio() {
     stop(server);
 
     fs::write(&file, administrator("eve")).unwrap();
-    assert_start_refused(&launch, "user eve: it was imported");
+    assert_start_refused(&launch, "user eve: imported from MinIO");
 }
 
 #[test]

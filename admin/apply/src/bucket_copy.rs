@@ -135,11 +135,16 @@ impl BucketCopy {
                 });
             }
             BucketSetting::Encryption
-                if root.text("Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm") != Some("AES256") =>
+                if root
+                    .text("Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm")
+                    .is_some_and(|it| it != "AES256") =>
             {
                 self.omitted.push("encryption: the default becomes SSE-S3 instead of SSE-KMS".to_owned());
-                let rule =
-                    serde_json::json!({"Rule": {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}});
+                let blocked = root.text("Rule/BlockedEncryptionTypes/EncryptionType").unwrap_or("NONE");
+                let rule = serde_json::json!({"Rule": {
+                    "ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"},
+                    "BlockedEncryptionTypes": {"EncryptionType": blocked},
+                }});
                 root = cairn_s3_client::xml::to_xml(&root.name, &rule);
             }
             _ => {}

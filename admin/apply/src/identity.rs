@@ -195,16 +195,20 @@ impl WantedIdentity {
         let refuse = |reason: &str| Err(ServerError::Impossible(reason.to_owned()));
         match (self.origin, current.map(is_imported)) {
             (Origin::Local, Some(true)) => refuse(
-                "it was imported from MinIO, where someone else may have chosen its name. Use another name in the file. If the \
+                "imported from MinIO, where someone else may have chosen the name. Use another name in the file. If the \
                  imported one is meant, add `imported = true` to its table",
             ),
             (Origin::Imported, Some(false)) => refuse(
-                "it exists here, and is not marked as imported. Rename or remove it on one side. If both are the same, as after an \
-                 import with release 0.2.0, add --adopt and check each line of the plan that begins with ~",
+                "already here, and not marked as imported. Remove or rename each on one side. If each name means the same on both \
+                 sides, as after an import with release 0.2.0, add --adopt and check the plan",
             ),
             (Origin::Local, _) | (_, Some(true)) => Ok(None),
             (Origin::Imported | Origin::Adopted, _) => {
                 plan.differs("imported", None, Some(true.into()));
+                let kept = current.filter(|_| !self.has_access && !self.has_inline_policies && self.inline.is_empty());
+                for policy in kept.iter().flat_map(|it| &it.inline_policies) {
+                    plan.warnings.push(format!("it keeps the permissions of its inline policy {}", policy.name));
+                }
                 Ok(Some(Change::MarkImported))
             }
         }
@@ -266,6 +270,9 @@ impl WantedIdentity {
                 Some(user) if self.may_move_key(id, user, current.same_secret) => {
                     let (before, after) = (user.as_str().into(), self.name.as_str().into());
                     differs = plan.differs(&format!("{field}.user"), Some(before), Some(after));
+                    let lost =
+                        "so no policy of that user or with its name applies to the key any longer, not even a Deny";
+                    plan.warnings.push(format!("access key {id} moves here from user {user}, {lost}"));
                     let (access_key, action) = (id.clone(), KeyAction::Remove);
                     let request = ChangeKeyRequest { access_key, action, force: false, dry_run: false };
                     plan.push(admin_request(endpoints::CHANGE_ACCESS_KEY, &request)?);

@@ -38,6 +38,24 @@ pub struct ApplyError {
     pub source: ServerError,
 }
 
+impl ApplyError {
+    /// Names the other resources that are refused for the same reason, because a remedy such as `--adopt` affects them all.
+    async fn with_others(mut self, server: &dyn Transport, others: &[Resource]) -> Self {
+        let ServerError::Impossible(reason) = &self.source else { return self };
+        for other in others {
+            match other.plan(server).await {
+                Err(ServerError::Impossible(found)) if found == *reason => {
+                    self.subject = format!("{}, {other}", self.subject)
+                }
+                Ok(_) | Err(ServerError::Impossible(_)) => {}
+                // The list would be incomplete.
+                Err(source) => return Self { subject: other.to_string(), started: false, source },
+            }
+        }
+        self
+    }
+}
+
 /// The buckets and identities that a file asks for, with the secrets of its keys.
 #[derive(Debug, Default)]
 pub struct Setup {
@@ -156,8 +174,15 @@ impl Setup {
         let failed =
             |resource: &Resource, started, source| ApplyError { subject: resource.to_string(), started, source };
         let (mut report, mut plans) = (Report { dry_run, changes: Vec::new(), warnings: Vec::new() }, Vec::new());
-        for resource in &self.resources {
-            let plan = resource.plan(server).await.map_err(|error| failed(resource, false, error))?;
+        for (position, resource) in self.resources.iter().enumerate() {
+            let plan = match resource.plan(server).await {
+                Ok(plan) => plan,
+                Err(error) => {
+                    return Err(failed(resource, false, error)
+                        .with_others(server, &self.resources[position + 1..])
+                        .await);
+                }
+            };
             report.warnings.extend(plan.warnings.iter().map(|warning| format!("{resource}: {warning}")));
             if !plan.steps.is_empty() {
                 report.changes.push(plan.change.clone());

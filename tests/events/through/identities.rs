@@ -272,28 +272,32 @@ async fn imported_and_local_identities_merge_only_on_request() {
         ("group team", "[groups.team]".to_owned()),
         ("policy reader", format!("[policies.reader]\ndocument = '{document}'")),
     ];
-    for (subject, table) in &tables {
+    for (_, table) in &tables {
         assert_eq!(cli(&server, &apply(table)).await.1, 0);
-        assert_refused(&server, &import, &format!("{}: it exists here", subject.to_lowercase()));
     }
+    assert_refused(&server, &import, "policy reader, group team, user bob: already here");
 
     // Release 0.2.0 gave the key of a service account to the user with its id as a name.
     let inline = json!({"put_inline": {"name": "minio-service-account", "document": document}});
     add_administrator(&server, "ops", &[inline, import_key("ops", "ops-secret")]).await;
-    assert_refused(&server, &apply("[users.ops]"), "user ops: it was imported");
+    assert_refused(&server, &apply("[users.ops]"), "user ops: imported from MinIO");
     let service_account = client(server.endpoint(), "ops");
     root.make_bucket("plain").await.ok();
     root.put("plain", "top", "x".into()).await.ok();
     service_account.get("plain", "top").await.ok();
 
-    assert_eq!(cli(&server, &format!("{import} --adopt")).await.1, 0);
+    let (adopted, code) = cli(&server, &format!("{import} --adopt")).await;
+    assert!(
+        code == 0 && adopted["warnings"].to_string().contains("access key ops moves here from user ops"),
+        "{adopted}"
+    );
     assert_eq!(cli(&server, &import).await.0["changes"], json!([]));
     assert_eq!(service_account.get("plain", "top").await.status(), Some(403));
     service_account.put("plain", "top", "x".into()).await.ok();
     assert_eq!(cli(&server, &apply("[users.ops]")).await.1, 0);
 
     for (subject, table) in &tables {
-        assert_refused(&server, &apply(table), &format!("{subject}: it was imported"));
+        assert_refused(&server, &apply(table), &format!("{subject}: imported from MinIO"));
     }
     let (exported, _) = server.cli_async(&["export"]).await;
     assert_eq!(cli(&server, &apply(&exported)).await.0["changes"], json!([]));

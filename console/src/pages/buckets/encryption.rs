@@ -82,10 +82,6 @@ pub async fn save(cx: &Context<'_>) -> Result<Reply> {
     let bucket = cx.required("bucket")?;
     let algorithm = cx.optional("algorithm");
     let blocked = cx.optional("blocked").unwrap_or("NONE");
-    // A rule without a default encryption would keep the earlier one.
-    if algorithm.is_none() {
-        setting::delete(cx, bucket, "encryption").await?;
-    }
     let key = cx.optional("key").filter(|_| algorithm == Some("aws:kms"));
     let document = html! {
         ServerSideEncryptionConfiguration { Rule {
@@ -99,6 +95,13 @@ pub async fn save(cx: &Context<'_>) -> Result<Reply> {
             BucketKeyEnabled { (cx.flag("bucket_key")) }
         } }
     };
+    // A rule without a default encryption keeps the earlier one. It is also sent first, so that a refusal changes nothing.
+    if algorithm.is_none() {
+        if blocked != "NONE" {
+            setting::put(cx, bucket, "encryption", document.clone()).await?;
+        }
+        setting::delete(cx, bucket, "encryption").await?;
+    }
     if algorithm.is_some() || blocked != "NONE" {
         setting::put(cx, bucket, "encryption", document).await?;
     }
