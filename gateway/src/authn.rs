@@ -154,8 +154,9 @@ impl Authenticator {
         if !is_confirmed {
             Box::pin(self.keys.read_linearizable()).await?;
         }
+        sigv4::resolve_unsigned_headers(&mut head.headers, pairs)?;
         sigv4::fill_date_header(&mut head.headers);
-        sigv4::fill_trailer_header(&mut head.headers, pairs)?;
+        sigv4::fill_trailer_header(&mut head.headers);
         Ok(Verification::Deferred)
     }
 

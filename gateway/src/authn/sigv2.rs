@@ -124,7 +124,7 @@ impl SigV2Signature {
         let mut by_name: BTreeMap<&str, &Pair<'_>> = BTreeMap::new();
         let (mut hoisted, mut hoisted_names) = (Vec::new(), BTreeSet::new());
         for pair in &pairs {
-            let repeated = if presigned && is_hoisted(&pair.name) {
+            let repeated = if presigned && (is_hoisted(&pair.name) || is_unsigned_header(&head.method, pair)) {
                 let (name, value) = hoist(pair, &head.headers)?;
                 let repeated = !hoisted_names.insert(name.as_str().to_owned());
                 hoisted.push((name, value));
@@ -153,6 +153,7 @@ impl SigV2Signature {
                 "Signature Version 2 does not cover the parameter {name}. Use Signature Version 4."
             )));
         }
+        validate_headers(&hoisted.iter().cloned().collect())?;
         let amz = amz_headers(&head.headers, &hoisted)?;
         let one = |name: HeaderName| {
             let moved = hoisted.iter().find(|(other, _)| *other == name).map(|(_, value)| value);
@@ -210,12 +211,18 @@ impl SigV2Signature {
     pub fn strip(self, head: &mut request::Parts) {
         head.headers.remove(header::AUTHORIZATION);
         for (name, value) in self.hoisted {
-            if parameters::role(&head.method, name.as_str(), value.to_str().unwrap_or_default()) == Role::Header {
+            // The holder of a URL can move a signed header into the query, so no value may be taken for a placeholder.
+            if parameters::role(&head.method, name.as_str(), "") == Role::Header {
                 head.headers.insert(name, value);
             }
         }
         head.uri = with_query(&head.uri, &self.query);
     }
+}
+
+/// Whether a parameter stands for a header that SigV2 never signs, such as `Cache-Control`. It allows nothing that the header does not.
+fn is_unsigned_header(method: &Method, Pair { name, value, .. }: &Pair<'_>) -> bool {
+    name != EXPIRES && !is_hoisted(&name.to_ascii_lowercase()) && parameters::role(method, name, value) == Role::Header
 }
 
 fn reads_object(head: &request::Parts, bucket: Option<&str>) -> bool {
@@ -262,7 +269,8 @@ fn hoist(pair: &Pair<'_>, headers: &HeaderMap) -> S3Result<(HeaderName, HeaderVa
     let malformed = || s3_error!(InvalidArgument, "The parameter {} is not a valid header.", pair.name);
     let name = HeaderName::try_from(&*pair.name).map_err(|_| malformed())?;
     let value = HeaderValue::try_from(&*pair.value).map_err(|_| malformed())?;
-    match headers.get(&name) {
+    // As with SigV4, the type that the signer chose takes precedence over that of a browser.
+    match headers.get(&name).filter(|_| name != header::CONTENT_TYPE) {
         Some(sent) if *sent != value => Err(s3_error!(InvalidArgument, "{name} was sent with two values.")),
         _ => Ok((name, value)),
     }

@@ -252,18 +252,32 @@ pub fn fill_date_header(headers: &mut HeaderMap) {
     }
 }
 
-/// Declares an empty list of trailers for unsigned chunks that have none, because s3s requires the header. s3s therefore accepts
-/// that header without a signature, and this function checks that one from the client is signed.
-pub fn fill_trailer_header(headers: &mut HeaderMap, pairs: &[Pair<'_>]) -> S3Result<()> {
-    if headers.contains_key(TRAILER_HEADER) {
-        let signed = signed_headers(headers).or(parameter(pairs, "X-Amz-SignedHeaders")).unwrap_or_default();
-        if !signed.split(';').any(|name| name.eq_ignore_ascii_case(TRAILER_HEADER)) {
-            return Err(s3_error!(AccessDenied, "The header {TRAILER_HEADER} must be signed."));
+/// Removes each unsigned `x-amz-*` header that only repeats a parameter, which is signed, and refuses any other by name.
+pub fn resolve_unsigned_headers(headers: &mut HeaderMap, pairs: &[Pair<'_>]) -> S3Result<()> {
+    let signed = signed_headers(headers).or(parameter(pairs, "X-Amz-SignedHeaders")).unwrap_or_default();
+    let signed: BTreeSet<String> = signed.split(';').map(str::to_ascii_lowercase).collect();
+    // The timestamp and the payload hash are part of every signature.
+    let is_unsigned = |name: &str| {
+        name.starts_with("x-amz-") && !matches!(name, DATE_HEADER | PAYLOAD_HEADER) && !signed.contains(name)
+    };
+    for name in headers.keys().filter(|name| is_unsigned(name.as_str())).cloned().collect::<Vec<_>>() {
+        let repeated = pairs.iter().find(|pair| pair.name.eq_ignore_ascii_case(name.as_str()));
+        if !repeated.is_some_and(|pair| headers.get_all(&name).iter().all(|sent| sent == &*pair.value)) {
+            return Err(s3_error!(
+                AccessDenied,
+                "There were headers present in the request which were not signed: {name}"
+            ));
         }
-    } else if headers.get(PAYLOAD_HEADER).is_some_and(|payload| payload == UNSIGNED_CHUNKS) {
-        headers.insert(TRAILER_HEADER, HeaderValue::from_static(""));
+        headers.remove(name);
     }
     Ok(())
+}
+
+/// Declares an empty list of trailers for unsigned chunks that have none, because s3s requires the header.
+pub fn fill_trailer_header(headers: &mut HeaderMap) {
+    if headers.get(PAYLOAD_HEADER).is_some_and(|payload| payload == UNSIGNED_CHUNKS) {
+        headers.entry(TRAILER_HEADER).or_insert(HeaderValue::from_static(""));
+    }
 }
 
 fn validate_payload_hash(headers: &HeaderMap) -> S3Result<()> {

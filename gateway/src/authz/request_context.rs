@@ -9,7 +9,7 @@ use http::{HeaderMap, Uri};
 use percent_encoding::percent_decode;
 use s3s::dto::{Timestamp, TimestampFormat};
 
-use crate::authn::sigv4::ALGORITHM;
+use crate::authn::sigv4::{ALGORITHM, SKEW_SECONDS_MAX, UNSIGNED};
 use crate::http::headers::text;
 use crate::http::peer::{Peer, Signature, SignaturePlace};
 use crate::http::query_string;
@@ -132,6 +132,7 @@ impl<'r> RequestContext<'r> {
         let Some(Signature { is_version_2, place, signed_at }) = self.peer.and_then(|peer| peer.signature) else {
             return ConditionValue::Absent;
         };
+        let latest = self.now.as_millis() + u64::from(SKEW_SECONDS_MAX) * 1000;
         let value = match (name, place, signed_at) {
             ("signatureversion", ..) => if is_version_2 { "AWS" } else { ALGORITHM }.to_owned(),
             ("authtype", SignaturePlace::Header, _) => "REST-HEADER".to_owned(),
@@ -139,11 +140,17 @@ impl<'r> RequestContext<'r> {
             ("authtype", SignaturePlace::Form, _) => "POST".to_owned(),
             // As on AWS, the age applies only to URLs and forms, which are signed before they are used.
             (_, SignaturePlace::Header, _) => return ConditionValue::Absent,
-            (_, _, Some(signed_at)) => self.now.as_millis().saturating_sub(signed_at.as_millis()).to_string(),
-            // A SigV2 URL can have any age, so it must not pass a limit.
-            (_, _, None) => return ConditionValue::Unknown,
+            (_, _, Some(signed_at)) if signed_at.as_millis() <= latest => {
+                self.now.as_millis().saturating_sub(signed_at.as_millis()).to_string()
+            }
+            // A SigV2 URL or a form with a future date can have any age, so it must not pass a limit.
+            _ => return ConditionValue::Unknown,
         };
         Some(value).into()
+    }
+
+    fn is_presigned(&self) -> bool {
+        self.peer.and_then(|peer| peer.signature).is_some_and(|signature| signature.place == SignaturePlace::Query)
     }
 
     /// The value of `s3:object-lock-NAME`, from the body of a request that changes a lock, and otherwise from the headers.
@@ -228,6 +235,8 @@ impl ConditionContext for RequestContext<'_> {
             }
             ("s3", "tlsversion") => self.peer.and_then(|peer| peer.tls_version).map(str::to_owned).into(),
             ("s3", known @ ("authtype" | "signatureage" | "signatureversion")) => self.signature(known),
+            // The signature of a URL does not cover the body, whatever header its holder adds.
+            ("s3", "x-amz-content-sha256") if self.is_presigned() => Some(UNSIGNED.to_owned()).into(),
             ("s3", "versionid") => ConditionValue::from(self.version.clone()),
             ("s3", known) if self.depends_on_import(known) => ConditionValue::Unknown,
             ("s3", "if-match") => self.header("if-match"),

@@ -39,13 +39,11 @@ pub fn pairs(query: &str) -> S3Result<Vec<Pair<'_>>> {
     let mut pairs = Vec::with_capacity(PAIRS_CAPACITY);
     for raw in query.split('&').filter(|raw| !raw.is_empty()) {
         let (name, value) = split_pair(raw);
+        let malformed = || s3_error!(InvalidURI, "The parameter {} is not percent-encoded UTF-8.", name.escape_debug());
+        let decode = |text| url_encoding::decode(text).ok_or_else(malformed);
         pairs.push(Pair { raw, name: decode(name)?, value: decode(value)? });
     }
     Ok(pairs)
-}
-
-fn decode(text: &str) -> S3Result<Cow<'_, str>> {
-    url_encoding::decode(text).ok_or_else(|| s3_error!(InvalidURI))
 }
 
 pub fn with_query(uri: &Uri, query: &str) -> Uri {

@@ -90,7 +90,7 @@ pub fn is_needed(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
 }
 
 /// The SHA-256 that a parameter requires of the body. s3s verifies it only if it is in a header.
-fn payload_hash<'p>(pair: &'p Pair<'_>) -> Option<&'p str> {
+pub fn payload_hash<'p>(pair: &'p Pair<'_>) -> Option<&'p str> {
     let is_hash = pair.name.eq_ignore_ascii_case(PAYLOAD_HEADER) && !matches!(&*pair.value, UNSIGNED | EMPTY_SHA256);
     is_hash.then_some(&pair.value)
 }

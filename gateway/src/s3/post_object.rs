@@ -25,6 +25,7 @@ use s3s::{Body, HttpResponse, S3Error, S3Result, s3_error};
 
 use crate::authn::Authenticator;
 use crate::authn::session_token::{self, SessionToken};
+use crate::authn::sigv4::UNSIGNED;
 use crate::http::body::BodyError;
 use crate::http::body::xml::check_xml;
 use crate::http::headers::{CLIENT_HEADERS, content_length};
@@ -182,6 +183,9 @@ fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
                 continue;
             }
             "success_action_status" | "success_action_redirect" | "policy" | "signature" => continue,
+            "x-amz-content-sha256" if value != UNSIGNED => {
+                return Err(s3_error!(InvalidArgument, "A form cannot have {name}. Use x-amz-checksum-sha256."));
+            }
             name if HEADERS.contains(&name) => name,
             name if name.starts_with("x-amz-") && !SIGNATURE_FIELDS.contains(&name) => name,
             // Unknown fields are ignored. For a signed form, the policy has already rejected fields that it does not

@@ -75,6 +75,10 @@ async fn conditions_see_how_and_when_a_request_was_signed() {
             [true, true, true, false, true, true],
         ),
         (json!({"NumericGreaterThan": {"s3:signatureAge": 600_000}}), [true, true, false, false, true, false]),
+        (
+            json!({"StringEquals": {"s3:x-amz-content-sha256": "UNSIGNED-PAYLOAD"}}),
+            [true, false, false, false, true, true],
+        ),
         (json!({"Bool": {"aws:PrincipalIsAWSService": "false"}}), [false; 6]),
         (json!({"NumericLessThan": {"s3:TlsVersion": "1.2"}}), [true; 6]),
         (json!({"StringNotEquals": {"aws:SourceVpce": "vpce-1"}}), [false; 6]),
@@ -91,6 +95,10 @@ async fn conditions_see_how_and_when_a_request_was_signed() {
         ];
         assert_eq!(responses.map(is_allowed), expected, "{condition}");
     }
+    deny(&http, "s3:PutObject", json!({"NumericGreaterThan": {"s3:signatureAge": 600_000}})).await;
+    let mut later = http.clone();
+    later.signer.time += Duration::from_secs(3600);
+    assert!(!is_allowed(post_signed_form(&later).await));
 }
 
 #[tokio::test]

@@ -47,9 +47,13 @@ async fn every_item_of_a_content_type_must_have_the_prefix() {
     let server = Server::start().await.with_bucket().await;
     let policy = policy(r#"[{"bucket": "bucket"}, {"key": "k"}, ["starts-with", "$Content-Type", "image/"]]"#);
     let signature = signer_v2::sign(SECRET_KEY, &policy);
-    for (kind, status) in
-        [("image/png,text/html", 403), ("image/png;a=b, text/html", 403), ("image/png, image/gif", 204)]
-    {
+    for (kind, status) in [
+        ("image/png,text/html", 403),
+        ("image/png;a=b, text/html", 403),
+        ("image/png, image/gif", 204),
+        ("image/avif;codecs=a,b", 204),
+        ("image", 403),
+    ] {
         let body = form(&signed(&[("key", "k"), ("Content-Type", kind)], &policy, &signature), "name", b"x", "--\r\n");
         assert_eq!(post(&server.http, "/bucket", body).await.status, status, "{kind}");
     }

@@ -172,6 +172,56 @@ async fn write_accepts_what_presigners_add() {
 }
 
 #[tokio::test]
+async fn unsigned_header_may_only_repeat_a_parameter() {
+    let server = Server::start().await.with_bucket().await;
+    let put = |name, value| presigned(&server.http, "PUT", "/bucket/k", "&x-amz-meta-a=1").header(name, value).send();
+    for name in ["x-amz-meta-a", "x-amz-acl"] {
+        let refused = put(name, "public-read").await;
+        refused.assert_error(403, "AccessDenied");
+        assert!(refused.xml("Message").unwrap().contains(name), "{refused:?}");
+    }
+    put("x-amz-meta-a", "1").await.ok();
+    assert_eq!(server.http.get("/bucket/k").await.ok().header("x-amz-meta-a"), "1");
+}
+
+/// Version 2 of the AWS SDK for JavaScript presigns like this by default.
+#[tokio::test]
+async fn sigv2_accepts_a_parameter_for_a_header_that_it_does_not_sign() {
+    let server = Server::start().await.with_bucket().await;
+    let (http, url) = (&server.http, presigned_v2(&server.http, "PUT", "/bucket/k"));
+    let put = async |extra| http.request("PUT", &format!("{url}&{extra}")).anonymous().send().await;
+    put("X-Amz-Acl=public-read").await.assert_error(403, "AccessDenied");
+    put("Cache-Control=no-cache").await.ok();
+    assert_eq!(http.get("/bucket/k").await.ok().header("cache-control"), "no-cache");
+}
+
+#[tokio::test]
+async fn parameter_that_describes_the_body_is_never_dropped() {
+    let server = Server::start().await.with_bucket().await;
+    let http = &server.http;
+    let chunks = presigned(http, "PUT", "/bucket/k", "&content-encoding=aws-chunked&x-amz-decoded-content-length=1");
+    chunks.body("1\r\nx\r\n0\r\n\r\n").send().await.assert_error(400, "InvalidRequest");
+    let other_hash = hash(b"other");
+    let commit = presigned(http, "POST", "/bucket", &format!("&cairn-commit=&X-Amz-Content-Sha256={other_hash}"));
+    let members = json!({"members": [{"op": "put", "key": "k", "text": "x"}]});
+    commit.body(members.to_string()).send().await.assert_error(501, "NotImplemented");
+    let (expires, empty_md5) = (1u64 << 33, "1B2M2Y8AsgTpgAmY7PhCfg");
+    for (signed, parameter, code) in [
+        (format!("{empty_md5}==\n\n{expires}"), format!("content-md5={empty_md5}%3D%3D"), "BadDigest"),
+        (
+            format!("\n\n{expires}\nx-amz-content-sha256:{other_hash}"),
+            format!("x-amz-content-sha256={other_hash}"),
+            "InvalidRequest",
+        ),
+    ] {
+        let signature = signer_v2::query(ACCESS_KEY, SECRET_KEY, expires, &format!("PUT\n{signed}\n/bucket/k"));
+        let put = http.request("PUT", &format!("/bucket/k?{signature}&{parameter}")).anonymous();
+        put.body("x").send().await.assert_error(400, code);
+    }
+    http.get("/bucket/k").await.assert_error(404, "NoSuchKey");
+}
+
+#[tokio::test]
 async fn write_refuses_what_it_would_have_to_ignore_and_names_it() {
     let server = server_with_public_object().await;
     let http = &server.http;
@@ -183,6 +233,7 @@ async fn write_refuses_what_it_would_have_to_ignore_and_names_it() {
         ("PUT", "x-cairn-replica"),
         ("DELETE", "if-none-match"),
         ("DELETE", "versionid"),
+        ("GET", "x-tigris-snapshot-version"),
     ] {
         let refused = presigned(http, method, "/bucket/k", &format!("&{name}=1")).send().await;
         refused.assert_error(501, "NotImplemented");

@@ -9,7 +9,7 @@ use crate::s3::object::preconditions;
 use crate::s3::sse::request::{KEY_ID_HEADER, METHOD_HEADER};
 
 /// Prefixes of other vendors' snapshot and fork headers. If they were ignored, a read of a snapshot would return the present.
-const FOREIGN_HEADERS: [&str; 3] = ["x-tigris-enable-snapshot", "x-tigris-fork-", "x-tigris-snapshot"];
+pub const FOREIGN_HEADERS: [&str; 3] = ["x-tigris-enable-snapshot", "x-tigris-fork-", "x-tigris-snapshot"];
 
 /// Prefixes of the headers that make a request conditional.
 const CONDITION_HEADERS: [&str; 4] = ["if-", "x-amz-if-", "x-amz-copy-source-if-", "x-amz-rename-source-if-"];

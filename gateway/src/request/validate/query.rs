@@ -3,10 +3,12 @@
 
 use s3s::{S3Result, s3_error};
 
-use crate::http::query_string::{self, Pair};
+use crate::http::query_string;
 use crate::operations::OperationSpec;
 use crate::operations::parameters::{self, RESPONSE_OVERRIDES};
 use crate::protocol::names;
+use crate::request::normalize::payload_hash;
+use crate::request::validate::headers::FOREIGN_HEADERS;
 
 /// What a presigned URL adds.
 const SIGNATURE_PARAMETERS: &[&str] = &[
@@ -24,20 +26,21 @@ const SIGNATURE_PARAMETERS: &[&str] = &[
 const VENDOR_PREFIXES: [&str; 4] = ["x-amz-", "x-cairn-", "x-minio-", "x-tigris-"];
 
 fn is_ignored(spec: &OperationSpec, name: &str) -> bool {
-    if parameters::ignores_unknown(spec.name) {
-        return !parameters::is_subresource(name);
-    }
     let lower = name.to_ascii_lowercase();
+    if parameters::ignores_unknown(spec.name) {
+        return !parameters::is_subresource(name) && !FOREIGN_HEADERS.iter().any(|prefix| lower.starts_with(prefix));
+    }
     let is_clients_own = lower.starts_with("x-") && !VENDOR_PREFIXES.iter().any(|prefix| lower.starts_with(prefix));
     // Bun adds `response-content-type` to the URL of an upload.
     is_clients_own || RESPONSE_OVERRIDES.contains(&name) || spec.ignored_parameters.contains(&name)
 }
 
 pub fn validate(spec: &OperationSpec, query: &str) -> S3Result<()> {
-    for Pair { name, .. } in query_string::pairs(query)? {
-        let sent: &str = name.as_ref();
-        let supported =
-            spec.subresource == Some(sent) || spec.parameters.contains(&sent) || SIGNATURE_PARAMETERS.contains(&sent);
+    for pair in query_string::pairs(query)? {
+        let sent: &str = pair.name.as_ref();
+        // A payload hash that is still in the query would not be verified.
+        let is_signature = SIGNATURE_PARAMETERS.contains(&sent) && payload_hash(&pair).is_none();
+        let supported = spec.subresource == Some(sent) || spec.parameters.contains(&sent) || is_signature;
         if !supported && sent == "replication-metrics" {
             return Err(s3_error!(
                 NotImplemented,
@@ -45,7 +48,7 @@ pub fn validate(spec: &OperationSpec, query: &str) -> S3Result<()> {
             ));
         }
         if !supported && !is_ignored(spec, sent) {
-            let name = names::xml_text(name.into_owned());
+            let name = names::xml_text(pair.name.into_owned());
             return Err(s3_error!(NotImplemented, "The parameter {name} of {} is not implemented.", spec.name));
         }
     }

@@ -10,6 +10,7 @@ use s3s::dto::StreamingBlob;
 use s3s::{TrailingHeaders, s3_error};
 
 use crate::http::body::{BodyError, BodyMonitor};
+use crate::http::headers::text;
 use crate::protocol::anonymous_body;
 use crate::protocol::checksum_headers;
 use crate::protocol::error::GatewayError;
@@ -34,6 +35,11 @@ pub fn with_declared_length(
     // Takes precedence over errors in the checksum headers.
     if length > PUT_BYTES_MAX {
         return Err(BodyError::TooLarge.into());
+    }
+    // Nothing has decoded such a body, so its framing would be stored as content.
+    if text(headers, "x-amz-decoded-content-length").is_some_and(|decoded| decoded.parse() != Ok(length)) {
+        let reason = "x-amz-decoded-content-length differs from the length of the body";
+        return Err(s3_error!(InvalidRequest, "{reason}, and x-amz-content-sha256 declares no chunks.").into());
     }
     let monitor = extensions.get::<Arc<BodyMonitor>>().cloned().unwrap_or_default();
     monitor.record_decoded();

@@ -11,6 +11,7 @@ use s3s::dto::StorageClass;
 use s3s::s3_error;
 
 use crate::protocol::error::GatewayError;
+use crate::protocol::names;
 use crate::s3::object::attributes::ObjectHeaders;
 
 /// Selects the profile of a new object. A class that differs from the profile's name is stored with the object.
@@ -40,7 +41,12 @@ pub fn profile<S: RowSource + ?Sized>(
         Some(class) => match query::profiles(rows)?.into_iter().find(|(_, row)| row.class == class) {
             Some((id, _)) => Ok(id),
             None if INSTANT_ACCESS_CLASSES.contains(&class) => bucket_default(rows, bucket).map_err(GatewayError::from),
-            None => Err(s3_error!(InvalidStorageClass).into()),
+            None => Err(s3_error!(
+                InvalidStorageClass,
+                "The storage class {} is not defined.",
+                names::xml_text(class.into())
+            )
+            .into()),
         },
     }
 }
