@@ -270,10 +270,10 @@ fn hoist(pair: &Pair<'_>, headers: &HeaderMap) -> S3Result<(HeaderName, HeaderVa
     let name = HeaderName::try_from(&*pair.name).map_err(|_| malformed())?;
     let value = HeaderValue::try_from(&*pair.value).map_err(|_| malformed())?;
     // As with SigV4, the type that the signer chose takes precedence over that of a browser.
-    match headers.get(&name).filter(|_| name != header::CONTENT_TYPE) {
-        Some(sent) if *sent != value => Err(s3_error!(InvalidArgument, "{name} was sent with two values.")),
-        _ => Ok((name, value)),
+    if name != header::CONTENT_TYPE && headers.contains_key(&name) && headers.get_all(&name).iter().ne([&value]) {
+        return Err(s3_error!(InvalidArgument, "{name} was sent with two values."));
     }
+    Ok((name, value))
 }
 
 /// Parses the access key and the signature from the `Authorization` header.
