@@ -1,7 +1,7 @@
 //! One policy, group, user or role of a file. A field that is `None` is omitted in the file, and is not changed.
 //!
 //! A name does not show that an identity of the server is the one that is meant, because MinIO's names were chosen by someone
-//! else. So an import marks what it creates, and the mark must match too (ADR 0142).
+//! else. So an import marks what it creates, and the mark must match too (ADR 0137).
 
 mod parse;
 

@@ -4,7 +4,7 @@
 //! a node as soon as that node applies the log entry.
 //!
 //! A partitioned node applies nothing. Local rows are therefore trusted for only [`KEY_CACHE_TTL`] after the last
-//! linearizable read. If the next such read fails, no key is accepted. Local rows never refuse a key or a signature (ADR 0140).
+//! linearizable read. If the next such read fails, no key is accepted. Local rows never refuse a key or a signature (ADR 0135).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

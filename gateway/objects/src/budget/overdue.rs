@@ -1,4 +1,4 @@
-//! Decides when a waiting request is overdue, and which requests to cancel so that it does not time out (ADR 0141). Pure.
+//! Decides when a waiting request is overdue, and which requests to cancel so that it does not time out (ADR 0136). Pure.
 //!
 //! Each account that holds little has one request in the **line**, which is in the order of joining. Nothing happens until one of
 //! them could otherwise miss the deadline. The first then has a **turn**: the budget serves nothing else, and evicts for it even
