@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cairn_harness::server::{Launch, Server};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
 use crate::CAIRN;
 
@@ -18,12 +18,17 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub fn certify(home: &Path, authority: &str) {
     let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    // OpenSSL takes a certificate with the name of its issuer for a self-signed one, and Python requires the extensions.
+    params.distinguished_name.push(DnType::CommonName, "Test authority");
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     let key = KeyPair::generate().unwrap();
     fs::write(home.join(authority), params.self_signed(&key).unwrap().pem()).unwrap();
     let issuer = Issuer::new(params, key);
     let own = KeyPair::generate().unwrap();
     let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-    let signed = CertificateParams::new(names).unwrap().signed_by(&own, &issuer).unwrap();
+    let mut params = CertificateParams::new(names).unwrap();
+    params.use_authority_key_identifier_extension = true;
+    let signed = params.signed_by(&own, &issuer).unwrap();
     fs::write(home.join("tls.key"), own.serialize_pem()).unwrap();
     fs::set_permissions(home.join("tls.key"), fs::Permissions::from_mode(0o600)).unwrap();
     fs::write(home.join("tls.crt"), signed.pem()).unwrap();

@@ -24,8 +24,6 @@ s3.put_bucket_policy(Bucket="public", Policy=json.dumps({"Statement": statements
 for version, expected in [(ssl.TLSVersion.TLSv1_2, 403), (ssl.TLSVersion.TLSv1_3, 200)]:
     context = ssl.create_default_context(cafile=authority)
     context.maximum_version = version
-    # The test's certificates lack an extension that newer versions of Python require.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     try:
         status = urllib.request.urlopen(f"{endpoint}/public/k", context=context).status
     except urllib.error.HTTPError as error:
