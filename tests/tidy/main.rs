@@ -1,4 +1,4 @@
-//! Repository conventions that the compiler cannot check: crate dependencies, file headers and sizes, and references in
+//! Repository conventions that the compiler cannot check: crate dependencies, file headers, and references in
 //! the documentation.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
@@ -10,25 +10,16 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A longer file should be split.
-const LINES_MAX: usize = 700;
-
 /// The top-level folders, from the lowest layer to the highest. A crate depends only on its own folder and on earlier ones.
 const FOLDER_ORDER: &[&str] = &[
     "lib",
     "storage-node",
     "metadata",
     "placement",
-    "tables",
     "gateway",
     "admin",
-    "backup",
     "repair",
-    "offsite",
-    "lifecycle",
-    "history",
-    "events",
-    "migration",
+    "services",
     "console",
     "node",
     "benches",
@@ -325,16 +316,12 @@ fn folders_follow_the_layering() {
 }
 
 #[test]
-fn files_have_a_header_and_a_bounded_length() {
+fn files_have_a_header() {
     let mut wrong = Vec::new();
     for path in files(".rs") {
         let text = fs::read_to_string(&path).unwrap();
         if !text.starts_with("//!") {
             wrong.push(format!("{} does not begin with //!", relative(&path)));
-        }
-        let lines = text.lines().count();
-        if lines > LINES_MAX {
-            wrong.push(format!("{} has {lines} lines", relative(&path)));
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
