@@ -1,7 +1,7 @@
 //! The server side of the admin API. The gateway has authenticated the caller and checked the endpoint's `cairn:`
 //! action before any handler runs, except for the handlers of identities and of history, which authorize their callers.
 //!
-//! The types and the table of endpoints are in `cairn_admin_api`. `router` connects each endpoint to its handler, and `rpc` serves
+//! The types and the table of endpoints are in `cairn_admin_api`. `router` connects each endpoint to its handler, and [`Admin`] serves
 //! the requests that other nodes forward. `minio` translates MinIO's admin API. Every other module holds the handlers of one noun.
 
 mod audit;
@@ -12,7 +12,6 @@ mod console;
 mod consumer;
 mod drain;
 mod drive;
-mod error;
 mod history;
 mod identity;
 mod jobs;
@@ -26,15 +25,14 @@ mod node;
 mod placement;
 mod profile;
 mod quarantine;
-pub mod raft;
+mod raft;
 mod rebalance;
 mod recovery;
 mod repair;
 mod router;
-mod rpc;
 mod secret;
 mod sso;
-pub mod status;
+mod status;
 pub mod storage_only;
 mod target;
 mod trace;
@@ -54,13 +52,14 @@ use cairn_identity::Directory;
 use cairn_jobs::Jobs;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_objects::MasterKeys;
+use cairn_placement::Topology;
+use cairn_repair::margins::MarginTracker;
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
 use futures::future::BoxFuture;
 
 use self::kms::Kms;
 use self::minio::MinioApi;
-use self::status::StatusService;
 use self::trace::Tracer;
 use self::unreadable::UnreadableScanner;
 use crate::backup::BackupAccess;
@@ -70,11 +69,13 @@ use crate::imports::Imports;
 use crate::memory_monitor::MemoryMonitor;
 use crate::metrics_history::History;
 use crate::peers::certificates::Certificates;
+use crate::peers::forward;
 use crate::peers::rpc::{
     ADD_DRIVE, BACKUP_LABEL, CONFIRM_CLOCK, DRIVE_OPERATION, JOBS, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT, STATUS,
     TRACE, UNREADABLE,
 };
 use crate::peers::view::ClusterView;
+use crate::status::{StatusService, quorum};
 
 /// The components from which the handlers' dependencies are built.
 #[derive(Debug)]
@@ -109,6 +110,31 @@ pub struct AdminDeps {
     pub console: Option<ConsoleAddress>,
 }
 
+impl AdminDeps {
+    fn status_service(&self) -> StatusService {
+        StatusService {
+            node: self.node.clone(),
+            local_drives: self.local_drives.clone(),
+            clock: self.clock.clone(),
+            certificates: self.certificates.clone(),
+            jobs: self.jobs.clone(),
+            imports: self.imports.clone(),
+            memory: self.memory.clone(),
+            cluster_view: self.cluster_view.clone(),
+            client: self.client.clone(),
+            drives: self.drives.clone(),
+            topology: Topology::new(self.client.clone(), self.drives.clone()),
+            secret_cipher: self.secret_cipher.clone(),
+            repair_status: self.repair_status.clone(),
+            repair_limiter: self.repair_limiter.clone(),
+            faults: self.faults.clone(),
+            damage: self.damage.clone(),
+            earlier: Default::default(),
+            margins: MarginTracker::start(self.client.clone()),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct Admin {
     router: axum::Router,
@@ -124,7 +150,7 @@ pub struct Admin {
 
 impl Admin {
     pub fn new(deps: AdminDeps) -> Self {
-        let (status, unreadable) = (Arc::new(StatusService::new(&deps)), Arc::new(UnreadableScanner::new(&deps)));
+        let (status, unreadable) = (Arc::new(deps.status_service()), Arc::new(UnreadableScanner::new(&deps)));
         let kms = Arc::new(Kms::new(&deps));
         let tracer = Arc::new(Tracer::new(&deps));
         let history = Arc::new(History::new(deps.local_drives.clone(), deps.clock.clone()));
@@ -168,7 +194,7 @@ impl AdminApi for Admin {
     }
 
     async fn report_without_quorum(&self) -> Option<Bytes> {
-        status::quorum::report_if_lost(&self.status).await
+        quorum::report_if_lost(&self.status).await
     }
 }
 
@@ -176,24 +202,28 @@ impl Service for Admin {
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
         Box::pin(async move {
             match request.method {
-                STATUS => rpc::reply(&self.status.assessed(None).await.map(|(status, _)| status)),
-                REPAIR_REPORT => rpc::reply(&self.status.local_report().await),
-                MASTER_KEYS => rpc::reply(&self.kms.execute(rpc::decode(&request.head)?).await),
-                UNREADABLE => rpc::reply(&self.unreadable.scan(rpc::decode(&request.head)?).await),
+                STATUS => forward::reply(&self.status.assessed(None).await.map(|(status, _)| status)),
+                REPAIR_REPORT => forward::reply(&self.status.local_report().await),
+                MASTER_KEYS => forward::reply(&self.kms.execute(forward::decode(&request.head)?).await),
+                UNREADABLE => forward::reply(&self.unreadable.scan(forward::decode(&request.head)?).await),
                 CONFIRM_CLOCK => {
-                    rpc::reply(&clock::confirm_locally(&self.status.node, rpc::decode(&request.head)?).await)
+                    forward::reply(&clock::confirm_locally(&self.status.node, forward::decode(&request.head)?).await)
                 }
-                JOBS => rpc::reply(&Ok(self.status.jobs.statuses())),
-                TRACE => rpc::reply(&self.tracer.read_local(&rpc::decode(&request.head)?)),
-                METRICS_HISTORY => rpc::reply(&metrics::read_local(&self.history, rpc::decode(&request.head)?).await),
-                BACKUP_LABEL => {
-                    rpc::reply(&backup::external::describe_label(&self.backups, rpc::decode(&request.head)?).await)
+                JOBS => forward::reply(&Ok(self.status.jobs.statuses())),
+                TRACE => forward::reply(&self.tracer.read_local(&forward::decode(&request.head)?)),
+                METRICS_HISTORY => {
+                    forward::reply(&metrics::read_local(&self.history, forward::decode(&request.head)?).await)
                 }
-                ADD_DRIVE => {
-                    rpc::reply(&drive::add_locally(self.drive_adder.as_deref(), rpc::decode(&request.head)?).await)
-                }
+                BACKUP_LABEL => forward::reply(
+                    &backup::external::describe_label(&self.backups, forward::decode(&request.head)?).await,
+                ),
+                ADD_DRIVE => forward::reply(
+                    &drive::add_locally(self.drive_adder.as_deref(), forward::decode(&request.head)?).await,
+                ),
                 DRIVE_OPERATION => {
-                    rpc::reply(&Ok(drive::run_locally(&self.status.local_drives, &rpc::decode(&request.head)?).await))
+                    forward::reply(&Ok(
+                        drive::run_locally(&self.status.local_drives, &forward::decode(&request.head)?).await
+                    ))
                 }
                 _ => Err(Declined::NoMethod.into()),
             }

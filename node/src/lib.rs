@@ -1,6 +1,7 @@
 //! One running Cairn process. `README.md` describes the modules and their order.
 
 mod admin;
+mod api_error;
 mod backup;
 pub mod config;
 mod control;
@@ -20,6 +21,7 @@ pub mod recovery;
 pub mod request_log;
 pub mod runtime;
 pub mod setup;
+mod status;
 mod terminal;
 
 pub use metrics::listener::MetricsSource;

@@ -35,8 +35,7 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
 use self::listener::MetricsSource;
-use crate::admin::raft;
-use crate::admin::status::StatusService;
+use crate::status::{StatusService, raft};
 
 /// Timeout for the cluster status. Prometheus gives up after ten seconds by default, and the other metrics matter most
 /// when the status is slow.

@@ -11,6 +11,7 @@
 pub(crate) mod certificates;
 pub mod duplicate;
 pub(crate) mod formation;
+pub(crate) mod forward;
 mod leave;
 pub(crate) mod links;
 pub(crate) mod move_chunks;

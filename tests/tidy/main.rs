@@ -496,7 +496,7 @@ fn state_machine_has_no_unchecked_sum_or_difference() {
 
 #[test]
 fn only_the_verdict_decides_on_safety() {
-    let verdict = ["admin/api/src/api/verdict.rs", "node/src/admin/status/verdict"];
+    let verdict = ["admin/api/src/api/verdict.rs", "node/src/status/verdict"];
     // The fields that repeat the verdict, the means to make one, and what it is made from; each with its other legitimate users.
     let rules: [(&str, &[&str]); 10] = [
         (".fully_redundant", &[]),
@@ -505,9 +505,9 @@ fn only_the_verdict_decides_on_safety() {
         ("SafetyFinding {", &[]),
         ("SafetyFinding::new", &[]),
         ("needs_attention:", &[]),
-        (".set_verdict(", &["node/src/admin/status/observe.rs"]),
-        (".margins(", &["node/src/admin/status/observe.rs"]),
-        (".stripes_by_margin", &["node/src/admin/status/report.rs", "node/src/metrics/status.rs"]),
+        (".set_verdict(", &["node/src/status/observe.rs"]),
+        (".margins(", &["node/src/status/observe.rs"]),
+        (".stripes_by_margin", &["node/src/status/report.rs", "node/src/metrics/status.rs"]),
         ("\"SAFE", &["admin/api/src/format/safety.rs"]),
     ];
     let mut wrong = Vec::new();

@@ -18,9 +18,9 @@ use cairn_state_machine::operation::{Operation, RepairCommand};
 use tokio::sync::watch;
 
 use super::AdminDeps;
-use super::error::{Result, conflict, not_found};
-use super::status::drive_state;
+use crate::api_error::{Result, conflict, not_found};
 use crate::drives::names::Names;
+use crate::status::drive_state;
 
 pub(super) struct Audits {
     client: Client,

@@ -18,11 +18,11 @@ use cairn_state_machine::rows::backup::{BackupRow, BackupTarget, LogPoint};
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 
 use super::AdminDeps;
-use super::error::{Result, commit, conflict, unavailable};
 use super::node::NodeDirectory;
-use super::status::StatusService;
-use super::status::backup::{self as status, point};
+use crate::api_error::{Result, commit, conflict, unavailable};
 use crate::backup::BackupAccess;
+use crate::status::StatusService;
+use crate::status::backup::{self as status, point};
 
 pub(super) struct BackupService {
     jobs: Jobs,

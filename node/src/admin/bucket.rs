@@ -15,7 +15,7 @@ use cairn_state_machine::rows::owner::{EVERY_OWNER, OwnerRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 use cairn_state_machine::{Operation, Row};
 
-use super::error::{Result, commit, invalid, not_found};
+use crate::api_error::{Result, commit, invalid, not_found};
 
 const PAGE_MAX: usize = 1000;
 

@@ -1,17 +1,17 @@
-//! Reports a log time that is off, and confirms the clocks on the leader.
+//! Confirms the clocks on the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_admin_api::api::clock::{ClockPlan, ClockStatus, ConfirmClockRequest};
+use cairn_admin_api::api::clock::{ClockPlan, ConfirmClockRequest};
 use cairn_admin_api::format::duration::elapsed;
 use cairn_core::WallTime;
-use cairn_metadata::{CLOCK_TOLERANCE_MS, ClockError, ClockOffsets, Confirmation, Gap, MetadataNode};
+use cairn_metadata::{CLOCK_TOLERANCE_MS, ClockError, Confirmation, Gap, MetadataNode};
 
-use super::error::{AdminError, Result, conflict, invalid, unavailable};
-use super::rpc::{self, RpcError};
-use super::status::StatusService;
+use crate::api_error::{AdminError, Result, conflict, invalid, unavailable};
+use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::CONFIRM_CLOCK;
+use crate::status::StatusService;
 
 /// Enough for several probes and commits.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
@@ -25,18 +25,13 @@ impl From<ClockError> for AdminError {
     }
 }
 
-pub fn status(node: &MetadataNode) -> ClockStatus {
-    let ClockOffsets { ahead_ms, late_ms, is_disputed } = node.clock_offsets();
-    ClockStatus { ahead_seconds: ahead_ms / 1000, late_seconds: late_ms / 1000, disputed: is_disputed }
-}
-
 pub(super) async fn confirm(service: Arc<StatusService>, request: ConfirmClockRequest) -> Result<ClockPlan> {
     let raft = service.node.status();
     let remote_leader = raft.members.iter().find(|it| Some(it.member) == raft.leader && it.member != raft.voter);
     let Some((leader, cluster)) = remote_leader.zip(service.cluster_view.as_ref()) else {
         return confirm_locally(&service.node, request).await;
     };
-    rpc::call(&cluster.pool, leader.node, CONFIRM_CLOCK, &request, RPC_TIMEOUT).await.map_err(|error| match error {
+    forward::call(&cluster.pool, leader.node, CONFIRM_CLOCK, &request, RPC_TIMEOUT).await.map_err(|error| match error {
         RpcError::Remote(error) => error,
         error => unavailable(format_args!("the leader did not take the request: {error}; see `cairn status`")),
     })

@@ -8,7 +8,7 @@ use cairn_admin_api::format::timestamp;
 use cairn_gateway::ConsoleAddress;
 use cairn_identity::{Caller, Directory};
 
-use super::error::{Result, conflict};
+use crate::api_error::{Result, conflict};
 
 /// Needs no permission: the link gives the rights that the caller already has, and ends with the caller's credentials.
 pub(super) async fn link(

@@ -15,9 +15,9 @@ use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::ConsumerRow;
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 
-use super::error::{Result, commit, conflict, invalid, not_found};
-use super::status::transfers;
 use super::target;
+use crate::api_error::{Result, commit, conflict, invalid, not_found};
+use crate::status::transfers;
 
 /// The number of comparisons that one proposal starts.
 const VERIFY_BATCH: usize = 16;

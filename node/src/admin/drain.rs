@@ -16,14 +16,14 @@ use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row as _};
 
 use super::AdminDeps;
-use super::error::{Result, commit, conflict, invalid, not_found};
 use super::node::NodeDirectory;
-use super::status::transfers;
+use crate::api_error::{Result, commit, conflict, invalid, not_found};
 use crate::config::key_files::resolve;
 use crate::config::takeover;
 use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
 use crate::imports::Imports;
+use crate::status::transfers;
 
 pub(super) struct Drainer {
     nodes: Arc<NodeDirectory>,

@@ -19,16 +19,16 @@ use cairn_storage_node::device;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use super::error::{AdminError, Result, conflict, invalid, unavailable};
 use super::node::NodeDirectory;
-use super::rpc::{self, RpcError};
-use super::status::engine;
+use crate::api_error::{AdminError, Result, conflict, invalid, unavailable};
 use crate::drives::dev_layout::error_chain;
 use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
 use crate::drives::replacement::{AddDriveError, DriveAdder};
+use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::{ADD_DRIVE, DRIVE_OPERATION};
 use crate::peers::view::ClusterView;
+use crate::status::engine;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -56,13 +56,15 @@ pub(super) async fn add(
     if let Some(name) = &request.node {
         let (id, node) = nodes.find(name).await?;
         if let Some(cluster) = nodes.cluster.as_ref().filter(|cluster| cluster.local.node != id) {
-            return rpc::call(&cluster.pool, id, ADD_DRIVE, &request, ADD_TIMEOUT).await.map_err(|error| match error {
-                RpcError::Remote(error) => error,
-                error => unavailable(format_args!(
-                    "node {} did not confirm the drive ({error}): `cairn drive ls` shows whether it was added",
-                    node.name()
-                )),
-            });
+            return forward::call(&cluster.pool, id, ADD_DRIVE, &request, ADD_TIMEOUT).await.map_err(
+                |error| match error {
+                    RpcError::Remote(error) => error,
+                    error => unavailable(format_args!(
+                        "node {} did not confirm the drive ({error}): `cairn drive ls` shows whether it was added",
+                        node.name()
+                    )),
+                },
+            );
         }
     }
     add_locally(adder.as_deref(), request).await
@@ -118,9 +120,9 @@ async fn broadcast(
         let selected = members.0.iter().filter(|(node, _)| only.is_none_or(|only| only == **node));
         let calls = selected.map(|(&node, member)| async move {
             let reply: Result<Vec<DriveReport>> = match member.liveness {
-                Liveness::Alive => {
-                    rpc::call(&cluster.pool, node, DRIVE_OPERATION, &command, RPC_TIMEOUT).await.map_err(unavailable)
-                }
+                Liveness::Alive => forward::call(&cluster.pool, node, DRIVE_OPERATION, &command, RPC_TIMEOUT)
+                    .await
+                    .map_err(unavailable),
                 _ if member.is_loading() => Err(unavailable("it is still opening its drives")),
                 liveness => Err(unavailable(format!("it is {liveness}"))),
             };

@@ -27,7 +27,7 @@ use cairn_state_machine::rows::history::{
 use cairn_state_machine::{Operation, Row};
 
 use self::scope::{Deps, Scope};
-use super::error::{Result, conflict, invalid, not_found};
+use crate::api_error::{Result, conflict, invalid, not_found};
 
 /// SDKs reject longer bucket names.
 const ALIAS_BYTES_MAX: usize = 63;

@@ -19,7 +19,7 @@ use cairn_identity::{Access, Caller, Directory, IdentityError, KeyOwner, POLICY_
 use cairn_metadata::query;
 use cairn_state_machine::rows::identity::{Detail, EntityKind, ManagedPolicy, Role};
 
-use super::error::{Result, invalid};
+use crate::api_error::{Result, invalid};
 
 const PAGE_MAX: usize = 1000;
 

@@ -15,11 +15,11 @@ use cairn_state_machine::Operation;
 use cairn_state_machine::rows::background::PausedJobsRow;
 use futures::future::join_all;
 
-use super::error::{Result, commit, conflict, not_found};
-use super::rpc::{self, RpcError};
-use super::status::StatusService;
+use crate::api_error::{Result, commit, conflict, not_found};
 use crate::drives::names::registered_nodes;
+use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::JOBS;
+use crate::status::StatusService;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -54,7 +54,7 @@ async fn read_node(service: &StatusService, node: NodeId) -> Result<Vec<JobStatu
     if cluster.members.borrow().liveness(node) == Liveness::Dead {
         return Err(RpcError::Unreachable);
     }
-    rpc::call(&cluster.pool, node, JOBS, &Empty {}, NODE_TIMEOUT).await
+    forward::call(&cluster.pool, node, JOBS, &Empty {}, NODE_TIMEOUT).await
 }
 
 fn report(spec: &JobSpec, statuses: &[NodeJobStatus], is_paused: bool) -> JobReport {

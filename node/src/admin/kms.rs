@@ -19,10 +19,11 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use self::rewrap::LatestRewrap;
-use super::error::{Result, conflict, unavailable};
+use super::AdminDeps;
 use super::node::{NodeDirectory, id_of};
-use super::{AdminDeps, rpc};
+use crate::api_error::{Result, conflict, unavailable};
 use crate::config::master_keys;
+use crate::peers::forward;
 use crate::peers::rpc::MASTER_KEYS;
 
 /// Short, because `cairn doctor` waits for it.
@@ -98,7 +99,9 @@ impl Kms {
             None => self.execute(request.clone()).await,
             Some(_) if node.storage_only => Ok(None),
             Some(_) if !node.is_alive() => Err(unavailable("it is down")),
-            Some(cluster) => rpc::call(&cluster.pool, id, MASTER_KEYS, request, RPC_TIMEOUT).await.map_err(unavailable),
+            Some(cluster) => {
+                forward::call(&cluster.pool, id, MASTER_KEYS, request, RPC_TIMEOUT).await.map_err(unavailable)
+            }
         }
     }
 

@@ -17,7 +17,7 @@ use cairn_state_machine::rows::upload::BucketUploadsRow;
 use cairn_state_machine::{Operation, Row, RowSource, Table};
 
 use super::bucket;
-use super::error::{Result, commit, invalid, not_found};
+use crate::api_error::{Result, commit, invalid, not_found};
 
 /// The most rows that one page examines.
 const PAGE_MAX: usize = 1000;

@@ -15,7 +15,7 @@ use cairn_state_machine::rows::history::DeletedBucketRow;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::{Batch, Operation, Proposal, Row, RowError};
 
-use super::error::{Result, invalid};
+use crate::api_error::{Result, invalid};
 use cairn_admin_api::format::timestamp;
 
 /// The number of entries returned if the request has no start index.

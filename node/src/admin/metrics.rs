@@ -9,12 +9,12 @@ use cairn_cluster::Liveness;
 use cairn_core::NodeId;
 use futures::future::join_all;
 
-use super::error::{Result, invalid, unavailable};
-use super::rpc::{self, RpcError};
-use super::status::StatusService;
+use crate::api_error::{Result, invalid, unavailable};
 use crate::drives::names::registered_nodes;
 use crate::metrics_history::{History, NodeHistory, RANGE_SECONDS_MAX, Range, Sample};
+use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::METRICS_HISTORY;
+use crate::status::StatusService;
 
 const DEFAULT_SECONDS: u64 = 900;
 
@@ -55,7 +55,7 @@ async fn read(history: &History, service: &StatusService, node: NodeId, range: R
     if cluster.members.borrow().liveness(node) != Liveness::Alive {
         return Err(RpcError::Unreachable);
     }
-    rpc::call(&cluster.pool, node, METRICS_HISTORY, &range, NODE_TIMEOUT).await
+    forward::call(&cluster.pool, node, METRICS_HISTORY, &range, NODE_TIMEOUT).await
 }
 
 pub(super) async fn read_local(history: &History, range: Range) -> Result<NodeHistory> {

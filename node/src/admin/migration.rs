@@ -33,10 +33,10 @@ use cairn_state_machine::{Operation, Outcome, Rejection, Row, Table};
 use http::Method;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::error::{Result, conflict, invalid, not_found};
-use super::status::StatusService;
 use super::target::{self, Deps};
+use crate::api_error::{Result, conflict, invalid, not_found};
 use crate::imports::TAKEOVER_ADDRESS;
+use crate::status::StatusService;
 
 const LEFTOVER_REASON: &str =
     "some of its files are on too few drives, as after an interrupted write or delete. They are not copied";

@@ -29,8 +29,8 @@ use serde_json::{Value, json};
 use self::call::Call;
 use self::encryption::Cipher;
 use super::AdminDeps;
-use super::error::{AdminError, Result, invalid};
-use super::status::StatusService;
+use crate::api_error::{AdminError, Result, invalid};
+use crate::status::StatusService;
 
 struct Route {
     /// The method, and the path below [`MINIO_ADMIN_PREFIX`].

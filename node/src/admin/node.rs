@@ -11,9 +11,10 @@ use cairn_core::NodeId;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_state_machine::Operation;
 
-use super::error::{Result, commit, invalid, unavailable};
-use super::{AdminDeps, status};
+use super::AdminDeps;
+use crate::api_error::{Result, commit, invalid, unavailable};
 use crate::peers::view::ClusterView;
+use crate::status;
 
 /// The longest zone name. Node configuration files have the same limit.
 const ZONE_BYTES_MAX: usize = 64;

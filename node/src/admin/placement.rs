@@ -24,9 +24,9 @@ use cairn_state_machine::rows::topology::{DriveRow, NodeRow};
 use cairn_state_machine::{Row, RowError, RowSource};
 use futures::future::join_all;
 
-use super::error::{Result, invalid, not_found};
-use super::status::drive_state;
+use crate::api_error::{Result, invalid, not_found};
 use crate::drives::names::Names;
+use crate::status::drive_state;
 
 /// The most extents on a page. Each needs one request to a drive for every chunk of its stripe.
 const EXTENTS_MAX: usize = 16;

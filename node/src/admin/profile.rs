@@ -1,7 +1,5 @@
 //! Lists and changes storage profiles, and assigns them to buckets and to classes of drives.
 
-pub(super) mod standard;
-
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -9,7 +7,7 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::drive::SetDriveClassRequest;
 use cairn_admin_api::api::profile::{
     self as api, ApplyProfileRequest, Profile, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
-    RemoteClassRequest,
+    RemoteClassRequest, StandardPlan, StandardPlanRequest,
 };
 use cairn_core::{Drives, Geometry};
 use cairn_metadata::{Client, View, query};
@@ -26,9 +24,9 @@ use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row};
 
 use super::bucket;
-use super::error::{Result, commit, conflict, invalid, not_found};
-use super::status::{StatusService, classes};
+use crate::api_error::{Result, commit, conflict, invalid, not_found};
 use crate::drives::names::Names;
+use crate::status::{StatusService, classes, standard};
 use cairn_admin_api::format::counted;
 
 const BUCKETS_MAX: usize = 1000;
@@ -165,6 +163,11 @@ pub(super) async fn set_drive_class(service: Arc<StatusService>, request: SetDri
     }
     commit(&service.client, operations).await?;
     list(service, Empty {}).await
+}
+
+pub(super) async fn plan_standard(service: Arc<StatusService>, request: StandardPlanRequest) -> Result<StandardPlan> {
+    let requested = request.geometry.map(|text| text.parse::<Geometry>()).transpose();
+    standard::plan(&service, requested.map_err(|reason| invalid(format_args!("geometry: {reason}")))?).await
 }
 
 pub(super) async fn plan((client, drives): (Client, Arc<Drives>), request: ProfilePlanRequest) -> Result<ProfilePlan> {

@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::Empty;
-use cairn_admin_api::api::raft::{RaftCommand, RaftMember, RaftRole, RaftStatus, SnapshotTransfer};
+use cairn_admin_api::api::raft::{RaftCommand, RaftStatus};
+use cairn_admin_api::format::counted;
 use cairn_cluster::Liveness;
 use cairn_core::NodeId;
-use cairn_metadata::{Confirmation, Gap, MemberStatus, MembershipError, MetadataNode, ProposeError, SnapshotProgress};
-use cairn_state_machine::RowError;
+use cairn_metadata::{Confirmation, Gap, MemberStatus, MembershipError, MetadataNode, ProposeError};
 
-use super::error::{Result, conflict, unavailable};
 use super::node::NodeDirectory;
-use super::status::probe::Probes;
+use crate::api_error::{Result, conflict, unavailable};
 use crate::control::voters;
 use crate::drives::names::Names;
 use crate::peers::view::ClusterView;
-use cairn_admin_api::format::counted;
+use crate::status::probe::Probes;
+use crate::status::raft::status;
 
 /// The timeout of a leadership transfer: several elections.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,54 +31,6 @@ const DEMOTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time within which a newly started process learns of every live node through gossip.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The local member's view of the Raft group. It needs no quorum.
-pub fn status(node: &MetadataNode) -> RaftStatus {
-    let (status, rows) = (node.status(), node.local_rows());
-    let read = || Ok::<_, RowError>((voters::excluded(&rows)?, Names::read(&rows)?));
-    let (excluded, names) = read().unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot read the nodes from the metadata");
-        Default::default()
-    });
-    let describe = |member: &MemberStatus| RaftMember {
-        member: member.member,
-        node: member.node.to_string(),
-        address: names.address(member.node).map(str::to_owned),
-        role: match (status.leader == Some(member.member), member.is_voter) {
-            (true, _) => RaftRole::Leader,
-            (false, true) => RaftRole::Voter,
-            (false, false) => RaftRole::Learner,
-        },
-        matched_index: member.matched.map(|index| index.0),
-        lag: status.lag(member.member),
-        last_contact_ms: status
-            .member_contact_ages
-            .get(&member.member)
-            .and_then(|ago| u64::try_from(ago.as_millis()).ok()),
-        diverged: status.diverged.contains(&member.member),
-        excluded_from_voting: excluded.contains(&member.node),
-        snapshot: status.outgoing_snapshots.get(&member.member).copied().map(snapshot_transfer),
-    };
-    RaftStatus {
-        member: status.voter,
-        leader: status.leader,
-        term: status.term,
-        last_index: status.last_index.0,
-        applied_index: status.applied_index.0,
-        checkpoint_index: status.run_index.0,
-        purged_index: status.purged_index.0,
-        state_machine_version: status.state_machine_version,
-        lock_clock_lag_ms: u64::try_from(status.confirmed_time_lag.as_millis()).unwrap_or(u64::MAX),
-        clock: super::clock::status(node),
-        state_hash: hex::encode(status.effects_hash),
-        members: status.members.iter().map(describe).collect(),
-    }
-}
-
-pub fn snapshot_transfer(progress: SnapshotProgress) -> SnapshotTransfer {
-    let SnapshotProgress { bytes_done, bytes_total, runs_done, runs_total } = progress;
-    SnapshotTransfer { bytes_done, bytes_total, runs_done, runs_total }
-}
 
 pub(super) async fn get(nodes: Arc<NodeDirectory>, _: Empty) -> Result<RaftStatus> {
     let diverged = Probes::of_alive(nodes.cluster.as_ref()).await.diverged(&nodes.raft.status());

@@ -8,7 +8,7 @@ use cairn_metadata::Client;
 use cairn_repair::StatusTracker;
 use cairn_repair::plan::rebalance;
 
-use super::error::{Result, invalid};
+use crate::api_error::{Result, invalid};
 use crate::drives::names::Names;
 
 pub(super) async fn plan(

@@ -20,10 +20,10 @@ use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::recovery::{DRILL_REFUSAL, RecoveryRow};
 use cairn_state_machine::{Operation, Row, RowError};
 
-use super::error::{Result, commit, conflict, invalid, not_found};
-use super::status::StatusService;
-use super::status::recovery::purged_writes;
+use crate::api_error::{Result, commit, conflict, invalid, not_found};
 use crate::drives::names::Names;
+use crate::status::StatusService;
+use crate::status::recovery::purged_writes;
 
 /// The most failed drives that a cursor names, which keeps it short enough for a query string.
 const CURSOR_DRIVES_MAX: usize = 64;

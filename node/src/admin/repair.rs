@@ -5,7 +5,7 @@ use cairn_admin_api::api::repair::RepairCommand;
 use cairn_metadata::Client;
 use cairn_state_machine::{Operation, operation};
 
-use super::error::{Result, commit};
+use crate::api_error::{Result, commit};
 
 pub(super) async fn control(client: Client, command: RepairCommand) -> Result<Empty> {
     let command = match command {

@@ -23,9 +23,7 @@ use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tower::Service as _;
 
-use super::error::{AdminError, Result, invalid};
 use super::node::NodeDirectory;
-use super::status::StatusService;
 use super::trace::{self, Tracer};
 use super::unreadable::UnreadableScanner;
 use super::{
@@ -33,7 +31,9 @@ use super::{
     metrics, migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status,
     target, unreadable, upgrade,
 };
+use crate::api_error::{AdminError, Result, invalid};
 use crate::metrics_history::History;
+use crate::status::StatusService;
 
 /// Builds the router. The second argument of each line is all that the handler can access.
 pub(super) fn build(
@@ -156,7 +156,7 @@ pub(super) fn build(
     routes.add(api::ADD_REMOTE_CLASS, status, profile::add_remote);
     routes.add(api::SET_DRIVE_CLASS, status, profile::set_drive_class);
     routes.add(api::PLAN_PROFILE, &storage, profile::plan);
-    routes.add(api::PLAN_STANDARD, status, profile::standard::plan);
+    routes.add(api::PLAN_STANDARD, status, profile::plan_standard);
     routes.add(api::APPLY_PROFILE, &storage, profile::apply);
     routes.add(api::GET_PLACEMENT, &storage, placement::get);
     routes.add(api::LIST_UNREADABLE, scanner, unreadable::list);
@@ -353,8 +353,8 @@ fn response(status: StatusCode, body: Vec<u8>) -> Response {
 mod tests {
     use cairn_admin_api::api::identity::AccountRequest;
 
-    use super::super::error::not_found;
     use super::*;
+    use crate::api_error::not_found;
 
     /// The status and the error, from handlers that fail with `not_found` and their decoded request.
     async fn error(method: &str, target: &str, body: &'static str) -> (u16, ErrorCode, String) {

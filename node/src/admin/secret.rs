@@ -17,8 +17,8 @@ use cairn_cluster::service::Declined;
 use cairn_core::NodeId;
 use futures::future::join_all;
 
-use super::error::{AdminError, Result, conflict};
 use super::node::NodeDirectory;
+use crate::api_error::{AdminError, Result, conflict};
 use crate::config::peer_secrets::Fingerprint;
 use crate::peers::secret_manager::{self, SecretRequest, SecretState};
 use crate::peers::view::ClusterView;

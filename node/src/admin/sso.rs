@@ -12,7 +12,7 @@ use cairn_identity::{Access, Caller, Directory};
 use cairn_state_machine::rows::identity::provider::{GrantRules, LdapProvider, OidcProvider, Provider};
 use cairn_state_machine::rows::identity::{Detail, EntityKind};
 
-use super::error::{Result, conflict};
+use crate::api_error::{Result, conflict};
 
 const PAGE_SIZE: usize = 1000;
 

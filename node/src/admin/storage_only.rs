@@ -7,10 +7,11 @@ use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_jobs::Jobs;
 use futures::future::BoxFuture;
 
-use super::{drive, metrics, rpc};
+use super::{drive, metrics};
 use crate::drives::local::LocalDrives;
 use crate::drives::replacement::DriveAdder;
 use crate::metrics_history::History;
+use crate::peers::forward;
 use crate::peers::rpc::{ADD_DRIVE, DRIVE_OPERATION, JOBS, METRICS_HISTORY};
 
 #[derive(Debug)]
@@ -27,14 +28,16 @@ impl Service for StorageAdmin {
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
         Box::pin(async move {
             match request.method {
-                METRICS_HISTORY => rpc::reply(&metrics::read_local(&self.history, rpc::decode(&request.head)?).await),
-                DRIVE_OPERATION => {
-                    rpc::reply(&Ok(drive::run_locally(&self.local_drives, &rpc::decode(&request.head)?).await))
+                METRICS_HISTORY => {
+                    forward::reply(&metrics::read_local(&self.history, forward::decode(&request.head)?).await)
                 }
-                JOBS => rpc::reply(&Ok(self.jobs.statuses())),
+                DRIVE_OPERATION => {
+                    forward::reply(&Ok(drive::run_locally(&self.local_drives, &forward::decode(&request.head)?).await))
+                }
+                JOBS => forward::reply(&Ok(self.jobs.statuses())),
                 ADD_DRIVE => {
                     let adder = self.drive_adder.get().ok_or(Declined::NotReady)?;
-                    rpc::reply(&drive::add_locally(Some(adder), rpc::decode(&request.head)?).await)
+                    forward::reply(&drive::add_locally(Some(adder), forward::decode(&request.head)?).await)
                 }
                 _ => Err(Declined::NoMethod.into()),
             }

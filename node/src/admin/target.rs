@@ -16,9 +16,9 @@ use cairn_state_machine::rows::target::{TargetKind, TargetRow, validate_target_n
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 
 use super::bucket::find_account;
-use super::error::{AdminError, Result, conflict, invalid, not_found};
 use super::migration::from_source;
 use super::recovery::refuse_in_drill;
+use crate::api_error::{AdminError, Result, conflict, invalid, not_found};
 
 pub(super) type Deps = (Client, Arc<Targets>, Files);
 

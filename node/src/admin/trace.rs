@@ -18,9 +18,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::AdminDeps;
-use super::error::{Result, invalid};
-use super::rpc::{self, RpcError};
+use crate::api_error::{Result, invalid};
 use crate::drives::names::registered_nodes;
+use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::TRACE;
 use crate::peers::view::ClusterView;
 use crate::request_log::to_api;
@@ -134,7 +134,7 @@ impl Tracer {
         if cluster.members.borrow().liveness(node) != Liveness::Alive {
             return Err(RpcError::Unreachable);
         }
-        rpc::call(&cluster.pool, node, TRACE, &request, NODE_TIMEOUT).await
+        forward::call(&cluster.pool, node, TRACE, &request, NODE_TIMEOUT).await
     }
 
     /// Reads every node once, and advances `positions`.

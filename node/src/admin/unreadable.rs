@@ -16,9 +16,9 @@ use cairn_repair::{Health, StatusTracker, Unavailable};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::{Row, RowError};
 
-use super::error::{Result, invalid, unavailable};
-use super::rpc::{self, RpcError};
 use super::{AdminDeps, bucket};
+use crate::api_error::{Result, invalid, unavailable};
+use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::UNREADABLE;
 use crate::peers::view::ClusterView;
 use cairn_admin_api::format::timestamp;
@@ -41,11 +41,12 @@ pub(super) struct UnreadableScanner {
 }
 
 pub(super) async fn list(scanner: Arc<UnreadableScanner>, request: UnreadableRequest) -> Result<UnreadablePage> {
-    let Some((cluster, repair_leader)) = rpc::remote_repair_leader(&scanner.repair_status, scanner.cluster.as_ref())
+    let Some((cluster, repair_leader)) =
+        forward::remote_repair_leader(&scanner.repair_status, scanner.cluster.as_ref())
     else {
         return scanner.scan(request).await;
     };
-    rpc::call(&cluster.pool, repair_leader, UNREADABLE, &request, RPC_TIMEOUT).await.map_err(|error| match error {
+    forward::call(&cluster.pool, repair_leader, UNREADABLE, &request, RPC_TIMEOUT).await.map_err(|error| match error {
         RpcError::Remote(error) => error,
         error => unavailable(format_args!("the repair leader does not respond: {error}")),
     })

@@ -1,38 +1,16 @@
-//! Reports the progress of an upgrade, and finalizes it.
+//! Finalizes an upgrade.
 //!
 //! The metadata checks only Raft members. Storage-only nodes are checked here, because they also decode rows, and chunks whose
 //! format depends on the state machine version.
 
 use std::sync::Arc;
 
-use cairn_admin_api::api::node::Node;
-use cairn_admin_api::api::upgrade::{FinalizeUpgradeRequest, NodeRelease, UpgradeStatus};
-use cairn_state_machine::rows::cluster::ClusterRow;
-use cairn_state_machine::{Row, RowSource};
+use cairn_admin_api::api::upgrade::{FinalizeUpgradeRequest, UpgradeStatus};
 
-use super::error::{Result, conflict};
-use super::status::probe::Probes;
-use super::status::{StatusService, nodes};
-
-pub(super) fn describe(
-    service: &StatusService,
-    rows: &impl RowSource,
-    nodes: &[Node],
-    probes: &Probes,
-) -> Result<UpgradeStatus> {
-    let describe_node = |node: &Node| {
-        let is_local = service.cluster_view.as_ref().is_none_or(|cluster| cluster.local.node.to_string() == node.id);
-        let (release, version_max) = match probes.get(node) {
-            _ if is_local => Some((env!("CARGO_PKG_VERSION").to_owned(), service.node.version_max())),
-            Some(Ok(info)) => Some((info.version.clone(), info.version_max)),
-            Some(Err(_)) | None => None,
-        }
-        .unzip();
-        NodeRelease { node: node.id.clone(), name: node.name().to_owned(), release, version_max }
-    };
-    let version = ClusterRow::get(rows, &())?.map_or(0, |cluster| cluster.machine_version);
-    Ok(UpgradeStatus::new(version, nodes.iter().map(describe_node).collect()))
-}
+use crate::api_error::{Result, conflict};
+use crate::status::probe::Probes;
+use crate::status::upgrade::describe;
+use crate::status::{StatusService, nodes};
 
 pub(super) async fn finalize(
     service: Arc<StatusService>,

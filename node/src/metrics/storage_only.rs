@@ -11,12 +11,12 @@ use prometheus_client::registry::Registry;
 
 use super::listener::MetricsSource;
 use super::{background, capacity, certificates, engines, memory, peers, process, register};
-use crate::admin::status::engine;
 use crate::config::peers_file;
 use crate::drives::local::LocalDrives;
 use crate::memory_monitor::MemoryMonitor;
 use crate::peers::certificates::Certificates;
 use crate::peers::node_info::NodeInfoService;
+use crate::status::engine;
 
 #[derive(Debug, Clone)]
 pub struct StorageMetrics {

@@ -16,9 +16,9 @@ use serde::Serialize;
 use super::commit::Attempt;
 use super::dropped::Dropped;
 use super::stopped_node::StoppedNode;
-use crate::admin::status::transfers;
 use crate::drives::names::registered_nodes;
 use crate::peers::recovery::{LogState, UNREAD_LOG};
+use crate::status::transfers;
 
 const REJOIN_STEP: &str = "The nodes that answered join by themselves. Keep any other node stopped until this node runs. If it \
                            still has metadata of its own, run `cairn recover rejoin` on it before you start it.";

@@ -27,10 +27,10 @@ use hyper_util::server::conn::auto;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::admin::status::quorum::{LocalState, report_body};
 use crate::metrics::halted;
 use crate::metrics::listener::scrape_response;
 use crate::runtime::startup::{Phase, StartingNode, Startup};
+use crate::status::quorum::{LocalState, report_body};
 
 /// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
 const CONNECTIONS_MAX: usize = 256;

@@ -11,11 +11,11 @@ use cairn_iam::SecretCipher;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::admin::raft::snapshot_transfer;
 use crate::drives::local::LocalDrives;
 use crate::peers::view::ClusterView;
 use crate::runtime::metadata_store::MetadataStore;
 use crate::runtime::service_manager;
+use crate::status::raft::snapshot_transfer;
 use crate::terminal;
 
 /// How often the phase is checked for a message.

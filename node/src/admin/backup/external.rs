@@ -26,13 +26,13 @@ use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use futures::future::join_all;
 
 use super::super::consumer::verify_all;
-use super::super::error::{AdminError, Result, conflict, invalid};
 use super::super::node::id_of;
 use super::super::recovery::refuse_in_drill;
-use super::super::rpc;
 use super::BackupService;
+use crate::api_error::{AdminError, Result, conflict, invalid};
 use crate::backup::{BackupAccess, ExternalSettings};
 use crate::config::key_files::require_outside_drives;
+use crate::peers::forward;
 use crate::peers::rpc::BACKUP_LABEL;
 
 const WINDOW_SECONDS_MAX: u64 = 365 * 24 * 3600;
@@ -324,7 +324,7 @@ async fn require_shared(service: &BackupService, dir: &Path) -> Result<Vec<Strin
     let mut calls = Vec::new();
     for node in alive {
         let id = id_of(node)?;
-        let call = rpc::call::<Option<String>>(&cluster.pool, id, BACKUP_LABEL, &dir, RPC_TIMEOUT);
+        let call = forward::call::<Option<String>>(&cluster.pool, id, BACKUP_LABEL, &dir, RPC_TIMEOUT);
         calls.extend((id != cluster.local.node).then_some(async move { (node, call.await) }));
     }
     for (node, response) in join_all(calls).await {

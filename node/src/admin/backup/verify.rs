@@ -17,8 +17,8 @@ use cairn_state_machine::rows::backup::BackupRow;
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 use tokio::sync::watch;
 
-use super::super::error::{Result, conflict, invalid, not_found};
 use super::BackupService;
+use crate::api_error::{Result, conflict, invalid, not_found};
 
 /// The latest verification of each backup.
 pub type Verifications = Mutex<BTreeMap<BackupTarget, VerificationRun>>;

@@ -21,7 +21,7 @@ use cairn_state_machine::{Cursor, Operation, Outcome, Row, Table};
 
 use super::scope::{Deps, Scope};
 use crate::admin::bucket;
-use crate::admin::error::{Result, conflict, invalid, not_found};
+use crate::api_error::{Result, conflict, invalid, not_found};
 
 const PAGE_MAX: usize = 1000;
 

@@ -19,7 +19,7 @@ use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 
 use super::scope::{Deps, Scope};
-use crate::admin::error::{Result, invalid};
+use crate::api_error::{Result, invalid};
 
 const PAGE_MAX: usize = 1000;
 const DELETED_PAGE_MAX: usize = 100;

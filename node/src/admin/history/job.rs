@@ -21,7 +21,7 @@ use cairn_state_machine::{Outcome, Row};
 use tokio::time::Instant;
 
 use super::scope::{Deps, Scope};
-use crate::admin::error::{Result, conflict, invalid, not_found};
+use crate::api_error::{Result, conflict, invalid, not_found};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

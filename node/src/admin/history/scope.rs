@@ -20,7 +20,7 @@ use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::{Cursor, Operation, Outcome, Rejection, Row, Table};
 
 use super::retention;
-use crate::admin::error::{AdminError, Result, conflict, invalid, not_found, unavailable};
+use crate::api_error::{AdminError, Result, conflict, invalid, not_found, unavailable};
 
 /// How often a change is derived again because the caller's permissions or the settings changed concurrently.
 const ATTEMPTS_MAX: usize = 8;

@@ -13,7 +13,7 @@ use cairn_metadata::query;
 use serde_json::json;
 
 use super::{entity_kind, select_account};
-use crate::admin::error::{AdminError, Result, invalid, unavailable};
+use crate::api_error::{AdminError, Result, invalid, unavailable};
 
 /// Each condition searches all values, which the step budget of a policy does not count.
 const CONTEXT_VALUES_MAX: usize = 256;

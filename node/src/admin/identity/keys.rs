@@ -14,7 +14,7 @@ use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::identity::EntityKind;
 
 use super::{Attempt, refuse, select_account};
-use crate::admin::error::Result;
+use crate::api_error::Result;
 
 /// The most users whose keys are on one page.
 const PAGE_USERS_MAX: usize = 200;

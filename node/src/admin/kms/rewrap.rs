@@ -25,7 +25,7 @@ use cairn_state_machine::{Operation, Outcome, Rejection};
 use tokio::sync::watch;
 
 use super::{Kms, NodeRequest, usage};
-use crate::admin::error::{Result, conflict, invalid, not_found, unavailable};
+use crate::api_error::{Result, conflict, invalid, not_found, unavailable};
 
 /// Clients that keep writing with the old key must not keep a rewrap running.
 const PASSES_MAX: usize = 3;

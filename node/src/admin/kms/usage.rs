@@ -18,7 +18,7 @@ use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
 use cairn_state_machine::{Row, RowError};
 
 use super::Kms;
-use crate::admin::error::Result;
+use crate::api_error::Result;
 
 const STEP_ROWS: usize = 4096;
 

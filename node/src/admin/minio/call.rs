@@ -11,9 +11,9 @@ use cairn_state_machine::rows::identity::EntityKind;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use crate::admin::error::{Result, conflict, invalid};
 use crate::admin::identity::{Attempt, refuse};
-use crate::admin::status::StatusService;
+use crate::api_error::{Result, conflict, invalid};
+use crate::status::StatusService;
 
 /// The most users, groups or policies that one request may name.
 const NAMES_MAX: usize = 100;

@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::Call;
-use crate::admin::error::{Result, invalid};
 use crate::admin::{bucket, status};
+use crate::api_error::{Result, invalid};
 
 pub(super) async fn info(call: Call) -> Result<Value> {
     let status = status::get(call.status, Empty {}).await?;

@@ -10,7 +10,7 @@ use cairn_gateway::SecretKey;
 use cairn_minio_drives::encrypted_stream::{ARGON2_AES, Encrypted, Key};
 use zeroize::Zeroizing;
 
-use crate::admin::error::{Result, invalid, unavailable};
+use crate::api_error::{Result, invalid, unavailable};
 
 /// Encrypted requests consist of a few names and secrets.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;

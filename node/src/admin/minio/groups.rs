@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{Call, check_count, referrers};
-use crate::admin::error::{Result, invalid};
 use crate::admin::identity;
+use crate::api_error::{Result, invalid};
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

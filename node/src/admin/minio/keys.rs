@@ -15,8 +15,8 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::call::Call;
-use crate::admin::error::{Result, invalid};
 use crate::admin::identity::{self, Attempt};
+use crate::api_error::{Result, invalid};
 
 /// Ignoring the policy would give the key more permissions than were requested.
 const NO_KEY_POLICIES: &str = "a policy for one access key is not supported: a key has all permissions of its user. Add a \

@@ -9,8 +9,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{Call, LISTING_BYTES_MAX, check_count, referrers};
-use crate::admin::error::{Result, conflict, invalid};
 use crate::admin::identity::{self, Attempt};
+use crate::api_error::{Result, conflict, invalid};
 
 /// The name of a policy that is changed or removed.
 fn own_name(call: &Call) -> Result<&str> {

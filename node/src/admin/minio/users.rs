@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::call::{Call, check_count};
 use super::keys::change_key;
-use crate::admin::error::{Result, invalid};
 use crate::admin::identity::{self, Attempt, refuse};
+use crate::api_error::{Result, invalid};
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

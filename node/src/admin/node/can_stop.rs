@@ -27,11 +27,11 @@ use cairn_state_machine::rows::topology::DriveState;
 use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 
-use crate::admin::error::Result;
-use crate::admin::status::StatusService;
+use crate::api_error::Result;
 use crate::drives::names::Names;
 use crate::peers::view::ClusterView;
 use crate::peers::{links, node_info};
+use crate::status::StatusService;
 use cairn_admin_api::format::{counted, counted_phrase};
 
 /// The number of stripes that one blocking task examines, in a few milliseconds.

@@ -12,11 +12,11 @@ use futures::future::join_all;
 use tokio::net::TcpStream;
 
 use super::NodeDirectory;
-use crate::admin::error::Result;
-use crate::admin::status::probe::ProbeError;
+use crate::api_error::Result;
 use crate::peers::certificates::Certificates;
 use crate::peers::node_info;
 use crate::peers::view::ClusterView;
+use crate::status::probe::ProbeError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 

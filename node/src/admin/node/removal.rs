@@ -17,7 +17,7 @@ use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
 
 use super::NodeDirectory;
-use crate::admin::error::{Result, commit, conflict, unavailable};
+use crate::api_error::{Result, commit, conflict, unavailable};
 use crate::control::voters;
 
 /// Performs as many steps as are possible now. A refusal is reported as unavailable, because a retry may succeed.

@@ -14,7 +14,7 @@ use cairn_core::{DriveId, NodeId};
 use cairn_metadata::MetadataStatus;
 use futures::future::join_all;
 
-use crate::admin::raft::snapshot_transfer;
+use super::raft::snapshot_transfer;
 use crate::drives::report::StorageReport;
 use crate::peers::node_info::{self, Destination, NodeInfoResponse};
 use crate::peers::view::ClusterView;

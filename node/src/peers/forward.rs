@@ -10,7 +10,7 @@ use cairn_repair::{Leadership, StatusTracker};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::error::{AdminError, Result};
+use crate::api_error::{AdminError, Result};
 use crate::peers::view::ClusterView;
 
 /// The largest request. A listing cursor contains an object key of up to 1 KiB in hexadecimal.
@@ -18,7 +18,7 @@ const REQUEST_BYTES_MAX: usize = 16 * 1024;
 
 /// Why a forwarded request failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RpcError {
+pub enum RpcError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error("invalid JSON: {0}")]
@@ -32,7 +32,7 @@ pub(super) enum RpcError {
 }
 
 /// The repair leader, if it is another node. Only the repair leader knows the redundancy of the data.
-pub(super) fn remote_repair_leader<'a>(
+pub fn remote_repair_leader<'a>(
     repair_status: &StatusTracker,
     cluster: Option<&'a ClusterView>,
 ) -> Option<(&'a ClusterView, NodeId)> {
@@ -40,7 +40,7 @@ pub(super) fn remote_repair_leader<'a>(
     cluster.filter(|cluster| cluster.local.node != leader.node).map(|cluster| (cluster, leader.node))
 }
 
-pub(super) async fn call<R: DeserializeOwned>(
+pub async fn call<R: DeserializeOwned>(
     pool: &Pool,
     node: NodeId,
     method: Method,
@@ -53,14 +53,14 @@ pub(super) async fn call<R: DeserializeOwned>(
     Ok(serde_json::from_slice::<Result<R>>(&body)??)
 }
 
-pub(super) fn decode<Q: DeserializeOwned>(request: &[u8]) -> Result<Q, Declined> {
+pub fn decode<Q: DeserializeOwned>(request: &[u8]) -> Result<Q, Declined> {
     if request.len() > REQUEST_BYTES_MAX {
         return Err(Declined::InvalidArguments);
     }
     serde_json::from_slice(request).map_err(|_| Declined::InvalidArguments)
 }
 
-pub(super) fn reply(result: &Result<impl Serialize>) -> Result<Reply, ServiceError> {
+pub fn reply(result: &Result<impl Serialize>) -> Result<Reply, ServiceError> {
     let body = serde_json::to_vec(result).map_err(|_| Declined::NotReady)?;
     Ok(Reply { head: Bytes::new(), body: Payload::Authenticated(body.into()) })
 }

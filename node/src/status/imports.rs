@@ -21,7 +21,7 @@ use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, TryFutureExt};
 
 use super::StatusService;
-use crate::admin::error::{Result, conflict};
+use crate::api_error::{Result, conflict};
 use crate::drives::remembered;
 use crate::imports::{TAKEOVER_ADDRESS, TAKEOVER_TARGET};
 
@@ -93,7 +93,7 @@ impl StatusService {
     }
 
     /// Fails for the reasons against pruning that only an operator can remove.
-    pub(in crate::admin) async fn require_prunable(&self) -> Result<()> {
+    pub async fn require_prunable(&self) -> Result<()> {
         let view = self.client.read().await?;
         self.protect_own_directories()?;
         let external = BackupRow::of(&view, BackupTarget::External)?;

@@ -20,7 +20,7 @@ use crate::drives::names::registered_nodes;
 use crate::peers::view::ClusterView;
 
 /// Combines the registered nodes with Raft membership and gossip.
-pub(in crate::admin) fn read(
+pub fn read(
     rows: &impl RowSource,
     log: &MetadataStatus,
     cluster: Option<&ClusterView>,

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
-use cairn_admin_api::api::profile::{GeometryChange, GeometryEffect, StandardPlan, StandardPlanRequest};
+use cairn_admin_api::api::profile::{GeometryChange, GeometryEffect, StandardPlan};
 use cairn_admin_api::format::advice::ADD_DRIVE;
 use cairn_admin_api::format::bytes;
 use cairn_core::capacity::Fullness;
@@ -19,8 +18,8 @@ use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveLedgerRow;
 use cairn_state_machine::{Row, Table};
 
-use crate::admin::error::{Result, invalid};
-use crate::admin::status::StatusService;
+use super::StatusService;
+use crate::api_error::Result;
 use crate::drives::names::Names;
 
 /// No ledger counts stripes by geometry, so the plan extrapolates from this many.
@@ -76,22 +75,21 @@ struct Filesystem {
     replaced_bytes: u64,
 }
 
-pub(in crate::admin) async fn plan(service: Arc<StatusService>, request: StandardPlanRequest) -> Result<StandardPlan> {
-    let requested = request.geometry.map(|text| text.parse::<Geometry>()).transpose();
-    let requested = requested.map_err(|reason| invalid(format_args!("geometry: {reason}")))?;
-    // This comes first, so that a drive that was just added is known.
+/// The change to the `requested` geometry, or else to the recommended one if that is better.
+pub async fn plan(service: &StatusService, requested: Option<Geometry>) -> Result<StandardPlan> {
+    // A drive may just have been added, so the linearizable read precedes the probes of the drives.
     let view = service.client.read().await?;
     let layout = Layout::read(&view)?;
     let space = of_standard(&layout, service.drive_space().await?);
     let Some(geometry) = requested.or_else(|| recommend(&layout, &space)) else { return Ok(StandardPlan::default()) };
-    let mut change = estimate(&service, &view, &layout, &space, geometry)?;
+    let mut change = estimate(service, &view, &layout, &space, geometry)?;
     change.obstacle = change.obstacle.map(|it| format!("{it}, then run `cairn profile set-default {geometry}`."));
     let is_better = change.to.survives > change.from.survives || change.to.usable_bytes > change.from.usable_bytes;
     Ok(StandardPlan { change: (requested.is_some() || is_better).then_some(change) })
 }
 
 /// What speaks against a change to `geometry`, and its remedy, without a final period.
-pub(in crate::admin) fn obstacle(
+pub fn obstacle(
     service: &StatusService,
     view: &View,
     mut space: BTreeMap<DriveId, DriveSpace>,

@@ -23,19 +23,18 @@ use serde::{Deserialize, Serialize};
 
 use super::probe::Probes;
 use super::verdict::{self, Observations};
-use super::{RPC_TIMEOUT, StatusService, classes, durability};
-use crate::admin::error::Result;
-use crate::admin::profile::standard;
-use crate::admin::rpc::{self, RpcError};
+use super::{RPC_TIMEOUT, StatusService, classes, durability, standard};
+use crate::api_error::Result;
 use crate::drives::names::Names;
 use crate::drives::report::StorageReport;
+use crate::peers::forward::{self, RpcError};
 use crate::peers::links;
 use crate::peers::rpc::{REPAIR_REPORT, STATUS};
 use crate::peers::view::ClusterView;
 
 /// What a node's repair daemon knows. Only that of the repair leader has scanned the drives.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(in crate::admin) struct RepairReport {
+pub struct RepairReport {
     /// Has no verdict yet.
     status: ClusterStatus,
     damage: Damage,
@@ -46,7 +45,7 @@ pub(in crate::admin) struct RepairReport {
 }
 
 impl StatusService {
-    pub(in crate::admin) async fn local_report(&self) -> Result<RepairReport> {
+    pub async fn local_report(&self) -> Result<RepairReport> {
         let status = self.local().await?;
         let mut damage = Damage::reported(&self.damage, &self.client.read_stale()).await?;
         damage.merge(&self.repair_status.redundancy().damage);
@@ -77,18 +76,15 @@ impl StatusService {
     }
 
     /// The status with its verdict. `leader` is the repair leader, if it is another node.
-    pub(in crate::admin) async fn assessed(
-        &self,
-        leader: Option<(&ClusterView, NodeId)>,
-    ) -> Result<(ClusterStatus, Probes)> {
+    pub async fn assessed(&self, leader: Option<(&ClusterView, NodeId)>) -> Result<(ClusterStatus, Probes)> {
         self.local_drives.check_if_delayed().await;
         let cluster = self.cluster_view.as_ref();
         let (report, probes, broken_links) =
             futures::join!(Box::pin(self.report_from(leader)), Probes::of_alive(cluster), self.broken_links());
         let (RepairReport { mut status, damage, mut unresponsive, faults_waiting, healing }, leader_problem) = report?;
-        unresponsive.extend(self.unreadable.lock().iter().copied());
+        unresponsive.extend(self.earlier.unreadable.lock().iter().copied());
         let (view, metadata) = (self.client.read_stale().into_rows_only(), self.node.status());
-        let is_log_stalled = *self.stalled_at.lock() == Some(metadata.applied_index);
+        let is_log_stalled = *self.earlier.stalled_at.lock() == Some(metadata.applied_index);
         let names = Names::read(&view)?;
         probes.apply(&mut status);
         probes.record_divergence(&metadata, &mut status.nodes);
@@ -199,7 +195,7 @@ impl StatusService {
 
     /// Keeps the known damage until another scan has finished, so that it outlasts the repair leader.
     fn remember(&self, damage: Damage, is_from_scan: bool) -> Damage {
-        let mut known = self.known_damage.lock();
+        let mut known = self.earlier.known_damage.lock();
         if is_from_scan {
             *known = damage;
         } else {
@@ -257,10 +253,10 @@ async fn request_report(cluster: &ClusterView, leader: NodeId) -> Result<RepairR
     if cluster.members.borrow().liveness(leader) != cairn_cluster::Liveness::Alive {
         return Err(RpcError::Unreachable);
     }
-    match rpc::call(&cluster.pool, leader, REPAIR_REPORT, &Empty {}, RPC_TIMEOUT).await {
+    match forward::call(&cluster.pool, leader, REPAIR_REPORT, &Empty {}, RPC_TIMEOUT).await {
         // Release 0.1.0.
         Err(RpcError::Call(CallError::Declined(_, Declined::NoMethod))) => {
-            let status = rpc::call(&cluster.pool, leader, STATUS, &Empty {}, RPC_TIMEOUT).await?;
+            let status = forward::call(&cluster.pool, leader, STATUS, &Empty {}, RPC_TIMEOUT).await?;
             Ok(RepairReport { status, ..RepairReport::default() })
         }
         response => response,

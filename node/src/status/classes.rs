@@ -16,12 +16,12 @@ use cairn_state_machine::{Row, RowError, RowSource};
 
 use super::StatusService;
 use super::probe::Probes;
-use crate::admin::error::Result;
+use crate::api_error::Result;
 use crate::drives::report::StorageReport;
 
 impl StatusService {
     /// The free space of the drives that accept writes, as input for [`Layout::capacity`].
-    pub(in crate::admin) async fn drive_space(&self) -> Result<BTreeMap<DriveId, DriveSpace>> {
+    pub async fn drive_space(&self) -> Result<BTreeMap<DriveId, DriveSpace>> {
         let probes = Probes::of_alive(self.cluster_view.as_ref()).await;
         let usable = self.topology.usable(&*self.topology.layout()?);
         let free =
@@ -31,7 +31,7 @@ impl StatusService {
     }
 
     /// Completes the result of [`usage`].
-    pub(in crate::admin) fn add_capacity(
+    pub fn add_capacity(
         &self,
         classes: &mut BTreeMap<String, ClassUsage>,
         space: &BTreeMap<DriveId, DriveSpace>,
@@ -80,10 +80,7 @@ fn with_filesystems<'a>(
 }
 
 /// What can be known without the other nodes: the usable capacity is missing, and the free space is the sum over the drives.
-pub(in crate::admin) fn usage(
-    rows: &impl RowSource,
-    drives: &Drives,
-) -> Result<BTreeMap<String, ClassUsage>, RowError> {
+pub fn usage(rows: &impl RowSource, drives: &Drives) -> Result<BTreeMap<String, ClassUsage>, RowError> {
     let layout = Layout::read(rows)?;
     let states = drive_states(rows)?;
     let profiles = query::profiles(rows)?;

@@ -11,7 +11,7 @@ pub fn of_all(drives: &LocalDrives) -> Vec<(DriveId, EngineStats)> {
     drives.opened().iter().map(|drive| (drive.drive(), stats(drive))).collect()
 }
 
-pub(in crate::admin) fn stats(drive: &Drive) -> EngineStats {
+pub fn stats(drive: &Drive) -> EngineStats {
     let DriveStats { chunks, space: accounts, load, latencies, scrub, errors: _ } = drive.stats();
     let report = drive.report();
     let by_name = [

@@ -176,7 +176,7 @@ fn token(generation: LogIndex, report: &AdoptionReport) -> String {
 }
 
 /// The writes up to which a token purges the quarantine.
-pub(in crate::admin) fn purged_writes(token: &str) -> Option<Vec<WriteId>> {
+pub fn purged_writes(token: &str) -> Option<Vec<WriteId>> {
     token.split('.').skip(2).map(|write| write.parse().ok()).collect()
 }
 

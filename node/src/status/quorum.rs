@@ -16,8 +16,7 @@ use cairn_state_machine::RowError;
 
 use super::probe::{ProbeError, Probes};
 use super::report::{self, Sources};
-use super::{StatusService, nodes};
-use crate::admin::raft;
+use super::{StatusService, nodes, raft};
 use crate::drives::local::LocalDrives;
 use crate::peers::links;
 use crate::peers::view::ClusterView;
@@ -29,7 +28,7 @@ const PROBE_AFTER: Duration = Duration::from_millis(250);
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 /// The body of the no-quorum report, or `None` if this node has a quorum.
-pub(in crate::admin) async fn report_if_lost(service: &StatusService) -> Option<Bytes> {
+pub async fn report_if_lost(service: &StatusService) -> Option<Bytes> {
     let StatusService { node, cluster_view, drives, local_drives, clock, client, .. } = service;
     let local =
         LocalState { node, cluster_view: cluster_view.as_ref()?, drives, local_drives, clock: &**clock, ready: true };

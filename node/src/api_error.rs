@@ -1,4 +1,4 @@
-//! The error of a handler, and the one place where the engine's errors are given API error codes.
+//! The error of an admin request, and the one place where the engine's errors are given API error codes.
 
 use core::fmt::Display;
 
@@ -17,21 +17,21 @@ use crate::drives::names::FindDriveError;
 #[error(transparent)]
 pub struct AdminError(pub ApiError);
 
-pub(super) type Result<T, E = AdminError> = core::result::Result<T, E>;
+pub type Result<T, E = AdminError> = core::result::Result<T, E>;
 
-pub(super) fn invalid(message: impl Display) -> AdminError {
+pub fn invalid(message: impl Display) -> AdminError {
     AdminError(ApiError::invalid(message))
 }
 
-pub(super) fn not_found(message: impl Display) -> AdminError {
+pub fn not_found(message: impl Display) -> AdminError {
     AdminError(ApiError::not_found(message))
 }
 
-pub(super) fn conflict(message: impl Display) -> AdminError {
+pub fn conflict(message: impl Display) -> AdminError {
     AdminError(ApiError::conflict(message))
 }
 
-pub(super) fn unavailable(message: impl Display) -> AdminError {
+pub fn unavailable(message: impl Display) -> AdminError {
     AdminError(ApiError::unavailable(message))
 }
 
@@ -101,7 +101,7 @@ impl From<IdentityError> for AdminError {
 }
 
 /// Proposes operations. If the state machine refuses any, the first refusal becomes a conflict error.
-pub(super) async fn commit(client: &Client, operations: Vec<Operation>) -> Result<()> {
+pub async fn commit(client: &Client, operations: Vec<Operation>) -> Result<()> {
     for outcome in client.propose(operations).await? {
         if let Outcome::Rejected(rejection) = outcome {
             return Err(rejection.into());

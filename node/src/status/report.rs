@@ -27,8 +27,7 @@ use cairn_state_machine::rows::topology::{self, DriveLedgerRow, DriveRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 use cairn_state_machine::{RowError, RowSource};
 
-use super::{capacity, classes, degraded, engine, recovery};
-use crate::admin::quarantine;
+use super::{capacity, classes, degraded, engine, quarantine, recovery};
 use crate::drives::names::Names;
 
 /// The inputs of the status other than the rows.
@@ -106,7 +105,7 @@ fn data(scan: &Redundancy) -> DataRedundancy {
     }
 }
 
-pub(in crate::admin) fn drive_state(state: topology::DriveState) -> DriveState {
+pub fn drive_state(state: topology::DriveState) -> DriveState {
     match state {
         topology::DriveState::Active => DriveState::Active,
         topology::DriveState::Draining => DriveState::Draining,

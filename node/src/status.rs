@@ -1,0 +1,228 @@
+//! Produces the cluster status.
+//!
+//! Every figure is counted: stripes by the repair daemon's reconciliation scan, drives by the ledgers, and copies of the log by the
+//! log itself. Only the repair leader has the results of the scan, so other nodes fetch them from it (`observe`). The
+//! responding node then decides whether the data is safe (`verdict`).
+
+pub mod backup;
+mod capacity;
+pub mod classes;
+mod degraded;
+mod durability;
+pub mod engine;
+mod imports;
+pub mod nodes;
+mod observe;
+pub mod probe;
+pub mod quarantine;
+pub mod quorum;
+pub mod raft;
+pub mod recovery;
+mod report;
+pub mod standard;
+pub mod transfers;
+pub mod upgrade;
+mod verdict;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_admin_api::api::certificate::check_expiry;
+use cairn_admin_api::api::drive::EngineStats;
+use cairn_admin_api::api::node::Node;
+use cairn_admin_api::api::repair::{RestartedTask, StalledJob};
+use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
+use cairn_admin_api::{ApiError, ErrorCode};
+use cairn_core::lock::Mutex;
+use cairn_core::task::{TaskPanic, recent_panics};
+use cairn_core::{Clock, DriveId, Drives, LogIndex};
+use cairn_iam::SecretCipher;
+use cairn_jobs::Jobs;
+use cairn_metadata::{Client, MetadataNode};
+use cairn_placement::Topology;
+use cairn_repair::margins::{Damage, MarginTracker};
+use cairn_repair::scan::damage::DamageSet;
+use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
+
+use self::report::Sources;
+pub use self::report::drive_state;
+use crate::api_error::{AdminError, Result};
+use crate::drives::local::{LOG_HANG_TIMEOUT, LocalDrives};
+use crate::imports::Imports;
+use crate::memory_monitor::MemoryMonitor;
+use crate::peers::certificates::Certificates;
+use crate::peers::forward;
+use crate::peers::view::ClusterView;
+
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Longer than a disk takes to spin up, and shorter than the timeout of the client.
+const WAKE_TIMEOUT: Duration = Duration::from_secs(20);
+
+const SLOW_LOG_WRITE: Duration = Duration::from_secs(3);
+
+/// Produces the status, for the admin API and for metrics.
+#[derive(Debug)]
+pub struct StatusService {
+    pub node: MetadataNode,
+    pub local_drives: Arc<LocalDrives>,
+    pub clock: Arc<dyn Clock>,
+    pub certificates: Certificates,
+    pub jobs: Jobs,
+    pub imports: Arc<Imports>,
+    pub memory: Arc<MemoryMonitor>,
+    /// The other nodes; `None` on a standalone server.
+    pub cluster_view: Option<ClusterView>,
+    pub client: Client,
+    pub drives: Arc<Drives>,
+    pub topology: Topology,
+    pub secret_cipher: SecretCipher,
+    pub repair_status: StatusTracker,
+    pub repair_limiter: Arc<RateLimiter>,
+    pub faults: Arc<FaultQueue>,
+    pub damage: Arc<DamageSet>,
+    pub margins: MarginTracker,
+    pub earlier: EarlierFindings,
+}
+
+/// What a status keeps for the next one.
+#[derive(Debug, Default)]
+pub struct EarlierFindings {
+    known_damage: Mutex<Damage>,
+    /// The applied index at which the drives could not be woken. The next entry makes it obsolete.
+    stalled_at: Mutex<Option<LogIndex>>,
+    /// The drives that could not be read after idleness. Each status tries them again.
+    unreadable: Mutex<Vec<DriveId>>,
+}
+
+/// The status for an operator, with advice. Unlike metrics and health checks, it wakes the disks of an idle server.
+pub async fn for_operator(service: &StatusService) -> Result<ClusterStatus> {
+    service.local_drives.check_if_delayed().await;
+    let ((), woken) = futures::join!(service.read_idle_drives(), service.wake_drives());
+    woken?;
+    service.wait_for_slow_log().await;
+    let cluster = service.cluster_view.as_ref();
+    let (mut status, probes) = service.assessed(forward::remote_repair_leader(&service.repair_status, cluster)).await?;
+    for (drive, count) in service.local_drives.damaged() {
+        probe::record_damage(&mut status, drive, count);
+    }
+    let is_local = |node: &Node| cluster.is_none_or(|cluster| cluster.local.node.to_string() == node.id);
+    status.advice.extend(status.nodes.iter().filter_map(|node| {
+        let remote = || probes.get(node)?.as_ref().ok()?.memory_warning.clone();
+        let warning = if is_local(node) { service.memory.warning() } else { remote() }?;
+        Some(format!("node {} {warning}", node.name()))
+    }));
+    for node in &mut status.nodes {
+        let remote = || serde_json::from_str(probes.get(node)?.as_ref().ok()?.metadata_location.as_ref()?).ok();
+        node.metadata = if is_local(node) { service.local_drives.metadata().location() } else { remote() };
+        let problems = node.metadata.iter().flat_map(|location| location.problems());
+        status.advice.extend(problems.map(|problem| format!("node {}, {problem}", node.name())));
+    }
+    for node in &status.nodes {
+        let remote = || Some(probes.get(node)?.as_ref().ok()?.panics.clone());
+        let panics = if is_local(node) { recent_panics() } else { remote().unwrap_or_default() };
+        for TaskPanic { task, count, message } in panics {
+            let restarted = RestartedTask { node: node.name().to_owned(), task, panics: count, message };
+            status.advice.push(restarted.to_string());
+            status.repair.restarted_tasks.push(restarted);
+        }
+        let remote = || Some(probes.get(node)?.as_ref().ok()?.stuck_jobs.clone());
+        for (job, reason) in if is_local(node) { service.jobs.stuck() } else { remote().unwrap_or_default() } {
+            status.repair.stalled_jobs.push(StalledJob::stuck(&job, node.name(), &reason));
+        }
+    }
+    status.advice.extend(status.repair.stalled_jobs.iter().map(|job| job.message.clone()));
+    if cluster.is_none() {
+        status.advice.extend(cairn_admin_api::format::advice::for_lost_drives(&status.drives));
+    }
+    let certificates = status.nodes.iter().filter_map(|node| {
+        let expiry =
+            if is_local(node) { service.certificates.expiry() } else { probes.get(node)?.as_ref().ok()?.certificates };
+        Some((node.name(), expiry.into()))
+    });
+    let (expired, expiring) = check_expiry(certificates, service.clock.wall());
+    status.advice.extend(expired.into_iter().chain(expiring));
+    status.advice.extend(cairn_admin_api::format::tiers::advice(&status));
+    status.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
+    status.advice.extend(status.backups.iter().filter_map(cairn_admin_api::format::backup::advice));
+    status.transfers.takeover_warnings = service.takeover_warnings(&status)?;
+    status.clock = raft::clock(&service.node);
+    status.advice.extend(status.clock.findings());
+    status.upgrade = upgrade::describe(service, &service.client.read_stale(), &status.nodes, &probes)?;
+    status.advice.extend(status.upgrade.advice().map(str::to_owned));
+    Ok(status)
+}
+
+impl StatusService {
+    async fn read_idle_drives(&self) {
+        let has_suspects = !self.earlier.unreadable.lock().is_empty();
+        if has_suspects || self.client.idle().is_dormant() {
+            let unreadable = self.local_drives.unreadable(WAKE_TIMEOUT).await;
+            *self.earlier.unreadable.lock() = unreadable;
+        }
+    }
+
+    /// While a disk holds up the log, the verdict depends on whether it recovers or counts as hung.
+    async fn wait_for_slow_log(&self) {
+        let (before, mut applied) = (self.client.applied_index(), self.client.watch_applied());
+        let waited = self.node.status().log.awaited.into_iter().map(|(_, waited)| waited).max();
+        if let Some(waited) = waited.filter(|waited| *waited >= SLOW_LOG_WRITE) {
+            let recovers = applied.wait_for(|index| *index > before);
+            drop(tokio::time::timeout(LOG_HANG_TIMEOUT.saturating_sub(waited), recovers).await);
+        }
+    }
+
+    /// A write that does not complete becomes a finding of the verdict. One that stops the log restarts the server.
+    async fn wake_drives(&self) -> Result<()> {
+        let before = self.client.applied_index();
+        let waking = async {
+            let Err(error) = self.client.resume().await else { return Ok(()) };
+            tracing::warn!(%error, "cannot wake the drives");
+            // The entry may still be written after its proposal has timed out.
+            let mut applied = self.client.watch_applied();
+            tokio::select! {
+                biased;
+                failure = self.node.failed() => {
+                    let message = format!("the server is restarting; repeat the request. The cause: {failure}");
+                    Err(AdminError(ApiError::new(ErrorCode::Restarting, message)))
+                }
+                Ok(_) = applied.wait_for(|index| *index > before) => Ok(()),
+            }
+        };
+        tokio::time::timeout(WAKE_TIMEOUT, waking).await.unwrap_or_else(|_| {
+            *self.earlier.stalled_at.lock() = Some(before);
+            self.client.idle().record_activity();
+            Ok(())
+        })
+    }
+
+    /// The status with its verdict, but without advice.
+    pub async fn cluster(&self) -> Result<ClusterStatus> {
+        let leader = forward::remote_repair_leader(&self.repair_status, self.cluster_view.as_ref());
+        Ok(Box::pin(self.assessed(leader)).await?.0)
+    }
+
+    /// The status from this node's rows and repair daemon, without a verdict.
+    async fn local(&self) -> Result<ClusterStatus> {
+        let view = self.client.read().await?;
+        let (metadata, nodes) = nodes::read(&view, &self.node.status(), self.cluster_view.as_ref())?;
+        let sources = Sources {
+            drives: &self.drives,
+            open: &self.local_drives.opened(),
+            repair_status: &self.repair_status,
+            throttle: self.repair_limiter.status(),
+            now: self.clock.elapsed(),
+            metadata,
+            nodes,
+            wall: self.clock.wall(),
+        };
+        let mut status = report::build(&view, &sources)?;
+        status.undecryptable_access_keys = self.secret_cipher.count_undecryptable(&view)?;
+        status.backups = backup::read(&view, &self.node, self.clock.wall())?.backups;
+        Ok(status)
+    }
+
+    pub fn engines(&self) -> Vec<(DriveId, EngineStats)> {
+        engine::of_all(&self.local_drives)
+    }
+}

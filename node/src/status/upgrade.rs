@@ -1,0 +1,30 @@
+//! The release of each node, and the state machine version in use.
+
+use cairn_admin_api::api::node::Node;
+use cairn_admin_api::api::upgrade::{NodeRelease, UpgradeStatus};
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::{Row, RowSource};
+
+use super::StatusService;
+use super::probe::Probes;
+use crate::api_error::Result;
+
+pub fn describe(
+    service: &StatusService,
+    rows: &impl RowSource,
+    nodes: &[Node],
+    probes: &Probes,
+) -> Result<UpgradeStatus> {
+    let describe_node = |node: &Node| {
+        let is_local = service.cluster_view.as_ref().is_none_or(|cluster| cluster.local.node.to_string() == node.id);
+        let (release, version_max) = match probes.get(node) {
+            _ if is_local => Some((env!("CARGO_PKG_VERSION").to_owned(), service.node.version_max())),
+            Some(Ok(info)) => Some((info.version.clone(), info.version_max)),
+            Some(Err(_)) | None => None,
+        }
+        .unzip();
+        NodeRelease { node: node.id.clone(), name: node.name().to_owned(), release, version_max }
+    };
+    let version = ClusterRow::get(rows, &())?.map_or(0, |cluster| cluster.machine_version);
+    Ok(UpgradeStatus::new(version, nodes.iter().map(describe_node).collect()))
+}
