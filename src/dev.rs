@@ -9,8 +9,8 @@ use std::path::Path;
 use cairn_core::entropy::SystemEntropy;
 use cairn_node::config::key_files;
 use cairn_node::config::node::NodeConfig;
-use cairn_node::runtime::dev_process::{self, DevOptions};
-use cairn_node::runtime::temporary::{self, Parent, Seed, TemporaryDir};
+use cairn_node::process::modes::dev::{self, DevOptions};
+use cairn_node::process::temporary::{self, Parent, Seed, TemporaryDir};
 use cairn_state_machine::rows::lifecycle::Day;
 
 pub use self::args::DevArgs;
@@ -62,5 +62,5 @@ pub async fn run(args: DevArgs, config: NodeConfig, options: DevOptions) -> anyh
     if let Some(failpoint) = args.crash_at {
         failpoint.arm();
     }
-    Box::pin(dev_process::run(config, options)).await
+    Box::pin(dev::run(config, options)).await
 }

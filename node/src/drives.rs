@@ -2,25 +2,23 @@
 
 pub mod dev_layout;
 pub mod discovery;
-pub(crate) mod drill;
 mod fullness_log;
 pub(crate) mod generation;
-pub mod hold;
 pub(crate) mod layout;
 pub(crate) mod local;
 pub mod locked;
 pub(crate) mod log_drives;
-pub(crate) mod log_markers;
+pub mod markers;
 pub mod metadata_drives;
 pub(crate) mod names;
 pub(crate) mod opening;
 pub(crate) mod raft_identity;
+pub mod read_only;
 pub mod registry;
 pub(crate) mod remembered;
 pub(crate) mod replacement;
 pub mod report;
 pub mod topology;
-pub mod unfinished_restore;
 pub mod user_state;
 pub mod watchdog;
 pub mod witness;

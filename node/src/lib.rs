@@ -13,14 +13,16 @@ pub mod imports;
 mod jobs;
 pub mod memory;
 mod memory_monitor;
+mod metadata_store;
 mod metrics;
 mod metrics_history;
 pub mod otlp;
 pub mod peers;
+pub mod process;
 pub mod recovery;
 pub mod request_log;
-pub mod runtime;
 pub mod setup;
+pub mod start;
 mod status;
 mod terminal;
 

@@ -9,10 +9,13 @@
 //! The first member record that is written commits the recovery. Before that, an interruption leaves only directories that the
 //! next attempt or start deletes, and consent to a generation that never appears. After it, the next start completes the rest.
 
+pub(crate) mod accept_loss;
 mod commit;
 mod dropped;
+pub mod fencing;
 mod freed;
 mod new_drives;
+mod new_generation;
 mod plan;
 mod rebuild;
 mod rejoin;

@@ -14,7 +14,8 @@ use cairn_node::config::node::NodeConfig;
 use cairn_node::config::ranges;
 use cairn_node::config::sources::Settings;
 use cairn_node::config::takeover;
-use cairn_node::drives::{unfinished_restore, user_state};
+use cairn_node::drives::markers::unfinished_restore;
+use cairn_node::drives::user_state;
 use cairn_node::environment::Environment;
 use cairn_node::recovery::{
     self, NewNode, NodeReport, Plan, PointChoice, RecoveryOptions, RestoreTarget, Source, parse_target,

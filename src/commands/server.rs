@@ -7,8 +7,8 @@ use cairn_node::config::node::NodeConfig;
 use cairn_node::config::sources::Settings;
 use cairn_node::config::takeover;
 use cairn_node::drives::user_state;
-use cairn_node::runtime::node_process::{self, NodeOptions};
-use cairn_node::runtime::server_process::{self, ServerOptions};
+use cairn_node::process::modes::cluster_node::{self, NodeOptions};
+use cairn_node::process::modes::server::{self, ServerOptions};
 use cairn_state_machine::STATE_MACHINE_VERSION;
 use clap::Args;
 
@@ -80,7 +80,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     }
     super::serve(
         &config.log.clone(),
-        server_process::run(
+        server::run(
             config,
             ServerOptions { form, accept_new_secret, without, accept_loss, truncate_log, state_machine_version },
         ),
@@ -88,7 +88,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub fn run_node(config: NodeConfig, options: NodeOptions) -> anyhow::Result<ExitCode> {
-    super::serve(&config.log.clone(), node_process::run(config, options))
+    super::serve(&config.log.clone(), cluster_node::run(config, options))
 }
 
 #[cfg(test)]

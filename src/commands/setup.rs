@@ -8,7 +8,7 @@ use cairn_node::config::join_token::JoinToken;
 use cairn_node::config::sources::{Scope, Settings};
 use cairn_node::config::takeover;
 use cairn_node::drives::user_state;
-use cairn_node::runtime::node_process::NodeOptions;
+use cairn_node::process::modes::cluster_node::NodeOptions;
 use cairn_node::setup::{self, NodeSetup, SetupOptions};
 use clap::Args;
 

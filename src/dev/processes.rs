@@ -26,7 +26,8 @@ use cairn_node::config::console::ConsoleSettings;
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::settings::{self, Kind};
 use cairn_node::config::sources::Scope as _;
-use cairn_node::runtime::{console, halted};
+use cairn_node::process::console;
+use cairn_node::start::halted;
 use cairn_platform::process::{has_exited, has_path_argument};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -76,7 +77,7 @@ pub async fn run(args: DevArgs, config: NodeConfig, processes: u16) -> anyhow::R
     config.console.validate()?;
     anyhow::ensure!(config.tls.is_none(), "--processes does not support TLS");
     // The nodes apply the setup. An invalid one is reported once, before their directories are created.
-    cairn_node::runtime::startup_setup::load(&config)?;
+    cairn_node::process::startup_setup::load(&config)?;
     let layout = Layout::prepare(&args.dir, processes, config.s3_address(), &config)?;
     let mut exits = tokio::select! {
         biased;

@@ -18,7 +18,7 @@ use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::drives::dev_layout;
 use cairn_node::environment::Environment;
 use cairn_node::memory::MemoryPlan;
-use cairn_node::runtime::NodeRuntime;
+use cairn_node::start::NodeRuntime;
 use cairn_repair::RepairConfig;
 use cairn_s3_client::signature::{Request, Signer};
 use cairn_state_machine::rows::session::{Lease, SessionKind, SessionRow};

@@ -352,7 +352,7 @@ fn bodies_are_read_in_one_place() {
                 "gateway/src/request/service.rs",
                 "gateway/src/frontend.rs",
                 "node/src/metrics/listener.rs",
-                "node/src/runtime/not_ready.rs",
+                "node/src/process/not_ready.rs",
             ],
         ),
     ];

@@ -28,11 +28,11 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::drives::fullness_log::FullnessLog;
-use crate::drives::hold::Hold;
 use crate::drives::locked::LockedDrives;
 use crate::drives::locked::UnusableDir;
 use crate::drives::metadata_drives::MetadataDrives;
 use crate::drives::opening::open_all;
+use crate::drives::read_only::ReadOnlyMode;
 use crate::drives::remembered::{self, Change};
 use crate::drives::report::{LogReport, StorageReport, disk_names};
 use crate::drives::topology::{MissingDrive, label};
@@ -61,7 +61,7 @@ pub struct LocalDrives {
     /// Kept here so that their locks are released together with those of the data drives.
     metadata: Arc<MetadataDrives>,
     witness: Option<Arc<WitnessFile>>,
-    hold: Option<Hold>,
+    read_only: Option<ReadOnlyMode>,
     notices: Vec<String>,
     disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
     failed_since: FailureTimes,
@@ -151,7 +151,7 @@ impl LocalDrives {
             failed: placeholders,
             sets: Mutex::default(),
             witness: locked.witness().cloned(),
-            hold: locked.hold().cloned(),
+            read_only: locked.read_only().cloned(),
             metadata,
             notices,
             disks: Mutex::default(),
@@ -221,13 +221,13 @@ impl LocalDrives {
     }
 
     /// Why a standalone server is read-only.
-    pub fn hold(&self) -> Option<&Hold> {
-        self.hold.as_ref()
+    pub fn read_only(&self) -> Option<&ReadOnlyMode> {
+        self.read_only.as_ref()
     }
 
     pub fn read_only_remedy(&self) -> Option<String> {
-        let hold = self.hold()?;
-        Some(hold.remedy(self.failed.iter().map(|drive| drive.drive()).find(|drive| hold.missing.contains(drive))))
+        let mode = self.read_only()?;
+        Some(mode.remedy(self.failed.iter().map(|drive| drive.drive()).find(|drive| mode.missing.contains(drive))))
     }
 
     pub fn metadata(&self) -> &MetadataDrives {

@@ -3,23 +3,30 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use cairn_admin_api::format::shell::quote;
 use cairn_core::lock::Mutex;
 use cairn_core::{ClusterId, DriveId, Geometry, NodeId};
 use cairn_oplog::DriveFailure;
 use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, Slot, require_capacity};
+use tokio::time::Instant;
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
 use crate::config::node::MetadataDriveSettings;
 use crate::drives::dev_layout::{self, Plan};
 use crate::drives::discovery::Discovery;
-use crate::drives::hold::Hold;
 use crate::drives::metadata_drives::{MetadataDriveError, MetadataDrives};
+use crate::drives::read_only::ReadOnlyMode;
 use crate::drives::watchdog::Watchdog;
 use crate::drives::witness::WitnessFile;
 use crate::environment::Environment;
+
+/// How long to wait for a directory lock, which the last reader of a closed drive may still hold.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The data drives that were added since the start. It does not keep a closed drive locked.
 pub type AddedDirs = Arc<Mutex<Vec<Weak<DriveDir>>>>;
@@ -32,7 +39,7 @@ pub struct LockedDrives {
     metadata: Arc<MetadataDrives>,
     /// Only a standalone server that is going to serve has one: an offline command may work on copies of its drives.
     witness: Option<Arc<WitnessFile>>,
-    hold: Option<Hold>,
+    read_only: Option<ReadOnlyMode>,
     /// The missing drives that no stripe needs, as far as a scan with the present `dirs` has shown.
     pub(crate) unneeded: BTreeSet<DriveId>,
     unusable: Vec<UnusableDir>,
@@ -102,7 +109,7 @@ impl LockedDrives {
             added: Arc::default(),
             metadata: Arc::default(),
             witness: None,
-            hold: None,
+            read_only: None,
             unneeded: BTreeSet::new(),
             unusable,
             unidentified: Vec::new(),
@@ -162,7 +169,7 @@ impl LockedDrives {
             added: Arc::default(),
             metadata: Arc::default(),
             witness: None,
-            hold: None,
+            read_only: None,
             unneeded: BTreeSet::new(),
             unusable,
             unidentified: unidentified.collect(),
@@ -235,7 +242,7 @@ impl LockedDrives {
             added: Arc::default(),
             metadata: Arc::default(),
             witness: None,
-            hold: None,
+            read_only: None,
             unneeded: BTreeSet::new(),
             unusable,
             secret: secret.clone(),
@@ -265,12 +272,12 @@ impl LockedDrives {
         self.witness.as_ref()
     }
 
-    pub fn hold(&self) -> Option<&Hold> {
-        self.hold.as_ref()
+    pub fn read_only(&self) -> Option<&ReadOnlyMode> {
+        self.read_only.as_ref()
     }
 
-    pub fn set_hold(&mut self, hold: Hold) {
-        self.hold = Some(hold);
+    pub fn set_read_only(&mut self, mode: ReadOnlyMode) {
+        self.read_only = Some(mode);
     }
 
     /// Treats the drives on which the log has failed as unusable, unless no data drive would remain. Returns whether there were any.
@@ -364,6 +371,19 @@ impl LockedDrives {
             dir.mark_formed()?;
         }
         Ok(())
+    }
+}
+
+/// Retries `open` while a directory is still locked by this process or a killed predecessor.
+pub async fn retry_while_locked<T>(open: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    loop {
+        match open() {
+            Err(error) if matches!(error.downcast_ref(), Some(DirError::Locked(_))) && Instant::now() < deadline => {
+                tokio::time::sleep(LOCK_RETRY_DELAY).await;
+            }
+            opened => return opened,
+        }
     }
 }
 

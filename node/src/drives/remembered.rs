@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::node::NodeConfig;
 use crate::config::{key_files, state_dir};
-use crate::drives::drill;
+use crate::drives::markers::drill;
 use crate::terminal;
 
 const FILE: &str = "drives.json";

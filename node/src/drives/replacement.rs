@@ -155,7 +155,7 @@ impl DriveAdder {
             };
         }
         if let Some(read_only) = self.registry.read_only_reason() {
-            self.release_hold(old, new, &read_only).await?;
+            self.give_up_missing(old, new, &read_only).await?;
             return Err(AddDriveError::Restarting);
         }
         let unavailable = |error: &dyn std::fmt::Display| AddDriveError::Unavailable(error.to_string());
@@ -259,14 +259,14 @@ impl DriveAdder {
     }
 
     /// Makes a read-only server restart without its missing drives, if `old` is one of them and that loses nothing.
-    async fn release_hold(&self, old: Option<&str>, new: &Path, read_only: &str) -> Result<(), AddDriveError> {
+    async fn give_up_missing(&self, old: Option<&str>, new: &Path, read_only: &str) -> Result<(), AddDriveError> {
         let refused =
             || AddDriveError::Rejected(format!("{read_only}. {}", self.local.read_only_remedy().unwrap_or_default()));
-        let (hold, old) = self.local.hold().filter(|hold| hold.can_release()).zip(old).ok_or_else(refused)?;
+        let (mode, old) = self.local.read_only().filter(|mode| mode.can_give_up()).zip(old).ok_or_else(refused)?;
         let view = self.registry.select(Selection::new(self.node, [])).await?;
         let names = Names::read(&view).map_err(|error| AddDriveError::Unavailable(error.to_string()))?;
         let (old, _) = names.find_drive(old, Some(self.node)).map_err(AddDriveError::Find)?;
-        if !hold.missing.contains(&old) {
+        if !mode.missing.contains(&old) {
             return Err(refused());
         }
         match DriveDir::inspect(&*self.env.files, new)? {
@@ -274,7 +274,7 @@ impl DriveAdder {
             DirState::Missing => return Err(AddDriveError::MissingDirectory(new.to_owned())),
             _ => return Err(AddDriveError::Rejected(format!("{} is not empty", new.display()))),
         }
-        hold.released.cancel();
+        mode.given_up.cancel();
         Ok(())
     }
 

@@ -16,10 +16,10 @@ use super::stopped_node::{LocalCopy, StoppedNode};
 use super::survey::{Survey, Surveyor};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::key_files;
-use crate::drives::{drill, unfinished_restore};
+use crate::drives::markers::abandoned;
+use crate::drives::markers::{drill, unfinished_restore};
 use crate::peers::recovery::request_consent;
-use crate::runtime::abandoned;
-use crate::runtime::new_generation::NewGeneration;
+use crate::recovery::new_generation::NewGeneration;
 
 /// What a recovery knows about the cluster.
 #[derive(Debug)]

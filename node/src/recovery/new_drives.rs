@@ -27,9 +27,9 @@ use crate::backup::{ExternalSettings, settings_key};
 use crate::config::master_keys;
 use crate::config::node::NodeConfig;
 use crate::config::state_dir::{nodes_path, spare_nodes_path};
+use crate::drives::markers::unfinished_restore;
 use crate::drives::names::{Names, registered_nodes};
 use crate::drives::topology::{PATH_BYTES_MAX, new_drive};
-use crate::drives::unfinished_restore;
 use crate::environment::Environment;
 
 const OPERATIONS_PER_PROPOSAL: usize = 256;

@@ -30,13 +30,13 @@ use super::{
 };
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
-use crate::drives::drill;
 use crate::drives::local::drive_options;
+use crate::drives::markers::drill;
 use crate::drives::opening::open_all;
 use crate::environment::Environment;
+use crate::metadata_store::MetadataStore;
 use crate::peers::recovery::{self as rpc, LogState, PAGE_BYTES, RemoteExport};
-use crate::runtime::metadata_store::MetadataStore;
-use crate::runtime::new_generation::NewGeneration;
+use crate::recovery::new_generation::NewGeneration;
 
 /// If the log goes on for longer after the newest point, the upload was behind or `--data` was turned off.
 const USUAL_POINT_AGE_MS: u64 = 5 * 60_000;

@@ -10,7 +10,7 @@ use super::stopped_node::{LocalCopy, StoppedNode};
 use super::survey::{Survey, Surveyor, parse_addresses};
 use super::{RecoveryOptions, Refusal, advise_if_locked};
 use crate::drives::generation::on_working_drives;
-use crate::drives::log_markers::LogMarker;
+use crate::drives::markers::log::LogMarker;
 use crate::environment::Environment;
 use crate::peers::node_info;
 

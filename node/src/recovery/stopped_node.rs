@@ -18,11 +18,11 @@ use crate::config::join_token::SharedSecret;
 use crate::drives::dev_layout::error_chain;
 use crate::drives::generation;
 use crate::drives::locked::{LockedDrives, majority_node};
-use crate::drives::log_markers::LogMarker;
-use crate::drives::unfinished_restore;
+use crate::drives::markers::log::LogMarker;
+use crate::drives::markers::unfinished_restore;
 use crate::environment::Environment;
+use crate::metadata_store::{self, MetadataStore};
 use crate::peers::recovery::{self as rpc, LogState};
-use crate::runtime::metadata_store::{self, MetadataStore};
 
 #[derive(Debug)]
 pub(super) struct StoppedNode {

@@ -29,9 +29,9 @@ use cairn_node::environment::Environment;
 use cairn_node::peers::MembershipProtocol;
 use cairn_node::peers::secret_manager::PeerSecretManager;
 use cairn_node::recovery::RecoveryOptions;
-use cairn_node::runtime::NodeRuntime;
-use cairn_node::runtime::member::{MemberOptions, Roles};
-use cairn_node::runtime::storage_node::StorageNode;
+use cairn_node::start::NodeRuntime;
+use cairn_node::start::member::{MemberOptions, Roles};
+use cairn_node::start::storage_only::StorageNode;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::lifecycle::Day;
 use sha2::{Digest, Sha256};
@@ -541,7 +541,7 @@ impl Machine {
                 network: self.env.network.endpoint(ip(self.number)),
                 power: power.clone(),
             }),
-            root_key: cairn_node::runtime::root_key::RootKeySources {
+            root_key: cairn_node::start::root_key::RootKeySources {
                 from_env: Some(Credentials { access_key: "simulated".into(), secret_key: "simulated-secret".into() }),
                 ..Default::default()
             },

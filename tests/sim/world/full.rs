@@ -7,7 +7,7 @@ use cairn_core::clock::SimulatedClock;
 use cairn_harness::seed;
 use cairn_journal::files::faulty::FaultPlan;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
-use cairn_node::runtime::NodeRuntime;
+use cairn_node::start::NodeRuntime;
 use futures::future::join_all;
 use tokio::time::sleep;
 

@@ -9,7 +9,7 @@ use cairn_core::{BucketName, Clock as _, SessionId};
 use cairn_metadata::query;
 use cairn_node::MetricsSource as _;
 use cairn_node::environment::Environment;
-use cairn_node::runtime::NodeRuntime;
+use cairn_node::start::NodeRuntime;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::{Operation, Outcome, Row as _};

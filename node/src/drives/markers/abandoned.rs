@@ -1,0 +1,68 @@
+//! Keeps a standalone server from starting on drives that were missing when it began a new generation.
+//!
+//! Those drives cannot record that their generation has ended, so empty files in the state directory do.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use crate::drives::locked::LockedDrives;
+use crate::environment::Environment;
+
+fn abandoned_name(locked: &LockedDrives, generation: u64) -> String {
+    format!("abandoned-{}-{generation}", locked.node())
+}
+
+fn recovered_prefix(locked: &LockedDrives) -> String {
+    format!("recovered-{}-", locked.node())
+}
+
+/// Records that the server itself has left this generation.
+pub(crate) fn mark(env: &Environment, locked: &LockedDrives, generation: u64) {
+    create(env, &[abandoned_name(locked, generation)]);
+}
+
+/// Records the drives on which an offline command begins this generation. They may be copies in a rehearsal, which must not stop
+/// the server that has the originals.
+pub fn mark_recovered(env: &Environment, locked: &LockedDrives, generation: u64) {
+    let prefix = recovered_prefix(locked);
+    let names = locked.dirs().iter().map(|dir| format!("{prefix}{generation}-{}", dir.identity().drive));
+    create(env, &Vec::from_iter(names));
+}
+
+fn create(env: &Environment, names: &[String]) {
+    let Some(dir) = &env.state_dir else { return };
+    let created = names.iter().try_for_each(|name| env.files.create(&dir.join(name))?.sync_data());
+    if let Err(error) = created.and_then(|()| env.files.sync_dir(dir)) {
+        tracing::warn!(%error, "cannot write to the state directory; if drives are missing, never start on them without the present ones");
+    }
+}
+
+/// Fails if the server has left `generation` on other drives.
+pub(crate) fn refuse(env: &Environment, locked: &LockedDrives, generation: u64) -> anyhow::Result<()> {
+    let Some(dir) = &env.state_dir else { return Ok(()) };
+    let names: Vec<String> = match env.files.list(dir) {
+        Ok(entries) => entries.into_iter().map(|entry| entry.name).collect(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) => anyhow::bail!("cannot list {}: {error}", dir.display()),
+    };
+    let abandoned = Some(abandoned_name(locked, generation)).filter(|name| names.contains(name));
+    let Some(marker) = abandoned.or_else(|| missed_recovery(&names, locked, generation)) else { return Ok(()) };
+    anyhow::bail!(
+        "the server has continued on other drives, after a recovery or --accept-loss. These lack the changes since then, and new \
+         writes to them would be lost when the others return. Attach the others too. To give them up instead, empty them and delete {}",
+        dir.join(marker).display()
+    )
+}
+
+/// The pattern for the markers of a later generation that has none of these drives. If it has one, it was made on a copy or never committed.
+fn missed_recovery(names: &[String], locked: &LockedDrives, generation: u64) -> Option<String> {
+    let prefix = recovered_prefix(locked);
+    let mut shares_a_drive = BTreeMap::<u64, bool>::new();
+    for (number, drive) in names.iter().filter_map(|name| name.strip_prefix(&prefix)?.split_once('-')) {
+        let Ok(number) = number.parse() else { continue };
+        *shares_a_drive.entry(number).or_default() |=
+            locked.dirs().iter().any(|dir| dir.identity().drive.to_string() == drive);
+    }
+    let (missed, _) = shares_a_drive.into_iter().find(|(number, shares)| *number > generation && !shares)?;
+    Some(format!("{prefix}{missed}-*"))
+}

@@ -1,0 +1,79 @@
+//! Why a standalone server that has lost half of its log's drives is read-only, instead of continuing without them.
+
+use std::collections::BTreeSet;
+
+use cairn_admin_api::format::counted;
+use cairn_core::DriveId;
+use tokio_util::sync::CancellationToken;
+
+#[derive(Debug, Clone)]
+pub struct ReadOnlyMode {
+    pub missing: BTreeSet<DriveId>,
+    pub reason: ReadOnlyReason,
+    /// Cancelled by `cairn drive replace`, which makes the server restart without the missing drives.
+    pub given_up: CancellationToken,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReadOnlyReason {
+    Full,
+    /// The drives may be stale. Only a server whose upgrade is not finalized serves them, as release 0.1.0 did.
+    Unconfirmed,
+    Unreadable {
+        stripes: u64,
+    },
+    VoteFailed(String),
+    /// The drives are current, because this process saw the others fail.
+    NoWitness,
+    AutoHealOff,
+}
+
+impl ReadOnlyMode {
+    /// Whether giving up the missing drives is known to lose nothing.
+    pub fn can_give_up(&self) -> bool {
+        matches!(self.reason, ReadOnlyReason::NoWitness | ReadOnlyReason::AutoHealOff)
+    }
+
+    /// `data_drive` is one of the missing drives, unless they are metadata drives.
+    pub fn remedy(&self, data_drive: Option<DriveId>) -> String {
+        let ids = id_list(&self.missing);
+        let restart =
+            "Reattach the missing drives and restart the server. If they are permanently lost, restart it with";
+        let cause = match &self.reason {
+            ReadOnlyReason::Full => {
+                return "A drive is full: free some space on it, and restart the server.".to_owned();
+            }
+            ReadOnlyReason::VoteFailed(error) => {
+                return format!("Make the state directory writable ({error}), and restart the server.");
+            }
+            ReadOnlyReason::Unconfirmed => {
+                return format!(
+                    "{restart} `--without {ids}`; if it has ever run on them alone, that loses the changes since then."
+                );
+            }
+            ReadOnlyReason::Unreadable { stripes } => {
+                return format!(
+                    "{restart} `--without {ids} --accept-loss`; that gives up {}.",
+                    counted(stripes, "stripe")
+                );
+            }
+            ReadOnlyReason::NoWitness => "it has no usable witness",
+            ReadOnlyReason::AutoHealOff => "--auto-heal is false",
+        };
+        let action = match data_drive {
+            Some(drive) => {
+                format!("Run `cairn drive replace {drive} DIR` (DIR is an empty directory on a new disk), or restart")
+            }
+            None => "Restart".to_owned(),
+        };
+        format!(
+            "{action} the server with the missing drives or with `--without {ids}`. This loses no data. It does not continue by itself, \
+             because {cause}."
+        )
+    }
+}
+
+/// As `--without` takes them.
+pub fn id_list<'a>(drives: impl IntoIterator<Item = &'a DriveId>) -> String {
+    drives.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}

@@ -1,0 +1,446 @@
+//! Opens the operation log on this node's drives and starts the Raft member on it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use cairn_core::idle::IdleTracker;
+use cairn_core::{DriveId, Geometry, LogIndex};
+use cairn_journal::WriterMode;
+use cairn_journal::files::reserve::Reserves;
+use cairn_journal::files::timeout::TimeoutFs;
+use cairn_lsm::LsmOptions;
+use cairn_metadata::{
+    ApplyPanic, BlockingMode, MetadataConfig, MetadataNode, NoPeers, NodeFailure, Peers, SessionPolicy, StartError,
+    StartMode,
+};
+use cairn_oplog::{
+    DriveFailure, GroupNumber, LogIdentity, OpLog, OpLogError, Options, Recovered, RecoveryDirectives,
+    RecoveryRejection, StartReport, VoterId, Witness, copies_wanted,
+};
+use cairn_state_machine::STATE_MACHINE_VERSION;
+use cairn_storage_node::MemberRecord;
+
+use crate::drives::generation::RecordWriter;
+use crate::drives::layout::{self, LogLocation};
+use crate::drives::locked::LockedDrives;
+use crate::drives::log_drives::FOREIGN_LOG;
+use crate::drives::markers::log::LogMarker;
+use crate::drives::markers::log_end::LogEnd;
+use crate::drives::metadata_drives::MetadataDriveError;
+use crate::drives::raft_identity::first_voter;
+use crate::drives::topology::StartPolicy;
+use crate::environment::Environment;
+
+/// Timeout for one I/O step of a run, which is at most 8 MiB. After it the run goes to another drive: until the run is
+/// written, the memtable grows and no garbage is collected.
+const RUN_IO_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The delays before a log that seems unusable is opened again. An I/O error may be transient, and giving up a log costs a copy of the
+/// metadata and a vote.
+const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(200), Duration::from_millis(800), Duration::from_secs(2)];
+
+/// A drive that hangs must not hold up a shutdown.
+const CLOSED_MARKER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The minimum parity assumed when the log is laid out on a node's drives: that of STANDARD on six drives.
+pub const MIN_PARITY: u8 = 2;
+
+#[derive(Debug, Clone)]
+pub struct RaftMemberConfig {
+    pub member: u64,
+    /// Whether the member bootstraps the cluster, joins it or restarts.
+    pub start_mode: StartMode,
+    /// Whether the drives record that the log was created. If so, an empty log means that it was lost.
+    pub bootstrapped: bool,
+    /// The number of local drives whose loss the log must survive.
+    pub parity: u8,
+    pub peers: Arc<dyn Peers>,
+    /// Whether to open a log that is complete but has no write quorum.
+    pub allow_read_only: bool,
+    pub standalone: bool,
+    pub sessions: SessionPolicy,
+    pub state_machine_version: u8,
+}
+
+impl RaftMemberConfig {
+    /// The only voter of a standalone server.
+    pub fn standalone(locked: &LockedDrives, bootstrapped: bool) -> Self {
+        Self {
+            member: first_voter(locked.generation()),
+            start_mode: StartMode::Bootstrap,
+            bootstrapped,
+            parity: u8::try_from(Geometry::standard_for(usize::from(locked.total())).tolerance()).unwrap_or(u8::MAX),
+            peers: Arc::new(NoPeers),
+            allow_read_only: true,
+            standalone: true,
+            sessions: SessionPolicy::default(),
+            state_machine_version: STATE_MACHINE_VERSION,
+        }
+    }
+}
+
+/// The operation log and the Raft member of this process. Of its clones, stop only one.
+#[derive(Debug, Clone)]
+pub struct MetadataStore {
+    pub identity: LogIdentity,
+    pub log: OpLog,
+    /// How the log was opened.
+    pub report: Arc<StartReport>,
+    pub failed_at_start: Vec<DriveFailure>,
+    /// Drives that hold another member's log, which is left untouched.
+    pub foreign: BTreeSet<DriveId>,
+    /// The space reserves of the drives that hold the log and the runs.
+    pub reserves: Arc<Reserves>,
+    /// The Raft member and its state machine.
+    pub node: MetadataNode,
+    markers: RecordWriter,
+    log_end: LogEnd,
+}
+
+impl MetadataStore {
+    /// Opens the log and starts the Raft member. The cluster may still need to be bootstrapped.
+    ///
+    /// If `directives` accept a loss, the store is read-only: it can be copied into a new generation, and the log is complete again if
+    /// its drives return.
+    ///
+    /// If an entry panics during the replay, the store is read-only and [halted](MetadataNode::halted) just before it.
+    pub async fn start(
+        env: &Environment,
+        locked: &LockedDrives,
+        member: RaftMemberConfig,
+        directives: RecoveryDirectives,
+    ) -> anyhow::Result<Self> {
+        let mut halted = None;
+        loop {
+            let opened = Box::pin(Self::open(env, locked, member.clone(), directives.clone(), halted)).await;
+            // Each round replays less than the one before.
+            halted = opened.as_ref().err().and_then(apply_panic).cloned();
+            if halted.is_none() {
+                return opened;
+            }
+        }
+    }
+
+    async fn open(
+        env: &Environment,
+        locked: &LockedDrives,
+        member: RaftMemberConfig,
+        directives: RecoveryDirectives,
+        halted: Option<ApplyPanic>,
+    ) -> anyhow::Result<Self> {
+        let voter = VoterId(member.member);
+        let identity = LogIdentity { cluster: locked.cluster(), node: locked.node(), voter };
+        // A new log begins on the data drives. Only `LogDrives` moves it to metadata drives, or back.
+        let dirs = if member.bootstrapped { locked.log_dirs() } else { locked.dirs().to_vec() };
+        let directives = RecoveryDirectives { keep_drive_set: locked.metadata().is_configured(), ..directives };
+        let copies = copies_wanted(member.parity, 0, dirs.len());
+        let accepts_loss = directives.accept_loss;
+        let log_end = LogEnd::new(env, locked, member.member);
+        let recorded_end =
+            if member.bootstrapped { log_end.read().context("cannot list the state directory")? } else { 0 };
+        let closed = LogMarker::Closed.read(locked, member.member)?;
+        let applied = LogMarker::Applied.read(locked, member.member)?;
+        let acknowledged_min =
+            if accepts_loss { 0 } else { closed.filter(|_| member.bootstrapped).unwrap_or(0).max(recorded_end) };
+        let default = Options::new(env.clock.clone());
+        let idle = if member.standalone { IdleTracker::standalone() } else { IdleTracker::default() };
+        let options = Options {
+            idle: idle.clone(),
+            acknowledged_min: GroupNumber(acknowledged_min),
+            read_only: accepts_loss || halted.is_some(),
+            initialized: member.bootstrapped,
+            witness: locked.witness().map(|witness| witness.clone() as Arc<dyn Witness>),
+            bypasses_witness: member.standalone && matches!(member.start_mode, StartMode::Restart),
+            copies_wanted: copies,
+            directives,
+            cache_bytes: env.memory.log_cache as usize,
+            queue_bytes: env.memory.log_queue as usize,
+            initial_segment_bytes: env.initial_segment_bytes(default.initial_segment_bytes),
+            ..default
+        };
+        let drives = dirs.iter().map(|dir| LogLocation::of(dir).log_drive());
+        let opened = OpLog::open(drives.collect(), identity, options, env.entropy.clone(), env.writer_mode).await;
+        let (log, recovered) = opened?;
+        if !accepts_loss && let Err(error) = log_end.remove(recorded_end) {
+            tracing::warn!(%error, "cannot remove the record of the log's end from the state directory");
+        }
+        let foreign: BTreeSet<DriveId> = recovered.report.foreign.iter().copied().collect();
+        foreign.iter().for_each(|drive| locked.metadata().fail(*drive, FOREIGN_LOG));
+        let mut drives: Vec<LogLocation> = locked.log_dirs().iter().map(|dir| LogLocation::of(dir)).collect();
+        drives.retain(|drive| !foreign.contains(&drive.id));
+        let (runs, cache) = layout::run_locations(&recovered.report.epoch.quorum, &drives);
+        let mut config = MetadataConfig::new(locked.node(), member.member, runs.directories, runs.copies);
+        (config.former_run_directories, config.run_cache_directories) = (runs.former, cache);
+        (config.start_mode, config.peers, config.sessions) = (member.start_mode, member.peers, member.sessions);
+        let reserves = Arc::new(Reserves::default());
+        drives.into_iter().for_each(|drive| reserves.insert(drive.reserve));
+        config.reserves = (!env.is_temporary).then(|| reserves.clone());
+        config.allow_read_only = member.allow_read_only || halted.is_some();
+        config.is_standalone = member.standalone && member.bootstrapped;
+        config.plain_copies = member.standalone;
+        config.idle = idle;
+        config.halted = halted;
+        config.panic_on_key = crate::fault_injection::panic_on_key();
+        if !accepts_loss {
+            config.applied_earlier_max = applied_earlier_max(&recovered, closed, applied);
+        }
+        let applied_max = config.applied_earlier_max;
+        let report = Arc::new(recovered.report.clone());
+        let failed_at_start = recovered.failed.clone();
+        let is_writable = !recovered.report.read_only;
+        config.version_max = member.state_machine_version;
+        let rows = lsm_options(env, reserves.clone());
+        config.flush.memtable_bytes = rows.sizes.memtable_bytes;
+        config.retention = env.log_retention.policy(smallest_drive_bytes(locked));
+        if env.writer_mode == WriterMode::Task {
+            config.blocking = BlockingMode::Inline;
+        }
+        let clock = env.clock.clone();
+        let started = MetadataNode::start(config, log.clone(), recovered, rows, clock, env.entropy.clone()).await;
+        // The caller may open the log again.
+        if started.is_err()
+            && let Err(error) = log.close().await
+        {
+            tracing::info!(%error, "cannot close the log after a failed start");
+        }
+        let markers = RecordWriter::new(locked, env.writer_mode);
+        // Opening the log may have extended it. The replay has acknowledged nothing.
+        if is_writable && matches!(started, Err(StartError::Stopped(NodeFailure::Panicked(_)))) {
+            mark_closed(&markers, member.member, &log, applied_max).await;
+        }
+        Ok(Self { identity, log, report, failed_at_start, foreign, reserves, log_end, node: started?, markers })
+    }
+
+    /// Starts a member of a cluster, which gives up its log if that [is unusable](is_unusable).
+    pub async fn start_with_retries(
+        env: &Environment,
+        locked: &LockedDrives,
+        member: RaftMemberConfig,
+    ) -> anyhow::Result<Self> {
+        let mut delays = RETRY_DELAYS.into_iter();
+        loop {
+            let error = match Self::start(env, locked, member.clone(), RecoveryDirectives::default()).await {
+                Err(error) if is_unusable(&error) => error,
+                started => return started,
+            };
+            let Some(delay) = delays.next() else { return Err(error) };
+            tracing::warn!(error = format!("{error:#}"), ?delay, "cannot open this node's metadata; retrying");
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    /// Starts the only voter of a standalone server.
+    ///
+    /// A move to metadata drives leaves the old log on the data drives. Declaring all metadata drives lost would continue that
+    /// log, whose runs are deleted, and would void the real one even if its drives returned.
+    pub async fn start_standalone(
+        env: &Environment,
+        locked: &LockedDrives,
+        StartPolicy { bootstrapped, directives, state_machine_version, .. }: StartPolicy,
+    ) -> anyhow::Result<Self> {
+        let is_log_missing = locked.metadata().is_log_missing(locked.dirs());
+        if is_log_missing && (directives.accept_loss || !directives.declared_lost.is_empty()) {
+            return Err(MetadataDriveError::LogMissing.into());
+        }
+        let member = RaftMemberConfig { state_machine_version, ..RaftMemberConfig::standalone(locked, bootstrapped) };
+        // Without directives the log itself refuses an outdated history, and still opens if the move never began.
+        let started = Self::start(env, locked, member, directives).await;
+        started.map_err(|error| match error.downcast_ref() {
+            Some(OpLogError::Rejected { rejection, .. }) if is_log_missing && is_log_lost(rejection) => {
+                MetadataDriveError::LogMissing.into()
+            }
+            _ => error,
+        })
+    }
+
+    /// Opens the node's copy of the metadata without contact to other nodes, even if the log is read-only. Returns `None` if the
+    /// node has no member id.
+    pub async fn open_alone(
+        env: &Environment,
+        locked: &LockedDrives,
+        record: MemberRecord,
+    ) -> anyhow::Result<Option<Self>> {
+        let alone = RaftMemberConfig { start_mode: StartMode::Restart, ..RaftMemberConfig::standalone(locked, true) };
+        let member = match record.membership {
+            Some(membership) => {
+                RaftMemberConfig { member: membership.member, parity: MIN_PARITY, standalone: false, ..alone }
+            }
+            None if record.is_cluster_node() => return Ok(None),
+            None => alone,
+        };
+        let start = |accept_loss| {
+            Box::pin(Self::start(
+                env,
+                locked,
+                member.clone(),
+                RecoveryDirectives { accept_loss, ..RecoveryDirectives::default() },
+            ))
+        };
+        match start(false).await {
+            // It may still be the best copy that the cluster has.
+            Err(error) if (is_log_shortened(&error) || is_log_salvageable(&error)) && record.is_cluster_node() => {
+                start(true).await.map(Some)
+            }
+            started => started.map(Some),
+        }
+    }
+
+    /// Whether this start has dropped drives from a log that had no write quorum.
+    pub fn was_forced(&self) -> bool {
+        !self.report.read_only && self.report.epoch.forced
+    }
+
+    /// Waits until the member fails. A divergence is recorded at once, because the shutdown that follows may not complete.
+    pub async fn failed(&self) -> NodeFailure {
+        let failure = self.node.failed().await;
+        if let NodeFailure::Diverged { index } = failure
+            && let Err(error) = self.mark(LogMarker::Diverged, index).await
+        {
+            tracing::warn!(error = format!("{error:#}"), "cannot record the divergence; the shutdown retries");
+        }
+        failure
+    }
+
+    async fn mark(&self, marker: LogMarker, value: u64) -> anyhow::Result<()> {
+        let member = self.identity.voter.0;
+        self.markers.write(move |dir| marker.raise(dir, member, value)).await
+    }
+
+    /// Stops the Raft member and closes the log. The directories stay locked, so the caller can start again or close
+    /// the drives.
+    pub async fn stop(self) -> anyhow::Result<()> {
+        let closed = self.node.clone().close().await;
+        if self.node.read_only().is_none()
+            && let Err(error) = self.log_end.record_if_detached(self.log.stats().acknowledged.0)
+        {
+            tracing::warn!(%error, "cannot record the log's end in the state directory; do not start on an older copy of the drives");
+        }
+        match closed {
+            Err(cause @ NodeFailure::Diverged { index }) => {
+                return self.mark(LogMarker::Diverged, index).await.context(cause);
+            }
+            // The log is intact, and the next start reports the panic.
+            Err(NodeFailure::Panicked(_)) => {}
+            closed => closed?,
+        }
+        // The end of a read-only log may have too few copies to be found again.
+        if self.node.read_only().is_none() {
+            mark_closed(&self.markers, self.identity.voter.0, &self.log, self.node.applied_max()).await;
+        }
+        Ok(())
+    }
+}
+
+/// Records a clean shutdown of the log.
+async fn mark_closed(markers: &RecordWriter, member: u64, log: &OpLog, applied_max: LogIndex) {
+    let group = log.stats().acknowledged.0;
+    let marking = markers.write(move |dir| {
+        // In this order, because the second marker makes the first one valid.
+        LogMarker::Applied.raise(dir, member, applied_max.0)?;
+        LogMarker::Closed.raise(dir, member, group)
+    });
+    let marked = tokio::time::timeout(CLOSED_MARKER_TIMEOUT, marking).await;
+    if let Err(error) = marked.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        tracing::warn!(error = format!("{error:#}"), "cannot record the clean shutdown; it counts as a crash");
+    }
+}
+
+/// Applying leaves no trace in the log. After a crash, or a run of release 0.1.0, any entry may have been applied.
+fn applied_earlier_max(recovered: &Recovered, closed: Option<u64>, applied: Option<u64>) -> LogIndex {
+    let recorded = applied.filter(|_| closed == Some(recovered.report.last.0));
+    LogIndex(recorded.or(recovered.last_index).unwrap_or(0))
+}
+
+/// The panic that has caused this error, if one has.
+pub fn apply_panic(error: &anyhow::Error) -> Option<&ApplyPanic> {
+    match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(NodeFailure::Panicked(panic)), _) | (_, Some(StartError::Stopped(NodeFailure::Panicked(panic)))) => {
+            Some(panic)
+        }
+        _ => None,
+    }
+}
+
+/// Whether this error of [`MetadataStore::start`] means that the node's own copy of the metadata is of no use.
+pub fn is_unusable(error: &anyhow::Error) -> bool {
+    is_log_unusable(error) || is_lsm_unusable(error)
+}
+
+/// Whether the error means that no drive that is present has any part of the log.
+pub fn is_log_absent(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::LogLost { .. }, .. }))
+}
+
+/// Whether the error means that the log is intact, but has lost acknowledged entries at its end.
+pub fn is_log_shortened(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Shortened { .. }, .. }))
+}
+
+/// Whether the error means that the log is damaged, but appears to have all its entries.
+pub fn is_log_salvageable(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Salvageable { .. }, .. }))
+}
+
+/// Whether the error means that a group in the middle of the log has no intact copy.
+pub fn has_log_hole(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::Hole { .. }, .. }))
+}
+
+pub fn is_divergence(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(NodeFailure::Diverged { .. }))
+}
+
+/// Whether the log is missing, has an unreadable entry, or is on too few drives to be written. The member can then no
+/// longer honor its votes and acknowledgments, so its id must not be used again.
+fn is_log_unusable(error: &anyhow::Error) -> bool {
+    let lost = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref() {
+        // The record of an epoch is corrupt on every drive that has it.
+        Some(OpLogError::Rejected { rejection: RecoveryRejection::UnknownEpoch { .. }, .. }) => true,
+        // A drive returned wrong data at an earlier start, which therefore missed an epoch and began another.
+        Some(OpLogError::Rejected { rejection: RecoveryRejection::DivergentHistories { .. }, .. }) => true,
+        Some(OpLogError::Rejected { rejection, .. }) => is_log_lost(rejection),
+        Some(OpLogError::Unreadable { .. }) => true,
+        _ => matches!(
+            cause.downcast_ref(),
+            Some(StartError::LogLost { .. } | StartError::ReadOnly { .. } | StartError::Stopped(NodeFailure::Log(_)))
+        ),
+    };
+    error.chain().any(lost)
+}
+
+/// Whether the log is missing, damaged on all drives, or possibly newest on drives that are missing. Those drives may
+/// return, but the other nodes have the entries now.
+fn is_log_lost(rejection: &RecoveryRejection) -> bool {
+    match rejection {
+        RecoveryRejection::LogLost { .. }
+        | RecoveryRejection::TooManyMissing { .. }
+        | RecoveryRejection::Salvageable { .. }
+        | RecoveryRejection::Shortened { .. } => true,
+        RecoveryRejection::Hole { missing, .. } | RecoveryRejection::Damaged { missing, .. } => missing.is_empty(),
+        _ => false,
+    }
+}
+
+/// Whether no local copy of the LSM store is readable.
+fn is_lsm_unusable(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| matches!(cause.downcast_ref(), Some(StartError::Rows(_))))
+}
+
+pub fn lsm_options(env: &Environment, reserves: Arc<Reserves>) -> LsmOptions {
+    LsmOptions {
+        files: match env.writer_mode {
+            WriterMode::Thread => TimeoutFs::shared(reserves, RUN_IO_TIMEOUT),
+            WriterMode::Task => reserves,
+        },
+        entropy: env.entropy.clone(),
+        sizes: env.memory.lsm_sizes(),
+    }
+}
+
+/// The size of the smallest filesystem among the drives. A filesystem that cannot be queried is ignored.
+fn smallest_drive_bytes(locked: &LockedDrives) -> u64 {
+    let sizes = locked.log_dirs().into_iter().filter_map(|dir| dir.files().space(dir.path()).ok());
+    sizes.map(|space| space.total_bytes).min().unwrap_or(u64::MAX)
+}

@@ -1,0 +1,156 @@
+//! Determines the id and secret of a node's cluster: from its cluster file, from its drives and the configured secret, or
+//! by asking its peers. Everything is validated before a drive is formatted.
+
+use std::path::Path;
+
+use anyhow::bail;
+use cairn_core::ClusterId;
+use cairn_journal::FileSystem;
+use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity, Formation};
+
+use crate::config::cluster_file::{ClusterFile, ClusterFileError};
+use crate::config::cluster_secret::ClusterSecret;
+use crate::config::join_token::SharedSecret;
+use crate::config::key_files;
+use crate::config::node::NodeConfig;
+use crate::drives::discovery;
+use crate::drives::locked::{LockedDrives, retry_while_locked};
+use crate::drives::raft_identity::RaftIdentity;
+use crate::environment::Environment;
+use crate::peers::formation::{Applicant, Decision, History};
+use crate::peers::seeds::{Advertised, Seeds};
+use crate::start::phase::{Phase, Startup};
+use crate::terminal;
+
+#[derive(Debug)]
+pub struct FoundCluster {
+    pub file: ClusterFile,
+    /// If not, the file is written once the node has started, so that a wrong secret is never recorded.
+    pub is_saved: bool,
+    /// The nodes that are joining together with this one, or are members already.
+    pub expected_nodes: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Drives {
+    Blank,
+    /// Formatted, but the node was never admitted, so they hold no data.
+    Formatted(ClusterId),
+    Member(ClusterId),
+}
+
+pub async fn run(
+    config: &NodeConfig,
+    env: &Environment,
+    peers: &Seeds,
+    own_address: &Advertised,
+    network: &std::sync::Arc<dyn cairn_cluster::Network>,
+    startup: &Startup,
+) -> anyhow::Result<FoundCluster> {
+    let (path, configured) = (config.cluster_file_path(), config.shared_secret()?);
+    let saved = ClusterFile::read_if_present(&path)?;
+    let drives = retry_while_locked(|| inspect(env, config)).await?;
+    let is_saved = saved.is_some();
+    if let Some(file) = &saved {
+        configured.iter().try_for_each(|secret| secret.require_match(file, &path))?;
+    } else {
+        key_files::require_writable(&config.state)?;
+        key_files::require_writable(path.parent().unwrap_or(&path))?;
+    }
+    let storage_only = config.is_storage_only();
+    let applicant = |secret| Applicant { secret, peers, network, entropy: &env.entropy, storage_only };
+    let decide = async |secret: ClusterSecret, history| {
+        startup.enter(Phase::Peers);
+        // A node that cannot announce its address must not take part yet.
+        own_address.current().await;
+        let decided = applicant(secret).decide(config.peer_listen_address(), history).await;
+        startup.enter(Phase::Opening);
+        decided
+    };
+    let is_self_forming = configured.is_some();
+    let secret = match (saved, configured) {
+        (Some(file), _) | (None, Some(SharedSecret::Token(file))) => {
+            // Nothing is formatted before a member confirms that the cluster still exists.
+            if drives == Drives::Blank && is_self_forming {
+                let (decision, _) = decide(file.peer_secrets.newest().clone(), History::Returning).await?;
+                if let Decision::Join(other) = decision
+                    && other != file.cluster
+                {
+                    bail!(
+                        "the peers belong to cluster {other}, but {} or the join token names another",
+                        path.display()
+                    );
+                }
+            }
+            return Ok(FoundCluster { file, is_saved, expected_nodes: 0 });
+        }
+        (None, Some(SharedSecret::Phrase(secret))) => secret,
+        (None, None) if drives == Drives::Blank => bail!(
+            "--peers needs a cluster secret: generate one with `openssl rand -hex 32`, and give it to every node in \
+             CAIRN_CLUSTER_SECRET or --cluster-secret-file"
+        ),
+        (None, None) => return Err(ClusterFileError::Missing { path }.into()),
+    };
+    let (decision, expected_nodes) = match drives {
+        Drives::Member(cluster) => {
+            // The node starts regardless: the peer may be the one with the wrong secret.
+            applicant(secret.clone()).rejections().await.into_iter().take(1).for_each(terminal::notice);
+            (Decision::Join(cluster), 0)
+        }
+        Drives::Formatted(cluster) => decide(secret.clone(), History::New(Some(cluster))).await?,
+        Drives::Blank => decide(secret.clone(), History::New(None)).await?,
+    };
+    let cluster = match decision {
+        Decision::Join(cluster) => cluster,
+        Decision::Create(interrupted) => {
+            let cluster = interrupted.unwrap_or_else(|| ClusterId(env.entropy.next_u128()));
+            // Durable before any peer learns the id, so that a crash cannot leave the others waiting for this node.
+            let locked = LockedDrives::open_node(env, &config.drives, cluster, &secret)?;
+            RaftIdentity::load(env, &locked)?.bootstrap(&locked)?;
+            terminal::notice(format_args!("all peers are present and empty: creating cluster {cluster}"));
+            cluster
+        }
+    };
+    Ok(FoundCluster { file: ClusterFile::new(cluster, secret), is_saved, expected_nodes })
+}
+
+fn inspect(env: &Environment, config: &NodeConfig) -> anyhow::Result<Drives> {
+    discovery::require_distinct(&config.drives)?;
+    let identity = |path: &Path| match DriveDir::inspect(&*env.files, path) {
+        Ok(DirState::Drive { identity, .. }) => Some(identity),
+        // Reported below if there is no drive at all, and otherwise when the drives are opened.
+        _ => None,
+    };
+    let present: Vec<(&Path, DriveIdentity)> =
+        config.drives.iter().filter_map(|path| Some((&**path, identity(path)?))).collect();
+    let Some((first, DriveIdentity { cluster, .. })) = present.first() else {
+        require_usable(&*env.files, config)?;
+        return Ok(Drives::Blank);
+    };
+    for (path, identity) in &present {
+        // A storage-only node has no membership. Its drives are formed once it is registered.
+        let is_formed = identity.state == Formation::Formed;
+        match DriveDir::open(env.files.clone(), path).and_then(|dir| dir.member_record()) {
+            Ok(record)
+                if record.membership.is_none()
+                    && !(record.is_cluster_node() && (is_formed || record.generation > 0)) => {}
+            Err(error @ DirError::Locked(_)) => return Err(error.into()),
+            // A record that cannot be read may be that of a member.
+            _ => return Ok(Drives::Member(*cluster)),
+        }
+    }
+    if present.iter().any(|(_, identity)| identity.state == Formation::Formed) {
+        bail!(
+            "{} belongs to a standalone server: start it without --peers, or convert it with `cairn init --from-server`",
+            first.display()
+        );
+    }
+    Ok(Drives::Formatted(*cluster))
+}
+
+/// Refuses directories that could not be formatted.
+fn require_usable(files: &dyn FileSystem, config: &NodeConfig) -> anyhow::Result<()> {
+    let blank = discovery::discover(files, &config.drives, true)?.to_format;
+    crate::config::takeover::refuse_beside_minio(config, &blank)?;
+    Ok(blank.iter().try_for_each(|path| key_files::require_writable(path))?)
+}

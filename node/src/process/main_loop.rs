@@ -1,0 +1,83 @@
+//! The main loop of every server process (ADR 0113).
+//!
+//! ```text
+//! start -> serve -> finish the running requests -> stop the components -> exit
+//!   ^                                                      |
+//!   +---- recoverable failure, new address or generation --+
+//! ```
+
+use std::path::PathBuf;
+
+use cairn_metadata::NodeFailure;
+
+use crate::process::Process;
+use crate::process::restart::{self, RestartPolicy, StopReason};
+use crate::start::NodeRuntime;
+use crate::start::storage_only::StorageNode;
+use crate::terminal;
+
+/// What differs between `cairn dev`, a standalone server, a cluster node and a storage-only node.
+pub(super) trait Mode {
+    /// `added` lists the drives that were added since the last start.
+    fn restarts_after(&self, _cause: &NodeFailure, _added: &[PathBuf]) -> bool {
+        true
+    }
+
+    /// Starts the components, and serves until they must be stopped. Returns `None` if a shutdown interrupted the start.
+    async fn start_and_serve(&mut self, process: &mut Process) -> anyhow::Result<Option<(Components, StopReason)>>;
+}
+
+pub(super) enum Components {
+    Full(Box<NodeRuntime>),
+    StorageOnly(Box<StorageNode>),
+}
+
+impl Components {
+    fn added_drives(&self) -> Vec<PathBuf> {
+        match self {
+            Self::Full(runtime) => runtime.added_drives(),
+            Self::StorageOnly(node) => node.added_drives(),
+        }
+    }
+
+    async fn stop(self) -> anyhow::Result<()> {
+        match self {
+            Self::Full(runtime) => Box::pin(runtime.stop()).await,
+            Self::StorageOnly(node) => Box::pin(node.stop()).await,
+        }
+    }
+}
+
+/// Runs until a shutdown or an unrecoverable failure.
+pub(super) async fn run<M: Mode>(process: &mut Process, mode: &mut M) -> anyhow::Result<()> {
+    let mut policy = RestartPolicy::default();
+    while let Some((components, reason)) = Box::pin(mode.start_and_serve(process)).await? {
+        let added = components.added_drives();
+        // The drives that caused the previous restart are gone, so another failure is not a repetition.
+        if matches!(&components, Components::Full(runtime) if runtime.store.was_forced()) {
+            policy = RestartPolicy::default();
+        }
+        match reason {
+            StopReason::Exit(result) => {
+                let stopped = components.stop().await;
+                return result.and(stopped);
+            }
+            StopReason::Restart(reason) => {
+                terminal::notice(format_args!("{reason}; restarting"));
+                anyhow::ensure!(
+                    restart::stopped_completely(components.stop()).await,
+                    "the node could not be restarted"
+                );
+            }
+            StopReason::Failed(cause) => {
+                let has_stopped = restart::stopped_completely(components.stop()).await;
+                if !has_stopped || !mode.restarts_after(&cause, &added) || !policy.should_restart(&cause) {
+                    return Err(cause.into());
+                }
+                terminal::notice(format_args!("{cause}; restarting with the working drives"));
+            }
+        }
+        process.find_drives(added)?;
+    }
+    Ok(())
+}

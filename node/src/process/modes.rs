@@ -1,0 +1,33 @@
+//! The kinds of server process. Each prepares its drives and keys, and gives the main loop a way to start and to serve.
+
+pub mod cluster_node;
+pub mod dev;
+pub mod server;
+
+use cairn_core::NodeId;
+
+use crate::metadata_store::apply_panic;
+use crate::process::{Process, banner, service_manager};
+use crate::start::halted::{self, ANNOUNCEMENT};
+use crate::terminal;
+
+/// If an entry's panic has caused `error`, a standalone server responds with 503 until a shutdown signal. Otherwise returns the error.
+///
+/// `settings` are the arguments that `cairn recover` needs, if they are not those of the server.
+async fn wait_if_halted(
+    process: &mut Process,
+    node: NodeId,
+    settings: Option<&str>,
+    error: anyhow::Error,
+) -> anyhow::Result<()> {
+    let Some(panic) = apply_panic(&error) else { return Err(error) };
+    halted::enter(&process.startup, node, panic);
+    if let Some(settings) = settings {
+        terminal::notice(format_args!("the whole command is `cairn recover --before {} {settings}`", panic.index.0));
+    }
+    banner::record(process, node)?;
+    process.begin_not_ready()?;
+    terminal::print(format_args!("Cairn {ANNOUNCEMENT} on {}", process.s3_endpoint()));
+    service_manager::ready(process.startup.phase().message());
+    process.interrupt.received().await
+}

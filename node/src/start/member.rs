@@ -1,0 +1,616 @@
+//! Starts a cluster node.
+//!
+//! ```text
+//! open drives -> peer network -> member id: bootstrap, register or validate
+//!             -> log and Raft under that id -> catch up -> reconcile drives -> repair and gateway
+//! ```
+//!
+//! No step needs a correct wall clock or decides anything about another node. A node that was removed from Raft while it
+//! was down learns that from any member, discards its log unless that has diverged, and rejoins under a new id. A node that meets a newer
+//! generation starts over, and `fencing` decides whether it may join.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use cairn_cluster::{DetectorConfig, Network, NodeInfo};
+use cairn_core::ClusterId;
+use cairn_core::task::essential;
+use cairn_core::watch;
+use cairn_gateway::GatewayConfig;
+use cairn_iam::SecretCipher;
+use cairn_metadata::{Client, NodeFailure, ProposeError, SessionPolicy, StartError, StartMode};
+use cairn_repair::RepairConfig;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_storage_node::member_record::MemberStage;
+use cairn_storage_node::{DriveDir, RaftMember};
+use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
+
+use crate::config::cluster_secret::ClusterSecret;
+use crate::config::credentials::Credentials;
+use crate::config::node::MetadataDriveSettings;
+use crate::control::storage_nodes::StorageNodeService;
+use crate::control::voters;
+use crate::drives::generation::RecordWriter;
+use crate::drives::local::LocalDrives;
+use crate::drives::locked::{LockedDrives, retry_while_locked};
+use crate::drives::names::registered_nodes;
+use crate::drives::raft_identity::RaftIdentity;
+use crate::drives::topology;
+use crate::environment::Environment;
+use crate::metadata_store::{self, MIN_PARITY, MetadataStore, RaftMemberConfig};
+use crate::peers::duplicate::{self, AlreadyRunning};
+use crate::peers::recovery::NewerGeneration;
+use crate::peers::registration::{self, RegistrationError, RegistrationRequest};
+use crate::peers::remote_drives::RemoteDrives;
+use crate::peers::secret_manager::PeerSecretManager;
+use crate::peers::seeds::Seeds;
+use crate::peers::view::ClusterView;
+use crate::peers::view::LocalNode;
+use crate::peers::{MembershipProtocol, PeerNetwork, PeerOptions, drive_summaries};
+use crate::recovery::fencing;
+use crate::start::diverged;
+use crate::start::halted;
+use crate::start::member_id::{register, resolve_member_id, wait_for_new_id};
+use crate::start::phase::{Phase, StartingNode, Startup};
+use crate::start::readmission;
+use crate::start::root_key;
+use crate::start::root_key::RootKeySources;
+use crate::start::{CoreComponents, DriveAddition, NodeRuntime};
+use crate::terminal;
+
+/// The delay between attempts to register or to open a session.
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often a node that cannot read the log checks that its member id is still valid.
+pub(crate) const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long the drives may take to open before the node joins gossip without them. A faster start is announced once,
+/// which saves a round of gossip.
+const QUICK_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a new node waits for the peers that were starting with it.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Roles {
+    pub gateway: bool,
+    pub storage: bool,
+    /// Can be promoted to Raft voter.
+    pub metadata: bool,
+    /// Runs repair while it holds the repair lease.
+    pub repair: bool,
+}
+
+impl Roles {
+    pub const ALL: Self = Self { gateway: true, storage: true, metadata: true, repair: true };
+    pub const STORAGE_ONLY: Self = Self { gateway: false, storage: true, metadata: false, repair: false };
+
+    pub fn is_storage_only(self) -> bool {
+        self == Self::STORAGE_ONLY
+    }
+}
+
+/// The options of `NodeRuntime::join` and `StorageNode::start`.
+#[derive(Debug)]
+pub struct MemberOptions {
+    pub dirs: Vec<PathBuf>,
+    pub metadata_drives: MetadataDriveSettings,
+    pub cluster: ClusterId,
+    pub secret: ClusterSecret,
+    pub peer_secrets: Arc<PeerSecretManager>,
+    /// Bootstraps the cluster if this node is not a member and no seed can register it.
+    pub form: bool,
+    pub listen: SocketAddr,
+    /// The address at which other nodes reach this one.
+    pub advertised: SocketAddr,
+    pub seeds: Seeds,
+    /// A new node waits briefly until this many have registered, so that the first objects are spread over all of them.
+    pub expected_nodes: usize,
+    /// The S3 address, which is announced in gossip.
+    pub s3: Option<SocketAddr>,
+    pub tls: bool,
+    pub zone: String,
+    pub roles: Roles,
+    pub detector_config: DetectorConfig,
+    pub sessions: SessionPolicy,
+    /// The highest supported state machine version. Only upgrade tests lower it.
+    pub state_machine_version: u8,
+    pub protocol: MembershipProtocol,
+    pub startup: Arc<Startup>,
+    pub network: Arc<dyn Network>,
+    pub root_key: RootKeySources,
+}
+
+impl NodeRuntime {
+    /// Starts a cluster node. Returns once it has caught up with the log and all components run. Without a quorum it
+    /// keeps waiting.
+    pub fn join(
+        env: Environment,
+        options: MemberOptions,
+        repair: RepairConfig,
+        gateway: GatewayConfig,
+    ) -> LocalBoxFuture<'static, anyhow::Result<Self>> {
+        Box::pin(Self::start_member(env, options, repair, gateway))
+    }
+
+    async fn start_member(
+        env: Environment,
+        options: MemberOptions,
+        repair: RepairConfig,
+        gateway: GatewayConfig,
+    ) -> anyhow::Result<Self> {
+        let mut has_reopened = false;
+        let (locked, identity, local_drives, peers, drives, store, joined) = loop {
+            let (locked, mut identity) = lock_drives(&env, &options).await?;
+            let (local_drives, mut peers) = open_drives_and_network(&env, &options, &locked, &identity).await?;
+            let drives = local_drives.stores();
+            match start_raft(&env, &options, &locked, &mut identity, &mut peers, (&local_drives, &drives)).await {
+                Ok(store) => {
+                    let joining = finish_joining(&env, &options, &locked, &mut identity, &peers, (&store, &drives));
+                    let joined = tokio::select! {
+                        biased;
+                        failure = store.node.failed() => Err(failure.into()),
+                        joined = peers.recovery.unless_superseded(Box::pin(joining)) => joined,
+                    };
+                    match joined {
+                        Err(error) if starts_over(&error) => stop_raft(&options, &peers, store).await?,
+                        joined => break (locked, identity, local_drives, peers, drives, store, joined?),
+                    }
+                }
+                Err(error) if starts_over(&error) => {}
+                Err(error) if error.is::<DriveReturned>() && !has_reopened => has_reopened = true,
+                Err(error) => return Err(error),
+            }
+            options.startup.enter(Phase::Opening);
+            peers.stop().await;
+            local_drives.close().await?;
+        };
+        let Joined { client, credentials, notices, view } = joined;
+        let log_drives = super::log_drives(&env, &locked, &store, &client, Some(MIN_PARITY));
+        let components = CoreComponents {
+            store,
+            local_drives,
+            log_drives,
+            drives,
+            peers: Some(peers),
+            drive_addition: if options.roles.storage {
+                DriveAddition::Member(identity.record())
+            } else {
+                DriveAddition::Disabled
+            },
+            cluster_view: Some(view),
+            client,
+            credentials,
+            notices,
+        };
+        let mut runtime =
+            Self::start_services(&env, &locked, components, options.roles.repair.then_some(repair), gateway).await?;
+        let member = Some(runtime.store.identity.voter.0);
+        runtime.registration = Some(RegistrationRequest { member, ..registration_request(&options, &locked) });
+        Ok(runtime)
+    }
+
+    /// Completes when the cluster reports that this member was removed, for example during a partition. After a restart
+    /// the node rejoins under a new id, or learns that it was removed permanently. Also completes when the node meets a newer
+    /// generation.
+    ///
+    /// A removed member receives no Raft messages, so the check runs only while reads fail.
+    pub async fn removed(&self) -> NodeFailure {
+        let (Some(peers), Some(registration_request)) = (&self.peers, &self.registration) else {
+            return std::future::pending().await;
+        };
+        tokio::select! {
+            biased;
+            newer = peers.recovery.superseded() => NodeFailure::Log(newer.to_string()),
+            failure = self.check_membership(peers, registration_request) => failure,
+        }
+    }
+
+    /// The reason, if the node has met a newer generation and must restart.
+    pub(crate) fn newer_generation(&self) -> Option<NewerGeneration> {
+        self.peers.as_ref()?.recovery.superseded().now_or_never()
+    }
+
+    async fn check_membership(&self, peers: &PeerNetwork, registration_request: &RegistrationRequest) -> NodeFailure {
+        loop {
+            tokio::time::sleep(MEMBERSHIP_CHECK_INTERVAL).await;
+            let read = tokio::time::timeout(MEMBERSHIP_CHECK_INTERVAL, self.client.read()).await;
+            if read.is_ok_and(|read| read.is_ok()) {
+                peers.recovery.withdraw_consent().await;
+                continue;
+            }
+            match registration::request(&peers.pool, &peers.addresses(), registration_request).await {
+                Ok(member) if Some(member) == registration_request.member => {}
+                Err(RegistrationError::Unavailable(_)) => {}
+                Ok(_) => {
+                    return NodeFailure::Log("this node's Raft member was removed while it was unreachable".to_owned());
+                }
+                Err(error) => return NodeFailure::Log(error.to_string()),
+            }
+        }
+    }
+}
+
+/// Whether the drives now record something that the beginning of a start acts on.
+fn starts_over(error: &anyhow::Error) -> bool {
+    error.is::<NewerGeneration>()
+        || error.is::<diverged::ForgottenStarts>()
+        || metadata_store::is_divergence(error)
+        || metadata_store::apply_panic(error).is_some()
+}
+
+struct Joined {
+    client: Client,
+    credentials: Credentials,
+    notices: Vec<String>,
+    view: ClusterView,
+}
+
+/// The steps of a start that need a quorum, after Raft has caught up.
+async fn finish_joining(
+    env: &Environment,
+    options: &MemberOptions,
+    locked: &LockedDrives,
+    identity: &mut RaftIdentity,
+    peers: &PeerNetwork,
+    (store, drives): (&MetadataStore, &Arc<cairn_core::Drives>),
+) -> anyhow::Result<Joined> {
+    diverged::check_start_counter(locked, identity, peers).await?;
+    peers.recovery.withdraw_consent().await;
+    let is_joining = identity.membership().is_some_and(|it| it.stage == MemberStage::Joining);
+    let sources = RootKeySources { is_joining, ..options.root_key.clone() };
+    let credentials = root_key::resolve(env, store, locked, sources, options.zone.clone()).await?;
+    identity.mark_joined(locked)?;
+    locked.mark_formed()?;
+    let client = retry_while_unavailable(|| store.node.client(SessionKind::Gateway)).await?;
+    let notices = if options.roles.storage {
+        topology::reconcile_member(&client, locked, identity, &peers.pool).await?
+    } else {
+        Vec::new()
+    };
+    topology::record_location(env, &client, locked, Some(peers.info().address)).await;
+    peers.registration.serve(client.clone());
+    let view = cluster_view(options, peers, store);
+    let storage_nodes = StorageNodeService { client: client.clone(), raft: store.node.clone(), cluster: view.clone() };
+    peers.storage_nodes.set(Arc::new(storage_nodes));
+    let deadline = tokio::time::Instant::now() + FORMATION_TIMEOUT;
+    wait_for_nodes(&client, options.expected_nodes, 0, deadline).await?;
+    start_peer_tasks(peers, store, &client, drives, options).await?;
+    // Storage-only nodes are expected too, but never vote.
+    let candidates = options.expected_nodes.min(store.node.status().members.len());
+    wait_for_nodes(&client, options.expected_nodes, if candidates < 3 { 0 } else { 3 }, deadline).await?;
+    Ok(Joined { client, credentials, notices, view })
+}
+
+/// Locks the drives, counts this start in their member record, and adopts a newer generation if the node may.
+pub(crate) async fn lock_drives(
+    env: &Environment,
+    options: &MemberOptions,
+) -> anyhow::Result<(LockedDrives, RaftIdentity)> {
+    let open = || {
+        let locked = LockedDrives::open_node(env, &options.dirs, options.cluster, &options.secret)?;
+        if options.roles.is_storage_only() {
+            Ok(locked)
+        } else {
+            locked.with_metadata_drives(env, &options.metadata_drives)
+        }
+    };
+    let locked = retry_while_locked(open).await?;
+    duplicate::require_not_refused(env, locked.node())?;
+    let mut identity = RaftIdentity::load(env, &locked)?;
+    Box::pin(fencing::adopt_or_refuse(env, &locked, &mut identity, options.roles.is_storage_only())).await?;
+    Ok((locked, identity))
+}
+
+pub(crate) fn registration_request(options: &MemberOptions, locked: &LockedDrives) -> RegistrationRequest {
+    RegistrationRequest {
+        node: locked.node(),
+        member: None,
+        zone: options.zone.clone(),
+        drives: if options.roles.storage {
+            locked.dirs().iter().map(|dir| topology::new_drive(dir)).collect()
+        } else {
+            Vec::new()
+        },
+        version_max: options.state_machine_version,
+    }
+}
+
+/// If the drives open slowly, the node announces that it is loading, so that they are not declared lost meanwhile.
+pub(crate) async fn open_drives_and_network(
+    env: &Environment,
+    options: &MemberOptions,
+    locked: &LockedDrives,
+    identity: &RaftIdentity,
+) -> anyhow::Result<(Arc<LocalDrives>, PeerNetwork)> {
+    // Redundancy spans the cluster, so a node starts as long as one of its drives works.
+    let failing_max = locked.dirs().len() + locked.unusable().len() - 1;
+    let mut opening = std::pin::pin!(LocalDrives::open(env, locked, &[], failing_max));
+    // The listener gets a separate set with only local drives, so that a peer's request is never forwarded.
+    if let Ok(opened) = tokio::time::timeout(QUICK_OPEN_TIMEOUT, &mut opening).await {
+        let local_drives = opened?;
+        let peers = start_peer_network(env, options, locked, identity, local_drives.stores(), false).await?;
+        return Ok((Arc::new(local_drives), peers));
+    }
+    let served = cairn_core::Drives::new([]);
+    let mut peers = start_peer_network(env, options, locked, identity, served.clone(), true).await?;
+    let local_drives = opening.await?;
+    local_drives.fill(&served);
+    peers.announce_drives(&served)?;
+    Ok((Arc::new(local_drives), peers))
+}
+
+async fn start_peer_network(
+    env: &Environment,
+    options: &MemberOptions,
+    locked: &LockedDrives,
+    identity: &RaftIdentity,
+    served_drives: Arc<cairn_core::Drives>,
+    loading: bool,
+) -> anyhow::Result<PeerNetwork> {
+    let info = NodeInfo {
+        s3: options
+            .s3
+            .map(|s3| if s3.ip().is_unspecified() { (options.advertised.ip(), s3.port()).into() } else { s3 }),
+        tls: options.tls,
+        zone: options.zone.clone(),
+        drives: drive_summaries(&served_drives),
+        member: None,
+        may_vote: options.roles.metadata,
+        loading,
+        storage_only: options.roles.is_storage_only(),
+        ..NodeInfo::at(options.advertised)
+    };
+    let peer_options = PeerOptions {
+        protocol: options.protocol,
+        cluster: options.cluster,
+        node: locked.node(),
+        record: identity.record(),
+        records: RecordWriter::new(locked, env.writer_mode),
+        listen: options.listen,
+        seeds: options.seeds.clone(),
+        detector_config: options.detector_config,
+        info,
+        local_drives: served_drives,
+        memory_bytes: env.memory.peer_requests as usize,
+        version_max: options.state_machine_version,
+    };
+    let shared = (env.clock.clone(), env.entropy.clone());
+    let started = PeerNetwork::start(peer_options, options.peer_secrets.clone(), options.network.clone(), shared).await;
+    if let Some(refusal) = started.as_ref().err().and_then(|error| error.downcast_ref::<AlreadyRunning>()) {
+        refusal.record(env);
+    }
+    started
+}
+
+/// Starts Raft under the node's member id and waits until it has caught up. Rejoins under a new id if necessary.
+async fn start_raft(
+    env: &Environment,
+    options: &MemberOptions,
+    locked: &LockedDrives,
+    identity: &mut RaftIdentity,
+    peers: &mut PeerNetwork,
+    (local_drives, drives): (&Arc<LocalDrives>, &Arc<cairn_core::Drives>),
+) -> anyhow::Result<MetadataStore> {
+    let request = registration_request(options, locked);
+    if identity.membership().is_none() && !options.form {
+        options.startup.enter(Phase::Admission);
+    }
+    let recovery = peers.recovery.clone();
+    if let Some(known) = identity.membership()
+        && diverged::wait_for_operator(locked, known.member, peers, &options.startup).await?
+    {
+        options.startup.enter(Phase::Admission);
+        identity.join(locked, recovery.unless_superseded(register(peers, &request)).await?)?;
+    }
+    let (mut membership, mut assigned) =
+        recovery.unless_superseded(resolve_member_id(identity, locked, peers, &request, options.form)).await?;
+    loop {
+        let assigned = assigned.take();
+        if assigned.is_none() {
+            peers.announce_member(membership.member)?;
+        }
+        let member_config = RaftMemberConfig {
+            member: membership.member,
+            start_mode: match membership.stage {
+                MemberStage::Founding => StartMode::Bootstrap,
+                MemberStage::Joining => StartMode::Join,
+                MemberStage::Member => StartMode::Restart,
+            },
+            bootstrapped: membership.stage == MemberStage::Member,
+            parity: MIN_PARITY,
+            peers: peers.raft_client.clone(),
+            allow_read_only: false,
+            standalone: false,
+            sessions: options.sessions,
+            state_machine_version: options.state_machine_version,
+        };
+        let store = match MetadataStore::start_with_retries(env, locked, member_config).await {
+            Ok(store) => store,
+            // The other nodes have the data. The old log is discarded only after a quorum has assigned a new id.
+            Err(error) if metadata_store::is_unusable(&error) => {
+                if let Some(path) = returned_drive(env, locked) {
+                    return Err(error.context(DriveReturned(path)));
+                }
+                let (member, reason) = (membership.member, format!("{error:#}"));
+                tracing::warn!(
+                    member,
+                    reason,
+                    "this node's log or metadata is unusable; requesting a new member id from the cluster"
+                );
+                options.startup.enter(Phase::Admission);
+                match Box::pin(readmission::wait(env, locked, identity.record(), peers, &request)).await? {
+                    Some(member) => membership = identity.join(locked, member)?,
+                    // The node keeps serving its chunks, which a recovery may need, and tries its log again.
+                    None => terminal::notice(unusable_log_advice(&options.dirs)),
+                }
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        if let Some(member) = assigned {
+            membership = rejoin(options, locked, identity, peers, store, member).await?;
+            continue;
+        }
+        peers.raft_server.serve(store.node.clone());
+        if let Some(panic) = store.node.halted() {
+            halted::enter(&options.startup, locked.node(), panic);
+            let newer = recovery.superseded().await;
+            stop_raft(options, peers, store).await?;
+            return Err(newer.into());
+        }
+        peers.node_info.set_has_log(true);
+        options.startup.enter(Phase::Quorum(Arc::new(StartingNode {
+            store: store.clone(),
+            cluster_view: cluster_view(options, peers, &store),
+            drives: drives.clone(),
+            local_drives: local_drives.clone(),
+            secret_cipher: SecretCipher::new(locked.secret().expose()),
+            clock: env.clock.clone(),
+        })));
+        let new_id = wait_for_new_id(peers, &request, membership);
+        tokio::select! {
+            biased;
+            newer = recovery.superseded() => {
+                stop_raft(options, peers, store).await?;
+                return Err(newer.into());
+            }
+            ready = store.node.ready() => match ready {
+                Ok(()) => return Ok(store),
+                // The first node bootstraps the cluster next. For any other node this is an error.
+                Err(StartError::NotBootstrapped) if membership.stage == MemberStage::Founding => return Ok(store),
+                Err(StartError::Stopped(cause @ (NodeFailure::Diverged { .. } | NodeFailure::Panicked(_)))) => {
+                    stop_raft(options, peers, store).await?;
+                    return Err(cause.into());
+                }
+                Err(error) => return Err(error.into()),
+            },
+            member = new_id => membership = rejoin(options, locked, identity, peers, store, member?).await?,
+        }
+    }
+}
+
+/// Replaces a member that was removed from Raft. No leader compares histories with such a member, so it asks before it deletes its log.
+async fn rejoin(
+    options: &MemberOptions,
+    locked: &LockedDrives,
+    identity: &mut RaftIdentity,
+    peers: &PeerNetwork,
+    store: MetadataStore,
+    member: u64,
+) -> anyhow::Result<RaftMember> {
+    let compared = peers.recovery.unless_superseded(diverged::compare_with_cluster(&store.node, peers)).await;
+    stop_raft(options, peers, store).await?;
+    compared?;
+    tracing::warn!(member, "this node was removed from Raft while it was down; rejoining under a new member id");
+    identity.join(locked, member)
+}
+
+async fn stop_raft(options: &MemberOptions, peers: &PeerNetwork, store: MetadataStore) -> anyhow::Result<()> {
+    options.startup.enter(Phase::Opening);
+    peers.node_info.set_has_log(false);
+    peers.raft_server.close();
+    store.stop().await
+}
+
+/// A directory that could not be used at the start, and can be opened now.
+fn returned_drive(env: &Environment, locked: &LockedDrives) -> Option<PathBuf> {
+    locked.missing().into_iter().find(|path| DriveDir::open(env.files.clone(), path).is_ok())
+}
+
+/// The cause is printed after it.
+#[derive(Debug, thiserror::Error)]
+#[error("this node cannot use its log without {}, which is available again: start this node again. Cause", .0.display())]
+struct DriveReturned(PathBuf);
+
+fn unusable_log_advice(dirs: &[PathBuf]) -> String {
+    let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
+    format!(
+        "this node cannot use its log, and no quorum has readmitted it. Check that none of its drives ({}) is missing or \
+         unmounted, and start the voters that are down. If most voters are permanently lost, see `cairn recover --help`",
+        dirs.join(", ")
+    )
+}
+
+/// Waits until enough nodes have recorded their address and enough of them vote, or until the deadline.
+async fn wait_for_nodes(
+    client: &Client,
+    nodes: usize,
+    voters: usize,
+    deadline: tokio::time::Instant,
+) -> anyhow::Result<()> {
+    while nodes > 0 && tokio::time::Instant::now() < deadline {
+        let rows = registered_nodes(&client.read_stale())?;
+        let started = rows.iter().filter(|(_, row)| row.address.is_some()).count();
+        if started >= nodes && rows.iter().filter(|(_, row)| row.voter.is_some()).count() >= voters {
+            break;
+        }
+        tokio::time::sleep(RETRY_INTERVAL / 5).await;
+    }
+    Ok(())
+}
+
+/// Starts the remote drive task and the voter reconciler, and waits for the first poll of the remote drives.
+async fn start_peer_tasks(
+    peers: &PeerNetwork,
+    store: &MetadataStore,
+    client: &Client,
+    drives: &Arc<cairn_core::Drives>,
+    options: &MemberOptions,
+) -> anyhow::Result<()> {
+    let remote = RemoteDrives {
+        pool: peers.pool.clone(),
+        drives: drives.clone(),
+        client: client.clone(),
+        members: peers.members(),
+    };
+    let (polled, mut first_poll) = watch::channel(false);
+    peers.tasks.spawn(essential("remote drives", remote.run(polled, peers.stop.clone())));
+    first_poll.wait_for(|polled| *polled).await.context("the remote drive task stopped")?;
+    let local = local_node(store, options.roles.metadata);
+    peers.tasks.spawn(essential(
+        "voter reconciler",
+        voters::reconcile(
+            store.node.clone(),
+            client.clone(),
+            peers.pool.clone(),
+            local,
+            peers.members(),
+            options.detector_config.grace,
+            peers.stop.clone(),
+        ),
+    ));
+    Ok(())
+}
+
+fn cluster_view(options: &MemberOptions, peers: &PeerNetwork, store: &MetadataStore) -> ClusterView {
+    ClusterView {
+        local: local_node(store, options.roles.metadata),
+        info: peers.info(),
+        members: peers.members(),
+        pool: peers.pool.clone(),
+        peer_secrets: options.peer_secrets.clone(),
+        listener_metrics: peers.listener_metrics(),
+    }
+}
+
+fn local_node(store: &MetadataStore, may_vote: bool) -> LocalNode {
+    LocalNode { node: store.identity.node, member: store.identity.voter.0, may_vote }
+}
+
+/// Retries while the metadata is unavailable, for example during an election.
+async fn retry_while_unavailable<T>(attempt: impl AsyncFn() -> Result<T, ProposeError>) -> Result<T, ProposeError> {
+    loop {
+        match attempt().await {
+            Err(ProposeError::Unavailable(reason)) => {
+                tracing::info!(reason, "waiting for the metadata to become available")
+            }
+            other => return other,
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}

@@ -1,0 +1,227 @@
+//! Bootstraps the cluster with its root key, and decides at each later start which root key is in force.
+//!
+//! ```text
+//! the environment -> a root key in the log that can be decrypted -> credentials.json -> a new key (standalone), or wait (node)
+//! ```
+//!
+//! A root key that cannot be decrypted is left in the log, so that restoring the right cluster file restores it.
+
+use std::cmp::Reverse;
+use std::convert::Infallible;
+use std::path::Path;
+use std::time::Duration;
+
+use cairn_core::Geometry;
+use cairn_iam::DecryptSecretError;
+use cairn_iam::SecretCipher;
+use cairn_metadata::{Client, StartError};
+use cairn_state_machine::operation::IdentityChange;
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::identity::{EntityId, LinkRow, LinkSource};
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::{Operation, Outcome, RowSource};
+use minicbor::bytes::ByteVec;
+use tokio::task::spawn_blocking;
+
+use crate::config::credentials::Credentials;
+use crate::config::state_dir;
+use crate::drives::locked::LockedDrives;
+use crate::drives::raft_identity::FIRST_VOTER;
+use crate::drives::topology::new_drive;
+use crate::environment::Environment;
+use crate::metadata_store::MetadataStore;
+
+/// How often a node without a usable root key checks whether another node has set one.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How often the key in `credentials.json` is compared with the log.
+const SAVED_KEY_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Default)]
+pub struct RootKeySources {
+    /// From the environment. Unless the log has this key, even as a tombstone, it replaces all root keys in the log.
+    pub from_env: Option<Credentials>,
+    /// From `credentials.json`. It is added to the log only if that has no root key that can be decrypted.
+    pub saved: Option<Credentials>,
+    /// The node is new to its cluster, so it may not replace the root key.
+    pub is_joining: bool,
+    /// The cluster secret comes from the settings and no file confirms it, so it must decrypt a root key.
+    pub is_secret_unconfirmed: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the configured cluster secret is not the one with which this cluster was created: correct it. If that secret is lost, start \
+     every node once with --accept-new-secret; objects are kept, but all access keys must be replaced"
+)]
+pub struct WrongSecret;
+
+/// Waits until the metadata is ready, bootstrapping the cluster in `zone` if it is new, and returns the root key in
+/// force.
+pub async fn resolve(
+    env: &Environment,
+    store: &MetadataStore,
+    locked: &LockedDrives,
+    RootKeySources { from_env, saved, is_joining, is_secret_unconfirmed }: RootKeySources,
+    zone: String,
+) -> anyhow::Result<Credentials> {
+    let secret_cipher = SecretCipher::new(locked.secret().expose());
+    match store.node.ready().await {
+        Ok(()) => {}
+        Err(StartError::NotBootstrapped) => {
+            let key = from_env.clone().or(saved.clone()).unwrap_or_else(|| Credentials::generate(&*env.entropy));
+            store.node.bootstrap(bootstrap_operation(env, locked, (&secret_cipher, &key), zone)?).await?;
+            store.node.ready().await?;
+        }
+        Err(error) => return Err(error.into()),
+    }
+    let client = store.node.client(SessionKind::Gateway).await?;
+    let view = client.read().await?;
+    let known = decryptable_root_keys(&view, &secret_cipher)?;
+    if known.is_empty() && is_secret_unconfirmed {
+        return Err(WrongSecret.into());
+    }
+    let from_env = match from_env {
+        Some(key) if !known.is_empty() && is_disabled(&view, &secret_cipher, &key)? => {
+            tracing::warn!(
+                access_key = key.access_key,
+                "ignoring CAIRN_ROOT_ACCESS_KEY: this root key was disabled or removed"
+            );
+            None
+        }
+        other => other,
+    };
+    drop(view);
+    let credentials = match (from_env, known.first(), saved) {
+        (Some(key), ..) | (None, _, Some(key)) if known.contains(&key) => key,
+        // A mistake in the settings of a new node must not lock out the clients of the whole cluster.
+        (Some(_), Some(_), _) if is_joining => anyhow::bail!(
+            "the configured root key is not a root key of the cluster that this node joins: give it the same key as the \
+             other nodes, or none"
+        ),
+        (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, known).await?,
+        (None, Some(key), _) => key.clone(),
+        (None, None, None) => wait_for_root_key(&client, &secret_cipher).await?,
+    };
+    client.close().await;
+    Ok(credentials)
+}
+
+/// Makes `key` the only root key that this cluster secret can decrypt.
+async fn replace(
+    env: &Environment,
+    client: &Client,
+    secret_cipher: &SecretCipher,
+    key: Credentials,
+    known: Vec<Credentials>,
+) -> anyhow::Result<Credentials> {
+    // The removals below would take effect even if the new key were rejected.
+    if AccessKeyRow::get(&client.read_stale(), &key.access_key)?.is_some_and(|row| !row.is_root()) {
+        anyhow::bail!("{} is the access key of a user: configure another one as the root key", key.access_key);
+    }
+    if known.is_empty() {
+        tracing::warn!(access_key = key.access_key, "no root key can be decrypted with this cluster file: setting one");
+    } else {
+        let replaced: Vec<_> = known.iter().map(|key| &key.access_key).collect();
+        tracing::warn!(access_key = key.access_key, ?replaced, "the configured root key replaces all root keys");
+    }
+    if client.read_only().is_some() {
+        anyhow::bail!(
+            "the root key cannot be set while the operation log is read-only: restore the missing drives, or start with \
+             the original cluster.json and root key, or continue with --without"
+        );
+    }
+    let encrypted = secret_cipher.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?;
+    let put = Operation::PutRootKey { id: key.access_key.clone(), encrypted_secret: ByteVec::from(encrypted) };
+    let others = known.into_iter().filter(|other| other.access_key != key.access_key);
+    let removals = others.map(|other| Operation::from(IdentityChange::RemoveKey(other.access_key)));
+    for outcome in client.propose(std::iter::once(put).chain(removals).collect()).await? {
+        if let Outcome::Rejected(rejection) = outcome {
+            anyhow::bail!("the root key cannot be replaced: {rejection}");
+        }
+    }
+    Ok(key)
+}
+
+/// Waits until another node has set a root key. This node keeps voting meanwhile, because that node needs a quorum.
+async fn wait_for_root_key(client: &Client, secret_cipher: &SecretCipher) -> anyhow::Result<Credentials> {
+    tracing::warn!(
+        "no root key can be decrypted with this cluster file: waiting until one is set. Start any node with \
+         CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or restore the old cluster.json on every node"
+    );
+    loop {
+        if let Some(key) = decryptable_root_keys(&client.read_stale(), secret_cipher)?.into_iter().next() {
+            return Ok(key);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn bootstrap_operation(
+    env: &Environment,
+    locked: &LockedDrives,
+    (secret_cipher, key): (&SecretCipher, &Credentials),
+    zone: String,
+) -> anyhow::Result<Operation> {
+    Ok(Operation::Bootstrap {
+        cluster: locked.cluster(),
+        node: locked.node(),
+        zone,
+        drives: locked.dirs().iter().map(|dir| new_drive(dir)).collect(),
+        standard: Geometry::standard_for(locked.dirs().len()),
+        access_key: key.access_key.clone(),
+        encrypted_secret: ByteVec::from(secret_cipher.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?),
+        voter: FIRST_VOTER,
+    })
+}
+
+/// The enabled root keys that can be decrypted, newest first.
+fn decryptable_root_keys(rows: &impl RowSource, secret_cipher: &SecretCipher) -> anyhow::Result<Vec<Credentials>> {
+    let (root, mut known) = (EntityId::DEFAULT_ACCOUNT, Vec::new());
+    for source in LinkRow::sources(rows, (root, root), None, usize::MAX)? {
+        let LinkSource::Key(access_key) = source else { continue };
+        let Some(row) = AccessKeyRow::get(rows, &access_key)?.filter(|row| row.active) else { continue };
+        match secret_cipher.decrypt(&access_key, &row.encrypted_secret) {
+            Ok(secret) => known.push((row.created, Credentials { access_key, secret_key: secret.to_string() })),
+            Err(DecryptSecretError::Invalid { .. }) => {}
+            Err(error @ DecryptSecretError::Newer { .. }) => return Err(error.into()),
+        }
+    }
+    known.sort_by_key(|(created, _)| Reverse(*created));
+    Ok(known.into_iter().map(|(_, key)| key).collect())
+}
+
+/// Whether an operator has disabled exactly this key.
+fn is_disabled(rows: &impl RowSource, secret_cipher: &SecretCipher, key: &Credentials) -> anyhow::Result<bool> {
+    let row = AccessKeyRow::get(rows, &key.access_key)?.filter(|row| row.is_root() && !row.active);
+    let secret = row.and_then(|row| secret_cipher.decrypt(&key.access_key, &row.encrypted_secret).ok());
+    Ok(secret.is_some_and(|secret| *secret == key.secret_key))
+}
+
+/// Replaces the key in `credentials.json` when it is removed or disabled, so that local commands keep working on every node.
+pub(crate) async fn keep_saved(client: &Client, secret_cipher: &SecretCipher, dir: &Path) -> Infallible {
+    let mut failing = false;
+    loop {
+        client.idle().sleep(SAVED_KEY_INTERVAL).await;
+        let result = update_saved(client, secret_cipher, dir).await;
+        if let (Err(error), false) = (&result, failing) {
+            tracing::warn!(%error, dir = %dir.display(), "cannot update the root key in credentials.json");
+        }
+        failing = result.is_err();
+    }
+}
+
+async fn update_saved(client: &Client, secret_cipher: &SecretCipher, dir: &Path) -> anyhow::Result<()> {
+    let (reading, writing) = (dir.to_owned(), dir.to_owned());
+    let Some(saved) = spawn_blocking(move || Credentials::read(&reading)).await?? else { return Ok(()) };
+    if decryptable_root_keys(&client.read_stale(), secret_cipher)?.contains(&saved) {
+        return Ok(());
+    }
+    // The saved key may be newer than the local rows.
+    let known = decryptable_root_keys(&client.read().await?, secret_cipher)?;
+    if let Some(newest) = known.first().filter(|_| !known.contains(&saved)).cloned() {
+        spawn_blocking(move || state_dir::save_root_key(&writing, &newest)).await??;
+    }
+    Ok(())
+}

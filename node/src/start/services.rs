@@ -1,0 +1,322 @@
+//! Starts the services on top of the metadata and the drives: repair, the admin API, the gateway, backups and events.
+
+use std::sync::Arc;
+
+use cairn_admin_api::api::status::undecryptable_keys_advice;
+use cairn_core::share::FairSemaphore;
+use cairn_erasure::StripeReader;
+use cairn_events::Targets;
+use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
+use cairn_iam::SecretCipher;
+use cairn_identity::Directory;
+use cairn_metadata::Client;
+use cairn_migration::{Files, ReadThrough};
+use cairn_placement::StripePlacer;
+use cairn_repair::daemon::RepairDeps;
+use cairn_repair::scan::damage::DamageSet;
+use cairn_repair::{
+    DamageReporter, FaultQueue, MoveWorker, RateLimiter, RepairConfig, RepairPeers, ReportingDeps, StatusTracker,
+};
+use cairn_state_machine::rows::session::SessionKind;
+
+use crate::admin::{Admin, AdminDeps};
+use crate::backup::BackupAccess;
+use crate::drives::locked::LockedDrives;
+use crate::drives::replacement::DriveAdder;
+use crate::drives::topology;
+use crate::environment::Environment;
+use crate::file_limit;
+use crate::jobs;
+use crate::memory_monitor::MemoryMonitor;
+use crate::peers::certificates::Certificates;
+use crate::peers::move_chunks::MoveService;
+use crate::peers::rate_demand;
+use crate::peers::recovery::BackupExports;
+use crate::peers::repair::{RepairClient, RepairService};
+use crate::start::{CoreComponents, DriveAddition, LogDriveTask, NodeRuntime};
+
+impl NodeRuntime {
+    /// `repair` is `None` on a node without that role.
+    pub(super) async fn start_services(
+        env: &Environment,
+        locked: &LockedDrives,
+        mut core: CoreComponents,
+        repair: Option<RepairConfig>,
+        gateway: GatewayConfig,
+    ) -> anyhow::Result<Self> {
+        let mut notices = std::mem::take(&mut core.notices);
+        let shared = Shared::new(env, locked, core);
+        let core = &shared.core;
+        // Background work cannot run while the metadata is read-only.
+        let writable = core.store.node.read_only().is_none();
+
+        core.local_drives.start_scrubs(env, &shared.damage, core.client.idle().clone());
+        let liveness = core.peers.as_ref().map(|peers| peers.liveness(shared.repair_status.clone()));
+        let damage_reporter = writable.then(|| shared.start_damage_reporter(repair.as_ref()));
+        let backups = Arc::new(BackupAccess::new(env, locked, shared.placer(&core.client), repair.is_some()));
+        let mut backup_placer = None;
+        let repair = match repair.filter(|_| writable) {
+            Some(config) => {
+                let client = core.store.node.client(SessionKind::Repair).await?;
+                backup_placer = Some(shared.placer(&client));
+                Some(jobs::start_repair(
+                    RepairDeps { liveness, ..shared.repair_deps(client) },
+                    config,
+                    env,
+                    backups.opener(),
+                ))
+            }
+            None => None,
+        };
+
+        notices.extend(shared.notices()?);
+        let admin = shared.admin(&gateway, backups.clone());
+        shared.serve_peers(&gateway, &admin);
+        let region = gateway.region.clone();
+        let gateway = shared.gateway(gateway, &admin)?;
+        gateway.objects().set_pack_reader(backups.pack_reader(core.client.clone()));
+        let standard_geometry = topology::standard_geometry(&core.client).await?;
+
+        let log_drive_task = writable.then(|| LogDriveTask::start(core.log_drives.clone(), core.local_drives.clone()));
+        let backup = backup_placer.map(|placer| {
+            let peers = core.cluster_view.as_ref().map(|view| Arc::new(BackupExports(view.pool.clone())) as _);
+            backups.start_daemon(env, locked, core.store.node.clone(), placer, shared.repair_status.clone(), peers)
+        });
+        let events = shared.events_deps(&gateway, region);
+        gateway.set_migration_source(Arc::new(ReadThrough::new(events.clone(), Files::new(env.imports.clone()))));
+        let events = writable.then(|| jobs::start_transfers(env, &events, admin.status().clone()));
+
+        let Shared { core, directory, repair_status, secret_cipher, .. } = shared;
+        Ok(Self {
+            store: core.store,
+            local_drives: core.local_drives,
+            log_drive_task,
+            peers: core.peers,
+            damage_reporter,
+            repair,
+            backup,
+            events,
+            client: core.client,
+            gateway,
+            admin,
+            directory,
+            repair_status,
+            credentials: core.credentials,
+            secret_cipher,
+            notices,
+            standard_geometry,
+            registration: None,
+        })
+    }
+}
+
+/// What more than one service uses.
+struct Shared<'a> {
+    env: &'a Environment,
+    locked: &'a LockedDrives,
+    core: CoreComponents,
+    faults: Arc<FaultQueue>,
+    damage: Arc<DamageSet>,
+    repair_status: StatusTracker,
+    repair_limiter: Arc<RateLimiter>,
+    repair_peers: Option<Arc<dyn RepairPeers>>,
+    worker: Arc<MoveWorker>,
+    secret_cipher: SecretCipher,
+    directory: Arc<Directory>,
+    memory: Arc<MemoryMonitor>,
+    targets: Arc<Targets>,
+}
+
+impl<'a> Shared<'a> {
+    fn new(env: &'a Environment, locked: &'a LockedDrives, core: CoreComponents) -> Self {
+        let secret = locked.secret().expose();
+        let directory = Directory::new(
+            core.client.clone(),
+            secret,
+            env.clock.clone(),
+            env.entropy.clone(),
+            cairn_objects::transfer::charge,
+        );
+        let targets = Targets::new(secret, env.clock.clone(), env.entropy.clone())
+            .with_webhook_sink(env.webhooks.clone())
+            .with_s3_transport(env.s3_transport.clone());
+        Self {
+            env,
+            locked,
+            faults: Arc::default(),
+            damage: Arc::default(),
+            repair_status: StatusTracker::default(),
+            repair_limiter: RateLimiter::new(env.clock.clone()),
+            repair_peers: core.cluster_view.as_ref().map(|view| RepairClient::new(view) as Arc<dyn RepairPeers>),
+            worker: MoveWorker::new(core.drives.clone(), env.coding_pool(), env.clock.clone(), env.memory.repair),
+            secret_cipher: SecretCipher::new(secret),
+            directory: Arc::new(directory.with_observer(cairn_gateway::note_identity_action)),
+            memory: Arc::new(MemoryMonitor::new(env, core.local_drives.clone(), Some(core.store.node.clone()))),
+            targets: Arc::new(targets),
+            core,
+        }
+    }
+
+    fn notices(&self) -> anyhow::Result<Vec<String>> {
+        let mut notices = self.core.local_drives.notices().to_vec();
+        let undecryptable = self.secret_cipher.count_undecryptable(&self.core.client.read_stale())?;
+        notices.extend(undecryptable_keys_advice(undecryptable));
+        notices.extend(self.memory.warning().map(|warning| format!("this node {warning}")));
+        notices.extend(self.env.imports.keys_advice());
+        Ok(notices)
+    }
+
+    fn start_damage_reporter(&self, repair: Option<&RepairConfig>) -> DamageReporter {
+        let deps = ReportingDeps {
+            client: self.core.client.clone(),
+            drives: self.core.drives.clone(),
+            faults: self.faults.clone(),
+            damage: self.damage.clone(),
+            clock: self.env.clock.clone(),
+            peers: self.repair_peers.clone(),
+        };
+        let retry_delay = repair.map_or_else(|| RepairConfig::default().retry_delay, |config| config.retry_delay);
+        DamageReporter::start(deps, retry_delay)
+    }
+
+    fn placer(&self, client: &Client) -> Arc<StripePlacer> {
+        let pool = self.env.coding_pool();
+        let reader = StripeReader::new(self.core.drives.clone(), pool.clone(), self.faults.clone()).uncached();
+        Arc::new(StripePlacer::new(client.clone(), self.core.drives.clone(), pool, reader, self.env.clock.clone()))
+    }
+
+    fn repair_deps(&self, client: Client) -> RepairDeps {
+        RepairDeps {
+            jobs: self.env.jobs.clone(),
+            client,
+            drives: self.core.drives.clone(),
+            pool: self.env.coding_pool(),
+            worker: self.worker.clone(),
+            faults: self.faults.clone(),
+            damage: self.damage.clone(),
+            status: self.repair_status.clone(),
+            limiter: self.repair_limiter.clone(),
+            clock: self.env.clock.clone(),
+            liveness: None,
+            peers: self.repair_peers.clone(),
+        }
+    }
+
+    fn drive_adder(&self) -> Option<Arc<DriveAdder>> {
+        let core = &self.core;
+        let member_record = match &core.drive_addition {
+            DriveAddition::Disabled => return None,
+            DriveAddition::Standalone => None,
+            DriveAddition::Member(record) => Some(*record),
+        };
+        Some(Arc::new(DriveAdder::new(
+            self.env,
+            self.locked,
+            Arc::new(core.client.clone()),
+            (core.local_drives.clone(), core.drives.clone()),
+            member_record,
+            self.damage.clone(),
+            Some(core.log_drives.clone()),
+        )))
+    }
+
+    fn certificates(&self, gateway: &GatewayConfig) -> Certificates {
+        Certificates { s3: gateway.tls.clone(), nodes: self.core.cluster_view.as_ref().map(|view| view.pool.clone()) }
+    }
+
+    fn admin(&self, gateway: &GatewayConfig, backups: Arc<BackupAccess>) -> Arc<Admin> {
+        let Self { env, core, .. } = self;
+        Arc::new(Admin::new(AdminDeps {
+            jobs: env.jobs.clone(),
+            imports: env.imports.clone(),
+            targets: self.targets.clone(),
+            memory: self.memory.clone(),
+            backups,
+            entropy: env.entropy.clone(),
+            certificates: self.certificates(gateway),
+            master_keys: gateway.master_keys.clone(),
+            console: gateway.console.clone(),
+            drive_adder: self.drive_adder(),
+            damage: self.damage.clone(),
+            client: core.client.clone(),
+            node: core.store.node.clone(),
+            drives: core.drives.clone(),
+            local_drives: core.local_drives.clone(),
+            repair_status: self.repair_status.clone(),
+            repair_limiter: self.repair_limiter.clone(),
+            faults: self.faults.clone(),
+            clock: env.clock.clone(),
+            secret_cipher: self.secret_cipher.clone(),
+            directory: self.directory.clone(),
+            cluster_view: core.cluster_view.clone(),
+        }))
+    }
+
+    /// Installs the handlers for the requests of other nodes, and reports this node as ready.
+    fn serve_peers(&self, gateway: &GatewayConfig, admin: &Arc<Admin>) {
+        let core = &self.core;
+        let Some(peers) = &core.peers else { return };
+        peers.admin.set(admin.clone());
+        peers.repair.set(Arc::new(RepairService {
+            repair_status: self.repair_status.clone(),
+            repair_limiter: self.repair_limiter.clone(),
+            damage: self.damage.clone(),
+            client: core.client.clone(),
+        }));
+        peers.moves.set(Arc::new(MoveService { worker: self.worker.clone(), sources: None }));
+        peers.node_info.set_local_state(
+            self.certificates(gateway),
+            Some(core.drives.clone()),
+            core.local_drives.clone(),
+        );
+        peers.node_info.set_jobs(self.env.jobs.clone());
+        peers.node_info.set_memory(self.memory.clone());
+        peers.node_info.set_ready(true);
+    }
+
+    fn gateway(&self, mut config: GatewayConfig, admin: &Arc<Admin>) -> anyhow::Result<Gateway> {
+        let Self { env, locked, core, .. } = self;
+        let deps = GatewayDeps {
+            cluster: locked.cluster(),
+            node: locked.node(),
+            secret: *locked.secret().expose(),
+            client: core.client.clone(),
+            drives: core.drives.clone(),
+            pool: env.coding_pool(),
+            faults: self.faults.clone(),
+            admin: admin.clone(),
+            directory: self.directory.clone(),
+            clock: env.clock.clone(),
+            entropy: env.entropy.clone(),
+        };
+        config.observers.push(admin.tracer().buffer.clone());
+        config.memory_bytes_max = env.memory.transfers;
+        config.document_bytes_max = env.memory.documents;
+        config.large_connections_max = env.memory.large_connections_max();
+        let affordable = config.connections_max.min(env.memory.connections_max());
+        config.connections_max = file_limit::connections_max(affordable, config.console.is_some());
+        let gateway = Gateway::new(config, deps)?;
+        if let Some(peers) = &core.peers {
+            rate_demand::start(peers, gateway.rate_limiter());
+        }
+        gateway.metrics().set_traffic_counter(admin.history().counters.clone());
+        self.repair_limiter.set_latency_source(gateway.metrics().client_latency().clone());
+        Ok(gateway)
+    }
+
+    fn events_deps(&self, gateway: &Gateway, region: Option<String>) -> cairn_events::Deps {
+        let affordable = self.env.memory.transfers / 2 / cairn_events::window::PERMIT_BYTES;
+        let places = file_limit::target_connections_max(affordable as usize);
+        cairn_events::Deps {
+            roles: self.core.cluster_view.clone().map(|view| Arc::new(view) as _),
+            window_pool: FairSemaphore::new(places).with_reserve(),
+            client: self.core.client.clone(),
+            objects: gateway.objects().clone(),
+            targets: self.targets.clone(),
+            clock: self.env.clock.clone(),
+            entropy: self.env.entropy.clone(),
+            cluster: self.locked.cluster(),
+            region,
+        }
+    }
+}
