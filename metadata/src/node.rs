@@ -9,6 +9,7 @@ use bytes::Bytes;
 use cairn_core::lock::Mutex;
 use cairn_core::watch::{self, channel};
 use cairn_core::{Clock, Entropy, LogIndex, NodeId, SessionId, WallTime};
+use cairn_journal::FileSystem;
 use cairn_lsm::{CacheStatus, LsmOptions, LsmStore, ReadClass, RunSet};
 use cairn_oplog::{OpLog, Recovered};
 use cairn_state_machine::rows::cluster::ClusterRow;
@@ -132,148 +133,47 @@ impl MetadataNode {
         entropy: Arc<dyn Entropy>,
     ) -> Result<Self, StartError> {
         config.validate();
-        let read_only = recovered.report.read_only.then(|| {
-            let copies = recovered.report.epoch.quorum.copies_len();
-            Arc::new(NoWriteQuorum { copies, missing: recovered.report.missing.clone() })
-        });
-        if read_only.is_some() && !config.allow_read_only {
-            return Err(StartError::ReadOnly { missing: recovered.report.missing });
-        }
-        let empty = recovered.vote.is_none() && recovered.last_index.is_none() && recovered.checkpoint.is_none();
-        if config.start_mode == StartMode::Restart && empty {
-            return Err(StartError::LogLost { member: config.voter });
-        }
+        let read_only = check_log(&config, &recovered)?;
         let config = Arc::new(config);
-        let checkpoint =
-            recovered.checkpoint.as_ref().map(|payload| CheckpointRecord::from_bytes(payload)).transpose()?;
-        let files = rows.files.clone();
-        let marker = CorruptionMarker::new(files.clone(), config.run_directories.clone());
-        let (opened, for_config) = (checkpoint.clone(), config.clone());
-        let rows = config.blocking.run(move || open_rows(rows, opened.as_ref(), &for_config)).await?;
-        let device_reads = Arc::new(DeviceReads::new(&config));
-        rows.set_read_hooks(device_reads.clone());
-        if marker.exists() {
-            // The previous process hit unreadable rows. Find the damage now, not while applying an entry.
-            let all = rows.clone();
-            let read = config.blocking.run(move || all.verify_readable()).await;
-            read.map_err(|error| StartError::Rows(error.into()))?;
-            marker.clear();
-        }
-        let state = checkpoint.as_ref().map_or_else(AppliedState::default, |checkpoint| checkpoint.applied.clone());
-        let version = active_version(&RowsAt(rows.view()), &config).map_err(|error| StartError::Rows(error.into()))?;
-        if version > config.version_max {
-            let index = state.last.map_or(LogIndex(0), |last| LogIndex(last.index));
-            return Err(StartError::Stopped(unsupported_version(index, version, config.version_max)));
-        }
-        let applied = Arc::new(Applied::new(state, config.flush, version));
-        let (failure, tasks, latest_checkpoint) =
-            (FailureSignal::with_marker(marker), Tasks::new(), LatestCheckpoint::new(checkpoint, rows.pin()));
-        let checkpoint_lock = Arc::new(tokio::sync::Mutex::new(()));
-        let compaction_lock = Arc::new(tokio::sync::Mutex::new(()));
+        let (tasks, files) = (Tasks::new(), rows.files.clone());
         let (run_locations, locations) = channel(config.run_locations());
-        let transfers = Arc::<Transfers>::default();
-        let (lsm, directories) = (rows.clone(), config.run_locations().all());
+        let (store, device_reads) = open_store(&config, &log, &recovered, rows, locations, &tasks).await?;
+        let (lsm, directories) = (store.rows.clone(), config.run_locations().all());
         let incoming_runs = Arc::new(config.blocking.run(move || lsm.receiver(&directories)).await);
-        let installer = SnapshotInstaller {
-            locations: run_locations.subscribe(),
-            config: config.clone(),
-            rows: rows.clone(),
-            applied: applied.clone(),
-            log: log.clone(),
-            latest_checkpoint: latest_checkpoint.clone(),
-            compaction_lock: compaction_lock.clone(),
-            checkpoint_lock: checkpoint_lock.clone(),
-        };
-        let histories = HistoryComparer::new(applied.clone(), log.clone(), config.peers.clone(), failure.clone());
-        let parts = RaftArgs {
-            histories: histories.clone(),
-            config: &config,
-            log: log.clone(),
-            recovered: &recovered,
-            applier: Applier::new(rows.clone(), applied.clone(), config.clone()),
-            latest_checkpoint: latest_checkpoint.clone(),
-            installer,
-            transfers: transfers.clone(),
-            failure: failure.clone(),
-            entropy: &*entropy,
-            tasks: &tasks,
-            read_only: read_only.is_some(),
-        };
-        let raft = Raft::start(parts).await.map_err(|error| start_error(error, &failure))?;
-        let leader = LeaderClient {
-            raft: raft.clone(),
-            histories: histories.clone(),
-            entropy: entropy.clone(),
-            timeout: config.request_timeout,
-        };
+        let compaction_lock = Arc::new(tokio::sync::Mutex::new(()));
+        let leader = start_raft(&store, &recovered, compaction_lock.clone(), entropy.clone(), &tasks).await?;
         let (proposer, queue) = Proposer::new(leader.clone(), read_only.clone(), config.idle.clone());
-        let stopping = tasks.stopping();
-        let store = Arc::new(RunStore {
-            locations: run_locations.subscribe(),
-            config: config.clone(),
-            rows: rows.clone(),
-            applied: applied.clone(),
-            log: log.clone(),
-            latest_checkpoint: latest_checkpoint.clone(),
-            failure: failure.clone(),
-            report: Arc::default(),
-            stopping,
-            directories: Mutex::default(),
-            checkpoint_lock,
-            flushed: tokio::sync::Notify::new(),
-            cleanup_deferred: false.into(),
-            transfers: transfers.clone(),
-        });
-        let report = store.report.clone();
-        let compactor = Compactor::new(store.clone(), locations, compaction_lock);
-        let checkpointer =
-            Checkpointer { store: store.clone(), raft: raft.clone(), proposer: proposer.clone(), frozen: None };
-        let scrubber = Scrubber {
-            applied: applied.clone(),
-            files,
-            config: config.clone(),
-            rows: rows.clone(),
-            device_reads: device_reads.clone(),
-            raft: raft.clone(),
-            failure: failure.clone(),
-            report: report.clone(),
-            locations: run_locations.subscribe(),
-            stopping: tasks.stopping(),
-        };
         // A read-only node does no maintenance and leaves old sessions alone.
         let (swept_sender, swept) = channel(read_only.is_some());
-        if read_only.is_none() {
-            tasks.spawn(checkpointer.run());
-            tasks.spawn(compactor.run());
-            tasks.spawn(relocation::run(store.clone()));
-            tasks.spawn(scrubber.run());
-        }
         let monitored = config.reserves.clone().map(|reserves| (reserves, run_locations.subscribe()));
         let inner = Arc::new(Inner {
             config,
-            raft,
+            raft: leader.raft.clone(),
+            histories: leader.histories.clone(),
             leader,
-            rows,
+            rows: store.rows.clone(),
             device_reads,
-            applied,
+            applied: store.applied.clone(),
             proposer,
-            transfers,
-            failure,
+            transfers: store.transfers.clone(),
+            failure: store.failure.clone(),
             tasks: tasks.clone(),
             clock_readings: Readings::new(&*clock),
             clock,
             entropy,
             log,
-            latest_checkpoint,
-            maintenance_report: report,
+            latest_checkpoint: store.latest_checkpoint.clone(),
+            maintenance_report: store.report.clone(),
             run_locations,
             own_sessions: Mutex::default(),
             idle_sessions: Mutex::default(),
             diverged: Mutex::default(),
-            histories,
             swept,
             read_only,
         });
+        if inner.read_only.is_none() {
+            spawn_maintenance(&inner, &store, files, compaction_lock);
+        }
         tasks.spawn(run_batcher(queue, inner.clone()));
         if inner.read_only.is_none() {
             tasks.spawn(reading::refresh_while_leader(inner.clone()));
@@ -474,7 +374,8 @@ impl MetadataNode {
                 return Err(PeerError::Rejected(panic.to_string()));
             }
             match call {
-                // Only while a flush is pending: the next one may have to wait for an entry that reports the previous one.
+                // A member with a full memtable refuses entries only while a flush is pending. Otherwise the next flush may be
+                // waiting for the entry that reports the previous one.
                 PeerCall::Append if inner.rows.backlog().is_full() && inner.rows.stats().flush_pending => {
                     Err(PeerError::Rejected("the member accepts no entries until it has flushed its memtable".into()))
                 }
@@ -559,7 +460,8 @@ impl MetadataNode {
             .await;
             inner.tasks.stop().await;
             let raft = inner.raft.shutdown().await.map_err(NodeFailure::Raft);
-            // The next start then meets the entry without a quorum, before it takes part in Raft.
+            // If applying an entry panicked, record that it is committed. The next start then reaches that entry without a
+            // quorum, before it takes part in Raft.
             if let Some(NodeFailure::Panicked(_)) = inner.failure.cause()
                 && let Err(error) = inner.raft.save_committed(&inner.log).await
             {
@@ -575,6 +477,136 @@ impl MetadataNode {
 
 fn raft_stopped() -> StartError {
     StartError::Raft("stopped unexpectedly".into())
+}
+
+/// Rejects a log with which this node must not start. Returns the reason if the log is read-only.
+fn check_log(config: &MetadataConfig, recovered: &Recovered) -> Result<Option<Arc<NoWriteQuorum>>, StartError> {
+    let read_only = recovered.report.read_only.then(|| {
+        let copies = recovered.report.epoch.quorum.copies_len();
+        Arc::new(NoWriteQuorum { copies, missing: recovered.report.missing.clone() })
+    });
+    if read_only.is_some() && !config.allow_read_only {
+        return Err(StartError::ReadOnly { missing: recovered.report.missing.clone() });
+    }
+    let empty = recovered.vote.is_none() && recovered.last_index.is_none() && recovered.checkpoint.is_none();
+    if config.start_mode == StartMode::Restart && empty {
+        return Err(StartError::LogLost { member: config.voter });
+    }
+    Ok(read_only)
+}
+
+/// Opens the runs of the log's latest checkpoint.
+async fn open_store(
+    config: &Arc<MetadataConfig>,
+    log: &OpLog,
+    recovered: &Recovered,
+    rows: LsmOptions,
+    locations: watch::Receiver<RunLocations>,
+    tasks: &Tasks,
+) -> Result<(Arc<RunStore>, Arc<DeviceReads>), StartError> {
+    let checkpoint = recovered.checkpoint.as_ref().map(|payload| CheckpointRecord::from_bytes(payload)).transpose()?;
+    let marker = CorruptionMarker::new(rows.files.clone(), config.run_directories.clone());
+    let (opened, for_config) = (checkpoint.clone(), config.clone());
+    let rows = config.blocking.run(move || open_rows(rows, opened.as_ref(), &for_config)).await?;
+    let device_reads = Arc::new(DeviceReads::new(config));
+    rows.set_read_hooks(device_reads.clone());
+    if marker.exists() {
+        // The previous process hit unreadable rows. Find the damage now, not while applying an entry.
+        let all = rows.clone();
+        let read = config.blocking.run(move || all.verify_readable()).await;
+        read.map_err(|error| StartError::Rows(error.into()))?;
+        marker.clear();
+    }
+    let state = checkpoint.as_ref().map_or_else(AppliedState::default, |checkpoint| checkpoint.applied.clone());
+    let version = active_version(&RowsAt(rows.view()), config).map_err(|error| StartError::Rows(error.into()))?;
+    if version > config.version_max {
+        let index = state.last.map_or(LogIndex(0), |last| LogIndex(last.index));
+        return Err(StartError::Stopped(unsupported_version(index, version, config.version_max)));
+    }
+    let store = RunStore {
+        locations,
+        config: config.clone(),
+        applied: Arc::new(Applied::new(state, config.flush, version)),
+        log: log.clone(),
+        latest_checkpoint: LatestCheckpoint::new(checkpoint, rows.pin()),
+        rows,
+        failure: FailureSignal::with_marker(marker),
+        report: Arc::default(),
+        stopping: tasks.stopping(),
+        directories: Mutex::default(),
+        checkpoint_lock: Arc::default(),
+        flushed: tokio::sync::Notify::new(),
+        cleanup_deferred: false.into(),
+        transfers: Arc::default(),
+    };
+    Ok((Arc::new(store), device_reads))
+}
+
+/// Starts Raft, which applies the entries that are known to be committed.
+async fn start_raft(
+    store: &RunStore,
+    recovered: &Recovered,
+    compaction_lock: Arc<tokio::sync::Mutex<()>>,
+    entropy: Arc<dyn Entropy>,
+    tasks: &Tasks,
+) -> Result<LeaderClient, StartError> {
+    let RunStore { config, rows, applied, log, latest_checkpoint, failure, .. } = store;
+    let installer = SnapshotInstaller {
+        locations: store.locations.clone(),
+        config: config.clone(),
+        rows: rows.clone(),
+        applied: applied.clone(),
+        log: log.clone(),
+        latest_checkpoint: latest_checkpoint.clone(),
+        compaction_lock,
+        checkpoint_lock: store.checkpoint_lock.clone(),
+    };
+    let histories = HistoryComparer::new(applied.clone(), log.clone(), config.peers.clone(), failure.clone());
+    let parts = RaftArgs {
+        histories: histories.clone(),
+        config,
+        log: log.clone(),
+        recovered,
+        applier: Applier::new(rows.clone(), applied.clone(), config.clone()),
+        latest_checkpoint: latest_checkpoint.clone(),
+        installer,
+        transfers: store.transfers.clone(),
+        failure: failure.clone(),
+        entropy: &*entropy,
+        tasks,
+        read_only: recovered.report.read_only,
+    };
+    let raft = Raft::start(parts).await.map_err(|error| start_error(error, failure))?;
+    Ok(LeaderClient { raft, histories, entropy, timeout: config.request_timeout })
+}
+
+/// Starts the tasks that write, compact, move and scrub the runs.
+fn spawn_maintenance(
+    node: &Inner,
+    store: &Arc<RunStore>,
+    files: Arc<dyn FileSystem>,
+    compaction_lock: Arc<tokio::sync::Mutex<()>>,
+) {
+    let Inner { raft, proposer, tasks, .. } = node;
+    let compactor = Compactor::new(store.clone(), store.locations.clone(), compaction_lock);
+    let checkpointer =
+        Checkpointer { store: store.clone(), raft: raft.clone(), proposer: proposer.clone(), frozen: None };
+    let scrubber = Scrubber {
+        applied: store.applied.clone(),
+        files,
+        config: store.config.clone(),
+        rows: store.rows.clone(),
+        device_reads: node.device_reads.clone(),
+        raft: raft.clone(),
+        failure: store.failure.clone(),
+        report: store.report.clone(),
+        locations: store.locations.clone(),
+        stopping: tasks.stopping(),
+    };
+    tasks.spawn(checkpointer.run());
+    tasks.spawn(compactor.run());
+    tasks.spawn(relocation::run(store.clone()));
+    tasks.spawn(scrubber.run());
 }
 
 fn open_rows(

@@ -113,6 +113,33 @@ async fn plans_diffs_and_purges_continue_across_pages() {
     assert_eq!(cli(&server, "bucket undelete"), json!([]));
 }
 
+/// A value for each field that the OpenAPI document requires in a request to `route`.
+fn required_fields(document: &Value, route: &Route, bucket: &str) -> serde_json::Map<String, Value> {
+    let operation = document["paths"][format!("{}{}", endpoints::PREFIX, route.path)].clone();
+    let operation = &operation[route.method.as_str().to_lowercase()];
+    let in_query = operation["parameters"].as_array().into_iter().flatten().filter(|it| it["required"] == true);
+    let in_body = operation["requestBody"]["content"]["application/json"]["schema"]["required"].as_array();
+    let names = in_query.map(|it| &it["name"]).chain(in_body.into_iter().flatten()).filter_map(Value::as_str);
+    let value = |name| match name {
+        "bucket" => bucket,
+        "name" => "new",
+        _ => "first",
+    };
+    names.map(|name| (name.to_owned(), value(name).into())).collect()
+}
+
+/// The actions that a request to `route` needs, each with its bucket.
+fn needed_actions(route: &Route, bucket: &'static str) -> Vec<(&'static str, &'static str)> {
+    let mut needed = vec![(route.action, bucket)];
+    needed.extend(match route.path {
+        "history/fork" => Some(("s3:CreateBucket", "new")),
+        "history/undelete" => Some(("s3:CreateBucket", "gone")),
+        "history/moment" => None,
+        _ => (route.action == "cairn:ReadHistory").then_some(("s3:ListBucket", bucket)),
+    });
+    needed
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_history_endpoint_needs_its_actions_on_the_bucket() {
     let home = tempfile::tempdir().unwrap();
@@ -139,17 +166,7 @@ async fn every_history_endpoint_needs_its_actions_on_the_bucket() {
     let document = openapi::document();
     for route in endpoints::ALL.iter().filter(|route| route.path.starts_with("history/")) {
         let bucket = if ["history/deleted", "history/undelete"].contains(&route.path) { "gone" } else { "live" };
-        let operation = document["paths"][format!("{}{}", endpoints::PREFIX, route.path)].clone();
-        let operation = &operation[route.method.as_str().to_lowercase()];
-        let in_query = operation["parameters"].as_array().into_iter().flatten().filter(|it| it["required"] == true);
-        let in_body = operation["requestBody"]["content"]["application/json"]["schema"]["required"].as_array();
-        let names = in_query.map(|it| &it["name"]).chain(in_body.into_iter().flatten()).filter_map(Value::as_str);
-        let value = |name| match name {
-            "bucket" => bucket,
-            "name" => "new",
-            _ => "first",
-        };
-        let fields: serde_json::Map<_, _> = names.map(|name| (name.to_owned(), value(name).into())).collect();
+        let fields = required_fields(&document, route, bucket);
         // Whether the caller is denied, or sees no deleted bucket.
         let is_refused = async |s3: &S3| match call(s3, route, fields.clone().into()).await {
             (403, error) => error["code"] == "access_denied",
@@ -159,13 +176,7 @@ async fn every_history_endpoint_needs_its_actions_on_the_bucket() {
                 status == 404 && bucket == "gone"
             }
         };
-        let mut needed = vec![(route.action, bucket)];
-        needed.extend(match route.path {
-            "history/fork" => Some(("s3:CreateBucket", "new")),
-            "history/undelete" => Some(("s3:CreateBucket", "gone")),
-            "history/moment" => None,
-            _ => (route.action == "cairn:ReadHistory").then_some(("s3:ListBucket", bucket)),
-        });
+        let needed = needed_actions(route, bucket);
         assert!(is_refused(&stranger).await, "{} by another account", route.name);
         set_policy(json!([statement("Allow", "s3:*", "*"), statement("Allow", "*", "other")])).await;
         assert!(is_refused(&user).await, "{} with s3:*", route.name);

@@ -238,6 +238,22 @@ async fn change_pending_keys(alice: &S3, root: &S3, model: &mut Model) {
     }
 }
 
+/// Writes, deletes and checks keys until the migration is verified.
+async fn keep_writing(alice: &S3, model: &mut Model, is_verified: &Cell<bool>) {
+    for round in (0..).take_while(|_| !is_verified.get()) {
+        let (key, bytes) = (format!("many/{:02}", 15 + round * 7 % 20), Bytes::from(format!("round {round}")));
+        if round % 3 == 0 {
+            alice.delete("plain", &key).await.ok();
+            model.remove(&key);
+        } else {
+            alice.put("plain", &key, bytes.clone()).await.ok();
+            model.insert(key, bytes);
+        }
+        check_listings(alice, model, 11).await;
+        check_objects(alice, model).await;
+    }
+}
+
 #[tokio::test]
 async fn minio_is_migrated_while_its_clients_use_cairn() {
     let (Some(mut minio), home) = (identities::minio(), tempfile::tempdir().unwrap()) else { return };
@@ -289,21 +305,7 @@ async fn minio_is_migrated_while_its_clients_use_cairn() {
         run("migrate status --wait").await;
         is_verified.set(true);
     };
-    let application = async {
-        for round in (0..).take_while(|_| !is_verified.get()) {
-            let (key, bytes) = (format!("many/{:02}", 15 + round * 7 % 20), Bytes::from(format!("round {round}")));
-            if round % 3 == 0 {
-                alice.delete("plain", &key).await.ok();
-                model.remove(&key);
-            } else {
-                alice.put("plain", &key, bytes.clone()).await.ok();
-                model.insert(key, bytes);
-            }
-            check_listings(&alice, &model, 11).await;
-            check_objects(&alice, &model).await;
-        }
-    };
-    tokio::join!(job, application);
+    tokio::join!(job, keep_writing(&alice, &mut model, &is_verified));
     check_reads(&alice, &large).await;
     check_authorization(server.endpoint()).await;
     let versions = history(&minio.s3()).await;

@@ -53,6 +53,7 @@ const ARRAYS: [&str; 8] = [
 pub static SETTINGS: LazyLock<Vec<Setting>> =
     LazyLock::new(|| BucketSetting::ALL.iter().copied().filter_map(form_in_file).collect());
 
+#[expect(clippy::too_many_lines, reason = "a table with one entry per setting")]
 fn form_in_file(kind: BucketSetting) -> Option<Setting> {
     Some(match kind {
         BucketSetting::ObjectLock => Setting {
@@ -77,7 +78,7 @@ fn form_in_file(kind: BucketSetting) -> Option<Setting> {
                 let members = default.as_object_mut()?;
                 let mut rule = json!({
                     "BucketKeyEnabled": members.remove("BucketKeyEnabled").unwrap_or(false.into()),
-                    // A request without this element would keep an earlier block.
+                    // If the file blocks no type, send NONE: a request without this element would keep an earlier block.
                     BLOCKED: {"EncryptionType": members.remove(BLOCKED).unwrap_or("NONE".into())},
                 });
                 if !members.is_empty() {

@@ -154,38 +154,7 @@ impl SigV2Signature {
             )));
         }
         validate_headers(&hoisted.iter().cloned().collect())?;
-        let amz = amz_headers(&head.headers, &hoisted)?;
-        let one = |name: HeaderName| {
-            let moved = hoisted.iter().find(|(other, _)| *other == name).map(|(_, value)| value);
-            let value = moved.or_else(|| head.headers.get(&name)).map(HeaderValue::to_str).transpose();
-            value.map(Option::unwrap_or_default).map_err(|_| unsignable(&name))
-        };
-        let mut signed = format!(
-            "{}\n{}\n{}\n{date}\n{amz}",
-            head.method,
-            one(HeaderName::from_static("content-md5"))?,
-            one(header::CONTENT_TYPE)?,
-        );
-        if let Some(bucket) = bucket {
-            signed.push('/');
-            signed.push_str(bucket);
-        }
-        let path = head.uri.path();
-        signed.push_str(path);
-        let mut resources = String::new();
-        // The map iterates in signing order.
-        for (number, (name, pair)) in by_name.iter().filter(|(name, _)| SIGNED.contains(name)).enumerate() {
-            resources.push(if number == 0 { '?' } else { '&' });
-            resources.push_str(name);
-            if !pair.value.is_empty() {
-                resources.push('=');
-                resources.push_str(&pair.value);
-            }
-        }
-        let mut strings_to_sign = vec![format!("{signed}{resources}")];
-        if bucket.is_none() && path.len() > 1 && !path[1..].contains('/') {
-            strings_to_sign.push(format!("{signed}/{resources}"));
-        }
+        let strings_to_sign = strings_to_sign(head, bucket, date, &hoisted, &by_name)?;
         let query: Vec<_> = by_name.values().map(|pair| pair.raw).collect();
         Ok(Self {
             access_key: access_key.to_owned(),
@@ -218,6 +187,49 @@ impl SigV2Signature {
         }
         head.uri = with_query(&head.uri, &self.query);
     }
+}
+
+/// The strings that the client may have signed.
+fn strings_to_sign(
+    head: &request::Parts,
+    bucket: Option<&str>,
+    date: &str,
+    hoisted: &[(HeaderName, HeaderValue)],
+    parameters: &BTreeMap<&str, &Pair<'_>>,
+) -> S3Result<Vec<String>> {
+    let amz = amz_headers(&head.headers, hoisted)?;
+    let one = |name: HeaderName| {
+        let moved = hoisted.iter().find(|(other, _)| *other == name).map(|(_, value)| value);
+        let value = moved.or_else(|| head.headers.get(&name)).map(HeaderValue::to_str).transpose();
+        value.map(Option::unwrap_or_default).map_err(|_| unsignable(&name))
+    };
+    let mut signed = format!(
+        "{}\n{}\n{}\n{date}\n{amz}",
+        head.method,
+        one(HeaderName::from_static("content-md5"))?,
+        one(header::CONTENT_TYPE)?,
+    );
+    if let Some(bucket) = bucket {
+        signed.push('/');
+        signed.push_str(bucket);
+    }
+    let path = head.uri.path();
+    signed.push_str(path);
+    let mut resources = String::new();
+    // The map iterates in signing order.
+    for (number, (name, pair)) in parameters.iter().filter(|(name, _)| SIGNED.contains(name)).enumerate() {
+        resources.push(if number == 0 { '?' } else { '&' });
+        resources.push_str(name);
+        if !pair.value.is_empty() {
+            resources.push('=');
+            resources.push_str(&pair.value);
+        }
+    }
+    let mut strings_to_sign = vec![format!("{signed}{resources}")];
+    if bucket.is_none() && path.len() > 1 && !path[1..].contains('/') {
+        strings_to_sign.push(format!("{signed}/{resources}"));
+    }
+    Ok(strings_to_sign)
 }
 
 /// Whether a parameter stands for a header that SigV2 never signs, such as `Cache-Control`. It allows nothing that the header does not.

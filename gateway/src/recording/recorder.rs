@@ -154,7 +154,7 @@ impl Recording<'_> {
     fn end(&mut self, status: u16) -> Option<PendingRecord> {
         let head = self.head.take()?;
         let recorder = self.recorder;
-        // The lock is not held, because the code below runs in the scope and may write a note.
+        // The code below runs in the request's scope and may write a note, so the notes are moved out of their lock.
         let mut notes = std::mem::take(&mut *self.notes.lock());
         let label = self.monitor.operation();
         if label == Some(metrics::HEALTH) {
@@ -172,13 +172,7 @@ impl Recording<'_> {
             None => self.summary.target(&recorder.hosts),
         };
         let bucket = bucket.filter(|bucket| BucketName::new(bucket.as_str()).is_ok());
-        let (error_code, message) = notes.error_document.as_ref().map(record::parse_error).unwrap_or_default();
-        let error_code = error_code.or(notes.error_code.take().filter(|_| status >= 400));
-        let reason = match notes.denial.as_deref().map(|denial| bounded(denial, REASON_BYTES_MAX)) {
-            Some(first) if notes.denials > 1 => Some(format!("{first} (and {} more denials)", notes.denials - 1)),
-            Some(only) => Some(only),
-            None => message.or_else(|| error_code.clone()).filter(|_| matches!(status, 401 | 403 | 503)),
-        };
+        let (error_code, reason) = error_code_and_reason(&mut notes, status);
         let (action, resource) = notes.identity_action.take().unzip();
         let header = |value: &HeaderValue| bounded(&String::from_utf8_lossy(value.as_bytes()), NAME_BYTES_MAX);
         let access_key = notes.principal.as_ref().and_then(|principal| principal.access_key());
@@ -233,6 +227,18 @@ impl Drop for Recording<'_> {
     fn drop(&mut self) {
         drop(self.end(NO_RESPONSE));
     }
+}
+
+/// Only a request that was denied or could not be served has a reason.
+fn error_code_and_reason(notes: &mut Notes, status: u16) -> (Option<String>, Option<String>) {
+    let (error_code, message) = notes.error_document.as_ref().map(record::parse_error).unwrap_or_default();
+    let error_code = error_code.or(notes.error_code.take().filter(|_| status >= 400));
+    let reason = match notes.denial.as_deref().map(|denial| bounded(denial, REASON_BYTES_MAX)) {
+        Some(first) if notes.denials > 1 => Some(format!("{first} (and {} more denials)", notes.denials - 1)),
+        Some(only) => Some(only),
+        None => message.or_else(|| error_code.clone()).filter(|_| matches!(status, 401 | 403 | 503)),
+    };
+    (error_code, reason)
 }
 
 /// The size of the object that a successful request read or wrote.

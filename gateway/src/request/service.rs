@@ -120,6 +120,18 @@ fn declared_bytes(response: &HttpResponse) -> u64 {
     declared.unwrap_or_else(|| http_body::Body::size_hint(response.body()).lower())
 }
 
+/// s3s reports every unreadable body as an internal error. This replaces it with the cause that the monitor has seen.
+fn explain_body_error(http_response: HttpResponse, monitor: &BodyMonitor) -> HttpResponse {
+    match monitor.error() {
+        // The monitor limits only the size of documents, so a body that is too large is not an object.
+        Some(BodyError::TooLarge) if http_response.status().is_server_error() => {
+            response::from_error(s3_error!(MaxMessageLengthExceeded))
+        }
+        Some(body_error) if http_response.status().is_server_error() => response::from_error(body_error.clone().into()),
+        _ => http_response,
+    }
+}
+
 impl Service {
     /// Handles one request from a connection or a simulation. Every failure becomes a response.
     pub fn respond_to<B: RequestBody>(
@@ -206,7 +218,8 @@ impl Service {
         if let Some(cors_request) = cors_request {
             Box::pin(cors::annotate(&self.web, &cors_request, self.default_cors.as_ref(), &mut http_response)).await;
         }
-        // A website's error page is an object, so the status does not decide. A short error document is not worth delaying.
+        // Under a bandwidth limit, every response is paced except a short error document. The status alone does not identify
+        // one, because a website's error page is an object.
         if monitor.pacer().is_some() && (http_response.status().is_success() || http_response.body().bytes().is_none())
         {
             return http_response.map(|body| Body::http_body_unsync(Paced::new(body, Arc::clone(monitor))));
@@ -395,18 +408,7 @@ impl Service {
             }
             Err(error) => Err(error),
         };
-        let http_response = http_response.unwrap_or_else(response::from_error);
-        // s3s reports every unreadable body as an internal error. The monitor has the real cause.
-        match monitor.error() {
-            // The monitor limits only documents.
-            Some(BodyError::TooLarge) if http_response.status().is_server_error() => {
-                response::from_error(s3_error!(MaxMessageLengthExceeded))
-            }
-            Some(body_error) if http_response.status().is_server_error() => {
-                response::from_error(body_error.clone().into())
-            }
-            _ => http_response,
-        }
+        explain_body_error(http_response.unwrap_or_else(response::from_error), monitor)
     }
 
     async fn health(&self, request: &Request<Body>) -> Option<HttpResponse> {

@@ -268,6 +268,11 @@ fn ratios(_: &mut Criterion) {
         },
         &mut || (0..50).for_each(|_| raw.write(&kibibyte)),
     );
+    compare_throughput(grouped, &mut raw);
+}
+
+/// `grouped` appends records of a size, from a number of writers, for a number of rounds.
+fn compare_throughput(grouped: impl Fn(usize, usize, usize), raw: &mut RawFile) {
     let mebibyte = Bytes::from(vec![42; MIB]);
     for (how, write_fn) in [("plainly", BUFFERED), ("with direct I/O", DIRECT)] {
         // Records occupy whole blocks. Including overhead, the first size fills four and the second needs a fifth.

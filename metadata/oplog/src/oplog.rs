@@ -22,7 +22,7 @@ use crate::contents::Contents;
 use crate::drive_log::DriveLog;
 use crate::epoch::{EpochRecord, LogIdentity};
 use crate::error::OpLogError;
-use crate::group::GroupNumber;
+use crate::group::{GroupName, GroupNumber};
 use crate::hedging::Timeouts;
 use crate::in_flight::InFlightGroups;
 use crate::options::{LogDrive, Options};
@@ -161,14 +161,8 @@ impl OpLog {
         let report = StartReport::of(&started, &present);
         let Started { drives: logs, kept, epoch, has_epoch, failed, read_only, record, .. } = started;
         let first = epoch.kept.next();
-        let mut stored: BTreeMap<GroupNumber, GroupLocations> = BTreeMap::new();
-        let names = kept.groups.iter().map(|group| group.name);
-        let own = (!read_only).then_some(crate::group::GroupName { epoch: epoch.id, number: first });
-        for name in names.chain(own) {
-            let locations =
-                logs.iter().enumerate().filter_map(|(drive, log)| Some((drive, log.locations.group(name)?)));
-            stored.insert(name.number, GroupLocations::new(name.epoch, locations.collect()));
-        }
+        let own = (!read_only).then_some(GroupName { epoch: epoch.id, number: first });
+        let stored = locate_groups(&logs, kept.groups.iter().map(|group| group.name).chain(own));
         let mut drives = Vec::new();
         let dirs = logs.iter().map(DriveLog::dir).collect();
         let mut segments = Vec::new();
@@ -227,23 +221,7 @@ impl OpLog {
             reclaim_lock: tokio::sync::Mutex::new(()),
             reconfigure_lock: tokio::sync::Mutex::new(()),
         });
-        if !read_only {
-            tokio::spawn(essential(
-                "log hedging",
-                hedge_slow_writes(Arc::downgrade(&shared), shared.group_formed.clone()),
-            ));
-            tokio::spawn(essential(
-                "log re-replication",
-                rereplicate(Arc::downgrade(&shared), shared.under_replicated.clone()),
-            ));
-            for drive in 0..shared.drives_len() {
-                tokio::spawn(essential("log drive monitor", monitor_drive(Arc::downgrade(&shared), drive)));
-            }
-        }
-        tokio::spawn(essential("log scrub", crate::scrub::run(Arc::downgrade(&shared), shared.found_damage.clone())));
-        if let Some(recorder) = shared.recorder.clone() {
-            tokio::spawn(essential("log witness", recorder.run(Arc::downgrade(&shared))));
-        }
+        spawn_tasks(&shared, read_only);
         let log = Self { shared };
         let recovered = Recovered::new(&log, kept, report, failed);
         Ok((log, recovered))
@@ -609,6 +587,34 @@ async fn hedge_slow_writes(log: Weak<Shared>, group_formed: Arc<Notify>) {
             None => group_formed.notified().await,
         }
     }
+}
+
+/// Starts the background tasks. They hold weak references, so that they do not keep the log open.
+fn spawn_tasks(shared: &Arc<Shared>, read_only: bool) {
+    if !read_only {
+        tokio::spawn(essential("log hedging", hedge_slow_writes(Arc::downgrade(shared), shared.group_formed.clone())));
+        tokio::spawn(essential(
+            "log re-replication",
+            rereplicate(Arc::downgrade(shared), shared.under_replicated.clone()),
+        ));
+        for drive in 0..shared.drives_len() {
+            tokio::spawn(essential("log drive monitor", monitor_drive(Arc::downgrade(shared), drive)));
+        }
+    }
+    tokio::spawn(essential("log scrub", crate::scrub::run(Arc::downgrade(shared), shared.found_damage.clone())));
+    if let Some(recorder) = shared.recorder.clone() {
+        tokio::spawn(essential("log witness", recorder.run(Arc::downgrade(shared))));
+    }
+}
+
+/// Finds the copies of each group on the drives.
+fn locate_groups(logs: &[DriveLog], names: impl Iterator<Item = GroupName>) -> BTreeMap<GroupNumber, GroupLocations> {
+    let mut stored = BTreeMap::new();
+    for name in names {
+        let locations = logs.iter().enumerate().filter_map(|(drive, log)| Some((drive, log.locations.group(name)?)));
+        stored.insert(name.number, GroupLocations::new(name.epoch, locations.collect()));
+    }
+    stored
 }
 
 fn to_request(records: Vec<LogRecord>, callback: Callback) -> Result<AppendRequest, OpLogError> {

@@ -101,16 +101,8 @@ fn decide_and_start(
             decision = decide(&recovery.scans, &params);
         }
         let base = recovery.base_of(&decision);
-        let record = recovery.record.clone();
         if let Some((base, last)) = base.as_ref().zip(last_kept(&decision)).filter(|_| witness.is_some()) {
-            let confirmed = record.as_ref().map_or(Ok(false), |record| record.confirms(&recovery.scans, base, last));
-            let is_short = confirmed.is_err() || last < options.acknowledged_min;
-            let checked = match check_returning_drives(&recovery.scans, base, record.as_ref(), &options.directives) {
-                // One option accepts both losses, so the operator must see the greater one.
-                Err(RecoveryRejection::InDoubt { .. }) if is_short => confirmed,
-                checked => checked.and(confirmed),
-            };
-            match checked {
+            match recovery.check_against_witness(base, last, options) {
                 Ok(is_witnessed) => recovery.is_witnessed = is_witnessed,
                 Err(rejection) => decision = Decision::Reject(rejection),
             }
@@ -118,7 +110,7 @@ fn decide_and_start(
         let may_discard = |base| check_returning_drives(&recovery.scans, base, None, &options.directives).is_err();
         let read_only = options.read_only || (options.bypasses_witness && base.as_ref().is_some_and(may_discard));
         decision = require_end(decision, options);
-        // A known loss takes precedence over the possible one.
+        // If the log is rejected even without its damage, that known loss is reported instead of the possible one.
         if let Some(drives) = salvaged
             && !matches!(decision, Decision::Reject(_))
             && !(options.directives.accept_loss && read_only)
@@ -137,7 +129,7 @@ fn decide_and_start(
             }
             Decision::Start(plan) => {
                 if let Some((witness, base)) = witness.zip(base).filter(|_| plan.epoch.forced) {
-                    let vote = WitnessRecord::vote_for(&plan.epoch, &base, record.as_ref());
+                    let vote = WitnessRecord::vote_for(&plan.epoch, &base, recovery.record.as_ref());
                     witness.vote(&vote).map_err(|error| OpLogError::Witness(Arc::new(error)))?;
                     recovery.record = Some(vote);
                 }
@@ -219,12 +211,30 @@ impl Recovery {
         let had_quorum = record.drives.len() >= usize::from(record.copies);
         if is_torn && had_quorum && record.state == LogState::Open && record.limit.is_some() {
             record.state = LogState::Torn;
-            // A write quorum must start regardless, and no epoch is forced while votes fail.
+            // If this write fails, the start continues: a write quorum needs no witness, and no epoch is forced while votes fail.
             if let Err(error) = witness.vote(&record) {
                 tracing::warn!(%error, "cannot record in the witness that the end of the operation log was damaged");
             }
         }
         Some(record)
+    }
+
+    /// Rejects a log that may lack acknowledged groups. Otherwise returns whether the witness confirms that it ends at `last`.
+    fn check_against_witness(
+        &self,
+        base: &EpochRecord,
+        last: GroupNumber,
+        options: &Options,
+    ) -> Result<bool, RecoveryRejection> {
+        let record = self.record.as_ref();
+        let confirmed = record.map_or(Ok(false), |record| record.confirms(&self.scans, base, last));
+        let is_short = confirmed.is_err() || last < options.acknowledged_min;
+        match check_returning_drives(&self.scans, base, record, &options.directives) {
+            // If the log is both in doubt and known to be short, the operator must see the known loss, because one option
+            // accepts both.
+            Err(RecoveryRejection::InDoubt { .. }) if is_short => confirmed,
+            checked => checked.and(confirmed),
+        }
     }
 
     /// Replaces the scans if a rejected log can be salvaged, and returns the damaged drives.

@@ -278,7 +278,7 @@ async fn catch_up_as_leader(node: &Node) -> Option<u64> {
 
 /// Batches proposals until shutdown, then closes the queue and waits for the entries in flight.
 pub(crate) async fn run_batcher(Queue(mut queue): Queue, node: Arc<Node>) {
-    let Node { leader, config, applied, tasks, .. } = &*node;
+    let Node { leader, tasks, .. } = &*node;
     let mut timestamper = Timestamper::new(node.clone());
     let stopping = tasks.stopping();
     let writing = Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX as usize));
@@ -311,48 +311,9 @@ pub(crate) async fn run_batcher(Queue(mut queue): Queue, node: Arc<Node>) {
         left_over = batch.fill(&mut queue, last_batch_len).await;
         last_batch_len = batch.count();
         match leader.locate() {
-            // The permit does not exclude another entry in flight.
+            // This node became the leader during the wait. The permit is for forwarding, and does not exclude another entry.
             LeaderLocation::Local if !was_leader => batch.fail_not_leader(),
-            LeaderLocation::Local => {
-                if caught_up_term != Some(leader.raft.leadership().borrow().term) {
-                    caught_up_term = tokio::select! {
-                        biased;
-                        () = stopping.cancelled() => None,
-                        known = tokio::time::timeout(leader.timeout, catch_up_as_leader(&node)) => known.ok().flatten(),
-                    };
-                    if caught_up_term.is_none() {
-                        batch.fail_not_leader();
-                        continue;
-                    }
-                    timestamper.begin_term();
-                }
-                if node.rows.backlog().is_full() {
-                    batch.refuse_client_writes();
-                }
-                if applied.version() < RELEASE_0_2_VERSION {
-                    batch.refuse_growth_of_full_ledgers(&RowsAt(node.rows.view()));
-                }
-                let times = match timestamper.assign(&mut batch).await {
-                    Ok(times) => times,
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot read the corrections of the time; refusing writes. Check the drives");
-                        batch.fail_busy();
-                        continue;
-                    }
-                };
-                // Another leader may have written while the clocks were read.
-                if caught_up_term != Some(leader.raft.leadership().borrow().term) {
-                    batch.fail_not_leader();
-                    continue;
-                }
-                let versions = Versions { active: applied.version(), supported: config.version_max };
-                let Some((entry, replies)) = batch.finish(versions, times) else { continue };
-                let done = move |result| {
-                    replies.send(result);
-                    drop(permit);
-                };
-                leader.raft.write(entry, Box::new(done)).await;
-            }
+            LeaderLocation::Local => write_entry(&node, &mut timestamper, &mut caught_up_term, permit, batch).await,
             LeaderLocation::Remote { member, node } => {
                 let Some((body, replies)) = batch.finish_for_forwarding(member) else { continue };
                 let leader = leader.clone();
@@ -369,6 +330,56 @@ pub(crate) async fn run_batcher(Queue(mut queue): Queue, node: Arc<Node>) {
     if tokio::time::timeout(leader.timeout, all).await.is_err() {
         tracing::warn!("shutting down with a log entry in flight; its outcome is unknown");
     }
+}
+
+/// On the leader, dates a batch and writes it as one entry, or fails it. The permit is released when the entry completes.
+/// `caught_up_term` is the last result of [`catch_up_as_leader`].
+async fn write_entry(
+    node: &Node,
+    timestamper: &mut Timestamper,
+    caught_up_term: &mut Option<u64>,
+    permit: OwnedSemaphorePermit,
+    mut batch: BatchBuilder,
+) {
+    let Node { leader, config, applied, tasks, .. } = node;
+    if *caught_up_term != Some(leader.raft.leadership().borrow().term) {
+        *caught_up_term = tokio::select! {
+            biased;
+            () = tasks.stopping.cancelled() => None,
+            known = tokio::time::timeout(leader.timeout, catch_up_as_leader(node)) => known.ok().flatten(),
+        };
+        if caught_up_term.is_none() {
+            batch.fail_not_leader();
+            return;
+        }
+        timestamper.begin_term();
+    }
+    if node.rows.backlog().is_full() {
+        batch.refuse_client_writes();
+    }
+    if applied.version() < RELEASE_0_2_VERSION {
+        batch.refuse_growth_of_full_ledgers(&RowsAt(node.rows.view()));
+    }
+    let times = match timestamper.assign(&mut batch).await {
+        Ok(times) => times,
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the corrections of the time; refusing writes. Check the drives");
+            batch.fail_busy();
+            return;
+        }
+    };
+    // If the term changed while the clocks were read, another leader may have written entries with later dates.
+    if *caught_up_term != Some(leader.raft.leadership().borrow().term) {
+        batch.fail_not_leader();
+        return;
+    }
+    let versions = Versions { active: applied.version(), supported: config.version_max };
+    let Some((entry, replies)) = batch.finish(versions, times) else { return };
+    let done = move |result| {
+        replies.send(result);
+        drop(permit);
+    };
+    leader.raft.write(entry, Box::new(done)).await;
 }
 
 /// Acquires an in-flight permit. Returns `None` if none becomes free within `timeout` after shutdown starts. This

@@ -92,16 +92,12 @@ impl LeaderClock {
         if applied.confirmed < std::mem::replace(&mut self.base, applied.confirmed) {
             self.trusted = self.trusted.map(|trusted| RunningTime::new(trusted.at(now).min(applied.confirmed), now));
         }
-        let (low, high) = reading.bounds(now);
+        let (low, _) = reading.bounds(now);
         let is_majority = reading.agreement == Agreement::Majority;
         let is_disputed = reading.is_disputed();
         let confirmation = if is_disputed { Confirmation::default() } else { confirmation };
         let carried = self.carried.at(now);
-        let estimate = match reading.agreement {
-            Agreement::Alone | Agreement::Majority => high,
-            Agreement::Disputed => carried.clamp(low, high),
-            Agreement::Unanswered => carried,
-        };
+        let estimate = estimate_time(reading, now, carried);
         let is_behind = excess(previous, estimate) > SLACK_MS;
         let first_majority = rows.filter(|rows| is_majority && !rows.clock.had_majority);
         let overrules_founder = first_majority.is_some_and(|rows| excess(previous, rows.bootstrapped) < FORMATION_MS);
@@ -157,17 +153,29 @@ impl LeaderClock {
             (Some(Gap::WasOff), Some(date)) if lag > SLACK_MS => {
                 shifts.push(Shift { since: earlier(date, SYNCHRONIZATION_MS), step: Some(lag) });
             }
-            // Nothing shows whether the founder was off or its clock was behind, and only the second needs a correction.
+            // The first majority is ahead of the founder's time. Nothing shows whether the founder was off or its clock was
+            // behind, and the second needs a correction.
             _ if first_majority.is_some() && lag > CLOCK_TOLERANCE_MS => {
                 shifts.push(Shift { since: WallTime(0), step: Some(excess(date, capped)) });
             }
-            // Nor whether the cluster was paused, or its clocks have been behind since it was formed.
+            // The clocks have stepped ahead. Nothing shows whether the cluster was paused, or they have been behind since it
+            // was formed, so all dates are corrected.
             _ if has_stepped => shifts.push(Shift { since: WallTime(0), step: Some(step) }),
             _ => {}
         }
         let is_changed = !shifts.is_empty() || provisional != before || first_majority.is_some();
         let had_majority = clock.had_majority || is_majority;
         (times, is_changed.then_some(TimeChange { previous, shifts, provisional, had_majority }))
+    }
+}
+
+/// The best estimate of the present. `carried` is the last date, advanced by the monotonic clock.
+fn estimate_time(reading: &Reading, now: Now, carried: WallTime) -> WallTime {
+    let (low, high) = reading.bounds(now);
+    match reading.agreement {
+        Agreement::Alone | Agreement::Majority => high,
+        Agreement::Disputed => carried.clamp(low, high),
+        Agreement::Unanswered => carried,
     }
 }
 

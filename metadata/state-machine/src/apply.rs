@@ -171,6 +171,7 @@ fn apply_operation(
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one short match arm per operation")]
 fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &Operation) -> Result<Outcome, Stop> {
     if let Operation::Bootstrap { .. } = operation {
         return cluster::bootstrap(rows, context, operation);

@@ -245,12 +245,12 @@ impl Audit {
             let row = ObjectRow::decode(key, value)?;
             let (bucket, name) = ObjectRow::parse_key(key)?;
             self.foreign_id(bucket, &name, &row);
-            self.version(rows, bucket, &row, true)
+            self.version(rows, bucket, &row, true)?;
         } else if is(Table::OlderVersion) {
             let OlderVersionRow(row) = OlderVersionRow::decode(key, value)?;
             let (bucket, name, _) = OlderVersionRow::parse_key(key)?;
             self.foreign_id(bucket, &name, &row);
-            self.version(rows, bucket, &row, false)
+            self.version(rows, bucket, &row, false)?;
         } else if is(Table::Past) {
             let ((bucket, name, _), past) = (PastRow::parse_key(key)?, PastRow::decode(key, value)?);
             if self.is_summing() {
@@ -260,50 +260,32 @@ impl Audit {
             if past.removed {
                 self.foreign_id(bucket, &name, &past.row);
             }
-            self.version_content(rows, bucket, &past.row)
+            self.version_content(rows, bucket, &past.row)?;
         } else if is(Table::ForeignId) {
             self.tally(Item::foreign_id(&ForeignIdRow::parse_key(key)?), 1, 0);
-            Ok(())
         } else if is(Table::Extent) {
             let row = ExtentRow::decode(key, value)?;
             self.extent(ExtentRow::parse_key(key)?, &row);
-            Ok(())
         } else if is(Table::Part) {
-            let row = PartRow::decode(key, value)?;
-            self.content(&row.content);
-            self.check_size(rows, &row.content, row.size, || format!("part {:?}", key))?;
-            let (upload, _) = PartRow::parse_key(key)?;
-            // The parts of a retiring upload are not counted.
-            if self.is_summing()
-                && let Some(ledger) = self.counted.uploads.get_mut(&upload)
-            {
-                ledger.parts.accumulate(1);
-                ledger.bytes.accumulate(row.size);
-            }
-            Ok(())
+            self.part(rows, key, value)?;
         } else if is(Table::ManifestPage) {
             let page = ManifestPageRow::decode(key, value)?;
             page.ranges.iter().for_each(|range| self.tally(Item::Extent(range.extent), 0, 1));
-            Ok(())
         } else if is(Table::BackupFile) {
             self.tally(Item::Extent(BackupFileRow::decode(key, value)?.extent), 0, 1);
-            Ok(())
         } else if is(Table::ManifestParts) {
             let page = ManifestPartsRow::decode(key, value)?;
             page.parts.iter().for_each(|part| self.content(&part.content));
-            Ok(())
         } else if is(Table::Manifest) {
             let row = ManifestRow::decode(key, value)?;
             if let ManifestState::Referenced(references) = row.state {
                 self.tally(Item::Manifest(ManifestRow::parse_key(key)?), u64::from(references), 0);
             }
-            Ok(())
         } else if is(Table::StripeLive) {
             let (id, row) = (StripeLiveRow::parse_key(key)?, StripeLiveRow::decode(key, value)?);
             self.tally(Item::Extents(id), u64::from(row.extents), 0);
             self.tally(Item::Bytes(id), row.bytes, 0);
             self.tally(Item::Copied(id), row.copied.unwrap_or(0).into(), 0);
-            Ok(())
         } else if is(Table::Pack) {
             let row = PackRow::decode(key, value)?;
             self.tally(Item::PackBytes(row.file.id), row.live_bytes, 0);
@@ -311,7 +293,6 @@ impl Audit {
             if self.is_summing() {
                 self.counted.copies.totals.accumulate(PackTotals::of(&row));
             }
-            Ok(())
         } else if is(Table::CopyQueue) {
             let (_, extent) = CopyQueueRow::parse_key(key)?;
             let is_kept = CopyQueueRow::decode(key, value)?.is_kept;
@@ -323,15 +304,14 @@ impl Audit {
                     .kept_bytes
                     .accumulate(ExtentRow::get(rows, &extent)?.map_or(0, |row| row.length.into()));
             }
-            Ok(())
         } else if self.is_summing() {
-            self.ledger_row(key, value)
-        } else {
-            Ok(())
+            self.ledger_row(key, value)?;
         }
+        Ok(())
     }
 
     /// Handles the rows that only the first pass needs.
+    #[expect(clippy::too_many_lines, reason = "one short branch per table")]
     fn ledger_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), RowError> {
         let is = |table: Table| key.first() == Some(&(table as u8));
         if is(Table::Drive) {
@@ -491,6 +471,21 @@ impl Audit {
         let Some((attributes, content)) = row.object() else { return Ok(()) };
         self.content(content);
         self.check_size(rows, content, attributes.size, || format!("version {} in bucket {bucket}", row.version))
+    }
+
+    fn part(&mut self, rows: &dyn RowSource, key: &[u8], value: &[u8]) -> Result<(), RowError> {
+        let row = PartRow::decode(key, value)?;
+        self.content(&row.content);
+        self.check_size(rows, &row.content, row.size, || format!("part {:?}", key))?;
+        let (upload, _) = PartRow::parse_key(key)?;
+        // The parts of a retiring upload are not counted.
+        if self.is_summing()
+            && let Some(ledger) = self.counted.uploads.get_mut(&upload)
+        {
+            ledger.parts.accumulate(1);
+            ledger.bytes.accumulate(row.size);
+        }
+        Ok(())
     }
 
     fn extent(&mut self, id: ExtentId, row: &ExtentRow) {

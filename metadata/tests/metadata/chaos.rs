@@ -151,6 +151,37 @@ impl Chaos {
             });
         }
     }
+
+    /// Starts or ends one fault.
+    async fn inject_fault(&mut self, cluster: &mut Cluster, voters: usize) {
+        let seed = cluster.seed;
+        let down: Vec<_> = (0..voters).filter(|&n| cluster.machines[n].running.is_none()).collect();
+        match self.random.random_range(0..8) {
+            0 => cluster.net.set_faults(LOSSY),
+            1 => cluster.net.set_faults(RELIABLE),
+            2 => cluster.net.partition(&[]),
+            3 => {
+                let isolated = self.random.random_range(0..voters);
+                cluster.net.partition(&[isolated]);
+            }
+            4 => {
+                let leads = |n: &usize| {
+                    let status = cluster.machines[*n].running.as_ref().map(MetadataNode::status);
+                    status.is_some_and(|status| status.leader == Some(status.voter))
+                };
+                if let Some(leader) = (0..voters).find(leads) {
+                    cluster.kill(leader).await;
+                }
+            }
+            5 => cluster.kill(self.random.random_range(0..voters)).await,
+            _ => {
+                if let Some(&machine) = down.first() {
+                    let node = cluster.start(machine).await.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+                    self.spawn_clients(&node);
+                }
+            }
+        }
+    }
 }
 
 async fn chaos(cluster: &mut Cluster, voters: usize) -> (u64, usize) {
@@ -177,32 +208,7 @@ async fn chaos(cluster: &mut Cluster, voters: usize) -> (u64, usize) {
     }
     for _ in 0..FAULTS {
         tokio::time::sleep(Duration::from_millis(chaos.random.random_range(100..3000))).await;
-        let down: Vec<_> = (0..voters).filter(|&n| cluster.machines[n].running.is_none()).collect();
-        match chaos.random.random_range(0..8) {
-            0 => cluster.net.set_faults(LOSSY),
-            1 => cluster.net.set_faults(RELIABLE),
-            2 => cluster.net.partition(&[]),
-            3 => {
-                let isolated = chaos.random.random_range(0..voters);
-                cluster.net.partition(&[isolated]);
-            }
-            4 => {
-                let leads = |n: &usize| {
-                    let status = cluster.machines[*n].running.as_ref().map(MetadataNode::status);
-                    status.is_some_and(|status| status.leader == Some(status.voter))
-                };
-                if let Some(leader) = (0..voters).find(leads) {
-                    cluster.kill(leader).await;
-                }
-            }
-            5 => cluster.kill(chaos.random.random_range(0..voters)).await,
-            _ => {
-                if let Some(&machine) = down.first() {
-                    let node = cluster.start(machine).await.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-                    chaos.spawn_clients(&node);
-                }
-            }
-        }
+        chaos.inject_fault(cluster, voters).await;
     }
     // Stop the faults. Every node must now serve requests promptly.
     cluster.net.set_faults(RELIABLE);

@@ -97,39 +97,15 @@ pub fn is_null(version: &Listed) -> bool {
 pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &LocalKey) -> Difference<'a> {
     let MigrationKeyRow { changed, null_replaced, next_rank, changed_at, changed_time } = local.state;
     let all_versions = migration.settings.all_versions;
-    let rank = |position: VersionId| rank_of(migration.id, position).map(usize::from);
     // A listing of current versions does not say which ones are null.
     let is_wanted = |version: &Listed| !(null_replaced && (!all_versions || is_null(version)));
     let is_s3 = migration.settings.files.is_none();
     let has_unrecorded = changed && changed_time.is_none();
     let imports = local.imports();
-    let (mut difference, mut matched) = (Difference::default(), Vec::new());
-    // `rest` is the first source version after the last match, and `rest_rank` is the rank that it would have got.
-    let (mut rest, mut rest_rank) = (0, 0);
-    for (position, import) in &imports {
-        let rank = rank(*position);
-        let is_match = |version: &Listed| has_id(migration, import, version) && is_same(import, is_s3, version);
-        // Versions with the same time can look alike. If one of them was removed without a record, only the rank tells which.
-        let by_rank = rank.filter(|_| has_unrecorded).and_then(|rank| rank.checked_sub(rest_rank));
-        let by_rank = by_rank.filter(|skipped| source.get(rest + skipped).is_some_and(is_match));
-        match by_rank.or_else(|| source[rest..].iter().position(is_match)) {
-            Some(skipped) => {
-                matched.push(rest + skipped);
-                // Without an ETag or an id, a rewrite in the same second looks like the version that was copied.
-                if import.size.is_some()
-                    && import.etag.is_none()
-                    && import.foreign_id.is_none()
-                    && import.modified.0.is_multiple_of(1000)
-                {
-                    difference.superseded.push((import.modified, migration.started));
-                    difference.is_assumed = true;
-                }
-                (rest, rest_rank) = (rest + skipped + 1, rank.map_or(0, |rank| rank + 1));
-            }
-            None => difference.extra.push(*position),
-        }
-    }
-    let ranks = imports.iter().filter_map(|(position, _)| rank(*position));
+    let mut difference = Difference::default();
+    let Matches { matched, mut rest, rest_rank } =
+        match_imports(migration, source, &imports, has_unrecorded, &mut difference);
+    let ranks = imports.iter().filter_map(|(position, _)| rank_of(migration.id, *position).map(usize::from));
     let free_rank = ranks.map(|rank| rank + 1).fold(usize::from(next_rank), usize::max);
     let unmatched = |end| (0..end).filter(|at| matched.binary_search(at).is_err()).map(|at| &source[at]);
     if changed {
@@ -187,6 +163,53 @@ pub fn compare<'a>(migration: &MigrationRow, source: &'a [Listed], local: &Local
     }
     difference.beneath = (free_rank..).zip(&source[rest..]).filter(|(_, version)| is_wanted(version)).collect();
     difference
+}
+
+/// The source's versions that have been imported.
+struct Matches {
+    /// Their indexes, in ascending order.
+    matched: Vec<usize>,
+    /// The first source version after the last match.
+    rest: usize,
+    /// The rank that it would have got.
+    rest_rank: usize,
+}
+
+/// Finds each import among the source's versions, in order. Those that are not there become `difference.extra`.
+fn match_imports(
+    migration: &MigrationRow,
+    source: &[Listed],
+    imports: &[(VersionId, ImportedVersion)],
+    has_unrecorded: bool,
+    difference: &mut Difference<'_>,
+) -> Matches {
+    let is_s3 = migration.settings.files.is_none();
+    let mut matched = Vec::new();
+    let (mut rest, mut rest_rank) = (0, 0);
+    for (position, import) in imports {
+        let rank = rank_of(migration.id, *position).map(usize::from);
+        let is_match = |version: &Listed| has_id(migration, import, version) && is_same(import, is_s3, version);
+        // Versions with the same time can look alike. If one of them was removed without a record, only the rank tells which.
+        let by_rank = rank.filter(|_| has_unrecorded).and_then(|rank| rank.checked_sub(rest_rank));
+        let by_rank = by_rank.filter(|skipped| source.get(rest + skipped).is_some_and(is_match));
+        match by_rank.or_else(|| source[rest..].iter().position(is_match)) {
+            Some(skipped) => {
+                matched.push(rest + skipped);
+                // Without an ETag or an id, a rewrite in the same second looks like the version that was copied.
+                if import.size.is_some()
+                    && import.etag.is_none()
+                    && import.foreign_id.is_none()
+                    && import.modified.0.is_multiple_of(1000)
+                {
+                    difference.superseded.push((import.modified, migration.started));
+                    difference.is_assumed = true;
+                }
+                (rest, rest_rank) = (rest + skipped + 1, rank.map_or(0, |rank| rank + 1));
+            }
+            None => difference.extra.push(*position),
+        }
+    }
+    Matches { matched, rest, rest_rank }
 }
 
 fn has_id(migration: &MigrationRow, import: &ImportedVersion, version: &Listed) -> bool {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use cairn_admin_api::api::backup::{BackupRequest, BackupTarget, EnableExternalRequest};
+use cairn_admin_api::api::backup::{BackupRequest, BackupTarget, EnableExternalRequest, EnabledExternal};
 use cairn_admin_api::client::ClientError;
 use cairn_admin_api::format::{backup, bytes, duration};
 use cairn_admin_api::{Empty, ErrorCode, endpoints};
@@ -79,7 +79,7 @@ pub struct DisableArgs {
 
 pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
     let EnableArgs { url, window, data, no_data, rate, lock, location, yes, connection, .. } = args;
-    let (client, mut text) = (connection.client()?, Text::default());
+    let client = connection.client()?;
     let Some(url) = url else {
         let response = client.call(endpoints::ENABLE_DRIVE_BACKUP, &Empty {}).await?;
         return Ok(output::print(connection.json, &response, "the backup on the drives is enabled\n".to_owned())?);
@@ -97,7 +97,7 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
         );
         output::confirm(yes, "Stop backing up the object data?")?;
     }
-    // A backup keeps its key, so a missing file is a mistyped name.
+    // Only a new location gets a new key. An existing backup keeps its key, so there a missing file is a mistyped name.
     if status.backups.iter().all(|it| it.location.as_ref() != Some(&new)) {
         create_key_if_missing(location.key_path()?)?;
     }
@@ -120,17 +120,22 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
         }
     };
     drop(progress);
+    Ok(output::print(connection.json, &enabled, describe(&enabled).into())?)
+}
+
+fn describe(enabled: &EnabledExternal) -> Text {
+    let mut text = Text::default();
     if enabled.read_only {
         text.line(format!(
             "the server now reads {} with these settings. It does not write there: see `cairn backup status`",
             enabled.location
         ));
-        return Ok(output::print(connection.json, &enabled, text.into())?);
+        return text;
     }
     if enabled.needs_takeover {
         text.line(format!("the backup is now in {}, but nothing is written there yet", enabled.location));
         text.line("its files are an outdated copy, or another copy of this cluster writes them. If you have copied them there, run `cairn backup take-over`");
-        return Ok(output::print(connection.json, &enabled, text.into())?);
+        return text;
     }
     let window = duration::elapsed(enabled.window_seconds);
     if enabled.data {
@@ -154,7 +159,7 @@ pub async fn enable(args: EnableArgs) -> anyhow::Result<()> {
     text.list(
         unchecked.map(|node| format!("node {node} is down: if it has the repair role, it must mount the directory")),
     );
-    Ok(output::print(connection.json, &enabled, text.into())?)
+    text
 }
 
 /// The key is durable before the server writes anything with it, and is kept if the server then refuses the location.
@@ -179,7 +184,7 @@ pub async fn take_over(yes: bool, connection: &ConnectionArgs) -> anyhow::Result
     output::notice("no other copy of this cluster will be backed up to the location, so do this only on production");
     output::confirm(yes, "Make this cluster the owner of the external backup?")?;
     let taken = client.call(endpoints::TAKE_OVER_BACKUP, &Empty {}).await?;
-    // The warning about a rival ends with the next round, unless the rival still runs.
+    // If the timeline stays the same, wait for the next round, which ends the warning about a rival unless that still runs.
     let started = Instant::now();
     while taken.timeline.is_none() && started.elapsed() < DISMISSAL_TIMEOUT {
         let status = client.call(endpoints::GET_BACKUPS, &Empty {}).await?;

@@ -87,6 +87,20 @@ impl Session<'_> {
         Some(Response { status: text.get(9..12).map_or(0, |status| status.parse().unwrap()), text })
     }
 
+    /// Replaces the variables whose values do not depend on the body.
+    fn expand(&self, request: &[u8], date: &str, credential: &str) -> Vec<u8> {
+        let mut request = request.to_vec();
+        let variables = self.variables.iter().map(|(name, value)| (*name, value.as_str()));
+        for (name, value) in variables.chain([("date", date), ("credential", credential)]) {
+            if request.contains(&b'$') {
+                request = replace(&request, format!("${name}").as_bytes(), value.as_bytes());
+            }
+        }
+        let (before, after) = cut(&request, b"$large");
+        let large = vec![b'x'; if before.len() < request.len() { 70_000 } else { 0 }];
+        [before, &large, after].concat()
+    }
+
     fn encode(&self, request: &[u8]) -> Vec<u8> {
         let (mode, request) = request.strip_prefix(b"@").map_or((&b""[..], request), |rest| cut(rest, b" "));
         let variable = |name| self.variables.get(name).map_or("", String::as_str);
@@ -100,22 +114,12 @@ impl Session<'_> {
         let date = now[..19].replace(['-', ':'], "") + "Z";
         let signer = Signer { secret_key, scope: format!("{}/us-east-1/{service}/aws4_request", &date[..8]), date };
         let credential = format!("{access_key}/{}", signer.scope);
-        let mut request = request.to_vec();
-        for (name, value) in self.variables.iter().chain([(&"date", &signer.date), (&"credential", &credential)]) {
-            if request.contains(&b'$') {
-                request = replace(&request, format!("${name}").as_bytes(), value.as_bytes());
-            }
-        }
-        let (before, after) = cut(&request, b"$large");
-        let large = vec![b'x'; if before.len() < request.len() { 70_000 } else { 0 }];
-        let request = [before, &large, after].concat();
+        let request = self.expand(request, &signer.date, &credential);
         let (head, body) = cut(&request, b"\n\n");
         let head = replace(head, b"$md5", BASE64.encode(md5::Md5::digest(body)).as_bytes());
         let (line, fields) = cut(&head, b"\n");
-        let ((method, target), mut headers) = (cut(line, b" "), BTreeMap::<Vec<u8>, Vec<&[u8]>>::new());
-        for (name, value) in split(fields, b"\n").into_iter().filter(|it| !it.is_empty()).map(|it| cut(it, b":")) {
-            headers.entry(name.to_ascii_lowercase()).or_default().push(value.trim_ascii());
-        }
+        let (method, target) = cut(line, b" ");
+        let mut headers = parse_headers(fields);
         let (hash, (path, query)) = (hex::encode(Sha256::digest(body)), cut(target, b"?"));
         let mut add = |name: &str, value| headers.entry(name.into()).or_insert(vec![value])[0];
         add("host", b"localhost");
@@ -173,6 +177,14 @@ impl Session<'_> {
 /// The bytes before and after the first separator.
 pub fn cut<'a>(bytes: &'a [u8], separator: &[u8]) -> (&'a [u8], &'a [u8]) {
     memchr::memmem::find(bytes, separator).map_or((bytes, &[]), |at| (&bytes[..at], &bytes[at + separator.len()..]))
+}
+
+fn parse_headers(fields: &[u8]) -> BTreeMap<Vec<u8>, Vec<&[u8]>> {
+    let mut headers = BTreeMap::<_, Vec<_>>::new();
+    for (name, value) in split(fields, b"\n").into_iter().filter(|it| !it.is_empty()).map(|it| cut(it, b":")) {
+        headers.entry(name.to_ascii_lowercase()).or_default().push(value.trim_ascii());
+    }
+    headers
 }
 
 fn canonical<'a>(headers: impl Iterator<Item = (&'a Vec<u8>, &'a Vec<&'a [u8]>)>) -> Vec<u8> {

@@ -203,18 +203,7 @@ impl World {
                 self.env.network.set_faults(network_faults);
             }
             Partition => return (!self.partition()).then(Instant::now),
-            PowerCut => {
-                let off = self.machines.iter().filter(|machine| !machine.is_switched_on()).count();
-                let machine = self.random_machine();
-                if !machine.is_switched_on() {
-                    self.note(&format!("machine {} gets its power back", machine.number));
-                    machine.start();
-                } else if off < 2 {
-                    let later = self.draw(|rng| rng.random_range(0..60));
-                    self.note(&format!("machine {} will lose power after {later} writes", machine.number));
-                    if later == 0 { machine.cut_power() } else { machine.cut_power_after(later) }
-                }
-            }
+            PowerCut => self.power_cut(),
             Blackout => {
                 self.note("a blackout");
                 self.machines.iter().for_each(|machine| machine.cut_power());
@@ -233,29 +222,8 @@ impl World {
                 machine.start();
                 return Some(Instant::now() + AFTERMATH);
             }
-            ClockJump => {
-                let by = *self.draw(|rng| {
-                    [-86_400_000, -3_600_000, -5_000, 5_000, 3_600_000, 86_400_000_i64].choose(rng).unwrap()
-                });
-                let machine = self.random_machine();
-                let all_jump = self.env.seed.is_multiple_of(3);
-                for machine in self.machines.iter().filter(|other| all_jump || other.number == machine.number) {
-                    self.note(&format!("the wall clock of machine {} jumps by {by} ms", machine.number));
-                    machine.clock.jump(by);
-                }
-            }
-            KeyServiceOutage => {
-                let time = Duration::from_millis(self.draw(|rng| rng.random_range(500..12_000)));
-                let outage =
-                    Outage { until: Instant::now() + time, is_silent: self.draw(|rng| rng.random_ratio(1, 3)) };
-                let numbers = self.one_or_all_machines();
-                self.note(&format!(
-                    "machines {numbers:?} lose the key service for {time:?}, silently: {}",
-                    outage.is_silent
-                ));
-                numbers.iter().for_each(|&number| self.machines[number].key_service.set_outage(Some(outage)));
-                return end.max(Some(outage.until));
-            }
+            ClockJump => self.clock_jump(),
+            KeyServiceOutage => return end.max(Some(self.key_service_outage())),
             BackupOutage => {
                 let chance = *self.draw(|rng| [0.0, 0.1, 1.0].choose(rng)).unwrap();
                 self.note(&format!("the backup location fails with probability {chance}"));
@@ -293,6 +261,41 @@ impl World {
             LostMachine => return if self.lose_a_machine() { None } else { end },
         }
         None
+    }
+
+    /// Cuts the power of a random machine, or restores it if the machine is off.
+    fn power_cut(&self) {
+        let off = self.machines.iter().filter(|machine| !machine.is_switched_on()).count();
+        let machine = self.random_machine();
+        if !machine.is_switched_on() {
+            self.note(&format!("machine {} gets its power back", machine.number));
+            machine.start();
+        } else if off < 2 {
+            let later = self.draw(|rng| rng.random_range(0..60));
+            self.note(&format!("machine {} will lose power after {later} writes", machine.number));
+            if later == 0 { machine.cut_power() } else { machine.cut_power_after(later) }
+        }
+    }
+
+    fn clock_jump(&self) {
+        let by =
+            *self.draw(|rng| [-86_400_000, -3_600_000, -5_000, 5_000, 3_600_000, 86_400_000_i64].choose(rng).unwrap());
+        let machine = self.random_machine();
+        let all_jump = self.env.seed.is_multiple_of(3);
+        for machine in self.machines.iter().filter(|other| all_jump || other.number == machine.number) {
+            self.note(&format!("the wall clock of machine {} jumps by {by} ms", machine.number));
+            machine.clock.jump(by);
+        }
+    }
+
+    /// Returns the end of the outage.
+    fn key_service_outage(&self) -> Instant {
+        let time = Duration::from_millis(self.draw(|rng| rng.random_range(500..12_000)));
+        let outage = Outage { until: Instant::now() + time, is_silent: self.draw(|rng| rng.random_ratio(1, 3)) };
+        let numbers = self.one_or_all_machines();
+        self.note(&format!("machines {numbers:?} lose the key service for {time:?}, silently: {}", outage.is_silent));
+        numbers.iter().for_each(|&number| self.machines[number].key_service.set_outage(Some(outage)));
+        outage.until
     }
 
     /// Heals the network, then may add a one-way or a two-way partition. Returns whether it did.

@@ -77,6 +77,27 @@ fn bucket_id(view: &View, name: &str) -> Result<Option<BucketId>, RowError> {
     Ok(query::bucket_by_name(view, &BucketName::new(name).unwrap())?.map(|(id, _)| id))
 }
 
+/// An atomic group that moves one unit from account `from` to the next. If `is_rejected`, its middle member fails.
+fn transfer(
+    bucket: BucketId,
+    present: &Listing,
+    from: usize,
+    is_rejected: bool,
+    put: impl Fn(&str, i128, Conditions) -> Operation,
+) -> Vec<Operation> {
+    let revision = if is_rejected { Some(end_of(LogIndex(1))) } else { present.get(FENCE).map(|it| it.0) };
+    let if_none_match = revision.is_none().then_some(EtagCondition::Any);
+    let fence = put(FENCE, 0, Conditions { revision, if_none_match, ..Conditions::default() });
+    let [debit, credit] = [(from, -1), ((from + 1) % ACCOUNTS.len(), 1)].map(|(account, amount)| {
+        let (key, conditions) = (ObjectKey::new(ACCOUNTS[account]).unwrap(), Conditions::default());
+        match balances(present)[account] + amount {
+            0 => Operation::DeleteObject { bucket, key, version: VersionChoice::Newest, conditions, bypass: None },
+            balance => put(ACCOUNTS[account], balance, conditions),
+        }
+    });
+    vec![Operation::Atomic(Atomic { bucket, members: 3, token: None }), debit, fence, credit]
+}
+
 pub struct HistoryClient {
     rng: StdRng,
     /// The cursor in the feed, and the result of replaying it.
@@ -168,29 +189,9 @@ impl HistoryClient {
                     return Ok(self.read_through_alias(running, index).await);
                 }
                 kind => {
-                    // A member in the middle of every sixth transfer is rejected.
-                    let revision =
-                        if kind == 6 { Some(end_of(LogIndex(1))) } else { present.get(FENCE).map(|it| it.0) };
-                    let if_none_match = revision.is_none().then_some(EtagCondition::Any);
-                    let fence = put(FENCE, 0, Conditions { revision, if_none_match, ..Conditions::default() });
                     let from = self.rng.random_range(0..ACCOUNTS.len());
-                    let [debit, credit] = [(from, -1), ((from + 1) % ACCOUNTS.len(), 1)].map(|(account, amount)| {
-                        let (key, conditions) = (ObjectKey::new(ACCOUNTS[account]).unwrap(), Conditions::default());
-                        match balances(&present)[account] + amount {
-                            0 => Operation::DeleteObject {
-                                bucket,
-                                key,
-                                version: VersionChoice::Newest,
-                                conditions,
-                                bypass: None,
-                            },
-                            balance => put(ACCOUNTS[account], balance, conditions),
-                        }
-                    });
-                    (
-                        "transfer",
-                        vec![Operation::Atomic(Atomic { bucket, members: 3, token: None }), debit, fence, credit],
-                    )
+                    // Every sixth transfer is rejected.
+                    ("transfer", transfer(bucket, &present, from, kind == 6, put))
                 }
             }
         };

@@ -173,6 +173,14 @@ fn has_secret(disk: &dyn FileSystem, dir: &Path) -> bool {
     })
 }
 
+/// Creates a user who may read and write the bucket of the same name.
+async fn add_bucket_user(s3: &Client, name: &str) -> Credentials {
+    let changes = json!([{"grant": {"bucket": name, "access": "read-write"}}, {"add_key": {}}]);
+    let created = admin(s3, "identities", json!({"kind": "user", "name": name, "changes": changes})).await;
+    let field = |name: &str| created["key"][name].as_str().unwrap().to_owned();
+    Credentials { access_key: field("access_key"), secret_key: field("secret_key") }
+}
+
 /// A PUT through a node that has not received a change must behave as if it had.
 pub fn stale_rows_decide_no_put() {
     let scenario = async |world: &World| {
@@ -229,12 +237,7 @@ pub fn stale_rows_decide_no_put() {
             let (status, _, stored) = put_with(&lagging, &[], &body).await;
             assert!(status == 200 && !stored.contains_key("x-amz-server-side-encryption"), "a recreated bucket");
 
-            let changes = json!([{"grant": {"bucket": name, "access": "read-write"}}, {"add_key": {}}]);
-            let created =
-                admin(&current, "identities", json!({"kind": "user", "name": name, "changes": changes})).await;
-            let field = |name: &str| created["key"][name].as_str().unwrap().to_owned();
-            let credentials = Credentials { access_key: field("access_key"), secret_key: field("secret_key") };
-            let user = Client { credentials, ..lagging.clone() };
+            let user = Client { credentials: add_bucket_user(&current, &name).await, ..lagging.clone() };
             let statement = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": format!("arn:aws:s3:::{name}/*")});
             fall_behind().await;
             configure("PUT", bucket, "policy=", json!({"Version": "2012-10-17", "Statement": [statement]}).to_string())

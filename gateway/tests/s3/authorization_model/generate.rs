@@ -214,6 +214,7 @@ impl Generator {
     }
 
     /// Completes `base` to a request for an operation. Returns `None` if the operation does not suit the caller or the place.
+    #[expect(clippy::too_many_lines, reason = "one arm per operation")]
     pub fn request(
         &self,
         world: &World,

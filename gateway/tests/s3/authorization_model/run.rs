@@ -99,6 +99,33 @@ fn read_acl(stored: Option<&acl::Acl>, bucket_owner: usize) -> Acl {
     Acl { owner, grants: grants.filter(|grant| grant.0 != Grantee::Account(owner)).collect() }
 }
 
+/// Draws the policies of an account into `world`. Returns the changes that create its provider, managed policy, users, group and role.
+fn draw_entities(random: &Generator, world: &mut World, number: usize) -> Vec<IdentityChange> {
+    let (id, created) = (ACCOUNTS[number], WallTime(0));
+    let provider = Box::new(super::federation::provider(number));
+    let mut changes = vec![IdentityChange::Create(entity_id(number, 8), provider, created)];
+    let policy = |scope| random.policy(&World::default(), scope, None);
+    let account = &mut world.accounts[number];
+    (account.managed, account.trust) = ([Scope::Identity; 3].map(policy), policy(Scope::Trust));
+    let versions =
+        (1..).zip(&account.managed).map(|(number, it)| PolicyVersion { number, document: document(it), created });
+    let managed =
+        ManagedPolicy { description: String::new(), versions: versions.collect(), default_version: 1, last_version: 3 };
+    changes.push(IdentityChange::Create(
+        entity_id(number, 9),
+        Box::new(Entity::new(id, "shared", Detail::Policy(managed))),
+        created,
+    ));
+    let role = Role { trust_policy: document(&account.trust), description: String::new(), session_seconds_max: 3600 };
+    for (holder, detail) in [Detail::User, Detail::User, Detail::Group, Detail::Role(role)].into_iter().enumerate() {
+        account.holders[holder].inline = policy(Scope::Identity);
+        let inline_policies = vec![("inline".to_owned(), document(&account.holders[holder].inline))];
+        let entity = Entity { inline_policies, ..Entity::new(id, HOLDERS[holder].1, detail) };
+        changes.push(IdentityChange::Create(entity_id(number, holder), Box::new(entity), created));
+    }
+    changes
+}
+
 /// The result of a request, or of each key of DeleteObjects. A header that needs its own permission counts as a served request.
 pub fn results(request: &Request, response: &TestResponse) -> Vec<(Request, Result)> {
     let contains = |text| String::from_utf8_lossy(&response.body).contains(text);
@@ -172,41 +199,8 @@ impl Run {
         for (id, name) in [(ACCOUNTS[1], "other"), (ACCOUNTS[2], "third")] {
             changes.push(IdentityChange::Create(id, Box::new(Entity::new(id, name, Detail::Account)), created));
         }
-        for (number, id) in ACCOUNTS.into_iter().enumerate() {
-            changes.push(IdentityChange::Create(
-                entity_id(number, 8),
-                Box::new(super::federation::provider(number)),
-                created,
-            ));
-            let policy = |scope| random.policy(&World::default(), scope, None);
-            let account = &mut self.world.accounts[number];
-            (account.managed, account.trust) = ([Scope::Identity; 3].map(policy), policy(Scope::Trust));
-            let versions = (1..).zip(&account.managed).map(|(number, it)| PolicyVersion {
-                number,
-                document: document(it),
-                created,
-            });
-            let managed = ManagedPolicy {
-                description: String::new(),
-                versions: versions.collect(),
-                default_version: 1,
-                last_version: 3,
-            };
-            changes.push(IdentityChange::Create(
-                entity_id(number, 9),
-                Box::new(Entity::new(id, "shared", Detail::Policy(managed))),
-                created,
-            ));
-            let role =
-                Role { trust_policy: document(&account.trust), description: String::new(), session_seconds_max: 3600 };
-            for (holder, detail) in
-                [Detail::User, Detail::User, Detail::Group, Detail::Role(role)].into_iter().enumerate()
-            {
-                account.holders[holder].inline = policy(Scope::Identity);
-                let inline_policies = vec![("inline".to_owned(), document(&account.holders[holder].inline))];
-                let entity = Entity { inline_policies, ..Entity::new(id, HOLDERS[holder].1, detail) };
-                changes.push(IdentityChange::Create(entity_id(number, holder), Box::new(entity), created));
-            }
+        for number in 0..ACCOUNTS.len() {
+            changes.extend(draw_entities(random, &mut self.world, number));
             keys.extend((0..4).map(|key| (Who::Holder(number, key / 2), format!("AKIDUSER{number}{key}"), "secret")));
         }
         for (key, (who, id, secret)) in keys.into_iter().enumerate() {

@@ -238,6 +238,17 @@ fn parameters(world: &World, request: &Request, action: &str) -> Pairs {
     parameters
 }
 
+fn s3_query(request: &Request, case: Case) -> Pairs {
+    let fixed = case.target.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'));
+    let fixed = fixed.map(|it| it.split_once('=').unwrap()).filter(|it| it.0 != "uploadId");
+    let mut query = Vec::from_iter(fixed.map(|(name, value)| pair(name, value)));
+    query.extend(request.upload.iter().map(|id| pair("uploadId", id)));
+    query.extend(request.place.version.iter().map(|id| pair("versionId", id)));
+    query.extend(request.prefix.map(|prefix| pair("prefix", prefix)));
+    query.extend(request.max_keys.map(|count| pair("max-keys", count)));
+    query
+}
+
 /// The signed head and the body of a request.
 pub fn build(http: &HttpClient, world: &World, request: &Request) -> (http::request::Builder, Bytes) {
     let Request { operation, place, .. } = request;
@@ -275,13 +286,7 @@ pub fn build(http: &HttpClient, world: &World, request: &Request) -> (http::requ
         }
         _ => {
             let case = *CASES.iter().find(|case| case.operation == *operation).unwrap();
-            let fixed = case.target.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'));
-            let fixed = fixed.map(|it| it.split_once('=').unwrap()).filter(|it| it.0 != "uploadId");
-            let mut query = Vec::from_iter(fixed.map(|(name, value)| pair(name, value)));
-            query.extend(request.upload.iter().map(|id| pair("uploadId", id)));
-            query.extend(place.version.iter().map(|id| pair("versionId", id)));
-            query.extend(request.prefix.map(|prefix| pair("prefix", prefix)));
-            query.extend(request.max_keys.map(|count| pair("max-keys", count)));
+            let query = s3_query(request, case);
             target.extend(place.key.map(|key| format!("/{key}")));
             headers.extend(amz_headers(request));
             method = case.method;

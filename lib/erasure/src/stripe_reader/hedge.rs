@@ -58,22 +58,7 @@ impl StripeReader {
         let (reported, started) = (ReportedFaults::default(), Instant::now());
         let bytes = runs.iter().map(|run| run.range.len()).max().unwrap_or(0);
         let mut outcomes = vec![Outcome::Pending; runs.len()];
-        let mut fetches: FuturesUnordered<Fetch<'a>> = FuturesUnordered::new();
-        let started_count = usize::from(first.is_some());
-        if let Some(first) = first {
-            fetches.push(Box::pin(async move { (0, first.await) }));
-        }
-        let wanted = runs[started_count..].iter().fold(0, |all, run| all | 1 << run.position);
-        let avoided = self.hedge_policy.avoided(stripe, wanted) & wanted;
-        let is_avoided = |run: &ChunkRange| avoided >> run.position & 1 == 1;
-        let mut skipped = Vec::new();
-        for (at, run) in runs.iter().enumerate().skip(started_count) {
-            if is_avoided(run) {
-                skipped.push(at);
-            } else {
-                fetches.push(self.run(stripe, at, run.clone()));
-            }
-        }
+        let (mut fetches, mut skipped, avoided) = self.start_reads(stripe, &runs, first);
         let start_hedge = |outcomes: &[Outcome]| -> Option<Hedge<'a>> {
             let outcomes = runs.iter().cloned().zip(outcomes.iter().cloned()).collect();
             let (span, reported) = (spans::start(Step::HedgedRead), reported.clone());
@@ -89,7 +74,7 @@ impl StripeReader {
         while fetches.len() + skipped.len() > 0 {
             let pending = fetches.len() + skipped.len();
             if fetches.is_empty() && hedge.is_none() {
-                // Only avoided drives remain.
+                // Only avoided drives remain. They have not been read, so the hedge starts without a delay.
                 (hedge, pending_at_hedge) = (start_hedge(&outcomes), pending);
             }
             tokio::select! {
@@ -102,7 +87,7 @@ impl StripeReader {
                 }
                 read = async { hedge.as_mut().expect("guarded by is_some").await }, if hedge.is_some() => {
                     if read.is_ok() {
-                        // The hedge did not see faults that occurred after it started.
+                        // A read may have failed after the hedge started. The hedge has not reported such a fault.
                         for (run, outcome) in runs.iter().zip(outcomes) {
                             if let Outcome::Failed(error) = outcome {
                                 self.report(stripe, &reported, run.position, &error);
@@ -121,7 +106,9 @@ impl StripeReader {
                     if !recorded {
                         recorded = true;
                         let elapsed = started.elapsed();
-                        late().filter(|(run, _)| !is_avoided(run)).for_each(|(run, _)| self.hedge_policy.record_late(drive_of(stripe, run), run.range.len(), elapsed));
+                        for (run, _) in late().filter(|(run, _)| !is_avoided(avoided, run)) {
+                            self.hedge_policy.record_late(drive_of(stripe, run), run.range.len(), elapsed);
+                        }
                     }
                     let waiting = late().fold(0, |all, (run, _)| all | 1 << run.position);
                     if self.hedge_policy.avoided(stripe, 0) & waiting == waiting || self.hedge_policy.try_take_token() {
@@ -142,9 +129,39 @@ impl StripeReader {
         self.read_degraded(stripe, runs.into_iter().zip(outcomes).collect(), reported).await
     }
 
+    /// Starts the reads of all ranges except those on avoided drives. Returns the reads, the indexes of the skipped
+    /// ranges, and the mask of their positions.
+    fn start_reads<'a>(
+        &'a self,
+        stripe: &'a StripePlacement,
+        runs: &[ChunkRange],
+        first: Option<BoxFuture<'a, Result<Parts, ChunkError>>>,
+    ) -> (FuturesUnordered<Fetch<'a>>, Vec<usize>, u32) {
+        let fetches: FuturesUnordered<Fetch<'a>> = FuturesUnordered::new();
+        let started_count = usize::from(first.is_some());
+        if let Some(first) = first {
+            fetches.push(Box::pin(async move { (0, first.await) }));
+        }
+        let wanted = runs[started_count..].iter().fold(0, |all, run| all | 1 << run.position);
+        let avoided = self.hedge_policy.avoided(stripe, wanted) & wanted;
+        let mut skipped = Vec::new();
+        for (at, run) in runs.iter().enumerate().skip(started_count) {
+            if is_avoided(avoided, run) {
+                skipped.push(at);
+            } else {
+                fetches.push(self.run(stripe, at, run.clone()));
+            }
+        }
+        (fetches, skipped, avoided)
+    }
+
     fn run<'a>(&'a self, stripe: &'a StripePlacement, at: usize, run: ChunkRange) -> Fetch<'a> {
         Box::pin(async move { (at, self.fetch_parts(stripe, run.position, run.range).await) })
     }
+}
+
+fn is_avoided(avoided: u32, run: &ChunkRange) -> bool {
+    avoided >> run.position & 1 == 1
 }
 
 fn drive_of(stripe: &StripePlacement, run: &ChunkRange) -> cairn_core::DriveId {

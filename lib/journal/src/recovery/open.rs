@@ -107,19 +107,9 @@ pub(crate) fn open(
     // An unreadable or overwritten segment may be the newest, so an older one must not be treated as the tail.
     let ours = |kind: &SegmentKind| !matches!(kind, SegmentKind::Unused | SegmentKind::Unknown);
     let newest = kinds.iter().rev().find(|(_, kind)| ours(kind)).map(|&(ordinal, _)| ordinal);
-    let mut scanned = Vec::new();
-    for (ordinal, kind) in &kinds {
-        if let SegmentKind::Unsealed(key, footer_state) = kind {
-            let mut plan = opener.scan(*key, newest == Some(*ordinal))?;
-            if *footer_state == FooterState::Unreadable {
-                (plan.unreadable, plan.resumable) = (true, false);
-            }
-            scanned.push((*ordinal, plan));
-        }
-    }
+    let mut scanned = opener.scan_unsealed(&kinds, newest)?.into_iter();
 
     // Apply and report.
-    let mut scanned = scanned.into_iter();
     let mut removed = Vec::new();
     let unreadable = kinds.iter().filter(|(_, kind)| matches!(kind, SegmentKind::Unreadable)).map(|it| it.0).collect();
     opener.start_index();
@@ -267,6 +257,25 @@ impl Opener<'_> {
             Ok(_) if read => SegmentKind::Overwritten,
             Ok(_) | Err(_) => SegmentKind::Unreadable,
         })
+    }
+
+    /// Returns the ordinal and the plan of each unsealed segment, in order.
+    fn scan_unsealed(
+        &mut self,
+        kinds: &[(u32, SegmentKind)],
+        newest: Option<u32>,
+    ) -> Result<Vec<(u32, SegmentPlan)>, JournalError> {
+        let mut scanned = Vec::new();
+        for (ordinal, kind) in kinds {
+            if let SegmentKind::Unsealed(key, footer_state) = kind {
+                let mut plan = self.scan(*key, newest == Some(*ordinal))?;
+                if *footer_state == FooterState::Unreadable {
+                    (plan.unreadable, plan.resumable) = (true, false);
+                }
+                scanned.push((*ordinal, plan));
+            }
+        }
+        Ok(scanned)
     }
 
     fn scan(&mut self, key: SegmentKey, newest: bool) -> Result<SegmentPlan, JournalError> {

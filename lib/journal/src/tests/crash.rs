@@ -195,22 +195,7 @@ impl Run {
     fn apply(&mut self, step: &Step) {
         let journal = self.journal.as_mut().unwrap();
         match step {
-            Step::Append(lengths) => {
-                let first = self.lengths.len() as u64;
-                let numbers: Vec<u64> = (first..).take(lengths.len()).collect();
-                let appends = numbers.iter().zip(lengths).map(|(&number, &length)| append(number, length)).collect();
-                self.lengths.extend(numbers.iter().copied().zip(lengths.iter().copied()));
-                match journal.append_group(appends) {
-                    Ok(locations) => {
-                        for (&number, location) in numbers.iter().zip(locations) {
-                            self.expectations.insert(number, Expectation::Present);
-                            self.locations.insert(number, location);
-                            check_record_if_powered(journal, location, number, self.lengths[&number]);
-                        }
-                    }
-                    Err(_) => self.expectations.extend(numbers.iter().map(|&number| (number, Expectation::Unknown))),
-                }
-            }
+            Step::Append(lengths) => self.append(lengths),
             Step::Punch(index) => self.punch(*index, 1),
             Step::PunchSome(index, count) => self.punch(*index, *count),
             Step::PunchBatch(index, spared) => self.punch_batch(*index, *spared),
@@ -220,27 +205,7 @@ impl Run {
                     self.expectations.extend(gone.into_iter().map(|number| (number, Expectation::Deleted)));
                 }
             }
-            Step::RemoveBelow(ordinal) => {
-                let active = journal.reader().segments().last().copied();
-                let result = journal.remove_segments_below(*ordinal);
-                let outcome = if result.is_ok() { Expectation::Deleted } else { Expectation::Unknown };
-                let to_delete = self.locations.iter().filter(|(_, location)| location.segment < *ordinal);
-                let to_delete: Vec<u64> = to_delete
-                    .filter(|(_, location)| Some(location.segment) != active)
-                    .map(|(&number, _)| number)
-                    .collect();
-                for number in to_delete {
-                    self.expectations.insert(number, outcome);
-                    self.locations.remove(&number);
-                }
-                // The newest segment is removed only if it is sealed, so its outcome is unknown.
-                let newest: Vec<u64> =
-                    self.locations.iter().filter(|(_, p)| p.segment < *ordinal).map(|(&n, _)| n).collect();
-                for number in newest {
-                    self.expectations.insert(number, Expectation::Unknown);
-                    self.locations.remove(&number);
-                }
-            }
+            Step::RemoveBelow(ordinal) => self.remove_below(*ordinal),
             Step::Restart => self.start(),
             Step::Close => {
                 let journal = self.journal.take().unwrap();
@@ -269,6 +234,44 @@ impl Run {
                 capacity_bytes: if *full { 0 } else { FaultPlan::default().capacity_bytes },
                 ..self.plan.clone()
             }),
+        }
+    }
+
+    fn append(&mut self, lengths: &[usize]) {
+        let journal = self.journal.as_mut().unwrap();
+        let first = self.lengths.len() as u64;
+        let numbers: Vec<u64> = (first..).take(lengths.len()).collect();
+        let appends = numbers.iter().zip(lengths).map(|(&number, &length)| append(number, length)).collect();
+        self.lengths.extend(numbers.iter().copied().zip(lengths.iter().copied()));
+        match journal.append_group(appends) {
+            Ok(locations) => {
+                for (&number, location) in numbers.iter().zip(locations) {
+                    self.expectations.insert(number, Expectation::Present);
+                    self.locations.insert(number, location);
+                    check_record_if_powered(journal, location, number, self.lengths[&number]);
+                }
+            }
+            Err(_) => self.expectations.extend(numbers.iter().map(|&number| (number, Expectation::Unknown))),
+        }
+    }
+
+    fn remove_below(&mut self, ordinal: u32) {
+        let journal = self.journal.as_mut().unwrap();
+        let active = journal.reader().segments().last().copied();
+        let result = journal.remove_segments_below(ordinal);
+        let outcome = if result.is_ok() { Expectation::Deleted } else { Expectation::Unknown };
+        let to_delete = self.locations.iter().filter(|(_, location)| location.segment < ordinal);
+        let to_delete: Vec<u64> =
+            to_delete.filter(|(_, location)| Some(location.segment) != active).map(|(&number, _)| number).collect();
+        for number in to_delete {
+            self.expectations.insert(number, outcome);
+            self.locations.remove(&number);
+        }
+        // The newest segment is removed only if it is sealed, so its outcome is unknown.
+        let newest: Vec<u64> = self.locations.iter().filter(|(_, p)| p.segment < ordinal).map(|(&n, _)| n).collect();
+        for number in newest {
+            self.expectations.insert(number, Expectation::Unknown);
+            self.locations.remove(&number);
         }
     }
 

@@ -43,23 +43,7 @@ pub(super) fn plan_next_epoch(
 
     // A drive that was declared lost but is present may still be written to satisfy the old quorum.
     let present = |drive: DriveId| position_of.contains_key(&drive);
-    let mut forced = directives.accept_loss;
-    let mut prior_quorums = Vec::new();
-    let older = base.map(|base| &base.quorum).into_iter();
-    let attempts = lineage.dropped.iter().filter(|attempt| attempt.may_have_begun);
-    for old in older.chain(attempts.map(|attempt| &attempt.record.quorum)) {
-        let reduced = if old.is_met(present) { Some(old.clone()) } else { old.without(&directives.declared_lost) };
-        forced |= reduced.as_ref() != Some(old);
-        let is_listed = |quorum: &Quorum| {
-            prior_quorums.iter().any(|w: &Quorum| w.copies == quorum.copies && w.drive_set == quorum.drive_set)
-        };
-        if let Some(reduced) = reduced.filter(|reduced| !is_listed(reduced)) {
-            prior_quorums.push(reduced);
-        }
-    }
-    if prior_quorums.len() > PRIOR_QUORUMS_MAX {
-        return Err(RecoveryRejection::TooManyAttempts { found: prior_quorums.len(), max: PRIOR_QUORUMS_MAX });
-    }
+    let (prior_quorums, forced) = plan_prior_quorums(lineage, params, present)?;
     let unmet = prior_quorums.iter().find(|prior_quorum| !prior_quorum.is_met(present));
     let unmet = unmet.or_else(|| (!quorum.is_met(is_available)).then_some(&quorum));
     let missing_of = |unmet: &Quorum| {
@@ -96,6 +80,34 @@ pub(super) fn plan_next_epoch(
         forced,
     };
     Ok(Decision::Start(Box::new(StartPlan { base: base.map(|base| base.id), kept, copies, joining, epoch })))
+}
+
+/// Returns the quorums of the base and of the attempts that may have begun, each of which must sync the new epoch. Also
+/// returns whether the epoch is forced: a loss is accepted, or a quorum had to do without drives that were declared lost.
+fn plan_prior_quorums(
+    lineage: &Lineage,
+    params: &RecoveryParams,
+    present: impl Fn(DriveId) -> bool + Copy,
+) -> Result<(Vec<Quorum>, bool), RecoveryRejection> {
+    let directives = &params.directives;
+    let mut forced = directives.accept_loss;
+    let mut prior_quorums = Vec::new();
+    let older = lineage.base.iter().map(|base| &base.quorum);
+    let attempts = lineage.dropped.iter().filter(|attempt| attempt.may_have_begun);
+    for old in older.chain(attempts.map(|attempt| &attempt.record.quorum)) {
+        let reduced = if old.is_met(present) { Some(old.clone()) } else { old.without(&directives.declared_lost) };
+        forced |= reduced.as_ref() != Some(old);
+        let is_listed = |quorum: &Quorum| {
+            prior_quorums.iter().any(|w: &Quorum| w.copies == quorum.copies && w.drive_set == quorum.drive_set)
+        };
+        if let Some(reduced) = reduced.filter(|reduced| !is_listed(reduced)) {
+            prior_quorums.push(reduced);
+        }
+    }
+    if prior_quorums.len() > PRIOR_QUORUMS_MAX {
+        return Err(RecoveryRejection::TooManyAttempts { found: prior_quorums.len(), max: PRIOR_QUORUMS_MAX });
+    }
+    Ok((prior_quorums, forced))
 }
 
 /// Whether the old drive set's guarantee for acknowledged groups fails to carry over, so that each must be verified on

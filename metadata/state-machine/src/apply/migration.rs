@@ -48,20 +48,7 @@ pub(crate) fn change(
         (MigrationChange::Advance { step, progress, report, is_complete }, Copying | Verifying)
             if *step == row.step =>
         {
-            validate(progress, report.as_ref())?;
-            row.progress = progress.clone();
-            report.iter().try_for_each(|report| put_report(rows, id, report.clone()))?;
-            if *is_complete {
-                let is_takeover = row.settings.files.as_ref().is_some_and(|files| files.is_takeover);
-                let finishes =
-                    (row.finishes.take() == Some(true) || is_takeover) && progress.verification.differences() == 0;
-                row.progress.cursor = None;
-                row.state = match row.state {
-                    Copying => Verifying,
-                    _ if finishes => Finishing,
-                    _ => Verified,
-                };
-            }
+            advance(rows, id, &mut row, progress, report.as_ref(), *is_complete)?;
         }
         (MigrationChange::Repeat { copy, delete }, Verified) => {
             if *delete && row.settings.files.is_some() && rows.get::<PruneRow>(&id)?.is_some() {
@@ -146,6 +133,32 @@ fn start(
         updated: context.time,
         progress: MigrationProgress::default(),
     })
+}
+
+/// Records the progress of a copy or a verification, and moves on to the next state if it is complete.
+fn advance(
+    rows: &mut Transaction<'_>,
+    id: BucketId,
+    row: &mut MigrationRow,
+    progress: &MigrationProgress,
+    report: Option<&MigrationReportRow>,
+    is_complete: bool,
+) -> Result<(), Stop> {
+    use MigrationState::{Copying, Finishing, Verified, Verifying};
+    validate(progress, report)?;
+    row.progress = progress.clone();
+    report.into_iter().try_for_each(|report| put_report(rows, id, report.clone()))?;
+    if is_complete {
+        let is_takeover = row.settings.files.as_ref().is_some_and(|files| files.is_takeover);
+        let finishes = (row.finishes.take() == Some(true) || is_takeover) && progress.verification.differences() == 0;
+        row.progress.cursor = None;
+        row.state = match row.state {
+            Copying => Verifying,
+            _ if finishes => Finishing,
+            _ => Verified,
+        };
+    }
+    Ok(())
 }
 
 /// Must be called before the row of an ended migration is replaced or removed, because history can outlive it.

@@ -117,13 +117,6 @@ impl Loaded {
             leases.push(row);
             ControlFlow::Continue(())
         })?;
-        let mut oversized = Vec::new();
-        rows.scan(&[], None, &mut |key, value| {
-            if value.len() > OPERATION_BYTES_MAX {
-                oversized.push((crate::row::hex(key), value.len()));
-            }
-            ControlFlow::Continue(())
-        })?;
         Ok(Self {
             clock: ClockRow::read(rows)?,
             names: table(rows)?,
@@ -187,7 +180,7 @@ impl Loaded {
             slots: table(rows)?,
             spent: table(rows)?,
             leases,
-            oversized,
+            oversized: oversized_rows(rows)?,
         })
     }
 
@@ -215,6 +208,17 @@ impl Loaded {
             Content::Manifest(id) => self.manifests.get(id).map_or(0, |manifest| manifest.bytes),
         }
     }
+}
+
+fn oversized_rows(rows: &dyn RowSource) -> Result<Vec<(String, usize)>, RowError> {
+    let mut oversized = Vec::new();
+    rows.scan(&[], None, &mut |key, value| {
+        if value.len() > OPERATION_BYTES_MAX {
+            oversized.push((crate::row::hex(key), value.len()));
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(oversized)
 }
 
 fn table<R: Row>(rows: &dyn RowSource) -> Result<BTreeMap<R::Key, R>, RowError>

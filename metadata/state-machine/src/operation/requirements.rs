@@ -22,6 +22,7 @@ impl Operation {
     ///
     /// The match has no wildcard, so that a new operation does not compile until it has a version.
     #[deny(clippy::wildcard_enum_match_arm)]
+    #[expect(clippy::too_many_lines, reason = "a table of all operations")]
     pub fn min_version(&self) -> u8 {
         match self.unguarded() {
             Self::UpgradeStateMachine { to } => *to,

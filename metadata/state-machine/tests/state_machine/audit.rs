@@ -41,6 +41,7 @@ fn consistent_rows_pass_at_any_step_size() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of wrong counts")]
 fn each_wrong_count_is_reported() {
     let extent = ExtentId { write: write(1), ordinal: 0 };
     let stripe = StripeId(write(1));

@@ -152,6 +152,7 @@ fn consistent_rows_pass() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of violations")]
 fn every_checker_can_fail() {
     let extent = ExtentId { write: write(1), ordinal: 0 };
     let stripe = StripeId(write(1));

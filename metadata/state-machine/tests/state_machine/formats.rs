@@ -213,6 +213,7 @@ trait Examples {
         R::Key: PartialEq + Debug;
 }
 
+#[expect(clippy::too_many_lines, reason = "one example per row")]
 fn every_row(on: &mut impl Examples) {
     let cluster = ClusterRow {
         id: ClusterId(7),
@@ -410,6 +411,7 @@ fn every_row(on: &mut impl Examples) {
 }
 
 /// One example of every operation, each with its name.
+#[expect(clippy::too_many_lines, reason = "one example per operation")]
 fn every_operation() -> Vec<(&'static str, Operation)> {
     let drives = || vec![NewDrive { id: DriveId(1), weight: 465, label: "/mnt/a".into() }];
     let (bucket, session) = (BucketId(9 << 16), SessionId(5));

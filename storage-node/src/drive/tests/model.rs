@@ -439,6 +439,7 @@ proptest! {
 
 /// Rare failing cases that the property tests found.
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of histories")]
 fn regression_histories() {
     use Step::{Close, Delete, Fail, Flip, Get, PowerOff, Put, PutAgain};
     let read = || Fail(FileOperation::Read);

@@ -402,28 +402,7 @@ impl World {
         abandoned: &mut Vec<EpochRecord>,
         (kept, floor): (GroupNumber, GroupNumber),
     ) -> ChangeOutcome {
-        let mut leaving: BTreeSet<DriveId> = self.lost.clone();
-        if self.random.one_in(2) {
-            let drive_set = &epoch.quorum.drive_set;
-            let drive = drive_set[self.random.below(drive_set.len())];
-            // The drive is declared lost but still exists, and may reappear with its old contents.
-            let others = self.drives.keys().filter(|other| **other != drive && !leaving.contains(other)).count();
-            if (!ready.contains(&drive) || ready.len() > epoch.quorum.copies_len())
-                && others > epoch.quorum.copies_len()
-            {
-                leaving.insert(drive);
-                self.lost.insert(drive);
-            }
-        }
-        let outside = |drive: &&DriveId| !epoch.quorum.contains(**drive) && !leaving.contains(drive);
-        let mut candidates: Vec<DriveId> = self.drives.keys().filter(outside).copied().collect();
-        candidates.retain(|drive| {
-            let scan = &self.drives[drive];
-            let known = |found: &EpochRecord| found.id == epoch.id || epoch.descends_from(found.id);
-            scan.epochs.iter().all(known) && !scan.incomplete && scan.damaged.is_empty()
-        });
-        self.random.shuffle(&mut candidates);
-        let available: Vec<DriveId> = ready.iter().copied().chain(candidates).collect();
+        let (leaving, available) = self.draw_drives(ready, epoch);
         let failing = BTreeSet::new();
         let choice =
             DriveSelection { available: &available, failing: &failing, leaving: &leaving, copies_wanted: self.copies };
@@ -489,6 +468,32 @@ impl World {
         // A damaged drive outside the drive set no longer matters.
         self.damaged.retain(|drive| epoch.quorum.contains(*drive));
         ChangeOutcome::NewEpoch(kept.next())
+    }
+
+    /// Returns the drives that leave in a change, and those that are available for the next epoch.
+    fn draw_drives(&mut self, ready: &[DriveId], epoch: &EpochRecord) -> (BTreeSet<DriveId>, Vec<DriveId>) {
+        let mut leaving: BTreeSet<DriveId> = self.lost.clone();
+        if self.random.one_in(2) {
+            let drive_set = &epoch.quorum.drive_set;
+            let drive = drive_set[self.random.below(drive_set.len())];
+            // The drive is declared lost but still exists, and may reappear with its old contents.
+            let others = self.drives.keys().filter(|other| **other != drive && !leaving.contains(other)).count();
+            if (!ready.contains(&drive) || ready.len() > epoch.quorum.copies_len())
+                && others > epoch.quorum.copies_len()
+            {
+                leaving.insert(drive);
+                self.lost.insert(drive);
+            }
+        }
+        let outside = |drive: &&DriveId| !epoch.quorum.contains(**drive) && !leaving.contains(drive);
+        let mut candidates: Vec<DriveId> = self.drives.keys().filter(outside).copied().collect();
+        candidates.retain(|drive| {
+            let scan = &self.drives[drive];
+            let known = |found: &EpochRecord| found.id == epoch.id || epoch.descends_from(found.id);
+            scan.epochs.iter().all(known) && !scan.incomplete && scan.damaged.is_empty()
+        });
+        self.random.shuffle(&mut candidates);
+        (leaving, ready.iter().copied().chain(candidates).collect())
     }
 
     /// Copies acknowledged groups until each is on `copies` of `members`.

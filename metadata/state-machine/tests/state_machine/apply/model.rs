@@ -144,6 +144,7 @@ impl Model {
 
     /// Returns a client's operations and their expected outcomes. `ordinal` is the position of the first one in the
     /// entry.
+    #[expect(clippy::too_many_lines, reason = "one arm per kind of request")]
     fn plan(&mut self, client: &Client, ordinal: u16) -> (Vec<Operation>, Vec<Outcome>) {
         let index = LogIndex(self.harness.index.0 + 1);
         let id = |nth: usize| VersionId { index, ordinal: ordinal + nth as u16 };
@@ -301,68 +302,15 @@ impl Model {
                     assert_eq!(self.harness.one(REPAIR, Operation::RetireUpload { upload }), Outcome::Done);
                 }
             }
-            Background::Move { stripe, position, drive } => {
-                let stripes = all::<StripeRow>(&self.harness.rows);
-                let Some((id, row)) = stripes.get(stripe % stripes.len().max(1)) else { return };
-                let to = PlacedChunk { drive: DriveId(*drive), write: self.harness.write(REPAIR) };
-                let from = row.positions[*position as usize];
-                let moved =
-                    self.harness.one(REPAIR, Operation::MovePosition { stripe: *id, position: *position, from, to });
-                let taken = row
-                    .positions
-                    .iter()
-                    .enumerate()
-                    .any(|(at, placed)| at != *position as usize && placed.drive == to.drive);
-                assert_eq!(moved == Outcome::Done, !taken && self.active().contains(drive), "{moved:?}");
-            }
-            Background::Rewrite { extents } => {
-                let existing = all::<ExtentRow>(&self.harness.rows);
-                if existing.is_empty() {
-                    return;
-                }
-                let stripe = StripeId(self.harness.write(REPAIR));
-                let mut moves = BTreeMap::new();
-                for (at, nth) in (0u64..).zip(extents) {
-                    let (extent, row) = &existing[nth % existing.len()];
-                    let from = match row.place {
-                        ExtentPlace::Inline { .. } | ExtentPlace::Remote => None,
-                        ExtentPlace::Stripe { stripe, .. } => Some(stripe),
-                    };
-                    let offset = at * u64::from(LENGTH);
-                    moves.insert(*extent, Operation::MoveExtent { extent: *extent, from, stripe, offset });
-                }
-                let cold = Operation::Profile(ProfileChange::SetForStripe { stripe, profile: COLD });
-                let cold = extents.len().is_multiple_of(2).then_some(cold);
-                let mut operations = packed(stripe, cold.into_iter().chain(moves.into_values()).collect());
-                operations[0] = create_stripe_on(stripe, &self.active()[..3]);
-                let outcomes = self.harness.propose(REPAIR, operations);
-                assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done), "{outcomes:?}");
-            }
+            Background::Move { stripe, position, drive } => self.move_position(*stripe, *position, *drive),
+            Background::Rewrite { extents } => self.rewrite_extents(extents),
             Background::State { drive, to } => {
                 let from = self.harness.get::<DriveRow>(&DriveId(*drive)).unwrap().state;
                 if from != DriveState::Active || self.active().len() > 3 {
                     self.harness.set_state(*drive, from, *to);
                 }
             }
-            Background::Transition(at, nth, renames) => {
-                let found = self.keys.get(at).and_then(|versions| versions.get(*nth));
-                let version = found.map_or(VersionId { index: LogIndex(1), ordinal: 77 }, |version| version.id);
-                let expected = match found.map(|version| &version.object) {
-                    Some(Some(_)) => Outcome::Done,
-                    Some(None) => Outcome::Rejected(Rejection::IsDeleteMarker),
-                    None => Outcome::Rejected(Rejection::NoSuchVersion),
-                };
-                let (bucket, key) = (self.bucket, key(KEYS[*at]));
-                let change = if *renames {
-                    self.renamed.insert(version);
-                    ProfileChange::RenameClass { bucket, key, version, class: "STANDARD_IA".into() }
-                } else {
-                    self.renamed.remove(&version);
-                    self.transitioned.insert(version);
-                    ProfileChange::Transition { bucket, key, version, profile: COLD }
-                };
-                assert_eq!(self.harness.one(REPAIR, Operation::Profile(change)), expected);
-            }
+            Background::Transition(at, nth, renames) => self.transition(*at, *nth, *renames),
             Background::Full(key) => {
                 assert_eq!(self.harness.without_session(Operation::ReportFull(NODE, true)), Outcome::Done);
                 let stripe = StripeId(self.harness.write(GATEWAY));
@@ -404,20 +352,77 @@ impl Model {
             Background::Backup => backup::exercise(&self.harness, &self.active()[..3]),
             Background::Jobs => drop(background::exercise(&self.harness)),
             Background::Limits => self.try_limits(),
-            Background::Repeat => {
-                let Some((proposal, previous_outcome)) = self.last.clone() else { return };
-                let number = proposal.request.unwrap().number;
-                if number + 1 < self.harness.numbers[&GATEWAY] {
-                    return;
-                }
-                // A retry within the window returns the stored outcomes and has no effect.
-                let before = self.harness.rows.clone();
-                let session = self.harness.get::<cairn_state_machine::rows::session::SessionRow>(&GATEWAY).unwrap();
-                if session.completed_below <= number {
-                    assert_eq!(self.harness.entry(vec![proposal]), [previous_outcome]);
-                    assert_eq!(self.harness.rows, before);
-                }
-            }
+            Background::Repeat => self.repeat_last_proposal(),
+        }
+    }
+
+    fn move_position(&mut self, stripe: usize, position: u8, drive: u64) {
+        let stripes = all::<StripeRow>(&self.harness.rows);
+        let Some((id, row)) = stripes.get(stripe % stripes.len().max(1)) else { return };
+        let to = PlacedChunk { drive: DriveId(drive), write: self.harness.write(REPAIR) };
+        let from = row.positions[position as usize];
+        let moved = self.harness.one(REPAIR, Operation::MovePosition { stripe: *id, position, from, to });
+        let taken =
+            row.positions.iter().enumerate().any(|(at, placed)| at != position as usize && placed.drive == to.drive);
+        assert_eq!(moved == Outcome::Done, !taken && self.active().contains(&drive), "{moved:?}");
+    }
+
+    fn rewrite_extents(&mut self, extents: &[usize]) {
+        let existing = all::<ExtentRow>(&self.harness.rows);
+        if existing.is_empty() {
+            return;
+        }
+        let stripe = StripeId(self.harness.write(REPAIR));
+        let mut moves = BTreeMap::new();
+        for (at, nth) in (0u64..).zip(extents) {
+            let (extent, row) = &existing[nth % existing.len()];
+            let from = match row.place {
+                ExtentPlace::Inline { .. } | ExtentPlace::Remote => None,
+                ExtentPlace::Stripe { stripe, .. } => Some(stripe),
+            };
+            let offset = at * u64::from(LENGTH);
+            moves.insert(*extent, Operation::MoveExtent { extent: *extent, from, stripe, offset });
+        }
+        let cold = Operation::Profile(ProfileChange::SetForStripe { stripe, profile: COLD });
+        let cold = extents.len().is_multiple_of(2).then_some(cold);
+        let mut operations = packed(stripe, cold.into_iter().chain(moves.into_values()).collect());
+        operations[0] = create_stripe_on(stripe, &self.active()[..3]);
+        let outcomes = self.harness.propose(REPAIR, operations);
+        assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done), "{outcomes:?}");
+    }
+
+    fn transition(&mut self, at: usize, nth: usize, renames: bool) {
+        let found = self.keys.get(&at).and_then(|versions| versions.get(nth));
+        let version = found.map_or(VersionId { index: LogIndex(1), ordinal: 77 }, |version| version.id);
+        let expected = match found.map(|version| &version.object) {
+            Some(Some(_)) => Outcome::Done,
+            Some(None) => Outcome::Rejected(Rejection::IsDeleteMarker),
+            None => Outcome::Rejected(Rejection::NoSuchVersion),
+        };
+        let (bucket, key) = (self.bucket, key(KEYS[at]));
+        let change = if renames {
+            self.renamed.insert(version);
+            ProfileChange::RenameClass { bucket, key, version, class: "STANDARD_IA".into() }
+        } else {
+            self.renamed.remove(&version);
+            self.transitioned.insert(version);
+            ProfileChange::Transition { bucket, key, version, profile: COLD }
+        };
+        assert_eq!(self.harness.one(REPAIR, Operation::Profile(change)), expected);
+    }
+
+    fn repeat_last_proposal(&mut self) {
+        let Some((proposal, previous_outcome)) = self.last.clone() else { return };
+        let number = proposal.request.unwrap().number;
+        if number + 1 < self.harness.numbers[&GATEWAY] {
+            return;
+        }
+        // A retry within the window returns the stored outcomes and has no effect.
+        let before = self.harness.rows.clone();
+        let session = self.harness.get::<cairn_state_machine::rows::session::SessionRow>(&GATEWAY).unwrap();
+        if session.completed_below <= number {
+            assert_eq!(self.harness.entry(vec![proposal]), [previous_outcome]);
+            assert_eq!(self.harness.rows, before);
         }
     }
 

@@ -5,6 +5,7 @@ use cairn_state_machine::outcome::{Outcome, QuotaUnit, Rejection};
 
 use super::{upload, version};
 
+#[expect(clippy::too_many_lines, reason = "one example per outcome")]
 pub(super) fn every_outcome() -> Vec<(&'static str, Outcome)> {
     let rejected = Outcome::Rejected;
     let mut all = vec![

@@ -118,6 +118,7 @@ impl Model {
     }
 
     /// Appends the operations of a request. New extents go into `stripe`.
+    #[expect(clippy::too_many_lines, reason = "one arm per kind of request")]
     fn plan(&mut self, request: Request, stripe: StripeId, operations: &mut Vec<Operation>) {
         let (bucket, number) = (self.buckets[request.bucket % self.buckets.len()], request.number);
         let (name, ordinal, administrator) = (KEYS[request.key], operations.len() as u16, number % 3 > 0);

@@ -204,32 +204,7 @@ impl Model {
                 (vec![abort.clone(), abort], vec![Outcome::Done, Outcome::Rejected(Rejection::NoSuchUpload)])
             }
             Client::Choose { upload, numbers, per_page, stale } => {
-                let Some((upload, state)) = self.nth_upload(*upload) else { return (vec![], vec![]) };
-                let manifest = ManifestId(self.harness.write(GATEWAY));
-                let wanted = |number: &u16| numbers & 1 << NUMBERS.iter().position(|at| at == number).unwrap() != 0;
-                let parts: Vec<(u16, Part)> = state.parts.into_iter().filter(|(number, _)| wanted(number)).collect();
-                let mut operations: Vec<Operation> = (0..)
-                    .zip(parts.chunks(*per_page))
-                    .map(|(page, parts)| {
-                        let choose =
-                            |(number, part): &(u16, Part)| CompletedPart { number: *number, version: part.version };
-                        let parts = parts.iter().map(choose).collect();
-                        Operation::AddPartsPage { manifest, page, bucket, key: key(KEYS[state.key]), upload, parts }
-                    })
-                    .collect();
-                let mut expected_outcomes = vec![Outcome::Done; operations.len()];
-                match operations.first_mut() {
-                    Some(Operation::AddPartsPage { parts, .. }) if *stale => {
-                        parts[0].version.ordinal ^= 0x4000;
-                        expected_outcomes.fill(Outcome::Rejected(Rejection::DependencyRejected));
-                        expected_outcomes[0] = Outcome::Rejected(Rejection::PartChanged { number: parts[0].number });
-                    }
-                    Some(_) => {
-                        self.uploads.chosen.push(Chosen { upload, key: state.key, manifest, parts, since: id(0) })
-                    }
-                    None => {}
-                }
-                (operations, expected_outcomes)
+                self.plan_choice(*upload, *numbers, *per_page, *stale, id(0))
             }
             Client::Complete { chosen, condition } => {
                 let Some(chosen) = self.uploads.chosen.get(*chosen).cloned() else { return (vec![], vec![]) };
@@ -258,33 +233,10 @@ impl Model {
                 (vec![put], vec![outcome])
             }
             Client::CopyLong { from, nth, at, length: limit, step, to } => {
-                let Some((version, whole, bytes)) = self.source(*from, *nth, *at, *limit) else {
-                    return (vec![], vec![]);
-                };
-                let manifest = ManifestId(self.harness.write(GATEWAY));
-                let begins = (0..whole.length).step_by(*step as usize);
-                let mut operations: Vec<Operation> = (0..)
-                    .zip(begins)
-                    .map(|(page, begin)| {
-                        let range = ByteRange { from: whole.from + begin, length: (*step).min(whole.length - begin) };
-                        Operation::AddSharedPage {
-                            manifest,
-                            page,
-                            bucket,
-                            key: key(KEYS[*from]),
-                            version,
-                            range,
-                            at: None,
-                        }
-                    })
-                    .collect();
-                let content = NewContent::Manifest(manifest);
-                operations.push(put_with(bucket, KEYS[*to], whole.length, content, Conditions::default()));
-                let mut expected_outcomes = vec![Outcome::Done; operations.len() - 1];
-                // Ranges are split at page boundaries.
-                let pieces = (0..whole.length).step_by(*step as usize).flat_map(|begin| slice(&bytes, begin, *step));
-                expected_outcomes.push(self.put(*to, id(operations.len() - 1), Object::of(pieces.collect())));
-                (operations, expected_outcomes)
+                match self.source(*from, *nth, *at, *limit) {
+                    Some(source) => self.plan_long_copy(*from, source, *step, *to, id),
+                    None => (vec![], vec![]),
+                }
             }
             Client::Tag { key: at, choice, tags } => self.tag(*at, *choice, tags),
             Client::Configure(Some(tag)) => {
@@ -297,6 +249,69 @@ impl Model {
                 (vec![Operation::RemoveBucketConfig { id: bucket, kind: ConfigKind::Tags }], vec![Outcome::Done])
             }
         }
+    }
+
+    /// Builds a manifest from the parts whose bits are set in `numbers`.
+    fn plan_choice(
+        &mut self,
+        upload: usize,
+        numbers: u8,
+        per_page: usize,
+        stale: bool,
+        since: VersionId,
+    ) -> (Vec<Operation>, Vec<Outcome>) {
+        let bucket = self.bucket;
+        let Some((upload, state)) = self.nth_upload(upload) else { return (vec![], vec![]) };
+        let manifest = ManifestId(self.harness.write(GATEWAY));
+        let wanted = |number: &u16| numbers & 1 << NUMBERS.iter().position(|at| at == number).unwrap() != 0;
+        let parts: Vec<(u16, Part)> = state.parts.into_iter().filter(|(number, _)| wanted(number)).collect();
+        let mut operations: Vec<Operation> = (0..)
+            .zip(parts.chunks(per_page))
+            .map(|(page, parts)| {
+                let choose = |(number, part): &(u16, Part)| CompletedPart { number: *number, version: part.version };
+                let parts = parts.iter().map(choose).collect();
+                Operation::AddPartsPage { manifest, page, bucket, key: key(KEYS[state.key]), upload, parts }
+            })
+            .collect();
+        let mut expected_outcomes = vec![Outcome::Done; operations.len()];
+        match operations.first_mut() {
+            Some(Operation::AddPartsPage { parts, .. }) if stale => {
+                parts[0].version.ordinal ^= 0x4000;
+                expected_outcomes.fill(Outcome::Rejected(Rejection::DependencyRejected));
+                expected_outcomes[0] = Outcome::Rejected(Rejection::PartChanged { number: parts[0].number });
+            }
+            Some(_) => self.uploads.chosen.push(Chosen { upload, key: state.key, manifest, parts, since }),
+            None => {}
+        }
+        (operations, expected_outcomes)
+    }
+
+    /// Copies a range through a manifest with `step` bytes in each page. `id` gives the version id of the n-th operation.
+    fn plan_long_copy(
+        &mut self,
+        from: usize,
+        (version, whole, bytes): (VersionId, ByteRange, Vec<ExtentRange>),
+        step: u64,
+        to: usize,
+        id: impl Fn(usize) -> VersionId,
+    ) -> (Vec<Operation>, Vec<Outcome>) {
+        let bucket = self.bucket;
+        let manifest = ManifestId(self.harness.write(GATEWAY));
+        let begins = (0..whole.length).step_by(step as usize);
+        let mut operations: Vec<Operation> = (0..)
+            .zip(begins)
+            .map(|(page, begin)| {
+                let range = ByteRange { from: whole.from + begin, length: step.min(whole.length - begin) };
+                Operation::AddSharedPage { manifest, page, bucket, key: key(KEYS[from]), version, range, at: None }
+            })
+            .collect();
+        let content = NewContent::Manifest(manifest);
+        operations.push(put_with(bucket, KEYS[to], whole.length, content, Conditions::default()));
+        let mut expected_outcomes = vec![Outcome::Done; operations.len() - 1];
+        // Ranges are split at page boundaries.
+        let pieces = (0..whole.length).step_by(step as usize).flat_map(|begin| slice(&bytes, begin, step));
+        expected_outcomes.push(self.put(to, id(operations.len() - 1), Object::of(pieces.collect())));
+        (operations, expected_outcomes)
     }
 
     fn nth_upload(&self, nth: usize) -> Option<(UploadId, Upload)> {
