@@ -29,7 +29,6 @@ pub use crate::http::body::document::read_response;
 use crate::http::body::document::{self, with_sized_error};
 use crate::http::budgets::{Budgets, principal_bytes};
 use crate::http::buffered;
-use crate::http::host::fill_host_header;
 use crate::http::metrics::RequestMetrics;
 pub use crate::http::peer::Peer;
 use crate::http::server::Handler;
@@ -209,7 +208,6 @@ fn failure(status: StatusCode, text: &str) -> Response<Body> {
 impl Handler for FrontendHandler {
     fn handle(&self, request: Request<Incoming>, transfer: Arc<Transfer>) -> BoxFuture<'_, Response<Body>> {
         let (mut head, body) = request.into_parts();
-        fill_host_header(&mut head);
         let peer: Peer = head.extensions.remove().expect("the server records the peer of every request");
         let (has_tls, peer) = (peer.secure, peer.behind(&self.service.trusted_proxies, &head.headers));
         let client = Client {

@@ -77,8 +77,6 @@ pub struct GatewayConfig {
     pub has_public_key: bool,
     /// Whether SigV2 is accepted. Older clients use it for presigned URLs.
     pub signature_v2: bool,
-    /// Whether HTTP/2 is accepted. A node enables it only on request (ADR 0134).
-    pub http2: bool,
     /// The peers whose `X-Forwarded-For` and `X-Forwarded-Proto` headers describe the client.
     pub trusted_proxies: Vec<IpNet>,
     /// The size of each memory budget: for writes, for reads, for parsing documents and for buffered responses. That for
@@ -130,7 +128,6 @@ impl Default for GatewayConfig {
             domains: Vec::new(),
             has_public_key: false,
             signature_v2: true,
-            http2: true,
             trusted_proxies: Vec::new(),
             memory_bytes_max: 256 * MIB,
             document_bytes_max: 256 * MIB,
@@ -321,11 +318,10 @@ impl Gateway {
             idle_timeout,
             transfer_timeout,
             shutdown_grace,
-            http2,
             ..
         } = config;
         let limits =
-            Limits { connections_max, large_connections_max, idle_timeout, transfer_timeout, shutdown_grace, http2 };
+            Limits { connections_max, large_connections_max, idle_timeout, transfer_timeout, shutdown_grace };
         Ok(Self { service, limits, tls: config.tls })
     }
 

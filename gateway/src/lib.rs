@@ -48,7 +48,6 @@ pub use self::authn::sigv4::fast_verify::SignatureContext;
 pub use self::authz::bulk::BulkAccess;
 pub use self::authz::explain::{action_of, explain};
 pub use self::gateway::{ConfigError, Gateway, GatewayConfig, GatewayDeps};
-pub use self::http::host::fill_host_header;
 pub use self::http::metrics::{CompletedRequest, TrafficCounter};
 pub use self::http::request_notes::denial as note_denial;
 pub use self::http::request_notes::note_identity_action;

@@ -1,8 +1,10 @@
 """What boto3 does only with TLS: `aws-chunked` uploads without a signature, and the TLS version in a policy."""
 import json
+import socket
 import ssl
 import sys
 import urllib.error
+import urllib.parse
 import urllib.request
 
 import boto3
@@ -29,4 +31,11 @@ for version, expected in [(ssl.TLSVersion.TLSv1_2, 403), (ssl.TLSVersion.TLSv1_3
     except urllib.error.HTTPError as error:
         status = error.status
     assert status == expected, (version, status)
+
+# A client that prefers HTTP/2 gets HTTP/1.1.
+context = ssl.create_default_context(cafile=authority)
+context.set_alpn_protocols(["h2", "http/1.1"])
+server = urllib.parse.urlsplit(endpoint)
+with context.wrap_socket(socket.create_connection((server.hostname, server.port)), server_hostname=server.hostname) as connection:
+    assert connection.selected_alpn_protocol() == "http/1.1"
 print("all checks passed")

@@ -1,8 +1,8 @@
 //! The progress of one request's bodies, in both directions, and the means to cancel it.
 //!
 //! A request only sets a flag and counts bytes; it reads no clock and registers no timer. The watchdog of the listener samples
-//! every transfer a few times per second, so a timeout also fires when nothing polls the body, as on an HTTP/2 stream whose
-//! window is closed.
+//! every transfer a few times per second, so a timeout also fires when nothing polls the body, as when the client has
+//! stopped reading.
 //!
 //! The **lag** of a transfer grows with the time that the server waits for the client, and shrinks by the time that the
 //! transferred bytes would take at a given rate. It never falls below zero, so a fast start earns no credit for a later stall.
@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use cairn_core::admission::{Activity, Occupant, Source};
+use cairn_core::admission::Source;
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::request::{Authors, RequestScope};
 use cairn_core::share::{FairPermit, Share};
@@ -40,9 +40,6 @@ const SLOW_LAG_MIN: Duration = Duration::from_secs(2);
 
 /// Bounds the lag behind [`RATE_SLOW`], so that a transfer that speeds up soon stops counting as slow.
 const SLOW_LAG_MAX: Duration = Duration::from_secs(30);
-
-/// How long a cancelled response may keep its buffers before its whole connection is closed.
-const CANCEL_GRACE: Duration = Duration::from_secs(1);
 
 /// The policy steps from which a request is expensive: a few times the cost of an ordinary request.
 const EXPENSIVE_STEPS: u64 = 16_000;
@@ -149,7 +146,7 @@ pub struct Transfer {
     caller: OnceLock<Share>,
     /// The request on whose behalf this internal one runs.
     parent: Option<Weak<Self>>,
-    /// Ends the HTTP/2 stream or the HTTP/1 connection.
+    /// Ends the connection.
     task: Option<AbortHandle>,
     throttle: Option<Arc<SourceThrottle>>,
     steps: AtomicU64,
@@ -167,7 +164,6 @@ struct Sampled {
     bytes: u64,
     lag: Duration,
     slow_lag: Duration,
-    since_cancel: Duration,
 }
 
 /// What sampling a transfer has found.
@@ -176,10 +172,8 @@ pub enum Verdict {
     Continue,
     /// The request body timed out, and its reader gets an error.
     RequestTimedOut,
-    /// The response timed out, and its stream or connection was ended.
+    /// The response timed out, and its connection was closed.
     ResponseTimedOut,
-    /// Cancelling had no effect: HTTP/2 has queued the last frame, which only closing the connection releases.
-    Stuck,
 }
 
 impl Transfer {
@@ -276,10 +270,6 @@ impl Transfer {
     /// Accounts for the last `interval`, and cancels the transfer if its lag behind the minimum rate has reached `timeout`.
     pub fn sample(&self, interval: Duration, timeout: Duration) -> Verdict {
         let mut sampled = self.sampled();
-        if self.is_cancelled() && sampled.responding {
-            sampled.since_cancel += interval;
-            return if sampled.since_cancel > CANCEL_GRACE { Verdict::Stuck } else { Verdict::Continue };
-        }
         let waited = if self.is_waiting() { interval } else { Duration::ZERO };
         let moved = self.bytes() - sampled.bytes;
         let lag = |lag: Duration, rate| (lag + waited).saturating_sub(Duration::from_micros(moved * 1_000_000 / rate));
@@ -303,27 +293,6 @@ impl Transfer {
 
     fn sampled(&self) -> MutexGuard<'_, Sampled> {
         self.sampled.lock()
-    }
-}
-
-/// The occupant of a slot for an HTTP/2 stream.
-#[derive(Debug)]
-pub struct StreamOccupant(pub Arc<Transfer>);
-
-impl Occupant for StreamOccupant {
-    fn activity(&self) -> Activity {
-        self.0.slowness().map_or(Activity::Busy, Activity::Slow)
-    }
-
-    fn share(&self) -> Share {
-        self.0.share()
-    }
-
-    fn evict(&self) {
-        // The stream ends without a response, whatever it is doing.
-        let mut sampled = self.0.sampled();
-        sampled.responding = true;
-        self.0.cancel_locked(&sampled);
     }
 }
 

@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 
 use http::uri::Authority;
-use http::{HeaderMap, HeaderValue, Uri, Version, header, request};
+use http::{HeaderMap, Uri, header};
 use s3s::S3Result;
 use s3s::host::{S3Host, VirtualHost};
 
@@ -55,17 +55,6 @@ impl Hosts {
             Ok(address) => !address.is_unspecified() && address == address.to_canonical(),
             Err(_) => !name.contains('.') || self.domains.iter().any(|domain| domain.eq_ignore_ascii_case(name)),
         }
-    }
-}
-
-/// Copies the HTTP/2 `:authority` into a `Host` header, because later steps may replace the URI.
-pub fn fill_host_header(head: &mut request::Parts) {
-    if head.version >= Version::HTTP_2
-        && !head.headers.contains_key(header::HOST)
-        && let Some(authority) = head.uri.authority()
-        && let Ok(host) = HeaderValue::try_from(authority.as_str())
-    {
-        head.headers.insert(header::HOST, host);
     }
 }
 

@@ -1,4 +1,4 @@
-//! The HTTP server: accepts connections, enforces their limits, and shuts them down.
+//! The HTTP/1 server: accepts connections, enforces their limits, and shuts them down.
 //!
 //! The listener always accepts. At the limit, [`Slots`] decides which connection is evicted. One watchdog per listener
 //! enforces all timeouts and reclaims memory, so that requests need no timers. See `docs/reference/limits.md`.
@@ -11,15 +11,15 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::admission::{Slot, Slots};
+use cairn_core::admission::Slots;
 use cairn_objects::throttle::Throttle;
-use cairn_objects::transfer::{StreamOccupant, Transfer};
+use cairn_objects::transfer::Transfer;
 use futures::future::{AbortHandle, Abortable, BoxFuture};
 use hyper::body::{Body, Incoming};
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode, Version};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
@@ -27,7 +27,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use self::connection::{Connection, StreamExecutor};
+use self::connection::Connection;
 use self::linger::{LingeringStream, UnreadBody};
 use self::metered::Metered;
 use crate::http::budgets::Budgets;
@@ -45,27 +45,14 @@ const IDLE_ROUNDS_MAX: u32 = 20;
 /// The maximum number of request headers. S3 allows 2 KiB of metadata, which may be hundreds of short pairs.
 const HEADERS_MAX: usize = 512;
 
-/// How much a connection receives ahead of its requests. This memory is in no budget, so few connections get large buffers.
-#[derive(Debug, Clone, Copy)]
-struct ReceiveBuffers {
-    /// The size of one HTTP/1 read, which also limits a request head. An upload that waits for memory holds up to three.
-    read_bytes: usize,
-    /// The HTTP/2 window. It is fixed, because a client can drive an adaptive one to 16 MiB.
-    window_bytes: u32,
-}
-
-const LARGE_BUFFERS: ReceiveBuffers = ReceiveBuffers { read_bytes: 256 * 1024, window_bytes: 1024 * 1024 };
-const SMALL_BUFFERS: ReceiveBuffers = ReceiveBuffers { read_bytes: 64 * 1024, window_bytes: 128 * 1024 };
+/// The size of one read, which also limits a request head. An upload that waits for memory holds up to three. This memory is in
+/// no budget, so few connections get the large size.
+const LARGE_READ_BYTES: usize = 256 * 1024;
+const SMALL_READ_BYTES: usize = 64 * 1024;
 
 /// `TCP_NOTSENT_LOWAT`. Without it, the kernel buffers megabytes for each slow client, outside every memory budget, and
 /// the data has left the CPU caches by the time it is sent.
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
-
-/// The maximum size of an HTTP/2 request head.
-const HEADER_BYTES_MAX: u32 = 64 * 1024;
-
-/// The maximum number of concurrent streams on one HTTP/2 connection.
-const STREAMS_MAX: u32 = 128;
 
 /// How long open connections may send one more request after the listener has closed. A busy client then gets
 /// `Connection: close` with a response, and its next request does not race with the closing of an idle connection.
@@ -83,7 +70,6 @@ const CLOSING_MAX: usize = 64;
 /// The configurable bounds of a listener; see [`GatewayConfig`](crate::GatewayConfig).
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// The most connections, and the most HTTP/2 streams beyond the first of each connection.
     pub connections_max: usize,
     /// How many connections get large receive buffers.
     pub large_connections_max: usize,
@@ -93,7 +79,6 @@ pub struct Limits {
     pub transfer_timeout: Duration,
     /// How long running requests may take to finish at shutdown.
     pub shutdown_grace: Duration,
-    pub http2: bool,
 }
 
 pub trait Handler: Send + Sync + 'static {
@@ -113,7 +98,6 @@ struct Server {
     batcher: ResponseBatcher,
     throttle: Arc<Throttle>,
     connections: Slots<Connection>,
-    streams: Slots<StreamOccupant>,
     connected: Notify,
     stopping: CancellationToken,
 }
@@ -126,7 +110,6 @@ pub fn serve(
     shutdown: BoxFuture<'static, ()>,
     limits: Limits,
 ) -> BoxFuture<'static, usize> {
-    let (connections, streams) = (Slots::new(limits.connections_max), Slots::new(limits.connections_max));
     let server = Arc::new(Server {
         service,
         tls,
@@ -134,8 +117,7 @@ pub fn serve(
         large_connections: Semaphore::new(limits.large_connections_max),
         batcher: ResponseBatcher::default(),
         throttle: Arc::default(),
-        connections,
-        streams,
+        connections: Slots::new(limits.connections_max),
         connected: Notify::new(),
         stopping: CancellationToken::new(),
     });
@@ -180,22 +162,18 @@ impl Server {
         }
     }
 
-    fn record_admission<T>(&self, slot: Option<Slot<T>>, resource: Resource) -> Option<Slot<T>> {
-        let metrics = &self.service.metrics().limits;
-        match &slot {
-            None => _ = metrics.rejections(resource).inc(),
-            Some(slot) if slot.displaced => _ = metrics.evictions(resource).inc(),
-            Some(_) => {}
-        }
-        slot
-    }
-
     /// Starts a task for a new connection, unless it is rejected.
     fn admit(self: &Arc<Self>, stream: TcpStream, peer: Peer, watcher: Watcher, running: &mut JoinSet<()>) {
         let (task, registration) = AbortHandle::new_pair();
         let connection = Connection::new(peer.address.into(), task, &self.throttle);
-        let slot = self.connections.admit(peer.address.into(), connection.clone());
-        let Some(slot) = self.record_admission(slot, Resource::Connection) else { return };
+        let metrics = &self.service.metrics().limits;
+        let Some(slot) = self.connections.admit(peer.address.into(), connection.clone()) else {
+            metrics.rejections(Resource::Connection).inc();
+            return;
+        };
+        if slot.displaced {
+            metrics.evictions(Resource::Connection).inc();
+        }
         self.connected.notify_one();
         let serving = Box::pin(Arc::clone(self).serve_connection(stream, peer, connection, watcher));
         running.spawn(async move {
@@ -217,8 +195,7 @@ impl Server {
         let unread_body = UnreadBody::default();
         let stream = LingeringStream::new(stream, unread_body.clone(), self.stopping.clone());
         let respond = move |request: Request<Incoming>, peer: Peer| {
-            // HTTP/2 resets only the stream of a rejected request.
-            let has_body = request.version() != Version::HTTP_2 && !request.body().is_end_stream();
+            let has_body = !request.body().is_end_stream();
             let unread_body = unread_body.clone();
             let (server, connection, yield_point) = (Arc::clone(&server), connection.clone(), batching.yield_point());
             async move {
@@ -230,21 +207,20 @@ impl Server {
         };
         let service_for = move |peer: Peer| service_fn(move |request: Request<Incoming>| respond(request, peer));
         let large = self.large_connections.try_acquire();
-        let builder = builder(if large.is_ok() { LARGE_BUFFERS } else { SMALL_BUFFERS });
-        let builder = if self.limits.http2 { builder } else { builder.http1_only() };
+        let builder = builder(if large.is_ok() { LARGE_READ_BYTES } else { SMALL_READ_BYTES });
         let ended = match &self.tls {
-            None => watcher.watch(builder.serve_connection(TokioIo::new(stream), service_for(peer)).into_owned()).await,
+            None => watcher.watch(builder.serve_connection(TokioIo::new(stream), service_for(peer))).await,
             Some(tls) => match tls.accept(stream).await {
                 Ok(stream) => {
                     let service = service_for(Peer { tls_version: tls::version(&stream), ..peer });
-                    watcher.watch(builder.serve_connection(TokioIo::new(stream), service).into_owned()).await
+                    watcher.watch(builder.serve_connection(TokioIo::new(stream), service)).await
                 }
-                Err(error) => Err(error.into()),
+                Err(error) => return tracing::debug!(%error, "the TLS handshake failed"),
             },
         };
         if let Err(error) = ended {
             // Clients disconnect all the time, so this is not a warning.
-            tracing::debug!(error, "connection ended with an error");
+            tracing::debug!(?error, "connection ended with an error");
         }
     }
 
@@ -254,25 +230,11 @@ impl Server {
         peer: Peer,
         connection: &Connection,
     ) -> Response<Metered<s3s::Body>> {
-        let (transfer, concurrent) = connection.begin_request();
-        // The connection's own slot covers one request at a time.
-        let mut slot = None;
-        if concurrent && request.version() == Version::HTTP_2 {
-            slot = self.record_admission(
-                self.streams.admit(peer.address.into(), StreamOccupant(Arc::clone(&transfer))),
-                Resource::Stream,
-            );
-            if slot.is_none() {
-                // No body, because sending one would wait for the client and need the slot that was just denied.
-                let mut unavailable = Response::new(Metered::new(s3s::Body::empty(), transfer, None));
-                *unavailable.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-                return unavailable;
-            }
-        }
+        let transfer = connection.begin_request();
         request.extensions_mut().insert(peer);
         let response = self.service.handle(request, Arc::clone(&transfer)).await;
         connection.set_last_share(transfer.share());
-        response.map(|body| Metered::new(body, transfer, slot))
+        response.map(|body| Metered::new(body, transfer))
     }
 }
 
@@ -321,17 +283,10 @@ async fn join_all(running: &mut JoinSet<()>) {
 
 /// hyper's `pipeline_flush` stays off. It copies every body into one buffer that keeps its peak size for the life of
 /// the connection, and S3 clients do not pipeline.
-fn builder(buffers: ReceiveBuffers) -> auto::Builder<StreamExecutor> {
-    let mut builder = auto::Builder::new(StreamExecutor);
+fn builder(read_bytes: usize) -> http1::Builder {
+    let mut builder = http1::Builder::new();
     // The watchdog bounds the time for a head.
-    builder.http1().header_read_timeout(None).max_headers(HEADERS_MAX).max_buf_size(buffers.read_bytes);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_header_list_size(HEADER_BYTES_MAX)
-        .max_concurrent_streams(STREAMS_MAX)
-        .initial_connection_window_size(buffers.window_bytes)
-        .initial_stream_window_size(buffers.window_bytes);
+    builder.header_read_timeout(None).max_headers(HEADERS_MAX).max_buf_size(read_bytes);
     builder
 }
 

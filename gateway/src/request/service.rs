@@ -19,7 +19,7 @@ use cairn_objects::transfer::{self, Transfer};
 use cairn_state_machine::rows::cors::CorsRule;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::{HeaderValue, Method, Request, Version, header, request};
+use http::{HeaderValue, Method, Request, header, request};
 use hyper::body::Incoming;
 use ipnet::IpNet;
 use s3s::service::S3Service;
@@ -32,7 +32,7 @@ use crate::http::body::paced::Paced;
 use crate::http::body::{BodyError, BodyMonitor, MonitoredBody};
 use crate::http::budgets::Budgets;
 use crate::http::buffered;
-use crate::http::host::{self, Hosts};
+use crate::http::host::Hosts;
 use crate::http::metrics::{self, CompletedRequest, RequestMetrics};
 use crate::http::peer::Peer;
 use crate::http::request_id::RequestIds;
@@ -140,7 +140,6 @@ impl Service {
         transfer: Arc<Transfer>,
     ) -> BoxFuture<'_, HttpResponse> {
         let (mut parts, incoming) = request.into_parts();
-        host::fill_host_header(&mut parts);
         if !self.trusted_proxies.is_empty()
             && let Some(peer) = parts.extensions.get_mut::<Peer>()
         {
@@ -292,7 +291,6 @@ impl Service {
     ) -> HttpResponse {
         let _in_flight = self.request_metrics.begin();
         let summary = context.request;
-        let is_http1 = request.version() < Version::HTTP_2;
         // The panic hook has logged the message. Shared state is behind locks that tolerate poisoning.
         let routed = AssertUnwindSafe(self.respond(request, monitor, context)).catch_unwind().await;
         let mut http_response = routed.unwrap_or_else(|_| {
@@ -300,7 +298,7 @@ impl Service {
             tracing::error!(operation = monitor.operation().unwrap_or_default(), "a request handler panicked");
             response::finish(response::from_error(s3_error!(InternalError)), context)
         });
-        if is_http1 && (!monitor.has_ended() || self.shutdown.is_draining()) {
+        if !monitor.has_ended() || self.shutdown.is_draining() {
             // The connection cannot be reused if the body is unread or the gateway is shutting down. Without this
             // header, the client would send its next request on a closing connection.
             http_response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

@@ -17,6 +17,7 @@ use cairn_core::units::MIB;
 use cairn_erasure::testing::seeded_bytes;
 use cairn_gateway::GatewayConfig;
 use prometheus_client::registry::Registry;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::client::HttpClient;
 use crate::support::signer::Signer;
@@ -38,6 +39,9 @@ fn user(server: &Server) -> HttpClient {
 
 /// Starts a gateway with root's bucket `honest` and the user's bucket `open`, which anonymous clients may read and write.
 async fn start(config: GatewayConfig) -> Server {
+    // Both ends of hundreds of connections are in this process, and the soft limit is often 1,024.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let server = Server::with_config(6, config).await;
     server.http.put("/honest", "").await.ok();
     let user = user(&server);

@@ -1,12 +1,5 @@
 //! Static website hosting.
 
-use bytes::Bytes;
-use http::Request;
-use http_body_util::Full;
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::net::TcpStream;
-
 use crate::support::Server;
 use crate::support::client::{HttpClient, TestResponse};
 
@@ -85,18 +78,4 @@ async fn website_redirects_and_serves_only_public_objects() {
     let again = again.anonymous().send().await;
     assert_eq!((again.status.as_u16(), &*again.body), (403, &b"sorry"[..]));
     server.check_invariants();
-}
-
-/// Browsers use HTTP/2 with TLS, where the host is in `:authority` and there is no `Host` header.
-#[tokio::test]
-async fn website_redirects_over_http2() {
-    let server = site().await;
-    server.http.put("/site?website=", SITE).await.ok();
-    let stream = TokioIo::new(TcpStream::connect(server.address).await.unwrap());
-    let (mut browser, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
-    tokio::spawn(connection);
-    let request = Request::get(format!("http://{HOST}/old/a")).body(Full::<Bytes>::default()).unwrap();
-    let old = browser.send_request(request).await.unwrap();
-    assert_eq!(old.status(), 307);
-    assert_eq!(old.headers()["location"], format!("http://{HOST}/new/a"));
 }

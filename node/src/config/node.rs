@@ -130,7 +130,6 @@ pub struct NodeConfig {
     pub trusted_proxies: Vec<TrustedProxy>,
     pub connections_max: Option<usize>,
     pub signature_v2: bool,
-    pub http2: bool,
     pub auto_heal: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<String>,
@@ -214,7 +213,6 @@ impl Default for NodeConfig {
             trusted_proxies: Vec::new(),
             connections_max: None,
             signature_v2: true,
-            http2: false,
             auto_heal: true,
             domains: Vec::new(),
             region: None,
@@ -448,7 +446,6 @@ impl NodeConfig {
         GatewayConfig {
             connections_max: self.connections_max.unwrap_or(default.connections_max.max(CONNECTIONS_PER_CORE * cores)),
             signature_v2: self.signature_v2,
-            http2: self.http2,
             domains: self.domains.clone(),
             has_public_key: self.root_secret_key.as_ref().is_some_and(|key| key.expose() == PUBLIC_SECRET_KEY),
             region: self.region.clone(),

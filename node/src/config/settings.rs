@@ -92,8 +92,6 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
             "The most client connections: at least 16, and at most one for each MiB of --memory, and half the limit on open files [default: 512 for each core, and at least 4096]"),
         row("signature_v2", "signature-v2", Boolean, "BOOL",
             "Accept SigV2, which older clients use for presigned URLs and which does not cover the whole request [default: true]"),
-        row("http2", "http2", Boolean, "BOOL",
-            "Accept HTTP/2 with prior knowledge (h2c), for a proxy that needs it. A hostile client can then exceed the memory budget [default: false]"),
         row("console.listen", "console", Text, "HOST:PORT|off",
             "Address of the web console [default: the S3 address, with 100 added to its port]"),
         row("console.url", "console-url", Text, "URL",
@@ -188,8 +186,12 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
     ]),
 ];
 
+/// A removed setting, which is parsed only to refuse it. Its help is the error.
+pub const HTTP2: Setting = row("http2", "http2", Boolean, "BOOL",
+    "HTTP/2 is no longer supported: remove this setting. For clients that need HTTP/2, use a reverse proxy that connects to Cairn with HTTP/1.1");
+
 pub fn all() -> impl Iterator<Item = &'static Setting> {
-    SECTIONS.iter().flat_map(|(_, settings)| *settings)
+    SECTIONS.iter().flat_map(|(_, settings)| *settings).chain([&HTTP2])
 }
 
 pub fn find(key: &str) -> Option<&'static Setting> {

@@ -14,7 +14,7 @@ use toml::{Table, Value};
 use crate::config::node::{IMAGE_STATE_DIR, NodeConfig};
 use crate::config::ranges;
 use crate::config::secret::Secret;
-use crate::config::settings::{self, Kind, SECTIONS, Setting};
+use crate::config::settings::{self, HTTP2, Kind, SECTIONS, Setting};
 use crate::request_log::access_log::STDOUT;
 
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -105,6 +105,10 @@ impl<S: Scope> Settings<S> {
         for (key, given) in &self.values {
             values.insert(key.clone(), normalize(key, given.clone(), Path::new(""))?);
         }
+        // Release 0.2.0 wrote `http2 = false` into each configuration file that it generated, so that value is accepted.
+        if let Some(given) = values.remove(HTTP2.key).filter(|given| given.value.as_bool() != Some(false)) {
+            return Err(ConfigError(format!("{}: {}", given.origin, HTTP2.help)));
+        }
         let paths = settings::all().filter(|setting| matches!(setting.kind, Kind::Path | Kind::SecretFile));
         let paths = paths.filter_map(|setting| values.get(setting.key)?.value.as_str().filter(|it| *it != STDOUT));
         let named_files = paths.map(PathBuf::from).chain(self.file.clone()).collect();
@@ -176,6 +180,7 @@ impl<S: Scope> Args for Settings<S> {
         command
             .args(S::includes("config").then_some(file))
             .args(included.map(|(heading, setting)| argument(setting).help_heading(heading)))
+            .args(S::includes(HTTP2.key).then(|| argument(&HTTP2).hide(true)))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -343,6 +348,12 @@ mod tests {
         assert_eq!((&config.drives[..], config.signature_v2), (&["/c".into(), "/d".into()][..], true));
         assert_eq!((config.log_retention.days, config.log_retention.mib), (Some(30), Some(64)));
         assert_eq!(resolve(dir.path(), &config.to_toml().unwrap(), "").unwrap(), config);
+    }
+
+    #[test]
+    fn file_that_turns_http2_off_is_still_accepted() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(resolve(dir.path(), "http2 = false", "a").unwrap(), resolve(dir.path(), "", "a").unwrap());
     }
 
     #[test]

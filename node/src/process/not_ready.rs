@@ -21,9 +21,9 @@ use cairn_state_machine::rows::cluster::ClusterRow;
 use http::{HeaderValue, Request, Response, StatusCode, header, request};
 use http_body_util::{Either, Full};
 use hyper::body::{Body as _, Incoming};
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -45,9 +45,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Port {
     /// S3 or the console, where `/metrics` has another meaning.
-    Clients {
-        http2: bool,
-    },
+    Clients,
     Metrics,
 }
 
@@ -58,14 +56,12 @@ pub fn spawn(
     console: Option<&TcpListener>,
     metrics: Option<&TcpListener>,
     tls: Option<&Arc<Tls>>,
-    http2: bool,
     startup: &Arc<Startup>,
 ) -> std::io::Result<JoinSet<Infallible>> {
     let mut tasks = JoinSet::new();
-    let clients = Port::Clients { http2 };
-    for (listener, port) in [(s3, clients), (console, clients), (metrics, Port::Metrics)] {
+    for (listener, port) in [(s3, Port::Clients), (console, Port::Clients), (metrics, Port::Metrics)] {
         let Some(listener) = listener.map(super::restart::duplicate_listener).transpose()? else { continue };
-        let tls = tls.filter(|_| port == clients).cloned();
+        let tls = tls.filter(|_| port == Port::Clients).cloned();
         let startup = startup.clone();
         tasks.spawn(essential("listener", async move { serve(&listener, port, tls, startup).await }));
     }
@@ -105,8 +101,7 @@ async fn serve_connection(
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let service = service_fn(move |request: Request<Incoming>| {
         let health = HealthCheck::from_request(&request);
-        let (phase, (mut head, body)) = (startup.phase(), request.into_parts());
-        cairn_gateway::fill_host_header(&mut head);
+        let (phase, (head, body)) = (startup.phase(), request.into_parts());
         let bodiless = body.is_end_stream();
         async move {
             let diagnosis = match (health, &phase) {
@@ -123,17 +118,13 @@ async fn serve_connection(
             Ok::<_, Infallible>(response.unwrap_or_else(|| starting(&phase).map(Either::Right)))
         }
     });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(false);
-    builder.http2().max_concurrent_streams(1);
-    let builder = if matches!(port, Port::Clients { http2: true }) { builder } else { builder.http1_only() };
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(false);
     match tls {
-        None => builder.serve_connection(TokioIo::new(stream), service).into_owned().await,
-        Some(tls) => {
-            let stream = tls.accept(stream).await?;
-            builder.serve_connection(TokioIo::new(stream), service).into_owned().await
-        }
+        None => builder.serve_connection(TokioIo::new(stream), service).await?,
+        Some(tls) => builder.serve_connection(TokioIo::new(tls.accept(stream).await?), service).await?,
     }
+    Ok(())
 }
 
 /// The response to a diagnostic request; none if the cluster probably has a leader, because then other nodes know more.
@@ -197,24 +188,11 @@ mod tests {
             text
         };
         tokio::select! {
-            never = serve(&listener, Port::Clients { http2: false }, None, Arc::default()) => match never {},
+            never = serve(&listener, Port::Clients, None, Arc::default()) => match never {},
             text = client => {
                 assert!(text.starts_with("HTTP/1.1 503") && text.contains("<Code>ServiceUnavailable</Code>"), "{text}");
                 assert!(text.to_lowercase().contains("connection: close"), "{text}");
             }
-        }
-    }
-
-    #[tokio::test]
-    async fn starting_node_needs_the_setting_for_http2() {
-        const SETTINGS_FRAME: u8 = 4;
-        for http2 in [false, true] {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let _serving = spawn(Some(&listener), None, None, None, http2, &Arc::default()).unwrap();
-            let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
-            let mut header = [0; 4];
-            assert_eq!(stream.read_exact(&mut header).await.is_ok() && header[3] == SETTINGS_FRAME, http2);
         }
     }
 
@@ -224,7 +202,7 @@ mod tests {
         let metrics = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let startup = Arc::<Startup>::default();
         startup.enter(Phase::Halted { node: cairn_core::NodeId(1), index: cairn_core::LogIndex(7) });
-        let _serving = spawn(Some(&s3), None, Some(&metrics), None, false, &startup).unwrap();
+        let _serving = spawn(Some(&s3), None, Some(&metrics), None, &startup).unwrap();
         for (listener, expected) in [(&s3, "HTTP/1.1 503"), (&metrics, "cairn_halted 1"), (&metrics, "cairn_ready 0")] {
             let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
             stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
@@ -254,7 +232,7 @@ mod tests {
             }
         };
         tokio::select! {
-            never = serve(&listener, Port::Clients { http2: false }, None, Arc::default()) => match never {},
+            never = serve(&listener, Port::Clients, None, Arc::default()) => match never {},
             () = client => {}
         }
     }

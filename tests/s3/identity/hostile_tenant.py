@@ -57,25 +57,6 @@ def unfinished(key, method, target, length, **options):
     return [head(key, method, target, length, **options), FILLER[: length - 1]]
 
 
-def http2_frame(kind, flags, stream, payload):
-    return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
-
-
-def hpack_string(text):
-    rest = len(text) - 127
-    length = [len(text)] if rest < 0 else [127, rest % 128 + 128, rest // 128]
-    return bytes(length) + text.encode()
-
-
-def http2_downloads(key, _):
-    """Downloads on streams whose window is closed."""
-    fields = [(":method", "GET"), (":scheme", "http"), (":authority", SERVER.netloc), (":path", "/hostile/large")]
-    fields += signed(key, "GET", "/hostile/large", {})
-    block = b"".join(b"\0" + hpack_string(name) + hpack_string(value) for name, value in fields)
-    no_window = http2_frame(4, 0, 0, b"\0\4\0\0\0\0")
-    return [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", no_window, *(http2_frame(1, 5, stream, block) for stream in range(1, 40, 2))]
-
-
 def signed_chunk(key, _):
     headers = {"x-amz-decoded-content-length": "1"}
     start = head(key, "PUT", "/hostile/k", 2 * MIB, headers, payload="STREAMING-AWS4-HMAC-SHA256-PAYLOAD")
@@ -172,7 +153,6 @@ ATTACKS = {
     "signed-chunk": signed_chunk,
     "download": lambda key, _: [head(key, "GET", "/hostile/large")],
     "public-download": lambda *_: [head(None, "GET", "/hostile/large")],
-    "streams": http2_downloads,
     "listing": lambda key, _: [head(key, "GET", "/hostile")],
     "long-poll": lambda key, _: [head(key, "GET", "/hostile?events=s3%3AObjectRemoved%3A%2A")],
     "log-records": log_records,

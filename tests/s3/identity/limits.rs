@@ -1,6 +1,7 @@
 //! Rate limits, storage quotas and trusted proxies.
 
 use bytes::Bytes;
+use cairn_harness::server::Launch;
 
 use crate::fresh;
 
@@ -13,20 +14,25 @@ fn rate_limits_and_quotas() {
 fn tenant_that_attacks_every_pool_does_not_disturb_another_account() {
     // The longer interval lets the log buffers fill.
     let interval = if cairn_harness::long() { "60" } else { "1" };
-    super::script_with("hostile_tenant.py", &["--memory", "1GiB", "--http2", "--bucket-logging-seconds", interval]);
+    super::script_with("hostile_tenant.py", &["--memory", "1GiB", "--bucket-logging-seconds", interval]);
 }
 
 #[test]
-fn http2_needs_its_setting() {
-    use std::io::{Read as _, Write as _};
-    const SETTINGS_FRAME: u8 = 4;
-    for (args, is_accepted) in [(&[][..], false), (&["--http2"], true)] {
-        let dir = tempfile::tempdir().unwrap();
-        let server = cairn_harness::server::Launch::dev(env!("CARGO_BIN_EXE_cairn"), dir.path()).args(args).start();
-        let mut stream = std::net::TcpStream::connect(server.endpoint().trim_start_matches("http://")).unwrap();
-        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
-        let mut header = [0; 4];
-        assert_eq!(stream.read_exact(&mut header).is_ok() && header[3] == SETTINGS_FRAME, is_accepted);
+fn http2_setting_is_refused_before_anything_is_created() {
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("cairn.toml");
+    std::fs::write(&file, "http2 = true").unwrap();
+    let server = || Launch::server(crate::CAIRN, &home.path().join("state"), &[home.path().join("drive")]);
+    for (launch, origin) in [
+        (server().args(&["--http2"]), "--http2"),
+        (server().env("CAIRN_HTTP2", "true"), "CAIRN_HTTP2"),
+        (server().args(&["--config", file.to_str().unwrap()]), "cairn.toml: http2"),
+    ] {
+        let (status, printed) = launch.start_expecting_failure();
+        assert!(!status.success() && printed.trim_end().lines().count() == 1, "{printed}");
+        assert!(printed.contains(&format!("{origin}: HTTP/2 is no longer supported")), "{printed}");
+        assert!(printed.contains("use a reverse proxy"), "{printed}");
+        assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 1, "only the file exists");
     }
 }
 

@@ -23,7 +23,6 @@ pub struct LimitMetrics {
 #[derive(Debug, Clone, Copy)]
 pub enum Resource {
     Connection,
-    Stream,
     Memory,
 }
 
@@ -42,7 +41,6 @@ impl Resource {
     fn label(self) -> [(&'static str, &'static str); 1] {
         let name = match self {
             Self::Connection => "connection",
-            Self::Stream => "stream",
             Self::Memory => "memory",
         };
         [("resource", name)]
@@ -55,8 +53,8 @@ impl Default for LimitMetrics {
         let (connections, reserved_bytes, panics, evictions, rejections, timeouts, throttled) = Default::default();
         let metrics = Self { connections, reserved_bytes, panics, evictions, rejections, timeouts, throttled };
         let _series = (
-            [Resource::Connection, Resource::Stream, Resource::Memory].map(|resource| metrics.evictions(resource)),
-            [Resource::Connection, Resource::Stream].map(|resource| metrics.rejections(resource)),
+            [Resource::Connection, Resource::Memory].map(|resource| metrics.evictions(resource)),
+            metrics.rejections(Resource::Connection),
             [Phase::Idle, Phase::RequestBody, Phase::Response].map(|phase| metrics.timeouts(phase)),
             ["caller", "account", "bucket"].map(|scope| metrics.throttled(scope)),
         );
@@ -95,7 +93,7 @@ impl LimitMetrics {
         registry.register("handler_panics", "Panics while serving a client; each is a bug", self.panics.clone());
         let evictions = "Connections and requests ended because another client needed the resource";
         registry.register("evictions", evictions, self.evictions.clone());
-        let rejections = "New connections and HTTP/2 streams refused at the limit";
+        let rejections = "New connections refused at the limit";
         registry.register("rejections", rejections, self.rejections.clone());
         let timeouts = "Connections and requests ended because the client was idle or too slow";
         registry.register("timeouts", timeouts, self.timeouts.clone());

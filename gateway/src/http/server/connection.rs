@@ -8,25 +8,10 @@ use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::share::{Share, ShareAccount};
 use cairn_objects::throttle::{SourceThrottle, Throttle};
 use cairn_objects::transfer::{Transfer, Verdict};
-use futures::future::{AbortHandle, Abortable};
+use futures::future::AbortHandle;
 
 use crate::http::metrics::{LimitMetrics, Phase};
 use crate::http::server::Limits;
-
-tokio::task_local! {
-    static STREAM_TASK: AbortHandle;
-}
-
-/// Runs each HTTP/2 stream in a task that its transfer can abort, which resets the stream and leaves the connection open.
-#[derive(Debug, Clone, Copy)]
-pub struct StreamExecutor;
-
-impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
-    fn execute(&self, stream: F) {
-        let (handle, registration) = AbortHandle::new_pair();
-        tokio::spawn(STREAM_TASK.scope(handle, Abortable::new(stream, registration)));
-    }
-}
 
 /// A handle to a connection. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -56,15 +41,13 @@ impl Connection {
         Self(Arc::new(Shared { source, task, throttle: Arc::new(throttle.of(source)), state: Mutex::new(state) }))
     }
 
-    /// Registers a request; must be called from the task that serves it. Also returns whether other requests are in progress.
-    pub fn begin_request(&self) -> (Arc<Transfer>, bool) {
-        let task = STREAM_TASK.try_with(Clone::clone).unwrap_or_else(|_| self.0.task.clone());
-        let transfer = Arc::new(Transfer::new(self.0.source, task, Arc::clone(&self.0.throttle)));
+    pub fn begin_request(&self) -> Arc<Transfer> {
+        let transfer = Arc::new(Transfer::new(self.0.source, self.0.task.clone(), Arc::clone(&self.0.throttle)));
         let mut state = self.state();
         state.transfers.retain(|transfer| transfer.strong_count() > 0);
         state.transfers.push(Arc::downgrade(&transfer));
         state.activity = Activity::Busy;
-        (transfer, state.transfers.len() > 1)
+        transfer
     }
 
     pub fn set_last_share(&self, share: Share) {
@@ -83,11 +66,10 @@ impl Connection {
                 Verdict::Continue => {}
                 Verdict::RequestTimedOut => _ = metrics.timeouts(Phase::RequestBody).inc(),
                 Verdict::ResponseTimedOut => _ = metrics.timeouts(Phase::Response).inc(),
-                Verdict::Stuck => self.0.task.abort(),
             }
             slowness.push(transfer.slowness());
         }
-        // A connection is as slow as its fastest request.
+        // Pipelined requests can overlap. The connection is then as slow as the fastest of them.
         state.activity = match (slowness.into_iter().min(), state.activity) {
             (Some(Some(lag)), _) => Activity::Slow(lag),
             (Some(None), _) => Activity::Busy,

@@ -5,23 +5,21 @@ use core::task::{Context, Poll};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use cairn_core::admission::Slot;
-use cairn_objects::transfer::{StreamOccupant, Transfer};
+use cairn_objects::transfer::Transfer;
 use http_body::{Body, Frame, SizeHint};
 
 /// A response body, or one of its frames. Frames outlive the body in the connection's queue and may hold reserved memory, so each
-/// keeps the transfer under the watchdog's supervision and its stream's slot taken.
+/// keeps the transfer under the watchdog's supervision.
 #[derive(Debug)]
 pub struct Metered<T> {
     inner: T,
     transfer: Arc<Transfer>,
-    slot: Option<Arc<Slot<StreamOccupant>>>,
 }
 
 impl Metered<s3s::Body> {
-    pub fn new(body: s3s::Body, transfer: Arc<Transfer>, slot: Option<Slot<StreamOccupant>>) -> Self {
+    pub fn new(body: s3s::Body, transfer: Arc<Transfer>) -> Self {
         transfer.begin_response();
-        Self { inner: body, transfer, slot: slot.map(Arc::new) }
+        Self { inner: body, transfer }
     }
 }
 
@@ -36,7 +34,7 @@ impl Body for Metered<s3s::Body> {
         let polled = Pin::new(&mut self.inner).poll_frame(cx);
         // Unless the connection is waiting for the next frame, it is waiting for the client.
         self.transfer.set_waiting(polled.is_ready());
-        let metered = |inner| Metered { inner, transfer: Arc::clone(&self.transfer), slot: self.slot.clone() };
+        let metered = |inner| Metered { inner, transfer: Arc::clone(&self.transfer) };
         polled.map_ok(|frame| frame.map_data(metered))
     }
 

@@ -1,10 +1,10 @@
-//! Admission of connections and HTTP/2 streams at the limit.
+//! Admission of connections at the limit.
 
 use cairn_gateway::GatewayConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::hostile::{self, Http2};
-use super::{metric, requests_seen, small_budget, start, until, user, well_behaved, within};
+use super::hostile;
+use super::{metric, requests_seen, small_budget, start, until, within};
 use crate::support::client::HttpClient;
 
 const LIMIT: usize = 32;
@@ -50,17 +50,11 @@ async fn one_address_may_use_every_free_connection_but_displaces_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn http2_streams_are_bounded_across_connections() {
-    let server = start(few_connections()).await;
-    let user = user(&server);
-    let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
-    let _streams: Vec<_> = (0..3 * LIMIT).map(|_| connection.send(user.request("GET", "/open/small"))).collect();
-    let excess = || {
-        metric(&server, "evictions_total{resource=\"stream\"}")
-            + metric(&server, "rejections_total{resource=\"stream\"}")
-    };
-    until("the excess streams are ended", || excess() >= 2 * LIMIT as u64 - 1).await;
-    well_behaved(&server.http, "honest").await;
+async fn http2_preface_closes_the_connection() {
+    let server = start(small_budget()).await;
+    let mut stream = hostile::send(&server, 0, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
+    assert_eq!(hostile::read_until_closed(&mut stream).await, b"");
+    HttpClient::new(server.address).get("/open/small").await.ok();
 }
 
 #[tokio::test(flavor = "multi_thread")]

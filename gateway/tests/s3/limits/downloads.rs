@@ -9,7 +9,7 @@ use cairn_state_machine::rows::session::SessionRow;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 
-use super::hostile::{self, Http2};
+use super::hostile;
 use super::{LARGE_BYTES, start, until, within};
 use crate::support::Server;
 
@@ -23,8 +23,7 @@ async fn stalled_downloads() -> (Server, Vec<Incoming>) {
     server.http.put("/open/long", seeded_bytes(1, MANIFEST_BYTES)).await.ok();
     let mut bodies = Vec::new();
     for target in ["/open/large", "/open/long"] {
-        let mut connection = Http2::over(hostile::connect(&server, 0).await, 65_535).await.unwrap();
-        bodies.push(connection.send(server.http.request("GET", target)).await.unwrap().into_body());
+        bodies.push(hostile::request(&server, 0, server.http.request("GET", target)).await.into_body());
     }
     (server, bodies)
 }

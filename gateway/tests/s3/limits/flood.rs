@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use cairn_gateway::GatewayConfig;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use super::hostile::{self, Http2};
+use super::hostile;
 use super::{costly_policy, metric, start, until, user, well_behaved};
 use crate::support::Server;
 use crate::support::client::HttpClient;
@@ -52,13 +52,7 @@ async fn attack(server: &Server, user: &HttpClient, referer: &str, number: usize
         4 => (hostile::head(request("PUT", "/open/k"), 1 << 20), true),
         5 => ([hostile::head(request("PUT", "/open/k"), 1 << 30), vec![0; 70_000]].concat(), true),
         6 | 7 => (hostile::head(request("GET", "/open/large"), 0), false),
-        8 => {
-            // The handshake fails if the server has already rejected the connection.
-            let Ok(mut connection) = Http2::over(stream, 0).await else { return };
-            let streams = ["/open/large", "/open/small"].map(|target| connection.send(request("GET", target)));
-            attackers.running.spawn(hold((connection, streams)));
-            return;
-        }
+        8 => (["/open/small", "/open/large"].map(|target| hostile::head(request("GET", target), 0)).concat(), false),
         _ => {
             attackers
                 .expensive
@@ -80,7 +74,7 @@ async fn hold<T>(_held: T) {
 }
 
 /// Returns false if the test must be skipped.
-pub fn raise_descriptor_limit() -> bool {
+pub fn has_enough_descriptors() -> bool {
     let maximum = getrlimit(Resource::Nofile).maximum;
     if maximum.is_some_and(|maximum| maximum < DESCRIPTORS) {
         let reason = format!("a siege test needs a hard limit of at least {DESCRIPTORS} open files (ulimit -Hn)");
@@ -88,13 +82,12 @@ pub fn raise_descriptor_limit() -> bool {
         std::io::Write::write_all(&mut std::io::stderr(), format!("SKIPPED: {reason}\n").as_bytes()).unwrap();
         return false;
     }
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     true
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn well_behaved_client_succeeds_among_thousands_of_hostile_connections() {
-    if !raise_descriptor_limit() {
+    if !has_enough_descriptors() {
         return;
     }
     // Timeouts must not end the attack on a slow machine.

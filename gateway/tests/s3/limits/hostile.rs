@@ -6,8 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::client::conn::http2::{Builder, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -20,6 +21,8 @@ pub async fn connect(server: &Server, source: usize) -> TcpStream {
     let address = Ipv4Addr::new(127, 0, u8::try_from(source / 250).unwrap(), (source % 250) as u8 + 2);
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4096).unwrap();
+    // With the large segments of loopback and without `TCP_NOTSENT_LOWAT`, the kernel would buffer 3 MB of an unread response.
+    SockRef::from(&socket).set_tcp_mss(1400).unwrap();
     socket.bind(SocketAddr::from((address, 0))).unwrap();
     within("a connection is established", socket.connect(server.address)).await.unwrap()
 }
@@ -68,23 +71,12 @@ pub async fn read_until_closed(stream: &mut TcpStream) -> Vec<u8> {
     received
 }
 
-/// An HTTP/2 connection that answers pings and gives each stream a window of `window` bytes.
-#[derive(Clone)]
-pub struct Http2(pub SendRequest<Full<Bytes>>);
-
-impl Http2 {
-    pub async fn over(stream: TcpStream, window: u32) -> hyper::Result<Self> {
-        let mut builder = Builder::new(TokioExecutor::new());
-        let (sender, connection) = builder.initial_stream_window_size(window).handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        Ok(Self(sender))
-    }
-
-    /// Sends a request without a body. The stream stays open while the future or the response is kept.
-    pub fn send(
-        &mut self,
-        request: RequestBuilder<'_>,
-    ) -> impl Future<Output = hyper::Result<http::Response<Incoming>>> + use<> {
-        self.0.send_request(request.signed().0.body(Full::default()).unwrap())
-    }
+/// Sends a request without a body on a new connection. The kernel buffers about 200 kB of the response, and the rest stalls until
+/// its body is read.
+pub async fn request(server: &Server, source: usize, request: RequestBuilder<'_>) -> http::Response<Incoming> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(connect(server, source).await)).await.unwrap();
+    tokio::spawn(connection);
+    let mut request = request.signed().0.body(Full::<Bytes>::default()).unwrap();
+    *request.uri_mut() = request.uri().path_and_query().unwrap().clone().into();
+    within("the response begins", sender.send_request(request)).await.unwrap()
 }

@@ -9,7 +9,7 @@ use http_body_util::BodyExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::hostile::{self, Http2};
+use super::hostile;
 use super::{LARGE_BYTES, metric, requests_seen, small_budget, start, until, user, well_behaved, within};
 use crate::support::Server;
 use crate::support::signer::Signer;
@@ -34,14 +34,13 @@ async fn bodies_that_have_not_arrived_reserve_no_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stalled_http2_downloads_do_not_block_other_readers() {
+async fn stalled_downloads_do_not_block_other_readers() {
     let server = start(small_budget()).await;
-    let (user, before, mut streams) = (user(&server), requests_seen(&server), Vec::new());
-    for anonymous in [true, false] {
-        let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
+    let (user, before, mut held) = (user(&server), requests_seen(&server), Vec::new());
+    for request in [user.request("GET", "/open/large").anonymous(), user.request("GET", "/open/large")] {
+        let head = hostile::head(request, 0);
         for _ in 0..100 {
-            let request = user.request("GET", "/open/large");
-            streams.push(connection.send(if anonymous { request.anonymous() } else { request }));
+            held.push(hostile::send(&server, 0, &head).await);
         }
     }
     until("all requests have arrived", || requests_seen(&server) >= before + 200).await;
@@ -100,9 +99,8 @@ async fn small_uploads_do_not_wait_for_large_ones() {
 async fn client_waiting_for_its_own_memory_is_not_evicted() {
     let server = start(GatewayConfig { memory_timeout: Duration::from_secs(4), ..small_budget() }).await;
     let user = user(&server);
-    let mut connection = Http2::over(hostile::connect(&server, 0).await, 65_535).await.unwrap();
-    let requests: Vec<_> = (0..40).map(|_| connection.send(user.request("GET", "/open/large"))).collect();
-    let responses = within("all responses arrive", futures::future::try_join_all(requests)).await.unwrap();
+    let requests = (0..40).map(|_| hostile::request(&server, 0, user.request("GET", "/open/large")));
+    let responses = futures::future::join_all(requests).await;
     let (served, rejected): (Vec<_>, Vec<_>) = responses.into_iter().partition(|response| response.status() == 200);
     assert!(!rejected.is_empty(), "the budget was not exhausted");
     assert_eq!(metric(&server, "evictions_total"), 0);
@@ -121,8 +119,8 @@ async fn stalled_listings_are_bounded_and_do_not_block_other_clients() {
         response.ok();
     }
     let completed = metric(&server, "requests_total");
-    let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
-    let _streams: Vec<_> = (0..60).map(|_| connection.send(user.request("GET", "/open?prefix=k"))).collect();
+    let head = hostile::head(user.request("GET", "/open?prefix=k"), 0);
+    let _unread = futures::future::join_all((0..60).map(|_| hostile::send(&server, 0, &head))).await;
     until("the share is used up", || metric(&server, "reserved_bytes") > (24 << 20) - 600_000).await;
     assert!(metric(&server, "requests_total") < completed + 60);
     // Another key gets memory at once. The same key at another address waits for an eviction and is executed again.
@@ -135,11 +133,6 @@ async fn stalled_listings_are_bounded_and_do_not_block_other_clients() {
 #[tokio::test(flavor = "multi_thread")]
 async fn iam_listing_waits_for_the_memory_of_unread_ones() {
     const ROLES: usize = 40;
-    if std::env::var_os("CAIRN_PORTABLE").is_some_and(|value| value == "1") {
-        return eprintln!(
-            "not applicable: without TCP_NOTSENT_LOWAT, the kernel takes a whole listing from the budget"
-        );
-    }
     let server = start(small_budget()).await;
     let user = user(&server);
     let iam = |body: String| {

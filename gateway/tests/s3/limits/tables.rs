@@ -3,7 +3,7 @@
 use cairn_core::units::MIB;
 use serde_json::json;
 
-use super::hostile::{self, Http2};
+use super::hostile;
 use super::{metric, requests_seen, small_budget, start, until, user, well_behaved, within};
 use crate::support::client::HttpClient;
 use crate::tables::{documents, post, rest};
@@ -22,7 +22,7 @@ async fn create_large_table(http: &HttpClient, bucket: &str, bytes: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_bodies_stay_within_the_anonymous_share() {
     const BODIES: usize = 700;
-    if !super::flood::raise_descriptor_limit() {
+    if !super::flood::has_enough_descriptors() {
         return;
     }
     let server = start(small_budget()).await;
@@ -49,9 +49,9 @@ async fn unread_metadata_is_bounded_and_evicted() {
     let user = user(&server);
     create_large_table(&user, "open", WHOLE_SHARE_BYTES).await;
     let load = || rest(&user, "GET", "open/namespaces/n/tables/t");
-    let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
-    let _unread = within("the response begins", connection.send(load())).await.unwrap();
-    let _waiting = Vec::from_iter((0..20).map(|_| connection.send(load())));
+    let _unread = hostile::request(&server, 0, load()).await;
+    let head = hostile::signed_head(load(), 0);
+    let _waiting = futures::future::join_all((0..20).map(|_| hostile::send(&server, 0, &head))).await;
     within("the same key loads from another address", load().send()).await.ok();
     assert!(metric(&server, "evictions_total{resource=\"memory\"}") > 0);
 }
@@ -61,9 +61,7 @@ async fn unread_metadata_keeps_only_the_memory_of_its_text() {
     let server = start(small_budget()).await;
     let user = user(&server);
     create_large_table(&user, "open", WHOLE_SHARE_BYTES).await;
-    let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
-    let load = connection.send(rest(&user, "GET", "open/namespaces/n/tables/t"));
-    let unread = within("the response begins", load).await.unwrap();
+    let unread = hostile::request(&server, 0, rest(&user, "GET", "open/namespaces/n/tables/t")).await;
     create_large_table(&server.http, "honest", WHOLE_SHARE_BYTES).await;
     assert_eq!(metric(&server, "evictions_total"), 0, "the other account had to wait for an eviction");
     let length: u64 = unread.headers()["content-length"].to_str().unwrap().parse().unwrap();

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use cairn_gateway::GatewayConfig;
 use futures::future::join_all;
-use http_body_util::BodyExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::hostile::{self, Http2};
+use super::hostile;
 use super::{LARGE_BYTES, metric, small_budget, start, until, within};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -22,14 +21,11 @@ async fn connections_without_a_request_are_closed() {
     let mut idle = hostile::connect(&server, 0).await;
     let mut kept_alive = hostile::send(&server, 0, b"GET /health/live HTTP/1.1\r\nhost: x\r\n\r\n").await;
     let endless_head = hostile::send(&server, 0, b"GET /open/small HTTP/1.1\r\nx-long: ").await;
-    let mut http2 = Http2::over(hostile::connect(&server, 0).await, 65_535).await.unwrap();
-    assert_eq!(http2.send(server.http.request("HEAD", "/open/small")).await.unwrap().status(), 200);
 
     assert_eq!(within("the head times out", hostile::drip(endless_head, TIMEOUT / 10)).await, "");
     assert!(hostile::read_until_closed(&mut idle).await.is_empty());
     assert!(hostile::read_until_closed(&mut kept_alive).await.starts_with(b"HTTP/1.1 200"));
-    until("the HTTP/2 connection is closed", || http2.0.is_closed()).await;
-    assert!(metric(&server, "timeouts_total{phase=\"idle\"}") >= 4);
+    assert!(metric(&server, "timeouts_total{phase=\"idle\"}") >= 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,18 +66,8 @@ async fn steady_upload_may_outlast_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_response_times_out() {
     let server = start(short_transfers()).await;
-    let mut http1 = hostile::send(&server, 0, &hostile::head(server.http.request("GET", "/open/large"), 0)).await;
-    let mut closed_window = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
-    let large = closed_window.send(server.http.request("GET", "/open/large")).await.unwrap();
-    // With a window of one byte, the only frame of this response is handed to the connection and stays there.
-    let mut tiny_window = Http2::over(hostile::connect(&server, 0).await, 1).await.unwrap();
-    let _small = tiny_window.send(server.http.request("GET", "/open/small")).await.unwrap();
-
-    until("the responses time out", || metric(&server, "timeouts_total{phase=\"response\"}") == 3).await;
-    assert!(hostile::read_until_closed(&mut http1).await.len() < LARGE_BYTES);
-    within("the stream is reset", large.into_body().collect()).await.unwrap_err();
-    until("the connection that holds the frame is closed", || tiny_window.0.is_closed()).await;
-    let other_stream = closed_window.send(server.http.request("HEAD", "/open/small")).await;
-    assert_eq!(other_stream.unwrap().status(), 200, "resetting one stream leaves its connection open");
+    let mut stream = hostile::send(&server, 0, &hostile::head(server.http.request("GET", "/open/large"), 0)).await;
+    until("the response times out", || metric(&server, "timeouts_total{phase=\"response\"}") == 1).await;
+    assert!(hostile::read_until_closed(&mut stream).await.len() < LARGE_BYTES);
     until("all memory is released", || metric(&server, "reserved_bytes") == 0).await;
 }
