@@ -3,6 +3,9 @@
 //!
 //! The types and the table of endpoints are in `cairn_admin_api`. `router` connects each endpoint to its handler, and [`Admin`] serves
 //! the requests that other nodes forward. `minio` translates MinIO's admin API. Every other module holds the handlers of one noun.
+//!
+//! A handler parses, authorizes, calls and converts the result. Whether a change is safe is decided in `backup`, `kms`, `maintenance`
+//! and `status` of this crate, or in the crate that owns the subject. Where nothing needs converting, the router calls those directly.
 
 mod audit;
 mod backup;
@@ -10,12 +13,10 @@ mod bucket;
 mod clock;
 mod console;
 mod consumer;
-mod drain;
 mod drive;
 mod history;
 mod identity;
 mod jobs;
-mod kms;
 mod limit;
 mod log;
 mod metrics;
@@ -30,7 +31,6 @@ mod rebalance;
 mod recovery;
 mod repair;
 mod router;
-mod secret;
 mod sso;
 mod status;
 pub mod storage_only;
@@ -52,20 +52,21 @@ use cairn_identity::Directory;
 use cairn_jobs::Jobs;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_objects::MasterKeys;
+use cairn_objects::encryption::KeyManager;
 use cairn_placement::Topology;
 use cairn_repair::margins::MarginTracker;
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
 use futures::future::BoxFuture;
 
-use self::kms::Kms;
 use self::minio::MinioApi;
 use self::trace::Tracer;
 use self::unreadable::UnreadableScanner;
-use crate::backup::BackupAccess;
+use crate::backup::{BackupAccess, external};
 use crate::drives::local::LocalDrives;
 use crate::drives::replacement::DriveAdder;
 use crate::imports::Imports;
+use crate::kms::Kms;
 use crate::memory_monitor::MemoryMonitor;
 use crate::metrics_history::History;
 use crate::peers::certificates::Certificates;
@@ -75,6 +76,7 @@ use crate::peers::rpc::{
     TRACE, UNREADABLE,
 };
 use crate::peers::view::ClusterView;
+use crate::status::nodes::NodeDirectory;
 use crate::status::{StatusService, quorum};
 
 /// The components from which the handlers' dependencies are built.
@@ -111,6 +113,10 @@ pub struct AdminDeps {
 }
 
 impl AdminDeps {
+    fn node_directory(&self) -> NodeDirectory {
+        NodeDirectory { client: self.client.clone(), raft: self.node.clone(), cluster: self.cluster_view.clone() }
+    }
+
     fn status_service(&self) -> StatusService {
         StatusService {
             node: self.node.clone(),
@@ -151,7 +157,8 @@ pub struct Admin {
 impl Admin {
     pub fn new(deps: AdminDeps) -> Self {
         let (status, unreadable) = (Arc::new(deps.status_service()), Arc::new(UnreadableScanner::new(&deps)));
-        let kms = Arc::new(Kms::new(&deps));
+        let keys = KeyManager::new(deps.master_keys.clone(), deps.entropy.clone());
+        let kms = Arc::new(Kms::new(keys, deps.node_directory(), deps.clock.clone(), deps.jobs.clone()));
         let tracer = Arc::new(Tracer::new(&deps));
         let history = Arc::new(History::new(deps.local_drives.clone(), deps.clock.clone()));
         let router = router::build(&deps, &status, &unreadable, &kms, &tracer, &history);
@@ -214,9 +221,9 @@ impl Service for Admin {
                 METRICS_HISTORY => {
                     forward::reply(&metrics::read_local(&self.history, forward::decode(&request.head)?).await)
                 }
-                BACKUP_LABEL => forward::reply(
-                    &backup::external::describe_label(&self.backups, forward::decode(&request.head)?).await,
-                ),
+                BACKUP_LABEL => {
+                    forward::reply(&external::describe_label(&self.backups, forward::decode(&request.head)?).await)
+                }
                 ADD_DRIVE => forward::reply(
                     &drive::add_locally(self.drive_adder.as_deref(), forward::decode(&request.head)?).await,
                 ),

@@ -6,8 +6,9 @@ use cairn_admin_api::api::node::FindNodeError;
 use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_iam::CredentialError;
 use cairn_identity::IdentityError;
-use cairn_metadata::{Client, LogReadError, MembershipError, ProposeError, ReadError, UpgradeError};
+use cairn_metadata::{Client, LogReadError, MembershipError, ProposeError, ReadError, UpgradeError, View};
 use cairn_repair::error::RepairError;
+use cairn_state_machine::rows::recovery::{DRILL_REFUSAL, RecoveryRow};
 use cairn_state_machine::{Operation, Outcome, Rejection, RowError};
 use serde::{Deserialize, Serialize};
 
@@ -108,4 +109,8 @@ pub async fn commit(client: &Client, operations: Vec<Operation>) -> Result<()> {
         }
     }
     Ok(())
+}
+
+pub fn refuse_in_drill(view: &View) -> Result<()> {
+    if RecoveryRow::is_drill(view)? { Err(conflict(DRILL_REFUSAL)) } else { Ok(()) }
 }

@@ -1,6 +1,10 @@
-//! Opens the backups, for their jobs, for the gateway and for the admin API.
+//! Opens the backups, for their jobs, for the gateway and for the admin API. The submodules serve an operator's requests.
 //!
 //! The row of the external backup holds its key and credentials, encrypted with a key that is derived from the cluster secret.
+
+pub mod external;
+pub mod service;
+pub mod verify;
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -11,6 +11,8 @@ pub mod fault_injection;
 pub mod file_limit;
 pub mod imports;
 mod jobs;
+mod kms;
+mod maintenance;
 pub mod memory;
 mod memory_monitor;
 mod metadata_store;

@@ -196,8 +196,7 @@ impl Process {
             let Listeners { s3, console, metrics, .. } = &self.listeners;
             let console = console.as_ref().map(|console| &console.listener);
             let tls = self.gateway.config.tls.as_ref();
-            self.not_ready =
-                not_ready::spawn(s3.as_ref(), console, metrics.as_ref(), tls, &self.startup)?;
+            self.not_ready = not_ready::spawn(s3.as_ref(), console, metrics.as_ref(), tls, &self.startup)?;
         }
         Ok(())
     }

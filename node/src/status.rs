@@ -5,12 +5,14 @@
 //! responding node then decides whether the data is safe (`verdict`).
 
 pub mod backup;
+pub mod can_stop;
 mod capacity;
 pub mod classes;
 mod degraded;
 mod durability;
 pub mod engine;
 mod imports;
+pub mod node_check;
 pub mod nodes;
 mod observe;
 pub mod probe;

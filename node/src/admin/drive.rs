@@ -19,7 +19,6 @@ use cairn_storage_node::device;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use super::node::NodeDirectory;
 use crate::api_error::{AdminError, Result, conflict, invalid, unavailable};
 use crate::drives::dev_layout::error_chain;
 use crate::drives::local::LocalDrives;
@@ -29,6 +28,7 @@ use crate::peers::forward::{self, RpcError};
 use crate::peers::rpc::{ADD_DRIVE, DRIVE_OPERATION};
 use crate::peers::view::ClusterView;
 use crate::status::engine;
+use crate::status::nodes::NodeDirectory;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -34,7 +34,7 @@ use http::Method;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::target::{self, Deps};
-use crate::api_error::{Result, conflict, invalid, not_found};
+use crate::api_error::{Result, conflict, invalid, not_found, refuse_in_drill};
 use crate::imports::TAKEOVER_ADDRESS;
 use crate::status::StatusService;
 
@@ -53,7 +53,7 @@ const QUOTA_TIMEOUT: Duration = Duration::from_secs(5);
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 async fn open((client, targets, _): &Deps, name: &String) -> Result<Target> {
-    super::recovery::refuse_in_drill(&client.read().await?)?;
+    refuse_in_drill(&client.read().await?)?;
     let row = target::find(&client.read().await?, name)?;
     targets.open(name, &row).map_err(invalid)
 }

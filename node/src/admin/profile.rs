@@ -9,15 +9,15 @@ use cairn_admin_api::api::profile::{
     self as api, ApplyProfileRequest, Profile, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
     RemoteClassRequest, StandardPlan, StandardPlanRequest,
 };
+use cairn_admin_api::format::counted;
 use cairn_core::{Drives, Geometry};
 use cairn_metadata::{Client, View, query};
-use cairn_placement::Layout;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::{ProfileChange, RepairCommand};
 use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
-use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
-use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile, ConfigKind};
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, BucketProfile};
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
@@ -27,16 +27,13 @@ use super::bucket;
 use crate::api_error::{Result, commit, conflict, invalid, not_found};
 use crate::drives::names::Names;
 use crate::status::{StatusService, classes, standard};
-use cairn_admin_api::format::counted;
+
+use crate::maintenance::bucket_profile::{self, by_class};
 
 const BUCKETS_MAX: usize = 1000;
 
 /// The drives of one request, which become one proposal.
 const DRIVES_MAX: usize = 1024;
-
-/// A conservative estimate of the write rate of re-encoding on idle drives, including parity. The job pauses for as long as it
-/// works, so a plan doubles the resulting time.
-const BYTES_PER_SECOND: u64 = 64 << 20;
 
 pub(super) async fn list(service: Arc<StatusService>, _: Empty) -> Result<Profiles> {
     let space = service.drive_space().await?;
@@ -56,12 +53,7 @@ pub(super) async fn list(service: Arc<StatusService>, _: Empty) -> Result<Profil
         let class = by_id(profile).map_or_else(String::new, |row| row.class.clone());
         buckets.push(api::BucketProfile { bucket, class, reencoded: recoded });
     }
-    let drives = active_drives(&view)?;
-    let recommended = Geometry::standard_for(drives);
-    // A local reconstruction code is never a default, so an operator has chosen it.
-    let is_fitting_lrc = |geometry: Geometry| geometry.local_groups() > 0 && geometry.positions() <= drives;
-    let is_current = by_id(ProfileId::STANDARD)
-        .is_some_and(|row| row.drive_class.is_some() || row.geometry == recommended || is_fitting_lrc(row.geometry));
+    let proposed = standard::propose(by_id(ProfileId::STANDARD), active_drives(&view)?);
     let mut usage = classes::usage(&view, &service.drives)?;
     service.add_capacity(&mut usage, &space)?;
     let profiles = all.iter().map(|(_, ProfileRow { class, geometry, .. })| Profile {
@@ -75,7 +67,7 @@ pub(super) async fn list(service: Arc<StatusService>, _: Empty) -> Result<Profil
     Ok(Profiles {
         profiles: profiles.collect(),
         buckets,
-        proposed: (!is_current).then(|| recommended.to_string()),
+        proposed: proposed.map(|geometry| geometry.to_string()),
         remote_classes: remote.map(|(_, row)| row.class).collect(),
         remote_bytes: CopyLedgerRow::read(&view)?.totals.remote_bytes,
     })
@@ -171,7 +163,8 @@ pub(super) async fn plan_standard(service: Arc<StatusService>, request: Standard
 }
 
 pub(super) async fn plan((client, drives): (Client, Arc<Drives>), request: ProfilePlanRequest) -> Result<ProfilePlan> {
-    estimate(&client.read().await?, &drives, &request.bucket, &request.class)
+    let view = client.read().await?;
+    bucket_profile::plan(&view, &drives, bucket::find(&view, &request.bucket)?, &request.class)
 }
 
 pub(super) async fn apply(
@@ -179,13 +172,14 @@ pub(super) async fn apply(
     request: ApplyProfileRequest,
 ) -> Result<ProfilePlan> {
     let view = client.read().await?;
-    let plan = estimate(&view, &drives, &request.bucket, &request.class)?;
+    let (id, row) = bucket::find(&view, &request.bucket)?;
+    let plan = bucket_profile::plan(&view, &drives, (id, row), &request.class)?;
     if plan.lowers_redundancy && plan.refused.is_none() && !request.allow_lower_redundancy {
         return Err(invalid(
             "the profile tolerates fewer failures than STANDARD or the bucket's profile, and this was not confirmed",
         ));
     }
-    let ((id, _), (profile, _)) = (bucket::find(&view, &request.bucket)?, by_class(&view, &request.class)?);
+    let (profile, _) = by_class(&view, &request.class)?;
     let config = BucketConfig::Profile(BucketProfile {
         profile,
         reencoded: false,
@@ -204,48 +198,4 @@ async fn reencode_now(client: &Client) -> Result<()> {
 
 fn active_drives(view: &View) -> Result<usize> {
     Ok(drive_states(view)?.values().filter(|row| row.state == DriveState::Active).count())
-}
-
-fn by_class(view: &View, class: &str) -> Result<(ProfileId, ProfileRow)> {
-    let found = query::storage_classes(view)?.into_iter().find(|(_, row)| row.class == class);
-    if found.as_ref().is_some_and(|(_, row)| row.is_remote()) {
-        return Err(invalid(format_args!("{class} is remote, so only a lifecycle transition can move objects to it")));
-    }
-    found.ok_or_else(|| not_found(format_args!("there is no storage class {class}: see `cairn profile ls`")))
-}
-
-fn estimate(view: &View, drives: &Drives, bucket: &str, class: &str) -> Result<ProfilePlan> {
-    let (id, row) = bucket::find(view, bucket)?;
-    let (target_id, target) = by_class(view, class)?;
-    let (_, standard) = by_class(view, "STANDARD")?;
-    let assigned = match BucketConfigRow::get(view, &(id, ConfigKind::Profile))?.map(|row| row.config) {
-        Some(BucketConfig::Profile(assigned)) => ProfileRow::get(view, &assigned.profile)?,
-        _ => None,
-    };
-    let current = assigned.as_ref().unwrap_or(&standard);
-    let bytes = BucketLedgerRow::get(view, &id)?.unwrap_or_default().bytes;
-    let geometry = target.geometry;
-    let written_bytes = bytes.div_ceil(geometry.k() as u64).saturating_mul(geometry.positions() as u64);
-    let free_bytes = classes::usage(view, drives)?.get(class).map_or(0, |usage| usage.free_bytes);
-    let is_below_standard = geometry.tolerance() < standard.geometry.tolerance();
-    let lowers_redundancy = is_below_standard || geometry.tolerance() < current.geometry.tolerance();
-    let refused = if is_below_standard && row.lock.is_some() {
-        Some("its versions can be locked, so they must tolerate as many failures as STANDARD")
-    } else {
-        (written_bytes > free_bytes).then_some("the drives do not have enough free space")
-    };
-    Ok(ProfilePlan {
-        bucket: bucket.to_owned(),
-        class: target.class,
-        geometry: geometry.to_string(),
-        current: format!("{} ({})", current.class, current.geometry),
-        bytes,
-        written_bytes,
-        free_bytes,
-        survives: geometry.tolerance(),
-        lowers_redundancy,
-        loses_failure_domains: Layout::read(view)?.loses_failure_domains(by_class(view, &current.class)?.0, target_id),
-        seconds: (written_bytes.saturating_mul(2) / BYTES_PER_SECOND).max(1),
-        refused: refused.map(str::to_owned),
-    })
 }

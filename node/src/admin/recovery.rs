@@ -17,10 +17,9 @@ use cairn_metadata::{Client, View};
 use cairn_repair::RepairError;
 use cairn_repair::recovery::salvage::{Cursor, ListedStripe, Salvager};
 use cairn_state_machine::rows::bucket::BucketRow;
-use cairn_state_machine::rows::recovery::{DRILL_REFUSAL, RecoveryRow};
 use cairn_state_machine::{Operation, Row, RowError};
 
-use crate::api_error::{Result, commit, conflict, invalid, not_found};
+use crate::api_error::{Result, commit, conflict, invalid, not_found, refuse_in_drill};
 use crate::drives::names::Names;
 use crate::status::StatusService;
 use crate::status::recovery::purged_writes;
@@ -30,10 +29,6 @@ const CURSOR_DRIVES_MAX: usize = 64;
 
 pub(super) async fn get(status: Arc<StatusService>, _: Empty) -> Result<Recovery> {
     status.cluster().await?.recovery.ok_or_else(|| not_found("this cluster has never been recovered"))
-}
-
-pub(super) fn refuse_in_drill(view: &View) -> Result<()> {
-    if RecoveryRow::is_drill(view)? { Err(conflict(DRILL_REFUSAL)) } else { Ok(()) }
 }
 
 /// The purge and the end of the recovery are one proposal, so an interrupted request has either all its effects or none.

@@ -23,19 +23,23 @@ use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tower::Service as _;
 
-use super::node::NodeDirectory;
 use super::trace::{self, Tracer};
 use super::unreadable::UnreadableScanner;
 use super::{
-    AdminDeps, audit, backup, bucket, console, consumer, drain, drive, history, identity, jobs, kms, limit, log,
-    metrics, migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status,
-    target, unreadable, upgrade,
+    AdminDeps, audit, backup, bucket, console, consumer, drive, history, identity, jobs, limit, log, metrics,
+    migration, node, placement, profile, quarantine, raft, rebalance, recovery, repair, sso, status, target,
+    unreadable, upgrade,
 };
 use crate::api_error::{AdminError, Result, invalid};
+use crate::backup::service::{self as backup_service, BackupService};
+use crate::backup::{external, verify};
+use crate::kms;
+use crate::maintenance::{drain, node_removal, secret_rotation};
 use crate::metrics_history::History;
-use crate::status::StatusService;
+use crate::status::{StatusService, can_stop, node_check};
 
 /// Builds the router. The second argument of each line is all that the handler can access.
+#[expect(clippy::too_many_lines, reason = "a table with one line for each endpoint")]
 pub(super) fn build(
     deps: &AdminDeps,
     status: &Arc<StatusService>,
@@ -45,12 +49,25 @@ pub(super) fn build(
     samples: &Arc<History>,
 ) -> Router {
     let client = &deps.client;
-    let nodes = Arc::new(NodeDirectory::new(deps));
+    let nodes = Arc::new(deps.node_directory());
     let storage = (client.clone(), deps.drives.clone());
     let owners = (client.clone(), deps.local_drives.clone(), deps.cluster_view.clone().map(Arc::new));
-    let drainer = Arc::new(drain::Drainer::new(deps, &nodes));
+    let drainer = Arc::new(drain::Drainer {
+        nodes: nodes.clone(),
+        drives: deps.drives.clone(),
+        local: deps.local_drives.clone(),
+        repair_status: deps.repair_status.clone(),
+        clock: deps.clock.clone(),
+        imports: deps.imports.clone(),
+    });
     let audits = Arc::new(audit::Audits::new(deps));
-    let backups = Arc::new(backup::BackupService::new(deps, status.clone()));
+    let backups = Arc::new(BackupService {
+        status: status.clone(),
+        access: deps.backups.clone(),
+        nodes: nodes.clone(),
+        verifications: Default::default(),
+        relocation: Default::default(),
+    });
     let salvager = Arc::new(Salvager::new(client.clone(), deps.drives.clone(), CodingPool::inline()));
     let buckets = history::scope::Deps { client: client.clone(), clock: deps.clock.clone() };
     let (targets, consumers) = (
@@ -63,14 +80,14 @@ pub(super) fn build(
     routes.add(
         api::CHECK_NODES,
         &(nodes.clone(), deps.certificates.clone(), deps.clock.clone()),
-        node::check::check_all,
+        node_check::check_all,
     );
-    routes.add(api::CAN_STOP_NODE, status, node::can_stop::check);
-    routes.add(api::REMOVE_NODE, &nodes, node::removal::remove);
+    routes.add(api::CAN_STOP_NODE, status, can_stop::check);
+    routes.add(api::REMOVE_NODE, &nodes, node_removal::remove);
     routes.add(api::SET_ZONE, &nodes, node::set_zone);
     routes.add(api::SET_LEADER_ZONE, &nodes, node::set_leader_zone);
-    routes.add(api::GET_SECRET, &nodes, secret::get);
-    routes.add(api::ROTATE_SECRET, &nodes, secret::rotate);
+    routes.add(api::GET_SECRET, &nodes, secret_rotation::get);
+    routes.add(api::ROTATE_SECRET, &nodes, secret_rotation::rotate);
     routes.add(api::GET_KMS, master_keys, kms::get);
     routes.add(api::GET_KMS_USAGE, master_keys, kms::usage::get);
     routes.add(api::RELOAD_KMS, master_keys, kms::reload);
@@ -79,13 +96,13 @@ pub(super) fn build(
     routes.add(api::GET_REWRAP, master_keys, kms::rewrap::get);
     routes.add(api::STOP_REWRAP, master_keys, kms::stop_rewrap);
     routes.add(api::GET_BACKUPS, &backups, backup::get);
-    routes.add(api::ENABLE_EXTERNAL_BACKUP, &backups, backup::external::enable);
-    routes.add(api::TAKE_OVER_BACKUP, &backups, backup::external::take_over);
+    routes.add(api::ENABLE_EXTERNAL_BACKUP, &backups, external::enable);
+    routes.add(api::TAKE_OVER_BACKUP, &backups, backup::take_over);
     routes.add(api::ENABLE_DRIVE_BACKUP, &backups, backup::enable_drives);
-    routes.add(api::DISABLE_BACKUP, &backups, backup::disable);
+    routes.add(api::DISABLE_BACKUP, &backups, backup_service::disable);
     routes.add(api::LIST_BACKUP, &backups, backup::list);
-    routes.add(api::START_VERIFICATION, &backups, backup::verify::start);
-    routes.add(api::GET_VERIFICATION, &backups, backup::verify::get);
+    routes.add(api::START_VERIFICATION, &backups, verify::start);
+    routes.add(api::GET_VERIFICATION, &backups, verify::get);
     routes.add(api::ADD_DRIVE, &(deps.drive_adder.clone(), nodes.clone()), drive::add);
     routes.add(api::IDENTIFY_DRIVE, &owners, drive::identify);
     routes.add(api::GET_SCRUB, &owners, drive::scrub_status);

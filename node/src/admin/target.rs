@@ -17,8 +17,7 @@ use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 
 use super::bucket::find_account;
 use super::migration::from_source;
-use super::recovery::refuse_in_drill;
-use crate::api_error::{AdminError, Result, conflict, invalid, not_found};
+use crate::api_error::{AdminError, Result, conflict, invalid, not_found, refuse_in_drill};
 
 pub(super) type Deps = (Client, Arc<Targets>, Files);
 

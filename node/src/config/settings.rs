@@ -187,8 +187,13 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
 ];
 
 /// A removed setting, which is parsed only to refuse it. Its help is the error.
-pub const HTTP2: Setting = row("http2", "http2", Boolean, "BOOL",
-    "HTTP/2 is no longer supported: remove this setting. For clients that need HTTP/2, use a reverse proxy that connects to Cairn with HTTP/1.1");
+pub const HTTP2: Setting = row(
+    "http2",
+    "http2",
+    Boolean,
+    "BOOL",
+    "HTTP/2 is no longer supported: remove this setting. For clients that need HTTP/2, use a reverse proxy that connects to Cairn with HTTP/1.1",
+);
 
 pub fn all() -> impl Iterator<Item = &'static Setting> {
     SECTIONS.iter().flat_map(|(_, settings)| *settings).chain([&HTTP2])

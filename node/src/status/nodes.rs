@@ -3,21 +3,46 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use cairn_admin_api::api::node::{self as api, Node};
+use cairn_admin_api::api::node::{self as api, Node, find_node};
 use cairn_admin_api::api::status::{ExcludedDrive, MetadataRedundancy};
 use cairn_cluster::{Liveness, NodeInfo};
 use cairn_core::NodeId;
-use cairn_metadata::{MemberStatus, MetadataStatus};
+use cairn_metadata::{Client, MemberStatus, MetadataNode, MetadataStatus};
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::NodeRow;
 use cairn_state_machine::{RowError, RowSource};
 
+use crate::api_error::{Result, unavailable};
 use crate::config::tls;
 use crate::control::voters;
 use crate::drives::names::registered_nodes;
 use crate::peers::view::ClusterView;
+
+/// The registered nodes, combined from the metadata, Raft and gossip.
+pub struct NodeDirectory {
+    pub client: Client,
+    pub raft: MetadataNode,
+    /// `None` on a standalone server.
+    pub cluster: Option<ClusterView>,
+}
+
+impl NodeDirectory {
+    pub async fn list(&self) -> Result<Vec<Node>> {
+        let view = self.client.read().await?;
+        Ok(read(&view, &self.raft.status(), self.cluster.as_ref())?.1)
+    }
+
+    pub async fn find(&self, name: &str) -> Result<(NodeId, Node)> {
+        let node = find_node(&self.list().await?, name)?.clone();
+        Ok((id_of(&node)?, node))
+    }
+}
+
+pub fn id_of(node: &Node) -> Result<NodeId> {
+    node.id.parse().map_err(unavailable)
+}
 
 /// Combines the registered nodes with Raft membership and gossip.
 pub fn read(

@@ -13,7 +13,7 @@ use cairn_metadata::View;
 use cairn_placement::{DriveSpace, Layout};
 use cairn_repair::plan::space::{DriveHeadroom, DriveOutlook, Reencoding, Shortage, forecast};
 use cairn_repair::scan::scan_table;
-use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveLedgerRow;
 use cairn_state_machine::{Row, Table};
@@ -106,6 +106,16 @@ fn of_standard(layout: &Layout, mut space: BTreeMap<DriveId, DriveSpace>) -> BTr
     space
 }
 
+/// The default geometry for this many drives, unless STANDARD already has it or an operator has chosen otherwise.
+pub fn propose(standard: Option<&ProfileRow>, drives: usize) -> Option<Geometry> {
+    let default = Geometry::standard_for(drives);
+    // A local reconstruction code is never a default, so an operator has chosen it.
+    let is_fitting_lrc = |geometry: Geometry| geometry.local_groups() > 0 && geometry.positions() <= drives;
+    let is_current = standard
+        .is_some_and(|row| row.drive_class.is_some() || row.geometry == default || is_fitting_lrc(row.geometry));
+    (!is_current).then_some(default)
+}
+
 /// The geometry that a new installation on these drives would get, unless it protects the data less in any way.
 fn recommend(layout: &Layout, space: &BTreeMap<DriveId, DriveSpace>) -> Option<Geometry> {
     let from = layout.standard;
@@ -164,29 +174,12 @@ fn estimate(
         stripe_bytes_max: sample.stripe_bytes_max,
         has_parity: sample.has_parity,
     };
-    // Only a wider stripe relieves a full drive.
-    let is_wider = written.k() > layout.standard.k();
-    let refuses_writes = !is_wider && written.fit(space.len() - full.len()).is_none();
     let names = Names::read(view)?;
-    let make_space = format!("Delete objects or add a drive with {ADD_DRIVE}");
-    let obstacle = match forecast(&work, &outlooks) {
-        _ if written.positions() > space.len() => {
-            Some(format!("Too few drives accept writes for {geometry}. Add one with {ADD_DRIVE}"))
-        }
-        Err(Shortage::Capacity) => {
-            Some(format!("{} of data does not fit on these drives as {written}. {make_space}", bytes(data_bytes)))
-        }
-        Err(Shortage::FullDrive(drive)) => {
-            let remedy =
-                if is_wider { "Delete objects or move some with `cairn rebalance apply --wait`" } else { &make_space };
-            Some(format!("{} is too full to re-encode its data. {remedy}", names.drive(drive)))
-        }
-        Ok(()) => full.first().filter(|_| refuses_writes).map(|drive| {
-            format!(
-                "{} is too full for new data, which {written} would have to refuse. {make_space}",
-                names.drive(*drive)
-            )
-        }),
+    let obstacle = if written.positions() > space.len() {
+        Some(format!("Too few drives accept writes for {geometry}. Add one with {ADD_DRIVE}"))
+    } else {
+        let can_write = written.fit(space.len() - full.len()).is_some();
+        lack_of_space(layout.standard, &work, &outlooks, full.first().filter(|_| !can_write), &names)
     };
     let effect = |geometry: Geometry, space: &BTreeMap<DriveId, DriveSpace>, used_bytes: u64| GeometryEffect {
         geometry: geometry.to_string(),
@@ -200,4 +193,31 @@ fn estimate(
         data_bytes,
         obstacle,
     })
+}
+
+/// Why the drives have no room for `work`. `blocking` is a full drive without which too few would accept the new stripes.
+fn lack_of_space(
+    from: Geometry,
+    work: &Reencoding,
+    outlooks: &[DriveOutlook],
+    blocking: Option<&DriveId>,
+    names: &Names,
+) -> Option<String> {
+    let Reencoding { to, data_bytes, .. } = *work;
+    // Only a wider stripe relieves a full drive.
+    let is_wider = to.k() > from.k();
+    let make_space = format!("Delete objects or add a drive with {ADD_DRIVE}");
+    match forecast(work, outlooks) {
+        Err(Shortage::Capacity) => {
+            Some(format!("{} of data does not fit on these drives as {to}. {make_space}", bytes(data_bytes)))
+        }
+        Err(Shortage::FullDrive(drive)) => {
+            let remedy =
+                if is_wider { "Delete objects or move some with `cairn rebalance apply --wait`" } else { &make_space };
+            Some(format!("{} is too full to re-encode its data. {remedy}", names.drive(drive)))
+        }
+        Ok(()) => blocking.filter(|_| !is_wider).map(|drive| {
+            format!("{} is too full for new data, which {to} would have to refuse. {make_space}", names.drive(*drive))
+        }),
+    }
 }

@@ -11,16 +11,16 @@ use cairn_core::{Clock, NodeId};
 use futures::future::join_all;
 use tokio::net::TcpStream;
 
-use super::NodeDirectory;
+use super::nodes::NodeDirectory;
+use super::probe::ProbeError;
 use crate::api_error::Result;
 use crate::peers::certificates::Certificates;
 use crate::peers::node_info;
 use crate::peers::view::ClusterView;
-use crate::status::probe::ProbeError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(in crate::admin) async fn check_all(
+pub async fn check_all(
     (nodes, certificates, clock): (Arc<NodeDirectory>, Certificates, Arc<dyn Clock>),
     _: Empty,
 ) -> Result<Vec<NodeCheck>> {

@@ -15,30 +15,29 @@ use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row as _};
 
-use super::AdminDeps;
-use super::node::NodeDirectory;
 use crate::api_error::{Result, commit, conflict, invalid, not_found};
 use crate::config::key_files::resolve;
 use crate::config::takeover;
 use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
 use crate::imports::Imports;
+use crate::status::nodes::NodeDirectory;
 use crate::status::transfers;
 
-pub(super) struct Drainer {
-    nodes: Arc<NodeDirectory>,
-    drives: Arc<Drives>,
-    local: Arc<LocalDrives>,
-    repair_status: StatusTracker,
-    clock: Arc<dyn Clock>,
-    imports: Arc<Imports>,
+pub struct Drainer {
+    pub nodes: Arc<NodeDirectory>,
+    pub drives: Arc<Drives>,
+    pub local: Arc<LocalDrives>,
+    pub repair_status: StatusTracker,
+    pub clock: Arc<dyn Clock>,
+    pub imports: Arc<Imports>,
 }
 
-pub(super) async fn plan(drainer: Arc<Drainer>, request: DrainRequest) -> Result<DrainPlan> {
+pub async fn plan(drainer: Arc<Drainer>, request: DrainRequest) -> Result<DrainPlan> {
     Ok(drainer.prepare(&request).await?.0)
 }
 
-pub(super) async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Result<DrainPlan> {
+pub async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Result<DrainPlan> {
     let (plan, operations) = drainer.prepare(&request).await?;
     if !operations.is_empty() {
         commit(&drainer.nodes.client, operations).await?;
@@ -47,18 +46,6 @@ pub(super) async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Resul
 }
 
 impl Drainer {
-    pub(super) fn new(deps: &AdminDeps, nodes: &Arc<NodeDirectory>) -> Self {
-        let AdminDeps { drives, local_drives, repair_status, clock, .. } = deps;
-        Self {
-            nodes: nodes.clone(),
-            drives: drives.clone(),
-            local: local_drives.clone(),
-            repair_status: repair_status.clone(),
-            clock: clock.clone(),
-            imports: deps.imports.clone(),
-        }
-    }
-
     async fn prepare(&self, request: &DrainRequest) -> Result<(DrainPlan, Vec<Operation>)> {
         if request.name.is_empty() {
             return Err(invalid("name must not be empty"));

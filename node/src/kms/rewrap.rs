@@ -55,14 +55,11 @@ impl LatestRewrap {
     }
 }
 
-pub(in crate::admin) async fn plan(
-    kms: Arc<Kms>,
-    PlanRewrapRequest { from, to }: PlanRewrapRequest,
-) -> Result<RewrapPlan> {
+pub async fn plan(kms: Arc<Kms>, PlanRewrapRequest { from, to }: PlanRewrapRequest) -> Result<RewrapPlan> {
     Rotation::verify(kms, from, to).await?.plan().await
 }
 
-pub(in crate::admin) async fn start(kms: Arc<Kms>, request: StartRewrapRequest) -> Result<Rewrap> {
+pub async fn start(kms: Arc<Kms>, request: StartRewrapRequest) -> Result<Rewrap> {
     let StartRewrapRequest { from, to, keys_per_second } = request;
     let rotation = Rotation::verify(kms.clone(), from.clone(), to.clone()).await?;
     let mut latest = kms.rewrap.lock();
@@ -86,7 +83,7 @@ pub(in crate::admin) async fn start(kms: Arc<Kms>, request: StartRewrapRequest) 
     Ok(latest.insert(handle).poll())
 }
 
-pub(in crate::admin) async fn get(kms: Arc<Kms>, RewrapRequest { wait }: RewrapRequest) -> Result<Rewrap> {
+pub async fn get(kms: Arc<Kms>, RewrapRequest { wait }: RewrapRequest) -> Result<Rewrap> {
     let handle = kms.rewrap.lock().clone();
     let handle = handle.ok_or_else(|| not_found("no rewrap has run since this node started: start it again"))?;
     Ok(handle.wait(Duration::from_secs(wait.min(WAIT_SECONDS_MAX))).await)

@@ -8,32 +8,31 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_admin_api::api::backup::{BackupTarget, EnableExternalRequest, EnabledExternal, TakenOver};
+use cairn_admin_api::api::backup::{BackupTarget, EnableExternalRequest, EnabledExternal};
 use cairn_admin_api::format::bytes;
-use cairn_admin_api::{ApiError, Empty, ErrorCode};
+use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_backup::store::{BackupStore as _, DirectoryStore, Location, S3Location, S3Store, StoreError};
 use cairn_backup::{BackupError, LABEL_NAME, Repository, pack_name, supports_claims};
 use cairn_core::LogIndex;
 use cairn_metadata::View;
+use cairn_offsite::RelocationCheck;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{
     self as rows, BACKUP_SECRETS_BYTES_MAX, BackupDestination, BackupOptions, BackupRow,
 };
-use cairn_state_machine::rows::pack::CopyLedgerRow;
+use cairn_state_machine::rows::pack::{CopyLedgerRow, PackRow};
 use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use futures::future::join_all;
 
-use super::super::consumer::verify_all;
-use super::super::node::id_of;
-use super::super::recovery::refuse_in_drill;
-use super::BackupService;
-use crate::api_error::{AdminError, Result, conflict, invalid};
-use crate::backup::{BackupAccess, ExternalSettings};
+use super::service::BackupService;
+use super::{BackupAccess, ExternalSettings};
+use crate::api_error::{AdminError, Result, conflict, invalid, refuse_in_drill};
 use crate::config::key_files::require_outside_drives;
 use crate::peers::forward;
 use crate::peers::rpc::BACKUP_LABEL;
+use crate::status::nodes::id_of;
 
 const WINDOW_SECONDS_MAX: u64 = 365 * 24 * 3600;
 const LOCK_SECONDS_MIN: u64 = 60;
@@ -54,120 +53,168 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(25);
 pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest) -> Result<EnabledExternal> {
     let mut relocation =
         service.relocation.try_lock().map_err(|_| conflict("another request is changing the backup"))?;
-    let view = service.nodes.client.read().await?.into_rows_only();
-    let before = BackupRow::of(&view, rows::BackupTarget::External)?;
-    let mut options = options(&view, before.options(), &request)?;
-    let EnableExternalRequest { url, key, window_seconds, s3, .. } = request;
-    if window_seconds > WINDOW_SECONDS_MAX {
-        return Err(invalid("the restore window must be at most a year"));
-    }
-    if s3.as_ref().is_some_and(|s3| s3.session_token.is_some()) {
-        return Err(invalid("temporary credentials expire: give the backup an access key without a session token"));
-    }
-    // A restored server reads its objects from the location, and may need other credentials for that.
-    let is_restoring = RecoveryRow::unfinished(&view)?.is_some() && CopyLedgerRow::read(&view)?.totals.packs > 0;
-    refuse_in_drill(&view)?;
-    if !is_restoring {
-        require_no_recovery(&service).await?;
-    }
-    let (access, settings) = (&service.access, ExternalSettings { url, key, s3 });
-    let new_url = settings.parse(options).map_err(invalid)?.0.to_string();
-    let is_same_place = before.destination.as_ref().is_some_and(|to| to.url == new_url);
-    options.as_of = before.options().as_of.filter(|_| is_same_place);
-    let read_only = is_restoring || options.as_of.is_some();
-    let (location, repository) = access.open(&settings, options).map_err(invalid)?;
-    // Release 0.1.0 knows no options.
-    let stored_options = Some(options).filter(|options| *options != BackupOptions::default());
-    let destination =
-        BackupDestination { window_seconds, options: stored_options, ..access.destination(&location, &settings) };
-    if destination.encrypted_secrets.len() > BACKUP_SECRETS_BYTES_MAX {
-        return Err(invalid(format_args!(
-            "the credentials and CA certificates exceed {BACKUP_SECRETS_BYTES_MAX} bytes"
-        )));
-    }
-    match &location {
-        Location::Directory(path) => within_timeout(path, require_outside(access, path)).await?,
-        Location::S3(bucket) => require_other_cluster(&service, bucket).await?,
-    }
-    // Another spelling of the URL, or a copy, has the forged files too.
-    if before.options().as_of.is_some()
-        && !is_same_place
-        && repository.catalog().await.map_err(conflict)?.file_count() > 1
-    {
-        return Err(conflict(
-            "after a restore with --as-of, a new location must have no files of the old backup, other than packs/",
-        ));
-    }
-    // Otherwise a location with only packs would get a label that refuses their key.
-    let previous = before.destination.as_ref().and_then(|destination| access.settings(destination));
-    let changes_key = previous.is_some_and(|it| !it.key.eq_ignore_ascii_case(&settings.key));
-    if changes_key && CopyLedgerRow::read(&view)?.totals.remote_bytes > 0 {
-        return Err(conflict(
-            "the data of remote storage classes is encrypted with another key: name the backup's present key file",
-        ));
-    }
-    let tested = if read_only { repository.probe().await } else { repository.initialize(&*service.entropy).await };
-    tested.map_err(conflict)?;
-    let unchecked_nodes = match &location {
-        Location::Directory(path) => require_shared(&service, path).await?,
-        Location::S3(_) => Vec::new(),
-    };
+    let change = Change::prepare(&service, request).await?;
+    let unchecked_nodes = change.test_location(&service).await?;
     let checked = service.nodes.client.read().await?.into_rows_only();
-    if let Some(reason) = service.sole_copy().await? {
-        // Only a check that the same command continues is kept. After a refusal, the operator may replace any file.
-        let mut check = std::mem::take(&mut *relocation);
-        let needs_all = is_same_place || service.drives_may_lack_data().await?;
-        let mut missing = cairn_offsite::missing_packs(&repository, &checked).await.map_err(conflict)?;
-        // What the drives have is uploaded again. Most of a lost pack may still be readable where it is.
-        missing.retain(|pack| (needs_all || pack.remote_bytes > 0) && !(pack.is_lost && is_same_place));
-        if let Some(missing) = missing.first() {
+    change.require_data(&service, &checked, &mut relocation).await?;
+    let Change { before, repository, is_same_place, read_only, .. } = &change;
+    if !is_same_place && !read_only && before.destination.is_some() {
+        require_intact_metadata(repository).await?;
+    }
+    let generation = RecoveryRow::get(&checked, &())?.map_or(LogIndex(0), |recovery| recovery.generation);
+    let needs_takeover = !is_same_place && !repository.ownership().await.map_err(conflict)?.admits(before, generation);
+    change.commit(&service, &checked).await?;
+    Ok(EnabledExternal {
+        read_only: change.read_only,
+        needs_takeover,
+        location: change.location.to_string(),
+        window_seconds: change.destination.window_seconds,
+        unchecked_nodes,
+        data: change.options.copies_data,
+        bytes_per_second: change.options.bytes_per_second,
+        lock_seconds: change.options.lock_seconds,
+    })
+}
+
+/// A valid request for a location, which may be the present one.
+struct Change {
+    /// The view in which the request was validated, and the backup's row in it.
+    view: View,
+    before: BackupRow,
+    settings: ExternalSettings,
+    options: BackupOptions,
+    location: Location,
+    repository: Repository,
+    destination: BackupDestination,
+    is_same_place: bool,
+    read_only: bool,
+}
+
+impl Change {
+    /// Does not access the location.
+    async fn prepare(service: &BackupService, request: EnableExternalRequest) -> Result<Self> {
+        let view = service.nodes.client.read().await?.into_rows_only();
+        let before = BackupRow::of(&view, rows::BackupTarget::External)?;
+        let mut options = options(&view, before.options(), &request)?;
+        let EnableExternalRequest { url, key, window_seconds, s3, .. } = request;
+        if window_seconds > WINDOW_SECONDS_MAX {
+            return Err(invalid("the restore window must be at most a year"));
+        }
+        if s3.as_ref().is_some_and(|s3| s3.session_token.is_some()) {
+            return Err(invalid("temporary credentials expire: give the backup an access key without a session token"));
+        }
+        // A restored server reads its objects from the location, and may need other credentials for that.
+        let is_restoring = RecoveryRow::unfinished(&view)?.is_some() && CopyLedgerRow::read(&view)?.totals.packs > 0;
+        refuse_in_drill(&view)?;
+        if !is_restoring {
+            require_no_recovery(service).await?;
+        }
+        let (access, settings) = (&service.access, ExternalSettings { url, key, s3 });
+        let new_url = settings.parse(options).map_err(invalid)?.0.to_string();
+        let is_same_place = before.destination.as_ref().is_some_and(|to| to.url == new_url);
+        options.as_of = before.options().as_of.filter(|_| is_same_place);
+        let read_only = is_restoring || options.as_of.is_some();
+        let (location, repository) = access.open(&settings, options).map_err(invalid)?;
+        // Release 0.1.0 knows no options.
+        let stored_options = Some(options).filter(|options| *options != BackupOptions::default());
+        let destination =
+            BackupDestination { window_seconds, options: stored_options, ..access.destination(&location, &settings) };
+        if destination.encrypted_secrets.len() > BACKUP_SECRETS_BYTES_MAX {
+            return Err(invalid(format_args!(
+                "the credentials and CA certificates exceed {BACKUP_SECRETS_BYTES_MAX} bytes"
+            )));
+        }
+        Ok(Self { view, before, settings, options, location, repository, destination, is_same_place, read_only })
+    }
+
+    /// Checks that the location is suitable, and labels it. Returns the nodes that could not check it, because they are down.
+    async fn test_location(&self, service: &BackupService) -> Result<Vec<String>> {
+        let Self { view, before, settings, location, repository, .. } = self;
+        let access = &service.access;
+        match location {
+            Location::Directory(path) => within_timeout(path, require_outside(access, path)).await?,
+            Location::S3(bucket) => require_other_cluster(service, bucket).await?,
+        }
+        // A restore with --as-of ignores later files, which may be forged. A copy or another spelling of the URL has them too.
+        if before.options().as_of.is_some()
+            && !self.is_same_place
+            && repository.catalog().await.map_err(conflict)?.file_count() > 1
+        {
+            return Err(conflict(
+                "after a restore with --as-of, a new location must have no files of the old backup, other than packs/",
+            ));
+        }
+        // With a new key, a location that has only packs would get a label that refuses the key of those packs.
+        let previous = before.destination.as_ref().and_then(|destination| access.settings(destination));
+        let changes_key = previous.is_some_and(|it| !it.key.eq_ignore_ascii_case(&settings.key));
+        if changes_key && CopyLedgerRow::read(view)?.totals.remote_bytes > 0 {
+            return Err(conflict(
+                "the data of remote storage classes is encrypted with another key: name the backup's present key file",
+            ));
+        }
+        let tested =
+            if self.read_only { repository.probe().await } else { repository.initialize(&*access.entropy).await };
+        tested.map_err(conflict)?;
+        match location {
+            Location::Directory(path) => require_shared(service, path).await,
+            Location::S3(_) => Ok(Vec::new()),
+        }
+    }
+
+    /// If the backup may have the only copy of some data, checks that the location has that data intact.
+    async fn require_data(&self, service: &BackupService, view: &View, relocation: &mut RelocationCheck) -> Result<()> {
+        let Some(reason) = service.sole_copy().await? else { return Ok(()) };
+        // After a refusal the operator may replace any file, so a check is kept only while it is incomplete.
+        let mut check = std::mem::take(relocation);
+        let needs_all = self.is_same_place || service.drives_may_lack_data().await?;
+        let missing = cairn_offsite::missing_packs(&self.repository, view).await.map_err(conflict)?;
+        if let Some(missing) = missing.iter().find(|pack| is_required(pack, needs_all, self.is_same_place)) {
             return Err(conflict(format_args!(
                 "this location lacks {}. Copy the files in packs/ there first, and keep the key. The backup cannot start empty, because {reason}",
                 pack_name(&missing.file)
             )));
         }
-        if !is_same_place {
-            let remaining_bytes = check.step(&new_url, &repository, &checked, needs_all).await;
-            if matches!(remaining_bytes, Ok(1..)) {
-                *relocation = check;
-            }
-            require_complete_check(remaining_bytes)?;
+        if self.is_same_place {
+            return Ok(());
         }
+        let remaining_bytes = check.step(&self.destination.url, &self.repository, view, needs_all).await;
+        if matches!(remaining_bytes, Ok(1..)) {
+            *relocation = check;
+        }
+        require_complete_check(remaining_bytes)
     }
-    if !is_same_place && !read_only && before.destination.is_some() {
-        require_intact_metadata(&repository).await?;
-    }
-    let generation = RecoveryRow::get(&checked, &())?.map_or(LogIndex(0), |recovery| recovery.generation);
-    let needs_takeover = !is_same_place && !repository.ownership().await.map_err(conflict)?.admits(&before, generation);
-    let drops_lock = before.is_locked() && options.lock_seconds.is_none();
-    if supports_claims(&view)? && (!is_same_place || drops_lock) {
-        // `options` has checked the lock against the earlier view.
-        let change =
-            BackupChange::ReplaceExternal(destination, if drops_lock { view.index() } else { checked.index() });
-        match service.nodes.client.propose(vec![Operation::Backup(change)]).await?.pop() {
-            Some(Outcome::Rejected(Rejection::Conflict)) => {
-                return Err(conflict(
-                    "more data became remote during the check, so nothing was changed. Run `cairn jobs pause transition`, copy the new \
+
+    /// `checked` is the view whose data the location was found to have.
+    async fn commit(&self, service: &BackupService, checked: &View) -> Result<()> {
+        let drops_lock = self.before.is_locked() && self.options.lock_seconds.is_none();
+        if supports_claims(&self.view)? && (!self.is_same_place || drops_lock) {
+            // If the lock is dropped, no data may have become remote since `options` checked that, which was in the earlier view.
+            let change = BackupChange::ReplaceExternal(
+                self.destination.clone(),
+                if drops_lock { self.view.index() } else { checked.index() },
+            );
+            match service.nodes.client.propose(vec![Operation::Backup(change)]).await?.pop() {
+                Some(Outcome::Rejected(Rejection::Conflict)) => {
+                    return Err(conflict(
+                        "more data became remote during the check, so nothing was changed. Run `cairn jobs pause transition`, copy the new \
                      files if the location changes, repeat the command, and resume the job",
-                ));
+                    ));
+                }
+                Some(Outcome::Rejected(rejection)) => return Err(rejection.into()),
+                _ => {}
             }
-            Some(Outcome::Rejected(rejection)) => return Err(rejection.into()),
-            _ => {}
+        } else {
+            service.change(BackupChange::SetExternal(Some(self.destination.clone()))).await?;
         }
-    } else {
-        service.change(BackupChange::SetExternal(Some(destination))).await?;
+        Ok(())
     }
-    let BackupOptions { copies_data: data, bytes_per_second, lock_seconds, .. } = options;
-    Ok(EnabledExternal {
-        read_only,
-        needs_takeover,
-        location: location.to_string(),
-        window_seconds,
-        unchecked_nodes,
-        data,
-        bytes_per_second,
-        lock_seconds,
-    })
+}
+
+/// Whether a location that lacks this pack must be refused. Without `needs_all`, data that the drives have is uploaded again.
+/// A pack that is already known to be lost does not count at the present location, but most of it may still be readable
+/// there, so it must be copied to a new one.
+fn is_required(pack: &PackRow, needs_all: bool, is_same_place: bool) -> bool {
+    (needs_all || pack.remote_bytes > 0) && !(pack.is_lost && is_same_place)
 }
 
 /// An option that the request omits keeps its value, so that a change of the credentials ends no protection.
@@ -228,8 +275,9 @@ fn require_complete_check(remaining_bytes: Result<u64, BackupError>) -> Result<(
     }
 }
 
-pub async fn take_over(service: Arc<BackupService>, _: Empty) -> Result<TakenOver> {
-    require_no_recovery(&service).await?;
+/// Makes this cluster the writer of the location. Returns the new timeline, or `None` if it already was the writer.
+pub async fn take_over(service: &BackupService) -> Result<Option<LogIndex>> {
+    require_no_recovery(service).await?;
     let (repository, opened) = service.open(BackupTarget::External).await?;
     let catalog = repository.catalog().await.map_err(conflict)?;
     if catalog.file_count() == 0 {
@@ -249,8 +297,7 @@ pub async fn take_over(service: Arc<BackupService>, _: Empty) -> Result<TakenOve
     drop(view);
     if !row.progress.is_displaced() && ownership.admits(&row, generation) {
         repository.dismiss_rivals(&ownership).await.map_err(conflict)?;
-        verify_all(&service.nodes.client).await?;
-        return Ok(TakenOver { timeline: None });
+        return Ok(None);
     }
     let highest = catalog.highest_timeline().max(rollback).max(row.owner.unwrap_or_default().timeline);
     if highest >= TIMELINE_MAX {
@@ -261,8 +308,7 @@ pub async fn take_over(service: Arc<BackupService>, _: Empty) -> Result<TakenOve
     }
     let timeline = LogIndex(highest.0 + 1);
     service.change(BackupChange::TakeOver { configured: opened.configured, timeline }).await?;
-    verify_all(&service.nodes.client).await?;
-    Ok(TakenOver { timeline: Some(timeline.0) })
+    Ok(Some(timeline))
 }
 
 async fn require_no_recovery(service: &BackupService) -> Result<()> {

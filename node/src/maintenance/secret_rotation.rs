@@ -17,23 +17,23 @@ use cairn_cluster::service::Declined;
 use cairn_core::NodeId;
 use futures::future::join_all;
 
-use super::node::NodeDirectory;
 use crate::api_error::{AdminError, Result, conflict};
 use crate::config::peer_secrets::Fingerprint;
 use crate::peers::secret_manager::{self, SecretRequest, SecretState};
 use crate::peers::view::ClusterView;
+use crate::status::nodes::NodeDirectory;
 
 struct NodeReply<'a> {
     node: &'a Node,
     result: Result<SecretState, CallError>,
 }
 
-pub(super) async fn get(directory: Arc<NodeDirectory>, _: Empty) -> Result<SecretStatus> {
+pub async fn get(directory: Arc<NodeDirectory>, _: Empty) -> Result<SecretStatus> {
     let (cluster, nodes) = (cluster(&directory)?, directory.list().await?);
     Ok(summarize(&broadcast(cluster, &Vec::from_iter(&nodes), &SecretRequest::Get).await))
 }
 
-pub(super) async fn rotate(directory: Arc<NodeDirectory>, request: RotateSecretRequest) -> Result<SecretStatus> {
+pub async fn rotate(directory: Arc<NodeDirectory>, request: RotateSecretRequest) -> Result<SecretStatus> {
     let (cluster, mut nodes) = (cluster(&directory)?, directory.list().await?);
     let mut skipped = BTreeSet::new();
     for name in &request.without {

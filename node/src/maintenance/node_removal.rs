@@ -16,12 +16,12 @@ use cairn_state_machine::Operation;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
 
-use super::NodeDirectory;
 use crate::api_error::{Result, commit, conflict, unavailable};
 use crate::control::voters;
+use crate::status::nodes::NodeDirectory;
 
 /// Performs as many steps as are possible now. A refusal is reported as unavailable, because a retry may succeed.
-pub(in crate::admin) async fn remove(nodes: Arc<NodeDirectory>, request: RemoveNodeRequest) -> Result<NodeRemoval> {
+pub async fn remove(nodes: Arc<NodeDirectory>, request: RemoveNodeRequest) -> Result<NodeRemoval> {
     let (id, node) = nodes.find(&request.node).await?;
     let (client, name) = (&nodes.client, node.name().to_owned());
     if nodes.cluster.is_none() {

@@ -34,7 +34,7 @@ pub(super) struct Counts {
     pub undecryptable: u64,
 }
 
-pub(in crate::admin) async fn get(kms: Arc<Kms>, _: Empty) -> Result<Vec<KeyUsage>> {
+pub async fn get(kms: Arc<Kms>, _: Empty) -> Result<Vec<KeyUsage>> {
     let view = kms.nodes.client.read().await?.into_rows_only();
     let counts = count(&view, &kms).await?;
     let mut usage = Vec::new();

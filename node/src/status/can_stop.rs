@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, find_node};
 use cairn_admin_api::api::status::Fullness;
+use cairn_admin_api::format::{counted, counted_phrase};
 use cairn_cluster::Liveness;
 use cairn_core::{DriveId, Drives, Geometry, NodeId};
 use cairn_metadata::{View, query};
@@ -27,12 +28,11 @@ use cairn_state_machine::rows::topology::DriveState;
 use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 
+use super::StatusService;
 use crate::api_error::Result;
 use crate::drives::names::Names;
 use crate::peers::view::ClusterView;
 use crate::peers::{links, node_info};
-use crate::status::StatusService;
-use cairn_admin_api::format::{counted, counted_phrase};
 
 /// The number of stripes that one blocking task examines, in a few milliseconds.
 const STEP_STRIPES: usize = 4096;
@@ -40,7 +40,7 @@ const STEP_STRIPES: usize = 4096;
 /// The nodes that are ready, with the drives that each writes to, if it reports them.
 type ReadyNodes = BTreeMap<NodeId, Option<BTreeSet<DriveId>>>;
 
-pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanStopRequest) -> Result<CanStop> {
+pub async fn check(service: Arc<StatusService>, request: CanStopRequest) -> Result<CanStop> {
     let status = service.cluster().await?;
     let node = find_node(&status.nodes, &request.node)?;
     let verdict = |reasons: Vec<String>| CanStop {
@@ -52,7 +52,7 @@ pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanSto
     let Some(cluster) = &service.cluster_view else {
         return Ok(verdict(vec!["it is the only node: nothing is served while it is stopped".to_owned()]));
     };
-    let id = super::id_of(node)?;
+    let id = super::nodes::id_of(node)?;
     let present = ready_nodes(cluster, &service.drives, &status.nodes, id).await;
     let ready: BTreeSet<NodeId> = present.keys().copied().collect();
     let silent = silent_voters(&service, cluster, &status.nodes).await;

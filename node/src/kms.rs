@@ -1,8 +1,8 @@
-//! Handlers for the master keys of the gateways. Keys never travel between nodes: each node reports on its own, and is asked to
+//! The master keys of the gateways. Keys never travel between nodes: each node reports on its own, and is asked to
 //! unwrap a test key to prove that it has one.
 
-pub(super) mod rewrap;
-pub(super) mod usage;
+pub mod rewrap;
+pub mod usage;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +19,11 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use self::rewrap::LatestRewrap;
-use super::AdminDeps;
-use super::node::{NodeDirectory, id_of};
 use crate::api_error::{Result, conflict, unavailable};
 use crate::config::master_keys;
 use crate::peers::forward;
 use crate::peers::rpc::MASTER_KEYS;
+use crate::status::nodes::{NodeDirectory, id_of};
 
 /// Short, because `cairn doctor` waits for it.
 const VAULT_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -35,7 +34,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(8);
 /// What one node is asked to do before it describes its keys.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum NodeRequest {
+pub enum NodeRequest {
     Describe,
     /// Also checks that the key file can still be read.
     CheckVault,
@@ -48,7 +47,7 @@ pub(super) enum NodeRequest {
     },
 }
 
-pub(super) struct Kms {
+pub struct Kms {
     keys: KeyManager,
     nodes: NodeDirectory,
     clock: Arc<dyn Clock>,
@@ -58,27 +57,21 @@ pub(super) struct Kms {
 
 cairn_core::opaque_debug!(Kms, keys);
 
-pub(super) async fn get(kms: Arc<Kms>, _: Empty) -> Result<KmsStatus> {
+pub async fn get(kms: Arc<Kms>, _: Empty) -> Result<KmsStatus> {
     kms.broadcast(&NodeRequest::CheckVault).await
 }
 
-pub(super) async fn reload(kms: Arc<Kms>, _: Empty) -> Result<KmsStatus> {
+pub async fn reload(kms: Arc<Kms>, _: Empty) -> Result<KmsStatus> {
     kms.broadcast(&NodeRequest::Reload).await
 }
 
-pub(super) async fn stop_rewrap(kms: Arc<Kms>, _: Empty) -> Result<KmsStatus> {
+pub async fn stop_rewrap(kms: Arc<Kms>, _: Empty) -> Result<KmsStatus> {
     kms.broadcast(&NodeRequest::StopRewrap).await
 }
 
 impl Kms {
-    pub(super) fn new(deps: &AdminDeps) -> Self {
-        Self {
-            keys: KeyManager::new(deps.master_keys.clone(), deps.entropy.clone()),
-            nodes: NodeDirectory::new(deps),
-            clock: deps.clock.clone(),
-            jobs: deps.jobs.clone(),
-            rewrap: LatestRewrap::default(),
-        }
+    pub fn new(keys: KeyManager, nodes: NodeDirectory, clock: Arc<dyn Clock>, jobs: Jobs) -> Self {
+        Self { keys, nodes, clock, jobs, rewrap: LatestRewrap::default() }
     }
 
     async fn broadcast(&self, request: &NodeRequest) -> Result<KmsStatus> {
@@ -106,7 +99,7 @@ impl Kms {
     }
 
     /// Runs a request on this node. Returns `None` if the node does not serve S3, and so needs no keys.
-    pub(super) async fn execute(&self, request: NodeRequest) -> Result<Option<NodeKeys>> {
+    pub async fn execute(&self, request: NodeRequest) -> Result<Option<NodeKeys>> {
         if self.nodes.cluster.as_ref().is_some_and(|cluster| cluster.info.s3.is_none()) {
             return Ok(None);
         }

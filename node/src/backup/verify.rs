@@ -17,7 +17,7 @@ use cairn_state_machine::rows::backup::BackupRow;
 use cairn_state_machine::rows::pack::CopyLedgerRow;
 use tokio::sync::watch;
 
-use super::BackupService;
+use super::service::BackupService;
 use crate::api_error::{Result, conflict, invalid, not_found};
 
 /// The latest verification of each backup.
@@ -55,7 +55,7 @@ pub async fn start(
         has_data,
         copies: Copies { client, repository: repository.clone(), backup },
         sample,
-        entropy: service.entropy.clone(),
+        entropy: service.access.entropy.clone(),
     });
     // The files may be intact, but they are not this cluster's backup.
     let displaced = progress.failure.as_ref().filter(|_| progress.is_displaced()).map(|failure| failure.reason.clone());
@@ -71,7 +71,7 @@ pub async fn start(
     }
     let id = jobs.values().map(|job| job.state.poll().id).max().unwrap_or(0) + 1;
     let started = BackupVerification { id, target, ..BackupVerification::default() };
-    let state = OnDemand::start(&service.jobs, catalog::BACKUP_VERIFICATION, started.clone(), |sender| {
+    let state = OnDemand::start(&service.status.jobs, catalog::BACKUP_VERIFICATION, started.clone(), |sender| {
         run(repository, external, displaced, sender)
     });
     jobs.insert(target, VerificationRun { configured, sample, state });

@@ -1,0 +1,79 @@
+//! What the requests that change or verify a backup share, and the rule for disabling one.
+
+use std::sync::Arc;
+
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::backup::{self as api, BackupRequest};
+use cairn_admin_api::format::backup::name;
+use cairn_backup::Repository;
+use cairn_offsite::RelocationCheck;
+use cairn_state_machine::Operation;
+use cairn_state_machine::operation::BackupChange;
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
+use cairn_state_machine::rows::pack::CopyLedgerRow;
+
+use super::BackupAccess;
+use super::verify::Verifications;
+use crate::api_error::{Result, commit, conflict};
+use crate::status::StatusService;
+use crate::status::nodes::NodeDirectory;
+
+pub struct BackupService {
+    pub status: Arc<StatusService>,
+    pub access: Arc<BackupAccess>,
+    pub nodes: Arc<NodeDirectory>,
+    pub verifications: Verifications,
+    pub relocation: tokio::sync::Mutex<RelocationCheck>,
+}
+
+impl BackupService {
+    /// An enabled backup, and its row.
+    pub async fn open(&self, target: api::BackupTarget) -> Result<(Repository, BackupRow)> {
+        let key = match target {
+            api::BackupTarget::Drives => BackupTarget::Drives,
+            api::BackupTarget::External => BackupTarget::External,
+        };
+        let row = BackupRow::of(&self.nodes.client.read().await?, key)?;
+        let repository = match &row.destination {
+            _ if !row.enabled => return Err(conflict(format_args!("the {} is not enabled", name(target)))),
+            Some(destination) => self.access.external(destination).map_err(conflict)?,
+            None => self.access.on_drives.clone(),
+        };
+        Ok((repository, row))
+    }
+
+    /// Why data depends on the external backup, and how to end that.
+    pub async fn sole_copy(&self) -> Result<Option<&'static str>> {
+        let totals = CopyLedgerRow::read(&self.nodes.client.read().await?)?.totals;
+        if totals.remote_bytes > 0 {
+            return Ok(Some(
+                "it has the only copy of the data in remote storage classes: delete those objects, or move them back with a lifecycle transition to STANDARD. Noncurrent versions and forks need their own rules, and data that only history or a snapshot keeps must expire first",
+            ));
+        }
+        if totals.live_bytes == 0 {
+            return Ok(None);
+        }
+        Ok(self.drives_may_lack_data().await?.then_some("it may have the only copy of some data: wait until `cairn status` shows that the drives have it all, and see `cairn unreadable`"))
+    }
+
+    pub async fn drives_may_lack_data(&self) -> Result<bool> {
+        Ok(self.status.cluster().await?.verdict().data.drives < Some(0))
+    }
+
+    pub async fn change(&self, change: BackupChange) -> Result<Empty> {
+        commit(&self.nodes.client, vec![Operation::Backup(change)]).await.map(|()| Empty {})
+    }
+}
+
+pub async fn disable(service: Arc<BackupService>, BackupRequest { target }: BackupRequest) -> Result<Empty> {
+    let change = match target {
+        api::BackupTarget::Drives => BackupChange::SetDrives(false),
+        api::BackupTarget::External => {
+            if let Some(reason) = service.sole_copy().await? {
+                return Err(conflict(format_args!("the external backup cannot be disabled, because {reason}")));
+            }
+            BackupChange::SetExternal(None)
+        }
+    };
+    service.change(change).await
+}
