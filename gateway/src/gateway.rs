@@ -22,9 +22,8 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
 use prometheus_client::registry::Registry;
-use s3s::config::StaticConfigProvider;
-
-use s3s::service::S3ServiceBuilder;
+use s3s::config::{S3Config, StaticConfigProvider};
+use s3s::service::{S3Service, S3ServiceBuilder};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -191,127 +190,161 @@ pub struct Gateway {
     tls: Option<Arc<Tls>>,
 }
 
-impl Gateway {
-    /// Must be called within a Tokio runtime, because it starts the packer.
-    pub fn new(config: GatewayConfig, deps: GatewayDeps) -> Result<Self, ConfigError> {
-        let GatewayDeps { cluster: _, node, secret, client, drives, pool, faults, admin, directory, clock, entropy } =
-            deps;
-        let invalid_region = || ConfigError::Region(config.region.clone().unwrap_or_default());
-        let signed_region = config.region.clone().filter(|_| !config.accepts_other_regions);
-        let s3_config = s3s_config::build(signed_region.as_deref()).ok_or_else(invalid_region)?;
+/// Builds the layers of a gateway.
+struct Assembly<'a> {
+    config: &'a GatewayConfig,
+    deps: &'a GatewayDeps,
+    hosts: Hosts,
+    budgets: Arc<Budgets>,
+}
+
+impl<'a> Assembly<'a> {
+    fn new(config: &'a GatewayConfig, deps: &'a GatewayDeps) -> Self {
         let (transfers, documents) = (config.memory_bytes_max, config.memory_bytes_max.min(config.document_bytes_max));
         let small = (transfers / 8).max(BUDGET_BYTES_MIN);
         let [request, tables, read, stream, write, parse, reply] =
             [documents, documents, transfers, transfers.saturating_sub(small), small, documents, documents]
                 .map(|bytes| MemoryBudget::new(bytes, config.memory_timeout));
         let budgets = Arc::new(Budgets { request, tables, read, stream, write, parse, reply });
-        let hosts = Hosts::new(&config.domains);
-        let store = StoreConfig {
-            read_budget: budgets.read.clone(),
-            write_budget: budgets.write.clone(),
-            stream_budget: budgets.stream.clone(),
-            extent_bytes_max: config.extent_bytes_max,
-            master_keys: config.master_keys,
-        };
-        let objects =
-            ObjectStore::start(store, client.clone(), drives, pool, faults, Arc::clone(&clock), Arc::clone(&entropy));
-        let sources = Sources::default();
-        let context = Context {
-            sources: sources.clone(),
-            objects: Arc::new(objects),
+        Self { config, deps, hosts: Hosts::new(&config.domains), budgets }
+    }
+
+    fn service(self) -> Result<Service, ConfigError> {
+        let (config, GatewayDeps { node, secret, client, admin, directory, clock, entropy, .. }) =
+            (self.config, self.deps);
+        let invalid_region = || ConfigError::Region(config.region.clone().unwrap_or_default());
+        let signed_region = config.region.clone().filter(|_| !config.accepts_other_regions);
+        let s3_config = s3s_config::build(signed_region.as_deref()).ok_or_else(invalid_region)?;
+        let context = Arc::new(self.start_object_store());
+        let request_metrics = RequestMetrics::default();
+        let admission = self.admission(signed_region, &context, &request_metrics);
+        let recorder = Arc::new(self.recorder(&context, &admission.authorizer));
+        let shutdown = Shutdown::new(config.drain_delay, Arc::clone(clock));
+        let (s3, verified) = self.s3_services(Arc::new(s3_config), &context, &admission, &shutdown);
+        Ok(Service {
+            web: WebContext { client: client.clone(), hosts: self.hosts.clone(), s3: s3.clone() },
+            s3,
+            verified,
+            diagnostics: Diagnostics { api: Arc::clone(admin), cipher: SecretCipher::new(secret) },
+            query: QueryRoute {
+                api: QueryApi::new(Arc::clone(directory), Sso::new(Arc::clone(directory), Arc::clone(clock))),
+                authenticator: Arc::clone(&admission.authenticator),
+                rate_limits: admission.rate_limits.clone(),
+            },
+            catalog: CatalogRoute {
+                logins: Logins::new(Arc::clone(directory)),
+                directory: Arc::clone(directory),
+                entropy: Arc::clone(entropy),
+                s3_url: config.s3_url.clone(),
+            },
+            authenticator: Arc::clone(&admission.authenticator),
+            fast_path: FastPath { admission, context },
+            ids: RequestIds::new(*node, &**entropy),
             client: client.clone(),
-            clock: Arc::clone(&clock),
-            region: config.region.clone(),
-            lifecycle_day: config.lifecycle_day,
-            token_mac: hmac::KeyInit::new_from_slice(&secret).expect("HMAC takes a key of any length"),
+            shutdown,
+            clock: Arc::clone(clock),
+            hosts: self.hosts,
+            has_public_key: config.has_public_key,
+            console: config.console.clone(),
+            default_cors: cors::default_rule(config.cors_origins.clone()),
+            trusted_proxies: config.trusted_proxies.clone(),
+            request_metrics,
+            recorder,
+            budgets: self.budgets,
+        })
+    }
+
+    /// Returns the store together with all else that the S3 operations use.
+    fn start_object_store(&self) -> Context {
+        let GatewayDeps { secret, client, drives, pool, faults, clock, entropy, .. } = self.deps.clone();
+        let store = StoreConfig {
+            read_budget: self.budgets.read.clone(),
+            write_budget: self.budgets.write.clone(),
+            stream_budget: self.budgets.stream.clone(),
+            extent_bytes_max: self.config.extent_bytes_max,
+            master_keys: self.config.master_keys.clone(),
         };
-        let keys = Arc::new(AccessKeyCache::new(client.clone(), &secret, Arc::clone(&clock)));
-        let (dispatcher, s3_config) = (Dispatcher(Arc::new(context)), Arc::new(s3_config));
+        let objects = ObjectStore::start(store, client.clone(), drives, pool, faults, Arc::clone(&clock), entropy);
+        Context {
+            sources: Sources::default(),
+            objects: Arc::new(objects),
+            client,
+            clock,
+            region: self.config.region.clone(),
+            lifecycle_day: self.config.lifecycle_day,
+            token_mac: hmac::KeyInit::new_from_slice(&secret).expect("HMAC takes a key of any length"),
+        }
+    }
+
+    fn admission(&self, signed_region: Option<String>, context: &Context, metrics: &RequestMetrics) -> Admission {
+        let GatewayDeps { secret, client, clock, .. } = self.deps;
         let authenticator = Arc::new(Authenticator {
-            keys: Arc::clone(&keys),
+            keys: Arc::new(AccessKeyCache::new(client.clone(), secret, Arc::clone(clock))),
             key_use: KeyUse::new(client.clone()),
             region: signed_region,
-            budgets: Arc::clone(&budgets),
-            allow_sigv2: config.signature_v2,
-            hosts: hosts.clone(),
-            clock: Arc::clone(&clock),
+            budgets: Arc::clone(&self.budgets),
+            allow_sigv2: self.config.signature_v2,
+            hosts: self.hosts.clone(),
+            clock: Arc::clone(clock),
         });
+        let sources = context.sources.clone();
         let authorizer =
-            Authorizer { configs: Arc::default(), client: client.clone(), clock: Arc::clone(&clock), sources };
-        let request_metrics = RequestMetrics::default();
-        let limiter = Arc::new(ClientRateLimiter::new(Arc::clone(&clock)));
-        let rate_limits = RateLimits { limiter, client: client.clone(), metrics: request_metrics.limits.clone() };
-        let (context, configs) = (Arc::clone(&dispatcher.0), Arc::clone(&authorizer.configs));
-        let delivery = Delivery { context, configs, entropy: Arc::clone(&entropy) };
-        let recorder = Arc::new(Recorder {
-            observers: config.observers,
-            sampler: config.sampler,
-            bucket_logs: BucketLogs::new(delivery, config.bucket_logging_interval),
+            Authorizer { configs: Arc::default(), client: client.clone(), clock: Arc::clone(clock), sources };
+        let limiter = Arc::new(ClientRateLimiter::new(Arc::clone(clock)));
+        let rate_limits = RateLimits { limiter, client: client.clone(), metrics: metrics.limits.clone() };
+        Admission { authenticator, authorizer, rate_limits }
+    }
+
+    fn recorder(&self, context: &Arc<Context>, authorizer: &Authorizer) -> Recorder {
+        let (context, configs) = (Arc::clone(context), Arc::clone(&authorizer.configs));
+        let delivery = Delivery { context, configs, entropy: Arc::clone(&self.deps.entropy) };
+        Recorder {
+            observers: self.config.observers.clone(),
+            sampler: self.config.sampler.clone(),
+            bucket_logs: BucketLogs::new(delivery, self.config.bucket_logging_interval),
             authorizer: authorizer.clone(),
-            hosts: hosts.clone(),
-            clock: Arc::clone(&clock),
-        });
-        let admission =
-            Admission { authenticator: Arc::clone(&authenticator), authorizer, rate_limits: rate_limits.clone() };
+            hosts: self.hosts.clone(),
+            clock: Arc::clone(&self.deps.clock),
+        }
+    }
+
+    /// The two instances of s3s: the one with Cairn's own routes, and the one for requests whose signature has been verified.
+    fn s3_services(
+        &self,
+        s3_config: Arc<S3Config>,
+        context: &Arc<Context>,
+        admission: &Admission,
+        shutdown: &Shutdown,
+    ) -> (S3Service, S3Service) {
         let builder = || {
-            let mut builder = S3ServiceBuilder::new(dispatcher.clone());
+            let mut builder = S3ServiceBuilder::new(Dispatcher(Arc::clone(context)));
             builder.set_config(Arc::new(StaticConfigProvider::new(Arc::clone(&s3_config))));
-            builder.set_host(hosts.clone());
+            builder.set_host(self.hosts.clone());
             builder.set_validation(BucketOrAlias);
-            builder.set_auth(access_keys::SecretProvider(Arc::clone(&keys)));
+            builder.set_auth(access_keys::SecretProvider(Arc::clone(&admission.authenticator.keys)));
             builder.set_access(admission.clone());
             builder
         };
         let verified = builder().build();
         let mut signed = builder();
-        let diagnostics = Diagnostics { api: Arc::clone(&admin), cipher: SecretCipher::new(&secret) };
         let admin = AdminRoute {
-            api: admin,
-            client: client.clone(),
-            rate_limits: rate_limits.clone(),
-            authenticator: Arc::clone(&authenticator),
+            api: Arc::clone(&self.deps.admin),
+            client: self.deps.client.clone(),
+            rate_limits: admission.rate_limits.clone(),
+            authenticator: Arc::clone(&admission.authenticator),
         };
-        let shutdown = Shutdown::new(config.drain_delay, Arc::clone(&clock));
-        let waiters = FairSemaphore::new(config.connections_max.div_ceil(4)).with_reserve();
+        let waiters = FairSemaphore::new(self.config.connections_max.div_ceil(4)).with_reserve();
         let feed = ChangeFeed { authorizer: admission.authorizer.clone(), waiters, shutdown: shutdown.token() };
-        let subresources = Subresources { admission: admission.clone(), feed, context: Arc::clone(&dispatcher.0) };
+        let subresources = Subresources { admission: admission.clone(), feed, context: Arc::clone(context) };
         signed.set_route(Routes { admin, subresources, verified: verified.clone() });
-        let s3 = signed.build();
-        let sso = Sso::new(Arc::clone(&directory), Arc::clone(&clock));
-        let catalog = CatalogRoute {
-            logins: Logins::new(Arc::clone(&directory)),
-            directory: Arc::clone(&directory),
-            entropy: Arc::clone(&entropy),
-            s3_url: config.s3_url,
-        };
-        let query = QueryRoute {
-            api: QueryApi::new(directory, sso),
-            authenticator: Arc::clone(&authenticator),
-            rate_limits: rate_limits.clone(),
-        };
-        let service = Service {
-            web: WebContext { client: client.clone(), hosts: hosts.clone(), s3: s3.clone() },
-            s3,
-            verified,
-            diagnostics,
-            query,
-            catalog,
-            fast_path: FastPath { admission, context: dispatcher.0 },
-            authenticator,
-            ids: RequestIds::new(node, &*entropy),
-            client,
-            shutdown,
-            clock,
-            hosts,
-            has_public_key: config.has_public_key,
-            console: config.console,
-            default_cors: cors::default_rule(config.cors_origins),
-            trusted_proxies: config.trusted_proxies,
-            request_metrics,
-            recorder,
-            budgets,
-        };
-        let service = Arc::new(service);
+        (signed.build(), verified)
+    }
+}
+
+impl Gateway {
+    /// Must be called within a Tokio runtime, because it starts the packer.
+    pub fn new(config: GatewayConfig, deps: GatewayDeps) -> Result<Self, ConfigError> {
+        let service = Arc::new(Assembly::new(&config, &deps).service()?);
         let GatewayConfig {
             connections_max,
             large_connections_max,
@@ -320,8 +353,7 @@ impl Gateway {
             shutdown_grace,
             ..
         } = config;
-        let limits =
-            Limits { connections_max, large_connections_max, idle_timeout, transfer_timeout, shutdown_grace };
+        let limits = Limits { connections_max, large_connections_max, idle_timeout, transfer_timeout, shutdown_grace };
         Ok(Self { service, limits, tls: config.tls })
     }
 

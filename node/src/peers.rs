@@ -37,8 +37,8 @@ use cairn_cluster::membership::gossip::{GossipMembership, GossipOptions, GossipS
 use cairn_cluster::membership::heartbeats::{HeartbeatMembership, HeartbeatOptions, Heartbeats};
 use cairn_cluster::membership::{DriveSummary, Members};
 use cairn_cluster::{
-    ChunkService, DetectorConfig, Listener, ListenerMetrics, ListenerOptions, Liveness, Membership, Network, NodeInfo,
-    Pool, ServiceId, Services,
+    ChunkService, DetectorConfig, HealthReads, Listener, ListenerMetrics, ListenerOptions, Liveness, Membership,
+    Network, NodeInfo, Pool, ServiceId, Services,
 };
 use cairn_core::task::essential;
 use cairn_core::{Clock, ClusterId, Drives, Entropy, NodeId, watch};
@@ -66,6 +66,16 @@ pub enum MembershipProtocol {
     Heartbeats,
 }
 
+impl MembershipProtocol {
+    fn health_reads(self) -> HealthReads {
+        match self {
+            Self::Gossip => HealthReads::Threads,
+            // A simulation must not depend on the scheduling of threads.
+            Self::Heartbeats => HealthReads::Inline,
+        }
+    }
+}
+
 #[derive(Debug)]
 enum RunningProtocol {
     Gossip(GossipMembership),
@@ -73,6 +83,38 @@ enum RunningProtocol {
 }
 
 impl RunningProtocol {
+    /// Adds the protocol's service to the listener, and starts both.
+    async fn start(
+        options: &PeerOptions,
+        mut listener: ListenerOptions,
+        pool: &Arc<Pool>,
+        network: &dyn Network,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+    ) -> anyhow::Result<(Listener, Self)> {
+        let cannot_listen = || format!("cannot listen for other nodes on {}", options.listen);
+        let PeerOptions { cluster, node, detector_config, .. } = *options;
+        let (generation, info) = (options.record.starts, options.info.clone());
+        match options.protocol {
+            MembershipProtocol::Gossip => {
+                let (service, inbox) = GossipService::new();
+                listener.services = listener.services.with(ServiceId::MEMBERSHIP, service);
+                let listener = Listener::start(listener, network, entropy).await.with_context(cannot_listen)?;
+                let (address, seeds) = (info.address, options.seeds.addresses());
+                let gossip = GossipOptions { cluster, generation, address, seeds, detector_config, info };
+                Ok((listener, Self::Gossip(GossipMembership::start(gossip, pool.clone(), inbox, clock).await?)))
+            }
+            MembershipProtocol::Heartbeats => {
+                let seeds = options.seeds.addresses();
+                let heartbeats =
+                    Heartbeats::new(HeartbeatOptions { node, generation, seeds, detector_config, info }, clock)?;
+                listener.services = listener.services.with(ServiceId::MEMBERSHIP, heartbeats.service());
+                let listener = Listener::start(listener, network, entropy).await.with_context(cannot_listen)?;
+                Ok((listener, Self::Heartbeats(heartbeats.start(pool.clone()))))
+            }
+        }
+    }
+
     fn membership(&self) -> &dyn Membership {
         match self {
             Self::Gossip(membership) => membership,
@@ -142,116 +184,72 @@ impl PeerNetwork {
             let pool = Pool::new(temporary_id, keys, network.clone(), entropy.clone());
             duplicate::check(&pool, options.node, options.seeds.addresses().into_iter().collect()).await?;
         }
-        let (keys, starts) = (secrets.keys().for_generation(options.record.generation), options.record.starts);
+        let keys = secrets.keys().for_generation(options.record.generation);
         let pool = Pool::new(options.node, keys.clone(), network.clone(), entropy.clone());
-        let (raft_server, registration) = (Arc::new(RaftServer::default()), RegistrationService::new());
-        let (admin, repair) = (Arc::<DeferredService>::default(), Arc::<DeferredService>::default());
-        let (node_info, departures) = (
-            NodeInfoService::new(clock.clone(), network.transport_security(), raft_server.clone(), options.version_max),
-            Arc::new(Departures::default()),
-        );
-        let (rate_demand, storage_nodes) = (Arc::<DeferredService>::default(), Arc::<DeferredService>::default());
-        let (records, drives) = ((options.record, options.records), options.local_drives.clone());
-        let recovery = RecoveryService::new(options.cluster, records, keys.clone(), raft_server.clone(), drives);
-        let moves = Arc::<DeferredService>::default();
-        let control = ControlService {
+        let raft_server = Arc::new(RaftServer::default());
+        let node_info =
+            NodeInfoService::new(clock.clone(), network.transport_security(), raft_server.clone(), options.version_max);
+        let (records, drives) = ((options.record, options.records.clone()), options.local_drives.clone());
+        let control = Arc::new(ControlService {
             membership: PeerState::Member(options.cluster).encoded(),
-            registration: registration.clone(),
-            recovery: recovery.clone(),
-            admin: admin.clone(),
-            repair: repair.clone(),
-            moves: moves.clone(),
-            rate_demand: rate_demand.clone(),
-            storage_nodes: storage_nodes.clone(),
+            registration: RegistrationService::new(),
+            recovery: RecoveryService::new(options.cluster, records, keys.clone(), raft_server.clone(), drives),
+            admin: Arc::default(),
+            repair: Arc::default(),
+            moves: Arc::default(),
+            rate_demand: Arc::default(),
+            storage_nodes: Arc::default(),
             node_info: node_info.clone(),
             pool: pool.clone(),
-            departures: departures.clone(),
+            departures: Arc::default(),
             secrets,
-        };
-        let health_reads = match options.protocol {
-            MembershipProtocol::Gossip => cairn_cluster::HealthReads::Threads,
-            // The protocol of simulations, which must not depend on the scheduling of threads.
-            MembershipProtocol::Heartbeats => cairn_cluster::HealthReads::Inline,
-        };
+        });
+        let health_reads = options.protocol.health_reads();
         let services = Services::default()
-            .with(ServiceId::CHUNKS, ChunkService::new(options.local_drives, &*entropy, health_reads))
+            .with(ServiceId::CHUNKS, ChunkService::new(options.local_drives.clone(), &*entropy, health_reads))
             .with(ServiceId::RAFT, raft_server.clone())
-            .with(ServiceId::CONTROL, Arc::new(control));
-        let listener_options = |services| ListenerOptions {
-            node: options.node,
-            keys,
-            address: options.listen,
-            services,
-            memory_bytes: options.memory_bytes,
-        };
-        let listen = async |services| {
-            let listener = Listener::start(listener_options(services), &*network, entropy).await;
-            listener.with_context(|| format!("cannot listen for other nodes on {}", options.listen))
-        };
-        let (info, seeds) = (options.info, options.seeds);
-        let (listener, running) = match options.protocol {
-            MembershipProtocol::Gossip => {
-                let (gossip, inbox) = GossipService::new();
-                let listener = listen(services.with(ServiceId::MEMBERSHIP, gossip)).await?;
-                let gossip = GossipOptions {
-                    cluster: options.cluster,
-                    generation: starts,
-                    address: info.address,
-                    seeds: seeds.addresses(),
-                    detector_config: options.detector_config,
-                    info: info.clone(),
-                };
-                let membership = GossipMembership::start(gossip, pool.clone(), inbox, clock).await?;
-                (listener, RunningProtocol::Gossip(membership))
-            }
-            MembershipProtocol::Heartbeats => {
-                let heartbeat_options = HeartbeatOptions {
-                    node: options.node,
-                    generation: starts,
-                    seeds: seeds.addresses(),
-                    detector_config: options.detector_config,
-                    info: info.clone(),
-                };
-                let heartbeats = Heartbeats::new(heartbeat_options, clock)?;
-                let listener = listen(services.with(ServiceId::MEMBERSHIP, heartbeats.service())).await?;
-                (listener, RunningProtocol::Heartbeats(heartbeats.start(pool.clone())))
-            }
-        };
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+            .with(ServiceId::CONTROL, control.clone());
+        let (node, address, memory_bytes) = (options.node, options.listen, options.memory_bytes);
+        let listener = ListenerOptions { node, keys, address, services, memory_bytes };
+        let (listener, running) = RunningProtocol::start(&options, listener, &pool, &*network, clock, entropy).await?;
         let (sender, members) = watch::channel(running.membership().members());
-        tasks.spawn(essential("departures", departures.merge(running.membership().watch(), sender, stop.clone())));
-        node_info.serve(options.node, info.address, members.clone());
-        if let (RunningProtocol::Gossip(gossip), true) = (&running, seeds.can_change()) {
-            let contacting = contact_seeds(seeds.clone(), info.address, members.clone(), gossip.contacts());
-            tasks.spawn(essential("seed contacts", stop.clone().run_until_cancelled_owned(contacting)));
-        }
-        tasks.spawn(essential(
-            "peer addresses",
-            remote_drives::track_addresses(pool.clone(), members.clone(), stop.clone()),
-        ));
-        let raft_client = RaftClient::new(pool.clone());
-        tasks.spawn(essential("recovery service", recovery.clone().run(stop.clone())));
-        Ok(Self {
+        node_info.serve(node, options.info.address, members.clone());
+        let peers = Self {
+            raft_client: RaftClient::new(pool.clone()),
             pool,
-            raft_client,
             raft_server,
-            registration,
-            recovery,
-            admin,
-            repair,
-            moves,
-            rate_demand,
-            storage_nodes,
+            registration: control.registration.clone(),
+            recovery: control.recovery.clone(),
+            admin: control.admin.clone(),
+            repair: control.repair.clone(),
+            moves: control.moves.clone(),
+            rate_demand: control.rate_demand.clone(),
+            storage_nodes: control.storage_nodes.clone(),
             node_info,
-            seeds,
-            stop,
-            tasks,
+            seeds: options.seeds,
+            stop: CancellationToken::new(),
+            tasks: TaskTracker::new(),
             listener,
             running,
             members,
-            starts,
-            info,
-        })
+            starts: options.record.starts,
+            info: options.info,
+        };
+        peers.spawn_tasks(control.departures.clone(), sender);
+        Ok(peers)
+    }
+
+    /// `sender` updates [`Self::members`].
+    fn spawn_tasks(&self, departures: Arc<Departures>, sender: watch::Sender<Arc<Members>>) {
+        let Self { tasks, stop, running, seeds, members, pool, .. } = self;
+        tasks.spawn(essential("departures", departures.merge(running.membership().watch(), sender, stop.clone())));
+        if let (RunningProtocol::Gossip(gossip), true) = (running, seeds.can_change()) {
+            let contacting = contact_seeds(seeds.clone(), self.info.address, members.clone(), gossip.contacts());
+            tasks.spawn(essential("seed contacts", stop.clone().run_until_cancelled_owned(contacting)));
+        }
+        let tracking = remote_drives::track_addresses(pool.clone(), members.clone(), stop.clone());
+        tasks.spawn(essential("peer addresses", tracking));
+        tasks.spawn(essential("recovery service", self.recovery.clone().run(stop.clone())));
     }
 
     pub fn listener_metrics(&self) -> ListenerMetrics {

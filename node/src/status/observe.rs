@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::drive::DriveState;
-use cairn_admin_api::api::node::Liveness;
+use cairn_admin_api::api::node::{Liveness, Node};
 use cairn_admin_api::api::status::{ClusterStatus, DegradedObjects, ObjectCount};
 use cairn_admin_api::format::safety::standard_tolerance;
 use cairn_cluster::CallError;
@@ -88,22 +88,7 @@ impl StatusService {
         let names = Names::read(&view)?;
         probes.apply(&mut status);
         probes.record_divergence(&metadata, &mut status.nodes);
-        let mut reports = BTreeMap::new();
-        for node in &mut status.nodes {
-            let report = match probes.get(node) {
-                _ if cluster.is_none_or(|cluster| cluster.local.node.to_string() == node.id) => {
-                    Some(self.local_drives.report(Some(&self.node)))
-                }
-                Some(Ok(response)) => response.storage.clone(),
-                // The repair leader has its heartbeats, but this node has not.
-                None if node.is_alive() => {
-                    node.liveness = Liveness::Suspect;
-                    None
-                }
-                _ => None,
-            };
-            reports.extend(report.map(|report| (node.id.clone(), report)));
-        }
+        let reports = self.storage_reports(&mut status.nodes, &probes);
         self.record_failures(&mut status, &reports, &unresponsive, &names);
         self.record_failure_times(&mut status, &reports);
         let space = classes::observed_space(&status, &reports);
@@ -155,6 +140,28 @@ impl StatusService {
             durability.plain_copies = self.client.allows_plain_copies()?;
         }
         Ok((status, probes))
+    }
+
+    /// The report of each node that responds, by its id. Marks the nodes as suspect that seem alive but were not probed.
+    fn storage_reports(&self, nodes: &mut [Node], probes: &Probes) -> BTreeMap<String, StorageReport> {
+        let cluster = self.cluster_view.as_ref();
+        let mut reports = BTreeMap::new();
+        for node in nodes {
+            let report = match probes.get(node) {
+                _ if cluster.is_none_or(|cluster| cluster.local.node.to_string() == node.id) => {
+                    Some(self.local_drives.report(Some(&self.node)))
+                }
+                Some(Ok(response)) => response.storage.clone(),
+                // The repair leader has its heartbeats, but this node has not.
+                None if node.is_alive() => {
+                    node.liveness = Liveness::Suspect;
+                    None
+                }
+                _ => None,
+            };
+            reports.extend(report.map(|report| (node.id.clone(), report)));
+        }
+        reports
     }
 
     async fn broken_links(&self) -> Vec<[String; 2]> {

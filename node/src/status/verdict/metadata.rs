@@ -65,6 +65,12 @@ pub(super) fn margin(seen: &Observations<'_>) -> SafetyMargin {
 }
 
 pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
+    check_logs(seen, findings);
+    check_margin(seen, findings);
+}
+
+/// Reports each log that is read-only, has lost a drive or lacks copies.
+fn check_logs(seen: &Observations<'_>, findings: &mut Findings) {
     let nodes = &seen.status.nodes;
     let mut problems = Vec::new();
     if let Some(read_only) = &seen.read_only {
@@ -105,8 +111,13 @@ pub(super) fn check(seen: &Observations<'_>, findings: &mut Findings) {
             problems.push(format!("some metadata runs{owner} are on fewer than {}", counted(log.copies, "drive")));
         }
     }
-    let voters = || nodes.iter().filter(|node| node.is_voter);
     problems.into_iter().for_each(|problem| findings.add_effect(FindingKind::MetadataDegraded, Degraded, problem));
+}
+
+/// Reports metadata that survives fewer failures than the data. It needs the findings of [`check_logs`].
+fn check_margin(seen: &Observations<'_>, findings: &mut Findings) {
+    let nodes = &seen.status.nodes;
+    let voters = || nodes.iter().filter(|node| node.is_voter);
     let has_failure = seen.read_only.is_some()
         || findings.0.iter().any(|finding| finding.kind == FindingKind::MetadataDegraded)
         || voters().any(|node| copies_left(seen, node, &BTreeSet::new()) == 0);
