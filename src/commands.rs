@@ -370,7 +370,7 @@ impl Cli {
     fn parse_with(definition: &mut clap::Command, arguments: Vec<OsString>) -> Result<Self, clap::Error> {
         let arguments = grammar::move_shared_options(definition, arguments);
         let matches = definition.try_get_matches_from_mut(&arguments);
-        Self::from_arg_matches_mut(&mut matches.map_err(|error| grammar::name_verbs(error, definition, &arguments))?)
+        Self::from_arg_matches_mut(&mut matches.map_err(|error| grammar::add_tip(error, definition, &arguments))?)
     }
 
     /// Runs the command to completion.

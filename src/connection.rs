@@ -24,7 +24,7 @@ pub const NODE_DIR_DEFAULT: &str = "/etc/cairn";
 pub struct ConnectionArgs {
     /// State directory of a server on this machine, from which the endpoint and credentials are read
     /// [default: CAIRN_DIR, CAIRN_STATE, or the first of ./cairn-data, /etc/cairn, /var/lib/cairn and the user's own with a running server]
-    #[arg(long, alias = "state", value_name = "DIR", conflicts_with = "endpoint")]
+    #[arg(long, value_name = "DIR", conflicts_with = "endpoint")]
     pub dir: Option<PathBuf>,
     /// Server URL. Credentials are read from CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or from AWS_ACCESS_KEY_ID,
     /// AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN

@@ -10,6 +10,7 @@ pub mod bucket_changes;
 pub(crate) mod change_watchers;
 pub mod evaluate;
 pub mod hash_history;
+pub(crate) mod outdated;
 pub(crate) mod prefetch;
 pub mod rejections;
 pub mod row_cache;

@@ -15,10 +15,9 @@ use cairn_core::idle::IdleTracker;
 use cairn_core::lock::{Mutex, ShardedRwLock};
 use cairn_core::spans::{self, Step};
 use cairn_core::{BucketId, LogIndex, SessionId, WallTime, watch};
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
-use cairn_state_machine::{Operation, Outcome, Row, RowError, STATE_MACHINE_VERSION, admission};
+use cairn_state_machine::{Operation, Outcome, Row, STATE_MACHINE_VERSION};
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -146,11 +145,7 @@ impl Client {
         let node = &self.inner.node;
         let is_useful = !node.raft.is_sole_member() && node.raft.leadership().borrow().leader.is_some();
         // A guard names a log index, which means nothing in another history.
-        let is_guarded = || {
-            node.applied.version() >= RELEASE_0_2_VERSION
-                && !node.failure.has_failed()
-                && crate::divergence::difference_from_leader(node).is_none()
-        };
+        let is_guarded = || !node.failure.has_failed() && crate::divergence::difference_from_leader(node).is_none();
         (is_useful && is_guarded()).then(|| self.read_stale())
     }
 
@@ -219,11 +214,9 @@ impl Client {
         self.inner.node.applied.stripe_observers.add(observer);
     }
 
-    /// See [`MetadataConfig::plain_copies`](crate::MetadataConfig::plain_copies). Release 0.1.0 would not re-encode such stripes, so
-    /// the upgrade must be finalized.
-    pub fn allows_plain_copies(&self) -> Result<bool, RowError> {
-        let is_finalized = |cluster: ClusterRow| cluster.machine_version >= RELEASE_0_2_VERSION;
-        Ok(self.inner.node.config.plain_copies && ClusterRow::get(&self.read_stale(), &())?.is_some_and(is_finalized))
+    /// See [`MetadataConfig::plain_copies`](crate::MetadataConfig::plain_copies).
+    pub fn allows_plain_copies(&self) -> bool {
+        self.inner.node.config.plain_copies
     }
 
     /// Returns the reason if this node is read-only, which lasts until it restarts.
@@ -289,25 +282,12 @@ impl Inner {
             return Ok(Vec::new());
         }
         let session = self.current();
-        self.check_usage_limit(&session, operations)?;
         let response = self.node.proposer.in_session(&session, operations).await?;
         if response.outcomes.iter().all(is_session_ended) && self.has_ended(&session, response.index).await {
             self.replace(&session).await?;
             return Err(ProposeError::SessionEnded(session.id()));
         }
         Ok(response.outcomes)
-    }
-
-    /// Gives the caller the reason for a refusal. Concurrent proposals all see the same rows here, so the leader checks again.
-    fn check_usage_limit(&self, session: &Arc<Session>, operations: &[Operation]) -> Result<(), ProposeError> {
-        if self.node.applied.version() < RELEASE_0_2_VERSION && admission::may_refuse(operations) {
-            match admission::refusal(&View::open(&self.node, session), operations) {
-                Ok(None) => {}
-                Ok(Some(rejection)) => return Err(ProposeError::Rejected(rejection)),
-                Err(error) => tracing::debug!(%error, "cannot read the ledgers; only the leader will check them"),
-            }
-        }
-        Ok(())
     }
 
     /// Checks the rows to confirm that a session has ended, after one of its requests was rejected for that reason at

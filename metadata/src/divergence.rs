@@ -155,12 +155,6 @@ impl HistoryComparer {
                 Err(PeerError::Rejected(format!("its history differs at log index {index}")))
             }
             (Ok(_), _) => self.peers.call(node, call, body, deadline).await.inspect_err(|_| self.forget(member)),
-            // A member that rejects only the comparison runs release 0.1.0.
-            (Err(PeerError::Rejected(_)), _) => {
-                let response = self.peers.call(node, call, body, deadline).await?;
-                self.relations().entry(member).or_insert((Relation::Compatible, Instant::now()));
-                Ok(response)
-            }
             (Err(error), _) => Err(error),
         }
     }

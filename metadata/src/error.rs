@@ -30,8 +30,7 @@ pub enum ProposeError {
     /// Not applied: the log is read-only until the node restarts with more drives. S3: 503.
     #[error("{0}")]
     ReadOnly(NoWriteQuorum),
-    /// Not applied: the state machine rejected an internal operation, such as the registration of a session, or a ledger is
-    /// [at its limit](cairn_state_machine::admission).
+    /// Not applied: the state machine rejected an internal operation, such as the registration of a session.
     #[error("rejected: {0}")]
     Rejected(#[source] Rejection),
 }
@@ -135,6 +134,13 @@ pub enum NodeFailure {
     /// The log has an entry that this release cannot apply. Start the release that wrote it, or a newer one.
     #[error("cannot apply the log entry at index {index}: {reason}")]
     Entry { index: u64, reason: String },
+    /// The rows or the log are older than [`STATE_MACHINE_VERSION_MIN`](cairn_state_machine::STATE_MACHINE_VERSION_MIN).
+    #[error(
+        "the upgrade from release 0.1.0 is not complete: the metadata or its log still has state machine version {found}. Start \
+         release 0.2.0 on all nodes with `--log-retention-mib 0`, run `cairn upgrade finalize`, write and delete an object of 1 MiB, \
+         and wait ten minutes for a checkpoint. See docs/how-to/upgrade.md"
+    )]
+    Outdated { found: u8 },
     #[error(transparent)]
     Panicked(ApplyPanic),
     /// Other members have committed other entries, or derived other rows from them. The log must be kept for an operator.

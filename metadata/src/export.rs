@@ -130,9 +130,9 @@ pub struct CopyStatus {
     /// The entry that it cannot apply. It does not vote then.
     #[n(5)]
     pub halted_at: Option<LogIndex>,
-    /// See [`MetadataNode::applied_max`]. `None` from release 0.1.0.
+    /// See [`MetadataNode::applied_max`].
     #[n(6)]
-    pub applied_max: Option<LogIndex>,
+    pub applied_max: LogIndex,
 }
 
 /// A node's latest checkpoint and its whole log. The runs stay on the node's drives until this is dropped.
@@ -201,7 +201,7 @@ impl MetadataNode {
             applied: self.applied_point().last,
             voters: inner.raft.voter_sets().await.map_err(ExportError::Raft)?,
             halted_at: self.halted().map(|panic| panic.index),
-            applied_max: Some(self.applied_max()),
+            applied_max: self.applied_max(),
         })
     }
 

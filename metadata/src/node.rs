@@ -18,7 +18,7 @@ use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use futures::future::BoxFuture;
 
 use crate::apply::state::Applied;
-use crate::apply::{Applier, active_version, unsupported_version};
+use crate::apply::{Applier, active_version, outdated, unsupported_version};
 use crate::checkpoint::corruption_marker::CorruptionMarker;
 use crate::checkpoint::scrub::Scrubber;
 use crate::checkpoint::{Checkpointer, Compactor, MaintenanceReport, RunStore, relocation};
@@ -73,7 +73,7 @@ pub struct Inner {
     own_sessions: Mutex<BTreeSet<SessionId>>,
     /// The sessions that have skipped a renewal on an idle server since the reaper's last check. They count as renewed.
     pub(crate) idle_sessions: Mutex<BTreeSet<SessionId>>,
-    /// Members whose state hash differs from ours at the leader's probe, which also reaches those of release 0.1.0.
+    /// Members whose state hash differs from ours at the leader's probe.
     pub(crate) diverged: Mutex<BTreeSet<u64>>,
     pub(crate) histories: Arc<HistoryComparer>,
     swept: watch::Receiver<bool>,
@@ -523,6 +523,8 @@ async fn open_store(
         let index = state.last.map_or(LogIndex(0), |last| LogIndex(last.index));
         return Err(StartError::Stopped(unsupported_version(index, version, config.version_max)));
     }
+    outdated::check_version(version)?;
+    outdated::check_log(log, recovered).await?;
     let store = RunStore {
         locations,
         config: config.clone(),
@@ -592,7 +594,6 @@ fn spawn_maintenance(
     let checkpointer =
         Checkpointer { store: store.clone(), raft: raft.clone(), proposer: proposer.clone(), frozen: None };
     let scrubber = Scrubber {
-        applied: store.applied.clone(),
         files,
         config: store.config.clone(),
         rows: store.rows.clone(),

@@ -24,7 +24,7 @@ use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::{Batch, Operation, Outcome, Proposal, Row, RowError, RowSource, Table};
 
 use crate::apply::state::Applied;
-use crate::apply::{Applier, EntryContent, active_version};
+use crate::apply::{Applier, EntryContent, active_version, outdated};
 use crate::client::view::RowsAt;
 use crate::config::MetadataConfig;
 use crate::error::NodeFailure;
@@ -91,8 +91,22 @@ pub enum RestoreError {
     Rows(#[from] RowError),
     #[error(transparent)]
     Format(#[from] FormatError),
+    #[error(
+        "this point needs state machine version {found}, of release 0.1.0. Restore it with release 0.2.0, and then upgrade as \
+         docs/how-to/upgrade.md describes"
+    )]
+    Outdated { found: u8 },
     #[error(transparent)]
-    Apply(#[from] NodeFailure),
+    Apply(NodeFailure),
+}
+
+impl From<NodeFailure> for RestoreError {
+    fn from(failure: NodeFailure) -> Self {
+        match failure {
+            NodeFailure::Outdated { found } => Self::Outdated { found },
+            other => Self::Apply(other),
+        }
+    }
 }
 
 /// The rows at the restored point. No node uses them yet.
@@ -129,6 +143,7 @@ pub async fn restore(
     copy_runs(source, &config, options.clone(), progress).await?;
     let rows = LsmStore::open(options, &set, &config.run_directories)?;
     let version = active_version(&RowsAt(rows.view()), &config)?;
+    outdated::check_version(version)?;
     let applied = Arc::new(Applied::new(state, config.flush, version));
     let applier = Applier::new(rows.clone(), applied.clone(), config.clone());
     let mut restored = Restored { config, rows, applied, applier, amendments: Vec::new() };

@@ -72,8 +72,8 @@ use crate::metrics_history::History;
 use crate::peers::certificates::Certificates;
 use crate::peers::forward;
 use crate::peers::rpc::{
-    ADD_DRIVE, BACKUP_LABEL, CONFIRM_CLOCK, DRIVE_OPERATION, JOBS, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT, STATUS,
-    TRACE, UNREADABLE,
+    ADD_DRIVE, BACKUP_LABEL, CONFIRM_CLOCK, DRIVE_OPERATION, JOBS, MASTER_KEYS, METRICS_HISTORY, REPAIR_REPORT, TRACE,
+    UNREADABLE,
 };
 use crate::peers::view::ClusterView;
 use crate::status::nodes::NodeDirectory;
@@ -209,7 +209,6 @@ impl Service for Admin {
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
         Box::pin(async move {
             match request.method {
-                STATUS => forward::reply(&self.status.assessed(None).await.map(|(status, _)| status)),
                 REPAIR_REPORT => forward::reply(&self.status.local_report().await),
                 MASTER_KEYS => forward::reply(&self.kms.execute(forward::decode(&request.head)?).await),
                 UNREADABLE => forward::reply(&self.unreadable.scan(forward::decode(&request.head)?).await),

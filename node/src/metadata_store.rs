@@ -347,7 +347,7 @@ async fn mark_closed(markers: &RecordWriter, member: u64, log: &OpLog, applied_m
     }
 }
 
-/// Applying leaves no trace in the log. After a crash, or a run of release 0.1.0, any entry may have been applied.
+/// Applying leaves no trace in the log. After a crash, any entry may have been applied.
 fn applied_earlier_max(recovered: &Recovered, closed: Option<u64>, applied: Option<u64>) -> LogIndex {
     let recorded = applied.filter(|_| closed == Some(recovered.report.last.0));
     LogIndex(recorded.or(recovered.last_index).unwrap_or(0))

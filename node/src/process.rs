@@ -102,11 +102,6 @@ impl Process {
         if !config.is_temporary {
             config.all_drives().iter().chain([&config.state]).try_for_each(|dir| temporary::require_permanent(dir))?;
         }
-        if config.memtable_dir.is_some() {
-            terminal::notice(
-                "--memtable-dir is obsolete and ignored: memtables are always in memory. Remove the setting",
-            );
-        }
         let gateway =
             if config.is_storage_only() { GatewayResources::default() } else { GatewayResources::load(&config)? };
         let mut env = Environment::real(&config)?;

@@ -158,7 +158,7 @@ impl StripePlacer {
         for _ in 0..ATTEMPTS_MAX {
             let layout = self.topology.layout()?;
             let requested = layout.geometry(profile);
-            let requested = layout.plain_copies(&self.client, requested)?.unwrap_or(requested);
+            let requested = layout.plain_copies(&self.client, requested).unwrap_or(requested);
             let impaired = ImpairedDrives {
                 failed: &failed | &self.writer.stragglers().pending(),
                 full: full.clone(),

@@ -195,12 +195,12 @@ impl Layout {
 
     /// What a standalone server writes if it has too few active drives for the tolerance of `requested`: a copy on each. That is
     /// the exception to invariant 9. A drive that is merely full or failing is still active, and does not cause it.
-    pub fn plain_copies(&self, client: &Client, requested: Geometry) -> Result<Option<Geometry>, RowError> {
+    pub fn plain_copies(&self, client: &Client, requested: Geometry) -> Option<Geometry> {
         let active = self.active.drives.len();
-        if !(1..=requested.tolerance()).contains(&active) || !client.allows_plain_copies()? {
-            return Ok(None);
+        if !(1..=requested.tolerance()).contains(&active) || !client.allows_plain_copies() {
+            return None;
         }
-        Ok(Geometry::new(1, active as u8 - 1).ok())
+        Geometry::new(1, active as u8 - 1).ok()
     }
 
     /// The ring of all active drives.

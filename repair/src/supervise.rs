@@ -420,7 +420,7 @@ impl Supervisor {
             margin: least_margin(&self.status.redundancy()).min(standard.tolerance()),
             rebuilding,
             auto_heal: self.config.auto_heal,
-            plain_copies: self.client.allows_plain_copies()? && is_readable(&self.status.redundancy()),
+            plain_copies: self.client.allows_plain_copies() && is_readable(&self.status.redundancy()),
         };
         let mut decision = decide(&cluster);
         decision.changes.retain(|change| failing.is_fresh() || !failed.contains(&change.drive));
@@ -448,7 +448,7 @@ impl Supervisor {
         // A drive that was only slow must return as quickly as it was declared lost.
         let may_return = drives.iter().any(|(drive, row)| row.state == DriveState::Lost && works(drive));
         let is_blocked = (may_return || !failed.is_empty())
-            && self.client.allows_plain_copies()?
+            && self.client.allows_plain_copies()
             && (1..=standard_geometry(rows)?.tolerance()).contains(&working.len());
         Ok(is_blocked.then_some(working))
     }

@@ -1,21 +1,20 @@
-//! `cairn bucket`: adds, lists and removes buckets. The hidden `quota` and `limit` keep the options and the output of release 0.1.0.
+//! `cairn bucket`: adds, lists and removes buckets.
 
 mod changes;
 
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use cairn_admin_api::api::bucket::{Bucket, Compression, ListBucketsRequest, SetCompressionRequest, SetQuotaRequest};
+use cairn_admin_api::api::bucket::{Bucket, Compression, ListBucketsRequest, SetCompressionRequest};
 use cairn_admin_api::client::{Client, ClientError, HttpRequest};
 use cairn_admin_api::endpoints;
 use cairn_admin_api::format::{bytes, counted, timestamp};
 use cairn_core::{BucketName, WallTime};
-use cairn_loadgen::quantity::parse_size;
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use http::Method;
 use serde_json::json;
 
-use super::{history, limit};
+use super::history;
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Table};
 
@@ -37,7 +36,7 @@ pub enum BucketCommand {
     /// Show the usage of one bucket
     ///
     /// To set its quota, use `cairn limit`.
-    #[command(alias = "usage", after_help = "Example:\n  cairn bucket show photos --json")]
+    #[command(after_help = "Example:\n  cairn bucket show photos --json")]
     Show {
         /// Bucket name
         bucket: String,
@@ -73,23 +72,6 @@ pub enum BucketCommand {
         #[command(flatten)]
         connection: ConnectionArgs,
     },
-    /// Show or set a bucket's quota
-    ///
-    /// A write that would exceed the quota fails with QuotaExceeded (403). The quota is checked at commit, so it is exact.
-    /// Existing objects are kept, and requests that reduce usage always succeed.
-    #[command(
-        hide = true,
-        after_help = "Examples:\n  cairn bucket quota photos --bytes 500GiB --objects 1000000\n  cairn bucket quota photos          # show the quota\n  cairn bucket quota photos --none"
-    )]
-    Quota(QuotaArgs),
-    /// Show or set how many buckets an account may own
-    ///
-    /// The default is 10000. Creating more fails with TooManyBuckets (400); existing buckets are kept. The default account has no limit.
-    #[command(
-        hide = true,
-        after_help = "Examples:\n  cairn bucket limit\n  cairn bucket limit --max 100\n  cairn bucket limit --account research --max 0"
-    )]
-    Limit(LimitArgs),
     /// Print a bucket's changes in order, each with the cursor from which to continue
     ///
     /// The bucket needs history or a feed: see `cairn bucket history`.
@@ -101,38 +83,6 @@ pub enum BucketCommand {
     History(history::HistoryCommand),
 }
 
-#[derive(Debug, Args)]
-pub struct QuotaArgs {
-    /// Bucket name
-    bucket: String,
-    /// Maximum total size of all versions and of the parts of incomplete uploads, such as 500GiB
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
-    bytes: Option<u64>,
-    /// Maximum number of versions, delete markers, incomplete uploads and parts [default with --bytes: one per 512 bytes, at least 20000]
-    #[arg(long, value_name = "N")]
-    objects: Option<u64>,
-    /// Remove the quota
-    #[arg(long, conflicts_with_all = ["bytes", "objects"])]
-    none: bool,
-    #[command(flatten)]
-    connection: ConnectionArgs,
-}
-
-#[derive(Debug, Args)]
-pub struct LimitArgs {
-    /// Name or id of the account [default: all accounts without their own limit]
-    #[arg(long, value_name = "NAME")]
-    account: Option<String>,
-    /// Set the limit
-    #[arg(long, value_name = "N")]
-    max: Option<u64>,
-    /// Remove the limit that was set, so that the default applies
-    #[arg(long, conflicts_with = "max")]
-    reset: bool,
-    #[command(flatten)]
-    connection: ConnectionArgs,
-}
-
 pub async fn run(command: BucketCommand) -> anyhow::Result<ExitCode> {
     match command {
         BucketCommand::Add { bucket, connection } => add(&parse_name(&bucket)?, &connection).await?,
@@ -141,17 +91,16 @@ pub async fn run(command: BucketCommand) -> anyhow::Result<ExitCode> {
             let buckets = list(&args).await?;
             output::print(args.json, &buckets, render(&buckets))?;
         }
-        BucketCommand::Show { bucket, connection } => print_one(&connection, &find(&connection, &bucket).await?)?,
+        BucketCommand::Show { bucket, connection } => {
+            let bucket = find(&connection, &bucket).await?;
+            output::print(connection.json, &bucket, render(std::slice::from_ref(&bucket)))?;
+        }
         BucketCommand::Compression { bucket, setting, encrypted, connection } => {
             let bucket = compression(&connection, bucket, setting.as_deref(), encrypted).await?;
             let (name, compression) = (&bucket.name, bucket.compression);
             let state = if compression == Compression::Off { "off" } else { "on" };
             let text = format!("Compression is {state} for bucket {name}. {}\n", compression.describe());
             output::print(connection.json, &bucket, text)?;
-        }
-        BucketCommand::Quota(args) => print_one(&args.connection, &quota(&args).await?)?,
-        BucketCommand::Limit(LimitArgs { account, max, reset, connection }) => {
-            limit::bucket_limit(&connection, account, (reset || max.is_some()).then_some(max)).await?;
         }
         BucketCommand::Changes(args) => changes::run(args).await?,
         BucketCommand::History(command) => return history::run(command).await,
@@ -247,21 +196,6 @@ async fn compression(
         }
     };
     Ok(connection.client()?.call(endpoints::SET_COMPRESSION, &SetCompressionRequest { bucket, compression }).await?)
-}
-
-/// Applies the quota flags, if there are any, and returns the bucket.
-async fn quota(args: &QuotaArgs) -> anyhow::Result<Bucket> {
-    let change = |limit: Option<u64>| if args.none { Some(None) } else { limit.map(Some) };
-    let request =
-        SetQuotaRequest { bucket: args.bucket.clone(), bytes: change(args.bytes), objects: change(args.objects) };
-    if request.bytes.is_none() && request.objects.is_none() {
-        return find(&args.connection, &args.bucket).await;
-    }
-    Ok(args.connection.client()?.call(endpoints::SET_QUOTA, &request).await?)
-}
-
-fn print_one(connection: &ConnectionArgs, bucket: &Bucket) -> std::io::Result<()> {
-    output::print(connection.json, bucket, render(std::slice::from_ref(bucket)))
 }
 
 fn render(buckets: &[Bucket]) -> String {

@@ -10,7 +10,6 @@ use anyhow::Context as _;
 use cairn_admin_api::api::certificate::check_expiry;
 use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
-use cairn_admin_api::api::upgrade::UpgradeStatus;
 use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::format::{advice, backup, capacity, consumer, durability};
 use cairn_admin_api::{Empty, endpoints};
@@ -27,20 +26,6 @@ use crate::output::{self, Text};
 
 /// Finding the master keys that are in use reads every version, which takes too long above this number.
 const KEY_SCAN_VERSIONS_MAX: u64 = 1_000_000;
-
-/// The protections that need a newer format, with the state machine version that enables each.
-const PROTECTIONS: [(u8, &str); 10] = [
-    (11, "dates that a wrong clock has assigned are corrected"),
-    (11, "the external backup has an owner token, and its segments are chained by hash"),
-    (11, "the external backup records which of its points still have their data"),
-    (11, "history, change feeds, rewinds and forks count against the quotas of accounts and users"),
-    (11, "a change of tags or of an ACL does not outrank newer content at another site"),
-    (11, "replication notices a rollback of either site, and the writes of a clone"),
-    (11, "moments during every migration of a bucket are refused, not only during the last one"),
-    (11, "the limit of 16 PiB for a bucket, user or account is exact, and no node of release 0.1.0 can bypass it"),
-    (11, "a diverged member is recognized even if the leader has purged the entries that differ"),
-    (11, "a new OpenID Connect provider at a public address cannot refer nodes to a private one"),
-];
 
 #[derive(Debug, Default, Serialize)]
 struct Report {
@@ -160,20 +145,12 @@ fn check_status(status: &ClusterStatus) -> Report {
         Some(remedy) if verdict.level.is_healthy() => format!("{}. {remedy}", finding.message),
         _ => finding.message.clone(),
     }));
-    report.warnings.extend(inactive_protections(&status.upgrade));
     report.advice.extend(advice::metadata_advice(status));
     report.add((Vec::from_iter(undecryptable_keys_advice(status.undecryptable_access_keys)), Vec::new()));
     let findings = if status.capacity.is_full() { &mut report.problems } else { &mut report.warnings };
     findings.extend(capacity::findings(&status.capacity));
     report.remedies.extend(capacity::remedy(&status.capacity));
     report
-}
-
-fn inactive_protections(upgrade: &UpgradeStatus) -> impl Iterator<Item = String> {
-    PROTECTIONS
-        .iter()
-        .filter(|(version, _)| upgrade.version < *version && Some(*version) <= upgrade.target)
-        .map(|(_, protection)| format!("this protection is off until `cairn upgrade finalize`: {protection}"))
 }
 
 /// Warns if the key files in `dir` are on the same device as one of this machine's drives.
@@ -216,12 +193,20 @@ fn render(report: &Report) -> String {
 mod tests {
     use cairn_admin_api::api::drive::{Drive, DriveState};
     use cairn_admin_api::api::status::ExcludedDrive;
+    use cairn_admin_api::api::verdict::{SafetyLevel, SafetyMargin, Verdict};
 
     use super::*;
 
+    fn set_verdict(status: &mut ClusterStatus, level: SafetyLevel, data_margin: Option<i32>) {
+        let margin = |drives| SafetyMargin { drives, ..SafetyMargin::default() };
+        status.verdict =
+            Some(Verdict { level, data: margin(data_margin), metadata: margin(Some(0)), ..Verdict::default() });
+    }
+
     /// A healthy cluster with one drive on each of these devices.
     fn cluster(devices: &[u64]) -> ClusterStatus {
-        let mut status = ClusterStatus { fully_redundant: true, ..ClusterStatus::default() };
+        let mut status = ClusterStatus::default();
+        set_verdict(&mut status, SafetyLevel::Safe, Some(0));
         for (number, &device) in devices.iter().enumerate() {
             status.metadata.log_drives.push(number.to_string());
             status.drives.push(Drive {
@@ -255,7 +240,7 @@ mod tests {
         status.drives[0].problem = Some(cairn_core::chunk_store::DETACHED.to_owned());
         status.data.stripes_needing_a_drive = 1;
         for margin in [None, Some(0)] {
-            status.data.survives_drives = margin;
+            set_verdict(&mut status, SafetyLevel::Unprotected, margin);
             let remedies = check_status(&status).remedies;
             assert_eq!((remedies.len(), remedies[0].contains("do not restart")), (1, margin.is_none()));
         }
@@ -266,7 +251,7 @@ mod tests {
         let mut status = cluster(&[1, 2, 3]);
         status.drives[0].problem = Some("I/O error".into());
         for margin in [None, Some(0)] {
-            status.data.survives_drives = margin;
+            set_verdict(&mut status, SafetyLevel::Unprotected, margin);
             assert_eq!(check_status(&status).remedies[0].contains("drive drain"), margin.is_none());
         }
     }
@@ -274,7 +259,8 @@ mod tests {
     #[test]
     fn stripes_that_wait_for_re_encoding_call_for_a_drive() {
         let mut status = cluster(&[1, 2, 3]);
-        (status.fully_redundant, status.drives[0].state, status.drives[0].chunks) = (false, DriveState::Lost, 1);
+        set_verdict(&mut status, SafetyLevel::Degraded, None);
+        (status.drives[0].state, status.drives[0].chunks) = (DriveState::Lost, 1);
         assert!(check_status(&status).remedies[0].starts_with("Wait for repair"));
         status.data.stripes_to_reencode = 1;
         assert!(check_status(&status).remedies[0].contains("`cairn drive add DIR`"));

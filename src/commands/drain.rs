@@ -71,20 +71,13 @@ enum Metadata {
 
 fn metadata_on(status: &ClusterStatus, drained: &BTreeMap<String, String>) -> Metadata {
     let has_drained = |drives: &[String]| drives.iter().any(|drive| drained.contains_key(drive));
-    let owner = status.nodes.iter().find(|node| {
-        let Some(location) = &node.metadata else { return false };
-        // A cluster node of release 0.1.0 reports only paths.
-        let is_drained = |path: &String| drained.values().any(|name| *name == format!("{}:{path}", node.name()));
-        has_drained(&location.drives_in_use)
-            || (location.drives_in_use.is_empty() && location.log_paths.iter().any(is_drained))
-    });
+    let owner =
+        status.nodes.iter().find(|node| node.metadata.as_ref().is_some_and(|it| has_drained(&it.drives_in_use)));
     match owner {
         Some(node) if status.drives.iter().any(|it| it.node == node.id && it.state != DriveState::Lost) => {
             Metadata::Moving
         }
         Some(_) => Metadata::Stays,
-        // Release 0.1.0 reports only this.
-        None if status.nodes.len() == 1 && has_drained(&status.metadata.log_drives) => Metadata::Moving,
         None => Metadata::Moved,
     }
 }
@@ -169,15 +162,6 @@ mod tests {
         status.drives.push(Drive::default());
         assert_eq!(metadata_on(&status, &drained("a1")), Metadata::Moving);
         assert_eq!(metadata_on(&status, &drained("b2")), Metadata::Moved);
-    }
-
-    #[test]
-    fn log_of_an_earlier_release_is_found_by_its_path() {
-        let location = MetadataLocation { log_paths: vec!["/srv/a".to_owned()], ..MetadataLocation::default() };
-        let node = Node { address: Some("10.0.0.1:7000".to_owned()), metadata: Some(location), ..Node::default() };
-        let status = ClusterStatus { nodes: vec![node], ..ClusterStatus::default() };
-        let drained = BTreeMap::from([("a1".to_owned(), "10.0.0.1:7000:/srv/a".to_owned())]);
-        assert_eq!(metadata_on(&status, &drained), Metadata::Stays);
     }
 
     #[test]

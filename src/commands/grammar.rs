@@ -9,13 +9,20 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command};
 
 /// Each name that the help shows, and the hidden aliases that it has under every noun.
-const SYNONYMS: [(&str, &[&str]); 6] = [
-    ("ls", &["list"]),
-    ("show", &["info"]),
-    ("add", &["create"]),
-    ("rm", &["remove", "delete"]),
-    ("rm-user", &["remove-user"]),
-    ("jobs", &["job"]),
+const SYNONYMS: [(&str, &[&str]); 5] =
+    [("ls", &["list"]), ("show", &["info"]), ("add", &["create"]), ("rm", &["remove", "delete"]), ("jobs", &["job"])];
+
+/// The spellings of release 0.1.0 that are refused: the command, or "" for all, its verb or option, and what to do instead.
+const REMOVED: [(&str, &str, &str); 9] = [
+    ("bucket", "usage", "use `cairn bucket show`"),
+    ("bucket", "quota", "use `cairn limit set --bucket NAME`, or `show` or `rm` in place of `set`"),
+    ("bucket", "limit", "use `cairn limit set --max-buckets N` with --account or --all-accounts"),
+    ("limit", "clear", "use `cairn limit rm`"),
+    ("group", "remove-user", "use `cairn group rm-user`"),
+    ("init", "--out", "use --dir"),
+    ("join", "--out", "use --dir"),
+    ("", "--state", "use --dir"),
+    ("", "--memtable-dir", "omit it, because memtables are always in memory"),
 ];
 
 /// The options that may also precede the noun or the verb, without and with a value.
@@ -70,18 +77,28 @@ pub fn move_shared_options(mut command: &Command, arguments: Vec<OsString>) -> V
     path.into_iter().chain(shared).chain(arguments).collect()
 }
 
-/// Adds the verbs of the noun to the error for an unknown one.
-pub fn name_verbs(mut error: clap::Error, definition: &Command, arguments: &[OsString]) -> clap::Error {
+/// Adds a tip to the error for an unknown verb or option: what has replaced it, or else the verbs of the noun.
+pub fn add_tip(mut error: clap::Error, definition: &Command, arguments: &[OsString]) -> clap::Error {
     let nouns = arguments.iter().skip(1).scan(definition, |command, argument| {
         *command = command.find_subcommand(argument)?;
         Some(*command)
     });
-    if error.kind() == ErrorKind::InvalidSubcommand
-        && let Some(noun) = nouns.last()
-    {
-        let verbs: Vec<_> = noun.get_subcommands().filter(|verb| !verb.is_hide_set()).map(Command::get_name).collect();
-        let tip = format!("the subcommands of '{}' are {}", noun.get_name(), verbs.join(", "));
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
-    }
+    let Some(noun) = nouns.last() else { return error };
+    let unknown = match error.kind() {
+        ErrorKind::InvalidSubcommand => error.get(ContextKind::InvalidSubcommand),
+        ErrorKind::UnknownArgument => error.get(ContextKind::InvalidArg),
+        _ => None,
+    };
+    let Some(unknown) = unknown.map(ToString::to_string) else { return error };
+    let removed = REMOVED.iter().find(|(command, word, _)| ["", noun.get_name()].contains(command) && *word == unknown);
+    let tip = match removed {
+        Some((.., remedy)) => format!("'{unknown}' was removed: {remedy}"),
+        None if error.kind() == ErrorKind::InvalidSubcommand => {
+            let verbs: Vec<_> = noun.get_subcommands().map(Command::get_name).collect();
+            format!("the subcommands of '{}' are {}", noun.get_name(), verbs.join(", "))
+        }
+        None => return error,
+    };
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     error
 }

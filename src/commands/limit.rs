@@ -49,10 +49,7 @@ pub enum LimitCommand {
     #[command(after_help = "Example:\n  cairn limit ls")]
     Ls(ConnectionArgs),
     /// Remove the named limits, or all rate limits and quotas
-    #[command(
-        alias = "clear",
-        after_help = "Examples:\n  cairn limit rm --user app --bandwidth\n  cairn limit rm --account acme"
-    )]
+    #[command(after_help = "Examples:\n  cairn limit rm --user app --bandwidth\n  cairn limit rm --account acme")]
     Rm {
         #[command(flatten)]
         target: Target,
@@ -160,7 +157,7 @@ pub async fn run(command: LimitCommand) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints how many buckets an account, or else every account without a limit of its own, may own after the change.
-pub async fn bucket_limit(connection: &ConnectionArgs, account: Option<String>, change: Change) -> anyhow::Result<()> {
+async fn bucket_limit(connection: &ConnectionArgs, account: Option<String>, change: Change) -> anyhow::Result<()> {
     let client = connection.client()?;
     let response = match change {
         Some(max) => client.call(endpoints::SET_BUCKET_LIMIT, &SetBucketLimitRequest { account, max }).await?,

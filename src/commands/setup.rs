@@ -62,7 +62,7 @@ impl Scope for SetupSettings {
 #[derive(Debug, Args)]
 struct SetupArgs {
     /// Directory for node.toml, cluster.json and credentials.json. It becomes the node's state directory
-    #[arg(long, alias = "out", value_name = "DIR", env = "CAIRN_DIR", default_value = NODE_DIR_DEFAULT)]
+    #[arg(long,  value_name = "DIR", env = "CAIRN_DIR", default_value = NODE_DIR_DEFAULT)]
     dir: PathBuf,
     /// Start the node afterwards, like `cairn server --config`
     #[arg(long)]

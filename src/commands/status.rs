@@ -334,8 +334,10 @@ mod tests {
     fn lost_data_has_its_own_headline() {
         let mut status = ClusterStatus::default();
         status.data.as_of_index = Some(1);
+        status.verdict.get_or_insert_default().level = SafetyLevel::Degraded;
         assert!(render(&status).starts_with("NOT FULLY REDUNDANT"));
         status.data.stripes_lost = 1;
+        status.verdict.get_or_insert_default().level = SafetyLevel::Lost;
         let text = render_verbose(&status);
         assert!(text.starts_with("DATA LOST") && text.contains("cannot rebuild the lost data"), "{text}");
     }

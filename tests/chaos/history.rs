@@ -73,7 +73,7 @@ async fn history_page_matches_real_output() {
 
     // A rewind that a quota stops is announced by the plan, and reported by the exit code.
     s3.delete("photos", "dog.jpg").await.ok();
-    cli(&server, "bucket quota photos --bytes 1500");
+    cli(&server, "limit set --bucket photos --bytes 1500");
     let (text, code) = testbed.run("one", "cairn bucket rewind photos --to monday --yes --wait");
     assert!(code == 3 && text.contains("a quota will refuse") && text.contains("1 refused"), "{text}");
 }

@@ -194,24 +194,6 @@ async fn drive_that_has_the_only_copy_of_some_data_is_not_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn witness_is_written_only_once_the_upgrade_is_finalized() {
-    if !long() {
-        return;
-    }
-    let home = tempfile::tempdir().unwrap();
-    let machine = Machine::new(home.path(), 2);
-    form(machine.all().args(&["--state-machine-version", "10"])).await.kill();
-    assert!(finding(&machine.only(0).start(), "read_only").is_some());
-    let server = machine.all().start();
-    assert!(finding(&server, "no_witness").unwrap()["remedy"].to_string().contains("upgrade finalize"));
-    assert!(!machine.witness().exists());
-    cli_ok(&server, &["upgrade", "finalize", "--yes"]);
-    until_node("the witness is written", async || machine.witness().exists()).await;
-    server.kill();
-    put(&machine.only(0).start(), "after").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dev_server_with_two_drives_keeps_writing() {
     if !long() {
         return;

@@ -22,7 +22,7 @@ async fn quota_is_exact_with_concurrent_writers() {
     gateways[0].make_bucket(BUCKET).await.ok();
     // The remainder is too small for another object.
     let (cli_output, code) =
-        cluster.cli(&["bucket", "quota", BUCKET, "--bytes", &(FIT * OBJECT_BYTES + 999).to_string()]);
+        cluster.cli(&["limit", "set", "--bucket", BUCKET, "--bytes", &(FIT * OBJECT_BYTES + 999).to_string()]);
     assert!(code == 0 && cli_output.contains("118.2 KiB"), "{cli_output}");
     let body = Bytes::from(vec![7; OBJECT_BYTES]);
     let keys: Vec<String> = (0..FIT * 2).map(|number| format!("k{number}")).collect();
@@ -39,11 +39,10 @@ async fn quota_is_exact_with_concurrent_writers() {
     assert_eq!(gateways[1].put(BUCKET, "late", body.clone()).await.status(), Some(403));
     gateways[2].delete(BUCKET, stored).await.ok();
     gateways[1].put(BUCKET, "late", body.clone()).await.ok();
-    let usage: serde_json::Value =
-        serde_json::from_str(&cluster.cli(&["bucket", "usage", BUCKET, "--json"]).0).unwrap();
+    let usage: serde_json::Value = serde_json::from_str(&cluster.cli(&["bucket", "show", BUCKET, "--json"]).0).unwrap();
     assert_eq!((usage["objects"].as_u64(), usage["bytes"].as_u64()), (Some(40), Some(120_000)), "{usage}");
     assert_eq!(usage["quota_bytes"].as_u64(), Some(120_999));
-    let (_, code) = cluster.cli(&["bucket", "quota", BUCKET, "--none"]);
+    let (_, code) = cluster.cli(&["limit", "rm", "--bucket", BUCKET]);
     assert_eq!(code, 0);
     gateways[0].put(BUCKET, "more", body).await.ok();
     assert!(cluster.stop().success());
@@ -54,18 +53,21 @@ async fn bucket_limit_is_set_by_the_administrator_and_exempts_root() {
     let home = tempfile::tempdir().unwrap();
     let server = Launch::dev(CAIRN, &home.path().join("data")).start();
     let user = S3::new(server.endpoint(), server.s3().add_account("tenant").await);
-    let limit = |args: &[&str]| server.cli(&[&["bucket", "limit"], args].concat());
-    assert!(limit(&[]).0.contains("10000 buckets (the default)"));
-    assert_eq!(limit(&["--max", "1"]).1, 0);
+    let limit = |args: &[&str]| server.cli(&[&["limit", "set"], args].concat());
+    assert!(server.cli(&["limit", "show", "--all-accounts"]).0.contains("10000 buckets (the default)"));
+    assert_eq!(limit(&["--all-accounts", "--max-buckets", "1"]).1, 0);
     user.make_bucket("first").await.ok();
     let rejected = user.make_bucket("second").await;
     assert!(rejected.status() == Some(400) && format!("{rejected:?}").contains("TooManyBuckets"), "{rejected:?}");
     for name in ["root-one", "root-two"] {
         server.s3().make_bucket(name).await.ok();
     }
-    assert_eq!(limit(&["--account", "tenant", "--max", "2"]), ("tenant may own 2 buckets and owns 1\n".to_owned(), 0));
+    assert_eq!(
+        limit(&["--account", "tenant", "--max-buckets", "2"]),
+        ("tenant may own 2 buckets and owns 1\n".to_owned(), 0)
+    );
     user.make_bucket("second").await.ok();
-    assert_eq!(limit(&["--account", "missing", "--max", "2"]).1, 1);
+    assert_eq!(limit(&["--account", "missing", "--max-buckets", "2"]).1, 1);
 
     let expect = |line: &str, part: &str| {
         let (printed, code) = server.cli(&Vec::from_iter(line.split(' ')));

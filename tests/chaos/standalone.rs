@@ -521,7 +521,7 @@ async fn standalone_server_converts_to_a_cluster_node() {
     let init = || {
         let mut command = Command::new(CAIRN);
         command
-            .args(["init", "--peer-listen", &address(ports[0]), "--listen", &address(ports[1]), "--out"])
+            .args(["init", "--peer-listen", &address(ports[0]), "--listen", &address(ports[1]), "--dir"])
             .arg(at("etc"));
         command.arg("--state").arg(at("state")).arg("--from-server").args(&drives).output().unwrap()
     };

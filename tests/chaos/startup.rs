@@ -117,20 +117,6 @@ async fn root_key_is_restored_from_the_log_or_set_by_environment() {
 }
 
 #[test]
-fn obsolete_memtable_directory_is_ignored_with_a_warning() {
-    let home = tempfile::tempdir().unwrap();
-    let memtables = home.path().join("memtables");
-    let launch = Launch::server(CAIRN, &home.path().join("state"), &[home.path().join("drive")])
-        .args(&["--memtable-dir", memtables.to_str().unwrap()]);
-    let (launch, status) = launch.start().stop();
-    assert!(status.success());
-    assert!(!memtables.exists());
-    // The harness returns the output only of a start that fails.
-    let (_, output) = launch.args(&["--form"]).start_expecting_failure();
-    assert!(output.contains("--memtable-dir is obsolete"), "{output}");
-}
-
-#[test]
 fn status_has_text_and_json_output() {
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data"));

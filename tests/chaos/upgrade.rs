@@ -2,19 +2,24 @@
 
 use bytes::Bytes;
 use cairn_harness::server::Launch;
-use cairn_harness::{S3, Testbed};
+use cairn_harness::{Response, S3, Testbed};
 use cairn_node::config::credentials::Credentials;
 use cairn_state_machine::STATE_MACHINE_VERSION;
 use serde_json::{Value, json};
 
 use crate::CAIRN;
 
-/// The last version without history.
-const EARLIER: [&str; 2] = ["--state-machine-version", "9"];
+/// The version of the previous release.
+const EARLIER: [&str; 2] = ["--state-machine-version", "11"];
 
-const NEW_FEATURE: &str = "cairn bucket history photos --window 1d";
+const TOO_OLD: &str = "supports only up to 11; upgrade this node";
 
-const TOO_OLD: &str = "supports only up to 9; upgrade this node";
+/// The previous release does not know the condition key of this policy.
+async fn use_new_feature(s3: &S3) -> Response {
+    let statement = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:GetObjectTagging", "Resource": "arn:aws:s3:::photos/*",
+        "Condition": {"NumericLessThan": {"s3:TlsVersion": "1.2"}}});
+    s3.request("PUT", "/photos", "policy=", &[], json!({"Statement": statement}).to_string().into()).await
+}
 
 fn body(key: &str) -> Bytes {
     key.repeat(100_000 / key.len()).into()
@@ -40,9 +45,9 @@ async fn standalone_server_can_be_rolled_back_until_the_upgrade_is_finalized() {
 
     let server = new.start();
     server.s3().put("photos", "new", body("new")).await.ok();
-    testbed.assert_fails("one", NEW_FEATURE, &["version 10", "cairn upgrade finalize"]);
+    let refused = use_new_feature(&server.s3()).await;
+    assert!(!refused.is_success() && format!("{refused:?}").contains("cairn upgrade finalize"), "{refused:?}");
     assert!(testbed.run("one", "cairn status").0.contains("the upgrade is not finalized"));
-    assert!(testbed.run("one", "cairn doctor").0.contains("protection is off until `cairn upgrade finalize`"));
     let (text, code) = testbed.run("one", "cairn upgrade finalize");
     assert!(code == 1 && text.contains("nothing was changed"), "{text}");
     let unknown = json!({ "version": STATE_MACHINE_VERSION + 1 }).to_string().into();
@@ -58,8 +63,7 @@ async fn standalone_server_can_be_rolled_back_until_the_upgrade_is_finalized() {
     let status: Value = serde_json::from_str(&testbed.run_ok("one", "cairn upgrade finalize --yes --json")).unwrap();
     assert_eq!((&status["version"], &status["target"]), (&json!(STATE_MACHINE_VERSION), &Value::Null));
     assert!(!testbed.run("one", "cairn status").0.contains("upgrade"));
-    assert!(!testbed.run("one", "cairn doctor").0.contains("protection is off"));
-    testbed.run_ok("one", NEW_FEATURE);
+    use_new_feature(&server.s3()).await.ok();
     server.stop();
 
     // The attempt to roll back damages nothing.
@@ -92,18 +96,21 @@ async fn every_node_must_run_the_new_release_before_and_after_finalizing() {
         testbed.run_until_ok("two", &format!("cairn upgrade status | grep '{reason}'"));
         testbed.assert_fails("two", "cairn upgrade finalize --yes", &[reason]);
     };
-    blocked_by(&mut testbed, "10.0.0.1:7000 supports only up to version 9");
+    blocked_by(&mut testbed, "10.0.0.1:7000 supports only up to version 11");
     testbed.kill("one");
     testbed.start("one");
-    blocked_by(&mut testbed, "10.0.0.3:7000 supports only up to version 9");
+    blocked_by(&mut testbed, "10.0.0.3:7000 supports only up to version 11");
     let request = json!({ "version": STATE_MACHINE_VERSION }).to_string().into();
     assert_eq!(s3.request("POST", "/.cairn/v1/upgrade", "", &[], request).await.status(), Some(409));
     testbed.kill("three");
+    // A node of release 0.1.0 is refused even before the upgrade is finalized.
+    let errors = testbed.start_expecting_failure_with("three", &["--state-machine-version", "10"]);
+    assert!(errors.contains("runs release 0.1.0") && errors.contains("upgrade it to 0.2.0 first"), "{errors}");
     blocked_by(&mut testbed, "10.0.0.3:7000 does not respond");
     testbed.start("three");
 
     testbed.run_until_ok("two", "cairn upgrade finalize --yes");
-    testbed.run_ok("two", NEW_FEATURE);
+    use_new_feature(&s3).await.ok();
     for machine in ["three", "two"] {
         testbed.kill(machine);
         let errors = testbed.start_expecting_failure_with(machine, &EARLIER);

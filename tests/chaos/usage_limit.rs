@@ -31,17 +31,16 @@ fn cli(server: &Server, command: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forks_stop_at_the_limit_before_and_after_the_upgrade() {
+async fn forks_stop_at_the_limit() {
     if !long() {
         return;
     }
     let home = tempfile::tempdir().unwrap();
     let drives = ["1", "2", "3"].map(|name| home.path().join(name));
     drives.iter().for_each(|drive| std::fs::create_dir(drive).unwrap());
-    let launch = || Launch::server(CAIRN, &home.path().join("state"), &drives);
-    let server = launch().args(&["--state-machine-version", "10"]).start();
+    let server = Launch::server(CAIRN, &home.path().join("state"), &drives).start();
     let credentials = server.s3().add_account("tenant").await;
-    let tenant = S3::new(server.endpoint(), credentials.clone());
+    let tenant = S3::new(server.endpoint(), credentials);
     tenant.make_bucket("data").await.ok();
     tenant.put("data", "small", vec![7; 16 << 20].into()).await.ok();
     repeat_object(&tenant, "data/small", "/data/large", 10_000).await;
@@ -62,23 +61,26 @@ async fn forks_stop_at_the_limit_before_and_after_the_upgrade() {
 
     // Each fork adds 156 TiB.
     let mut forks = (1..110).map(|number| cli(&server, &format!("bucket fork data fork-{number} --wait")));
-    assert_eq!(forks.find(|job| job["state"] != "finished").expect("a fork is refused")["state"], "cancelled");
-    let only_growth_is_refused = async |server: &Server, key: &str| {
-        let tenant = S3::new(server.endpoint(), credentials.clone());
-        let copy = tenant.request("PUT", "/data/copy", "", &[("x-amz-copy-source", "data/small")], Bytes::new()).await;
-        assert!(copy.status() == Some(403) && format!("{copy:?}").contains("16 PiB"), "{copy:?}");
-        tenant.delete("data", key).await.ok();
-        server.s3().put("other", "key", "value".into()).await.ok();
-    };
+    forks.find(|job| job["exceptions"][0].is_string()).expect("a fork reaches the limit");
+    // Less than one large object still fits, so a part copy of that size must be refused before it is complete.
+    let upload = element(&tenant.request("POST", "/data/copy", "uploads=", &[], Bytes::new()).await.ok(), "UploadId");
+    let mut refused = None;
+    for number in 1..=10_000 {
+        let query = format!("partNumber={number}&uploadId={upload}");
+        let copy =
+            tenant.request("PUT", "/data/copy", &query, &[("x-amz-copy-source", "data/small")], Bytes::new()).await;
+        if !copy.is_success() {
+            refused = Some(copy);
+            break;
+        }
+    }
+    let copy = refused.expect("a part is refused");
+    assert!(copy.status() == Some(403) && format!("{copy:?}").contains("16 PiB"), "{copy:?}");
     server.s3().make_bucket("other").await.ok();
-    only_growth_is_refused(&server, &keys[0]).await;
-
-    server.stop();
-    let server = launch().start();
-    assert_eq!(server.cli(&["upgrade", "finalize", "--yes"]).1, 0);
-    only_growth_is_refused(&server, &keys[1]).await;
+    server.s3().put("other", "key", "value".into()).await.ok();
     let job = cli(&server, "bucket fork data last --wait");
     assert_eq!(json!([job["state"], job["done"]]), json!(["finished", 0]));
     assert!(job["exceptions"][0].as_str().unwrap().contains("16 PiB"), "{job}");
+    tenant.delete("data", &keys[0]).await.ok();
     assert_eq!(server.cli(&["audit"]).1, 0);
 }

@@ -152,7 +152,7 @@ def test_versioning_lock_and_encryption(server, tab):
 
 def test_quota_and_profile(server, tab):
     def quota():
-        usage = server.cairn("bucket", "usage", "photos")
+        usage = server.cairn("bucket", "show", "photos")
         return usage["quota_bytes"], usage["quota_objects"]
 
     server.cairn("profile", "add", "NARROW", "2+1")
@@ -178,7 +178,7 @@ def test_quota_and_profile(server, tab):
     save(tab, "Storage profile", "NARROW", "Apply profile")
     assert [(it["bucket"], it["class"]) for it in server.cairn("profile", "ls")["buckets"]] == [("photos", "NARROW")]
 
-    server.cairn("bucket", "quota", "photos", "--bytes", "2KiB")
+    server.cairn("limit", "set", "--bucket", "photos", "--bytes", "2KiB")
     tab.open("buckets")
     for text in ["1.0 KiB", "50% of 2.0 KiB", "NARROW"]:
         expect(tab.row("photos")).to_contain_text(text)

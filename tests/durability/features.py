@@ -122,7 +122,7 @@ class Features:
             getattr(self.s3, f"put_{name}")(Bucket=bucket, **arguments)
             self.record(f"get_{name}", Bucket=bucket)
         self.expect(bucket, "index.html", self.put(bucket, "index.html")[0])
-        self.node.cli(f"bucket quota {bucket} --objects 1")
+        self.node.cli(f"limit set --bucket {bucket} --objects 1")
         self.record("put_object", "QuotaExceeded", Bucket=bucket, Key="second")
 
     def history(self, bucket):

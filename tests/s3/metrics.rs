@@ -122,14 +122,14 @@ async fn bucket_listing_reports_usage() {
     let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
     let names: Vec<_> = listed.as_array().unwrap().iter().map(|bucket| bucket["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["shells", "stones"]);
-    let (usage, code) = server.cli(&["bucket", "usage", "shells", "--json"]);
+    let (usage, code) = server.cli(&["bucket", "show", "shells", "--json"]);
     let usage: serde_json::Value = serde_json::from_str(&usage).unwrap();
     assert_eq!(code, 0);
     assert_eq!((&usage["objects"], &usage["versions"], &usage["bytes"]), (&0.into(), &3.into(), &8.into()), "{usage}");
     assert_eq!(usage["versioning"], "enabled");
     let (table, _) = server.cli(&["bucket", "ls"]);
     assert!(table.lines().nth(1).is_some_and(|line| line.contains("shells") && line.contains("8 B")), "{table}");
-    assert_eq!(server.cli(&["bucket", "usage", "none"]).1, 1, "a missing bucket is an error");
+    assert_eq!(server.cli(&["bucket", "show", "none"]).1, 1, "a missing bucket is an error");
 }
 
 /// Checks the exported metrics against the documentation and the dashboard.

@@ -125,7 +125,7 @@ impl Scope {
         let (bucket, prefix) = parse_resource(&policy["Statement"][0]["Resource"])?;
         let scope = Self::parse(&format!("{bucket}/{prefix}")).ok().filter(|scope| scope.policy_name() == name)?;
         let is_equal = |document: String| document.parse::<Value>().is_ok_and(|it| it == *policy);
-        // Release 0.1.0 granted no commits.
+        // A policy that release 0.1.0 stored lacks `cairn:Commit`.
         let generates = |access: &_| is_equal(scope.policy(*access)) || is_equal(scope.policy_with(*access, &[]));
         let access = [BucketAccess::ReadOnly, BucketAccess::ReadWrite, BucketAccess::WriteOnly, BucketAccess::Replica]
             .into_iter()

@@ -185,7 +185,7 @@ fn validate_query(pairs: &[Pair<'_>], server_region: &str) -> S3Result<()> {
 
 /// s3s copies a header into the canonical request each time that it is named, which can add up to hundreds of megabytes.
 fn repeats_too_many_names(signed_headers: &str) -> bool {
-    /// Release 0.1.0 accepted clients that name a header such as `host` twice.
+    /// Some clients name a header such as `host` twice.
     const REPEATS_MAX: usize = 4;
     let mut seen = BTreeSet::new();
     signed_headers.split(';').filter(|name| !seen.insert(name.trim().to_ascii_lowercase())).count() > REPEATS_MAX

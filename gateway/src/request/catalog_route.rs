@@ -17,9 +17,6 @@ use cairn_identity::Directory;
 use cairn_identity::login::{LoginError, Logins};
 use cairn_identity::query::QueryError;
 use cairn_objects::transfer;
-use cairn_state_machine::Row as _;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_tables::rest::{BODY_BYTES_MAX, Call, DELEGATION_HEADER, MEMORY_PER_BODY_BYTE, Reply, Route};
 use cairn_tables::{Catalog, Error, Result};
 use http::{HeaderValue, Method, StatusCode, header, request};
@@ -151,20 +148,10 @@ async fn call(
     let bytes = body.len() as u64 * MEMORY_PER_BODY_BYTE;
     let reserve = || service.budgets.request.try_reserve(bytes).ok_or_else(subrequests::out_of_memory);
     let _memory = (bytes > transfer::UNRESERVED_BYTES).then(reserve).transpose()?;
-    require_finalized(service).await?;
     let subrequests = Subrequests { service, head, credentials, warehouse: route.warehouse() };
     let catalog = Catalog::new(&subrequests, route.warehouse(), &*service.clock, &*service.catalog.entropy)?;
     let delegation = text(&head.headers, DELEGATION_HEADER);
     Box::pin(Call { route, body: &body, catalog, vendor: &subrequests, delegation }.execute()).await
-}
-
-/// A node of release 0.1 would let lifecycle rules expire the files of tables, and would ignore the redirect of a vended key.
-async fn require_finalized(service: &Service) -> Result<()> {
-    let view = service.client.read().await.map_err(catalog_error)?;
-    match ClusterRow::get(&view, &()).map_err(catalog_error)? {
-        Some(cluster) if cluster.machine_version >= RELEASE_0_2_VERSION => Ok(()),
-        _ => Err(Error::Unsupported("The catalog is off until `cairn upgrade finalize` has been run".into())),
-    }
 }
 
 /// What follows the scheme in the `Authorization` header.

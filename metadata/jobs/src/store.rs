@@ -5,9 +5,7 @@ use std::sync::Arc;
 use cairn_core::idle::IdleTracker;
 use cairn_jobs::{Gate, JobError, JobSpec, JobStore, Jobs, RepairPause, Runner, RunsOn};
 use cairn_metadata::Client;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::rows::background::{JobCursorRow, PausedJobsRow};
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 use cairn_state_machine::rows::session::{Lease, LeaseRow};
@@ -63,10 +61,7 @@ impl JobStore for RowStore {
 
     fn save_cursor(&self, job: &'static JobSpec, cursor: Vec<u8>) -> BoxFuture<'_, Result<(), JobError>> {
         Box::pin(async move {
-            let cluster = ClusterRow::get(&self.0.read_stale(), &())?;
-            if cluster.is_none_or(|cluster| cluster.machine_version < RELEASE_0_2_VERSION)
-                || self.cursor(job)? == cursor
-            {
+            if self.cursor(job)? == cursor {
                 return Ok(());
             }
             let save = Operation::SaveJobCursor(job.name.to_owned(), cursor.into());

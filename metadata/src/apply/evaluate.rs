@@ -114,6 +114,7 @@ impl Evaluator {
         if batch.machine_version > self.config.version_max {
             return Err(unsupported_version(index, batch.machine_version, self.config.version_max));
         }
+        super::outdated::check_version(batch.machine_version)?;
         Ok(batch)
     }
 

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use cairn_core::lock::{Mutex, MutexGuard};
 use cairn_core::watch::{Receiver, Sender};
 use cairn_core::{BucketId, LogIndex, WallTime};
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::rows::pack::PackRow;
 use cairn_state_machine::{Outcome, Row, Table};
 use tokio::sync::Notify;
@@ -274,9 +273,7 @@ impl Applied {
         let mut inner = self.inner();
         let step = change()?;
         let index = LogIndex(step.position.index);
-        if self.version() >= RELEASE_0_2_VERSION {
-            inner.state.record_term(step.position);
-        }
+        inner.state.record_term(step.position);
         inner.state.record(&step);
         inner.confirmed = step.times.map(|times| times.confirmed).or(inner.confirmed);
         let effects_hash = inner.state.effects_hash;

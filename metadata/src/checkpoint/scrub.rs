@@ -15,11 +15,9 @@ use bytes::Bytes;
 use cairn_core::watch::Receiver;
 use cairn_journal::files::FileSystem;
 use cairn_lsm::{LsmError, LsmStore, RunId};
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::apply::state::Applied;
 use crate::checkpoint::MaintenanceReport;
 use crate::config::{MetadataConfig, RunLocations};
 use crate::device_reads::DeviceReads;
@@ -45,7 +43,6 @@ const POSITION_FILE: &str = "scrubbed";
 const RUNS_PER_SAVE: usize = 32;
 
 pub(crate) struct Scrubber {
-    pub(crate) applied: Arc<Applied>,
     pub(crate) files: Arc<dyn FileSystem>,
     pub(crate) config: Arc<MetadataConfig>,
     pub(crate) rows: LsmStore,
@@ -90,7 +87,6 @@ impl Scrubber {
         for batch in runs.chunks(RUNS_PER_SAVE) {
             intact &= self.scrub_runs(batch.to_vec()).await;
             if runs.len() > RUNS_PER_SAVE
-                && self.applied.version() >= RELEASE_0_2_VERSION
                 && let Some(&last) = batch.last()
             {
                 self.access_position(move |files, directory| save_position(files, directory, last)).await;

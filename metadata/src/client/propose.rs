@@ -22,7 +22,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_core::idle::IdleTracker;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::{Operation, Outcome, Rejection, RequestId};
 use minicbor::{Decode, Encode};
 use tokio::sync::mpsc::error::TrySendError;
@@ -31,7 +30,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::session::Session;
 use crate::client::session::window::WindowFull;
-use crate::client::view::RowsAt;
 use crate::error::{NoWriteQuorum, ProposeError};
 use crate::leader::clock::confirm::Confirmation;
 use crate::leader::{LeaderBackoff, LeaderClient, LeaderLocation};
@@ -356,9 +354,6 @@ async fn write_entry(
     }
     if node.rows.backlog().is_full() {
         batch.refuse_client_writes();
-    }
-    if applied.version() < RELEASE_0_2_VERSION {
-        batch.refuse_growth_of_full_ledgers(&RowsAt(node.rows.view()));
     }
     let times = match timestamper.assign(&mut batch).await {
         Ok(times) => times,

@@ -45,9 +45,9 @@ pub struct ProbeResponse {
     /// Its latest state hash sample. `None` if it has not reached a sample point since startup.
     #[n(2)]
     pub hash_sample: Option<HashSample>,
-    /// How far its wall clock has stepped forward since it started. Release 0.1.0 does not send it.
+    /// How far its wall clock has stepped forward since it started.
     #[n(3)]
-    pub stepped_ms: Option<u64>,
+    pub stepped_ms: u64,
 }
 
 impl Message for ProbeResponse {
@@ -59,7 +59,7 @@ impl ProbeResponse {
         Self {
             version_max: node.config.version_max,
             wall: node.clock.wall(),
-            stepped_ms: Some(node.clock_readings.stepped_ms(&*node.clock)),
+            stepped_ms: node.clock_readings.stepped_ms(&*node.clock),
             hash_sample: node.applied.latest_hash_sample(),
         }
     }
@@ -105,7 +105,7 @@ async fn probe_all(node: &Node) {
 
 /// A member's wall clock and how far that has stepped, if it responds.
 pub(crate) async fn wall_clock(node: &Node, member: &MemberStatus) -> Option<(WallTime, u64)> {
-    probe(node, member).await.map(|response| (response.wall, response.stepped_ms.unwrap_or(0)))
+    probe(node, member).await.map(|response| (response.wall, response.stepped_ms))
 }
 
 /// The nodes of the members that do not support this state machine version, or do not respond. Learners count, because they apply

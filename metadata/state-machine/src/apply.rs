@@ -57,7 +57,7 @@ use cairn_core::LogIndex;
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::batch::{Batch, ENTRY_OPERATIONS_MAX, STATE_MACHINE_VERSION};
+use crate::batch::{Batch, ENTRY_OPERATIONS_MAX, STATE_MACHINE_VERSION, STATE_MACHINE_VERSION_MIN};
 use crate::operation::Operation;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::cluster::ClusterRow;
@@ -78,10 +78,10 @@ pub struct Applied {
 /// it diverge from the other replicas.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// The entry requires a newer release.
+    /// The entry requires another release.
     #[error(
-        "log entry {index} requires state machine version {found}, but this release supports up to \
-     {STATE_MACHINE_VERSION}: upgrade this node"
+        "log entry {index} has state machine version {found}, but this release supports \
+     {STATE_MACHINE_VERSION_MIN} to {STATE_MACHINE_VERSION}"
     )]
     UnsupportedVersion { index: LogIndex, found: u8 },
     /// Rows could not be read. They must be restored from another copy of the runs or from another node.
@@ -101,10 +101,10 @@ pub enum ApplyError {
 /// [`RowError::Busy`] fails the entry, but only after the remaining operations have run. `rows` thus sees as many of the
 /// entry's reads as can be known, and can prepare all of them for the next attempt.
 pub fn apply(rows: &dyn RowSource, index: LogIndex, batch: &Batch) -> Result<Applied, ApplyError> {
-    if batch.machine_version == 0 || batch.machine_version > STATE_MACHINE_VERSION {
+    if !(STATE_MACHINE_VERSION_MIN..=STATE_MACHINE_VERSION).contains(&batch.machine_version) {
         return Err(ApplyError::UnsupportedVersion { index, found: batch.machine_version });
     }
-    let mut transaction = Transaction::for_entry(rows, batch);
+    let mut transaction = Transaction::new(rows);
     let mut outcomes = Vec::with_capacity(batch.proposals.len());
     let mut ordinal = 0;
     for proposal in &batch.proposals {
@@ -135,7 +135,7 @@ pub fn measure_first_operation(
     batch: &Batch,
 ) -> Result<(Applied, (usize, usize)), RowError> {
     let proposal = &batch.proposals[0];
-    let mut transaction = Transaction::for_entry(rows, batch);
+    let mut transaction = Transaction::new(rows);
     let mut context = Context::new(index, batch, proposal, 0);
     let outcome = apply_operation(&mut transaction, &mut context, &proposal.operations[0])?;
     let touched = transaction.touched();
@@ -308,7 +308,7 @@ fn dispatch(rows: &mut Transaction<'_>, context: &mut Context<'_>, operation: &O
         Operation::History(bucket, change) => history::change(rows, context, *bucket, change),
         Operation::SetDefaultHistory(settings) => history::set_default(rows, *settings),
         Operation::Atomic(_) => Err(malformed("atomic groups cannot be nested")),
-        Operation::CheckObject(bucket, key, conditions) => object::check(rows, context, *bucket, key, conditions),
+        Operation::CheckObject(bucket, key, conditions) => object::check(rows, *bucket, key, conditions),
         Operation::ExpireCommitTokens(keys) => atomic::expire_tokens(rows, context, keys),
         Operation::Migration(bucket, change) => migration::change(rows, context, *bucket, change),
         Operation::Import(import, operation) => {

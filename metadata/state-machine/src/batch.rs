@@ -9,23 +9,12 @@ use crate::row::{read_cbor, write_cbor};
 
 /// The newest state machine version that this release supports.
 pub const STATE_MACHINE_VERSION: u8 = 12;
+/// The oldest version that this release applies: that of the release before it (ADR 0140).
+pub const STATE_MACHINE_VERSION_MIN: u8 = RELEASE_0_2_VERSION;
 /// The version of everything that release 0.3.0 adds. It can change until that release.
 pub const RELEASE_0_3_VERSION: u8 = 12;
-/// The version of everything that release 0.2.0 added. It is frozen: a change of behavior or format needs a new version.
+/// The version of everything that release 0.2.0 has. It is frozen: a change of behavior or format needs a new version.
 pub const RELEASE_0_2_VERSION: u8 = 11;
-
-/// The first version that accepts [`Operation::SetZone`]. It keeps rolling upgrades under test.
-pub(crate) const ZONES_VERSION: u8 = 7;
-
-/// The first version in which a profile can be a local reconstruction code. An older node would ignore the local groups
-/// and take the geometry for a Reed-Solomon code.
-pub(crate) const LOCAL_GROUPS_VERSION: u8 = 9;
-
-/// The first version with history, the change feed and atomic groups, and in which rows record their last write.
-pub(crate) const HISTORY_VERSION: u8 = 10;
-
-/// The first version with drive classes, lifecycle transitions and the ledgers of profiles.
-pub(crate) const TIERS_VERSION: u8 = 10;
 
 /// Large enough for a DeleteObjects request plus the stripe operations around it.
 pub const PROPOSAL_OPERATIONS_MAX: usize = 4096;

@@ -11,7 +11,7 @@
 //! - [`rows`]: the schema; [`row`] and [`key`]: their encoding; `source` and `cursor`: the interfaces for reading rows
 //! - [`operation`]: the possible changes; [`batch`]: the log entry format; [`outcome`]: results and rejections
 //! - [`apply`](mod@apply): the implementation of the operations
-//! - `arithmetic`: sums that cannot panic; [`admission`]: what must not be proposed while release 0.1.0 may apply it
+//! - `arithmetic`: sums that cannot panic
 //! - [`past`]: the version tables as they were at an earlier index
 //! - [`check`]: invariant checkers that load all rows; [`audit`]: incremental verification of the ledgers
 //!
@@ -25,7 +25,6 @@
 
 #![warn(clippy::arithmetic_side_effects)]
 
-pub mod admission;
 pub mod apply;
 mod arithmetic;
 pub mod audit;
@@ -42,7 +41,7 @@ pub mod rows;
 mod source;
 
 pub use apply::{Applied, ApplyError, apply, due_until};
-pub use batch::{Author, Batch, InvalidBatch, Proposal, RequestId, STATE_MACHINE_VERSION};
+pub use batch::{Author, Batch, InvalidBatch, Proposal, RequestId, STATE_MACHINE_VERSION, STATE_MACHINE_VERSION_MIN};
 pub use cursor::{Cursor, RowCursor};
 pub use operation::{Conditions, Operation};
 pub use outcome::{Outcome, Rejection};

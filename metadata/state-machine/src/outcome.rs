@@ -392,7 +392,7 @@ pub enum Rejection {
     #[n(166)]
     #[error("the bucket is not being migrated")]
     NotMigrating,
-    /// From version 11. See [`USAGE_BYTES_MAX`](crate::rows::bucket::USAGE_BYTES_MAX).
+    /// See [`USAGE_BYTES_MAX`](crate::rows::bucket::USAGE_BYTES_MAX).
     #[n(200)]
     #[error("the {of} would exceed 16 PiB, counting every copy in full; this limit cannot be raised")]
     UsageLimitExceeded {

@@ -12,7 +12,7 @@ use cairn_state_machine::rows::commit_token::{CommitToken, CommitTokenRow};
 use cairn_state_machine::rows::history::{HistoryRow, HistorySettings};
 use cairn_state_machine::rows::lock::{BucketLock, DefaultRetention, Period, Retention, RetentionMode, VersionLock};
 use cairn_state_machine::rows::object::{Attributes, Etag};
-use cairn_state_machine::{Operation, Outcome, Rejection, Row, STATE_MACHINE_VERSION};
+use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
@@ -29,9 +29,6 @@ const WEEK: i64 = 7 * DAY;
 
 /// Longer than the interval between two readings of the clocks.
 const PROBE: i64 = 15 * SECOND;
-
-/// The version of release 0.1.0, which records no corrections, and the present one.
-const VERSIONS: [u8; 2] = [10, STATE_MACHINE_VERSION];
 
 async fn wait(ms: i64) {
     tokio::time::sleep(Duration::from_millis(ms.unsigned_abs())).await;
@@ -58,15 +55,10 @@ struct Site<'c> {
 }
 
 fn run(voters: usize, founder_ahead: i64, body: impl AsyncFnOnce(&mut Site<'_>)) {
-    run_at(STATE_MACHINE_VERSION, voters, founder_ahead, body);
-}
-
-fn run_at(version: u8, voters: usize, founder_ahead: i64, body: impl AsyncFnOnce(&mut Site<'_>)) {
     Cluster::run(95, async |cluster| {
         let start = Instant::now();
         cluster.synchronized = Some((start, START_MS));
         cluster.founder_clock_ahead = founder_ahead;
-        cluster.machine_version = version;
         let client = cluster.bootstrap(voters).await;
         let default = Some(DefaultRetention { mode: RetentionMode::Compliance, period: Period::Days(7) });
         let (name, lock) = (BucketName::new("locked").unwrap(), Some(BucketLock { default }));
@@ -233,20 +225,18 @@ fn founder_with_a_wrong_clock_is_outvoted() {
 
 #[test]
 fn one_wrong_clock_of_three_changes_nothing() {
-    for version in VERSIONS {
-        run_at(version, 3, 0, async |site| {
-            let first = site.put_on_time().await;
-            for (machine, error) in [(0, YEAR), (0, -YEAR), (1, YEAR), (1, -YEAR)] {
-                site.set_all(0);
-                site.set_error(machine, error);
-                site.put_on_time().await;
-                wait(PROBE).await;
-                site.put_on_time().await;
-                assert!(site.is_kept(first).await);
-            }
-            assert_eq!(site.clock().await, ClockRow { had_majority: version > 10, ..ClockRow::default() });
-        });
-    }
+    run(3, 0, async |site| {
+        let first = site.put_on_time().await;
+        for (machine, error) in [(0, YEAR), (0, -YEAR), (1, YEAR), (1, -YEAR)] {
+            site.set_all(0);
+            site.set_error(machine, error);
+            site.put_on_time().await;
+            wait(PROBE).await;
+            site.put_on_time().await;
+            assert!(site.is_kept(first).await);
+        }
+        assert_eq!(site.clock().await, ClockRow { had_majority: true, ..ClockRow::default() });
+    });
 }
 
 #[test]
@@ -272,13 +262,11 @@ fn dates_are_provisional_while_one_clock_is_wrong_and_another_is_down() {
 
 #[test]
 fn first_write_after_a_pause_has_the_right_date() {
-    for version in VERSIONS {
-        run_at(version, 3, 0, async |site| {
-            site.pause(30 * DAY);
-            let written = site.put_on_time().await;
-            site.assert_lasts_a_week(written).await;
-        });
-    }
+    run(3, 0, async |site| {
+        site.pause(30 * DAY);
+        let written = site.put_on_time().await;
+        site.assert_lasts_a_week(written).await;
+    });
 }
 
 #[test]
@@ -320,30 +308,25 @@ fn date_of_a_cluster_is_set_back_only_on_request() {
 
 #[test]
 fn locks_hold_after_a_first_start_a_year_ahead() {
-    for version in VERSIONS {
-        run_at(version, 1, YEAR, async |site| {
-            site.set_all(0);
-            let written = site.put_with(site.retention(WEEK)).await;
-            site.set_all(YEAR);
-            assert!(site.is_kept(written).await, "the cap has fallen");
-            site.set_all(0);
-            assert!(site.is_kept(written).await);
-            site.restart().await;
-            assert!(site.is_kept(written).await);
-            assert!(site.offsets().await.ahead_ms > (YEAR - MINUTE).unsigned_abs());
-            site.set_all(YEAR);
-            site.restart().await;
-            assert!(site.is_kept(written).await, "the clock is wrong at the next start too");
-            site.set_all(0);
-            if version == 10 {
-                return assert_eq!(site.confirm(None).await, Err(ClockError::NotFinalized));
-            }
-            site.confirm(None).await.unwrap();
-            site.put_on_time().await;
-            assert_eq!(site.offsets().await, ClockOffsets::default());
-            site.assert_lasts_a_week(written).await;
-        });
-    }
+    run(1, YEAR, async |site| {
+        site.set_all(0);
+        let written = site.put_with(site.retention(WEEK)).await;
+        site.set_all(YEAR);
+        assert!(site.is_kept(written).await, "the cap has fallen");
+        site.set_all(0);
+        assert!(site.is_kept(written).await);
+        site.restart().await;
+        assert!(site.is_kept(written).await);
+        assert!(site.offsets().await.ahead_ms > (YEAR - MINUTE).unsigned_abs());
+        site.set_all(YEAR);
+        site.restart().await;
+        assert!(site.is_kept(written).await, "the clock is wrong at the next start too");
+        site.set_all(0);
+        site.confirm(None).await.unwrap();
+        site.put_on_time().await;
+        assert_eq!(site.offsets().await, ClockOffsets::default());
+        site.assert_lasts_a_week(written).await;
+    });
 }
 
 #[test]
@@ -415,18 +398,16 @@ fn was_behind_moves_the_dates_of_a_first_start_forward() {
 
 #[test]
 fn downtime_of_a_sole_voter_counts_only_after_was_off() {
-    for version in VERSIONS {
-        run_at(version, 1, 0, async |site| {
-            let written = site.put().await;
-            site.pause(30 * DAY);
-            site.restart().await;
-            site.put_on_time().await;
-            site.confirm(None).await.unwrap();
-            assert!(site.is_kept(written).await);
-            site.confirm(Some(Gap::WasOff)).await.unwrap();
-            assert!(!site.is_kept(written).await);
-        });
-    }
+    run(1, 0, async |site| {
+        let written = site.put().await;
+        site.pause(30 * DAY);
+        site.restart().await;
+        site.put_on_time().await;
+        site.confirm(None).await.unwrap();
+        assert!(site.is_kept(written).await);
+        site.confirm(Some(Gap::WasOff)).await.unwrap();
+        assert!(!site.is_kept(written).await);
+    });
 }
 
 #[test]
@@ -448,7 +429,7 @@ fn setting_a_sole_clock_gains_five_seconds_and_lowers_no_date() {
 
 #[test]
 fn cap_stops_while_the_date_is_held() {
-    run_at(10, 1, 0, async |site| {
+    run(1, 0, async |site| {
         site.set_all(-YEAR);
         wait(10 * MINUTE).await;
         site.put().await;

@@ -27,6 +27,5 @@ mod speculation;
 mod transfer;
 mod unit;
 mod upgrade;
-mod usage_limit;
 mod voters;
 mod world;

@@ -19,7 +19,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 impl From<ClockError> for AdminError {
     fn from(error: ClockError) -> Self {
         match error {
-            ClockError::Disputed | ClockError::NotFinalized => conflict(error),
+            ClockError::Disputed => conflict(error),
             ClockError::NotLeader | ClockError::Propose(_) => unavailable(error),
         }
     }
@@ -43,7 +43,7 @@ pub(super) async fn confirm_locally(node: &MetadataNode, request: ConfirmClockRe
         (true, None) => Some(Gap::WasOff),
         (false, since) => since.map(|since| Gap::WasBehind { since: WallTime(since) }),
     };
-    let plan = node.plan_clock(Confirmation { set_back: true, gap }).await?;
+    let plan = node.plan_clock().await?;
     // Setting the date back does not depend on the cause of a gap, which the status then goes on to report.
     if gap.is_none() && plan.gap_ms > CLOCK_TOLERANCE_MS && plan.ahead_ms == 0 {
         return Err(conflict(format_args!(

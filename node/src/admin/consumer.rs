@@ -9,9 +9,7 @@ use cairn_admin_api::api::consumer::{
 use cairn_core::Clock;
 use cairn_metadata::query::{self, ConsumerId};
 use cairn_metadata::{Client, View};
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::ConsumerChange;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::consumer::ConsumerRow;
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 
@@ -87,9 +85,11 @@ pub(super) async fn verify(
     deps: Deps,
     VerifyReplicaRequest { bucket, target, repair, deep }: VerifyReplicaRequest,
 ) -> Result<Consumer> {
-    let cluster = ClusterRow::get(&deps.0.read_stale(), &())?;
-    let is_deep = deep == Some(true) || cluster.is_none_or(|cluster| cluster.machine_version < RELEASE_0_2_VERSION);
-    let start = if is_deep { ConsumerChange::Compare { repair } } else { ConsumerChange::CompareListings { repair } };
+    let start = if deep == Some(true) {
+        ConsumerChange::Compare { repair }
+    } else {
+        ConsumerChange::CompareListings { repair }
+    };
     change(deps, ConsumerRequest { bucket, target }, start).await
 }
 

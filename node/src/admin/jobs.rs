@@ -6,8 +6,7 @@ use std::time::Duration;
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::jobs::{JobList, JobName, JobReport, MissingNode, NodeJobStatus};
 use cairn_admin_api::format::background;
-use cairn_cluster::service::Declined;
-use cairn_cluster::{CallError, Liveness};
+use cairn_cluster::Liveness;
 use cairn_core::NodeId;
 use cairn_jobs::{JobSpec, JobState, JobStatus, catalog};
 use cairn_metadata::Client;
@@ -37,9 +36,6 @@ pub(super) async fn list(service: Arc<StatusService>, _: Empty) -> Result<JobLis
         let node = row.address.unwrap_or_else(|| id.to_string());
         match result {
             Ok(jobs) => statuses.extend(jobs.into_iter().map(|status| NodeJobStatus { node: node.clone(), status })),
-            Err(RpcError::Call(CallError::Declined(_, Declined::NoMethod))) => {
-                missing_nodes.push(MissingNode { node, reason: "it runs an earlier release".to_owned() });
-            }
             Err(error) => missing_nodes.push(MissingNode { node, reason: error.to_string() }),
         }
     }

@@ -12,7 +12,7 @@ use cairn_admin_api::api::backup::{BackupTarget, EnableExternalRequest, EnabledE
 use cairn_admin_api::format::bytes;
 use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_backup::store::{BackupStore as _, DirectoryStore, Location, S3Location, S3Store, StoreError};
-use cairn_backup::{BackupError, LABEL_NAME, Repository, pack_name, supports_claims};
+use cairn_backup::{BackupError, LABEL_NAME, Repository, pack_name};
 use cairn_core::LogIndex;
 use cairn_metadata::View;
 use cairn_offsite::RelocationCheck;
@@ -115,7 +115,6 @@ impl Change {
         options.as_of = before.options().as_of.filter(|_| is_same_place);
         let read_only = is_restoring || options.as_of.is_some();
         let (location, repository) = access.open(&settings, options).map_err(invalid)?;
-        // Release 0.1.0 knows no options.
         let stored_options = Some(options).filter(|options| *options != BackupOptions::default());
         let destination =
             BackupDestination { window_seconds, options: stored_options, ..access.destination(&location, &settings) };
@@ -187,7 +186,7 @@ impl Change {
     /// `checked` is the view whose data the location was found to have.
     async fn commit(&self, service: &BackupService, checked: &View) -> Result<()> {
         let drops_lock = self.before.is_locked() && self.options.lock_seconds.is_none();
-        if supports_claims(&self.view)? && (!self.is_same_place || drops_lock) {
+        if !self.is_same_place || drops_lock {
             // If the lock is dropped, no data may have become remote since `options` checked that, which was in the earlier view.
             let change = BackupChange::ReplaceExternal(
                 self.destination.clone(),
@@ -230,11 +229,6 @@ fn options(view: &View, before: BackupOptions, request: &EnableExternalRequest) 
     }
     if options.bytes_per_second.is_some_and(|rate| rate < RATE_MIN) {
         return Err(invalid("the rate must be at least 16 KiB per second"));
-    }
-    if options != BackupOptions::default() && !supports_claims(view)? {
-        return Err(conflict(
-            "--data, --rate and --lock need the new release on all nodes: run `cairn upgrade finalize` first",
-        ));
     }
     // The rows do not say which remote data belongs to buckets with Object Lock.
     if before.lock_seconds.is_some()
@@ -286,12 +280,6 @@ pub async fn take_over(service: &BackupService) -> Result<Option<LogIndex>> {
     let ownership = repository.ownership().await.map_err(conflict)?;
     let (_, row) = service.open(BackupTarget::External).await?;
     let view = service.nodes.client.read().await?;
-    if !supports_claims(&view)? {
-        return Err(conflict(
-            "a takeover writes files that the previous release does not know: run `cairn upgrade finalize` first, or `cairn \
-             backup enable URL --key-file FILE` (URL is a new location, and FILE is your backup key)",
-        ));
-    }
     let generation = RecoveryRow::get(&view, &())?.map_or(LogIndex(0), |recovery| recovery.generation);
     let rollback = QuarantineRow::get(&view, &())?.unwrap_or_default().rollback_before;
     drop(view);

@@ -120,8 +120,6 @@ pub struct NodeConfig {
     pub state: PathBuf,
     pub memory: Option<String>,
     pub index_cache_mib: Option<NonZeroU16>,
-    /// Has no effect. It is accepted because release 0.1.0 had it.
-    pub memtable_dir: Option<PathBuf>,
     #[serde(deserialize_with = "deserialize_listen")]
     pub listen: Option<SocketAddr>,
     #[serde(deserialize_with = "deserialize_listen")]
@@ -207,7 +205,6 @@ impl Default for NodeConfig {
             state: DEFAULT_STATE_DIR.into(),
             memory: None,
             index_cache_mib: None,
-            memtable_dir: None,
             listen: None,
             metrics: None,
             trusted_proxies: Vec::new(),

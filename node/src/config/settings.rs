@@ -65,8 +65,6 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
             "Memory budget of the process, such as `4GiB`, from which all caches and buffers are sized; at least 512MiB [default: three quarters of the RAM or of the cgroup's limit]"),
         row("index_cache_mib", "index-cache-mib", Number, "MIB",
             "Store each drive's chunk index on disk, with a cache of this size. This halves memory per chunk, but slows reads and startup [default: index in memory]"),
-        row("memtable_dir", "memtable-dir", Path, "DIR",
-            "Obsolete and ignored: memtables are always in memory"),
         row("log_retention.days", "log-retention-days", Number, "DAYS",
             "Days of the operation log to retain for `cairn log tail` [default: 7]"),
         row("log_retention.mib", "log-retention-mib", Number, "MIB",

@@ -20,9 +20,7 @@ use cairn_journal::{FileSystem as _, WriterMode};
 use cairn_metadata::{Client, MetadataNode};
 use cairn_oplog::{OpLog, Reconfiguration, ReconfigureError, copies_wanted};
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::row::{Row, Table, table_end};
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::profile::ProfileRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
@@ -222,19 +220,16 @@ impl LogDrives {
         let mut progress = self.progress.lock().await;
         let result = self.reconcile_with(&mut progress).await;
         self.publish(&progress);
-        let refreshed = self.refresh_witness().await;
-        result.and(refreshed)
+        self.refresh_witness().await;
+        result
     }
 
     /// Records a new epoch, and replaces a witness that has disappeared.
-    async fn refresh_witness(&self) -> Result<(), ReconcileError> {
-        let Some(witness) = &self.witness else { return Ok(()) };
-        let cluster = ClusterRow::get(&self.client.read_stale(), &())?;
-        if cluster.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION) {
+    async fn refresh_witness(&self) {
+        if let Some(witness) = &self.witness {
             witness.enable();
             self.log.refresh_witness().await;
         }
-        Ok(())
     }
 
     async fn reconcile_with(&self, progress: &mut ReconcileState) -> Result<(), ReconcileError> {
@@ -495,9 +490,7 @@ impl LogDrives {
                 }
             }
         }
-        if let Err(error) = self.refresh_witness().await {
-            tracing::warn!(%error, "cannot update the witness");
-        }
+        self.refresh_witness().await;
     }
 }
 

@@ -17,8 +17,6 @@ pub struct ReadOnlyMode {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadOnlyReason {
     Full,
-    /// The drives may be stale. Only a server whose upgrade is not finalized serves them, as release 0.1.0 did.
-    Unconfirmed,
     Unreadable {
         stripes: u64,
     },
@@ -45,11 +43,6 @@ impl ReadOnlyMode {
             }
             ReadOnlyReason::VoteFailed(error) => {
                 return format!("Make the state directory writable ({error}), and restart the server.");
-            }
-            ReadOnlyReason::Unconfirmed => {
-                return format!(
-                    "{restart} `--without {ids}`; if it has ever run on them alone, that loses the changes since then."
-                );
             }
             ReadOnlyReason::Unreadable { stripes } => {
                 return format!(

@@ -77,7 +77,7 @@ impl Contents {
 /// Why the witness would not let the server continue on half of its drives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WitnessProblem {
-    NotFinalized,
+    NotWritten,
     SharesDisk(DriveId),
     Unwritable(String),
 }
@@ -86,7 +86,9 @@ impl WitnessProblem {
     /// The cause and the remedy.
     pub fn describe(&self) -> (String, &'static str) {
         match self {
-            Self::NotFinalized => ("the upgrade is not finalized".to_owned(), "Run `cairn upgrade finalize`."),
+            Self::NotWritten => {
+                ("the witness has not been written yet".to_owned(), "Run `cairn status` again in a minute.")
+            }
             Self::SharesDisk(drive) => (
                 format!("the state directory, which holds the witness, shares a disk with {drive}"),
                 "Stop the server, move its state directory to a disk that holds no drive, and name the new place with --state. \
@@ -106,7 +108,7 @@ pub struct WitnessFile {
     dir: PathBuf,
     own_disks: Vec<String>,
     drive_disks: Mutex<BTreeMap<DriveId, Vec<String>>>,
-    /// Whether the upgrade is known to be finalized. Release 0.1.0 would force an epoch without updating the file.
+    /// A missing or invalid file is replaced only once the metadata has started, so that a refused start does not create one.
     is_enabled: AtomicBool,
     writing_since: Mutex<Option<Instant>>,
     watchdog: Option<Arc<Watchdog>>,
@@ -123,7 +125,7 @@ impl WitnessFile {
             is_enabled: AtomicBool::new(false),
             watchdog: None,
             writing_since: Mutex::default(),
-            problem: Mutex::new(Some(WitnessProblem::NotFinalized)),
+            problem: Mutex::new(Some(WitnessProblem::NotWritten)),
         }
     }
 
@@ -168,7 +170,7 @@ impl WitnessFile {
         Self { watchdog, ..self }
     }
 
-    /// Allows the file to be written. The upgrade must be finalized.
+    /// Allows the file to be written.
     pub fn enable(&self) {
         self.is_enabled.store(true, Ordering::Relaxed);
     }

@@ -45,7 +45,7 @@ pub(crate) async fn broken(
     links
 }
 
-/// `None` if `peer` does not respond, or runs release 0.1.0.
+/// `None` if `peer` does not respond.
 async fn reachable_from(pool: &Pool, peer: NodeId, nodes: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
     if peer == pool.node() {
         return Some(reachable(pool, nodes.clone()).await);

@@ -70,7 +70,7 @@ pub struct NodeInfoResponse {
     /// The newest state machine version that it supports.
     #[n(11)]
     pub version_max: u8,
-    /// `None` while it is starting, and from release 0.1.0.
+    /// `None` while it is starting.
     #[n(12)]
     pub storage: Option<StorageReport>,
     #[n(30)]

@@ -44,11 +44,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// An export keeps its runs on the drives, so it is dropped when it has not been used for this long.
 const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The member id of a copy that can be exported, but does not vote. No voter has it, so release 0.1.0 does not count such a copy
-/// toward a quorum either.
+/// The member id of a copy that can be exported, but does not vote. No voter has it, so such a copy never counts toward a quorum.
 pub const NO_MEMBER: u64 = u64::MAX;
 
-/// The reason that a node gives if it has not tried to read its log: it has diverged, or runs release 0.1.0.
+/// The reason that a node gives if it has not tried to read its log, because it has diverged.
 pub const UNREAD_LOG: &str = "it has no usable log";
 
 /// The log of a node that takes no part in Raft.

@@ -17,14 +17,18 @@ use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::topology::{DriveRow, NodeRow, VoterRow};
-use cairn_state_machine::{Operation, Row};
+use cairn_state_machine::{Operation, Row, STATE_MACHINE_VERSION_MIN};
 use minicbor::{Decode, Encode};
 
 use crate::drives::registry::{DriveRegistry as _, RegistryError, Selection};
+use crate::peers::node_info;
 use crate::peers::rpc::REGISTER;
 
 /// Why a node that was removed is refused.
 pub const REMOVED: &str = "it was removed from the cluster: to add it again, give it empty drives";
+
+const OUTDATED_PEER: &str = "runs release 0.1.0, which cannot be in one cluster with this release: upgrade it to 0.2.0 first, as \
+    docs/how-to/upgrade.md describes";
 
 /// Long enough to commit a log entry and a membership change.
 const TIMEOUT: Duration = Duration::from_secs(12);
@@ -75,9 +79,23 @@ pub async fn request(
     addresses: &[SocketAddr],
     registration: &RegistrationRequest,
 ) -> Result<u64, RegistrationError> {
+    let is_new = registration.member.is_none();
     let registration = minicbor::to_vec(registration).expect("encoding to memory cannot fail");
     let mut last = RegistrationError::Unavailable("no other node is known".to_owned());
     for &address in addresses {
+        if is_new {
+            match node_info::request(pool, address).await {
+                // Such a cluster would register this node, and then send it entries that it cannot apply.
+                Ok(info) if info.version_max < STATE_MACHINE_VERSION_MIN => {
+                    return Err(RegistrationError::Rejected(format!("{address} {OUTDATED_PEER}")));
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    last = RegistrationError::Unavailable(format!("{address}: {error}"));
+                    continue;
+                }
+            }
+        }
         let call = Call::new(ServiceId::CONTROL, REGISTER, registration.clone());
         let response = match pool.call(Target::Address(address), Class::Control, call, TIMEOUT).await {
             Ok(reply) => minicbor::decode(&reply.head).map_err(|error| error.to_string()),
@@ -146,6 +164,9 @@ async fn register_member(client: &Client, registration: RegistrationRequest) -> 
 /// Records a node and its new drives. Idempotent.
 pub async fn register_node(client: &Client, registration: RegistrationRequest) -> Result<(), RegistryError> {
     let RegistrationRequest { node, zone, drives, version_max, .. } = registration;
+    if version_max < STATE_MACHINE_VERSION_MIN {
+        return Err(RegistryError::Rejected(format!("it {OUTDATED_PEER}")));
+    }
     let rows = client.select(Selection::new(node, drives.iter().map(|drive| drive.id))).await?;
     // The selection was a linearizable read, so the local rows are current.
     let cluster = ClusterRow::get(&client.read_stale(), &()).map_err(RegistryError::unavailable)?;

@@ -18,8 +18,7 @@ use crate::peers::secret_manager::PeerSecretManager;
 /// Registers a node and assigns its Raft member id.
 pub const REGISTER: Method = Method(1);
 
-/// Returns the cluster status, from the repair leader. Used only between release 0.1.0 and later ones.
-pub const STATUS: Method = Method(2);
+// Method 2 is retired.
 
 /// Returns the status without a verdict, and the damage that the repair leader knows.
 pub const REPAIR_REPORT: Method = Method(70);
@@ -147,7 +146,7 @@ impl Service for ControlService {
         async move {
             match request.method {
                 REGISTER => self.registration.handle(request).await,
-                STATUS | MASTER_KEYS | DRIVE_OPERATION | ADD_DRIVE | UNREADABLE | TRACE | METRICS_HISTORY => {
+                MASTER_KEYS | DRIVE_OPERATION | ADD_DRIVE | UNREADABLE | TRACE | METRICS_HISTORY => {
                     self.admin.get()?.handle(request).await
                 }
                 BACKUP_LABEL | REPAIR_REPORT | CONFIRM_CLOCK | JOBS => self.admin.get()?.handle(request).await,

@@ -50,7 +50,7 @@ impl RestartPolicy {
             // The next start applies the entry, or halts before it.
             NodeFailure::Panicked(_) => return true,
             // An entry that this release cannot apply would fail again.
-            NodeFailure::Entry { .. } | NodeFailure::Raft(_) => false,
+            NodeFailure::Entry { .. } | NodeFailure::Outdated { .. } | NodeFailure::Raft(_) => false,
         };
         let too_soon = self.last.is_some_and(|last| now.duration_since(last) < RESTART_INTERVAL_MIN);
         if recoverable && !too_soon {

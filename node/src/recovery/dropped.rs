@@ -37,7 +37,7 @@ pub(super) fn doubts(
 ) -> Result<Vec<String>, RowError> {
     let mut doubts = Vec::new();
     for (name, copy) in attempt.copies() {
-        if copy.applied_max.is_none_or(|applied| applied >= index) {
+        if copy.applied_max >= index {
             doubts.push(format!("{name} may have applied it"));
         }
     }

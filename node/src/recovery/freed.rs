@@ -1,7 +1,7 @@
 //! Decides whether the data of a point in an external backup is still kept.
 //!
 //! The backup records its hold. The node's own rows, if they are readable, also cover what it cannot record: a hold that was
-//! released while the location was unreachable, a later recovery, and backups from before state machine version 11.
+//! released while the location was unreachable, and a later recovery.
 
 use cairn_backup::{BackupError, RestorePoint};
 use cairn_core::LogIndex;

@@ -286,7 +286,7 @@ impl Plan {
         }
         if !self.standalone {
             self.warnings.push("The drill is one node that contacts no other, so it needs the copies of all nodes' drives. Never start a \
-                 copy as a node of its own, or with release 0.1.0: it would reach production.".to_owned());
+                 copy as a node of its own: it would reach production.".to_owned());
             self.next_steps.insert(1, "Also give that command `--peers`, and the copies of the other nodes' drives, in the same order as here.".to_owned());
         }
         self.next_steps.retain(|step| step != FINISH_STEP && step != REJOIN_STEP);
@@ -325,7 +325,7 @@ fn losses(plan: &Plan, has_target: bool, recovery: Option<&RecoveryRow>) -> Vec<
     }
     for node in plan.nodes.iter().filter(|node| !has_target && node.problem.as_deref() == Some(UNREAD_LOG)) {
         warnings.push(format!(
-            "{} has diverged or runs release 0.1.0, and may have a newer log that it does not offer. To compare, stop it and run \
+            "{} has diverged, and may have a newer log that it does not offer. To compare, stop it and run \
              this command there with --dry-run. Otherwise that log is discarded.",
             node.name()
         ));

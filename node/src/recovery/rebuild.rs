@@ -396,7 +396,7 @@ async fn from_backup(
     let (attempt, restored) = rebuild(node, attempt, (&point, choice.target), highest, progress).await?;
     let is_unknown = NodeRow::get(&restored.rows(), &node.locked.node())?.is_none();
     anyhow::ensure!(node.record.is_cluster_node() || !is_unknown, Refusal::UnknownDrives);
-    // Before version 11, a copy that was refused leaves no mark in the location.
+    // This copy of the cluster was refused by the location, and may have stopped before it could leave a mark there.
     if let Some(last) = attempt.local.freed.displaced_at
         && choice.timeline.is_none()
         && last < restored.point().index

@@ -217,7 +217,7 @@ mod tests {
             applied: LogPoint { index, time: WallTime(0) },
             voters,
             halted_at: None,
-            applied_max: None,
+            applied_max: LogIndex(0),
         }
     }
 

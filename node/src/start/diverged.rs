@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::node::DIVERGED_REMEDY;
 use cairn_cluster::Target;
-use cairn_metadata::{MetadataNode, NodeFailure, PeerError};
+use cairn_metadata::{MetadataNode, NodeFailure};
 use futures::future::join_all;
 
 use crate::drives::locked::LockedDrives;
@@ -49,11 +49,7 @@ pub(crate) async fn compare_with_cluster(removed: &MetadataNode, peers: &PeerNet
         anyhow::ensure!(node_info::request(&peers.pool, address).await?.ready, "it is not ready");
         let (node, state) = recovery::request_state(&peers.pool, Target::Address(address)).await?;
         let Some(copy) = state.log.copy() else { anyhow::bail!("it has no log") };
-        match removed.stop_if_different(copy.member, node).await {
-            // Release 0.1.0 cannot compare.
-            Err(PeerError::Rejected(_)) if copy.applied_max.is_none() => Ok(()),
-            compared => Ok(compared?),
-        }
+        anyhow::Ok(removed.stop_if_different(copy.member, node).await?)
     };
     loop {
         let answers = join_all(peers.addresses().into_iter().map(&compare)).await;

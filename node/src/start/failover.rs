@@ -15,12 +15,10 @@ use cairn_core::{DriveId, WallTime};
 use cairn_metadata::Client;
 use cairn_oplog::OpLogError;
 use cairn_repair::scan::{drive_states, stripes_needing};
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
-use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::RowSource;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::topology::DriveState;
-use cairn_state_machine::{Row, RowSource};
 use tokio_util::sync::CancellationToken;
 
 use crate::drives::locked::LockedDrives;
@@ -158,9 +156,6 @@ async fn obstacle(
     let client = store.node.client(SessionKind::Gateway).await?;
     let view = client.read().await?;
     if !is_witnessed && policy.previous_run.epoch != Some(store.report.epoch.id) {
-        if ClusterRow::get(&view, &())?.is_some_and(|cluster| cluster.machine_version < RELEASE_0_2_VERSION) {
-            return Ok(Some(ReadOnlyReason::Unconfirmed));
-        }
         let doubt = if store.report.is_torn {
             "the end of the operation log on the others was damaged. A power failure during a write causes that, but so does a disk \
              that has lost acknowledged writes"
@@ -214,7 +209,7 @@ pub(crate) async fn dispensable_drives(
     if store.report.read_only {
         return Ok(locked
             .read_only()
-            .filter(|mode| !matches!(mode.reason, ReadOnlyReason::Full | ReadOnlyReason::Unconfirmed))
+            .filter(|mode| mode.reason != ReadOnlyReason::Full)
             .map(|mode| mode.missing.clone())
             .unwrap_or_default());
     }

@@ -20,7 +20,6 @@ use cairn_cluster::Liveness;
 use cairn_core::{DriveId, Drives, Geometry, NodeId};
 use cairn_metadata::{View, query};
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileLedgerRow};
 use cairn_state_machine::rows::stripe::StripeRow;
@@ -116,12 +115,7 @@ async fn silent_voters(service: &StatusService, cluster: &ClusterView, nodes: &[
     let report = if leader == cluster.local.node {
         service.local_drives.report(Some(&service.node))
     } else {
-        let info = node_info::request(&cluster.pool, leader).await.ok()?;
-        match info.storage {
-            Some(report) => report,
-            // Release 0.1.0 has no such report, and its upgrade must be able to proceed.
-            None => return (info.version_max < RELEASE_0_2_VERSION).then(BTreeSet::new),
-        }
+        node_info::request(&cluster.pool, leader).await.ok()?.storage?
     };
     Some(report.log.filter(|log| log.is_leader)?.silent_voters)
 }

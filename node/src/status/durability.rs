@@ -216,6 +216,8 @@ mod tests {
         let log = &mut status.metadata;
         (log.survives_drives, log.copies, log.voters, log.log_drives) = (2, 3, 1, vec![String::new(); drives]);
         status.data.survives_drives = Some(2);
+        let verdict = status.verdict.get_or_insert_default();
+        (verdict.level, verdict.data.drives, verdict.metadata.drives) = (SafetyLevel::Degraded, Some(2), Some(2));
         let (grace, reencode_delay) = (Duration::from_secs(900), Duration::from_secs(86_400));
         let mut report = HealingReport { automatic: true, grace, reencode_delay, rebuild_bytes_per_second: None };
         change(&mut status, &mut report);

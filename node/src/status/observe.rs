@@ -7,8 +7,6 @@ use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::node::{Liveness, Node};
 use cairn_admin_api::api::status::{ClusterStatus, DegradedObjects, ObjectCount};
 use cairn_admin_api::format::safety::standard_tolerance;
-use cairn_cluster::CallError;
-use cairn_cluster::service::Declined;
 use cairn_core::{DriveId, Geometry, NodeId};
 use cairn_metadata::query;
 use cairn_placement::Layout;
@@ -29,7 +27,7 @@ use crate::drives::names::Names;
 use crate::drives::report::StorageReport;
 use crate::peers::forward::{self, RpcError};
 use crate::peers::links;
-use crate::peers::rpc::{REPAIR_REPORT, STATUS};
+use crate::peers::rpc::REPAIR_REPORT;
 use crate::peers::view::ClusterView;
 
 /// What a node's repair daemon knows. Only that of the repair leader has scanned the drives.
@@ -137,7 +135,7 @@ impl StatusService {
         status.durability =
             healing.and_then(|healing| durability::estimate(&status, &assigned, &shared_disks, healing));
         if let Some(durability) = &mut status.durability {
-            durability.plain_copies = self.client.allows_plain_copies()?;
+            durability.plain_copies = self.client.allows_plain_copies();
         }
         Ok((status, probes))
     }
@@ -193,7 +191,7 @@ impl StatusService {
     fn plain_copies(&self, rows: &impl RowSource) -> Result<Option<(String, Geometry)>> {
         let layout = Layout::read(rows)?;
         for (_, profile) in query::profiles(rows)? {
-            if let Some(copies) = layout.plain_copies(&self.client, profile.geometry)? {
+            if let Some(copies) = layout.plain_copies(&self.client, profile.geometry) {
                 return Ok(Some((profile.class, copies)));
             }
         }
@@ -260,14 +258,7 @@ async fn request_report(cluster: &ClusterView, leader: NodeId) -> Result<RepairR
     if cluster.members.borrow().liveness(leader) != cairn_cluster::Liveness::Alive {
         return Err(RpcError::Unreachable);
     }
-    match forward::call(&cluster.pool, leader, REPAIR_REPORT, &Empty {}, RPC_TIMEOUT).await {
-        // Release 0.1.0.
-        Err(RpcError::Call(CallError::Declined(_, Declined::NoMethod))) => {
-            let status = forward::call(&cluster.pool, leader, STATUS, &Empty {}, RPC_TIMEOUT).await?;
-            Ok(RepairReport { status, ..RepairReport::default() })
-        }
-        response => response,
-    }
+    forward::call(&cluster.pool, leader, REPAIR_REPORT, &Empty {}, RPC_TIMEOUT).await
 }
 
 /// The buckets whose data is being moved to another profile.

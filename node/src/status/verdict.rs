@@ -37,7 +37,7 @@ pub(super) struct Observations<'a> {
     pub profiles: BTreeMap<ProfileId, (String, Geometry)>,
     /// The buckets whose data is being moved to another profile.
     pub profile_changes: Vec<(String, ProfileId)>,
-    /// By node id. A node that is down or runs release 0.1.0 has none.
+    /// By node id. A node that does not respond has none.
     pub reports: BTreeMap<String, StorageReport>,
     /// The result of [`shared_disks`].
     pub disks: BTreeMap<DriveId, DriveId>,
@@ -187,7 +187,7 @@ fn data_margin(seen: &Observations<'_>, metadata: SafetyMargin) -> SafetyMargin 
         None if seen.margins.is_none() => return SafetyMargin::default(),
         None => SafetyMargin { drives: Some(seen.tolerance(ProfileId::STANDARD)), nodes: None, zones: None },
     };
-    // A repair leader of release 0.1.0 reports what its scan found only in these counts.
+    // The last scan may have found damage that the margins do not include.
     if scan.stripes_lost + scan.stripes_in_backup + scan.stripes_unreachable > 0 {
         margin.drives = margin.drives.min(Some(-1));
     } else if let Some(&least) = scan.stripes_by_margin.keys().next().filter(|_| scan.stripes_degraded > 0) {
@@ -265,8 +265,13 @@ fn check_nodes(seen: &Observations<'_>, findings: &mut Findings) {
             let remedy = format!("Check whether a disk of node {name} hangs (`dmesg`), and then restart that node.");
             findings.add_with_remedy(FindingKind::MetadataDegraded, Degraded, message, remedy);
         } else if !seen.reports.contains_key(&node.id) {
-            let message = format!("node {name} runs an earlier release, which does not report its disks and its log");
-            findings.add_with_remedy(FindingKind::EarlierRelease, Unprotected, message, "See docs/how-to/upgrade.md.");
+            let message = format!("node {name} has not reported its disks and its log");
+            findings.add_with_remedy(
+                FindingKind::EarlierRelease,
+                Unprotected,
+                message,
+                "Run `cairn status` again in a minute.",
+            );
         }
     }
 }

@@ -227,7 +227,7 @@ impl Rewriter {
             }
             Destination::Fitted => {
                 let geometry = layout.geometry(rewrite.profile);
-                (layout.plain_copies(client, geometry)?.unwrap_or(geometry), 0)
+                (layout.plain_copies(client, geometry).unwrap_or(geometry), 0)
             }
         };
         // Failed drives are excluded after the selection, so that a full class does not fill the others.

@@ -31,7 +31,6 @@ use cairn_repair::{
     FaultQueue, LivenessMap, MoveWorker, NodeLiveness, RateLimiter, Redundancy, RepairConfig, RepairDaemon,
     StatusTracker,
 };
-use cairn_state_machine::batch::STATE_MACHINE_VERSION;
 use cairn_state_machine::operation::{NewContent, NewDrive, ProfileChange, VersionChoice};
 use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
@@ -98,23 +97,19 @@ pub fn run(body: impl AsyncFnOnce(&mut TestCluster)) {
 }
 
 pub fn run_with(sizes: LsmSizes, run_copies: usize, body: impl AsyncFnOnce(&mut TestCluster)) {
-    run_at_version(STATE_MACHINE_VERSION, sizes, run_copies, body);
-}
-
-pub fn run_at_version(version: u8, sizes: LsmSizes, run_copies: usize, body: impl AsyncFnOnce(&mut TestCluster)) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {
-        let mut cluster = TestCluster::new(version, sizes, run_copies).await;
+        let mut cluster = TestCluster::new(sizes, run_copies).await;
         body(&mut cluster).await;
         cluster.audit();
     });
 }
 
 impl TestCluster {
-    async fn new(version: u8, sizes: LsmSizes, run_copies: usize) -> Self {
+    async fn new(sizes: LsmSizes, run_copies: usize) -> Self {
         let clock: Arc<dyn Clock> = SimulatedClock::at(WallTime(1_700_000_000_000));
         let drives = MemoryDrives::new(NODES as usize);
-        let (node, files) = voter(version, clock.clone(), sizes, run_copies).await;
+        let (node, files) = voter(clock.clone(), sizes, run_copies).await;
         let client = node.client(SessionKind::Gateway).await.unwrap();
         for other in 2..=NODES {
             let joins = Operation::RegisterNode { node: NodeId(other), zone: String::new(), drives: drive_of(other) };
@@ -382,9 +377,8 @@ impl TestCluster {
 }
 
 /// Starts a real metadata node and bootstraps the cluster.
-async fn voter(version: u8, clock: Arc<dyn Clock>, sizes: LsmSizes, run_copies: usize) -> (MetadataNode, FaultyFs) {
-    let (mut drives, faulty) = metadata_drives(1, sizes, run_copies, clock);
-    drives.config.version_max = version;
+async fn voter(clock: Arc<dyn Clock>, sizes: LsmSizes, run_copies: usize) -> (MetadataNode, FaultyFs) {
+    let (drives, faulty) = metadata_drives(1, sizes, run_copies, clock);
     let (voter, _) = drives.start().await.unwrap();
     assert!(matches!(voter.ready().await, Err(StartError::NotBootstrapped)));
     let form = Operation::Bootstrap {

@@ -6,13 +6,10 @@ use cairn_core::WallTime;
 use cairn_core::units::{KIB, MIB};
 use cairn_jobs::{JobSpec, JobState, JobStatus, Jobs, SAVE_INTERVAL, catalog};
 use cairn_lifecycle::PAGE;
-use cairn_lsm::LsmSizes;
 use cairn_metadata::query::{self, VersionEntry, VersionRequest};
 use cairn_placement::Packing;
 use cairn_repair::execute::profile_change;
 use cairn_repair::{RepairConfig, RepairDaemon};
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
-use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::background::JobCursorRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
 use cairn_state_machine::rows::lifecycle::{Expiration, LifecycleRule, TransitionTime};
@@ -21,10 +18,9 @@ use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Operation, Outcome, Row};
 use tokio::time::sleep;
 
-use crate::cluster::{TestCluster, run, run_at_version, start_daemon};
+use crate::cluster::{TestCluster, run, start_daemon};
 use crate::history::until;
 use crate::lifecycle::{configure, propose, rule};
-use crate::settings::order;
 use crate::tiers::{COLD, add_profile, to_cold};
 
 const PAGES: usize = 24;
@@ -183,22 +179,6 @@ fn compaction_continues_at_the_cursor_of_its_predecessor() {
         assert_eq!(remaining(), stripes[..2]);
         until(cluster, "the next scan finds the others", || remaining().is_empty()).await;
         cluster.read_all().await;
-        node.daemon.stop().await;
-    });
-}
-
-#[test]
-fn cursor_stays_in_memory_before_the_upgrade() {
-    run_at_version(RELEASE_0_2_VERSION - 1, LsmSizes::default(), 3, async |cluster| {
-        create_work(cluster, catalog::EXPIRATION).await;
-        let node = Node::start(cluster, catalog::EXPIRATION).await;
-        node.advances(cluster, 0).await;
-        order(cluster, RepairCommand::Pause(true)).await;
-        cluster.put(Packing::Packed, &[(BEHIND, 1)]).await;
-        assert!(assert_paused(&node).await > 0 && !has_stored_cursor(cluster, node.job));
-        order(cluster, RepairCommand::Pause(false)).await;
-        until(cluster, "the walk ends", || node.status().position.is_none()).await;
-        assert_eq!((standard_keys(cluster), node.status().failures), (vec![BEHIND.to_owned()], 0));
         node.daemon.stop().await;
     });
 }

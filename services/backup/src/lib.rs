@@ -40,7 +40,7 @@ pub use catalog::{Catalog, RestorableRange};
 pub use envelope::BackupKey;
 pub use error::BackupError;
 pub use name::{DataPoint, LABEL_NAME, pack_name};
-pub use owner::{Ownership, current_timeline, supports_claims};
+pub use owner::{Ownership, current_timeline};
 pub use pack::{EncodedPack, PACK_DATA_BYTES_MAX, PACK_EXTENTS_MAX, PackCodec, PackToc};
 pub use repository::{Repository, RestorePoint, Verification};
 pub use shipper::{BackupConfig, BackupDaemon, BackupDeps, OpenExternal, hold_limit};

@@ -12,18 +12,11 @@
 use std::collections::BTreeSet;
 
 use cairn_core::LogIndex;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::rows::backup::BackupRow;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 
 use crate::name::{ClaimName, FileName, RivalName, Timeline};
-
-/// Whether the state machine version allows claims, and links between segments.
-pub fn supports_claims(rows: &impl RowSource) -> Result<bool, RowError> {
-    Ok(ClusterRow::get(rows, &())?.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION))
-}
 
 /// The timeline that the cluster writes to this backup.
 pub fn current_timeline(rows: &impl RowSource, backup: &BackupRow) -> Result<LogIndex, RowError> {

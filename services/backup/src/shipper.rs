@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 use crate::base_source::BackupPeers;
 use crate::error::BackupError;
 use crate::name::{ClaimName, FileName, RivalName, Timeline};
-use crate::owner::{current_timeline, supports_claims};
+use crate::owner::current_timeline;
 use crate::repository::Repository;
 use crate::store::{DriveStore, RedundancyScan};
 use round::{Listing, Round};
@@ -180,7 +180,6 @@ struct Assignment {
     generation: LogIndex,
     /// When that recovery was finished.
     recovered: Option<WallTime>,
-    supports_claims: bool,
 }
 
 impl Shipper {
@@ -244,7 +243,6 @@ impl Shipper {
             is_recovering: recovery.as_ref().is_some_and(|recovery| recovery.finished.is_none()),
             generation: recovery.as_ref().map_or(LogIndex(0), |recovery| recovery.generation),
             recovered: recovery.and_then(|recovery| recovery.finished),
-            supports_claims: supports_claims(rows)?,
         }))
     }
 
@@ -365,8 +363,8 @@ impl Shipper {
     }
 
     /// Records in the location that this cluster was refused, so that the owner keeps their common history and a restore asks.
-    async fn mark_rival(&self, Assignment { row, supports_claims, .. }: &Assignment) -> Result<(), BackupError> {
-        let Some(destination) = row.destination.as_ref().filter(|_| *supports_claims) else { return Ok(()) };
+    async fn mark_rival(&self, Assignment { row, .. }: &Assignment) -> Result<(), BackupError> {
+        let Some(destination) = row.destination.as_ref() else { return Ok(()) };
         let repository = (self.deps.open_external)(destination)?;
         self.write_rival(&repository, row.progress.last.map_or(LogIndex(0), |last| last.index)).await
     }

@@ -61,7 +61,7 @@ async fn claim(deps: &Deps, bucket: BucketId, name: &str) -> Result<bool, Worker
     let client = &deps.client;
     let id = (bucket, name.to_owned());
     let view = client.read().await?;
-    let Some(owners) = Owners::read(&view, deps)? else { return Ok(true) };
+    let owners = Owners::read(&view, deps)?;
     let is_local = TargetRow::get(&view, &id.1)?.is_some_and(|target| owners.is_local(name, &target, bucket));
     let Some(row) = ConsumerRow::get(&view, &id)?.filter(|_| is_local) else { return Ok(false) };
     drop(view);

@@ -28,11 +28,7 @@ pub(crate) struct Owners {
 }
 
 impl Owners {
-    /// `None` until the upgrade is finalized, because release 0.1.0 runs everything under the events lease.
-    pub fn read(rows: &View, deps: &Deps) -> Result<Option<Self>, RowError> {
-        if !is_upgraded(rows)? {
-            return Ok(None);
-        }
+    pub fn read(rows: &View, deps: &Deps) -> Result<Self, RowError> {
         let session = deps.client.session();
         let mut owners = Self::default();
         SessionRow::scan(rows, &[Table::Session as u8], |id, row| {
@@ -41,7 +37,7 @@ impl Owners {
             ControlFlow::Continue(())
         })?;
         owners.nodes.retain(|node| deps.roles.as_ref().is_none_or(|roles| roles.may_transfer(*node)));
-        Ok(Some(owners))
+        Ok(owners)
     }
 
     /// Rendezvous hashing, so that only the buckets of a node move when it comes or goes.

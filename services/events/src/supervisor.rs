@@ -102,11 +102,8 @@ impl<T: Transfer> Job for Supervisor<T> {
         let mut work = self.transfer.find_work(&view)?;
         let holder = LeaseRow::get(&view, &Lease::Events)?.map(|lease| lease.holder);
         let mut needs_lease = false;
-        if self.transfer.is_spread()
-            && !work.buckets.is_empty()
-            && let Some(owners) = Owners::read(&view, &self.deps)?
-        {
-            work.retain_local(&view, &owners)?;
+        if self.transfer.is_spread() && !work.buckets.is_empty() {
+            work.retain_local(&view, &Owners::read(&view, &self.deps)?)?;
         } else if holder != Some(session) {
             needs_lease = holder.is_none() && !work.buckets.is_empty();
             work.buckets.clear();

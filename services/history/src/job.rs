@@ -11,12 +11,11 @@ use cairn_core::BucketId;
 use cairn_metadata::View;
 use cairn_metadata::query::{self, DiffEntry, DiffRequest, VersionEntry, VersionRequest, VersionStart};
 use cairn_repair::scan::damaged;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::HistoryChange;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::job::{JobKind, JobRow, JobState};
 use cairn_state_machine::rows::object::ObjectRow;
-use cairn_state_machine::{Operation, Rejection, Row, RowError, admission};
+use cairn_state_machine::{Row, RowError};
 
 /// Other requests wait while a step is applied. With the longest keys it is half of the largest proposal.
 const KEYS_PER_STEP: usize = 500;
@@ -40,20 +39,7 @@ pub(super) fn next_step(view: &View, bucket: BucketId) -> Result<Vec<HistoryChan
         _ => return Ok(Vec::new()),
     };
     changes.push(HistoryChange::AdvanceJob { step: job.step, cursor: cursor.map(|text| text.into_bytes().into()) });
-    if let Some(reason) = refusal(view, bucket, &changes)? {
-        tracing::warn!(%bucket, %reason, "cancelling a rewind or fork");
-        return Ok(vec![HistoryChange::CancelJob { id: job.id, administrator: true }]);
-    }
     Ok(changes)
-}
-
-/// Why the proposer would refuse the step. From version 11 the state machine refuses single keys instead, and lists them.
-fn refusal(view: &View, bucket: BucketId, step: &[HistoryChange]) -> Result<Option<Rejection>, RowError> {
-    if ClusterRow::get(view, &())?.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION) {
-        return Ok(None);
-    }
-    let operations: Vec<_> = step.iter().map(|change| Operation::History(bucket, change.clone())).collect();
-    admission::refusal(view, &operations)
 }
 
 fn invalid_cursor(bucket: BucketId) -> RowError {

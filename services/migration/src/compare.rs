@@ -26,8 +26,7 @@ const LATE_VERSION: &str = "a client has written or deleted it here, and the sou
 const UNRECORDED_REMOVAL: &str = "the source has versions that are not here, and a client may have removed them before the \
     upgrade from 0.1.0 was finalized; resolve it by hand";
 
-/// Whether the reason of a [`Finding::Failed`] describes a difference that no repair resolves. The reports of 0.1.0 have no
-/// other finding with a reason.
+/// Whether the reason of a [`Finding::Failed`] describes a difference that no repair resolves.
 pub fn is_conflict(reason: &str) -> bool {
     [BOTH_CHANGED, LATE_VERSION, UNRECORDED_REMOVAL].contains(&reason)
 }

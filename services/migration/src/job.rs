@@ -18,11 +18,9 @@ use cairn_core::{BucketId, ObjectKey};
 use cairn_events::window::Window;
 use cairn_events::{Assignment, Deps, Target, TargetError, Transfer, Work, WorkerError};
 use cairn_metadata::View;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::{MigrationChange, Operation};
 use cairn_state_machine::row::{Table, prefix_end};
 use cairn_state_machine::rows::bucket::BucketRow;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::history::bucket_prefix;
 use cairn_state_machine::rows::migration::{
     FINDINGS_MAX, Finding, MESSAGE_BYTES_MAX, MigrationProgress, MigrationReportRow, MigrationRow, MigrationState,
@@ -100,7 +98,6 @@ async fn run(job: &Migrations, deps: &Deps, target: &Arc<Target>, bucket: Bucket
         let row = MigrationRow::get(&view, &bucket)?;
         let report = MigrationReportRow::get(&view, &bucket)?;
         let share = BucketRow::get(&view, &bucket)?.map_or(Share::SERVER, |row| Share::of_account(row.account().0));
-        let is_upgraded = ClusterRow::get(&view, &())?.is_some_and(|row| row.machine_version >= RELEASE_0_2_VERSION);
         drop(view);
         let Some(row) = row.filter(|row| row.settings.target == target.name) else { return Ok(()) };
         let importer =
@@ -111,7 +108,7 @@ async fn run(job: &Migrations, deps: &Deps, target: &Arc<Target>, bucket: Bucket
                 let saved_at = Instant::now();
                 let last_key = row.progress.cursor.as_ref().map_or("", ObjectKey::as_str).to_owned();
                 let window = Window::new(FIXED_PLACES, target.s3().ok().cloned(), deps.window_pool.clone(), share);
-                Pass { importer, saved: (row.clone(), report.clone()), saved_at, last_key, row, report, is_upgraded }
+                Pass { importer, saved: (row.clone(), report.clone()), saved_at, last_key, row, report }
                     .run(deps, window, job.space.clone())
                     .await?;
             }
@@ -161,8 +158,6 @@ struct Pass {
     saved_at: Instant,
     /// The cursor, or a later key that is not valid here.
     last_key: String,
-    /// Whether the rows may have the fields and findings of version 11.
-    is_upgraded: bool,
 }
 
 impl Pass {
@@ -238,9 +233,7 @@ impl Pass {
             }
         };
         // The clock may be corrected before the last verification.
-        if self.is_upgraded {
-            self.row.progress.clock_lag = lag;
-        }
+        self.row.progress.clock_lag = lag;
         Ok(Some(lag.unwrap_or(0)))
     }
 
@@ -262,7 +255,7 @@ impl Pass {
             (_, Some(Finding::AssumedOlder)) => counts.changed += 1,
             (_, None | Some(Finding::Leftover)) if is_changed => {
                 counts.changed += 1;
-                counts.compared = self.is_upgraded.then(|| counts.compared.unwrap_or(0) + 1);
+                counts.compared = Some(counts.compared.unwrap_or(0) + 1);
             }
             (_, None | Some(Finding::Leftover)) => counts.equal += 1,
             (_, Some(Finding::Missing)) => counts.missing += 1,
@@ -273,7 +266,7 @@ impl Pass {
             // The report has room for only a few, and the next verification replaces it.
             let source = format!("{}/{}", self.row.settings.target, self.row.settings.source_bucket);
             tracing::warn!(?source, ?key, "the source's object is assumed to be older than a client's change");
-            finding.take_if(|_| !self.is_upgraded || findings.len() >= FINDINGS_MAX / 4);
+            finding.take_if(|_| findings.len() >= FINDINGS_MAX / 4);
         }
         let key = truncate(key, OBJECT_KEY_BYTES_MAX);
         // A key that failed may have gone since. Otherwise its reason says more than the difference that results.

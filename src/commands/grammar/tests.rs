@@ -1,4 +1,4 @@
-//! Checks the grammar on the whole command tree, and that the command lines of release 0.1.0 still parse.
+//! Checks the grammar on the whole command tree.
 
 use super::*;
 use crate::commands::{Cli, help};
@@ -13,10 +13,6 @@ fn walk(command: &Command, path: &str, visit: &mut dyn FnMut(&str, &Command)) {
         visit(&path, subcommand);
         walk(subcommand, &path, visit);
     }
-}
-
-fn lines(file: &str) -> impl Iterator<Item = &str> {
-    file.lines().filter(|line| !line.starts_with('#'))
 }
 
 #[test]
@@ -60,7 +56,7 @@ fn every_command_that_a_script_runs_accepts_yes() {
 fn limits_are_shown_in_one_place() {
     walk(&help::command(), "cairn", &mut |path, command| {
         let is_limit = ["limit", "quota"].iter().any(|word| command.get_name().contains(word));
-        assert!(!is_limit || command.is_hide_set() || path == "cairn limit", "{path}");
+        assert!(!is_limit || path == "cairn limit", "{path}");
     });
 }
 
@@ -74,7 +70,7 @@ fn other_spellings_and_orders_mean_the_same() {
         ("cairn recover --json status", "cairn recover status --json"),
         ("cairn -y user delete ls", "cairn user rm ls --yes"),
         ("cairn bucket create photos --yes", "cairn bucket add photos"),
-        ("cairn quota clear --user app", "cairn limit rm --user app"),
+        ("cairn quota remove --user app", "cairn limit rm --user app"),
     ] {
         assert_eq!(parse(&mut definition, other).unwrap(), parse(&mut definition, canonical).unwrap());
     }
@@ -91,25 +87,20 @@ fn error_for_an_unknown_verb_names_the_others() {
 }
 
 #[test]
-fn examples_of_release_0_1_0_parse() {
+fn removed_spellings_are_refused_with_their_replacements() {
     let mut definition = help::command();
-    for line in lines(include_str!("examples-0.1.0.txt")) {
-        parse(&mut definition, line).unwrap_or_else(|error| panic!("{line}: {error}"));
-    }
-}
-
-#[test]
-fn every_command_and_option_of_release_0_1_0_is_recognized() {
-    let mut definition = help::command();
-    for line in lines(include_str!("options-0.1.0.txt")) {
-        let (path, options) = line.split_once(':').unwrap();
-        for option in options.split_whitespace().chain([""]) {
-            let has_value = option.ends_with('=');
-            let line = format!("{path} {option}{}", if has_value { "1" } else { "" });
-            let Err(error) = parse(&mut definition, &line) else { continue };
-            let is_wrong_value =
-                has_value && matches!(error.kind(), ErrorKind::InvalidValue | ErrorKind::ValueValidation);
-            assert!(is_wrong_value || error.kind() == ErrorKind::MissingRequiredArgument, "{line}: {error}");
-        }
+    for (line, remedy) in [
+        ("cairn bucket usage photos", "use `cairn bucket show`"),
+        ("cairn bucket quota photos --bytes 1TiB", "use `cairn limit set --bucket NAME`"),
+        ("cairn bucket limit --max 100", "use `cairn limit set --max-buckets N`"),
+        ("cairn limit clear --user app", "use `cairn limit rm`"),
+        ("cairn group remove-user staff app", "use `cairn group rm-user`"),
+        ("cairn init disk --out node", "use --dir"),
+        ("cairn join disk --out=node", "use --dir"),
+        ("cairn status --state node", "use --dir"),
+        ("cairn server disk --memtable-dir memtables", "omit it"),
+    ] {
+        let error = parse(&mut definition, line).unwrap_err().to_string();
+        assert!(error.contains(&format!("was removed: {remedy}")), "{line}: {error}");
     }
 }

@@ -20,10 +20,10 @@ struct Site {
 
 impl Site {
     /// The server has the object `shared`, and has backed it up.
-    async fn new(window: &str, args: &[&str]) -> (Self, Server) {
+    async fn new(window: &str) -> (Self, Server) {
         let home = tempfile::tempdir().unwrap();
         let mut site = Self { testbed: Testbed::new(CAIRN, home.path()), home };
-        let server = site.launch("real").args(args).start();
+        let server = site.launch("real").start();
         let enable = format!("cairn backup enable {} --key-file ../key --window {window}", site.backup().display());
         site.testbed.run_ok("real", &enable);
         server.s3().make_bucket("films").await.ok();
@@ -76,7 +76,7 @@ async fn put_for_two_rounds(server: &Server, key: &str) {
 
 #[tokio::test]
 async fn rehearsal_leaves_the_backup_to_production() {
-    let (mut site, server) = Site::new("1d", &[]).await;
+    let (mut site, server) = Site::new("1d").await;
     site.stop_and_copy(server);
     let before = files(&site.backup());
     expect(site.restore("copy", "--yes"), 0, "Recovered");
@@ -119,7 +119,7 @@ async fn rehearsal_leaves_the_backup_to_production() {
 
 #[tokio::test]
 async fn repeated_recovery_does_not_return_the_first_attempt() {
-    let (mut site, server) = Site::new("1d", &[]).await;
+    let (mut site, server) = Site::new("1d").await;
     let early = status(&server)[1].last.unwrap().index;
     put(&server, "later").await;
     catch_up(&server);
@@ -136,9 +136,9 @@ async fn repeated_recovery_does_not_return_the_first_attempt() {
     expect(site.testbed.run("real", &format!("{scan} --timeline 0")), 0, "up to index");
 }
 
-/// The clone writes first. Production is already running, and has listed the location. `args` apply to its formation.
-async fn lose_the_location_to_a_clone(args: &[&str]) -> (Site, Server, Server) {
-    let (mut site, real) = Site::new("1d", args).await;
+/// The clone writes first. Production is already running, and has listed the location.
+async fn lose_the_location_to_a_clone() -> (Site, Server, Server) {
+    let (mut site, real) = Site::new("1d").await;
     real.stop();
     let real = site.launch("real").start();
     put(&real, "shared").await;
@@ -155,7 +155,7 @@ async fn lose_the_location_to_a_clone(args: &[&str]) -> (Site, Server, Server) {
 
 #[tokio::test]
 async fn production_reports_a_clone_and_takes_the_location_back() {
-    let (mut site, real, copy) = lose_the_location_to_a_clone(&[]).await;
+    let (mut site, real, copy) = lose_the_location_to_a_clone().await;
     for command in [&["status"][..], &["doctor"], &["backup", "verify"]] {
         let (text, code) = real.cli(command);
         assert!(text.contains("NOT BACKED UP") && (code == 3 || command[0] == "status"), "{text}");
@@ -185,23 +185,8 @@ async fn production_reports_a_clone_and_takes_the_location_back() {
 }
 
 #[tokio::test]
-async fn clone_is_noticed_before_the_upgrade_is_finalized() {
-    let (mut site, real, copy) = lose_the_location_to_a_clone(&["--state-machine-version", "10"]).await;
-    copy.kill();
-    site.testbed.run_ok("real", "! ls ../backup | grep owner-");
-    let launch = real.stop().0;
-    expect(site.restore("real", "--yes"), 1, "another copy of the cluster has continued it");
-    let real = launch.start();
-    expect(run(&real, "take-over --yes"), 1, "run `cairn upgrade finalize` first");
-    site.testbed.run_ok("real", "cairn upgrade finalize --yes");
-    expect(run(&real, "take-over --yes"), 0, "continues in timeline");
-    catch_up(&real);
-    expect(run(&real, "verify"), 0, "INTACT: external backup");
-}
-
-#[tokio::test]
 async fn verify_finds_the_segments_of_another_history() {
-    let (mut site, server) = Site::new("1d", &[]).await;
+    let (mut site, server) = Site::new("1d").await;
     site.stop_and_copy(server);
     site.testbed.run_ok("real", "cp -a ../backup ../before");
     let copy = site.launch("copy").start();
@@ -218,7 +203,7 @@ async fn verify_finds_the_segments_of_another_history() {
 
 #[tokio::test]
 async fn point_whose_data_is_no_longer_kept_is_refused() {
-    let (mut site, server) = Site::new("0", &[]).await;
+    let (mut site, server) = Site::new("0").await;
     let early = status(&server)[1].last.unwrap().index;
     server.s3().delete("films", "shared").await.ok();
     catch_up(&server);
@@ -231,7 +216,7 @@ async fn point_whose_data_is_no_longer_kept_is_refused() {
 
 #[tokio::test]
 async fn drives_that_missed_a_restore_do_not_start_without_the_others() {
-    let (mut site, server) = Site::new("1d", &[]).await;
+    let (mut site, server) = Site::new("1d").await;
     site.stop_and_copy(server);
     let restore = "cairn restore --state /etc/cairn --from ../backup --key-file ../key --yes";
     // A rehearsal on copies does not stop production, although it shares the state directory.

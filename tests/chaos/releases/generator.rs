@@ -187,7 +187,7 @@ impl Writer<'_> {
         for line in ["group add staff", "group add-user staff reader", "role add deploy --trust-user reader"] {
             cli(self.server, line).await;
         }
-        cli(self.server, "bucket quota objects --objects 123456").await;
+        cli(self.server, "limit set --bucket objects --objects 123456").await;
         let deny = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:GetObjectTagging", "Resource": "arn:aws:s3:::objects/packed"});
         self.send("PUT", "/objects?policy=", &[], json!({ "Statement": [deny] }).to_string().into()).await;
         self.expected.reads.extend([

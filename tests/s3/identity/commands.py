@@ -173,7 +173,7 @@ def test_groups_policies_and_checks():
     assert "not an action" in run(f"policy check {user.name} GetObjct {bucket}/a", code=1).stderr
     for line in "policy remove readers --yes", "group remove team --yes":
         assert "cannot be deleted" in run(line, code=1).stderr
-    for line in f"group remove-user team {user.name}", "policy detach readers --group team", "group remove team --yes":
+    for line in f"group rm-user team {user.name}", "policy detach readers --group team", "group remove team --yes":
         run(line)
     run("policy remove readers --yes")
 

@@ -48,7 +48,7 @@ def test_user_limit_covers_its_sessions_until_it_is_cleared():
         assert_throttled(caller, bucket, "caller")
     assert_not_throttled(ROOT, bucket)
     assert [found["requests"] for found in limit("list") if found["name"] == user.name] == [1]
-    limit("clear", "--user", user.name)
+    limit("rm", "--user", user.name)
     assert_not_throttled(user, bucket)
 
 
@@ -69,9 +69,9 @@ def test_account_cannot_lift_its_own_limits():
     assert limit("set", "--account", account, "--bytes", "1000")["used_bytes"] == 600
     assert "account" in fails("QuotaExceeded", tenant.s3.put_object, Bucket="tenant", Key="more", Body=bytes(401))
     limit("set", "--account", account, "--requests", "1")
-    assert run_limit("clear", "--account", account, caller=tenant).returncode == 1
+    assert run_limit("rm", "--account", account, caller=tenant).returncode == 1
     assert_throttled(tenant, "tenant", "account")
-    assert limit("clear", "--account", account, "--requests")["bytes"] == 1000
+    assert limit("rm", "--account", account, "--requests")["bytes"] == 1000
 
 
 def test_bandwidth_holds_for_objects_larger_than_the_burst():

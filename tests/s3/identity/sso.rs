@@ -2,23 +2,11 @@
 
 use std::path::PathBuf;
 
-use cairn_harness::server::Launch;
-
-use super::{script, script_on};
-use crate::CAIRN;
+use super::script;
 
 #[test]
 fn openid_connect() {
     script("sso_oidc.py");
-}
-
-#[test]
-fn provider_from_before_the_upgrade_needs_an_administrator_and_keeps_its_private_address() {
-    let home = tempfile::tempdir().unwrap();
-    let drive = home.path().join("drive");
-    std::fs::create_dir(&drive).unwrap();
-    let launch = Launch::server(CAIRN, &home.path().join("state"), &[drive]);
-    script_on("sso_upgrade.py", &launch.args(&["--state-machine-version", "10"]));
 }
 
 #[test]

@@ -121,7 +121,6 @@ pub struct ModelClient<'w> {
     setup: VecDeque<Call>,
     replicated: Vec<usize>,
     migrating: Option<usize>,
-    migrated_before_upgrade: bool,
     /// A fork that is not complete yet.
     filling: Option<(usize, Checker)>,
     subscriptions: BTreeMap<usize, Subscription>,
@@ -144,7 +143,6 @@ impl<'w> ModelClient<'w> {
             setup: VecDeque::new(),
             replicated: Vec::new(),
             migrating: None,
-            migrated_before_upgrade: false,
             filling: None,
             subscriptions: BTreeMap::new(),
             features: ObjectFeatures::default(),

@@ -164,7 +164,6 @@ pub struct VerifyReplicaRequest {
     #[serde(default)]
     pub repair: bool,
     /// Whether to request every key, which also finds metadata, tags and locks that others have changed at the replica.
-    // Release 0.1.0 refuses the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deep: Option<bool>,
 }

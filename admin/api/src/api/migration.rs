@@ -174,8 +174,7 @@ pub struct Migration {
     pub equal: u64,
     /// Verified keys that a client has written or deleted here.
     pub changed: u64,
-    /// Those of the `changed` keys whose object at the source is only assumed to be older than the client's change. Until an
-    /// upgrade from 0.1.0 is finalized, all of them count.
+    /// Those of the `changed` keys whose object at the source is only assumed to be older than the client's change.
     #[serde(default)]
     pub assumed: u64,
     /// Verified keys that only the source has.

@@ -57,7 +57,7 @@ pub struct ClassUsage {
     pub stored_bytes: Option<u64>,
     /// The free space of the drives that receive its data, with each filesystem counted once. Other storage classes may share them.
     pub free_bytes: u64,
-    /// An estimate of how many more bytes of objects fit, if no other class takes the space. Release 0.1.0 omits it.
+    /// An estimate of how many more bytes of objects fit, if no other class takes the space.
     #[serde(default)]
     pub usable_bytes: Option<u64>,
     /// The free space that is left then, because it is on too few drives for a stripe.

@@ -24,7 +24,7 @@ pub struct ClusterStatus {
     pub as_of_ms: u64,
     /// The cluster id.
     pub cluster: String,
-    /// Whether the data is safe. Release 0.1.0 omits it.
+    /// Whether the data is safe.
     #[serde(default)]
     pub verdict: Option<Verdict>,
     /// Whether the verdict's level is `safe` or `unprotected`: nothing has failed or awaits repair.

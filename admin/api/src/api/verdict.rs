@@ -113,7 +113,7 @@ pub enum FindingKind {
     TooFewNodes,
     /// The metadata survives fewer drive failures than the data, although nothing has failed.
     WeakMetadata,
-    /// A node's release does not report everything that a verdict needs.
+    /// A node has not reported everything that a verdict needs.
     EarlierRelease,
     /// A standalone server lacks drives of its log, and serves only reads.
     ReadOnly,
@@ -177,36 +177,9 @@ impl Verdict {
 }
 
 impl ClusterStatus {
-    /// The verdict. A server of release 0.1.0 sends none, so its own assessment is translated, which never yields `safe`.
+    /// The verdict, whose level is `unknown` until [`Self::set_verdict`].
     pub fn verdict(&self) -> Verdict {
-        self.verdict.clone().unwrap_or_else(|| {
-            let Self { data, metadata, .. } = self;
-            let level = match self.fully_redundant {
-                true => SafetyLevel::Unprotected,
-                false if data.stripes_lost > 0 => SafetyLevel::Lost,
-                false => SafetyLevel::Degraded,
-            };
-            let caveat = format!("the server runs release {}, whose margins are those of its last scan", self.version);
-            let messages =
-                self.reasons.iter().map(|it| (level, it.clone())).chain([(SafetyLevel::Unprotected, caveat)]);
-            let kind = FindingKind::EarlierRelease;
-            Verdict {
-                level,
-                needs_attention: !self.fully_redundant || self.capacity.is_full(),
-                findings: messages.map(|(level, message)| SafetyFinding::new(kind, level, message)).collect(),
-                data: SafetyMargin {
-                    drives: data.survives_drives.map(i32::from),
-                    nodes: data.survives_nodes,
-                    zones: data.survives_zones,
-                },
-                metadata: SafetyMargin {
-                    drives: Some(metadata.survives_drives.into()),
-                    nodes: Some(metadata.survives_nodes),
-                    zones: metadata.survives_zones,
-                },
-                failed_drives: Vec::new(),
-            }
-        })
+        self.verdict.clone().unwrap_or_default()
     }
 
     /// Sets the verdict, and the older fields that repeat parts of it.

@@ -30,7 +30,7 @@ pub fn findings(capacity: &Capacity) -> Vec<String> {
     rejected.into_iter().chain(drives.map(describe)).collect()
 }
 
-/// How many more bytes of objects fit in STANDARD. A server of release 0.1.0 does not report it.
+/// How many more bytes of objects fit in STANDARD.
 pub fn usable_bytes(status: &ClusterStatus) -> Option<u64> {
     status.classes.get("STANDARD")?.usable_bytes
 }

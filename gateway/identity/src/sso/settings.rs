@@ -8,11 +8,8 @@ use cairn_http_client::TrustError;
 use cairn_iam::condition_keys::KeyValues;
 use cairn_iam::entity::{self, Stored};
 use cairn_iam::secrets;
-use cairn_state_machine::Row as _;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::identity::provider::{GrantRules, LdapProvider, OidcProvider, Provider};
-use cairn_state_machine::rows::identity::{Detail, EntityId, EntityKind, NAME_BYTES_MAX};
+use cairn_state_machine::rows::identity::{Detail, EntityKind, NAME_BYTES_MAX};
 use http::Uri;
 use rustls::ClientConfig;
 use zeroize::Zeroizing;
@@ -164,19 +161,8 @@ impl Access<'_> {
         check_oidc(&settings)?;
         let name = parse_issuer(&settings.issuer)?.0.to_owned();
         let is_administrator = self.caller().authorize_cluster("cairn:ManageSso").is_ok();
-        let is_recorded = self.can_record_administrator()?;
-        settings.named_by_administrator = is_recorded.then_some(is_administrator);
-        let created = self.create(&name, "/", tags, Detail::Provider(Box::new(Provider::Oidc(settings))))?;
-        // Without the record, a provider of the default account reaches every address.
-        if !is_recorded && !is_administrator && self.account() == EntityId::DEFAULT_ACCOUNT {
-            let rule = "it also requires cairn:ManageSso until the upgrade of the cluster is finalized";
-            return Err(self.deny("iam:CreateOpenIDConnectProvider", &created.arn(), rule));
-        }
-        Ok(created)
-    }
-
-    fn can_record_administrator(&self) -> Result<bool> {
-        Ok(ClusterRow::get(self.view(), &())?.is_some_and(|cluster| cluster.machine_version >= RELEASE_0_2_VERSION))
+        settings.named_by_administrator = Some(is_administrator);
+        self.create(&name, "/", tags, Detail::Provider(Box::new(Provider::Oidc(settings))))
     }
 }
 
@@ -224,7 +210,7 @@ impl Access<'_> {
         }
         settings.encrypted_bearer_token = bearer_token.map(|token| self.encrypt(&settings.issuer, token).into());
         settings.encrypted_client_secret = client_secret.map(|secret| self.encrypt(&settings.issuer, secret).into());
-        settings.named_by_administrator = self.can_record_administrator()?.then_some(true);
+        settings.named_by_administrator = Some(true);
         self.put_provider(&name, Provider::Oidc(settings), replace)
     }
 

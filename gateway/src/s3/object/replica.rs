@@ -2,10 +2,8 @@
 
 use cairn_metadata::query::{self, ReplicationStatus};
 use cairn_objects::ObjectVersion;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::rows::clock::STAMP_AHEAD_MS_MAX;
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::replication::{Amendment, Stamp};
 use cairn_state_machine::{Row, RowError};
@@ -22,10 +20,7 @@ pub fn stamp(headers: &HeaderMap, context: &Context) -> Result<Option<Stamp>, Ga
     let invalid = |name| s3_error!(InvalidArgument, "The header {name} is malformed, or its time is in the future.");
     let latest = context.clock.wall().0.saturating_add(STAMP_AHEAD_MS_MAX);
     let mut stamp = Stamp::parse(sent).filter(|stamp| stamp.time.0 <= latest).ok_or_else(|| invalid(Stamp::HEADER))?;
-    if let Some(sent) = text(headers, Amendment::HEADER)
-        && ClusterRow::get(&context.client.read_stale(), &())?
-            .is_some_and(|it| it.machine_version >= RELEASE_0_2_VERSION)
-    {
+    if let Some(sent) = text(headers, Amendment::HEADER) {
         stamp.amended = Some(Amendment::parse(sent).ok_or_else(|| invalid(Amendment::HEADER))?);
     }
     Ok(Some(stamp))

@@ -1,15 +1,13 @@
 //! The catalog accepts SigV4 and its own tokens, and no credential is valid both there and in another API.
 
 use base64::Engine as _;
-use cairn_gateway::GatewayConfig;
 use cairn_state_machine::Operation;
 use cairn_state_machine::operation::IdentityChange;
 use cairn_state_machine::rows::identity::EntityId;
 use serde_json::json;
 
-use super::{ORDERS, TABLES, assert_refused, documents, get, parse, post, rest, start, vended};
+use super::{ORDERS, TABLES, assert_refused, documents, parse, post, rest, start, vended};
 use crate::commit::apply;
-use crate::support::Server;
 use crate::support::client::{HttpClient, RequestBuilder, TestResponse};
 use crate::support::signer::{Signer, hash};
 
@@ -156,11 +154,4 @@ async fn revoking_sessions_ends_only_earlier_tokens() {
     let later = token(log_in(&user, "secret").await);
     assert_refused(&with_token(rest(&user, "GET", ORDERS), &earlier).await, 401, "");
     with_token(rest(&user, "GET", ORDERS), &later).await.ok();
-}
-
-#[tokio::test]
-async fn catalog_is_off_until_the_upgrade_is_finalized() {
-    let server = Server::at_version(10, 6, GatewayConfig::default()).await.with_bucket().await;
-    assert_refused(&get(&server.http, "config?warehouse=bucket").await, 406, "upgrade");
-    assert_refused(&post(&server.http, "bucket/namespaces", &json!({"namespace": ["sales"]})).await, 406, "upgrade");
 }

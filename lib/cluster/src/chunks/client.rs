@@ -142,10 +142,6 @@ impl RemoteDrive {
         };
         let response = match result {
             Ok(response) => response,
-            // The node runs release 0.1.0.
-            Err(CallError::Declined(_, Declined::NoMethod)) if method == wire::GET_UNCACHED => {
-                return Box::pin(self.call(class, wire::GET, arguments, Payload::empty())).await;
-            }
             Err(CallError::Declined(_, Declined::NoMethod)) => {
                 return Err(self.unavailable(format!("node {} does not support method {}", self.node, method.0)));
             }

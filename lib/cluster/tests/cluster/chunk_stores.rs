@@ -13,7 +13,7 @@ use cairn_cluster::network::Network;
 use cairn_cluster::network::simulated::{Faults, SimulatedNetwork};
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::server::{Listener, ListenerOptions};
-use cairn_cluster::service::{Declined, Reply, Request, Service, ServiceError, ServiceId, Services};
+use cairn_cluster::service::{Service, ServiceId, Services};
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
@@ -372,29 +372,16 @@ async fn health_reflects_unreachable_node_and_missing_drive() {
     assert!(matches!(refresh(&other).await, Err(ChunkError::Unavailable(DriveId(0xE), _))));
 }
 
-/// The chunk service of release 0.1.0.
-#[derive(Debug)]
-struct FirstRelease(Arc<ChunkService>);
-
-impl Service for FirstRelease {
-    fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
-        if request.method.0 > 10 { async { Err(Declined::NoMethod.into()) }.boxed() } else { self.0.handle(request) }
-    }
-}
-
 #[tokio::test]
-async fn uncached_reads_fill_the_cache_only_on_the_first_release() {
-    for is_first_release in [false, true] {
-        let drive = local(1);
-        let chunk = record(name(1, 0), 1 << 20);
-        drive.put(chunk).await.unwrap();
-        let entropy = SeededEntropy::new(1);
-        let current = ChunkService::new(Drives::new([drive.clone() as _]), &*entropy, HealthReads::Inline);
-        let service: Arc<dyn Service> = if is_first_release { Arc::new(FirstRelease(current)) } else { current };
-        let (remote, _listener) = connected(service, &TcpNetwork, TcpNetwork::shared(), entropy).await;
-        for _ in 0..3 {
-            remote.get_uncached(name(1, 0), 0..1 << 20).await.unwrap().verify(&name(1, 0)).unwrap();
-        }
-        assert_eq!(drive.is_cached(name(1, 0), 0..1 << 20), is_first_release);
+async fn uncached_reads_do_not_fill_the_cache() {
+    let drive = local(1);
+    let chunk = record(name(1, 0), 1 << 20);
+    drive.put(chunk).await.unwrap();
+    let entropy = SeededEntropy::new(1);
+    let service = ChunkService::new(Drives::new([drive.clone() as _]), &*entropy, HealthReads::Inline);
+    let (remote, _listener) = connected(service, &TcpNetwork, TcpNetwork::shared(), entropy).await;
+    for _ in 0..3 {
+        remote.get_uncached(name(1, 0), 0..1 << 20).await.unwrap().verify(&name(1, 0)).unwrap();
     }
+    assert!(!drive.is_cached(name(1, 0), 0..1 << 20));
 }

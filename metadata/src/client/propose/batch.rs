@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_state_machine::batch::PROPOSAL_OPERATIONS_MAX;
-use cairn_state_machine::{Operation, Outcome, RowSource};
+use cairn_state_machine::{Operation, Outcome};
 use tokio::sync::{mpsc, oneshot};
 
 use super::encoded::{EncodedOperations, PROPOSAL_BYTES_MAX, batch_entry};
@@ -143,19 +143,6 @@ impl BatchBuilder {
             .proposals
             .extract_if(.., |waiting| waiting.origin.request().is_some() && !waiting.operations.is_session_upkeep());
         Replies(requests.map(|waiting| waiting.reply).collect()).fail(&WriteError::Busy);
-    }
-
-    /// `rows` include all earlier entries, so a ledger passes its limit by at most one entry: 4,096 objects, or 20 PiB.
-    ///
-    /// The error is `Busy`, not a rejection, because the proposal may be the retry of one that has been applied.
-    pub(super) fn refuse_growth_of_full_ledgers(&mut self, rows: &impl RowSource) {
-        let refused = self.proposals.extract_if(.., |waiting| {
-            waiting.operations.grows_full_ledger(rows).unwrap_or_else(|error| {
-                tracing::warn!(%error, "cannot read the ledgers; refusing a write. Check the drives");
-                true
-            })
-        });
-        Replies(refused.map(|waiting| waiting.reply).collect()).fail(&WriteError::Busy);
     }
 
     pub(super) fn fail_busy(self) {

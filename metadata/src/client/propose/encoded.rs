@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use cairn_state_machine::Operation;
 use cairn_state_machine::batch::PROPOSAL_OPERATIONS_MAX;
-use cairn_state_machine::{Author, RequestId, RowError, RowSource, admission};
+use cairn_state_machine::{Author, RequestId};
 use minicbor::encode::Write as _;
 use minicbor::{Encode, Encoder};
 
@@ -30,7 +30,6 @@ pub struct EncodedOperations {
     pub required_version: u8,
     pub is_upgrade: bool,
     pub is_session_upkeep: bool,
-    pub shares_data: bool,
 }
 
 impl EncodedOperations {
@@ -45,8 +44,7 @@ impl EncodedOperations {
         let authors = crate::principal::authors_of(operations);
         let (required_version, is_upgrade) = version_requirement(operations);
         let is_session_upkeep = is_session_upkeep(operations);
-        let shares_data = admission::may_refuse(operations);
-        Ok(Self { bytes: bytes.into(), count, authors, required_version, is_upgrade, is_session_upkeep, shares_data })
+        Ok(Self { bytes: bytes.into(), count, authors, required_version, is_upgrade, is_session_upkeep })
     }
 
     /// Validates operations encoded by another node, so that the log never contains an entry that cannot be applied.
@@ -66,8 +64,7 @@ impl EncodedOperations {
             count @ 1..=PROPOSAL_OPERATIONS_MAX => {
                 let (required_version, is_upgrade) = version_requirement(&operations);
                 let is_session_upkeep = is_session_upkeep(&operations);
-                let shares_data = admission::may_refuse(&operations);
-                Ok(Self { bytes, count, authors, required_version, is_upgrade, is_session_upkeep, shares_data })
+                Ok(Self { bytes, count, authors, required_version, is_upgrade, is_session_upkeep })
             }
             count => Err(format!("invalid number of operations: {count}")),
         }
@@ -92,14 +89,6 @@ impl EncodedOperations {
 
     pub(super) fn is_session_upkeep(&self) -> bool {
         self.is_session_upkeep
-    }
-
-    pub(super) fn grows_full_ledger(&self, rows: &impl RowSource) -> Result<bool, RowError> {
-        if !self.shares_data {
-            return Ok(false);
-        }
-        let operations: Vec<Operation> = minicbor::decode(&self.bytes).expect("the encoding is valid");
-        Ok(admission::refusal(rows, &operations)?.is_some())
     }
 
     pub(super) fn authors(&self) -> Option<&Vec<Author>> {

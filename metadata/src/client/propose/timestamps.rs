@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::rows::clock::ClockRow;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::{Operation, Row, RowError};
@@ -33,7 +32,7 @@ impl Timestamper {
     /// All earlier entries must have been applied.
     pub(super) async fn assign(&mut self, batch: &mut BatchBuilder) -> Result<Timestamps, RowError> {
         let node = &self.node;
-        if self.rows.is_none() && node.applied.version() >= RELEASE_0_2_VERSION {
+        if self.rows.is_none() {
             let view = RowsAt(node.rows.view());
             let clock = ClockRow::read(&view)?;
             self.rows =

@@ -1,7 +1,6 @@
 //! Reports how far the log's time is off, and lets an operator confirm that the clocks are right.
 
 use cairn_core::WallTime;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::rows::clock::ClockRow;
 
 use super::reading::{self, Agreement};
@@ -47,8 +46,6 @@ pub enum ClockError {
          clocks that `cairn doctor` names"
     )]
     Disputed,
-    #[error("the dates need a correction, which the previous release cannot read: run `cairn upgrade finalize` first")]
-    NotFinalized,
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
@@ -87,7 +84,7 @@ impl MetadataNode {
     }
 
     /// Compares the log with the clocks, and checks that [`Self::confirm_clock`] is possible.
-    pub async fn plan_clock(&self, confirmation: Confirmation) -> Result<ClockPlan, ClockError> {
+    pub async fn plan_clock(&self) -> Result<ClockPlan, ClockError> {
         let node = &self.inner;
         if !node.raft.is_leader() {
             return Err(ClockError::NotLeader);
@@ -104,17 +101,12 @@ impl MetadataNode {
         let ahead_ms = significant(excess(date, time));
         let lag_ms = significant(excess(time.min(date), node.applied.confirmed_time()));
         let gap_ms = if reading.agreement == Agreement::Alone { lag_ms } else { 0 };
-        let corrects =
-            (confirmation.set_back && ahead_ms > 0) || matches!(confirmation.gap, Some(Gap::WasBehind { .. }));
-        if corrects && node.applied.version() < RELEASE_0_2_VERSION {
-            return Err(ClockError::NotFinalized);
-        }
         Ok(ClockPlan { time, ahead_ms, gap_ms })
     }
 
     /// Accepts the clocks as right. Returns the differences that there were. Idempotent.
     pub async fn confirm_clock(&self, confirmation: Confirmation) -> Result<ClockPlan, ClockError> {
-        let plan = self.plan_clock(confirmation).await?;
+        let plan = self.plan_clock().await?;
         self.inner.proposer.confirm_clock(confirmation).await?;
         Ok(plan)
     }

@@ -6,7 +6,6 @@ use crate::apply::context::Context;
 use crate::apply::history::usage::{self, Totals};
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{apply_operation, capacity, clock, dispatch, guard, limit, look_ahead, quota};
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{Atomic, GROUP_MEMBERS_MAX, Operation};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::{BucketRow, Usage};
@@ -96,8 +95,8 @@ fn run(
     let row = rows.get::<BucketRow>(&bucket)?.ok_or(Rejection::NoSuchBucket)?;
     let (start, hour) = (context.position, CommitTokenRow::hour(context.time));
     if let Some(CommitToken { id, request }) = token {
-        let clock = clock::read(rows, context)?;
-        for hour in CommitTokenRow::recent_hours(&clock, context.time, context.expiry_time()) {
+        let clock = clock::read(rows)?;
+        for hour in CommitTokenRow::recent_hours(&clock, context.time, context.lock_time) {
             let Some(first) = rows.get::<CommitTokenRow>(&(hour, id))? else { continue };
             if first.request != request || first.outcomes.len() != members.len() {
                 return Err(Rejection::TokenReused.into());
@@ -118,7 +117,7 @@ fn run(
         for payer in [row.charged_account(), context.writer].into_iter().flatten() {
             payers.entry(payer).or_insert(limit::usage(rows, payer)?);
         }
-        totals.include(rows, usage::payers(context, row.charged_account(), context.writer))?;
+        totals.include(rows, usage::payers(row.charged_account(), context.writer))?;
         user = user.or(context.writer);
         outcomes.push(dispatch(rows, context, operation)?);
     }
@@ -126,17 +125,15 @@ fn run(
     rows.begin();
     // Deletes work in a full bucket, although their markers count.
     if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Put { .. })) {
-        if row.quota.is_some() || context.limits_usage() {
-            quota::check(context, LimitScope::Bucket(bucket), row.quota, usage, quota::usage(rows, bucket)?)?;
-        }
+        quota::check(LimitScope::Bucket(bucket), row.quota, usage, quota::usage(rows, bucket)?)?;
         for (payer, before) in payers {
             let after = limit::usage(rows, payer)?;
-            limit::check(rows, context, payer, before, after)?;
+            limit::check(rows, payer, before, after)?;
         }
         totals.check(rows)?;
     }
     if let Some(CommitToken { id, request }) = token {
-        let payers = usage::payers(context, row.charged_account(), user);
+        let payers = usage::payers(row.charged_account(), user);
         let token = CommitTokenRow { request, index: context.index, outcomes: outcomes[1..].to_vec(), payers };
         if !token.outcomes.iter().all(|outcome| matches!(outcome, Outcome::Deleted { version: Some(_), .. })) {
             usage::admit(rows, payers)?;
@@ -153,15 +150,13 @@ pub(crate) fn expire_tokens(
     context: &Context<'_>,
     keys: &[CommitTokenKey],
 ) -> Result<Outcome, Stop> {
-    let clock = clock::read(rows, context)?;
-    for key in keys.iter().filter(|key| CommitTokenRow::is_expired(key, &clock, context.expiry_time())) {
-        if context.machine_version >= RELEASE_0_2_VERSION {
-            if !rows.has_budget(TOKEN_ROWS_MAX, TOKEN_BYTES_MAX) {
-                return Ok(Outcome::Unfinished);
-            }
-            let Some(token) = rows.get::<CommitTokenRow>(key)? else { continue };
-            usage::refund(rows, token.payers, token.bytes())?;
+    let clock = clock::read(rows)?;
+    for key in keys.iter().filter(|key| CommitTokenRow::is_expired(key, &clock, context.lock_time)) {
+        if !rows.has_budget(TOKEN_ROWS_MAX, TOKEN_BYTES_MAX) {
+            return Ok(Outcome::Unfinished);
         }
+        let Some(token) = rows.get::<CommitTokenRow>(key)? else { continue };
+        usage::refund(rows, token.payers, token.bytes())?;
         rows.remove::<CommitTokenRow>(key)?;
     }
     Ok(Outcome::Done)

@@ -165,7 +165,7 @@ pub(crate) fn delete(rows: &mut Transaction<'_>, context: &Context<'_>, id: Buck
     let configs = inherited_configs(rows, id)?;
     consumer::close(rows, context, id)?;
     config::remove_all(rows, context, id)?;
-    migration::keep_period(rows, context, id)?;
+    migration::keep_period(rows, id)?;
     if history::close(rows, id)? {
         rows.put(&id, DeletedBucketRow { row: (*row).clone(), deleted: context.time, configs })?;
     } else {

@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::outcome::Outcome;
 use crate::rows::clock::{ClockRow, SHIFTS_MAX, TimeChange};
 
@@ -12,13 +11,11 @@ pub(crate) fn correct(rows: &mut Transaction<'_>, context: &Context<'_>, change:
     if change.shifts.len() > SHIFTS_MAX {
         return Err(malformed("too many corrections of the time"));
     }
-    let mut row = Rc::unwrap_or_clone(read(rows, context)?);
+    let mut row = Rc::unwrap_or_clone(read(rows)?);
     row.record(context.index, context.time, change);
     rows.put(&(), row).map(|()| Outcome::Done)
 }
 
-/// Entries of earlier versions must not read the row, because even an absent one counts against the operation's budget.
-pub(crate) fn read(rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<Rc<ClockRow>, Stop> {
-    let row = if context.machine_version < RELEASE_0_2_VERSION { None } else { rows.get(&())? };
-    Ok(row.unwrap_or_default())
+pub(crate) fn read(rows: &mut Transaction<'_>) -> Result<Rc<ClockRow>, Stop> {
+    Ok(rows.get(&())?.unwrap_or_default())
 }

@@ -5,7 +5,6 @@ use cairn_core::BucketId;
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{consumer, profile};
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
 use crate::rows::bucket::BucketRow;
@@ -79,8 +78,7 @@ fn record_change(
     context: &Context<'_>,
     (bucket, kind): (BucketId, ConfigKind),
 ) -> Result<(), Stop> {
-    let guards_new_objects = context.machine_version >= RELEASE_0_2_VERSION && ConfigKind::NEW_OBJECTS.contains(&kind);
-    if !ConfigKind::ACCESS.contains(&kind) && !guards_new_objects {
+    if !ConfigKind::ACCESS.contains(&kind) && !ConfigKind::NEW_OBJECTS.contains(&kind) {
         return Ok(());
     }
     let row = rows.require::<BucketRow>(&bucket)?;

@@ -15,7 +15,6 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{bucket, clock, history, session, target};
 use crate::arithmetic::{Arithmetic, total};
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{ComparisonStep, ConsumerChange, ConsumerProgress, PROGRESS_KEYS_MAX};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -192,7 +191,7 @@ pub(crate) fn change(
         }
         ConsumerChange::CompareListings { repair } => {
             // The error may be that the target refuses the check for a rollback.
-            let trust = trust(rows, context, (id, &row), row.cursor)?.filter(|_| row.error.is_none());
+            let trust = trust(rows, (id, &row), row.cursor)?.filter(|_| row.error.is_none());
             start_comparison(&mut row, context, ComparisonCause::Verify, *repair, trust);
         }
         ConsumerChange::Claim => row.worker = context.session,
@@ -267,7 +266,7 @@ fn advance(
         record_step(rows, context, (id, row), step)?;
     }
     if progress.gap {
-        let trust = trust(rows, context, (id, row), progress.from)?;
+        let trust = trust(rows, (id, row), progress.from)?;
         record_gap(row, context, trust);
     }
     Ok(())
@@ -316,8 +315,7 @@ fn record_failures(
             }
             row.failures.increase(1)?;
         }
-        let is_ahead = failure.time > context.time && context.machine_version >= RELEASE_0_2_VERSION;
-        let stamp_time = is_ahead.then_some(failure.time);
+        let stamp_time = (failure.time > context.time).then_some(failure.time);
         rows.put(
             &at,
             FailureRow { time: context.time, stamp_time, reason: truncate(&failure.reason), ..failure.clone() },
@@ -342,7 +340,7 @@ fn new_comparison(context: &Context<'_>, cause: ComparisonCause, repair: bool) -
         repaired: 0,
         differences: Vec::new(),
         delivered_through: None,
-        baseline: (context.machine_version >= RELEASE_0_2_VERSION).then_some(context.index),
+        baseline: Some(context.index),
     }
 }
 
@@ -357,7 +355,6 @@ struct Trust {
 /// `delivered_through` has arrived, and neither site has been rolled back or replaced since (invariant 27).
 fn trust(
     rows: &mut Transaction<'_>,
-    context: &Context<'_>,
     (id, row): (&Id, &ConsumerRow),
     delivered_through: VersionId,
 ) -> Result<Option<Trust>, Stop> {
@@ -368,7 +365,7 @@ fn trust(
         && row.mismatch().is_none()
         && rows.get::<QuarantineRow>(&())?.is_none_or(|it| it.rollback_before <= baseline)
         && rows.require::<TargetRow>(&id.1)?.changed <= baseline
-        && clock::read(rows, context)?.corrections.last().is_none_or(|it| it.index <= baseline);
+        && clock::read(rows)?.corrections.last().is_none_or(|it| it.index <= baseline);
     Ok(is_valid.then_some(Trust { delivered_through, baseline }))
 }
 
@@ -434,7 +431,7 @@ fn record_step(
         None if pass.repeat => {
             // This pass has repaired everything that changed before its start.
             pass.finished = Some(context.time);
-            let trust = trust(rows, context, (id, row), step.id)?;
+            let trust = trust(rows, (id, row), step.id)?;
             start_comparison(row, context, ComparisonCause::Gap, true, trust);
         }
         None => {

@@ -8,7 +8,6 @@ use crate::apply::inline::Owner;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{extent, history, manifest, object, slice};
 use crate::arithmetic::total;
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{ByteRange, NewContent, NewPlace};
 use crate::outcome::Rejection;
 use crate::rows::extent::INLINE_BYTES_MAX;
@@ -49,7 +48,7 @@ pub(crate) fn acquire(
         NewContent::Manifest(id) => Ok((Content::Manifest(*id), manifest::adopt(rows, context, *id, upload, session)?)),
         NewContent::Shared { bucket, key, version, range: None, at } => {
             let (content, bytes) = source(rows, context, (*bucket, key, *version, *at))?;
-            check_copy(rows, context, &content, profile)?;
+            check_copy(rows, &content, profile)?;
             share(rows, &content)?;
             Ok((content, bytes))
         }
@@ -60,7 +59,7 @@ pub(crate) fn acquire(
                 return Err(Rejection::TooLarge.into());
             }
             let content = Content::Ranges(ranges);
-            check_copy(rows, context, &content, profile)?;
+            check_copy(rows, &content, profile)?;
             share(rows, &content)?;
             Ok((content, range.length))
         }
@@ -68,15 +67,8 @@ pub(crate) fn acquire(
 }
 
 /// Only a version in a remote storage class, which is being renamed, may share remote data.
-fn check_copy(
-    rows: &mut Transaction<'_>,
-    context: &Context<'_>,
-    content: &Content,
-    profile: ProfileId,
-) -> Result<(), Stop> {
-    if context.machine_version < RELEASE_0_2_VERSION
-        || rows.get::<ProfileRow>(&profile)?.is_some_and(|row| row.is_remote())
-    {
+fn check_copy(rows: &mut Transaction<'_>, content: &Content, profile: ProfileId) -> Result<(), Stop> {
+    if rows.get::<ProfileRow>(&profile)?.is_some_and(|row| row.is_remote()) {
         return Ok(());
     }
     match content {

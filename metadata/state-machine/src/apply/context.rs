@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::{BucketId, LogIndex, SessionId, StripeId, StripeShape, VersionId, WallTime};
 
 use crate::apply::transaction::{Stop, malformed};
-use crate::batch::{Batch, HISTORY_VERSION, Proposal, RELEASE_0_2_VERSION};
+use crate::batch::{Batch, Proposal};
 use crate::operation::{Import, Operation};
 use crate::outcome::Rejection;
 use crate::rows::bucket::bucket_id_at;
@@ -30,7 +30,7 @@ pub(crate) struct Context<'a> {
     pub(crate) machine_version: u8,
     /// The entry's wall clock time, used for timestamps.
     pub(crate) time: WallTime,
-    /// A lower bound of the time, by which object locks expire.
+    /// A lower bound of the time, by which object locks, idempotency tokens and revoked logins expire.
     pub(crate) lock_time: WallTime,
     pub(crate) session: Option<SessionId>,
     pub(crate) proposal: &'a Proposal,
@@ -77,21 +77,6 @@ impl<'a> Context<'a> {
 
     pub(crate) fn version(&self) -> VersionId {
         VersionId { index: self.index, ordinal: self.ordinal() }
-    }
-
-    /// The `since` of a row that this operation changes. Members that predate history do not write it.
-    pub(crate) fn since(&self) -> Option<VersionId> {
-        (self.machine_version >= HISTORY_VERSION).then(|| self.version())
-    }
-
-    /// The time by which idempotency tokens and revoked logins expire.
-    pub(crate) fn expiry_time(&self) -> WallTime {
-        if self.machine_version >= RELEASE_0_2_VERSION { self.lock_time } else { self.time }
-    }
-
-    /// Whether [`USAGE_BYTES_MAX`](crate::rows::bucket::USAGE_BYTES_MAX) applies.
-    pub(crate) fn limits_usage(&self) -> bool {
-        self.machine_version >= RELEASE_0_2_VERSION
     }
 
     pub(crate) fn bucket(&self) -> BucketId {

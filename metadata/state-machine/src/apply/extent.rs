@@ -12,7 +12,6 @@ use crate::apply::session::check_write;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{inline, pack, stripe};
 use crate::arithmetic::{Arithmetic, OutOfRange};
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{NewExtent, NewPlace};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::extent::{CompressionLedgerRow, ExtentPlace, ExtentRow, INLINE_BYTES_MAX};
@@ -71,9 +70,9 @@ pub(crate) fn create(
         return Err(malformed("the extent is empty or too long"));
     }
     if let Some(frames) = &new.frames
-        && (context.machine_version < RELEASE_0_2_VERSION || !frames.is_valid_for(new.length))
+        && !frames.is_valid_for(new.length)
     {
-        return Err(malformed("the frames of a compressed extent are invalid, or need a later version"));
+        return Err(malformed("the frames of a compressed extent are invalid"));
     }
     let place = match &new.place {
         NewPlace::Inline(inline) => {
@@ -168,10 +167,9 @@ pub(crate) fn can_release_version(rows: &Transaction<'_>, spare_rows: usize, spa
     has_budget(rows, VERSION_RANGES_MAX, VERSION_RANGES_MAX * RELEASE_ROWS_MAX + spare_rows, bytes + spare_bytes)
 }
 
-/// Also reserves what the copies of this many ranges need. Entries of earlier versions must stop where they did.
+/// Also reserves what the copies of this many ranges need.
 fn has_budget(rows: &Transaction<'_>, ranges: usize, row_count: usize, bytes: usize) -> bool {
-    let copies = if rows.has_copies { ranges } else { 0 };
-    rows.has_budget(row_count + copies * COPY_ROWS_MAX, bytes + copies * COPY_BYTES_MAX)
+    rows.has_budget(row_count + ranges * COPY_ROWS_MAX, bytes + ranges * COPY_BYTES_MAX)
 }
 
 /// Releases as many ranges as the operation's budget allows, and returns their number.

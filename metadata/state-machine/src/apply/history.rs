@@ -50,9 +50,9 @@ pub(crate) fn change(
             if name.starts_with(SCHEDULED_PREFIX) != *scheduled || name.starts_with(UNDO_PREFIX) {
                 return Err(malformed("snapshot names that start with auto- or before-rewind- are reserved"));
             }
-            let payers = usage::payers(context, bucket::usable(rows, bucket)?.charged_account(), context.writer);
+            let payers = usage::payers(bucket::usable(rows, bucket)?.charged_account(), context.writer);
             let index = readable_or_now(rows, context, bucket, *index)?;
-            migration::check_outside(rows, context, bucket, index)?;
+            migration::check_outside(rows, bucket, index)?;
             let row = SnapshotRow { created: context.time.into(), protected: *protected, payers };
             add_snapshot(rows, (bucket, index, name), row, *administrator || *scheduled)?;
             Ok(Outcome::SnapshotCreated(index))
@@ -108,7 +108,7 @@ fn configure(
         }
         match (from, to, row) {
             (Some(from), to, _) => check_not_weakened(&from, to.as_ref())?,
-            // History does not count against a bucket's quota, and before version 11 against none.
+            // History does not count against a bucket's quota.
             (None, Some(_), Some(row)) if has_quota(rows, &row)? => {
                 return Err(needs_administrator("enable history where a storage quota applies"));
             }

@@ -69,7 +69,7 @@ pub(crate) fn apply(
 
 /// Also deletes more expired rows than it adds, so the table needs no other garbage collection.
 fn revoke_login(rows: &mut Transaction<'_>, context: &Context<'_>, id: LoginId) -> Result<(), Stop> {
-    let is_obsolete = |id: LoginId| id.expires.0.saturating_add(REVOKED_LOGIN_RETENTION_MS) < context.expiry_time().0;
+    let is_obsolete = |id: LoginId| id.expires.0.saturating_add(REVOKED_LOGIN_RETENTION_MS) < context.lock_time.0;
     if is_obsolete(id) || rows.get::<RevokedLoginRow>(&id)?.is_some() {
         return Err(Rejection::Conflict.into());
     }

@@ -61,15 +61,9 @@ pub(crate) fn usage(rows: &mut Transaction<'_>, payer: EntityId) -> Result<Usage
 }
 
 /// Rejects a change that increases the usage of an account or user beyond its quota.
-pub(crate) fn check(
-    rows: &mut Transaction<'_>,
-    context: &Context<'_>,
-    payer: EntityId,
-    before: Usage,
-    after: Usage,
-) -> Result<(), Stop> {
+pub(crate) fn check(rows: &mut Transaction<'_>, payer: EntityId, before: Usage, after: Usage) -> Result<(), Stop> {
     let quota = rows.get::<LimitRow>(&payer)?.map(|limits| limits.quota);
-    quota::check(context, LimitScope::Entity(payer), quota, before, after)
+    quota::check(LimitScope::Entity(payer), quota, before, after)
 }
 
 /// The bucket's account and the writing user, if they have a ledger.
@@ -104,10 +98,10 @@ impl Charges {
     }
 
     /// Rejects the operation if it increases a usage beyond its quota.
-    pub(crate) fn check(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
+    pub(crate) fn check(&self, rows: &mut Transaction<'_>) -> Result<(), Stop> {
         for charge in &self.0 {
             let (before, after) = charge.usage(rows)?;
-            check(rows, context, charge.payer, before, after)?;
+            check(rows, charge.payer, before, after)?;
         }
         Ok(())
     }

@@ -18,7 +18,6 @@ use crate::apply::session::{check_alive, check_write};
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{content, extent, slice};
 use crate::arithmetic::{Arithmetic, total};
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::NewExtent;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
@@ -62,9 +61,7 @@ pub(crate) fn add_shared_page(
     let head = pending(rows, id, page)?;
     let bytes = range.end.minus(range.start)?;
     let ranges = slice::resolve(rows, source, range, MANIFEST_PAGE_RANGES_MAX)?;
-    if context.machine_version >= RELEASE_0_2_VERSION {
-        extent::require_local(rows, &ranges)?;
-    }
+    extent::require_local(rows, &ranges)?;
     extent::share(rows, &ranges)?;
     append(rows, id, head, ranges, bytes)
 }

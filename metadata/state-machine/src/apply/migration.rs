@@ -6,7 +6,6 @@ use cairn_core::{BucketId, LogIndex};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{bucket, capacity, history, takeover, target};
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{MigrationChange, PruneChange};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
@@ -89,8 +88,7 @@ pub(crate) fn change(
     let migration = row.state.is_open().then_some(row.id);
     if bucket.migration != migration {
         // A write that has not seen the migration has not looked for its key at the source.
-        let invalidates_guards = migration.is_some() && context.machine_version >= RELEASE_0_2_VERSION;
-        let access_changed = if invalidates_guards { Some(context.index) } else { bucket.access_changed };
+        let access_changed = if migration.is_some() { Some(context.index) } else { bucket.access_changed };
         let id_prefix = match migration.filter(|_| row.keeps_ids == Some(true)) {
             Some(migration) => Some(IdPrefix::new(rows.require::<ClusterRow>(&())?.id, migration)),
             None => bucket.id_prefix,
@@ -117,7 +115,7 @@ fn start(
         return Err(Rejection::BucketNotEmpty.into());
     }
     settings.files.iter().try_for_each(takeover::validate_source)?;
-    keep_period(rows, context, bucket)?;
+    keep_period(rows, bucket)?;
     takeover::forget_pruning(rows, bucket)?;
     rows.remove::<MigrationReportRow>(&bucket)?;
     Ok(MigrationRow {
@@ -127,7 +125,7 @@ fn start(
         pass: 1,
         deletes: false,
         finishes: None,
-        keeps_ids: (settings.all_versions && context.machine_version >= RELEASE_0_2_VERSION).then_some(true),
+        keeps_ids: settings.all_versions.then_some(true),
         step: context.version(),
         started: context.time,
         updated: context.time,
@@ -162,9 +160,8 @@ fn advance(
 }
 
 /// Must be called before the row of an ended migration is replaced or removed, because history can outlive it.
-pub(crate) fn keep_period(rows: &mut Transaction<'_>, context: &Context<'_>, bucket: BucketId) -> Result<(), Stop> {
-    if context.machine_version >= RELEASE_0_2_VERSION
-        && let Some(migration) = rows.get::<MigrationRow>(&bucket)?
+pub(crate) fn keep_period(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<(), Stop> {
+    if let Some(migration) = rows.get::<MigrationRow>(&bucket)?
         && let Some(history) = rows.get::<HistoryRow>(&bucket)?.filter(|history| history.settings.is_some())
     {
         let mut periods = MigrationPeriod::all(&history, Some(&migration));
@@ -176,16 +173,8 @@ pub(crate) fn keep_period(rows: &mut Transaction<'_>, context: &Context<'_>, buc
     Ok(())
 }
 
-/// Rejects a readable index at which the bucket was being migrated. Before version 11, only the proposer checks that.
-pub(crate) fn check_outside(
-    rows: &mut Transaction<'_>,
-    context: &Context<'_>,
-    bucket: BucketId,
-    index: LogIndex,
-) -> Result<(), Stop> {
-    if context.machine_version < RELEASE_0_2_VERSION {
-        return Ok(());
-    }
+/// Rejects a readable index at which the bucket was being migrated.
+pub(crate) fn check_outside(rows: &mut Transaction<'_>, bucket: BucketId, index: LogIndex) -> Result<(), Stop> {
     let history = rows.require::<HistoryRow>(&bucket)?;
     let periods = MigrationPeriod::all(&history, rows.get::<MigrationRow>(&bucket)?.as_deref());
     if periods.iter().any(|period| period.contains(index)) { Err(Rejection::Migrating.into()) } else { Ok(()) }

@@ -69,7 +69,7 @@ pub(crate) fn put(
 ) -> Result<Outcome, Stop> {
     validate_attributes(attributes)?;
     let mut object = ObjectUpdate::open(rows, bucket, key)?;
-    check_conditions(rows, context, conditions, object.newest.as_deref())?;
+    check_conditions(rows, conditions, object.newest.as_deref())?;
     check_alive(rows, session)?;
     object.recorder.admit(rows, context)?;
     object.recorder.replica = conditions.replica;
@@ -104,13 +104,12 @@ pub(crate) fn put(
 
 pub(crate) fn check(
     rows: &mut Transaction<'_>,
-    context: &Context<'_>,
     bucket: BucketId,
     key: &ObjectKey,
     conditions: &Conditions,
 ) -> Result<Outcome, Stop> {
     let newest = select(rows, bucket, key, VersionChoice::Newest)?;
-    check_conditions(rows, context, conditions, newest.as_deref())?;
+    check_conditions(rows, conditions, newest.as_deref())?;
     Ok(Outcome::Done)
 }
 
@@ -237,21 +236,21 @@ pub(crate) fn delete(
     object.recorder.replica = conditions.replica;
     let (event, subject) = match (choice, object.versioning) {
         (VersionChoice::Newest, Versioning::Enabled | Versioning::Suspended) => {
-            check_conditions(rows, context, conditions, object.newest.as_deref())?;
+            check_conditions(rows, conditions, object.newest.as_deref())?;
             capacity::admit_row(rows)?;
             object.recorder.admit(rows, context)?;
             let marker = object.add(rows, context, VersionKind::DeleteMarker, context.writer)?;
             // Deleting an object must work in a full bucket. Such a marker needs an object below it, which the quota
             // admitted, so these markers at most double the count. That also holds in an atomic group.
             if object.ledger.objects == object.before.objects {
-                quota::check_version(rows, context, bucket, object.quota, (&object.before, &object.ledger), None)?;
-                object.charges.check(rows, context)?;
+                quota::check_version(rows, bucket, object.quota, (&object.before, &object.ledger), None)?;
+                object.charges.check(rows)?;
             }
             (Event::DeleteMarker, marker)
         }
         (choice, _) => {
             let row = object.choose(choice).map_or(Ok(None), |version| object.version(rows, version))?;
-            check_conditions(rows, context, conditions, row.as_deref())?;
+            check_conditions(rows, conditions, row.as_deref())?;
             let Some(row) = row else {
                 // The source of a migration may have the null version that the client means.
                 if let Some(changes) = object.key_changes.filter(|_| !matches!(choice, VersionChoice::Exactly(_))) {
@@ -359,7 +358,7 @@ pub(crate) fn set_retention(
     retention: Option<Retention>,
     bypass: Option<Bypass>,
 ) -> Result<Outcome, Stop> {
-    let clock = clock::read(rows, context)?;
+    let clock = clock::read(rows)?;
     update_attributes(rows, context, version_ref, Event::Retention, |attributes, bucket_lock, row| {
         bucket_lock.ok_or(Rejection::ObjectLockNotEnabled)?;
         let lock = attributes.lock.unwrap_or_default();
@@ -468,13 +467,13 @@ impl<'k> ObjectUpdate<'k> {
         if context.group.is_some() {
             return Ok(());
         }
-        quota::check_version(rows, context, self.bucket, self.quota, (&self.before, &self.ledger), upload)?;
+        quota::check_version(rows, self.bucket, self.quota, (&self.before, &self.ledger), upload)?;
         // Completing an upload releases at least as much as it adds.
-        if upload.is_none() { self.charges.check(rows, context) } else { Ok(()) }
+        if upload.is_none() { self.charges.check(rows) } else { Ok(()) }
     }
 
     fn totals(&self, rows: &mut Transaction<'_>, context: &Context<'_>, is_exempt: bool) -> Result<Totals, Stop> {
-        Totals::of(rows, usage::payers(context, self.account, context.writer).filter(|_| !is_exempt))
+        Totals::of(rows, usage::payers(self.account, context.writer).filter(|_| !is_exempt))
     }
 
     fn close(
@@ -579,7 +578,7 @@ impl<'k> ObjectUpdate<'k> {
         before: &ObjectRow,
         after: ObjectRow,
     ) -> Result<VersionSummary, Stop> {
-        let (place, row) = (self.place(before), ObjectRow { since: context.since(), ..after });
+        let (place, row) = (self.place(before), ObjectRow { since: Some(context.version()), ..after });
         self.recorder.save(rows, context, (before, place), Fate::Kept)?;
         match place {
             Place::Newest => rows.put_at(&self.newest_key, row)?,
@@ -591,7 +590,7 @@ impl<'k> ObjectUpdate<'k> {
     /// Moves the newest version to the table of older versions.
     fn demote(&mut self, rows: &mut Transaction<'_>, context: &Context<'_>, row: &ObjectRow) -> Result<(), Stop> {
         self.recorder.save(rows, context, (row, Place::Newest), Fate::Kept)?;
-        let older = OlderVersionRow(ObjectRow { older_null: None, since: context.since(), ..row.clone() });
+        let older = OlderVersionRow(ObjectRow { older_null: None, since: Some(context.version()), ..row.clone() });
         rows.put_at(&older_key(self.bucket, self.key, row.version), older)
     }
 
@@ -604,7 +603,7 @@ impl<'k> ObjectUpdate<'k> {
         bypass: Option<Bypass>,
     ) -> Result<(), Stop> {
         if let Some(lock) = row.object().and_then(|(attributes, _)| attributes.lock) {
-            let start = row.period_start(&*clock::read(rows, context)?);
+            let start = row.period_start(&*clock::read(rows)?);
             if lock.corrected(row.modified, start).prevents_delete(context.lock_time, bypass) {
                 return Err(Rejection::Locked.into());
             }
@@ -647,7 +646,7 @@ impl<'k> ObjectUpdate<'k> {
         if newest.version != row.version {
             rows.remove_at::<OlderVersionRow>(&older_key(self.bucket, self.key, row.version))?;
             if row.null {
-                let origin = stamp::unchanged(context, &newest);
+                let origin = stamp::unchanged(&newest);
                 self.amend(rows, context, &newest, ObjectRow { older_null: None, origin, ..(*newest).clone() })?;
             }
             return Ok(removed);
@@ -673,7 +672,7 @@ impl<'k> ObjectUpdate<'k> {
         }
         let older_null = newest.older_null.filter(|&null| null != next.version);
         let origin = self.uncovered_now(rows, context, row, next)?;
-        rows.put_at(&self.newest_key, ObjectRow { older_null, since: context.since(), origin, ..next.clone() })
+        rows.put_at(&self.newest_key, ObjectRow { older_null, since: Some(context.version()), origin, ..next.clone() })
             .map(|()| removed)
     }
 }

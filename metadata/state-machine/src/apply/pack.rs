@@ -12,7 +12,6 @@ use crate::apply::session::{can_commit, check_write};
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{extent, garbage, manifest, object, recovery, stripe};
 use crate::arithmetic::{Arithmetic, OutOfRange};
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{PACK_CHANGE_EXTENTS_MAX, PackChange};
 use crate::outcome::Rejection;
 use crate::rows::backup::{BackupDestination, BackupRow, BackupTarget, LogPoint};
@@ -86,9 +85,6 @@ pub(crate) fn configure(
     is_same_place: bool,
     previous_lock_seconds: Option<u64>,
 ) -> Result<(), Stop> {
-    if context.machine_version < RELEASE_0_2_VERSION {
-        return Ok(());
-    }
     let before = ledger(rows)?;
     if destination.is_none() && before.totals.remote_bytes > 0 {
         return Err(malformed("the external backup has the only copy of the data in a remote storage class"));
@@ -130,10 +126,6 @@ pub(crate) fn enqueue(
     id: ExtentId,
     length: u32,
 ) -> Result<Option<ExtentCopy>, Stop> {
-    // The read counts against the operation's budget, so an entry of an earlier version must not make it.
-    if context.machine_version < RELEASE_0_2_VERSION {
-        return Ok(None);
-    }
     let mut ledger = ledger(rows)?;
     if !ledger.is_enabled {
         return Ok(None);

@@ -6,7 +6,6 @@ use crate::apply::context::Context;
 use crate::apply::stripe::change_profile_ledger;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{manifest, object};
-use crate::batch::{RELEASE_0_2_VERSION, TIERS_VERSION};
 use crate::operation::ProfileChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Table;
@@ -30,11 +29,11 @@ pub(crate) fn change(
 ) -> Result<Outcome, Stop> {
     match change {
         ProfileChange::Put { id, class, geometry, from, allow_lower_redundancy } => {
-            put(rows, context, *id, class, *geometry, *from, *allow_lower_redundancy)
+            put(rows, *id, class, *geometry, *from, *allow_lower_redundancy)
         }
         ProfileChange::AddRemote { id, class } => {
             let geometry = must_exist(rows, ProfileId::STANDARD)?;
-            put(rows, context, *id, class, geometry, None, false)?;
+            put(rows, *id, class, geometry, None, false)?;
             rows.put(id, ProfileRow { class: class.clone(), geometry, drive_class: None, remote: Some(true) })?;
             Ok(Outcome::Done)
         }
@@ -47,20 +46,19 @@ pub(crate) fn change(
         ProfileChange::SetDrives { class, drive_class } => set_drives(rows, class, drive_class.clone()),
         ProfileChange::Transition { bucket, key, version, profile } => {
             must_exist(rows, *profile)?;
-            set_class(rows, context, *bucket, key, *version, NewClass::Profile(*profile))
+            set_class(rows, *bucket, key, *version, NewClass::Profile(*profile))
         }
         ProfileChange::RenameClass { bucket, key, version, class } => {
             if !INSTANT_ACCESS_CLASSES.contains(&class.as_str()) {
                 return Err(malformed("this storage class needs a profile"));
             }
-            set_class(rows, context, *bucket, key, *version, NewClass::Name(class))
+            set_class(rows, *bucket, key, *version, NewClass::Name(class))
         }
     }
 }
 
 fn put(
     rows: &mut Transaction<'_>,
-    context: &Context<'_>,
     id: ProfileId,
     class: &str,
     geometry: Geometry,
@@ -87,9 +85,7 @@ fn put(
             if all.iter().any(|(_, row)| row.class == class) {
                 return Err(Rejection::Conflict.into());
             }
-            if context.machine_version >= TIERS_VERSION {
-                rows.put(&id, ProfileLedgerRow::default())?;
-            }
+            rows.put(&id, ProfileLedgerRow::default())?;
         }
     }
     if !allow_lower_redundancy && from.is_some_and(|from| geometry.tolerance() < from.tolerance()) {
@@ -132,7 +128,6 @@ enum NewClass<'a> {
 
 fn set_class(
     rows: &mut Transaction<'_>,
-    context: &Context<'_>,
     bucket: BucketId,
     key: &ObjectKey,
     version: VersionId,
@@ -146,7 +141,7 @@ fn set_class(
         NewClass::Name(name) => attributes.headers.class = Some(name.to_owned()),
         NewClass::Profile(profile) => {
             (attributes.profile, attributes.headers.class) = (profile, None);
-            if context.machine_version >= RELEASE_0_2_VERSION && !rows.require::<ProfileRow>(&profile)?.is_remote() {
+            if !rows.require::<ProfileRow>(&profile)?.is_remote() {
                 manifest::set_offloaded(rows, content, false)?;
             }
         }
@@ -174,8 +169,8 @@ fn set_for_stripe(
     let row = rows.require::<StripeRow>(&stripe)?;
     let profile = Some(profile).filter(|&profile| profile != ProfileId::STANDARD);
     let changed = StripeRow { profile, ..(*row).clone() };
-    change_profile_ledger(rows, context, &row, ProfileLedgerRow::remove)?;
-    change_profile_ledger(rows, context, &changed, ProfileLedgerRow::add)?;
+    change_profile_ledger(rows, &row, ProfileLedgerRow::remove)?;
+    change_profile_ledger(rows, &changed, ProfileLedgerRow::add)?;
     rows.put(&stripe, changed)?;
     Ok(Outcome::Done)
 }

@@ -9,13 +9,12 @@
 //! A bucket that is over a lowered quota therefore still accepts deletes and smaller replacements. Completing an upload
 //! only moves its parts from one term to the other, so it is never rejected.
 //!
-//! From version 11, [`USAGE_BYTES_MAX`] applies by the same rule, with or without a quota.
+//! [`USAGE_BYTES_MAX`] applies by the same rule, with or without a quota.
 //!
 //! The number of buckets that an account owns is limited in the same way.
 
 use cairn_core::BucketId;
 
-use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::arithmetic::Arithmetic;
 use crate::outcome::{Outcome, Rejection};
@@ -38,14 +37,8 @@ pub(crate) fn usage(rows: &mut Transaction<'_>, bucket: BucketId) -> Result<Usag
 }
 
 /// Rejects a change that increases the usage of a bucket, account or user beyond its quota or beyond the implicit one.
-pub(crate) fn check(
-    context: &Context<'_>,
-    scope: LimitScope,
-    quota: Option<Quota>,
-    before: Usage,
-    after: Usage,
-) -> Result<(), Stop> {
-    if context.limits_usage() && after.bytes > before.bytes.max(USAGE_BYTES_MAX) {
+pub(crate) fn check(scope: LimitScope, quota: Option<Quota>, before: Usage, after: Usage) -> Result<(), Stop> {
+    if after.bytes > before.bytes.max(USAGE_BYTES_MAX) {
         return Err(Rejection::usage_limit_exceeded(scope).into());
     }
     match quota.and_then(|quota| quota.exceeded(before, after)) {
@@ -57,16 +50,11 @@ pub(crate) fn check(
 /// Checks the quota after a version or delete marker was counted. `upload_id` is the upload that it completes, if any.
 pub(crate) fn check_version(
     rows: &mut Transaction<'_>,
-    context: &Context<'_>,
     bucket: BucketId,
     quota: Option<Quota>,
     (before, after): (&BucketLedgerRow, &BucketLedgerRow),
     upload_id: Option<UploadId>,
 ) -> Result<(), Stop> {
-    // A read counts against the operation's budget, so an entry of an earlier version must not make it.
-    if quota.is_none() && !context.limits_usage() {
-        return Ok(());
-    }
     let uploads = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |row| *row);
     let remaining = match upload_id {
         Some(upload) => uploads.without(&*rows.require::<UploadLedgerRow>(&upload)?)?,
@@ -74,25 +62,21 @@ pub(crate) fn check_version(
     };
     let before = Usage::checked_of(before, &uploads)?;
     let after = Usage::checked_of(after, &remaining)?;
-    check(context, LimitScope::Bucket(bucket), quota, before, after)
+    check(LimitScope::Bucket(bucket), quota, before, after)
 }
 
 /// Checks the quota after an upload or part was counted.
 pub(crate) fn check_uploads(
     rows: &mut Transaction<'_>,
-    context: &Context<'_>,
     bucket: BucketId,
     before: &BucketUploadsRow,
     after: &BucketUploadsRow,
 ) -> Result<(), Stop> {
     let quota = rows.require::<BucketRow>(&bucket)?.quota;
-    if quota.is_none() && !context.limits_usage() {
-        return Ok(());
-    }
     let ledger = rows.require::<BucketLedgerRow>(&bucket)?;
     let before = Usage::checked_of(&ledger, before)?;
     let after = Usage::checked_of(&ledger, after)?;
-    check(context, LimitScope::Bucket(bucket), quota, before, after)
+    check(LimitScope::Bucket(bucket), quota, before, after)
 }
 
 /// Sets or removes the bucket limit of one owner, or of [`EVERY_OWNER`]. Existing buckets stay.

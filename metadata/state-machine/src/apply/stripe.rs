@@ -24,7 +24,6 @@ use crate::apply::garbage::{mark_garbage, mark_spent};
 use crate::apply::session::check_write;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::arithmetic::{Arithmetic, OutOfRange};
-use crate::batch::TIERS_VERSION;
 use crate::operation::Operation;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::extent::ExtentRow;
@@ -149,7 +148,7 @@ fn drop_stripe(rows: &mut Transaction<'_>, context: &Context<'_>, id: StripeId) 
     let row = rows.require::<StripeRow>(&id)?;
     rows.remove::<StripeRow>(&id)?;
     rows.remove::<StripeLiveRow>(&id)?;
-    change_profile_ledger(rows, context, &row, ProfileLedgerRow::remove)?;
+    change_profile_ledger(rows, &row, ProfileLedgerRow::remove)?;
     for (position, placed) in (0u8..).zip(&row.positions) {
         let chunk = ChunkName { stripe: id, position, write: placed.write };
         mark_garbage(rows, context, chunk, placed.drive, row.shape.chunk_bytes)?;
@@ -210,12 +209,10 @@ pub(crate) fn change_ledger(
 /// Adds a stripe to the ledger of its profile or removes it, if the profile has a ledger.
 pub(crate) fn change_profile_ledger(
     rows: &mut Transaction<'_>,
-    context: &Context<'_>,
     stripe: &StripeRow,
     change: fn(&mut ProfileLedgerRow, StripeShape) -> Result<(), OutOfRange>,
 ) -> Result<(), Stop> {
-    // The read counts against the operation's budget, so an entry of an earlier version must not make it.
-    let Some(profile) = stripe.profile.filter(|_| context.machine_version >= TIERS_VERSION) else { return Ok(()) };
+    let Some(profile) = stripe.profile else { return Ok(()) };
     let Some(mut ledger) = rows.get::<ProfileLedgerRow>(&profile)?.as_deref().copied() else { return Ok(()) };
     change(&mut ledger, stripe.shape)?;
     rows.put(&profile, ledger)

@@ -17,7 +17,6 @@ use bytes::Bytes;
 
 use crate::apply::table::TableRows;
 use crate::arithmetic::{Arithmetic, OutOfRange};
-use crate::batch::{Batch, RELEASE_0_2_VERSION};
 use crate::operation::{OPERATION_BYTES_MAX, OPERATION_ROWS_MAX};
 use crate::outcome::Rejection;
 use crate::row::{Row, prefix_end};
@@ -227,26 +226,11 @@ pub struct Transaction<'a> {
     key: Vec<u8>,
     /// The first [`RowError::Busy`]. Once it is set, the transaction has no result.
     busy: Option<RowError>,
-    /// Whether the version of the entry has copies of extents, whose release touches more rows.
-    pub(crate) has_copies: bool,
 }
 
 impl<'a> Transaction<'a> {
     pub fn new(base: &'a dyn RowSource) -> Self {
-        Self {
-            base,
-            tables: Tables::default(),
-            operation: 1,
-            rows: 0,
-            bytes: 0,
-            key: Vec::new(),
-            busy: None,
-            has_copies: false,
-        }
-    }
-
-    pub(crate) fn for_entry(base: &'a dyn RowSource, batch: &Batch) -> Self {
-        Self { has_copies: batch.machine_version >= RELEASE_0_2_VERSION, ..Self::new(base) }
+        Self { base, tables: Tables::default(), operation: 1, rows: 0, bytes: 0, key: Vec::new(), busy: None }
     }
 
     pub(crate) fn base(&self) -> &'a dyn RowSource {

@@ -57,13 +57,13 @@ pub(crate) fn create(
     check_completable(&row, upload)?;
     let mut charges = Charges::default();
     charges.add([bucket_row.charged_account(), row.writer], UploadLedgerRow::default().usage())?;
-    charges.check(rows, context)?;
+    charges.check(rows)?;
     charges.record(rows)?;
     rows.put(&(bucket, key.clone(), upload), row)?;
     rows.put(&upload, UploadLedgerRow::default())?;
     let ledger = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |ledger| *ledger);
     let counted = BucketUploadsRow { uploads: ledger.uploads.plus(1)?, ..ledger };
-    quota::check_uploads(rows, context, bucket, &ledger, &counted)?;
+    quota::check_uploads(rows, bucket, &ledger, &counted)?;
     rows.put(&bucket, counted)?;
     Ok(Outcome::UploadCreated(upload))
 }
@@ -115,7 +115,7 @@ pub(crate) fn put_part(
     let mut bucket_uploads = *rows.require::<BucketUploadsRow>(&bucket)?;
     let before = bucket_uploads;
     let account = rows.require::<BucketRow>(&bucket)?.charged_account();
-    let totals = Totals::of(rows, usage::payers(context, account, writer))?;
+    let totals = Totals::of(rows, usage::payers(account, writer))?;
     let payers = [account, writer];
     let mut charges = Charges::default();
     charges.add(payers, Usage { bytes: size, objects: 1 })?;
@@ -132,8 +132,8 @@ pub(crate) fn put_part(
     ledger.bytes.increase(size)?;
     bucket_uploads.bytes.increase(size)?;
     bucket_uploads.parts.increase(1)?;
-    quota::check_uploads(rows, context, bucket, &before, &bucket_uploads)?;
-    charges.check(rows, context)?;
+    quota::check_uploads(rows, bucket, &before, &bucket_uploads)?;
+    charges.check(rows)?;
     charges.record(rows)?;
     totals.check(rows)?;
     let (version, modified) = (context.version(), context.time);

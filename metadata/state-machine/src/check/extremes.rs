@@ -4,8 +4,7 @@
 use cairn_core::{LogIndex, WallTime};
 
 use crate::apply::apply;
-use crate::batch::{Batch, HISTORY_VERSION, RELEASE_0_2_VERSION};
-use crate::operation::Operation;
+use crate::batch::Batch;
 use crate::outcome::Outcome;
 use crate::row::{Row, Table};
 use crate::rows::bucket::{BucketLedgerRow, USAGE_BYTES_MAX, Usage};
@@ -25,10 +24,10 @@ use crate::rows::upload::BucketUploadsRow;
 use crate::source::{MapRows, RowError};
 
 /// Panics if an entry panics, if a rejection has an effect, or if a ledger grows beyond [`USAGE_BYTES_MAX`]. The first entry
-/// determines which numbers are raised, how close to the limit, and whether the entries have version 10.
+/// determines which numbers are raised, and how close to the limit.
 pub fn assert_safe_near_limits(rows: &MapRows, entries: &[(LogIndex, Batch)]) -> Result<(), RowError> {
     let Some((_, first)) = entries.first() else { return Ok(()) };
-    let [kind, limit, room, version, ..] = *blake3::hash(&first.encode()).as_bytes();
+    let [kind, limit, room, ..] = *blake3::hash(&first.encode()).as_bytes();
     let room = [0, 1, 2, 150][usize::from(room % 4)];
     let bytes = [USAGE_BYTES_MAX, u64::MAX][usize::from(limit % 2)] - room;
     let mut rows = rows.clone();
@@ -44,11 +43,7 @@ pub fn assert_safe_near_limits(rows: &MapRows, entries: &[(LogIndex, Batch)]) ->
         _ => time = Some(WallTime([room, u64::MAX - room][usize::from(limit % 2)])),
     }
     for (index, batch) in entries {
-        let mut batch = Batch { time: time.take().unwrap_or(batch.time), ..batch.clone() };
-        if version % 2 == 0 {
-            let required = batch.proposals.iter().flat_map(|it| &it.operations).map(Operation::min_version);
-            batch.machine_version = required.fold(HISTORY_VERSION, u8::max).min(batch.machine_version);
-        }
+        let batch = Batch { time: time.take().unwrap_or(batch.time), ..batch.clone() };
         assert_safe(&mut rows, *index, &batch)?;
     }
     Ok(())
@@ -63,10 +58,8 @@ fn assert_safe(rows: &mut MapRows, index: LogIndex, batch: &Batch) -> Result<(),
     }
     let before = keys.iter().map(|key| limited_bytes(rows, key)).collect::<Result<Vec<_>, _>>()?;
     rows.apply(applied.effects);
-    if batch.machine_version >= RELEASE_0_2_VERSION {
-        for (key, before) in keys.iter().zip(before) {
-            assert!(limited_bytes(rows, key)? <= before.max(USAGE_BYTES_MAX), "{key:?} exceeds the limit: {batch:?}");
-        }
+    for (key, before) in keys.iter().zip(before) {
+        assert!(limited_bytes(rows, key)? <= before.max(USAGE_BYTES_MAX), "{key:?} exceeds the limit: {batch:?}");
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use cairn_core::{LogIndex, NodeId, WallTime};
 use minicbor::{Decode, Encode};
 
 use super::{NewExtent, Operation, PackChange};
-use crate::batch::{Batch, Proposal, RELEASE_0_2_VERSION};
+use crate::batch::{Batch, Proposal};
 use crate::rows::backup::{BackupDestination, BackupProgress, BackupTarget, LogPoint};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -77,22 +77,6 @@ pub struct RecoveryStart {
 }
 
 impl BackupChange {
-    pub(super) fn min_version(&self) -> u8 {
-        match self {
-            Self::SetDrives(_)
-            | Self::SetExternal(None | Some(BackupDestination { options: None, .. }))
-            | Self::Report { progress: BackupProgress { rival: None, shortened_to: None, points: None, .. }, .. }
-            | Self::PutFile(..)
-            | Self::RemoveFile(_) => 1,
-            Self::SetExternal(_)
-            | Self::ReplaceExternal(..)
-            | Self::Pack { .. }
-            | Self::Report { .. }
-            | Self::Claim { .. }
-            | Self::TakeOver { .. } => RELEASE_0_2_VERSION,
-        }
-    }
-
     pub(super) fn describe(&self) -> (&'static str, String) {
         let index = |index: Option<LogIndex>| index.map_or_else(|| "none".to_owned(), |index| index.0.to_string());
         match self {

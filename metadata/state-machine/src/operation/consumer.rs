@@ -3,7 +3,6 @@
 use cairn_core::{LogIndex, ObjectKey, VersionId};
 use minicbor::{Decode, Encode};
 
-use crate::batch::{HISTORY_VERSION, RELEASE_0_2_VERSION};
 use crate::rows::consumer::{ConsumerRow, Difference, FailureRow, ReplicaUpload};
 use crate::rows::replica_marker::{MarkerToken, Witness};
 use crate::rows::target::TargetRow;
@@ -158,20 +157,6 @@ impl TargetChange {
 }
 
 impl ConsumerChange {
-    pub(super) fn min_version(&self) -> u8 {
-        match self {
-            Self::Advance(_) | Self::Clear | Self::RetryFailures | Self::Compare { .. } => HISTORY_VERSION,
-            Self::AnnounceMarker(_)
-            | Self::FoundMarker { .. }
-            | Self::CompareLocks
-            | Self::SetWitnesses(_)
-            | Self::LostWitness
-            | Self::CompareListings { .. }
-            | Self::Claim
-            | Self::SetUploads(_) => RELEASE_0_2_VERSION,
-        }
-    }
-
     pub(super) fn describe(&self, target: &str) -> (&'static str, String) {
         match self {
             Self::Advance(progress) => {

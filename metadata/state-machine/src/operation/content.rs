@@ -18,7 +18,7 @@ pub struct NewExtent {
     pub length: u32,
     #[n(2)]
     pub place: NewPlace,
-    /// `None` if the extent is not compressed. Requires version 11.
+    /// `None` if the extent is not compressed.
     #[n(3)]
     pub frames: Option<Frames>,
 }

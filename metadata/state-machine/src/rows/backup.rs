@@ -68,7 +68,7 @@ pub struct BackupDestination {
     /// How far back a restore can go. Deleted data is kept for this long.
     #[n(2)]
     pub window_seconds: u64,
-    /// `None` means the defaults. Requires version 11.
+    /// `None` means the defaults.
     #[n(3)]
     pub options: Option<BackupOptions>,
 }
@@ -151,7 +151,7 @@ pub struct BackupProgress {
     /// The hold has moved to this point early, so the older part of the restore window lacks its data.
     #[n(5)]
     pub shortened_to: Option<LogIndex>,
-    /// `None` until the location has been listed, and before version 11.
+    /// `None` until the location has been listed.
     #[n(6)]
     pub points: Option<KeptPoints>,
 }

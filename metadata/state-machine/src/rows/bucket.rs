@@ -138,7 +138,7 @@ pub struct BucketRow {
     /// Stored here because every write needs it.
     #[n(5)]
     pub quota: Option<Quota>,
-    /// The index at which its ACL, policy, public access block, ownership controls or logging last changed. From version 11, also
+    /// The index at which its ACL, policy, public access block, ownership controls or logging last changed, or
     /// its migration or a setting for [new objects](crate::rows::config::ConfigKind::NEW_OBJECTS).
     #[n(6)]
     pub access_changed: Option<LogIndex>,
@@ -157,7 +157,7 @@ pub struct BucketRow {
     /// Set once a transition has moved data of the bucket to a remote storage class.
     #[n(12)]
     pub has_offloaded: Option<bool>,
-    /// From version 11, the highest stamp of a delete that left no row and was ahead of the log's time. No later change of that key
+    /// The highest stamp of a delete that left no row and was ahead of the log's time. No later change of that key
     /// gets a lower one, which the site with the faster clock would reject (invariant 27).
     #[n(13)]
     pub stamp_floor: Option<Stamp>,

@@ -114,7 +114,7 @@ pub struct ChangeRow {
     pub imported: Option<bool>,
     #[n(11)]
     pub payers: Option<HistoryPayers>,
-    /// From version 11, the time in the key's stamp after a local change, if it is later than `time`. The key may have no row
+    /// The time in the key's stamp after a local change, if it is later than `time`. The key may have no row
     /// when the change is replicated.
     #[n(12)]
     pub stamp_time: Option<WallTime>,

@@ -3,7 +3,7 @@
 use cairn_core::BucketId;
 use minicbor::{Decode, Encode};
 
-use crate::batch::{HISTORY_VERSION, RELEASE_0_2_VERSION, RELEASE_0_3_VERSION};
+use crate::batch::{RELEASE_0_2_VERSION, RELEASE_0_3_VERSION};
 use crate::key::Key;
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::acl::Acl;
@@ -98,7 +98,7 @@ impl ConfigKind {
     /// [`BucketRow::access_changed`]: crate::rows::bucket::BucketRow::access_changed
     pub const ACCESS: [Self; 5] = [Self::Acl, Self::Policy, Self::PublicAccess, Self::Ownership, Self::Logging];
 
-    /// The other kinds that PutObject reads. From version 11 its guard covers them, so it may read them from stale rows (ADR 0126).
+    /// The other kinds that PutObject reads. Its guard covers them, so it may read them from stale rows (ADR 0126).
     pub const NEW_OBJECTS: [Self; 4] = [Self::Encryption, Self::Profile, Self::Compression, Self::Lifecycle];
 
     /// The lowest state machine version that can store or remove this kind.
@@ -115,9 +115,11 @@ impl ConfigKind {
             | Self::Website
             | Self::Profile
             | Self::Encryption
-            | Self::Logging => 1,
-            Self::Notification | Self::Replication => HISTORY_VERSION,
-            Self::ReplicaMarkers | Self::Compression => RELEASE_0_2_VERSION,
+            | Self::Logging
+            | Self::Notification
+            | Self::Replication
+            | Self::ReplicaMarkers
+            | Self::Compression => RELEASE_0_2_VERSION,
             Self::AccelerationSuspended | Self::MfaDeleteDisabled => RELEASE_0_3_VERSION,
         }
     }
@@ -211,10 +213,9 @@ pub enum BucketConfig {
     Notification(#[n(0)] Vec<NotificationRule>),
     #[n(14)]
     Replication(#[n(0)] Replication),
-    /// Those of the sources that replicate to this bucket, newest first. Requires version 11.
+    /// Those of the sources that replicate to this bucket, newest first.
     #[n(15)]
     ReplicaMarkers(#[n(0)] Vec<StoredMarker>),
-    /// Requires version 11.
     #[n(16)]
     Compression(#[n(0)] BucketCompression),
     /// A client has turned off a feature that Cairn does not have, and expects to read that back. Requires version 12.

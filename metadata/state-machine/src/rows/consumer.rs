@@ -128,10 +128,10 @@ pub struct Comparison {
     #[n(12)]
     pub differences: Vec<Difference>,
     /// A key that has not changed after this position is equal if both listings agree. Without it the pass is **deep**: it
-    /// requests every key. Requires version 11.
+    /// requests every key.
     #[n(13)]
     pub delivered_through: Option<VersionId>,
-    /// When the last deep pass started, unless a key has since failed or was left different. Requires version 11.
+    /// When the last deep pass started, unless a key has since failed or was left different.
     #[n(14)]
     pub baseline: Option<LogIndex>,
 }
@@ -202,14 +202,11 @@ pub struct ConsumerRow {
     /// The running or last comparison. A notification consumer has none.
     #[n(16)]
     pub comparison: Option<Comparison>,
-    /// Requires version 11.
     #[n(17)]
     pub marker: Option<ReplicaMarker>,
     /// The only session that may report progress; it may have ended. `None` stands for the holder of the events lease.
-    /// Requires version 11.
     #[n(18)]
     pub worker: Option<SessionId>,
-    /// Requires version 11.
     #[n(19)]
     pub uploads: Option<Vec<ReplicaUpload>>,
 }
@@ -280,7 +277,7 @@ pub struct FailureRow {
     pub time: WallTime,
     #[n(3)]
     pub reason: String,
-    /// From version 11, the reported time, if it is later. The retry of a delete needs it.
+    /// The reported time, if it is later. The retry of a delete needs it.
     #[n(4)]
     pub stamp_time: Option<WallTime>,
 }

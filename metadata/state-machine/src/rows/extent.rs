@@ -32,7 +32,7 @@ pub enum ExtentPlace {
         #[n(1)]
         offset: u64,
     },
-    /// Only in its pack. Requires version 11.
+    /// Only in its pack.
     #[n(2)]
     Remote,
 }
@@ -51,10 +51,10 @@ pub struct ExtentRow {
     /// The profile requested by the writer. Rewrites preserve it.
     #[n(3)]
     pub profile: ProfileId,
-    /// `None` if the extent is not compressed. Requires version 11.
+    /// `None` if the extent is not compressed.
     #[n(4)]
     pub frames: Option<Frames>,
-    /// At the location of the external backup. Requires version 11.
+    /// At the location of the external backup.
     #[n(5)]
     pub copy: Option<ExtentCopy>,
 }

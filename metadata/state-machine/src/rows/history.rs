@@ -144,7 +144,7 @@ pub struct HistoryRow {
     /// When a listener last renewed its mark. Expiry clears it.
     #[n(14)]
     pub listened: Option<WallTime>,
-    /// From version 11: the migrations that no longer have a row, oldest first.
+    /// The migrations that no longer have a row, oldest first.
     #[n(15)]
     pub migrations: Option<Vec<MigrationPeriod>>,
 }

@@ -91,7 +91,7 @@ pub struct JobRow {
     /// The first skipped or refused keys, each with the reason.
     #[n(10)]
     pub exceptions: Vec<(ObjectKey, String)>,
-    /// From version 11: the user who started it, and who is the writer of its versions.
+    /// The user who started it, and who is the writer of its versions.
     #[n(11)]
     pub writer: Option<EntityId>,
 }

@@ -72,7 +72,7 @@ impl Row for Usage {
     cbor_row!();
 }
 
-/// From version 11: the account and the user that a past row, change row, snapshot or commit token counts against.
+/// The account and the user that a past row, change row, snapshot or commit token counts against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct HistoryPayers {
     #[n(0)]

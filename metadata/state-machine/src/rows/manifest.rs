@@ -45,7 +45,7 @@ pub struct ManifestRow {
     #[n(3)]
     pub parts: Option<PartsSummary>,
     /// Set from the offload of one of its extents until a transition to a local class, because one operation cannot read all
-    /// extents. Requires version 11.
+    /// extents.
     #[n(4)]
     pub has_offloaded: Option<bool>,
 }

@@ -157,7 +157,7 @@ pub struct Verification {
     pub extra: u64,
     #[n(4)]
     pub different: u64,
-    /// From version 11, those of the `changed` keys that are not [`Finding::AssumedOlder`].
+    /// Those of the `changed` keys that are not [`Finding::AssumedOlder`].
     #[n(5)]
     pub compared: Option<u64>,
 }
@@ -191,7 +191,7 @@ pub struct MigrationProgress {
     /// The size of a source of files, once the job has counted it.
     #[n(6)]
     pub counted: Option<Volume>,
-    /// From version 11, the largest measured lag of the source's clock, in milliseconds.
+    /// The largest measured lag of the source's clock, in milliseconds.
     #[n(7)]
     pub clock_lag: Option<u64>,
 }
@@ -283,7 +283,7 @@ pub struct MigrationKeyRow {
     #[n(1)]
     pub null_replaced: bool,
     /// Lower ranks are not imported: one more than the highest rank that was removed, or [`RANKS_MAX`] after a client's write or
-    /// delete without versioning. From version 11, also after a client has removed an import without a rank, which follows all ranks.
+    /// delete without versioning. Also after a client has removed an import without a rank, which follows all ranks.
     #[n(2)]
     pub next_rank: u16,
     /// The position of a client's first change. Versions from there on are not imports, even if they look like one.
@@ -324,7 +324,7 @@ impl ImportedVersion {
     }
 }
 
-/// From version 11, an imported version that a client has removed. It distinguishes that version from one that was never copied.
+/// An imported version that a client has removed. It distinguishes that version from one that was never copied.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RemovedImportRow {
     /// With the stored ETag.
@@ -377,7 +377,7 @@ pub enum Finding {
     /// Too few of MinIO's drives have some files of the key, so MinIO would not serve them. That is not a difference.
     #[n(4)]
     Leftover,
-    /// From version 11: a client's change has replaced a version of the source that may never have been copied. At most
+    /// A client's change has replaced a version of the source that may never have been copied. At most
     /// its date shows that it is the older one. That is not a difference.
     #[n(5)]
     AssumedOlder,

@@ -35,7 +35,7 @@ pub struct ProfileRow {
     /// The class of the drives for its stripes. `None` means all drives.
     #[n(2)]
     pub drive_class: Option<String>,
-    /// Set for a class whose data is only in packs. It has no stripes, so its geometry is not used. Requires version 11.
+    /// Set for a class whose data is only in packs. It has no stripes, so its geometry is not used.
     #[n(3)]
     pub remote: Option<bool>,
 }

@@ -81,7 +81,7 @@ pub struct Stamp {
     /// The position in that site's log. It orders the changes of one millisecond.
     #[n(1)]
     pub position: VersionId,
-    /// It is compared last, so that no change of attributes outranks newer content. Requires version 11.
+    /// It is compared last, so that no change of attributes outranks newer content.
     #[n(2)]
     pub amended: Option<Amendment>,
 }
@@ -139,7 +139,7 @@ pub enum Origin {
     /// The version was changed or became current again at this time, or it replaced one whose stamp was ahead of the clock.
     #[n(1)]
     Changed(#[n(0)] WallTime),
-    /// From version 11: the row was changed here, and has kept the stamp of its content.
+    /// The row was changed here, and has kept the stamp of its content.
     #[n(2)]
     Local(#[n(0)] Stamp),
 }

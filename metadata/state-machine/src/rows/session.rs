@@ -103,7 +103,7 @@ pub enum Lease {
     /// Held by the repair leader, which changes drive states, plans repair and collects garbage.
     #[n(0)]
     Repair = 0,
-    /// Held by the daemon that delivers notifications. Before version 11, it also replicates and migrates.
+    /// Held by the daemon that delivers notifications.
     #[n(1)]
     Events = 1,
 }

@@ -9,10 +9,8 @@ use cairn_iam::acl;
 use cairn_identity::Caller;
 use cairn_metadata::query::{self, DeletedEntry, DiffEntry, Moment};
 use cairn_state_machine::Row;
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::past::AsOf;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Usage, Versioning};
-use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::lifecycle::TABLES_PREFIX;
 use cairn_state_machine::rows::limit::{HistoryUsageRow, LimitRow};
 use cairn_state_machine::rows::object::ObjectRow;
@@ -120,8 +118,7 @@ fn count(plan: &mut RewindPlan, versioning: Versioning, current: Option<&ObjectR
 /// The bytes that the quotas of the account and of the caller leave beside live data and history, if history counts for the rewind.
 fn free_beside_history(scope: &Scope, row: &BucketRow) -> Result<Option<u64>> {
     let view = &scope.view;
-    if scope.is_administrator() || ClusterRow::get(view, &())?.is_none_or(|it| it.machine_version < RELEASE_0_2_VERSION)
-    {
+    if scope.is_administrator() {
         return Ok(None);
     }
     let mut free = Vec::new();

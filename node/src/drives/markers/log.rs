@@ -1,6 +1,6 @@
 //! Facts about a member's log that cannot be stored in the log itself (ADR 0100).
 //!
-//! A marker is an empty file `KIND-MEMBER-VALUE` in `runs/` on every data drive. It cannot be torn, release 0.1.0 ignores it, and it is
+//! A marker is an empty file `KIND-MEMBER-VALUE` in `runs/` on every data drive. It cannot be torn, and it is
 //! deleted with the log. One drive that has it is enough.
 
 use std::io;

@@ -19,7 +19,7 @@ fn copies_left(seen: &Observations<'_>, node: &Node, also_failed: &BTreeSet<Driv
     if links::is_cut_from_leader(seen, node) || seen.is_silent_voter(node) {
         return 0;
     }
-    // Release 0.1.0 does not report its copies.
+    // A voter that is alive, but has sent no report, has at least one copy.
     let Some(report) = seen.reports.get(&node.id) else { return 1 };
     let Some(log) = &report.log else { return 0 };
     // A start tolerates `copies - 1` missing drives, even after their entries have been copied to others.

@@ -79,7 +79,7 @@ impl<'a> Round<'a> {
                 && it.last_loss == assignment.copies.last_loss
                 && it.listed.elapsed() < age_max
         };
-        let mut known = known.filter(is_fresh);
+        let known = known.filter(is_fresh);
         let mut round = Self {
             shipper,
             assignment,
@@ -91,11 +91,6 @@ impl<'a> Round<'a> {
             published: LogIndex(0),
         };
         round.check_owner().await?;
-        if round.is_external() && !round.uses_claims() && known.is_some() {
-            // Without claims, only the complete listing shows another writer.
-            let files = round.repository.files("").await?;
-            known = known.filter(|known| known.catalog.files.keys().eq(files.keys()));
-        }
         match known {
             Some(known) => (round.catalog, round.listed) = (known.catalog, known.listed),
             None => {
@@ -110,11 +105,7 @@ impl<'a> Round<'a> {
         self.shipper.target == BackupTarget::External
     }
 
-    fn uses_claims(&self) -> bool {
-        self.is_external() && self.assignment.supports_claims
-    }
-
-    /// Fails unless the newest claims are this cluster's. A copy may write them even if this cluster cannot yet.
+    /// Fails unless the newest claims are this cluster's.
     async fn check_owner(&mut self) -> Result<(), BackupError> {
         if !self.is_external() {
             return Ok(());
@@ -130,7 +121,7 @@ impl<'a> Round<'a> {
 
     /// Permits writing what this node has applied so far, and nothing later. It also records the hold, for a restore.
     async fn claim(&mut self, hold: Option<LogIndex>) -> Result<(), BackupError> {
-        if !self.uses_claims() {
+        if !self.is_external() {
             return Ok(());
         }
         // If another copy has claimed during this round, a claim of the same rank would stop that copy too.
@@ -301,8 +292,7 @@ impl<'a> Round<'a> {
         beyond: LogIndex,
     ) -> Result<bool, BackupError> {
         let config = self.shipper.config;
-        let is_upgraded = self.assignment.supports_claims;
-        let Some(peers) = self.shipper.deps.peers.clone().filter(|_| is_upgraded) else { return Ok(false) };
+        let Some(peers) = self.shipper.deps.peers.clone() else { return Ok(false) };
         let segments = self.catalog.log_after(&current);
         let is_overdue = segments.len() >= config.base_after_segments.saturating_mul(PEER_WAIT_FACTOR);
         if is_overdue || local.missing <= self.bytes_of(&segments) {
@@ -387,7 +377,7 @@ impl<'a> Round<'a> {
         self.claim(self.up_to_date().hold).await?;
         while first <= applied.last.index {
             let mut link = None;
-            let is_linked = self.assignment.supports_claims && self.catalog.has_entry_before(base.timeline, first);
+            let is_linked = self.catalog.has_entry_before(base.timeline, first);
             if is_linked && first > node.first_log_index() {
                 let before = node.applied_entries(LogIndex(first.0 - 1), &applied, 0).await;
                 link = before.map_err(BackupError::metadata)?.frames.first().map(|frame| entry_hash(frame));
@@ -492,8 +482,8 @@ impl<'a> Round<'a> {
             hold: Some(window_start).max(shortened_to).max(row.progress.hold),
             failure: None,
             upload: None,
-            rival: self.ownership.rival(*timeline).filter(|_| self.uses_claims()),
-            shortened_to: shortened_to.filter(|index| *index > window_start && self.uses_claims()),
+            rival: self.ownership.rival(*timeline).filter(|_| self.is_external()),
+            shortened_to: shortened_to.filter(|index| *index > window_start && self.is_external()),
             points: self.kept_points(),
         }
     }

@@ -86,9 +86,9 @@ impl Checker {
         self.possibilities.len()
     }
 
-    pub fn import(&mut self, source: &State, keeps_ids: bool) {
+    pub fn import(&mut self, source: &State) {
         let mut all = Vec::from_iter(std::mem::take(&mut self.possibilities));
-        all.iter_mut().for_each(|it| it.state.import(source, keeps_ids));
+        all.iter_mut().for_each(|it| it.state.import(source));
         self.possibilities.extend(all);
     }
 

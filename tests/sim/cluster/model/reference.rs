@@ -459,8 +459,8 @@ impl State {
         Ok(fields)
     }
 
-    /// Takes over the versions of a migration's source. Without `keeps_ids`, they may get new ids.
-    pub fn import(&mut self, source: &Self, keeps_ids: bool) {
+    /// Takes over the versions of a migration's source.
+    pub fn import(&mut self, source: &Self) {
         let default = self.configs.get("encryption");
         self.versions.extend(source.versions.iter().map(|(key, Version { id, object })| {
             let object = object.as_deref().cloned().map(|mut object| {
@@ -468,7 +468,7 @@ impl State {
                     default.cloned().or(object.attributes.encryption.map(|_| "AES256".into()));
                 Rc::new(Object { upload: None, is_public: false, ..object })
             });
-            (*key, Version { id: id.clone().filter(|id| keeps_ids || &**id == "null"), object })
+            (*key, Version { id: id.clone(), object })
         }));
     }
 }

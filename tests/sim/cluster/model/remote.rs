@@ -26,7 +26,6 @@ use super::generator::{ENCRYPTIONS, Kind};
 use super::request::{KEYS, Outcome, Request};
 use super::wire::{self, Call, Response};
 use super::{Deadline, ModelClient, admin, bucket_name, describe, random_node, send};
-use crate::cluster::upgrade;
 use crate::cluster::workload::REQUEST_TIMEOUT;
 use crate::cluster::{POLL_INTERVAL, REPAIR_TIMEOUT, World};
 use crate::coverage;
@@ -146,9 +145,6 @@ impl ModelClient<'_> {
         if !state.exists || self.checker().reachable_states().iter().any(|other| other.versions != state.versions) {
             return;
         }
-        // A migration that starts before the upgrade is final assigns new ids.
-        let log = random_node(self.world, &mut self.generator.rng).await.log;
-        let Ok(keeps_ids) = upgrade::is_final(&log.read_stale()) else { return };
         self.use_new_bucket();
         let versioning = state.configs.get("versioning");
         while !self.state().exists
@@ -196,10 +192,9 @@ impl ModelClient<'_> {
                 sleep(POLL_INTERVAL).await;
             }
         }
-        self.checkers.get_mut(&self.bucket).unwrap().import(&state, keeps_ids);
+        self.checkers.get_mut(&self.bucket).unwrap().import(&state);
         self.features.add(Kind::Migration, state.labels());
         self.migrating = Some(self.bucket);
-        self.migrated_before_upgrade = !keeps_ids;
         if self.state().configs.contains_key("quota") {
             self.check_and_remove_quota(quota as u64).await;
         }
@@ -232,13 +227,10 @@ impl ModelClient<'_> {
         match migration["state"].as_str().unwrap() {
             "finished" => self.migrating = None,
             "verified" => {
-                // The machines' clocks differ, so an object that the client replaced may seem newer than the migration. Removals
-                // before an upgrade have no record. The model still checks the content of those keys.
+                // The machines' clocks differ, so an object that the client replaced may seem newer than the migration.
+                // The model still checks the content of those keys.
                 let is_undecided = |finding: &&Value| {
-                    finding["reason"].as_str().is_some_and(|it| {
-                        it.contains("after the migration began")
-                            || (it.contains("0.1.0") && self.migrated_before_upgrade)
-                    })
+                    finding["reason"].as_str().is_some_and(|it| it.contains("after the migration began"))
                 };
                 let undecided = report["findings"].as_array().unwrap().iter().filter(is_undecided).count() as u64;
                 // Keys may fail while the source is unreliable. They are reported, and an administrator repairs them.

@@ -17,7 +17,6 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
 use crate::apply::{clock, content, extent};
 use crate::arithmetic::Arithmetic;
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::change::ChangeRow;
@@ -88,7 +87,7 @@ impl Expiry<'_, '_, '_> {
     }
 
     fn can_trim_group(&self) -> bool {
-        self.context.machine_version < RELEASE_0_2_VERSION || self.rows.has_budget(0, GROUP_BYTES_MAX)
+        self.rows.has_budget(0, GROUP_BYTES_MAX)
     }
 
     fn changes_after(&mut self, position: VersionId) -> Result<Vec<(VersionId, Rc<ChangeRow>)>, Stop> {
@@ -99,7 +98,7 @@ impl Expiry<'_, '_, '_> {
 
     /// This and the following methods return whether they have finished.
     fn expire(&mut self, low_on_space: bool) -> Result<bool, Stop> {
-        let clock = clock::read(self.rows, self.context)?;
+        let clock = clock::read(self.rows)?;
         for _ in 0..CHANGES_MAX / CHANGES_PER_PAGE {
             if !self.can_release() {
                 break;
@@ -133,7 +132,7 @@ impl Expiry<'_, '_, '_> {
     /// Never stops within an atomic group, so that a reader of the oldest changes sees all of it or none. Unless expiry has
     /// finished, it may have stopped within one, so the changes of that entry are left.
     fn trim(&mut self, expiry_finished: bool) -> Result<bool, Stop> {
-        let clock = clock::read(self.rows, self.context)?;
+        let clock = clock::read(self.rows)?;
         let (mut group, mut count) = (None, 0);
         let is_full = self.rows.require::<ClusterRow>(&())?.full.is_some();
         while self.history.trimmed < self.history.expired {

@@ -17,7 +17,6 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{bucket, capacity, migration, object};
 use crate::arithmetic::Arithmetic;
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::{BucketRow, Versioning};
 use crate::rows::config::{BucketConfigRow, ConfigKind};
@@ -83,11 +82,11 @@ fn start(
         cursor: Vec::new().into(),
         counts: JobCounts::default(),
         exceptions: Vec::new(),
-        writer: context.writer.filter(|_| context.machine_version >= RELEASE_0_2_VERSION),
+        writer: context.writer,
     };
-    migration::check_outside(rows, context, job.source(bucket), index)?;
+    migration::check_outside(rows, job.source(bucket), index)?;
     admit(rows, &job)?;
-    let payers = usage::payers(context, rows.require::<BucketRow>(&bucket)?.charged_account(), job.writer);
+    let payers = usage::payers(rows.require::<BucketRow>(&bucket)?.charged_account(), job.writer);
     let snapshot = SnapshotRow { created: context.time.into(), protected: administrator, payers: None };
     for index in job.pins() {
         add_snapshot(rows, (job.source(bucket), index, &pin_name(bucket)), snapshot, true)?;
@@ -208,10 +207,7 @@ pub(super) fn copy_version(
         // If the newest version was refused, an older one must not take its place.
         let is_newest = newest_at(rows, (source, job.index), key)?.is_some_and(|newest| newest.version == version);
         // The entry that created the fork may have gone on to enable versioning on the source, and to write versions.
-        if !row.null
-            && context.machine_version >= RELEASE_0_2_VERSION
-            && rows.require::<BucketRow>(&bucket)?.versioning == Versioning::Off
-        {
+        if !row.null && rows.require::<BucketRow>(&bucket)?.versioning == Versioning::Off {
             bucket::set_versioning(rows, bucket, Versioning::Enabled)?;
         }
         object::append(rows, context, (bucket, key), &row, is_newest)?;

@@ -7,7 +7,6 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
 use crate::apply::{clock, content};
 use crate::arithmetic::Arithmetic;
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::outcome::Rejection;
 use crate::rows::bucket::USAGE_BYTES_MAX;
 use crate::rows::change::{ChangeRow, Current, Event, VersionSummary};
@@ -65,12 +64,12 @@ impl<'k> Recorder<'k> {
     /// Rejects any change but a removal once history has reached its limit or a quota. Must be called before any row is saved.
     pub(crate) fn admit(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
         // This leaves room in the ledger for the removal of every version.
-        if context.limits_usage() && self.history.as_ref().is_some_and(|history| history.bytes() >= USAGE_BYTES_MAX) {
+        if self.history.as_ref().is_some_and(|history| history.bytes() >= USAGE_BYTES_MAX) {
             return Err(Rejection::UsageLimitExceeded { of: "history of the bucket".into() }.into());
         }
         match self.history.as_ref().filter(|it| it.is_at_limit()).and_then(|it| it.settings?.limit) {
             Some(limit) => Err(Rejection::HistoryFull { limit }.into()),
-            None if self.is_recording() => usage::admit(rows, usage::payers(context, self.account, context.writer)),
+            None if self.is_recording() => usage::admit(rows, usage::payers(self.account, context.writer)),
             None => Ok(()),
         }
     }
@@ -86,7 +85,7 @@ impl<'k> Recorder<'k> {
         let (content, removed) = (row.object().map(|(_, content)| content), fate == Fate::Removed);
         if let Some(history) = self.history.as_mut().filter(|history| history.settings.is_some()) {
             // The writer of a version pays for its data for as long as it is stored.
-            let payers = usage::payers(context, self.account, if removed { row.writer } else { context.writer });
+            let payers = usage::payers(self.account, if removed { row.writer } else { context.writer });
             let past = PastRow { until: context.version(), removed, row: row.clone(), payers };
             // No index sees a row that lived within one entry.
             if !past.retained_for().is_empty() {
@@ -116,9 +115,9 @@ impl<'k> Recorder<'k> {
     ) -> Result<(), Stop> {
         let Some(mut history) = self.history else { return Ok(()) };
         let newest = rows.get_at::<ObjectRow>(newest_key)?;
-        let own = newest.as_deref().filter(|row| !row.is_replica() && context.machine_version >= RELEASE_0_2_VERSION);
+        let own = newest.as_deref().filter(|row| !row.is_replica());
         let stamp_time = match own.filter(|row| row.stamp().time > context.time) {
-            Some(row) => Some(row.corrected_stamp(&*clock::read(rows, context)?).time),
+            Some(row) => Some(row.corrected_stamp(&*clock::read(rows)?).time),
             None => self.stamp_time,
         };
         let current = match newest.as_deref().map(VersionSummary::of).filter(|newest| newest.size.is_some()) {
@@ -139,7 +138,7 @@ impl<'k> Recorder<'k> {
             replica: self.replica,
             stamp_time: stamp_time.filter(|time| *time > context.time && self.replica.is_none()),
             imported: context.import.as_ref().map(|_| true),
-            payers: usage::payers(context, self.account, context.writer),
+            payers: usage::payers(self.account, context.writer),
         };
         usage::charge(rows, change.payers, change.bytes())?;
         history.change_bytes.increase(change.bytes())?;

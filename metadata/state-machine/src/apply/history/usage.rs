@@ -9,24 +9,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::apply::context::Context;
 use crate::apply::limit;
 use crate::apply::transaction::{Stop, Transaction};
 use crate::arithmetic::Arithmetic;
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::outcome::Rejection;
 use crate::rows::bucket::USAGE_BYTES_MAX;
 use crate::rows::identity::EntityId;
 use crate::rows::limit::{HistoryPayers, HistoryUsageRow, LimitRow};
 
 /// The payers of a row that this operation adds.
-pub(crate) fn payers(
-    context: &Context<'_>,
-    account: Option<EntityId>,
-    user: Option<EntityId>,
-) -> Option<HistoryPayers> {
-    let is_counted = context.machine_version >= RELEASE_0_2_VERSION && account.or(user).is_some();
-    is_counted.then_some(HistoryPayers { account, user })
+pub(crate) fn payers(account: Option<EntityId>, user: Option<EntityId>) -> Option<HistoryPayers> {
+    account.or(user).is_some().then_some(HistoryPayers { account, user })
 }
 
 fn held(rows: &mut Transaction<'_>, payer: EntityId) -> Result<u64, Stop> {

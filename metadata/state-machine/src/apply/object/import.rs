@@ -13,7 +13,6 @@ use super::{ObjectUpdate, older_key};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::arithmetic::Arithmetic;
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::operation::{Import, ImportPlace, Operation, VersionChoice};
 use crate::outcome::Rejection;
 use crate::rows::bucket::Versioning;
@@ -63,7 +62,7 @@ impl ObjectUpdate<'_> {
         context: &Context<'_>,
         row: ObjectRow,
     ) -> Result<VersionSummary, Stop> {
-        let (summary, row) = (VersionSummary::of(&row), ObjectRow { since: context.since(), ..row });
+        let (summary, row) = (VersionSummary::of(&row), ObjectRow { since: Some(context.version()), ..row });
         self.register(rows, &row)?;
         let Some(newest) = self.newest.clone() else {
             self.ledger.objects.increase(u64::from(row.object().is_some()))?;
@@ -109,7 +108,7 @@ impl KeyChanges {
             self.next_rank = self.next_rank.max(rank.saturating_add(1));
         }
         let was_imported = self.before.changed_at.is_none_or(|at| row.version < at);
-        if was_imported && context.import.is_none() && context.machine_version >= RELEASE_0_2_VERSION {
+        if was_imported && context.import.is_none() {
             rows.put(&(bucket, key.clone(), row.version), RemovedImportRow::of(row))?;
             // An importer with an older listing may still be copying the same version under a rank.
             if rank.is_none() {
@@ -130,7 +129,7 @@ impl KeyChanges {
         let by_client = context.import.is_none();
         // Without versioning, that replaces everything that the source has, even if versioning is enabled before the import.
         let replaces_all = by_client && replaces_null && self.is_unversioned;
-        let starts_record = by_client && !self.before.changed && context.machine_version >= RELEASE_0_2_VERSION;
+        let starts_record = by_client && !self.before.changed;
         let after = MigrationKeyRow {
             changed: self.before.changed || by_client,
             null_replaced: self.before.null_replaced || (by_client && replaces_null),

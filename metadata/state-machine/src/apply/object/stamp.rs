@@ -6,7 +6,6 @@ use super::ObjectUpdate;
 use crate::apply::clock;
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
-use crate::batch::RELEASE_0_2_VERSION;
 use crate::rows::bucket::BucketRow;
 use crate::rows::clock::{ClockRow, STAMP_AHEAD_MS_MAX};
 use crate::rows::object::ObjectRow;
@@ -32,8 +31,8 @@ impl ObjectUpdate<'_> {
         next: &ObjectRow,
     ) -> Result<Option<Origin>, Stop> {
         // A key that stays deleted is not sent again, so its stamp must not rise.
-        if removed.object().is_none() && next.object().is_none() && context.machine_version >= RELEASE_0_2_VERSION {
-            return Ok(unchanged(context, removed));
+        if removed.object().is_none() && next.object().is_none() {
+            return Ok(unchanged(removed));
         }
         self.changed_now(rows, context)
     }
@@ -42,7 +41,7 @@ impl ObjectUpdate<'_> {
     fn changed_now(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<Option<Origin>, Stop> {
         let origin = match self.newest.as_ref().map(|newest| newest.origin) {
             Some(None) => return Ok(self.changed_after(&ClockRow::default(), context)),
-            Some(Some(_)) => self.changed_after(&*clock::read(rows, context)?, context),
+            Some(Some(_)) => self.changed_after(&*clock::read(rows)?, context),
             None => self.changed_after(&ClockRow::default(), context),
         };
         // A key with a row needs the floor too, because an older replica may have arrived after the removal of all its rows.
@@ -53,9 +52,6 @@ impl ObjectUpdate<'_> {
     /// Must be called when the key's last row is removed. Another site may have that row, and its stamp may be ahead of the log's
     /// time. Both this delete and the key's next version must outrank it.
     pub(super) fn keep_last_stamp(&mut self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<(), Stop> {
-        if context.machine_version < RELEASE_0_2_VERSION {
-            return Ok(());
-        }
         let time = match (self.recorder.replica, self.changed_now(rows, context)?) {
             (Some(received), _) => WallTime(received.time.0.saturating_add(1)),
             (None, Some(Origin::Changed(time))) => time,
@@ -74,7 +70,7 @@ impl ObjectUpdate<'_> {
     /// The time that outranks every delete which has left no row in the bucket.
     fn earliest_time(&self, rows: &mut Transaction<'_>, context: &Context<'_>) -> Result<WallTime, Stop> {
         match self.stamp_floor.filter(|floor| floor.time > context.time) {
-            Some(floor) => Ok(clock::read(rows, context)?.stamp(floor).time.max(context.time)),
+            Some(floor) => Ok(clock::read(rows)?.stamp(floor).time.max(context.time)),
             None => Ok(context.time),
         }
     }
@@ -87,17 +83,14 @@ impl ObjectUpdate<'_> {
             Some((Origin::Changed(_), time)) => time,
             None => context.time,
         };
-        context.since().map(|_| Origin::Changed(context.time.max(earliest)))
+        Some(Origin::Changed(context.time.max(earliest)))
     }
 
     /// The origin of a version after a client has changed its attributes. Only those that are replicated raise the stamp.
     pub(super) fn amended_now(&self, context: &Context<'_>, before: &ObjectRow, after: &ObjectRow) -> Option<Origin> {
-        if context.machine_version < RELEASE_0_2_VERSION {
-            return self.changed_after(&ClockRow::default(), context);
-        }
         let [old, new] = [before, after].map(|row| row.object().map(|(it, _)| (&it.tags, it.lock)));
         if old == new {
-            return unchanged(context, before);
+            return unchanged(before);
         }
         let stamp = before.stamp();
         let earliest = stamp.amended.map_or(0, |previous| previous.clock.saturating_add(1));
@@ -112,18 +105,14 @@ fn is_acceptable(context: &Context<'_>, time: WallTime) -> bool {
 }
 
 /// The origin with which a row keeps its stamp under a new revision.
-pub(super) fn unchanged(context: &Context<'_>, row: &ObjectRow) -> Option<Origin> {
-    if context.machine_version < RELEASE_0_2_VERSION || row.is_replica() {
-        row.origin
-    } else {
-        Some(Origin::Local(row.stamp()))
-    }
+pub(super) fn unchanged(row: &ObjectRow) -> Option<Origin> {
+    if row.is_replica() { row.origin } else { Some(Origin::Local(row.stamp())) }
 }
 
 /// The origin of an import that is dated in the future. The key's next changes inherit its time, so that they also win at the
 /// source, which may become a replica.
 pub(super) fn imported(context: &Context<'_>) -> Option<Origin> {
-    let import = context.import.as_ref().filter(|_| context.machine_version >= RELEASE_0_2_VERSION)?;
+    let import = context.import.as_ref()?;
     let later = WallTime(import.modified.0.saturating_add(1));
     let time = if is_acceptable(context, later) { later } else { context.time };
     (import.modified > context.time).then_some(Origin::Changed(time))

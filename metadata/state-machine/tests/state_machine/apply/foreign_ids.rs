@@ -1,6 +1,5 @@
 //! Invariant 33: versions keep the ids of a migration's source. The harness checks the index after each entry.
 
-use cairn_state_machine::batch::RELEASE_0_2_VERSION;
 use cairn_state_machine::operation::{GROUP_MEMBERS_MAX, HistoryChange, Import, ImportPlace, MigrationChange};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::change::ChangeRow;
@@ -122,17 +121,13 @@ fn longest_ids_fit_the_budgets_of_outcomes_and_of_expiry() {
 }
 
 #[test]
-fn migration_that_starts_before_version_11_keeps_no_ids() {
+fn migration_that_started_before_version_11_keeps_no_ids() {
     let (mut harness, _) = migrating(Harness::bootstrapped());
     let bucket = harness.bucket("earlier");
     let start = MigrationChange::Start(crate::formats::migration::migration().settings);
-    let operations = vec![Operation::Migration(bucket, start)];
-    let proposals = vec![Proposal { request: Some(harness.request(GATEWAY)), operations, authors: None }];
-    harness.index.0 += 1;
-    let batch =
-        Batch { machine_version: RELEASE_0_2_VERSION - 1, time: harness.time(), proposals, confirmed_time: None };
-    harness.rows.apply(apply(&harness.rows, harness.index, &batch).unwrap().effects);
-    assert_eq!(harness.get::<MigrationRow>(&bucket).unwrap().keeps_ids, None);
-    assert_eq!(harness.get::<BucketRow>(&bucket).unwrap().id_prefix, None);
+    harness.succeed(vec![Operation::Migration(bucket, start)]);
+    let migration = MigrationRow { keeps_ids: None, ..harness.get(&bucket).unwrap() };
+    let row = BucketRow { id_prefix: None, ..harness.get(&bucket).unwrap() };
+    harness.rows.0.extend([(MigrationRow::key(&bucket), migration.encode()), (BucketRow::key(&bucket), row.encode())]);
     assert!(is_malformed(&import(&mut harness, (bucket, "a"), 0, "kept")));
 }

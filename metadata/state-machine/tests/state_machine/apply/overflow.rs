@@ -1,6 +1,5 @@
-//! The implicit limit of the ledgers, and their overflow in entries that predate it.
+//! The implicit limit of the ledgers, and their overflow.
 
-use cairn_state_machine::admission::refusal;
 use cairn_state_machine::operation::{Atomic, ByteRange, HistoryChange};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, USAGE_BYTES_MAX, Usage};
 use cairn_state_machine::rows::history::{HistoryRow, HistorySettings};
@@ -18,13 +17,12 @@ const LEDGERS: [&str; 3] = ["bucket", "account", "user"];
 /// A tenant's bucket with history and one object, which a user copies. The ledgers are raised, so no invariant is checked.
 struct Tenant {
     harness: Harness,
-    machine_version: u8,
     bucket: BucketId,
     source: VersionId,
 }
 
 impl Tenant {
-    fn new(machine_version: u8) -> Self {
+    fn new() -> Self {
         let (mut harness, _) = Harness::bootstrapped();
         create(&mut harness, ANN);
         create(&mut harness, TENANT);
@@ -34,7 +32,7 @@ impl Tenant {
         harness.put(bucket, "source");
         let source = VersionId { index: harness.index, ordinal: 1 };
         let to = Some(HistorySettings { window: 3600, ..HistorySettings::default() });
-        let mut tenant = Self { harness, machine_version, bucket, source };
+        let mut tenant = Self { harness, bucket, source };
         tenant.accept(Operation::History(bucket, HistoryChange::Configure { from: None, to, administrator: true }));
         tenant
     }
@@ -66,10 +64,11 @@ impl Tenant {
 
     /// Returns the first outcome, and asserts that a rejection has no effect.
     fn run(&mut self, operations: Vec<Operation>) -> Outcome {
-        let Self { harness, machine_version, .. } = self;
+        let harness = &mut self.harness;
         harness.index.0 += 1;
         let proposals = vec![Proposal { request: Some(harness.request(GATEWAY)), operations, authors: None }];
-        let batch = Batch { machine_version: *machine_version, time: harness.time(), proposals, confirmed_time: None };
+        let batch =
+            Batch { machine_version: STATE_MACHINE_VERSION, time: harness.time(), proposals, confirmed_time: None };
         let Applied { effects, outcomes } = apply(&harness.rows, harness.index, &batch).unwrap();
         let outcome = outcomes[0][0].clone();
         assert!(rejection(&outcome).is_none() || effects.iter().all(|(key, _)| key[0] < Table::Lease as u8));
@@ -83,10 +82,6 @@ impl Tenant {
         assert_eq!(rejection(&outcome), None);
         outcome
     }
-
-    fn proposer_refuses(&self, operation: Operation) -> Option<Rejection> {
-        refusal(&self.harness.rows, &[operation]).unwrap()
-    }
 }
 
 fn exceeded(ledger: &str) -> Rejection {
@@ -95,55 +90,32 @@ fn exceeded(ledger: &str) -> Rejection {
 
 #[test]
 fn copy_that_overflows_a_ledger_is_rejected() {
-    for machine_version in [10, 11] {
-        for ledger in LEDGERS {
-            let mut tenant = Tenant::new(machine_version);
-            tenant.accept(tenant.copy("a", 1));
-            tenant.raise(ledger, u64::MAX);
-            assert_eq!(tenant.run(vec![tenant.copy("b", 1)]), Outcome::Rejected(Rejection::TooLarge));
-            tenant.accept(delete(tenant.bucket, "a"));
-        }
-    }
-}
-
-#[test]
-fn at_version_10_only_the_proposer_applies_the_limit() {
     for ledger in LEDGERS {
-        let mut tenant = Tenant::new(10);
-        let create = signed(&tenant.harness, ANN, create_upload(tenant.bucket, "a"));
-        let Outcome::UploadCreated(upload) = tenant.accept(create) else { panic!() };
-        for operation in [tenant.copy("a", 1), put_part(tenant.bucket, "a", upload, 1, 1, tenant.content(1))] {
-            tenant.raise(ledger, USAGE_BYTES_MAX - 1);
-            assert_eq!(tenant.proposer_refuses(operation.clone()), None);
-            tenant.raise(ledger, USAGE_BYTES_MAX);
-            assert_eq!(tenant.proposer_refuses(operation.clone()), Some(exceeded(ledger)));
-            tenant.accept(operation);
-        }
+        let mut tenant = Tenant::new();
+        tenant.accept(tenant.copy("a", 1));
+        tenant.raise(ledger, u64::MAX);
+        assert_eq!(tenant.run(vec![tenant.copy("b", 1)]), Outcome::Rejected(Rejection::TooLarge));
+        tenant.accept(delete(tenant.bucket, "a"));
     }
 }
 
 #[test]
 fn fork_at_the_limit_ends_and_lists_the_refused_versions() {
-    for (machine_version, bytes, reason) in [(10, u64::MAX, "too large"), (11, USAGE_BYTES_MAX, "16 PiB")] {
-        let mut tenant = Tenant::new(machine_version);
-        tenant.raise("account", bytes);
-        let fork = HistoryChange::Fork { name: BucketName::new("fork").unwrap(), index: None, administrator: true };
-        let Outcome::JobStarted { bucket, id } = tenant.accept(Operation::History(tenant.bucket, fork)) else {
-            panic!()
-        };
-        let copy = HistoryChange::CopyVersion { step: id, key: key("source"), version: tenant.source };
-        assert_eq!(tenant.proposer_refuses(Operation::History(bucket, copy.clone())), Some(exceeded("account")));
-        tenant.accept(Operation::History(bucket, copy));
-        tenant.accept(Operation::History(bucket, HistoryChange::AdvanceJob { step: id, cursor: None }));
-        let job = tenant.harness.get::<JobRow>(&bucket).unwrap();
-        assert!(job.state == JobState::Finished && job.exceptions[0].1.contains(reason), "{job:?}");
-        assert_eq!(tenant.harness.get(&bucket), Some(BucketLedgerRow::default()));
-    }
+    let mut tenant = Tenant::new();
+    tenant.raise("account", USAGE_BYTES_MAX);
+    let fork = HistoryChange::Fork { name: BucketName::new("fork").unwrap(), index: None, administrator: true };
+    let Outcome::JobStarted { bucket, id } = tenant.accept(Operation::History(tenant.bucket, fork)) else { panic!() };
+    let copy = HistoryChange::CopyVersion { step: id, key: key("source"), version: tenant.source };
+    tenant.accept(Operation::History(bucket, copy));
+    tenant.accept(Operation::History(bucket, HistoryChange::AdvanceJob { step: id, cursor: None }));
+    let job = tenant.harness.get::<JobRow>(&bucket).unwrap();
+    assert!(job.state == JobState::Finished && job.exceptions[0].1.contains("16 PiB"), "{job:?}");
+    assert_eq!(tenant.harness.get(&bucket), Some(BucketLedgerRow::default()));
 }
 
 #[test]
 fn rewind_over_the_limit_can_only_shrink() {
-    let mut tenant = Tenant::new(11);
+    let mut tenant = Tenant::new();
     let bucket = tenant.bucket;
     tenant.run(vec![tenant.copy("shrinks", 1), tenant.copy("grows", 9)]);
     let index = tenant.harness.index;
@@ -153,7 +125,6 @@ fn rewind_over_the_limit_can_only_shrink() {
     let Outcome::JobStarted { id, .. } = tenant.accept(Operation::History(bucket, rewind)) else { panic!() };
     for name in ["shrinks", "grows", "disappears"] {
         let revert = Operation::History(bucket, HistoryChange::RevertKey { step: id, key: key(name) });
-        assert_eq!(tenant.proposer_refuses(revert.clone()).is_some(), name == "grows");
         tenant.accept(revert);
     }
     let job = tenant.harness.get::<JobRow>(&bucket).unwrap();
@@ -162,7 +133,7 @@ fn rewind_over_the_limit_can_only_shrink() {
 
 #[test]
 fn history_at_the_limit_accepts_only_removals() {
-    let mut tenant = Tenant::new(11);
+    let mut tenant = Tenant::new();
     let bucket = tenant.bucket;
     tenant.store(&bucket, HistoryRow { past_bytes: USAGE_BYTES_MAX, ..tenant.harness.get(&bucket).unwrap() });
     assert_eq!(tenant.run(vec![tenant.copy("a", 1)]), Outcome::Rejected(exceeded("history of the bucket")));
@@ -171,7 +142,7 @@ fn history_at_the_limit_accepts_only_removals() {
 
 #[test]
 fn ledger_that_would_become_negative_rejects_the_operation() {
-    let mut tenant = Tenant::new(11);
+    let mut tenant = Tenant::new();
     tenant.raise("bucket", 0);
     assert!(is_malformed(&tenant.run(vec![delete(tenant.bucket, "source")])));
 }
@@ -185,7 +156,7 @@ proptest! {
         start in USAGE_BYTES_MAX - 8..USAGE_BYTES_MAX + 8,
         steps in prop::collection::vec((0..4, 0..2usize, 1..8u64), 1..30),
     ) {
-        let mut tenant = Tenant::new(11);
+        let mut tenant = Tenant::new();
         let bucket = tenant.bucket;
         let create = signed(&tenant.harness, ANN, create_upload(bucket, "a"));
         let Outcome::UploadCreated(upload) = tenant.accept(create) else { panic!() };

@@ -56,10 +56,9 @@ fn profiles_are_added_and_changed_by_compare_and_set() {
 }
 
 #[test]
-fn local_reconstruction_code_needs_version_nine_and_counts_its_guaranteed_tolerance() {
+fn local_reconstruction_code_counts_its_guaranteed_tolerance() {
     let (mut harness, _) = Harness::bootstrapped();
     let wide = |geometry, from, confirmed| profile(ProfileId(1), "WIDE", geometry, from, confirmed);
-    assert_eq!([wide("12+4", None, false).min_version(), wide("12+2+2", None, false).min_version()], [1, 9]);
     assert_eq!(harness.one(GATEWAY, wide("12+4", None, false)), Outcome::Done);
     assert!(is_malformed(&harness.one(GATEWAY, wide("12+2+2", Some("12+4"), false))));
     assert_eq!(harness.one(GATEWAY, wide("12+2+2", Some("12+4"), true)), Outcome::Done);

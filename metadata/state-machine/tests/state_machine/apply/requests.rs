@@ -3,6 +3,8 @@
 use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::session::{Lease, LeaseRow, SessionRow};
 
+use cairn_state_machine::STATE_MACHINE_VERSION_MIN;
+
 use super::*;
 
 fn renewal() -> Operation {
@@ -186,7 +188,7 @@ fn operation_over_byte_limit_has_no_effect() {
 #[test]
 fn unsupported_version_stops_the_node() {
     let (harness, _) = Harness::bootstrapped();
-    for machine_version in [0, STATE_MACHINE_VERSION + 1] {
+    for machine_version in [0, STATE_MACHINE_VERSION_MIN - 1, STATE_MACHINE_VERSION + 1] {
         let batch = Batch { machine_version, time: WallTime(0), proposals: vec![], confirmed_time: None };
         let stopped = apply(&harness.rows, LogIndex(100), &batch);
         assert!(matches!(stopped, Err(ApplyError::UnsupportedVersion { found, .. }) if found == machine_version));
@@ -238,7 +240,7 @@ fn upgrade_is_monotonic_and_bounded_by_entry_version() {
 
 #[test]
 fn cluster_starts_at_version_of_bootstrap_entry() {
-    for machine_version in 1..=STATE_MACHINE_VERSION {
+    for machine_version in STATE_MACHINE_VERSION_MIN..=STATE_MACHINE_VERSION {
         let mut rows = MapRows::default();
         let proposals = vec![Proposal { request: None, operations: vec![bootstrap()], authors: None }];
         let batch = Batch { machine_version, time: WallTime(1), proposals, confirmed_time: None };

@@ -12,8 +12,7 @@ fn probe_messages_round_trip() {
     let mut history = HashHistory::default();
     history.record(LogIndex(0), [7; 32]);
     for hash_sample in [None, history.newest()] {
-        let response =
-            ProbeResponse { version_max: 5, wall: WallTime(1_700_000_000_000), hash_sample, stepped_ms: Some(9) };
+        let response = ProbeResponse { version_max: 5, wall: WallTime(1_700_000_000_000), hash_sample, stepped_ms: 9 };
         assert_eq!(ProbeResponse::from_body(&response.to_body()).unwrap(), response);
     }
     assert!(ProbeResponse::from_body(&request.to_body()).is_err());

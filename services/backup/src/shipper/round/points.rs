@@ -16,7 +16,7 @@ const POINT_PACKS_MAX: usize = 250_000;
 
 impl Round<'_> {
     fn unpublished_cut(&self) -> Option<Cut> {
-        self.assignment.copies.unpublished_cut(&self.assignment.row).filter(|_| self.uses_claims())
+        self.assignment.copies.unpublished_cut(&self.assignment.row).filter(|_| self.is_external())
     }
 
     /// Writes the point of a cut whose data is uploaded. The log must have been shipped.
@@ -41,7 +41,7 @@ impl Round<'_> {
         let timeline = self.assignment.timeline;
         let newest = self.catalog.points().into_iter().rfind(|point| point.timeline == timeline && point.is_complete);
         let reported = self.assignment.row.progress.points.map_or(LogIndex(0), |points| points.published);
-        self.uses_claims().then(|| KeptPoints {
+        self.is_external().then(|| KeptPoints {
             timeline,
             oldest: self.catalog.point_files().find(|point| point.timeline == timeline).map(|point| point.index),
             newest_complete: newest.map(|DataPoint { index, time, .. }| LogPoint { index, time }),

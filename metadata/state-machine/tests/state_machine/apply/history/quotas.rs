@@ -2,6 +2,7 @@
 
 use cairn_state_machine::operation::Atomic;
 use cairn_state_machine::rows::commit_token::{CommitToken, CommitTokenRow};
+use cairn_state_machine::rows::history::SnapshotRow;
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::limit::{HistoryPayers, HistoryUsageRow};
 
@@ -147,20 +148,38 @@ fn history_that_fills_a_quota_does_not_stop_an_administrators_rewind() {
     assert_eq!(harness.revert(bucket, &["a"]).counts.bytes, 1000);
 }
 
+fn edit_all<R: Row>(harness: &mut Harness, mut change: impl FnMut(&mut R)) {
+    for (key, value) in harness.rows.0.iter_mut().filter(|(key, _)| key[0] == R::TABLE as u8) {
+        let mut row = R::decode(key, value).unwrap();
+        change(&mut row);
+        *value = row.encode();
+    }
+}
+
+/// Makes the history of the only bucket that has any look as release 0.1.0 wrote it.
+fn remove_payers(harness: &mut Harness, bucket: BucketId) {
+    let mut change_bytes = 0;
+    edit_all(harness, |row: &mut ChangeRow| {
+        row.payers = None;
+        change_bytes += row.bytes();
+    });
+    edit_all(harness, |row: &mut PastRow| row.payers = None);
+    edit_all(harness, |row: &mut SnapshotRow| row.payers = None);
+    edit_all(harness, |row: &mut JobRow| row.writer = None);
+    let history = HistoryRow { change_bytes, ..harness.state(bucket) };
+    harness.rows.0.insert(HistoryRow::key(&bucket), history.encode());
+    harness.rows.0.retain(|key, _| key[0] != HistoryUsageRow::TABLE as u8);
+}
+
 #[test]
 fn history_from_before_the_upgrade_is_released_without_a_refund() {
     let (mut harness, bucket) = with_quota(TENANT, Some(settings(20, 0)));
     let index = harness.index;
     for operation in [put_empty(bucket, "a"), put_empty(bucket, "a"), Operation::History(bucket, rewind(index, false))]
     {
-        let operations = vec![signed(&harness, ANN, operation)];
-        let proposals = vec![Proposal { request: Some(harness.request(GATEWAY)), operations, authors: None }];
-        harness.index.0 += 1;
-        let batch = Batch { machine_version: 10, time: harness.time(), proposals, confirmed_time: None };
-        let applied = apply(&harness.rows, harness.index, &batch).unwrap();
-        assert_eq!(rejection(&applied.outcomes[0][0]), None);
-        harness.rows.apply(applied.effects);
+        assert_eq!(rejection(&run(&mut harness, ANN, operation)), None);
     }
+    remove_payers(&mut harness, bucket);
     let held = |harness: &Harness| [TENANT, ANN].map(|id| harness.get::<HistoryUsageRow>(&id).map(|row| row.bytes));
     assert_eq!(held(&harness), [None; 2]);
     let unpaid = harness.state(bucket).bytes();
