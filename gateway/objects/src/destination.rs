@@ -10,6 +10,7 @@ use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::upload::UploadId;
 use futures::future::BoxFuture;
 
+use crate::encryption::digests::DigestKey;
 use crate::error::ObjectError;
 
 /// The parameters of a write that are known before its body arrives.
@@ -28,19 +29,28 @@ pub struct Destination {
     pub acl: Option<Acl>,
 }
 
+impl Destination {
+    /// Converts the digests of the plaintext to their stored form.
+    pub(crate) fn stored_digests(&self, etag: Etag, checksum: Option<Checksum>) -> (Etag, Option<Checksum>) {
+        let Some(key) = self.cipher.as_ref().map(DigestKey::derive) else { return (etag, checksum) };
+        (key.encrypt_etag(etag), checksum.map(|checksum| key.encrypt_checksum(checksum)))
+    }
+}
+
 /// The caller's authorization of a write (ADR 0055).
 ///
 /// The state machine refuses a write whose [`Guard`] is stale. The store then calls this trait and repeats the commit, without
 /// receiving the body again.
 pub trait Reauthorize: Send {
-    /// Authorizes the write again, and updates the guard and the ACL of its destination.
-    fn reauthorize<'a>(&'a mut self, to: &'a mut Destination) -> BoxFuture<'a, Result<(), ObjectError>>;
+    /// Authorizes the write again from current rows. A provisional plan is replaced by one that is not. Of any other, only the guard
+    /// and the ACL may change. This must fail after a bounded number of calls.
+    fn reauthorize<'a>(&'a mut self, plan: &'a mut WritePlan) -> BoxFuture<'a, Result<(), ObjectError>>;
     /// Returns a copy for a commit that may outlive its caller.
     fn to_boxed(&self) -> Box<dyn Reauthorize>;
-    /// If the write was planned from rows that may have been stale, plans it again from current ones (ADR 0126). Such a write must have at
-    /// most [`PACKED_BYTES_MAX`](crate::PACKED_BYTES_MAX), because its body is stored again.
-    fn replan(&mut self) -> BoxFuture<'_, Result<Option<WritePlan>, ObjectError>> {
-        Box::pin(async { Ok(None) })
+    /// Whether the plan comes from rows that may be stale (ADR 0126). Such a write must have at most
+    /// [`PACKED_BYTES_MAX`](crate::PACKED_BYTES_MAX), because its body may be stored again.
+    fn is_plan_provisional(&self) -> bool {
+        false
     }
 }
 
@@ -52,7 +62,7 @@ pub struct WritePlan {
 
 cairn_core::opaque_debug!(WritePlan);
 
-/// Builds the entry from the length, ETag and checksum of the received body.
+/// Builds the entry from the length of the received body, and its ETag and checksum in their stored form.
 pub type EntryBuilder = Arc<dyn Fn(u64, Etag, Option<Checksum>) -> NewEntry + Send + Sync>;
 
 /// The metadata of a write, known once its body has been received.

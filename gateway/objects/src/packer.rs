@@ -124,7 +124,7 @@ impl QueuedWrite {
     }
 }
 
-/// It must count everything that a client can enlarge: a batch that is too large fails the writes of all its clients.
+/// A batch that is too large fails the writes of all its clients, so this must count everything that a client can enlarge.
 fn operation_weight(to: &Destination) -> usize {
     let acl = to.acl.as_ref().map_or(0, Acl::weight);
     OPERATION_WEIGHT + to.weight + to.guard.weight() + acl + 2 * to.key.as_str().len()
@@ -392,6 +392,7 @@ async fn flush(
     for ((object, author), md5) in objects.into_iter().zip(md5s) {
         let SmallObject { to, entry, data, stored, checksum, expected, memory } = object;
         let verification = expected.verify(&Digests { md5, checksum }).map(|(etag, checksum)| {
+            let (etag, checksum) = to.stored_digests(etag, checksum);
             let entry = entry(data.len() as u64, etag, checksum.clone());
             verified.push(VerifiedObject { to, entry, data: stored, memory: Some(memory) });
             authors.push(author);

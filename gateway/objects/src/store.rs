@@ -10,7 +10,6 @@ use cairn_erasure::{CodingPool, FaultReporter, StripeReader};
 use cairn_metadata::Client;
 use cairn_placement::StripePlacer;
 use cairn_state_machine::RowError;
-use cairn_state_machine::operation::NewContent;
 use cairn_state_machine::rows::config::BucketCompression;
 use cairn_state_machine::rows::object::{Checksum, ChecksumKind, Etag};
 use cairn_state_machine::{Operation, Outcome};
@@ -115,17 +114,6 @@ impl ObjectStore {
         entry: EntryBuilder,
     ) -> BoxFuture<'a, Result<Stored, ObjectError>> {
         Box::pin(write::store(self, authorization, body, crate::WritePlan { to, entry }))
-    }
-
-    /// Commits an object or part whose data is already stored, such as a copy. A rejection is returned as an outcome.
-    pub async fn commit(
-        &self,
-        authorization: &mut dyn Reauthorize,
-        to: Destination,
-        entry: NewEntry,
-        content: NewContent,
-    ) -> Result<Outcome, ObjectError> {
-        write::commit(self, authorization, to, entry, content).await
     }
 
     /// Proposes `operations`, followed by one operation for each of `objects`, and returns all their outcomes. The objects have

@@ -1,30 +1,42 @@
-//! The write path: routes a body by its size, and commits it.
+//! The write path: receives a body according to its size, and commits it.
 //!
 //! ```text
-//! 0 bytes --------------------------------------+--> one operation
-//! up to 1 MiB: packer, many per stripe ---------+
-//! larger: one stripe per extent ----------------+
+//! empty, or shared with a copy's source --+
+//! up to 1 MiB: held for the packer -------+--> attempt --> should_repeat? -- no --> result
+//! larger: one stripe per extent ----------+       ^             | yes
+//!                                                 +-------- reauthorize
 //! ```
 //!
 //! Parts take the same paths as objects. A small part is the only or the last part of its upload, and packing it avoids
 //! a stripe of tiny chunks.
+//!
+//! A write is acknowledged only with the outcome of a proposal that the state machine has applied. An attempt proposes stripes only
+//! after their chunks are durable, and the state machine checks the plan's guard when it applies the operation. An acknowledged
+//! write is therefore durable, and was authorized at its position in the log.
+//!
+//! A write takes effect at most once, because an attempt is repeated only if it is known to have created no object or part. An unknown
+//! outcome ends the write: the metadata client has already resent the proposal, and a new one could create a second version.
+//!
+//! The loop ends, because a plan is provisional only until it is first authorized again, and [`Reauthorize`] limits the number of calls.
 
 use std::sync::Arc;
 
-use cairn_state_machine::operation::NewContent;
-use cairn_state_machine::rows::object::{Checksum, Etag};
+use bytes::Bytes;
+use cairn_placement::StripePlacer;
+use cairn_state_machine::operation::{Conditions, NewContent};
+use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, Etag};
 use cairn_state_machine::{Outcome, Rejection};
 
+use crate::budget::Reservation;
 use crate::checksum::BodyHasher;
 use crate::compression::ExtentData;
-use crate::destination::{Destination, EntryBuilder, NewEntry, Reauthorize, WritePlan};
-use crate::encryption::digests::DigestKey;
+use crate::destination::{Destination, NewEntry, Reauthorize, WritePlan};
 use crate::error::ObjectError;
-use crate::large;
+use crate::large::{self, StreamedObject};
 use crate::packer::{PACKED_BYTES_MAX, SmallObject};
 use crate::store::ObjectStore;
 use crate::transfer::spawn_for_request;
-use crate::upload::UploadBody;
+use crate::upload::{FinishedUpload, UploadBody};
 
 #[derive(Debug)]
 pub struct Stored {
@@ -34,126 +46,153 @@ pub struct Stored {
     pub checksum: Option<Checksum>,
 }
 
-impl Stored {
-    /// Turns a rejection into an error.
-    pub fn accepted(self) -> Result<Self, ObjectError> {
-        match self.outcome {
-            Outcome::Rejected(rejection) => Err(rejection.into()),
-            _ => Ok(self),
-        }
-    }
-}
-
 /// The length of a POST Object upload is an upper bound that includes the fields after the file. This much is not counted, so
 /// that a file of exactly the quota is accepted.
 const FORM_SLACK_BYTES: u64 = 64 * 1024;
 
-/// The outcome after which a request is authorized again and its commit is repeated.
-const STALE: Outcome = Outcome::Rejected(Rejection::AuthorizationChanged);
+/// A complete body, in a form that can be committed again after a rejection.
+enum Body<'a> {
+    /// Content of this size that needs no new stripe.
+    Existing(NewContent, u64, Etag, Option<Checksum>),
+    /// Each attempt stores the bytes again, as its plan specifies. A rejected attempt leaves garbage in a shared stripe.
+    Small(SmallBody<'a>),
+    /// Each attempt proposes the same stripes, which are not created if the guard is stale.
+    Streamed(&'a mut StreamedObject, Etag, Option<Checksum>),
+}
 
-impl WritePlan {
-    /// Converts an ETag and a checksum to their stored form.
-    fn digest_encryption(&self) -> impl Fn(Etag, Option<Checksum>) -> (Etag, Option<Checksum>) + use<> {
-        let key = self.to.cipher.as_ref().map(DigestKey::derive);
-        move |etag, checksum| match &key {
-            None => (etag, checksum),
-            Some(key) => (key.encrypt_etag(etag), checksum.map(|checksum| key.encrypt_checksum(checksum))),
-        }
-    }
+struct SmallBody<'a> {
+    store: &'a ObjectStore,
+    data: Bytes,
+    checksum: (ChecksumKind, Vec<u8>),
+    expected: FinishedUpload,
+    memory: Arc<Reservation>,
+    /// The bucket's setting when the memory was reserved. Attempts after the first read it again.
+    compresses: Option<bool>,
+}
 
-    /// Builds the entry from the digests of the plaintext.
-    fn stored_entry(&self) -> EntryBuilder {
-        let (encrypt, entry) = (self.digest_encryption(), Arc::clone(&self.entry));
-        Arc::new(move |size, etag, checksum| {
-            let (etag, checksum) = encrypt(etag, checksum);
-            entry(size, etag, checksum)
-        })
-    }
-
-    /// Brings the plan up to date if the commit was refused because it was stale. Returns whether to repeat the commit.
-    async fn revise(&mut self, outcome: &Outcome, authorization: &mut dyn Reauthorize) -> Result<bool, ObjectError> {
-        // The name may belong to a newer bucket.
-        if matches!(outcome, &STALE | Outcome::Rejected(Rejection::NoSuchBucket))
-            && let Some(plan) = authorization.replan().await?
-        {
-            *self = plan;
-            return Ok(true);
+/// Whether to authorize a write again and repeat its commit. docs/design/gateway.md has the table.
+fn should_repeat(result: Result<&Outcome, &ObjectError>, is_provisional: bool) -> bool {
+    match result {
+        Ok(Outcome::Rejected(Rejection::AuthorizationChanged)) => true,
+        // If the plan comes from stale rows, the name may belong to a newer bucket, or the bucket may have another profile.
+        Ok(Outcome::Rejected(Rejection::NoSuchBucket)) | Err(ObjectError::Full | ObjectError::TooFewDrives(_)) => {
+            is_provisional
         }
-        if *outcome == STALE {
-            authorization.reauthorize(&mut self.to).await?;
-        }
-        Ok(*outcome == STALE)
+        Ok(_) | Err(_) => false,
     }
 }
 
-/// Stores a body.
+/// The commit loop. A rejection is returned as an error.
+async fn commit(
+    stripes: &StripePlacer,
+    authorization: &mut dyn Reauthorize,
+    mut body: Body<'_>,
+    mut plan: WritePlan,
+) -> Result<Stored, ObjectError> {
+    loop {
+        let result = body.attempt(stripes, &plan).await;
+        if !should_repeat(result.as_ref().map(|stored| &stored.outcome), authorization.is_plan_provisional()) {
+            return match result? {
+                Stored { outcome: Outcome::Rejected(rejection), .. } => Err(rejection.into()),
+                stored => Ok(stored),
+            };
+        }
+        authorization.reauthorize(&mut plan).await?;
+    }
+}
+
+impl Body<'_> {
+    async fn attempt(&mut self, stripes: &StripePlacer, plan: &WritePlan) -> Result<Stored, ObjectError> {
+        match self {
+            Self::Existing(content, size, etag, checksum) => {
+                let (etag, checksum) = plan.to.stored_digests(*etag, checksum.clone());
+                let entry = (plan.entry)(*size, etag, checksum.clone());
+                let operation = entry.operation(plan.to.clone(), content.clone(), stripes.client.session());
+                let outcome =
+                    stripes.client.propose(vec![operation]).await?.pop().expect("each operation has one outcome");
+                Ok(Stored { outcome, etag, checksum })
+            }
+            Self::Small(SmallBody { store, data, checksum, expected, memory, compresses }) => {
+                let compresses = compresses.take().map_or_else(|| store.compresses(&plan.to, data.len() as u64), Ok)?;
+                let object = SmallObject {
+                    stored: ExtentData::new(store.pool(), data.clone(), compresses).await,
+                    to: plan.to.clone(),
+                    entry: Arc::clone(&plan.entry),
+                    data: data.clone(),
+                    checksum: checksum.clone(),
+                    expected: expected.clone(),
+                    memory: Arc::clone(memory),
+                };
+                store.packer.put(object).await
+            }
+            Self::Streamed(object, etag, checksum) => {
+                let (etag, checksum) = plan.to.stored_digests(*etag, checksum.clone());
+                let entry = (plan.entry)(object.size, etag, checksum.clone());
+                // Boxed to keep the future of a small write small.
+                let outcome = Box::pin(object.commit(stripes, plan.to.clone(), entry)).await?;
+                Ok(Stored { outcome, etag, checksum })
+            }
+        }
+    }
+}
+
+/// Receives a body and commits it.
 pub async fn store(
     store: &ObjectStore,
     authorization: &mut dyn Reauthorize,
     upload: UploadBody,
     mut plan: WritePlan,
 ) -> Result<Stored, ObjectError> {
+    // A full cluster refuses a write before its body is read, but only after a provisional authorization has been confirmed.
     while store.stripes.client.is_full() {
-        plan = authorization.replan().await?.ok_or(ObjectError::Full)?;
-    }
-    let Stored { outcome, etag, checksum } = match upload.left() {
-        0 => store_empty(store, authorization, upload, &mut plan).await?,
-        1..=PACKED_BYTES_MAX => store_small(store, authorization, upload, &mut plan).await?,
-        _ => Box::pin(store_streamed(store, authorization, upload, plan.to.clone(), plan.stored_entry())).await?,
-    };
-    let (etag, checksum) = plan.digest_encryption()(etag, checksum);
-    Stored { outcome, etag, checksum }.accepted()
-}
-
-/// Commits an object or part that needs no new stripe.
-pub async fn commit(
-    store: &ObjectStore,
-    authorization: &mut dyn Reauthorize,
-    mut to: Destination,
-    entry: NewEntry,
-    content: NewContent,
-) -> Result<Outcome, ObjectError> {
-    let client = &store.stripes.client;
-    loop {
-        let operation = entry.clone().operation(to.clone(), content.clone(), client.session());
-        match client.propose(vec![operation]).await?.pop().expect("each operation has one outcome") {
-            STALE => authorization.reauthorize(&mut to).await?,
-            outcome => return Ok(outcome),
+        if !should_repeat(Err(&ObjectError::Full), authorization.is_plan_provisional()) {
+            return Err(ObjectError::Full);
         }
+        authorization.reauthorize(&mut plan).await?;
+    }
+    let body = match upload.left() {
+        0 => receive_empty(upload).await?,
+        1..=PACKED_BYTES_MAX => receive_small(store, upload, &plan.to).await?,
+        _ => return Box::pin(store_streamed(store, authorization, upload, plan)).await,
+    };
+    commit(&store.stripes, authorization, body, plan).await
+}
+
+impl ObjectStore {
+    /// Commits a copy that references the data of its source. The digests in `attributes` have their stored form.
+    pub async fn share(
+        &self,
+        authorization: &mut dyn Reauthorize,
+        to: Destination,
+        attributes: Attributes,
+        conditions: Conditions,
+        content: NewContent,
+    ) -> Result<Stored, ObjectError> {
+        let body = Body::Existing(content, attributes.size, attributes.etag, attributes.checksum.clone());
+        let entry = NewEntry::Object { attributes, conditions };
+        // With a cipher, the digests would be encrypted a second time.
+        let plan = WritePlan { to: Destination { cipher: None, ..to }, entry: Arc::new(move |_, _, _| entry.clone()) };
+        commit(&self.stripes, authorization, body, plan).await
     }
 }
 
-async fn store_empty(
-    store: &ObjectStore,
-    authorization: &mut dyn Reauthorize,
-    upload: UploadBody,
-    plan: &mut WritePlan,
-) -> Result<Stored, ObjectError> {
+async fn receive_empty<'a>(upload: UploadBody) -> Result<Body<'a>, ObjectError> {
     let digests = BodyHasher::new(upload.expected_digests()).finish();
     let (etag, checksum) = upload.finish(&digests).await?;
-    let client = &store.stripes.client;
-    loop {
-        let entry = plan.stored_entry()(0, etag, checksum.clone());
-        let operation = entry.operation(plan.to.clone(), NewContent::Extents(Vec::new()), client.session());
-        let outcome = client.propose(vec![operation]).await?.pop().expect("each operation has one outcome");
-        if !plan.revise(&outcome, authorization).await? {
-            return Ok(Stored { outcome, etag, checksum });
-        }
-    }
+    Ok(Body::Existing(NewContent::Extents(Vec::new()), 0, etag, checksum))
 }
 
-async fn store_small(
-    store: &ObjectStore,
-    authorization: &mut dyn Reauthorize,
+async fn receive_small<'a>(
+    store: &'a ObjectStore,
     mut upload: UploadBody,
-    plan: &mut WritePlan,
-) -> Result<Stored, ObjectError> {
+    to: &Destination,
+) -> Result<Body<'a>, ObjectError> {
     upload.wait_for_data().await?;
     let size = upload.left();
     // Packing copies the data into the chunks of a shared stripe, and compression and encryption each need another copy.
-    let mut compresses = store.compresses(&plan.to, size)?;
-    let copies = 1 + u64::from(compresses) + u64::from(plan.to.cipher.is_some());
-    let bytes = copies * size + store.stripes.memory_footprint(plan.to.profile, size)?;
+    let compresses = store.compresses(to, size)?;
+    let copies = 1 + u64::from(compresses) + u64::from(to.cipher.is_some());
+    let bytes = copies * size + store.stripes.memory_footprint(to.profile, size)?;
     // Small objects never wait behind large ones, but may use memory that those leave.
     let at_once = store.write_budget.try_reserve(bytes).or_else(|| store.stream_budget.try_reserve_optional(bytes));
     let memory = Arc::new(match at_once {
@@ -162,54 +201,54 @@ async fn store_small(
     });
     let data = upload.take(size).await?;
     if data.is_empty() {
-        return store_empty(store, authorization, upload, plan).await;
+        return receive_empty(upload).await;
     }
     let (expected_digests, body) = (upload.expected_digests().clone(), data.clone());
     let checksum = store.hashing.pool().run(data.len(), move || expected_digests.checksum(&body)).await;
     let expected = upload.end().await?;
-    // The bytes and their reservation are kept until the commit, in case it has to be repeated.
-    loop {
-        let stored = ExtentData::new(store.pool(), data.clone(), compresses).await;
-        let (data, checksum, expected, memory) =
-            (data.clone(), checksum.clone(), expected.clone(), Arc::clone(&memory));
-        let object =
-            SmallObject { to: plan.to.clone(), entry: plan.stored_entry(), data, stored, checksum, expected, memory };
-        match store.packer.put(object).await {
-            Ok(stored) if !plan.revise(&stored.outcome, authorization).await? => return Ok(stored),
-            Ok(_) => {}
-            // Nothing was committed, and the bucket may have another profile by now.
-            Err(error @ (ObjectError::Full | ObjectError::TooFewDrives(_))) => {
-                *plan = authorization.replan().await?.ok_or(error)?;
-            }
-            Err(error) => return Err(error),
-        }
-        compresses = store.compresses(&plan.to, size)?;
-    }
+    Ok(Body::Small(SmallBody { store, data, checksum, expected, memory, compresses: Some(compresses) }))
 }
 
 async fn store_streamed(
     store: &ObjectStore,
     authorization: &mut dyn Reauthorize,
     mut upload: UploadBody,
-    mut to: Destination,
-    entry: EntryBuilder,
+    plan: WritePlan,
 ) -> Result<Stored, ObjectError> {
+    assert!(!authorization.is_plan_provisional(), "stripes cannot be written again for another plan");
     let declared = upload.left().saturating_sub(FORM_SLACK_BYTES);
-    let _claims = store.in_flight.claim(&store.stripes.client.read_stale(), &to, declared)?;
-    let (mut object, digests) = large::stream(store, &mut upload, &to).await?;
+    let _claims = store.in_flight.claim(&store.stripes.client.read_stale(), &plan.to, declared)?;
+    let (mut object, digests) = large::stream(store, &mut upload, &plan.to).await?;
     let (etag, checksum) = upload.finish(&digests).await?;
-    let entry = entry(object.size, etag, checksum.clone());
-    let stripes = Arc::clone(&store.stripes);
-    let mut authorization = authorization.to_boxed();
+    let (stripes, mut authorization) = (Arc::clone(&store.stripes), authorization.to_boxed());
     // The body is complete, so commit in a separate task that a client disconnect cannot cancel.
     let committed = spawn_for_request(async move {
-        loop {
-            match object.commit(&stripes, to.clone(), entry.clone()).await? {
-                STALE => authorization.reauthorize(&mut to).await?,
-                outcome => return Ok::<_, ObjectError>(outcome),
-            }
-        }
+        commit(&stripes, &mut *authorization, Body::Streamed(&mut object, etag, checksum), plan).await
     });
-    let outcome = committed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
-    Ok(Stored { outcome, etag, checksum })
+    committed.await.map_err(|error| ObjectError::Unknown(error.to_string()))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commit_is_repeated_only_if_it_had_no_effect_and_a_new_plan_can_help() {
+        let rejected = |rejection| Ok(Outcome::Rejected(rejection));
+        for (result, if_confirmed, if_provisional) in [
+            (Ok(Outcome::Done), false, false),
+            (rejected(Rejection::AuthorizationChanged), true, true),
+            (rejected(Rejection::NoSuchBucket), false, true),
+            (Err(ObjectError::Full), false, true),
+            (Err(ObjectError::TooFewDrives(None)), false, true),
+            (rejected(Rejection::PreconditionFailed), false, false),
+            (rejected(Rejection::SessionEnded), false, false),
+            (Err(ObjectError::Busy), false, false),
+            (Err(ObjectError::Unavailable(String::new())), false, false),
+            (Err(ObjectError::Unknown(String::new())), false, false),
+        ] {
+            let repeats = [false, true].map(|is_provisional| should_repeat(result.as_ref(), is_provisional));
+            assert_eq!(repeats, [if_confirmed, if_provisional], "{result:?}");
+        }
+    }
 }

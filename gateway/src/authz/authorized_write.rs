@@ -80,18 +80,22 @@ impl AuthorizedWrite {
         self.provisional = Some(Box::new((authorizer, bucket.to_owned())));
     }
 
-    /// Replaces a provisional decision with a linearizable one, which the next [`Self::decide`] returns. Returns whether there was one.
-    pub async fn confirm(&mut self) -> Result<bool, GatewayError> {
-        let Some(provisional) = self.provisional.take() else { return Ok(false) };
+    pub fn is_provisional(&self) -> bool {
+        self.provisional.is_some()
+    }
+
+    /// Replaces a provisional decision with a linearizable one, which the next [`Self::decide`] returns.
+    pub async fn confirm(&mut self) -> Result<(), GatewayError> {
+        let Some(provisional) = self.provisional.take() else { return Ok(()) };
         let (authorizer, bucket) = *provisional;
         self.first = None;
         request_notes::forget_decision();
         let path = (bucket.as_str(), self.head.key.as_deref());
-        // The request has been counted against its rate limits.
+        // The first decision has counted the request against its rate limits, so this one does not throttle it.
         let decision = Box::pin(authorizer.decide(path, &self.request_context(), |_| Ok(()))).await?;
         self.bucket = decision.bucket();
         self.first = Some(decision);
-        Ok(true)
+        Ok(())
     }
 
     /// Discards the first decision, because the handler runs only after the client has sent a body.

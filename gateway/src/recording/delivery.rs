@@ -11,7 +11,7 @@ use cairn_core::{Entropy, ObjectKey};
 use cairn_metadata::View;
 use cairn_objects::checksum::ExpectedDigests;
 use cairn_objects::encryption::WrappedDataKey;
-use cairn_objects::{Destination, NewEntry, ObjectError, Reauthorize, UploadBody};
+use cairn_objects::{Destination, NewEntry, ObjectError, Reauthorize, UploadBody, WritePlan};
 use cairn_state_machine::operation::{Conditions, Guard};
 use cairn_state_machine::rows::encryption::Encryption;
 use cairn_state_machine::rows::object::Attributes;
@@ -106,9 +106,9 @@ impl LogWrite {
 }
 
 impl Reauthorize for LogWrite {
-    fn reauthorize<'a>(&'a mut self, to: &'a mut Destination) -> BoxFuture<'a, Result<(), ObjectError>> {
+    fn reauthorize<'a>(&'a mut self, plan: &'a mut WritePlan) -> BoxFuture<'a, Result<(), ObjectError>> {
         Box::pin(async move {
-            to.guard = self.decide().await.map_err(|error| ObjectError::Unauthorized(Box::new(error)))?.1;
+            plan.to.guard = self.decide().await.map_err(|error| ObjectError::Unauthorized(Box::new(error)))?.1;
             Ok(())
         })
     }

@@ -17,7 +17,7 @@ use cairn_objects::checksum::{DEFAULT_KIND, ExpectedDigests, combine};
 use cairn_objects::encryption::digests::DigestView;
 use cairn_objects::encryption::{EncryptionMode, WrappedDataKey};
 use cairn_objects::{
-    BoxError, Destination, NewEntry, ObjectError, PendingManifest, Reauthorize, UploadBody, UploadRef,
+    BoxError, Destination, NewEntry, ObjectError, PendingManifest, Reauthorize, UploadBody, UploadRef, WritePlan,
 };
 use cairn_s3_client::{ErrorKind, Listed, ObjectRef, RANGE_BYTES};
 use cairn_state_machine::operation::{CompletedPart, Conditions, Guard, Import, Operation};
@@ -48,7 +48,7 @@ const ATTRIBUTES_BYTES_MAX: usize = 32 << 10;
 struct Authorized;
 
 impl Reauthorize for Authorized {
-    fn reauthorize<'a>(&'a mut self, _: &'a mut Destination) -> BoxFuture<'a, Result<(), ObjectError>> {
+    fn reauthorize<'a>(&'a mut self, _: &'a mut WritePlan) -> BoxFuture<'a, Result<(), ObjectError>> {
         Box::pin(async { Err(ObjectError::Busy) })
     }
 

@@ -14,7 +14,7 @@
 //! the checksum of a copy is never composite. A rewritten copy has a single-part ETag.
 
 use cairn_core::units::PUT_BYTES_MAX;
-use cairn_core::{BucketId, DataKey};
+use cairn_core::{BucketId, DataKey, ObjectKey};
 use cairn_metadata::query;
 use cairn_objects::checksum::combine;
 use cairn_objects::encryption::digests::DigestView;
@@ -215,26 +215,10 @@ impl Copy {
         let decision = authorized.decide().await?;
         let found = self.source.find(context, &decision).await?;
         let (bucket, key) = (decision.bucket(), decision.target().key()?);
-        if found.attributes.size > SOURCE_BYTES_MAX {
-            return Err(s3_error!(
-                InvalidRequest,
-                "The specified copy source is larger than the maximum allowable size for a copy source: \
-                 {SOURCE_BYTES_MAX}"
-            )
-            .into());
-        }
         // Copying a specific or a past version onto its own key restores it, and is always allowed.
         let in_place =
             (found.bucket, &found.key) == (bucket, &key) && !self.source.names_version && found.at().is_none();
-        // As on AWS, the default encryption of the bucket counts as a requested one.
-        if in_place && !self.changes_something() && EncryptionMode::bucket_default(&found.view, bucket)?.is_none() {
-            return Err(s3_error!(
-                InvalidRequest,
-                "This copy request is illegal because it is trying to copy an object to itself without changing the \
-                 object's metadata, storage class, website redirect location or encryption attributes."
-            )
-            .into());
-        }
+        self.validate(&found, in_place)?;
         let copy_source_version_id = found.version_id.clone();
         let (guard, acl) = (decision.guard()?, decision.new_object_acl(authorized.headers())?);
         drop(decision);
@@ -268,33 +252,39 @@ impl Copy {
             let target = (bucket, &key, VersionChoice::Newest);
             return Err(context.objects.precondition_error(&self.conditions, target).await.into());
         }
-        let Stored { outcome, etag, checksum } = stored.map_err(|error| match error {
+        let stored = stored.map_err(|error| match error {
             GatewayError::Object(ObjectError::PreconditionFailed | ObjectError::NoSuchKey) if guarded => {
                 GatewayError::Object(ObjectError::UnexpectedRejection(Rejection::Conflict))
             }
             error => error,
         })?;
-        let (version, null, modified) = match outcome {
-            Outcome::Put { version, null, modified, .. } => (version, null, modified),
-            other => return Err(unexpected("a COPY", &other)),
-        };
-        let mut result = CopyObjectResult {
-            e_tag: Some(names::etag(&digests.etag(etag))),
-            last_modified: Some(names::whole_seconds(modified)),
-            ..CopyObjectResult::default()
-        };
-        if let Some(checksum) = &digests.checksum(checksum) {
-            names::set_copy_checksum(checksum, &mut result);
-        }
-        let mut output = CopyObjectOutput {
-            expiration: context.new_object_expiration(bucket, &key, version).await,
-            copy_object_result: Some(result),
-            copy_source_version_id,
-            version_id: outcome.version_id().filter(|_| !null),
-            ..CopyObjectOutput::default()
-        };
+        let mut output = response(context, bucket, &key, stored, &digests).await?;
+        output.copy_source_version_id = copy_source_version_id;
         output.set_encryption(status);
         Ok(output)
+    }
+
+    /// Refuses a source that is too large, and a copy onto itself that changes nothing.
+    fn validate(&self, found: &ObjectVersion, in_place: bool) -> Result<(), GatewayError> {
+        if found.attributes.size > SOURCE_BYTES_MAX {
+            return Err(s3_error!(
+                InvalidRequest,
+                "The specified copy source is larger than the maximum allowable size for a copy source: \
+                 {SOURCE_BYTES_MAX}"
+            )
+            .into());
+        }
+        // As on AWS, the default encryption of the bucket counts as a requested one.
+        if in_place && !self.changes_something() && EncryptionMode::bucket_default(&found.view, found.bucket)?.is_none()
+        {
+            return Err(s3_error!(
+                InvalidRequest,
+                "This copy request is illegal because it is trying to copy an object to itself without changing the \
+                 object's metadata, storage class, website redirect location or encryption attributes."
+            )
+            .into());
+        }
+        Ok(())
     }
 
     /// The data key of the copy: the source's key wrapped in the requested or default mode, or a new key if the source
@@ -337,10 +327,7 @@ impl Copy {
         {
             attributes.checksum = source.full_object_checksum(context, kind).await?;
         }
-        let (etag, checksum) = (attributes.etag, attributes.checksum.clone());
-        let purpose = NewEntry::Object { attributes, conditions };
-        let outcome = context.objects.commit(authorized, to, purpose, content).await?;
-        Ok(Stored { outcome, etag, checksum }.accepted()?)
+        Ok(context.objects.share(authorized, to, attributes, conditions, content).await?)
     }
 
     /// Creates the copy by reading the source and writing it like a PUT.
@@ -407,6 +394,32 @@ impl Copy {
             encryption: None,
         })
     }
+}
+
+/// Describes the new version.
+async fn response(
+    context: &Context,
+    bucket: BucketId,
+    key: &ObjectKey,
+    stored: Stored,
+    digests: &DigestView,
+) -> Result<CopyObjectOutput, GatewayError> {
+    let Stored { outcome, etag, checksum } = stored;
+    let Outcome::Put { version, null, modified, .. } = outcome else { return Err(unexpected("a COPY", &outcome)) };
+    let mut result = CopyObjectResult {
+        e_tag: Some(names::etag(&digests.etag(etag))),
+        last_modified: Some(names::whole_seconds(modified)),
+        ..CopyObjectResult::default()
+    };
+    if let Some(checksum) = &digests.checksum(checksum) {
+        names::set_copy_checksum(checksum, &mut result);
+    }
+    Ok(CopyObjectOutput {
+        expiration: context.new_object_expiration(bucket, key, version).await,
+        copy_object_result: Some(result),
+        version_id: outcome.version_id().filter(|_| !null),
+        ..CopyObjectOutput::default()
+    })
 }
 
 /// The approximate size that these attributes add to a log entry.

@@ -57,14 +57,14 @@ pub async fn put(
         authorized.confirm().await?;
     }
     let mut request = PutRequest { context, authorized, headers, object_headers, conditions, chosen: None };
+    let has_master_keys = !context.objects.keys().master_keys().is_empty();
+    let is_provisional = request.authorized.is_provisional();
     let WritePlan { to, entry } = match request.plan().await {
         // The bucket may have just been given a default encryption, and even a rejected write reaches the drives.
-        Ok(plan) if plan.to.cipher.is_none() && !context.objects.keys().master_keys().is_empty() => {
-            request.replan().await?.unwrap_or(plan)
-        }
-        Ok(plan) => plan,
-        // Local rows are no reason to refuse a request.
-        Err(error) => request.replan().await?.ok_or(error)?,
+        Ok(plan) if is_provisional && has_master_keys && plan.to.cipher.is_none() => request.replan().await?,
+        // The error may be due to stale local rows.
+        Err(_) if is_provisional => request.replan().await?,
+        planned => planned?,
     };
     let object_key = to.key.clone();
     let stored = context.objects.put(&mut request, upload, to, move |size, etag, sum| entry(size, etag, sum)).await;
@@ -132,20 +132,33 @@ impl PutRequest<'_> {
         });
         Ok(WritePlan { to: Destination { bucket, key, profile, part: None, cipher, weight, guard, acl }, entry })
     }
+
+    /// Replaces a provisional plan. Boxed, because it is rare and its future is large.
+    fn replan(&mut self) -> BoxFuture<'_, Result<WritePlan, GatewayError>> {
+        Box::pin(async {
+            self.authorized.confirm().await?;
+            self.plan().await
+        })
+    }
 }
 
 impl Reauthorize for PutRequest<'_> {
-    fn reauthorize<'a>(&'a mut self, to: &'a mut Destination) -> BoxFuture<'a, Result<(), ObjectError>> {
-        self.authorized.reauthorize(to)
+    fn reauthorize<'a>(&'a mut self, plan: &'a mut WritePlan) -> BoxFuture<'a, Result<(), ObjectError>> {
+        if !self.authorized.is_provisional() {
+            return self.authorized.reauthorize(plan);
+        }
+        Box::pin(async move {
+            *plan = self.replan().await.map_err(|error| ObjectError::Unauthorized(Box::new(error)))?;
+            Ok(())
+        })
     }
 
     fn to_boxed(&self) -> Box<dyn Reauthorize> {
         self.authorized.to_boxed()
     }
 
-    fn replan(&mut self) -> BoxFuture<'_, Result<Option<WritePlan>, ObjectError>> {
-        let plan = async { if self.authorized.confirm().await? { self.plan().await.map(Some) } else { Ok(None) } };
-        Box::pin(async { plan.await.map_err(|error: GatewayError| ObjectError::Unauthorized(Box::new(error))) })
+    fn is_plan_provisional(&self) -> bool {
+        self.authorized.is_provisional()
     }
 }
 

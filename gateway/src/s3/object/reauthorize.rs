@@ -1,14 +1,16 @@
 //! Lets the object store authorize a write again when its guard has become stale.
 
-use cairn_objects::{Destination, ObjectError, Reauthorize};
+use cairn_objects::{Destination, ObjectError, Reauthorize, WritePlan};
 use futures::future::BoxFuture;
 
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::protocol::error::GatewayError;
 
 impl Reauthorize for AuthorizedWrite {
-    fn reauthorize<'a>(&'a mut self, to: &'a mut Destination) -> BoxFuture<'a, Result<(), ObjectError>> {
-        Box::pin(async move { renew(self, to).await.map_err(|error| ObjectError::Unauthorized(Box::new(error))) })
+    fn reauthorize<'a>(&'a mut self, plan: &'a mut WritePlan) -> BoxFuture<'a, Result<(), ObjectError>> {
+        Box::pin(
+            async move { renew(self, &mut plan.to).await.map_err(|error| ObjectError::Unauthorized(Box::new(error))) },
+        )
     }
 
     fn to_boxed(&self) -> Box<dyn Reauthorize> {
