@@ -14,8 +14,6 @@ mod identity;
 mod memory;
 mod metrics;
 mod minio;
-#[cfg(feature = "aws-sdk-tests")]
-mod model;
 mod other_clients;
 mod otlp;
 #[cfg(feature = "aws-sdk-tests")]

@@ -71,6 +71,7 @@ use invariants::InvariantChecker;
 use machine::{Machine, RunningNode, SharedState};
 use model::ModelClient;
 use model::generator::Generator;
+pub use model::listings;
 use model::remote::RemoteSite;
 use notifications::{Subscriber, Webhook};
 use trace::Trace;

@@ -22,8 +22,17 @@ use tracing_subscriber::prelude::*;
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The directories whose code runs in a simulation.
-const SIMULATED: [&str; 10] =
-    ["backup", "events", "gateway", "lib", "metadata", "node/src", "offsite", "repair", "storage-node", "tables"];
+const SIMULATED: [&str; 9] = [
+    "gateway",
+    "lib",
+    "metadata",
+    "node/src",
+    "repair",
+    "services/backup",
+    "services/events",
+    "services/offsite",
+    "storage-node",
+];
 
 const NO_FAULT: &str = "None";
 

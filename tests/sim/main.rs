@@ -215,6 +215,11 @@ fn cluster_keeps_acknowledged_writes() {
 }
 
 #[test]
+fn paged_listings_match_the_model() {
+    Seeds { test: "paged_listings", default_count: 1, long_count: 100 }.run(cluster::listings::simulate);
+}
+
+#[test]
 fn catalog_is_consistent_at_every_index() {
     Seeds { test: "catalog_is_consistent", default_count: 2, long_count: 500 }.run(cluster::tables::simulate);
 }

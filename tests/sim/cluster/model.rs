@@ -8,13 +8,14 @@
 //!
 //! Meanwhile it changes [`settings`]. It takes its objects along into a [`fork`], or into a migration; [`remote`] connects that and
 //! replication to the same cluster. [`events`] checks notifications, and [`pairs`] records which features have met.
-//! [`deletion`] undeletes buckets and purges history.
+//! [`deletion`] undeletes buckets and purges history. [`listings`] is a simulation of its own, with many keys.
 
 mod checker;
 mod deletion;
 mod events;
 mod fork;
 pub mod generator;
+pub mod listings;
 mod pairs;
 mod reference;
 pub mod remote;

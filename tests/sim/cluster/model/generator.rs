@@ -172,7 +172,7 @@ pub fn name(request: &Request) -> &'static str {
     }
 }
 
-/// More versions are deleted, to keep the checks cheap.
+/// In a bucket with more versions than this, a PUT is replaced by a delete, to keep the checks cheap.
 const VERSIONS_MAX: usize = 10;
 
 const SNAPSHOTS_MAX: usize = 2;
@@ -187,6 +187,8 @@ pub struct Generator {
     pub pause_millis: u64,
     /// An import gets the default encryption of its time and needs quota, so random requests change neither during a migration.
     pub is_migrating: bool,
+    keys: &'static [Key],
+    versions_max: usize,
     /// The number of the latest request.
     number: u32,
 }
@@ -198,6 +200,13 @@ impl Generator {
 
     pub fn with_all_features(rng: StdRng) -> Self {
         Self::new(rng, 1, 300)
+    }
+
+    /// Only the requests that change or read a listing, on these keys.
+    pub fn with_keys(rng: StdRng, keys: &'static [Key]) -> Self {
+        use Kind::{Copy, Delete, DeleteMany, Multipart, Put, Read, Versioning};
+        let kinds = vec![Put, Read, Delete, DeleteMany, Copy, Multipart, Versioning];
+        Self { kinds, keys, versions_max: VERSIONS_MAX * keys.len(), ..Self::beside_other_clients(rng) }
     }
 
     fn new(mut rng: StdRng, column: usize, pause_millis: u64) -> Self {
@@ -213,7 +222,7 @@ impl Generator {
         {
             kinds.retain(|kind| *kind != Kind::DeleteBucket);
         }
-        Self { rng, kinds, pause_millis, is_migrating: false, number: 0 }
+        Self { rng, kinds, pause_millis, is_migrating: false, keys: &KEYS, versions_max: VERSIONS_MAX, number: 0 }
     }
 
     pub fn has(&self, kind: Kind) -> bool {
@@ -235,20 +244,20 @@ impl Generator {
 
     /// Prefers a key that has an object.
     pub fn key(&mut self, state: &State) -> Key {
-        KEYS.choose_weighted(&mut self.rng, |key| if state.current(key).is_some() { 3 } else { 1 }).unwrap()
+        self.keys.choose_weighted(&mut self.rng, |key| if state.current(key).is_some() { 3 } else { 1 }).unwrap()
     }
 
     /// Requests are more likely to conflict if they get the same `key`.
     pub fn request(&mut self, kind: Kind, key: Key, state: &State) -> Request {
         self.number += 1;
         let (number, bypass) = (self.number, self.has(Kind::Lock) && !self.one_in(3));
-        let other = self.pick(&Vec::from_iter(KEYS.into_iter().filter(|it| *it != key)));
+        let other = self.pick(&Vec::from_iter(self.keys.iter().copied().filter(|it| *it != key)));
         let (target, condition) = (self.target(key, state), self.condition(key, state));
         let kind = if state.current(key).is_none() && self.one_in(3) { Kind::Put } else { kind };
         let is_rare = self.one_in(4);
         match kind {
             _ if !state.exists => Request::CreateBucket { lock: self.has(Kind::Lock) && !is_rare },
-            Kind::Put if state.versions.len() > VERSIONS_MAX => {
+            Kind::Put if state.versions.len() > self.versions_max => {
                 Request::Delete { target: self.version(key, state), bypass, condition: Condition::Always }
             }
             Kind::Put => {

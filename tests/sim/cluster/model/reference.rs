@@ -236,6 +236,7 @@ impl State {
         require(!self.exceeds_quota(usage), "QuotaExceeded").map(|()| fields)
     }
 
+    #[expect(clippy::too_many_lines, reason = "a dispatcher with one arm for each request")]
     fn execute(&mut self, request: &Request, prepared: &Prepared, ids: &[String]) -> Result<Fields, Code> {
         let new = match prepared {
             Prepared::Failure(code) => return Err(code),
@@ -416,7 +417,8 @@ impl State {
             Request::GetAcl(target) => entries = self.object(target)?.1.is_public.to_string(),
             Request::GetConfig(name) => entries = text(self.config(name)),
             Request::ListObjects => {
-                let objects = super::request::KEYS.into_iter().filter_map(|key| Some((key, self.current(key)?)));
+                let keys = BTreeSet::from_iter(self.versions.iter().map(|(key, _)| *key));
+                let objects = keys.into_iter().filter_map(|key| Some((key, self.current(key)?)));
                 entries.extend(objects.map(|(key, object)| format!("{key}{};", describe(object))));
             }
             Request::ListVersions => {

@@ -4,7 +4,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use cairn_harness::object_mix::MixRequest;
-use cairn_s3_client::xml::Element;
+use cairn_s3_client::xml::{self, Element};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::admin;
@@ -109,7 +110,7 @@ impl Call {
             Source::Copy(target, range) => (target, range),
         };
         let version = id.as_ref().map(|id| format!("?versionId={id}")).unwrap_or_default();
-        self.header("x-amz-copy-source", Some(format!("{bucket}/{key}{version}")))
+        self.header("x-amz-copy-source", Some(format!("{bucket}/{}{version}", escape(key))))
             .header("x-amz-copy-source-range", range.map(byte_range))
     }
 }
@@ -126,11 +127,18 @@ fn byte_range((first, last): (usize, usize)) -> String {
     format!("bytes={first}-{last}")
 }
 
+/// Percent-encodes a key for a path, a query or a header.
+pub fn escape(key: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
+    utf8_percent_encode(key, ESCAPED).collect()
+}
+
+#[expect(clippy::too_many_lines, reason = "a table with one row for each request")]
 pub fn encode(bucket: &str, request: &Request) -> Call {
     let on_bucket =
         |method, name: &str, body: String| Call::new(method, format!("/{bucket}"), &format!("{name}="), body);
     let plain = |method| Call::new(method, format!("/{bucket}"), "", "");
-    let on_key = |method, key: &str, query: &str| Call::new(method, format!("/{bucket}/{key}"), query, "");
+    let on_key = |method, key: &str, query: &str| Call::new(method, format!("/{bucket}/{}", escape(key)), query, "");
     let on_version = |method, (key, id): &Target, query: &str, body: String| {
         let query = [query.to_owned(), id.as_ref().map(|id| format!("versionId={id}")).unwrap_or_default()].join("&");
         Call { body: body.into(), ..on_key(method, key, query.trim_matches('&')) }
@@ -183,7 +191,7 @@ pub fn encode(bucket: &str, request: &Request) -> Call {
         Request::DeleteMany { targets, bypass } => {
             let object = |(key, id): &Target| {
                 let id = id.as_ref().map(|id| format!("<VersionId>{id}</VersionId>")).unwrap_or_default();
-                format!("<Object><Key>{key}</Key>{id}</Object>")
+                format!("<Object><Key>{}</Key>{id}</Object>", xml::escape(key))
             };
             let objects: String = targets.iter().map(object).collect();
             on_bucket("POST", "delete", format!("<Delete>{objects}</Delete>")).bypass(*bypass)
